@@ -3,12 +3,12 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-/// A user, as access lists name him: `User:alice`.
+/// A user's name in ACLs: `User:alice`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Principal(pub Arc<str>);
 
 impl Principal {
-    /// Who has not said who he is.
+    /// The principal of an unauthenticated client.
     #[must_use]
     pub fn anonymous() -> Principal {
         Principal("User:ANONYMOUS".into())
@@ -24,9 +24,9 @@ impl Principal {
 /// What the broker knows of a connection while it answers a request.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Who it is.
+    /// The client's principal.
     pub principal: Principal,
-    /// Where he is.
+    /// The client's address.
     pub peer: SocketAddr,
     /// `client.id` of the request.
     pub client_id: Arc<str>,

@@ -1,4 +1,4 @@
-//! The question that every request asks: may this client do that?
+//! Authorizes a client's operations.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -11,7 +11,7 @@ use crate::metadata::Journal;
 use crate::refusal::Refusal;
 use crate::session::Principal;
 
-/// What somebody wants to do, as Kafka's access lists name it.
+/// An operation, as Kafka's ACLs name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Operation {
@@ -23,7 +23,7 @@ pub enum Operation {
     Create,
     /// Delete a topic, records or a group.
     Delete,
-    /// Change a topic, users or access lists.
+    /// Change a topic, users or ACLs.
     Alter,
     /// See that it exists.
     Describe,
@@ -36,7 +36,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Whether a list that allows this allows `other` too. A list that denies this denies nothing else.
+    /// Whether an ACL that allows this allows `other` too. One that denies this denies nothing else.
     #[must_use]
     pub fn implies(self, other: Operation) -> bool {
         use Operation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
@@ -46,7 +46,7 @@ impl Operation {
     }
 }
 
-/// What it is done to.
+/// The target of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Resource<'a> {
     /// A topic.
@@ -59,7 +59,7 @@ pub enum Resource<'a> {
     TransactionalId(&'a str),
 }
 
-/// What one client may do, from where he is. It follows the access lists: a change of them counts for
+/// What one client may do, from where he is. It follows the ACLs: a change of them counts for
 /// the next question.
 #[derive(Clone)]
 pub struct Access {
@@ -70,7 +70,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// Everything, for a broker without access lists.
+    /// Everything, for a broker without ACLs.
     #[must_use]
     pub fn everything(principal: Principal) -> Access {
         Access { principal, host: IpAddr::from([0; 4]), lists: None }
@@ -97,7 +97,7 @@ impl Access {
         Ok(())
     }
 
-    /// Who it is.
+    /// The client's principal.
     #[must_use]
     pub fn principal(&self) -> &Principal {
         &self.principal

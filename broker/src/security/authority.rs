@@ -1,5 +1,4 @@
-//! The users and access lists of a broker: read from its metadata log, asked by every request, changed
-//! there first.
+//! A broker's users and ACLs, which follow the metadata log.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -27,18 +26,17 @@ use crate::config::{ConfigError, FirstUser, SecurityConfig};
 use crate::metadata::{Change, Found, Initialize, Journal, JournalError, View};
 use crate::session::Principal;
 
-/// Passwords that are hashed at once. The others wait: guessing must not take the cores from those who
-/// are in already.
+/// Passwords that are hashed at once. The limit keeps password guessing from taking all cores.
 const PASSWORD_CHECKS_MAX: usize = 2;
 const SECRET: &str = "login/secret";
 
-/// Why users and access lists can't be had.
+/// Why the users and ACLs could not be loaded or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum SecurityError {
-    /// Not stored, or not readable.
+    /// The metadata log could not be read or written.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The system gives no random bytes, and without them nothing is secret.
+    /// The operating system provides no random bytes.
     #[error("cannot get random bytes from the operating system: {0}")]
     Random(#[from] getrandom::Error),
     /// The first user has no password.
@@ -49,12 +47,12 @@ pub enum SecurityError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The broker stops: whether the change was stored is seen after its next start.
+    /// The broker is stopping. The change may or may not have been stored.
     #[error("the broker is shutting down")]
     Stopping,
 }
 
-/// Who may connect to a broker, and who may do what.
+/// Authenticates and authorizes a broker's clients.
 pub struct Security {
     pub(super) config: SecurityConfig,
     pub(super) journal: Journal,
@@ -71,8 +69,7 @@ struct Authentication {
 }
 
 impl Security {
-    /// Takes what the metadata log holds about users and access lists, and makes the first user if there
-    /// is none yet.
+    /// Loads the users and ACLs, and creates the first user if there is none.
     ///
     /// # Errors
     /// [`SecurityError`].
@@ -156,8 +153,8 @@ impl Security {
         Access::listed(principal.clone(), host, self.lists.clone())
     }
 
-    /// Takes an authentication one step further, off the threads that serve others if it is slow. Gives it
-    /// back, unless the broker stops.
+    /// Runs a step of an exchange, on a blocking thread if it is slow. Returns the exchange too, unless the
+    /// broker is stopping.
     pub(super) async fn step(
         self: &Arc<Self>,
         mut exchange: Exchange,
@@ -171,11 +168,11 @@ impl Security {
         if !is_slow {
             return step();
         }
-        // The place moves with the work: who hangs up does not make room for another guess.
-        let place = self.password_checks.clone().acquire_owned().await;
+        // The work holds the permit, so that a client cannot free it by disconnecting.
+        let permit = self.password_checks.clone().acquire_owned().await;
         let work = thalweg_remote::threads::spawn_blocking(move || {
             let done = step();
-            drop(place);
+            drop(permit);
             done
         });
         work.await.unwrap_or((None, Step::Refused("the broker is shutting down")))
@@ -218,7 +215,7 @@ pub(crate) fn secret_if_missing(found: &mut Found) -> Result<Option<Change>, Sec
     Ok(Some(Change::put(SECRET, &random()?)).filter(|_| is_missing))
 }
 
-/// Bytes that nobody can guess.
+/// Cryptographically secure random bytes.
 pub(super) fn random() -> Result<[u8; 32], getrandom::Error> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)?;

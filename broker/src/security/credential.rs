@@ -1,4 +1,4 @@
-//! What is kept of a password: enough to know it again, not enough to say it.
+//! A stored credential, which verifies a password without revealing it.
 
 use std::fmt;
 
@@ -9,18 +9,18 @@ use subtle::ConstantTimeEq;
 
 use super::hash::Hash;
 
-/// Iterations for a password that the broker salts itself. It is what Kafka's tools use and RFC 7677 asks
-/// for at least: every connection pays them, and a name that nobody has must look like one that somebody has.
+/// Iterations for a password that the broker salts itself. Kafka's tools use the same number, which is the
+/// minimum of RFC 7677. More would slow every login, and would tell this user from a decoy.
 pub(crate) const ITERATIONS_DEFAULT: u32 = 4096;
 /// Fewest iterations of a credential that a client may store (RFC 7677).
 pub(crate) const ITERATIONS_MIN: u32 = 4096;
-/// Most iterations, as in Kafka: with SASL/PLAIN the broker computes them, for whoever asks.
+/// The maximum iterations, as in Kafka. With SASL/PLAIN, any client can make the broker compute them.
 pub(crate) const ITERATIONS_MAX: u32 = 16_384;
 /// Longest salt, bytes. Kafka's tools make 26, librdkafka 64.
 pub(crate) const SALT_BYTES_MAX: usize = 256;
 
-/// What SCRAM stores of a password (RFC 5802, section 3). Who reads it can't log in with it, but can try
-/// passwords against it at his leisure.
+/// What SCRAM stores of a password (RFC 5802, section 3). It is not enough to log in, but it allows
+/// guessing passwords offline.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Credential {
@@ -50,21 +50,21 @@ mod text {
 }
 
 impl Credential {
-    /// Of a password that was salted already, as clients send it (KIP-554).
+    /// From a salted password, as clients send it (KIP-554).
     #[must_use]
     pub(crate) fn of_salted(hash: Hash, salted: &[u8], salt: Vec<u8>, iterations: u32) -> Credential {
         let stored_key = hash.digest(&hash.hmac(salted, b"Client Key"));
         Credential { salt, iterations, stored_key, server_key: hash.hmac(salted, b"Server Key") }
     }
 
-    /// Of a password. Slow on purpose.
+    /// From a password. It is slow on purpose.
     #[must_use]
     pub(crate) fn of_password(hash: Hash, password: &[u8], salt: Vec<u8>, iterations: u32) -> Credential {
         let salted = hash.salted(password, &salt, iterations);
         Credential::of_salted(hash, &salted, salt, iterations)
     }
 
-    /// Whether it was made of this password. Slow on purpose, and as slow for a wrong one.
+    /// Verifies a password. It takes as long for a wrong one.
     #[must_use]
     pub(crate) fn is_of(&self, hash: Hash, password: &[u8]) -> bool {
         let salted = hash.salted(password, &self.salt, self.iterations);

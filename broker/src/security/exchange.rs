@@ -1,17 +1,17 @@
-//! The server's side of SASL: bytes in, bytes out, and who it was in the end.
+//! The server's side of SCRAM and PLAIN.
 
 use super::hash::Hash;
 use super::scram::{self, ClientFinal, ClientFirst};
 use super::users::Challenge;
 use crate::session::Principal;
 
-/// What whoever is not let in hears, whatever he got wrong: the name, or the password.
+/// The same for a wrong name and a wrong password, so that it does not reveal which users exist.
 pub(crate) const REFUSED: &str = "authentication failed: invalid user name or password";
 
-/// How a client proves who he is.
+/// A SASL mechanism for passwords.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mechanism {
-    /// With a proof that he has the password (RFC 5802).
+    /// With a proof that the client knows the password (RFC 5802).
     Scram(Hash),
     /// With the password itself (RFC 4616).
     Plain,
@@ -33,14 +33,14 @@ impl Mechanism {
     }
 }
 
-/// What comes of a client's bytes.
+/// The result of a client's SASL message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Send this, and wait for more.
     Continue(Vec<u8>),
-    /// It is him; send this.
+    /// The client is this principal; send these final bytes.
     Authenticated(Principal, Vec<u8>),
-    /// It is not, or can't be told; with the reason to tell the client.
+    /// The authentication has failed, with a reason for the client.
     Refused(&'static str),
 }
 
@@ -65,7 +65,7 @@ impl Exchange {
         Exchange { mechanism, state: State::Begun { nonce } }
     }
 
-    /// Whether the next step hashes a password: milliseconds of a core, not for a thread that serves others.
+    /// Whether the next step hashes a password, which takes too long for a client thread.
     #[must_use]
     pub(crate) fn is_slow(&self) -> bool {
         self.mechanism == Mechanism::Plain
@@ -117,7 +117,7 @@ fn prove(
     scram::server_final(challenge, signed.as_bytes(), &last.proof).map(String::into_bytes).ok_or(REFUSED)
 }
 
-/// One message: whom he wants to act as, who he is, his password, with zero bytes between.
+/// PLAIN's only message has the authorization id, the user name and the password, separated by NUL.
 fn plain(text: &str, find: impl FnOnce(&str, Option<Hash>) -> Challenge) -> Result<Step, &'static str> {
     let mut parts = text.split('\0');
     let (Some(acts_as), Some(name), Some(password), None) =

@@ -1,4 +1,4 @@
-//! The two hashes of SCRAM, and what is made of them.
+//! The two hashes of SCRAM, with their HMAC and key derivation.
 
 use hmac::{Hmac, KeyInit, Mac};
 use serde::{Deserialize, Serialize};

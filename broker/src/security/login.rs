@@ -105,7 +105,7 @@ impl Login {
         self.state().principal(now).is_some()
     }
 
-    /// Whether the next frame is a message of SASL and nothing else: so it is after SaslHandshake 0.
+    /// Whether the next frame is a SASL message without Kafka's header, as after SaslHandshake 0.
     #[must_use]
     pub fn wants_token(&self) -> bool {
         matches!(self.state().exchange, Some((_, true)))
@@ -164,7 +164,7 @@ impl Login {
     /// Takes a message of SASL: one that came without a header, or what was in SaslAuthenticate.
     /// A client that sends more before it has the response is refused.
     pub async fn token(&self, token: Bytes, now: Instant) -> Step {
-        // It is taken out: if this is given up half-way, no exchange is left to go on with.
+        // Taken out, so that a cancelled call leaves no exchange to continue.
         let exchange = self.state().exchange.take();
         let rejection = self.state().rejection;
         if let Some(reason) = rejection {

@@ -1,4 +1,4 @@
-//! Who may connect, and who may do what.
+//! Authentication and authorization: TLS, SASL, users and ACLs.
 
 mod access;
 mod acl;

@@ -6,21 +6,21 @@ use subtle::ConstantTimeEq;
 
 use super::users::Challenge;
 
-/// What the client begins with: `n,,n=user,r=nonce`.
+/// The client's first message: `n,,n=user,r=nonce`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ClientFirst<'a> {
-    /// Whether he binds to the channel, and whom he wants to act as; he repeats it later.
+    /// The GS2 header: the channel binding flag and the authorization id. The final message repeats it.
     pub(super) header: &'a str,
-    /// All behind the header: a part of what is signed.
+    /// The message without that header. The proof covers it.
     pub(super) bare: &'a str,
     pub(super) name: String,
     pub(super) nonce: &'a str,
 }
 
-/// What he ends with: `c=biws,r=nonce,p=proof`.
+/// The client's final message: `c=biws,r=nonce,p=proof`.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ClientFinal<'a> {
-    /// All before the proof: a part of what is signed.
+    /// The message without the proof. The proof covers it.
     pub(super) unproven: &'a str,
     pub(super) header: Vec<u8>,
     pub(super) nonce: &'a str,
@@ -48,7 +48,7 @@ impl<'a> ClientFirst<'a> {
         if nonce.is_empty() || !nonce.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(MALFORMED);
         }
-        // KIP-48: the name is a token's then, and what follows its secret.
+        // With this extension, the user name would be the id of a delegation token (KIP-48).
         if fields.any(|field| field == "tokenauth=true") {
             return Err("delegation tokens are not supported");
         }
@@ -77,7 +77,7 @@ impl<'a> ClientFinal<'a> {
     }
 }
 
-/// A name with `=2C` for a comma and `=3D` for `=`; none if anything else is behind a `=`.
+/// Decodes `=2C` to a comma and `=3D` to `=`. Any other `=` makes the name invalid.
 pub(super) fn unescape(name: &str) -> Option<String> {
     let mut parts = name.split('=');
     let mut plain = parts.next()?.to_owned();

@@ -16,10 +16,10 @@ use x509_cert::der::Decode;
 use crate::config::TlsConfig;
 use crate::session::Principal;
 
-/// Why a listener can't speak TLS.
+/// Why a listener cannot use TLS.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// A file is missing, or is no PEM of the kind it should be.
+    /// A file is missing, or lacks the expected PEM section.
     #[error("tls.{key}={file:?}: {reason}")]
     File {
         /// Which setting names it.
@@ -29,7 +29,7 @@ pub enum TlsError {
         /// What is wrong with it.
         reason: String,
     },
-    /// They can be read, and don't go together.
+    /// The certificate is unusable, or does not match the key.
     #[error("cannot use tls.certificate={certificate:?} with tls.key={key:?}: {source}")]
     Pair {
         /// The certificate.
@@ -58,8 +58,8 @@ impl Tls {
         Ok(Tls { config: config.clone(), loaded: Mutex::new(loaded) })
     }
 
-    /// What the next connection begins with: the certificate as it is in its file, a few seconds late at
-    /// most. If new files can't be used the last good ones stay, and the log says why.
+    /// The acceptor for the next connection. Changed files are reloaded within a few seconds. If they are
+    /// invalid, the previous ones stay in use and the log says why.
     #[must_use]
     pub fn acceptor(&self) -> TlsAcceptor {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner).get(|| acceptor(&self.config))
@@ -82,7 +82,7 @@ fn acceptor(config: &TlsConfig) -> Result<TlsAcceptor, TlsError> {
     Ok(TlsAcceptor::from(Arc::new(server)))
 }
 
-/// The cryptography below TLS, by name: another part of the program may bring a second one.
+/// Chosen explicitly, because rustls has no default if a program links two providers.
 #[expect(deprecated, reason = "it lacks post-quantum key exchange; what has it is a large build in C")]
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())

@@ -1,4 +1,4 @@
-//! Users and what is kept of their passwords.
+//! Users and their SCRAM credentials.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::credential::{Credential, ITERATIONS_DEFAULT};
 use super::hash::Hash;
 
-/// Most users.
+/// The maximum number of users.
 pub(crate) const USERS_MAX: usize = 100_000;
 
-/// A user's credentials: one for each mechanism that he may use.
+/// A user's credentials, at most one for each hash.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct User {
@@ -20,13 +20,13 @@ pub(crate) struct User {
     sha256: Option<Credential>,
     #[serde(skip_serializing_if = "Option::is_none")]
     sha512: Option<Credential>,
-    /// Which of them was set last: of its password a client with PLAIN is asked.
+    /// The credential that was set last. PLAIN checks passwords against it.
     #[serde(skip_serializing_if = "Option::is_none")]
     newest: Option<Hash>,
 }
 
 impl User {
-    /// His credential for a hash.
+    /// The credential for a hash.
     #[must_use]
     pub(crate) fn get(&self, hash: Hash) -> Option<&Credential> {
         match hash {
@@ -35,7 +35,7 @@ impl User {
         }
     }
 
-    /// What he has to answer: with SCRAM by the hash it names, with PLAIN by the one that was set last.
+    /// The credential that a login is checked against: that of SCRAM's hash, or for PLAIN the newest.
     fn asked(&self, hash: Option<Hash>) -> Option<(Hash, &Credential)> {
         let by = |hash: Hash| Some((hash, self.get(hash)?));
         match hash {
@@ -45,7 +45,7 @@ impl User {
         }
     }
 
-    /// Sets a credential, or removes it; gives the one before.
+    /// Sets or removes a credential, and returns the previous one.
     pub(crate) fn set(&mut self, hash: Hash, credential: Option<Credential>) -> Option<Credential> {
         if credential.is_some() {
             self.newest = Some(hash);
@@ -56,29 +56,29 @@ impl User {
         }
     }
 
-    /// Whether he has none, and so is nobody.
+    /// A user without credentials does not exist.
     #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.sha256.is_none() && self.sha512.is_none()
     }
 }
 
-/// The credential that somebody has to prove he has the password of.
+/// The credential whose password a client must prove that it knows.
 #[derive(Clone, Debug)]
 pub(crate) struct Challenge {
     pub(super) hash: Hash,
     pub(super) credential: Credential,
-    /// False for a name that nobody has: no password opens it.
+    /// False for an unknown user's decoy, which accepts no password.
     pub(super) real: bool,
 }
 
 /// All users.
 pub(crate) struct Users {
     pub(super) names: BTreeMap<String, User>,
-    /// The first user with a credential for each hash, as in [`Hash::ALL`]: nobody's challenge has its looks.
-    /// He is known, for a stranger could have a hundred thousand users looked through as often as he likes.
+    /// For each of [`Hash::ALL`], the first user with such a credential, which decoys imitate. It is cached
+    /// so that an unauthenticated client cannot cause a scan of all users.
     first: [Option<String>; 2],
-    /// Makes the salts of names that nobody has. It is kept, for a salt that changes tells them apart.
+    /// Derives the salts of decoys. It is stored, because a salt that changed would reveal a decoy.
     pub(super) secret: [u8; 32],
 }
 
@@ -90,14 +90,14 @@ impl fmt::Debug for Users {
 }
 
 impl Users {
-    /// The users that were found, and the secret that stands behind all others.
+    /// `secret` is for the decoys of unknown users.
     #[must_use]
     pub(crate) fn new(names: BTreeMap<String, User>, secret: [u8; 32]) -> Users {
         let first = Hash::ALL.map(|hash| first_with(hash, names.iter()));
         Users { names, first, secret }
     }
 
-    /// Sets what a user may log in with; without any he is gone.
+    /// Replaces a user's credentials, and removes the user if there are none.
     pub(super) fn set(&mut self, name: String, user: User) {
         for (hash, first) in Hash::ALL.into_iter().zip(&mut self.first) {
             if user.get(hash).is_some() {
@@ -105,7 +105,7 @@ impl Users {
                     *first = Some(name.clone());
                 }
             } else if first.as_ref() == Some(&name) {
-                // Nobody before him has one.
+                // No earlier user has such a credential.
                 let behind = (Bound::Excluded(name.as_str()), Bound::Unbounded);
                 *first = first_with(hash, self.names.range::<str, _>(behind));
             }
@@ -116,13 +116,13 @@ impl Users {
         }
     }
 
-    /// What whoever says this name has to answer, with SCRAM by the hash it names, with PLAIN by any.
-    /// A name that nobody has is challenged like the others, at the same cost: who tries names learns
-    /// nothing, as long as all credentials were made by the same tool with the same iterations.
+    /// The challenge for a user name, with SCRAM's hash or none for PLAIN. An unknown user gets a decoy of
+    /// the same cost, so a client cannot find out which users exist. That holds as long as the same tool has
+    /// made all credentials, with the same iterations.
     #[must_use]
     pub(crate) fn challenge(&self, name: &str, hash: Option<Hash>) -> Challenge {
         let found = self.names.get(name).and_then(|user| user.asked(hash));
-        // Made in any case: even the microseconds are the same.
+        // Always computed, so that the timing does not reveal whether the user exists.
         let decoy = self.decoy(name, hash);
         found.map_or(decoy, |(hash, credential)| Challenge {
             hash,
@@ -131,11 +131,11 @@ impl Users {
         })
     }
 
-    /// A challenge of the same looks as the first user's: hash, iterations, length and letters of the salt.
+    /// A challenge with the first user's hash, iterations, salt length and salt alphabet.
     fn decoy(&self, name: &str, hash: Option<Hash>) -> Challenge {
         let first = match hash {
             Some(hash) => self.first[hash as usize].as_ref().and_then(|first| self.names.get(first)),
-            // Each has something to answer PLAIN by.
+            // Every user has a credential that PLAIN can use.
             None => self.names.values().next(),
         };
         let like = first.and_then(|user| user.asked(hash));
@@ -154,7 +154,7 @@ impl Users {
         }
         salt.truncate(salt_bytes);
         if is_text {
-            // As Kafka's tools write them: a number to the base of 36.
+            // Kafka's tools write a salt as a number in base 36.
             salt.iter_mut()
                 .for_each(|byte| *byte = b"0123456789abcdefghijklmnopqrstuvwxyz"[*byte as usize % 36]);
         }

@@ -1,4 +1,4 @@
-//! One line of an access list, and the numbers that stand for its words in Kafka's requests.
+//! An ACL, and the codes of its fields in Kafka's requests.
 
 use std::net::IpAddr;
 
@@ -11,7 +11,7 @@ pub(crate) const CLUSTER_NAME: &str = "kafka-cluster";
 /// Longest name, prefix or principal, bytes: the subject of a certificate is one.
 const TEXT_BYTES_MAX: usize = 1024;
 
-/// Kinds of things that access lists speak of.
+/// Kafka's resource types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum ResourceKind {
@@ -64,7 +64,7 @@ impl Action {
     }
 }
 
-/// How a line's name is meant.
+/// Kafka's pattern types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Matching {
@@ -74,48 +74,48 @@ pub(crate) enum Matching {
     Prefixed,
 }
 
-/// What a line does.
+/// Kafka's permission types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Permission {
-    /// Forbids, whatever other lines allow.
+    /// Denies, whatever other ACLs allow.
     Deny,
     /// Allows.
     Allow,
 }
 
-/// One line of an access list. Lines about one resource stand together in their order.
+/// An ACL. Sorting groups them by resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Entry {
-    /// What kind of thing it is about.
+    /// The resource type.
     pub kind: ResourceKind,
     /// How `name` is meant.
     pub matching: Matching,
     /// Name or prefix.
     pub name: String,
-    /// Whom it is about, as `User:alice`; `User:*` is everybody.
+    /// Such as `User:alice`. `User:*` matches all users.
     pub principal: String,
-    /// The address he has to have; none: any.
+    /// The client's address, or `None` for any.
     pub host: Option<IpAddr>,
-    /// What he wants to do; none: anything.
+    /// `None` matches all operations.
     pub operation: Option<Action>,
-    /// Whether he may.
+    /// Whether it allows or denies.
     pub permission: Permission,
 }
 
-/// Why a line can't be taken.
+/// Why an ACL is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EntryError {
-    /// A number that stands for nothing here.
+    /// An unknown code.
     #[error("{what} {code} is not valid in an ACL")]
     NoSuchCode {
-        /// What it should stand for.
+        /// The field.
         what: &'static str,
         /// The number.
         code: i8,
     },
-    /// Its name can't be one.
+    /// An invalid resource name or principal.
     #[error("{what} must have 1 to {TEXT_BYTES_MAX} bytes and no control characters")]
     Text {
         /// Which text.
@@ -124,7 +124,7 @@ pub(crate) enum EntryError {
     /// The cluster has one name.
     #[error("the cluster resource must be named {CLUSTER_NAME:?}, not {0:?}")]
     NotTheCluster(String),
-    /// Only users are in access lists.
+    /// The only type of principal is `User`.
     #[error("principal {0:?} must begin with \"User:\"")]
     NoUser(String),
     /// Names of hosts are not looked up.
@@ -132,7 +132,7 @@ pub(crate) enum EntryError {
     NoAddress(String),
 }
 
-/// A word of access lists that has a number in Kafka's requests.
+/// A field of an ACL that has a code in Kafka's requests.
 pub(crate) trait Coded: Copy + PartialEq + Sized + 'static {
     /// What it is, for errors.
     const WHAT: &'static str;
@@ -140,7 +140,7 @@ pub(crate) trait Coded: Copy + PartialEq + Sized + 'static {
     const CODES: &'static [(Self, i8)];
 
     fn code(self) -> i8 {
-        // All are in the table: a test sees to it.
+        // A test checks that the table is complete.
         Self::CODES.iter().find(|(word, _)| *word == self).map_or(0, |(_, code)| *code)
     }
 
@@ -205,7 +205,7 @@ impl ResourceKind {
 }
 
 impl Entry {
-    /// Checks a line that a client wants to have.
+    /// Validates an ACL that a client wants to create.
     ///
     /// # Errors
     /// [`EntryError`].

@@ -1,14 +1,13 @@
-//! Which lines of the access lists a request is about.
+//! Selects the ACLs that a request describes or deletes.
 
 use super::entry::{Action, Coded, Entry, Matching, Permission, ResourceKind};
 
-/// Number for "whatever it is" in every part of a filter.
+/// The code that matches any value of a field.
 const ANY: i8 = 1;
 /// Number for "all patterns that apply to this name".
 const MATCH: i8 = 2;
 
-/// Picks lines, by the numbers and texts of Kafka's requests (KIP-140, KIP-290). A text that is not
-/// there is any text.
+/// A filter with the codes and strings of Kafka's requests (KIP-140, KIP-290). `None` matches any string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Filter {
     /// Kind of resource.
@@ -17,18 +16,18 @@ pub(crate) struct Filter {
     pub name: Option<String>,
     /// How names are compared.
     pub matching: i8,
-    /// Whom the line is about.
+    /// The ACL's principal.
     pub principal: Option<String>,
-    /// From where.
+    /// Its host.
     pub host: Option<String>,
-    /// What he wants to do.
+    /// Its operation.
     pub operation: i8,
-    /// Whether he may.
+    /// Whether it allows or denies.
     pub permission: i8,
 }
 
 impl Filter {
-    /// Whether every number in it can stand for something.
+    /// Whether all its codes are known.
     #[must_use]
     pub(crate) fn is_known(&self) -> bool {
         is_known::<ResourceKind>(self.kind)
@@ -37,7 +36,7 @@ impl Filter {
             && is_known::<Permission>(self.permission)
     }
 
-    /// Whether it picks a line.
+    /// Whether it matches an ACL.
     #[must_use]
     pub(crate) fn picks(&self, entry: &Entry) -> bool {
         let host = |host: &String| Entry::host(host).is_ok_and(|host| host == entry.host);

@@ -1,4 +1,4 @@
-//! All access lists, kept so that an answer costs the same with ten lines or a hundred thousand.
+//! All ACLs, indexed so that the cost of a check does not depend on their number.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -7,19 +7,19 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use super::entry::{Action, Entry, Matching, Permission, ResourceKind};
 use crate::security::access::Operation;
 
-/// Most lines.
+/// The maximum number of ACLs.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
 /// Everybody.
 const EVERYBODY: &str = "User:*";
 /// All names.
 const ALL_NAMES: &str = "*";
 
-/// The lists that requests look at while others change them.
+/// The ACLs, shared between connections.
 #[derive(Debug, Default)]
 pub(crate) struct Lists(RwLock<Acls>);
 
 impl Lists {
-    // A change is one insert or one remove: none leaves the lists half changed for the next one.
+    // Poisoning is ignored, because a change is a single insertion or removal.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Acls> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -29,14 +29,14 @@ impl Lists {
     }
 }
 
-/// All lines, and how to find those that count. Who is in none may do nothing.
+/// The ACLs and their index by principal. Whatever none of them allows is denied.
 #[derive(Debug, Default)]
 pub(crate) struct Acls {
     entries: BTreeSet<Entry>,
     rules: HashMap<String, HashMap<ResourceKind, Patterns>>,
 }
 
-/// Lines about one user and one kind of resource.
+/// The ACLs for one user and one kind of resource.
 #[derive(Debug, Default)]
 struct Patterns {
     literal: HashMap<String, HashSet<Rule>>,
@@ -44,7 +44,7 @@ struct Patterns {
     prefixed: BTreeMap<usize, HashMap<String, HashSet<Rule>>>,
 }
 
-/// What is left of a line when its user and its resource are known.
+/// An ACL without its principal and resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Rule {
     host: Option<IpAddr>,
@@ -53,12 +53,12 @@ struct Rule {
 }
 
 impl Acls {
-    /// All lines, those about one resource together.
+    /// All ACLs, grouped by resource.
     pub(crate) fn entries(&self) -> impl ExactSizeIterator<Item = &Entry> {
         self.entries.iter()
     }
 
-    /// Adds a line.
+    /// Adds an ACL.
     pub(crate) fn insert(&mut self, entry: Entry) {
         let kinds = self.rules.entry(entry.principal.clone()).or_default();
         let patterns = kinds.entry(entry.kind).or_default();
@@ -70,7 +70,7 @@ impl Acls {
         self.entries.insert(entry);
     }
 
-    /// Removes a line.
+    /// Removes an ACL.
     pub(crate) fn remove(&mut self, entry: &Entry) {
         if !self.entries.remove(entry) {
             return;
@@ -118,7 +118,7 @@ impl Acls {
         operation: Operation,
         kind: ResourceKind,
     ) -> bool {
-        // A name that only `*` and prefixes can mean: no line has a zero byte in it.
+        // A name that only `*` and prefixes can match, because no ACL contains a NUL.
         let some = |prefix: &str| format!("{prefix}\0");
         let allows = |name: &str| self.allows(principal, host, operation, kind, name);
         self.patterns(principal, kind).any(|patterns| {
@@ -136,7 +136,7 @@ impl Acls {
 }
 
 impl Patterns {
-    /// The rules whose pattern means this name.
+    /// The rules whose pattern matches this name.
     fn about(&self, name: &str) -> impl Iterator<Item = &Rule> {
         let literal = [self.literal.get(name), self.literal.get(ALL_NAMES)];
         let prefixes = self.prefixed.range(..=name.len());

@@ -1,4 +1,4 @@
-//! Access lists: who may do what, and from where (KIP-11, KIP-290).
+//! ACLs: who may do what, and from where (KIP-11, KIP-290).
 
 mod entry;
 mod filter;

@@ -1,4 +1,4 @@
-//! CreateAcls: new lines for the access lists.
+//! CreateAcls.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::security::acl::{Action, Coded, Entry, EntryError, Matching, Permissio
 use crate::security::authority::Security;
 use crate::security::commands::CreateAcls;
 
-/// Adds lines; one that is there already is well. Each has its own result.
+/// Adds ACLs, each with its own result. Adding an existing one succeeds.
 pub async fn create_acls(
     security: &Arc<Security>,
     access: &Access,

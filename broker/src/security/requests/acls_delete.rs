@@ -1,4 +1,4 @@
-//! DeleteAcls: lines that go from the access lists.
+//! DeleteAcls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use crate::security::acl::{Coded, Entry, Filter};
 use crate::security::authority::Security;
 use crate::security::commands::DeleteAcls;
 
-/// Most filters of one request: each reads all lines.
+/// Limits the work of a request, because each filter scans all ACLs.
 const FILTERS_MAX: usize = 1000;
 
-/// Removes the lines that each filter picks, and tells which they were.
+/// Deletes the ACLs that each filter matches, and returns them.
 pub async fn delete_acls(
     security: &Arc<Security>,
     access: &Access,

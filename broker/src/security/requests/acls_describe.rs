@@ -1,4 +1,4 @@
-//! DescribeAcls: which lines the access lists have.
+//! DescribeAcls.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
@@ -11,7 +11,7 @@ use crate::security::access::{Access, Operation};
 use crate::security::acl::{Coded, Entry, Filter};
 use crate::security::authority::Security;
 
-/// Gives the lines that a filter picks, those about one resource together.
+/// Returns the ACLs that a filter matches, grouped by resource.
 #[must_use]
 pub fn describe_acls(
     security: &Security,
@@ -45,7 +45,7 @@ fn pattern(entry: &Entry) -> impl PartialEq + '_ {
     (entry.kind, entry.matching, &entry.name)
 }
 
-/// Lines about one resource, of which there is one at least.
+/// Describes the ACLs of one resource. There must be at least one.
 fn resource(entries: &[&Entry]) -> DescribeAclsResource {
     let acls = entries.iter().map(|entry| {
         AclDescription::default()

@@ -1,4 +1,4 @@
-//! AlterUserScramCredentials: users come, go, and get other passwords (KIP-554).
+//! AlterUserScramCredentials: creates and deletes users, and changes their passwords (KIP-554).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,8 +17,8 @@ use crate::security::credential::{Credential, ITERATIONS_MAX, ITERATIONS_MIN, SA
 use crate::security::hash::Hash;
 use crate::session::is_user_name;
 
-/// Changes credentials. Clients send passwords salted and hashed, so the broker never sees them. What is
-/// asked for one user happens whole or not at all, and has one result.
+/// Changes credentials. Clients send passwords salted and hashed, so the broker never sees them. The changes
+/// to one user are atomic, and have one result.
 pub async fn alter_user_scram_credentials(
     security: &Arc<Security>,
     access: &Access,

@@ -1,4 +1,4 @@
-//! What clients ask about users and access lists: one file per kind of request.
+//! The handlers of requests for logins, users and ACLs.
 
 mod acls_create;
 mod acls_delete;
@@ -26,7 +26,7 @@ use crate::refusal::Refusal;
 /// Why a filter of DescribeAcls or DeleteAcls is invalid.
 const UNKNOWN_FILTER: &str = "the filter has an unknown resource type, pattern type, operation or permission";
 
-/// Whether a client may see or change users and access lists, which belong to the cluster.
+/// Whether a client may see or change users and ACLs, which belong to the cluster.
 fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
     if access.allows(operation, Resource::Cluster) {
         return Ok(());
@@ -35,7 +35,7 @@ fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
     Err(Refusal::new(ResponseError::ClusterAuthorizationFailed, reason))
 }
 
-/// The same for access lists, which may be switched off.
+/// The same for ACLs, which may be switched off.
 fn check_lists(security: &Security, access: &Access, operation: Operation) -> Result<(), Refusal> {
     if !security.config.authorization {
         let reason = "ACLs are disabled: security.authorization is off";

@@ -34,7 +34,7 @@ fn listener(dir: &Path) -> (Root, TlsConfig) {
     (root, TlsConfig { certificate, key, client_roots: None })
 }
 
-/// Connects a client that trusts `root`; gives what the server then knows of him.
+/// Connects a client that trusts `root`; returns the principal that the server sees.
 async fn connect(
     tls: &Tls,
     root: &Root,
@@ -62,7 +62,7 @@ async fn connect(
 }
 
 #[tokio::test]
-async fn a_client_is_who_his_certificate_says() {
+async fn a_trusted_certificate_names_its_client() {
     let dir = tempfile::tempdir().unwrap();
     let (root, mut config) = listener(dir.path());
     fs::write(dir.path().join("roots.pem"), root.pem()).unwrap();
@@ -80,9 +80,9 @@ async fn a_client_is_who_his_certificate_says() {
     let tls = Tls::open(&config).unwrap();
     let alice = Principal::user(r"CN=alice,OU=billing,O=Rivers\, Ltd,C=NZ");
     assert_eq!(connect(&tls, &root, Some((dir.path(), "alice"))).await, Ok(Some(alice)));
-    assert!(connect(&tls, &root, None).await.is_err(), "who has none is not let in");
+    assert!(connect(&tls, &root, None).await.is_err(), "a certificate is required");
     issue(dir.path(), "mallory", &self::root(), &subject);
-    assert!(connect(&tls, &root, Some((dir.path(), "mallory"))).await.is_err(), "nor who signed his own");
+    assert!(connect(&tls, &root, Some((dir.path(), "mallory"))).await.is_err(), "its CA is not trusted");
 }
 
 #[tokio::test]
