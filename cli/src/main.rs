@@ -31,7 +31,6 @@ mod repair;
 mod serve;
 mod shell;
 mod soak;
-mod text_file;
 mod tier;
 mod times;
 mod topic;

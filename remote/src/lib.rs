@@ -15,6 +15,8 @@ pub mod store;
 mod stretches;
 pub mod subscriptions;
 #[doc(hidden)]
+pub mod text_file;
+#[doc(hidden)]
 pub mod threads;
 mod throttle;
 pub mod tier;

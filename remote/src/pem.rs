@@ -5,6 +5,8 @@ use std::path::Path;
 use rustls_pki_types::pem::{Error, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
+use crate::text_file::{self, TextFile};
+
 /// The certificates in a file, which are at least one.
 ///
 /// # Errors
@@ -28,10 +30,25 @@ pub fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>, String> {
     })
 }
 
-/// A byte order mark would hide the section that follows it, and a concatenated file can have several.
-pub(crate) fn read(file: &Path) -> Result<String, String> {
-    let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
-    Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+/// The text of a file that `parse` accepts, for a library that has its own parser.
+///
+/// # Errors
+/// Those of `parse`.
+pub fn checked<T>(file: &Path, parse: fn(&Path) -> Result<T, String>) -> Result<String, String> {
+    parse(file).and_then(|_| read(file))
+}
+
+/// The parser silently skips a section whose BEGIN does not start a line. That happens after indentation,
+/// and in concatenated files after a byte order mark or a missing line break.
+fn read(file: &Path) -> Result<String, String> {
+    let TextFile { text, is_lossy } = text_file::read(file).map_err(|error| error.to_string())?;
+    if is_lossy && !text.contains("-----BEGIN") {
+        return Err(
+            "is a binary file, such as DER, PKCS #12 or a Java keystore; convert it to PEM".to_owned()
+        );
+    }
+    let text = text.replace(['\u{feff}', '\x1a'], "").replace("----------BEGIN", "-----\n-----BEGIN");
+    Ok(text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect())
 }
 
 fn describe(error: &Error, what: &str) -> String {
@@ -72,12 +89,5 @@ mod tests {
             let [one, other] = keys.each_ref().map(|key| read_key(&key.replace(old, new)).unwrap_err());
             assert!(one == other && one.contains(cause), "{one}");
         }
-    }
-
-    #[test]
-    fn a_file_from_a_windows_editor_is_read() {
-        let key = rcgen::KeyPair::generate().unwrap();
-        let saved = format!("\u{feff}{}", key.serialize_pem().replace('\n', "\r\n"));
-        assert_eq!(read_key(&saved).unwrap().secret_der(), key.serialize_der());
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
+use thalweg_remote::text_file;
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::ServerConnection;
 
@@ -224,7 +225,7 @@ pub(super) fn random() -> Result<[u8; 32], getrandom::Error> {
 
 fn first_user(first: &FirstUser) -> Result<User, SecurityError> {
     let refused = |reason: String| SecurityError::Password { file: first.password_file.clone(), reason };
-    let text = std::fs::read_to_string(&first.password_file).map_err(|error| {
+    let password = text_file::password(&first.password_file).map_err(|error| {
         refused(match error.kind() {
             io::ErrorKind::NotFound => {
                 "the file does not exist; create it with the first user's password".into()
@@ -232,10 +233,7 @@ fn first_user(first: &FirstUser) -> Result<User, SecurityError> {
             _ => error.to_string(),
         })
     })?;
-    // A Windows editor adds a byte order mark and a carriage return.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
-    let password = text.strip_suffix("\r\n").or(text.strip_suffix('\n')).unwrap_or(text);
-    if password.is_empty() || password.contains(['\n', '\0']) {
+    if password.contains('\n') {
         return Err(refused("must contain exactly one line, the password".into()));
     }
     let mut user = User::default();

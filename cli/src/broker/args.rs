@@ -6,6 +6,7 @@ use anyhow::{Context, ensure};
 use clap::ValueEnum;
 use thalweg_broker::client::{ClientError, Cluster, Login, Mechanism, Settings, Tls, Token};
 use thalweg_broker::security::Hash;
+use thalweg_remote::text_file;
 
 use crate::broker::hints::explain;
 use crate::broker::password::Asked;
@@ -144,14 +145,11 @@ impl BrokerArgs {
         let Some(file) = &self.token_file else { return Ok(None) };
         ensure!(self.user.is_none(), "--token-file cannot be used with --user or THALWEG_USER");
         // The path is left out, in case it is the token itself.
-        let read = crate::text_file::read(file).context("cannot read the file of --token-file")?;
-        let token = read.text.trim();
-        let is_token = token.chars().all(|it| it.is_ascii_alphanumeric() || "-._~+/=".contains(it));
-        ensure!(is_token && !token.is_empty(), "{} must contain only the access token", file.display());
+        let token = text_file::token(file).context("cannot read the file of --token-file")?;
         if !self.tls && self.ca.is_none() {
             remark(format_args!("warning: --token-file without --tls sends the token unencrypted"));
         }
-        Ok(Some(Token::new(token)))
+        Ok(Some(Token::new(&token)))
     }
 
     fn settings(&self) -> anyhow::Result<Settings> {

@@ -4,15 +4,15 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use thalweg_remote::text_file;
 
 use crate::errors::WithHint;
-use crate::text_file;
 
 /// Where a password may come from: a file, else a variable, else a person.
 pub(crate) struct Asked<'a> {
     /// The variable of the environment.
     pub(crate) variable: &'static str,
-    /// The file; a line end behind the password is none of it.
+    /// The password file.
     pub(crate) file: Option<&'a Path>,
     /// Whether a person has to type it twice: a new one that is mistyped is lost.
     pub(crate) twice: bool,
@@ -22,16 +22,11 @@ impl Asked<'_> {
     /// The password. `question` is what a person is asked.
     pub(crate) fn password(&self, question: &str) -> anyhow::Result<String> {
         let (password, from) = match (self.file, std::env::var(self.variable)) {
-            (Some(file), _) => {
-                let name = file.display().to_string();
-                // A name that cannot be opened may be the password itself.
-                let read = text_file::read(file).context("cannot read the password file")?;
-                ensure!(!read.is_lossy, "{name} is not valid UTF-8 or UTF-16");
-                (read.text.trim_end_matches('\n').to_owned(), name)
-            }
-            (None, Ok(password)) => (password, self.variable.to_owned()),
+            // The path is left out, in case it is the password itself.
+            (Some(file), _) => return text_file::password(file).context("cannot read the password file"),
+            (None, Ok(password)) => (password, self.variable),
             (None, Err(std::env::VarError::NotUnicode(_))) => bail!("{} is not valid UTF-8", self.variable),
-            (None, Err(std::env::VarError::NotPresent)) => (self.ask(question)?, "the prompt".to_owned()),
+            (None, Err(std::env::VarError::NotPresent)) => (self.ask(question)?, "the prompt"),
         };
         ensure!(!password.is_empty(), "the password from {from} is empty");
         Ok(password)

@@ -5,8 +5,9 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context;
+use anyhow::{Context, anyhow};
 use thalweg_cluster::peer::Authority;
+use thalweg_remote::pem;
 
 use crate::output::remark;
 
@@ -36,8 +37,9 @@ pub(super) fn run(args: &CertsArgs) -> anyhow::Result<()> {
         write(&key, &authority.key(), 0o600)?;
         write(&certificate, &authority.certificate()?, 0o644)?;
     }
-    let authority =
-        Authority::from_key(&fs::read_to_string(&key).with_context(|| key.display().to_string())?)?;
+    let text =
+        pem::checked(&key, pem::private_key).map_err(|reason| anyhow!("{}: {reason}", key.display()))?;
+    let authority = Authority::from_key(&text)?;
     for node in &args.nodes {
         let issued = authority.issue(*node)?;
         write(&args.out.join(format!("node-{node}.key")), &issued.key, 0o600)?;

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use serde_json::Value;
+use thalweg_remote::text_file::{self, TextFile};
 use toml::de::{DeTable, DeValue};
 
 use crate::config::kafka;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source};
 use crate::errors::Hint;
-use crate::text_file::{self, TextFile};
 
 /// A configuration file that is valid TOML.
 pub(super) struct File {
@@ -24,7 +24,7 @@ pub(super) struct File {
 impl File {
     /// Reads and parses a file.
     pub(super) fn read(path: &Path) -> anyhow::Result<File> {
-        let TextFile { text, is_lossy } = text_file::read(path)
+        let TextFile { text, is_lossy, .. } = text_file::read(path)
             .with_context(|| format!("cannot read the configuration file {}", path.display()))?;
         let mut file = File { path: path.to_owned(), text, is_lossy, values: Value::Null };
         file.values = toml::from_str(&file.text).map_err(|error| file.syntax_error(&error))?;

@@ -366,6 +366,31 @@ fn the_first_user_needs_a_password() {
     }
 }
 
+/// A text file as editors, shells and Windows save it.
+pub(in crate::security) fn saved_forms(text: &str) -> [Vec<u8>; 6] {
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    [
+        text.trim_end().into(),
+        text.replace('\n', "\r").into(),
+        format!("\n{text} \n\n").into(),
+        format!("{windows}\x1a").into(),
+        windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ]
+}
+
+#[test]
+fn a_password_file_is_read_as_people_save_it() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    for bytes in saved_forms("größer pencil \n") {
+        std::fs::write(&file, &bytes).unwrap();
+        let want = if bytes.ends_with(b"pencil") { "größer pencil" } else { "größer pencil " };
+        assert_eq!(text_file::password(file.path()).unwrap(), want, "{bytes:?}");
+    }
+    std::fs::write(&file, b"gr\xf6\xdfer").unwrap();
+    assert!(text_file::password(file.path()).unwrap_err().to_string().contains("not valid UTF-8"));
+}
+
 #[test]
 fn settings_that_would_lock_everybody_out_are_refused() {
     let refused = |security: SecurityConfig| {

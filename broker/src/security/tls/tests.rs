@@ -6,6 +6,7 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::*;
+use crate::security::authority::tests::saved_forms;
 
 type Root = CertifiedIssuer<'static, KeyPair>;
 
@@ -124,4 +125,20 @@ fn an_error_names_the_file_and_what_is_wrong_with_it() {
     fs::write(dir.path().join("empty.pem"), "").unwrap();
     let rootless = error(&TlsConfig { client_roots: Some(dir.path().join("empty.pem")), ..good });
     assert!(rootless.contains("tls.client_ca=") && rootless.contains("empty.pem"), "{rootless}");
+}
+
+#[test]
+fn pem_files_are_read_as_people_save_them() {
+    let (file, key) = (tempfile::NamedTempFile::new().unwrap(), KeyPair::generate().unwrap());
+    let chain = [root(), root()];
+    let text = chain[0].pem() + &chain[1].pem() + &key.serialize_pem();
+    let edited = [("\n", " \n\t "), ("\n", "\n\n"), ("-\n-", "--"), ("-\n-", "-\u{feff}-")]
+        .map(|(old, new)| text.replace(old, new).into_bytes());
+    for bytes in saved_forms(&text).into_iter().chain(edited) {
+        fs::write(&file, bytes).unwrap();
+        assert_eq!(pem::certificates(file.path()).unwrap(), chain.each_ref().map(|it| it.der().clone()));
+        assert_eq!(pem::private_key(file.path()).unwrap().secret_der(), key.serialize_der());
+    }
+    fs::write(&file, chain[0].der()).unwrap();
+    assert!(pem::certificates(file.path()).unwrap_err().contains("convert it to PEM"));
 }

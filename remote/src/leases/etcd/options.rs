@@ -76,8 +76,7 @@ impl EtcdOptions {
 
 /// The text of a PEM file that `parse` accepts.
 fn read<T>(path: &Path, parse: fn(&Path) -> Result<T, String>) -> Result<String, String> {
-    parse(path)
-        .and_then(|_| pem::read(path))
+    pem::checked(path, parse)
         .map_err(|reason| redact::text(&format!("cannot read {}: {reason}", path.display())))
 }
 
