@@ -21,6 +21,26 @@ impl Principal {
     }
 }
 
+/// The names by which ACLs, super users and quotas know a client.
+#[derive(Clone, Debug)]
+pub(crate) struct Identity {
+    pub principal: Principal,
+    /// How earlier releases spelled the subject of its certificate, if that differs.
+    pub former: Option<Principal>,
+}
+
+impl Identity {
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&self.principal).chain(&self.former).map(|name| &*name.0)
+    }
+}
+
+impl From<Principal> for Identity {
+    fn from(principal: Principal) -> Identity {
+        Identity { principal, former: None }
+    }
+}
+
 /// What the broker knows of a connection while it answers a request.
 #[derive(Clone, Debug)]
 pub struct Session {

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::session::Identity;
+
 pub(super) const KEYS: &str = "quota/";
 pub(super) const USER: &str = "user";
 pub(super) const CLIENT_ID: &str = "client-id";
@@ -86,12 +88,18 @@ impl Entity {
     }
 
     /// The entities whose quotas can apply to a client, in Kafka's order of precedence.
-    pub(super) fn candidates(user: &str, client_id: &str) -> impl Iterator<Item = Entity> + use<> {
-        let parts = |name: &str| [Part::Named(name.to_owned()), Part::Default, Part::Absent];
-        let client_ids = parts(client_id);
-        parts(user).into_iter().flat_map(move |user| {
-            client_ids.clone().map(|client_id| Entity { user: user.clone(), client_id })
-        })
+    pub(super) fn candidates(user: &Identity, client_id: &str) -> impl Iterator<Item = Entity> + use<> {
+        let names =
+            user.names().map(|name| Part::Named(name.strip_prefix("User:").unwrap_or(name).to_owned()));
+        let mut entities = Vec::new();
+        for users in [names.collect(), vec![Part::Default], vec![Part::Absent]] {
+            for client_id in [Part::Named(client_id.to_owned()), Part::Default, Part::Absent] {
+                entities.extend(
+                    users.iter().map(|user| Entity { user: user.clone(), client_id: client_id.clone() }),
+                );
+            }
+        }
+        entities.into_iter()
     }
 
     /// Each rate has a key of its own, so that nodes can change both at once without reading them.

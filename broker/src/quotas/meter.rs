@@ -6,12 +6,12 @@ use std::time::Instant;
 
 use super::bucket::Bucket;
 use super::{Quotas, Rate};
-use crate::session::Session;
+use crate::session::Identity;
 
 /// It is for one user and client id. While no quota is set, a request costs it one atomic load.
 pub(crate) struct Meter {
     quotas: Arc<Quotas>,
-    principal: Arc<str>,
+    user: Identity,
     client_id: Arc<str>,
     /// By [`Rate`], with the version of the quotas in which they were looked up.
     buckets: Mutex<(u64, [Option<Arc<Bucket>>; 2])>,
@@ -26,14 +26,8 @@ pub(crate) struct Allowance<'a> {
 }
 
 impl Meter {
-    pub(crate) fn new(quotas: Arc<Quotas>, session: &Session) -> Meter {
-        Meter {
-            quotas,
-            principal: session.principal.0.clone(),
-            client_id: session.client_id.clone(),
-            buckets: Mutex::default(),
-            has_paused: AtomicBool::new(false),
-        }
+    pub(crate) fn new(quotas: Arc<Quotas>, user: Identity, client_id: Arc<str>) -> Meter {
+        Meter { quotas, user, client_id, buckets: Mutex::default(), has_paused: AtomicBool::new(false) }
     }
 
     fn bucket(&self, rate: Rate) -> Option<Arc<Bucket>> {
@@ -43,8 +37,7 @@ impl Meter {
         }
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         if buckets.0 != version {
-            let user = self.principal.strip_prefix("User:").unwrap_or(&self.principal);
-            *buckets = (version, Rate::ALL.map(|rate| self.quotas.bucket(rate, user, &self.client_id)));
+            *buckets = (version, Rate::ALL.map(|rate| self.quotas.bucket(rate, &self.user, &self.client_id)));
         }
         buckets.1[rate as usize].clone()
     }

@@ -10,6 +10,7 @@ use super::bucket::{Bucket, Buckets};
 use super::entity::{Entity, KEYS, Part, Rate};
 use crate::metadata::{Change, Found, Journal, JournalError, View};
 use crate::metrics::Counter;
+use crate::session::Identity;
 
 /// An entity's quotas, by [`Rate`].
 pub(super) type Rates = [Option<NonZeroU64>; 2];
@@ -76,13 +77,13 @@ impl Quotas {
     }
 
     /// The bucket that a client's bytes go into, if a quota applies to it.
-    pub(super) fn bucket(&self, rate: Rate, user: &str, client_id: &str) -> Option<Arc<Bucket>> {
+    pub(super) fn bucket(&self, rate: Rate, user: &Identity, client_id: &str) -> Option<Arc<Bucket>> {
         let (entity, limit) = {
             let entities = self.entities();
             Entity::candidates(user, client_id)
                 .find_map(|entity| entities.get(&entity)?[rate as usize].map(|limit| (entity, limit)))?
         };
-        let user = (entity.user != Part::Absent).then_some(user);
+        let user = (entity.user != Part::Absent).then_some(&user.principal);
         let client_id = (entity.client_id != Part::Absent).then_some(client_id);
         let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
         Some(buckets.of((rate, user, client_id), limit, Instant::now()))

@@ -11,7 +11,7 @@ use super::entity::{Entity, KEYS, Part};
 use super::{Meter, Quotas, Rate, alter_client_quotas, describe_client_quotas};
 use crate::metadata::{Change, Found, Journal};
 use crate::security::Access;
-use crate::session::{Principal, Session};
+use crate::session::{Identity, Principal};
 
 fn quotas() -> Arc<Quotas> {
     Quotas::open(Journal::closed(), &mut Found::default()).unwrap()
@@ -32,13 +32,8 @@ fn rate(bytes: u64) -> NonZeroU64 {
 }
 
 fn meter(quotas: &Arc<Quotas>, user: &str) -> Meter {
-    let session = Session {
-        principal: Principal::user(user),
-        peer: ([127, 0, 0, 1], 1).into(),
-        client_id: "app".into(),
-        advertised: Arc::default(),
-    };
-    Meter::new(quotas.clone(), &session)
+    let user = Identity { principal: Principal::user(user), former: Some(Principal::user("former")) };
+    Meter::new(quotas.clone(), user, "app".into())
 }
 
 fn setting(users: &[&str]) -> AlterClientQuotasRequest {
@@ -79,8 +74,10 @@ fn unused_buckets_are_bounded_and_used_ones_stay() {
 fn the_most_specific_quota_applies() {
     let order = [
         ("alice", "app"),
+        ("former", "app"),
         ("alice", "*"),
         ("alice", "-"),
+        ("former", "-"),
         ("*", "app"),
         ("*", "*"),
         ("*", "-"),
@@ -109,7 +106,9 @@ fn clients_share_a_bucket_across_what_the_entity_leaves_out() {
     {
         let quotas = quotas();
         quotas.set(entity(user, client_id), Rate::Producer, Some(rate(1)));
-        let bucket = |user, client_id| quotas.bucket(Rate::Producer, user, client_id).unwrap();
+        let bucket = |user, client_id| {
+            quotas.bucket(Rate::Producer, &Principal::user(user).into(), client_id).unwrap()
+        };
         let shares = |user, client_id| Arc::ptr_eq(&bucket("alice", "app"), &bucket(user, client_id));
         assert_eq!((shares("bob", "app"), shares("alice", "")), (across_users, across_ids));
     }

@@ -25,7 +25,7 @@ pub(crate) fn operations(access: &Access, resource: Resource<'_>) -> i32 {
             (Operation::IdempotentWrite, 12),
         ],
     };
-    let allowed = possible.iter().filter(|(operation, _)| access.allows(*operation, resource));
+    let allowed = possible.iter().filter(|(operation, _)| access.would_allow(*operation, resource));
     let cluster_action = resource == Resource::Cluster && access.allows_cluster_action();
     allowed.fold(i32::from(cluster_action) << 9, |bits, (_, number)| bits | 1 << number)
 }

@@ -19,7 +19,7 @@ use crate::requests::{Call, Caller, fetch, produce, room};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
 use crate::services::Broker;
-use crate::session::{Principal, Session};
+use crate::session::{Identity, Principal, Session};
 use crate::transport::frame::Frame;
 use crate::transport::queue::{Answer, Answering, Begun, Kind, Submitting, ready};
 
@@ -27,6 +27,7 @@ use crate::transport::queue::{Answer, Answering, Begun, Kind, Submitting, ready}
 pub(crate) struct Client {
     caller: Arc<Caller>,
     login: Arc<Login>,
+    certificate: Option<Identity>,
     /// It has sent a request that makes sense.
     known: bool,
 }
@@ -58,9 +59,13 @@ impl Client {
     ) -> Client {
         let principal = Principal::anonymous();
         let session = Session { principal, peer: peer.address, client_id: "".into(), advertised };
-        let caller = Caller::new(broker.clone(), session, None);
+        let caller = Caller::new(broker.clone(), session, None, None);
         let login = Arc::new(Login::new(broker.security.clone(), peer, authentication));
-        Client { caller, login, known: false }
+        Client { caller, login, certificate: None, known: false }
+    }
+
+    pub(crate) fn with_certificate(self, certificate: Option<Identity>) -> Client {
+        Client { certificate, ..self }
     }
 
     /// Whether it has shown that it is a client of Kafka's, and who it is where that is asked for.
@@ -111,7 +116,12 @@ impl Client {
         };
         if principal != session.principal || *client_id != *session.client_id || recognized.is_some() {
             let session = Session { principal, client_id: client_id.into(), ..session.clone() };
-            self.caller = Caller::new(broker.clone(), session, recognized.or_else(|| spreading.clone()));
+            self.caller = Caller::new(
+                broker.clone(),
+                session,
+                self.certificate.as_ref(),
+                recognized.or_else(|| spreading.clone()),
+            );
         }
         let call = Call { caller: self.caller.clone(), version: request.version };
         Ok(What::Request(call, request))

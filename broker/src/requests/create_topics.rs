@@ -41,8 +41,8 @@ pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateT
 }
 
 pub(super) fn authorize(call: &Call, topic: &str) -> Result<(), Refusal> {
-    let may = |resource| call.access.allows(Operation::Create, resource);
-    let is_allowed = may(Resource::Cluster) || may(Resource::Topic(topic));
+    let is_allowed = call.access.would_allow(Operation::Create, Resource::Cluster)
+        || call.access.allows(Operation::Create, Resource::Topic(topic));
     if is_allowed { Ok(()) } else { Err(Refusal::of(ResponseError::TopicAuthorizationFailed)) }
 }
 
@@ -92,7 +92,7 @@ async fn create(
         Settings::new(given).map_err(Refusal::from).and_then(|it| Ok((it, partitions_of(call, topic)?)));
     let created = call.broker.topics.create_topic(&topic.name, wanted, only_check).await?;
     let result = CreatableTopicResult::default().with_error_message(None);
-    let result = if call.access.allows(Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
+    let result = if call.access.would_allow(Operation::DescribeConfigs, Resource::Topic(&topic.name)) {
         result
             .with_num_partitions(created.partitions)
             .with_replication_factor(created.replication_factor as i16)

@@ -56,8 +56,8 @@ async fn delete(
 
 fn find(call: &Call, asked: &DeleteTopicState) -> Result<Arc<Topic>, Refusal> {
     let may = |operation, name: &str| {
-        call.access.allows(operation, Resource::Topic(name))
-            || call.access.allows(Operation::Delete, Resource::Cluster)
+        call.access.would_allow(Operation::Delete, Resource::Cluster)
+            || call.access.allows(operation, Resource::Topic(name))
     };
     let topics = &call.broker.topics;
     let topic = match (&asked.name, asked.topic_id.is_nil()) {

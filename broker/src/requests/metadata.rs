@@ -24,8 +24,9 @@ pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataRes
     let mut topics = Vec::new();
     match asked {
         None => {
-            let seen =
-                |topic: &Arc<Topic>| call.access.allows(Operation::Describe, Resource::Topic(&topic.name));
+            let seen = |topic: &Arc<Topic>| {
+                call.access.would_allow(Operation::Describe, Resource::Topic(&topic.name))
+            };
             let all = call.broker.topics.listed();
             topics.extend(
                 all.iter().filter(|topic| seen(topic)).map(|topic| known(call, topic, with_operations)),

@@ -48,7 +48,7 @@ use crate::requests::refused_batches::RefusedBatches;
 use crate::requests::spreading::Spreading;
 use crate::security::Access;
 use crate::services::Broker;
-use crate::session::Session;
+use crate::session::{Identity, Session};
 use crate::topology::Endpoint;
 use crate::transport::alarm::SharedAlarm;
 
@@ -72,10 +72,18 @@ pub(crate) struct Call {
 }
 
 impl Caller {
-    fn new(broker: Arc<Broker>, session: Session, spreading: Option<Arc<Spreading>>) -> Arc<Caller> {
-        let access = broker.security.access(&session.principal, session.peer.ip());
+    fn new(
+        broker: Arc<Broker>,
+        session: Session,
+        certificate: Option<&Identity>,
+        spreading: Option<Arc<Spreading>>,
+    ) -> Arc<Caller> {
+        // A client that has logged in as another user keeps no name of its certificate.
+        let certificate = certificate.filter(|it| it.principal == session.principal);
+        let identity = certificate.cloned().unwrap_or_else(|| session.principal.clone().into());
+        let access = broker.security.access_of(identity.clone(), session.peer.ip());
         Arc::new(Caller {
-            meter: Meter::new(broker.quotas.clone(), &session),
+            meter: Meter::new(broker.quotas.clone(), identity, session.client_id.clone()),
             broker,
             session,
             access,

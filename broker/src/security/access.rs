@@ -7,9 +7,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::acl::{Action, Lists, ResourceKind, UnusedOperation};
+use super::denials::DenialLog;
 use crate::metadata::Journal;
 use crate::refusal::Refusal;
-use crate::session::Principal;
+use crate::session::{Identity, Principal};
 
 /// An operation, as Kafka's ACLs name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -59,39 +60,44 @@ pub enum Resource<'a> {
     TransactionalId(&'a str),
 }
 
-/// What one client may do, from where he is. It follows the ACLs: a change of them counts for
-/// the next question.
+/// What the clients that are subject to ACLs share.
+#[derive(Default)]
+pub(super) struct Authorizer {
+    pub(super) lists: Lists,
+    denials: DenialLog,
+}
+
+/// What one client may do from its host. A change of the ACLs applies to the next check.
 #[derive(Clone)]
 pub struct Access {
-    principal: Principal,
+    identity: Identity,
     host: IpAddr,
-    /// None: he may do everything.
-    lists: Option<Arc<Lists>>,
+    /// `None` allows everything.
+    authorizer: Option<Arc<Authorizer>>,
 }
 
 impl Access {
-    /// Everything, for a broker without ACLs.
+    /// Allows everything, as a broker without ACLs does.
     #[must_use]
     pub fn everything(principal: Principal) -> Access {
-        Access { principal, host: IpAddr::from([0; 4]), lists: None }
+        Access::new(principal.into(), IpAddr::from([0; 4]), None)
     }
 
     /// A client that no ACL names.
     #[cfg(test)]
     pub(crate) fn nothing(principal: Principal) -> Access {
-        Access::listed(principal, IpAddr::from([127, 0, 0, 1]), Arc::default())
+        Access::new(principal.into(), IpAddr::from([127, 0, 0, 1]), Some(Arc::default()))
     }
 
-    /// What the lists say.
-    pub(super) fn listed(principal: Principal, host: IpAddr, lists: Arc<Lists>) -> Access {
-        // A client with IPv4 on a socket that takes both is in the lists by his IPv4 address.
-        Access { principal, host: host.to_canonical(), lists: Some(lists) }
+    pub(super) fn new(identity: Identity, host: IpAddr, authorizer: Option<Arc<Authorizer>>) -> Access {
+        // ACLs name an IPv4 client by that address, also on a dual-stack socket.
+        Access { identity, host: host.to_canonical(), authorizer }
     }
 
     /// Brings the ACLs up to date, if any apply to the client. An admin request's change is authorized after
     /// this, because a node that lags may not know yet that a permission was revoked.
     pub(crate) async fn refresh(&self, metadata: &Journal) -> Result<(), Refusal> {
-        if self.lists.is_some() {
+        if self.authorizer.is_some() {
             metadata.sync().await?;
         }
         Ok(())
@@ -100,39 +106,46 @@ impl Access {
     /// The client's principal.
     #[must_use]
     pub fn principal(&self) -> &Principal {
-        &self.principal
+        &self.identity.principal
     }
 
-    /// Whether he may.
+    /// Authorizes an operation that the client has requested, and logs a denial.
     #[must_use]
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        let is_allowed = self.would_allow(operation, resource);
+        if !is_allowed && let Some(authorizer) = &self.authorizer {
+            authorizer.denials.record(self.principal(), self.host, operation, resource);
+        }
+        is_allowed
+    }
+
+    /// As [`allows`](Self::allows), but logs nothing. It is for checks that refuse no request: to filter a
+    /// listing, to report permissions, or to try the first of two that suffice.
+    pub(crate) fn would_allow(&self, operation: impl Into<Action>, resource: Resource<'_>) -> bool {
         let (kind, name) = ResourceKind::of(resource);
-        let Some(lists) = &self.lists else { return true };
-        lists.read().allows(&self.principal.0, self.host, operation, kind, name)
+        let Some(authorizer) = &self.authorizer else { return true };
+        authorizer.lists.read().allows(&self.identity, self.host, operation, kind, name)
     }
 
     /// Whether the client has ClusterAction on the cluster. It is only reported, as an authorized operation.
     pub(crate) fn allows_cluster_action(&self) -> bool {
-        let (kind, name) = ResourceKind::of(Resource::Cluster);
-        let Some(lists) = &self.lists else { return true };
-        let action = Action::Unused(UnusedOperation::ClusterAction);
-        lists.read().allows(&self.principal.0, self.host, action, kind, name)
+        self.would_allow(Action::Unused(UnusedOperation::ClusterAction), Resource::Cluster)
     }
 
-    /// Whether there can be a topic that he may do this to. A producer asks for an id before it names a
+    /// Whether the operation is allowed on some topic name. A producer asks for an id before it names a
     /// topic, and gets one if it may write to any (KIP-679).
     #[must_use]
     pub fn allows_for_any_topic(&self, operation: Operation) -> bool {
-        let Some(lists) = &self.lists else { return true };
-        lists.read().allows_any(&self.principal.0, self.host, operation, ResourceKind::Topic)
+        let Some(authorizer) = &self.authorizer else { return true };
+        authorizer.lists.read().allows_any(&self.identity, self.host, operation, ResourceKind::Topic)
     }
 }
 
 impl fmt::Debug for Access {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let everything = self.lists.is_none();
+        let everything = self.authorizer.is_none();
         to.debug_struct("Access")
-            .field("principal", &self.principal)
+            .field("principal", &self.identity.principal)
             .field("everything", &everything)
             .finish()
     }

@@ -12,7 +12,7 @@ use thalweg_remote::text_file;
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::ServerConnection;
 
-use super::access::Access;
+use super::access::{Access, Authorizer};
 use super::acl::Lists;
 use super::commands::{ACLS, USERS};
 use super::config::AuthenticationConfig;
@@ -21,11 +21,10 @@ use super::exchange::{Exchange, Step};
 use super::hash::Hash;
 use super::mapping::MappingRules;
 use super::oauth::Validator;
-use super::tls::certificate_principal;
 use super::users::{User, Users};
 use crate::config::{ConfigError, FirstUser, SecurityConfig};
 use crate::metadata::{Change, Found, Initialize, Journal, JournalError, View};
-use crate::session::Principal;
+use crate::session::{Identity, Principal};
 
 /// Passwords that are hashed at once. The limit keeps password guessing from taking all cores.
 const PASSWORD_CHECKS_MAX: usize = 2;
@@ -58,14 +57,14 @@ pub struct Security {
     pub(super) config: SecurityConfig,
     pub(super) journal: Journal,
     users: RwLock<Users>,
-    lists: Arc<Lists>,
+    authorizer: Arc<Authorizer>,
     password_checks: Arc<Semaphore>,
     authentication: OnceLock<Authentication>,
 }
 
 /// What an [`AuthenticationConfig`] enables.
 struct Authentication {
-    rules: Option<MappingRules>,
+    rules: MappingRules,
     tokens: Option<Arc<Validator>>,
 }
 
@@ -94,7 +93,7 @@ impl Security {
             config: config.clone(),
             journal: journal.clone(),
             users: RwLock::new(Users::new(BTreeMap::new(), random()?)),
-            lists: Arc::default(),
+            authorizer: Arc::default(),
             password_checks: Arc::new(Semaphore::new(PASSWORD_CHECKS_MAX)),
             authentication: OnceLock::new(),
         });
@@ -132,26 +131,26 @@ impl Security {
         self.authentication.get()?.tokens.as_ref()
     }
 
-    /// The principal of a client's certificate, if it has shown one. An error says why that has no principal.
+    /// The names of a client's certificate, if it has shown one. An error says why that has no principal.
     /// Such a client must not count as anonymous, which may have more rights.
-    pub(crate) fn identify(&self, connection: &ServerConnection) -> Result<Option<Principal>, String> {
+    pub(crate) fn identify(&self, connection: &ServerConnection) -> Result<Option<Identity>, String> {
         let Some([certificate, ..]) = connection.peer_certificates() else { return Ok(None) };
-        let principal = match self.authentication.get().and_then(|it| it.rules.as_ref()) {
-            Some(rules) => rules.principal(certificate)?,
-            None => certificate_principal(connection)
-                .ok_or("the client's certificate has an empty or unreadable subject, so it names no user")?,
-        };
-        Ok(Some(principal))
+        self.authentication
+            .get()
+            .map_or(&MappingRules::default(), |it| &it.rules)
+            .identify(certificate)
+            .map(Some)
     }
 
     /// What a client may do from this host.
     #[must_use]
     pub fn access(&self, principal: &Principal, host: IpAddr) -> Access {
-        let is_super = self.config.super_users.iter().any(|name| **name == *principal.0);
-        if !self.config.authorization || is_super {
-            return Access::everything(principal.clone());
-        }
-        Access::listed(principal.clone(), host, self.lists.clone())
+        self.access_of(principal.clone().into(), host)
+    }
+
+    pub(crate) fn access_of(&self, identity: Identity, host: IpAddr) -> Access {
+        let is_super = identity.names().any(|name| self.config.super_users.iter().any(|it| it == name));
+        Access::new(identity, host, (self.config.authorization && !is_super).then(|| self.authorizer.clone()))
     }
 
     /// Runs a step of an exchange, on a blocking thread if it is slow. Returns the exchange too, unless the
@@ -184,7 +183,7 @@ impl Security {
     }
 
     pub(super) fn lists(&self) -> &Lists {
-        &self.lists
+        &self.authorizer.lists
     }
 }
 
@@ -197,8 +196,8 @@ impl View for Security {
             } else if let Some(entry) = change.key.strip_prefix(ACLS) {
                 let entry = serde_json::from_str(entry).map_err(|error| change.malformed(error))?;
                 match change.value {
-                    Some(_) => self.lists.write().insert(entry),
-                    None => self.lists.write().remove(&entry),
+                    Some(_) => self.lists().write().insert(entry),
+                    None => self.lists().write().remove(&entry),
                 }
             } else if change.key == SECRET
                 && let Some(secret) = change.parse()?

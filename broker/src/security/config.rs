@@ -74,10 +74,10 @@ impl AuthenticationConfig {
         self.oauth.validate()
     }
 
-    pub(super) fn mapping_rules(&self) -> Result<Option<MappingRules>, ConfigError> {
-        let Some(text) = &self.principal_mapping_rules else { return Ok(None) };
+    pub(super) fn mapping_rules(&self) -> Result<MappingRules, ConfigError> {
+        let Some(text) = &self.principal_mapping_rules else { return Ok(MappingRules::default()) };
         let rules = MappingRules::parse(text);
-        rules.map(Some).map_err(|reason| ConfigError::new("security.principal_mapping_rules", text, reason))
+        rules.map_err(|reason| ConfigError::new("security.principal_mapping_rules", text, reason))
     }
 }
 

@@ -10,9 +10,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{self, RootCertStore, ServerConfig, ServerConnection};
-use x509_cert::Certificate;
-use x509_cert::der::Decode;
 
+use super::mapping::MappingRules;
 use crate::config::TlsConfig;
 use crate::session::Principal;
 
@@ -30,7 +29,7 @@ pub enum TlsError {
         reason: String,
     },
     /// The certificate is unusable, or does not match the key.
-    #[error("cannot use tls.certificate={certificate:?} with tls.key={key:?}: {source}")]
+    #[error("cannot use tls.certificate={certificate:?} with tls.key={key:?}: {source}{}", version_hint(.source))]
     Pair {
         /// The certificate.
         certificate: PathBuf,
@@ -114,13 +113,20 @@ fn unreadable(key: &'static str, file: &Path, reason: String) -> TlsError {
     }
 }
 
-/// The principal of a client's certificate without mapping rules: its subject as in RFC 4514, such as
-/// `User:CN=billing,O=Example`. Unlike Kafka, it writes an attribute such as the email address by name.
+/// What to append to an error of rustls, which has no variant for a certificate's version.
+pub(crate) fn version_hint(error: &impl ToString) -> &'static str {
+    if !error.to_string().contains("UnsupportedCertVersion") {
+        return "";
+    }
+    "; X.509 version 1 is not supported: issue the certificate again with an extension, such as \
+     subjectAltName, which makes it version 3"
+}
+
+/// The principal of a client's certificate without mapping rules: its subject as Kafka writes it, such as
+/// `User:CN=billing,O=Example`.
 #[must_use]
 pub fn certificate_principal(connection: &ServerConnection) -> Option<Principal> {
-    let certificate = Certificate::from_der(connection.peer_certificates()?.first()?).ok()?;
-    let subject = certificate.tbs_certificate().subject();
-    (!subject.is_empty()).then(|| Principal::user(&subject.to_string()))
+    Some(MappingRules::default().identify(connection.peer_certificates()?.first()?).ok()?.principal)
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::config::{ListenerConfig, host_and_port};
 use crate::requests::Client;
-use crate::security::{Peer, Tls, TlsError};
+use crate::security::{Peer, Tls, TlsError, version_hint};
 use crate::server::Admission;
 use crate::server::connection::{Connection, End};
 use crate::server::disconnects::DisconnectLog;
@@ -188,17 +188,20 @@ impl Greeted {
             Ok(Ok(stream)) => stream,
             // A health check connects and hangs up.
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => return End::Closed,
-            Ok(Err(error)) => return End::Refused(format!("the TLS handshake failed: {error}")),
+            Ok(Err(error)) => {
+                return End::Refused(format!("the TLS handshake failed: {error}{}", version_hint(&error)));
+            }
             Err(_) => return End::Slow(patience),
         };
-        let certificate = match self.broker.security.identify(stream.get_ref().1) {
-            Ok(principal) => principal,
+        let identity = match self.broker.security.identify(stream.get_ref().1) {
+            Ok(identity) => identity,
             // SASL names the principal.
             Err(_) if self.authentication => None,
             Err(reason) => return End::Refused(reason),
         };
+        let certificate = identity.as_ref().map(|it| it.principal.clone());
         let peer = Peer { address: self.peer, tls: true, certificate };
         let client = Client::new(&self.broker, self.authentication, self.advertised, peer);
-        Connection::new(stream, self.broker, client).serve(stop).await
+        Connection::new(stream, self.broker, client.with_certificate(identity)).serve(stop).await
     }
 }

@@ -113,7 +113,7 @@ impl Groups {
         let permit = shared.resolvers.clone().acquire_owned().await;
         let resolving = thalweg_remote::threads::spawn_blocking(move || {
             let _permit = permit;
-            let is_visible = |topic: &str| access.allows(Operation::Describe, Resource::Topic(topic));
+            let is_visible = |topic: &str| access.would_allow(Operation::Describe, Resource::Topic(topic));
             pattern.resolve(shared.clock.now_ms(), shared.topics(), is_visible)
         });
         resolving.await.map_err(|_| ResponseError::CoordinatorNotAvailable)?

@@ -40,7 +40,8 @@ impl Groups {
 }
 
 pub(super) fn operations(access: &Access, group: &GroupId) -> i32 {
-    let may = OPERATIONS.iter().filter(|(operation, _)| access.allows(*operation, Resource::Group(group)));
+    let may =
+        OPERATIONS.iter().filter(|(operation, _)| access.would_allow(*operation, Resource::Group(group)));
     may.fold(0, |set, (_, bit)| set | 1 << bit)
 }
 

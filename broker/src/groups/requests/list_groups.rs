@@ -22,8 +22,8 @@ impl Groups {
             return ListGroupsResponse::default()
                 .with_error_code(ResponseError::CoordinatorLoadInProgress.code());
         }
-        let all = access.allows(Operation::Describe, Resource::Cluster);
-        let visible = |group: &str| all || access.allows(Operation::Describe, Resource::Group(group));
+        let all = access.would_allow(Operation::Describe, Resource::Cluster);
+        let visible = |group: &str| all || access.would_allow(Operation::Describe, Resource::Group(group));
         let groups = self.shared.all().into_iter().filter(|entry| visible(&entry.id)).filter_map(|entry| {
             let kept = entry.lock();
             let (state, kind) = (kept.group.state_name(), kept.group.type_name());

@@ -80,12 +80,12 @@ impl Groups {
         only_stable: bool,
     ) -> Result<Fetched, ResponseError> {
         self.allowed(access, Operation::Describe, group)?;
-        let describes = |topic: &str| access.allows(Operation::Describe, Resource::Topic(topic));
+        let describes = |topic: &str| access.would_allow(Operation::Describe, Resource::Topic(topic));
         let fetch = |kept: Option<&Kept>| match wanted {
             Some(wanted) => {
                 let answers = once_each(wanted).map(|(name, partitions)| {
                     let topic = name.clone();
-                    let allowed = describes(&topic);
+                    let allowed = access.allows(Operation::Describe, Resource::Topic(&topic));
                     answer(name, partitions, |partition| match allowed {
                         true => kept.map_or(Ok(None), |kept| offset(kept, &topic, partition, only_stable)),
                         false => Err(ResponseError::TopicAuthorizationFailed),

@@ -55,7 +55,7 @@ pub(super) fn list(call: &Call, request: &ListTransactionsRequest) -> ListTransa
     };
     let entries = partitions.iter().flatten().flat_map(|partition| partition.entries());
     let visible =
-        entries.filter(|it| call.access.allows(Operation::Describe, Resource::TransactionalId(&it.id)));
+        entries.filter(|it| call.access.would_allow(Operation::Describe, Resource::TransactionalId(&it.id)));
     let listed = visible.filter_map(|entry| {
         entry.lock().record.as_ref().filter(matches).map(|record| {
             list_transactions_response::TransactionState::default()
@@ -88,7 +88,7 @@ fn describe_one(call: &Call, id: &str) -> Result<TransactionState, ResponseError
         entry.and_then(|it| it.lock().record.clone()).ok_or(ResponseError::TransactionalIdNotFound)?;
     let topics = record.participants.partitions.into_iter().filter_map(|(topic, partitions)| {
         let name = call.broker.topics.topic_by_id(topic)?.name.to_string();
-        call.access.allows(Operation::Describe, Resource::Topic(&name)).then(|| {
+        call.access.would_allow(Operation::Describe, Resource::Topic(&name)).then(|| {
             TopicData::default()
                 .with_topic(TopicName(name.into()))
                 .with_partitions(Vec::from_iter(partitions))

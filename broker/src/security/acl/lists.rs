@@ -6,6 +6,7 @@ use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::entry::{Action, Entry, Matching, Permission, ResourceKind};
 use crate::security::access::Operation;
+use crate::session::Identity;
 
 /// The maximum number of ACLs.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
@@ -86,11 +87,11 @@ impl Acls {
         }
     }
 
-    /// Whether `principal` may, from `host`. One line that denies it is enough against any that allow it.
+    /// Whether an ACL allows the operation and none denies it, under any of the client's names.
     #[must_use]
     pub(crate) fn allows(
         &self,
-        principal: &str,
+        client: &Identity,
         host: IpAddr,
         operation: impl Into<Action>,
         kind: ResourceKind,
@@ -98,7 +99,7 @@ impl Acls {
     ) -> bool {
         let operation = operation.into();
         let mut allowed = false;
-        for patterns in self.patterns(principal, kind) {
+        for patterns in self.patterns(client, kind) {
             for rule in patterns.about(name).filter(|rule| rule.host.is_none_or(|only| only == host)) {
                 if !rule.is_allowed && rule.operation.is_none_or(|denied| denied == operation) {
                     return false;
@@ -109,19 +110,19 @@ impl Acls {
         allowed
     }
 
-    /// Whether there can be a resource of this kind that `principal` may do it to.
+    /// Whether the operation is allowed on some resource name of this kind.
     #[must_use]
     pub(crate) fn allows_any(
         &self,
-        principal: &str,
+        client: &Identity,
         host: IpAddr,
         operation: Operation,
         kind: ResourceKind,
     ) -> bool {
         // A name that only `*` and prefixes can match, because no ACL contains a NUL.
         let some = |prefix: &str| format!("{prefix}\0");
-        let allows = |name: &str| self.allows(principal, host, operation, kind, name);
-        self.patterns(principal, kind).any(|patterns| {
+        let allows = |name: &str| self.allows(client, host, operation, kind, name);
+        self.patterns(client, kind).any(|patterns| {
             let mut literal = patterns.literal.keys();
             let mut prefixes = patterns.prefixed.values().flat_map(HashMap::keys);
             literal.any(|name| if name == ALL_NAMES { allows(&some("")) } else { allows(name) })
@@ -129,9 +130,8 @@ impl Acls {
         })
     }
 
-    fn patterns(&self, principal: &str, kind: ResourceKind) -> impl Iterator<Item = &Patterns> {
-        let lists = [self.rules.get(principal), self.rules.get(EVERYBODY)];
-        lists.into_iter().flatten().filter_map(move |kinds| kinds.get(&kind))
+    fn patterns(&self, client: &Identity, kind: ResourceKind) -> impl Iterator<Item = &Patterns> {
+        client.names().chain([EVERYBODY]).filter_map(move |name| self.rules.get(name)?.get(&kind))
     }
 }
 

@@ -406,3 +406,23 @@ fn settings_that_would_lock_everybody_out_are_refused() {
     let misnamed = SecurityConfig { super_users: vec!["root".into()], ..with_lists() };
     assert_eq!(refused(misnamed), key("security.super_users[0]"));
 }
+
+#[test]
+fn acls_and_super_users_match_both_names_of_a_certificate() {
+    run(tempfile::tempdir().unwrap().path(), &with_lists(), async |security| {
+        let denies = |name, topic| reads(name, topic).with_permission_type(2);
+        let allowed = [reads("old", "a"), reads("new", "b"), reads("old", "c"), reads("new", "d")];
+        for acl in allowed.into_iter().chain([denies("new", "c"), denies("old", "d")]) {
+            assert_eq!(create(security, "root", acl).await, 0);
+        }
+        let readable = |former: Option<&str>| {
+            let identity =
+                Identity { principal: Principal::user("new"), former: former.map(Principal::user) };
+            let access = security.access_of(identity, IpAddr::from([127, 0, 0, 1]));
+            ["a", "b", "c", "d"].map(|topic| access.allows(Operation::Read, Resource::Topic(topic)))
+        };
+        assert_eq!(readable(Some("old")), [true, true, false, false]);
+        assert_eq!(readable(None), [false, true, false, true]);
+        assert_eq!(readable(Some("root")), [true; 4]);
+    });
+}

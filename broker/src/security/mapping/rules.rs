@@ -2,14 +2,17 @@
 
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
+use x509_cert::name::Name;
 
 use super::pattern::Substitution;
-use super::subject::rfc_2253;
-use crate::session::Principal;
+use super::subject::{former_rfc_2253, rfc_2253};
+use crate::session::{Identity, Principal};
 
 const SYNTAX: &str =
     "expected DEFAULT, or RULE:pattern/replacement/ and an optional L or U, with commas between rules";
 
+/// Without any rule, the subject is the name, as with `DEFAULT`.
+#[derive(Default)]
 pub(crate) struct MappingRules(Vec<Rule>);
 
 struct Rule {
@@ -33,23 +36,41 @@ impl MappingRules {
         }
     }
 
-    /// The principal of a certificate in DER. After an error the client must not be served.
-    pub(crate) fn principal(&self, certificate: &[u8]) -> Result<Principal, String> {
+    /// The names of a certificate in DER. After an error the client must not be served.
+    pub(crate) fn identify(&self, certificate: &[u8]) -> Result<Identity, String> {
         let certificate = Certificate::from_der(certificate)
             .map_err(|error| format!("cannot read the client's certificate: {error}"))?;
-        self.name(&rfc_2253(certificate.tbs_certificate().subject())).map(|name| Principal::user(&name))
+        self.identify_subject(certificate.tbs_certificate().subject())
+    }
+
+    pub(super) fn identify_subject(&self, subject: &Name) -> Result<Identity, String> {
+        let name = self.name(&rfc_2253(subject))?;
+        let former = if self.0.is_empty() { subject.to_string() } else { former_rfc_2253(subject) };
+        // A name that a rule has made of the former spelling might be another user's.
+        let has_former = former != name && self.name(&former).is_ok_and(|mapped| mapped == former);
+        Ok(Identity {
+            principal: Principal::user(&name),
+            former: has_former.then(|| Principal::user(&former)),
+        })
     }
 
     pub(super) fn name(&self, subject: &str) -> Result<String, String> {
         let refused =
             |what: &str| format!("security.principal_mapping_rules has {what} for the subject {subject:?}");
         let matched = self.0.iter().find_map(|rule| match &rule.substitution {
-            Some(substitution) => Some((rule, substitution.apply(subject)?)),
-            None => Some((rule, subject.as_bytes().to_vec())),
+            Some(substitution) => Some((rule, Some(substitution.apply(subject)?))),
+            None => Some((rule, None)),
         });
-        let (rule, name) = matched.ok_or_else(|| refused("no rule"))?;
-        let name = str::from_utf8(&name).ok().filter(|it| !it.is_empty() && !it.contains(char::is_control));
-        name.map(rule.change_case).ok_or_else(|| refused("an empty or unprintable result"))
+        match matched {
+            Some((rule, Some(name))) => {
+                let name =
+                    str::from_utf8(&name).ok().filter(|it| !it.is_empty() && !it.contains(char::is_control));
+                name.map(rule.change_case).ok_or_else(|| refused("an empty or unprintable result"))
+            }
+            None if !self.0.is_empty() => Err(refused("no rule")),
+            _ if subject.is_empty() => Err("the client's certificate has an empty subject".to_owned()),
+            _ => Ok(subject.to_owned()),
+        }
     }
 }
 

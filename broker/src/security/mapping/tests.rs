@@ -1,5 +1,8 @@
+use x509_cert::der::Decode;
+use x509_cert::name::Name;
+
 use super::MappingRules;
-use super::subject::rfc_2253;
+use crate::session::Principal;
 
 fn name(rules: &str, subject: &str) -> Result<String, String> {
     MappingRules::parse(rules)?.name(subject)
@@ -59,11 +62,34 @@ fn invalid_rules_and_subjects_without_a_name_are_refused() {
 
 #[test]
 fn subjects_are_written_as_java_writes_them() {
-    for subject in [
-        r"CN=Zoë,OU=b,O=c,STREET=d,L=e,ST=f,C=DE,DC=g",
-        r"1.2.840.113549.1.9.1=#1603614062,2.5.4.5=#130131,CN=a+UID=b",
-        r"CN=\ \ a\,OU\=b \#1\ ",
+    for line in include_str!("../../../tests/golden/subjects.txt").lines().filter(|it| !it.starts_with('#')) {
+        let (hex, want) = line.split_once(' ').unwrap();
+        let der = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
+        let subject = Name::from_der(&der.collect::<Vec<_>>()).unwrap();
+        let want = Principal::user(&serde_json::from_str::<String>(want).unwrap());
+        for rules in [MappingRules::default(), MappingRules::parse("DEFAULT").unwrap()] {
+            assert_eq!(rules.identify_subject(&subject).unwrap().principal, want);
+        }
+    }
+}
+
+/// It also pins the spelling of x509-cert, on which stored ACLs depend.
+#[test]
+fn a_former_name_is_the_subject_as_an_earlier_release_wrote_it() {
+    let (email, utf16) = ("1.2.840.113549.1.9.1=#1603614062,CN=a", "CN=#1e020061");
+    for (rules, subject, want) in [
+        (None, "CN=a,O=b", None),
+        (None, email, Some("EMAIL=a@b,CN=a")),
+        (None, "2.5.4.5=#130131,2.5.4.12=#0c0161,2.5.4.4=#0c0162", Some("SERIALNUMBER=1,TITLE=a,SN=b")),
+        (None, r"CN=a\,OU\=b\#", Some(r"CN=a\,OU=b#")),
+        (None, "CN=#0c03610962", Some(r"CN=a\09b")),
+        (None, utf16, Some("2.5.4.3=#1e020061")),
+        (Some("DEFAULT"), email, None),
+        (Some("DEFAULT"), utf16, Some(utf16)),
+        (Some("RULE:CN=a/guest/,RULE:.+/staff/"), utf16, None),
     ] {
-        assert_eq!(rfc_2253(&subject.parse().unwrap()), subject);
+        let rules = rules.map(|it| MappingRules::parse(it).unwrap()).unwrap_or_default();
+        let identity = rules.identify_subject(&subject.parse().unwrap()).unwrap();
+        assert_eq!(identity.former, want.map(Principal::user), "{subject}");
     }
 }

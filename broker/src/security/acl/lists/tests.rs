@@ -6,6 +6,10 @@ use crate::security::acl::Coded;
 
 const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::LOCALHOST);
 
+fn alice() -> Identity {
+    crate::session::Principal::user("alice").into()
+}
+
 /// Reads `allow alice read topic orders*`; the principal, the operation and the name may be `*`.
 fn line(text: &str) -> Entry {
     let [permission, principal, operation, kind, name] = text.split(' ').collect::<Vec<_>>()[..] else {
@@ -33,7 +37,7 @@ fn lists(lines: &[&str]) -> Acls {
 #[track_caller]
 fn check(lines: &[&str], operation: Operation, resource: Resource<'_>, want: bool) {
     let (kind, name) = ResourceKind::of(resource);
-    let may = lists(lines).allows("User:alice", HOST, operation, kind, name);
+    let may = lists(lines).allows(&alice(), HOST, operation, kind, name);
     assert_eq!(may, want, "{operation:?} {resource:?} with {lines:?}");
 }
 
@@ -88,7 +92,7 @@ fn a_line_can_be_about_one_address() {
     lists.insert(Entry { host, ..line("allow alice read topic orders") });
     let may = |host: &str| {
         let host = host.parse().unwrap();
-        lists.allows("User:alice", host, Operation::Read, ResourceKind::Topic, "orders")
+        lists.allows(&alice(), host, Operation::Read, ResourceKind::Topic, "orders")
     };
     assert!(may("203.0.113.3"));
     assert!(!may("203.0.113.4"));
@@ -96,8 +100,7 @@ fn a_line_can_be_about_one_address() {
 
 #[test]
 fn an_idempotent_producer_needs_one_topic_that_it_may_write_to() {
-    let may =
-        |lines: &[&str]| lists(lines).allows_any("User:alice", HOST, Operation::Write, ResourceKind::Topic);
+    let may = |lines: &[&str]| lists(lines).allows_any(&alice(), HOST, Operation::Write, ResourceKind::Topic);
     assert!(!may(&[]));
     assert!(!may(&["allow alice read topic *", "allow alice write group *"]));
     assert!(may(&["allow alice write topic orders"]));
@@ -168,7 +171,7 @@ proptest! {
         let as_told = lines.iter().all(|(line, _)| lists.entries.contains(line) != gone(line));
         prop_assert!(as_told);
         for kind in [ResourceKind::Topic, ResourceKind::Group] {
-            let may = lists.allows("User:alice", HOST, operation, kind, name);
+            let may = lists.allows(&alice(), HOST, operation, kind, name);
             prop_assert_eq!(may, stated(&left, operation, kind, name));
         }
     }
