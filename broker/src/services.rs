@@ -9,13 +9,13 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::backups::Backups;
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicError};
-use crate::config::BrokerConfig;
+use crate::config::{BrokerConfig, ConfigError};
 use crate::fetch_sessions::FetchSessions;
 use crate::groups::Groups;
 use crate::metadata::{Journal, ProducerIds};
 use crate::metrics::Metrics;
 use crate::quotas::Quotas;
-use crate::security::Security;
+use crate::security::{AuthenticationConfig, Security};
 use crate::settings::{Settings, SettingsError};
 use crate::tiering::History;
 use crate::topology::{Aliases, Topology};
@@ -87,5 +87,9 @@ impl Broker {
     #[must_use]
     pub fn is_stateless(&self) -> bool {
         !self.topics.policy.has_disk
+    }
+
+    pub(crate) fn configure_authentication(&self, config: &AuthenticationConfig) -> Result<(), ConfigError> {
+        self.security.configure(config, (!self.is_stateless()).then(|| self.config.engine.data_dir.clone()))
     }
 }

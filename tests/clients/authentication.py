@@ -4,6 +4,7 @@
 """
 
 import contextlib
+import http.client
 import json
 import os
 import socket
@@ -124,17 +125,41 @@ def rules_give_a_certificate_its_user(rig):
     assert not send(rig.mutual[1], "orders", [0], rig.certificate("/OU=Apps/CN=Alice/emailAddress=a@b"))
     bob = {**rig.certificate("/OU=Apps/CN=Bob"), **NOT_IDEMPOTENT}
     assert send(rig.mutual[1], "orders", [0], bob) == DENIED
-    assert_disconnected(rig, "/CN=alice", "no rule for the subject")
+    assert_disconnected(rig, rig.certificate("/CN=alice"), "no rule for the subject")
 
 
 def a_certificate_without_a_subject_is_not_anonymous(rig):
-    for rules, reason in [("DEFAULT", "an empty or unprintable result"), ("", "empty or unreadable subject")]:
+    for rules, reason in [("RULE:(.*)/$1/", "an empty or unprintable result"), ("", "an empty subject")]:
         rig.restart_with(f"security.principal_mapping_rules={rules}")
-        assert_disconnected(rig, "/", reason)
+        assert_disconnected(rig, rig.certificate("/"), reason)
 
 
-def assert_disconnected(rig, subject, reason):
-    producer = Producer({**CLIENT, "bootstrap.servers": rig.mutual[1], **rig.certificate(subject)})
+def acls_match_both_spellings_of_a_subject_and_denials_are_logged(rig):
+    rig.restart_with("security.principal_mapping_rules=")
+    client = {**rig.certificate("/CN=app/emailAddress=a@b"), **NOT_IDEMPOTENT}
+    principal = "User:1.2.840.113549.1.9.1=#1603614062,CN=app"
+    rig.ask("acl", "add", "User:EMAIL=a@b,CN=app", "--allow=write", "--topic=orders")
+    assert not send(rig.mutual[1], "orders", [0], client)
+    as_bob = {**client, **rig.oidc("bob"), "security.protocol": "SASL_SSL"}
+    assert send(rig.mutual[1], "orders", [0], as_bob) == DENIED
+    assert not rig.error_with(rig.issuer.token("lister"))
+    rig.ask("acl", "add", principal, "--deny=write", "--topic=orders")
+    assert send(rig.mutual[1], "orders", [0], client) == DENIED
+    rig.await_log(f'principal={principal} host=127.0.0.1 operation=Write resource=Topic name="orders"')
+    assert "lister" not in rig.log(1).read_text()
+
+
+def a_certificate_of_version_1_is_refused_with_the_reason(rig):
+    client, reason = rig.certificate("/CN=old"), "X.509 version 1 is not supported"
+    rig.issuer.lower_version("client")
+    assert_disconnected(rig, client, reason)
+    done = rig.attempt("serve", *rig.settings(4), "--set=cluster.enabled=false",
+                       "--set=listeners.2.tls.certificate=client.pem", "--set=listeners.2.tls.key=client.key")
+    assert done.returncode and reason in done.stderr, done.stderr
+
+
+def assert_disconnected(rig, client, reason):
+    producer = Producer({**CLIENT, "bootstrap.servers": rig.mutual[1], **client})
     producer.produce("orders", b"refused")
     rig.await_log(reason)
     assert producer.flush(0) == 1
@@ -173,16 +198,31 @@ def keys_rotate_and_outlast_an_outage(rig):
     rig.restart_with("security.oauth.jwks_ca=")
     rig.await_log("UnknownIssuer")
     issuer.fault = 200, {"keys": [], "padding": "x" * (1 << 20)}
-    rig.restart_with(f"security.oauth.jwks_url={issuer.http}/keys")
+    admin, token_file = free_address(), rig.folder / "jwks-token"
+    settings = [f"security.oauth.jwks_url={issuer.http}/keys", f"security.oauth.jwks_token_file={token_file}",
+                "admin.enabled=true", f"admin.address={admin}"]
+
+    def readiness():
+        with contextlib.closing(http.client.HTTPConnection(admin, timeout=TIMEOUT_SECONDS)) as connection:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().read().decode()
+    token_file.write_text("first\n")
+    rig.restart_with(*settings)
     rig.await_log("over the limit")
+    until("the reason in /readyz", lambda: "no signing key" in readiness())
+    token_file.write_text("renewed\n")
     issuer.fault = None
     assert not rig.error_with(issuer.token("alice"))
     issuer.keys.clear()
     for algorithm in algorithms:
         issuer.add_key(algorithm)
     assert not rig.error_with(issuer.token("alice", "ES256"))
+    assert issuer.authorization == "Bearer renewed"
     issuer.fault = 503, {"keys": []}
     assert "cannot fetch" in rig.error_with(issuer.token("alice"))
+    until("the saved keys", lambda: "PS512" in (rig.data(1) / "issuer-keys.json").read_text())
+    rig.restart_with(*settings)
+    until("readiness", lambda: readiness().startswith("ready"))
     for algorithm in algorithms:
         assert not rig.error_with(issuer.token("alice", algorithm)), algorithm
 
@@ -240,11 +280,13 @@ SUITES = [
            kafka_python_signs_in_with_a_large_token,
            a_client_learns_why_its_token_is_rejected,
            rules_give_a_certificate_its_user,
+           a_certificate_of_version_1_is_refused_with_the_reason,
            invalid_settings_stop_the_start,
            a_cluster_authorizes_tokens_and_certificates_on_every_node], Rig.set_up),
     Suite([librdkafka_reauthenticates_on_the_same_connection,
            after_its_token_expires_a_client_may_only_reauthenticate,
            a_certificate_without_a_subject_is_not_anonymous,
+           acls_match_both_spellings_of_a_subject_and_denials_are_logged,
            keys_rotate_and_outlast_an_outage], Rig.set_up),
 ]
 

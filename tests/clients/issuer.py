@@ -23,6 +23,8 @@ class Issuer:
         self.folder, self.keys = folder, []
         #: A status and a body to send instead of the keys.
         self.fault = None
+        #: That header of the last request for the keys.
+        self.authorization = None
         self.certify("root", "/CN=root")
         self.certify("server", "/CN=server")
         self.add_key("RS256")
@@ -39,6 +41,12 @@ class Issuer:
                 "-addext subjectAltName=IP:127.0.0.1")
         self.openssl(f"req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout {name}.key "
                      f"-out {name}.pem {leaf if name != 'root' else ''} -subj", subject)
+
+    def lower_version(self, name):
+        """Marks a certificate as X.509 version 1, which not every OpenSSL can issue."""
+        file, field = self.folder / f"{name}.pem", bytes.fromhex("a0030201")
+        der = ssl.PEM_cert_to_DER_cert(file.read_text())
+        file.write_text(ssl.DER_cert_to_PEM_cert(der.replace(field + b"\2", field + b"\0", 1)))
 
     def add_key(self, algorithm):
         """Publishes a key whose id is the algorithm's name."""
@@ -79,6 +87,7 @@ class Issuer:
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
+        self.server.issuer.authorization = self.headers["Authorization"]
         self.respond(*(self.server.issuer.fault or (200, {"keys": self.server.issuer.keys})))
 
     def do_POST(self):

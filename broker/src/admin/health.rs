@@ -60,6 +60,7 @@ fn check(stage: &Stage) -> Result<(), Unavailable> {
         return Err(Unavailable::Unhealthy);
     }
     broker.topology.node().map_or(Ok(()), |node| node.check_ready()).map_err(Unavailable::Joining)?;
+    broker.security.check_ready().map_err(Unavailable::Joining)?;
     if broker.topology.is_isolated() { Err(Unavailable::Isolated) } else { Ok(()) }
 }
 

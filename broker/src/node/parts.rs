@@ -89,7 +89,7 @@ impl Parts {
         broker.backups.set_directory(options.backup_dir);
         broker.groups.configure(options.consumer_groups);
         broker.transactions.configure(options.transactions);
-        options.authentication.iter().try_for_each(|config| broker.security.configure(config))?;
+        options.authentication.iter().try_for_each(|config| broker.configure_authentication(config))?;
         Ok(broker)
     }
 }

@@ -102,7 +102,7 @@ impl Running {
     /// # Errors
     /// [`ConfigError`]. An unreachable issuer is not an error.
     pub fn configure_authentication(&self, config: &AuthenticationConfig) -> Result<(), ConfigError> {
-        self.broker.security.configure(config)
+        self.broker.configure_authentication(config)
     }
 
     /// Sets the timing of groups that use the consumer protocol.

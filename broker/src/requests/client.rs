@@ -295,6 +295,9 @@ async fn log_in(login: Arc<Login>, request: Request, timed: Timed) -> Answer {
         _ => return Answer { close: Some(format!("{key:?} is not a SASL request")), ..Answer::default() },
     };
     timed.end(&response);
+    if let Some(reason) = login.outage() {
+        return Answer { close: Some(reason.to_owned()), ..Answer::default() };
+    }
     let mut answer = match protocol::encode(correlation_id, key, version, &response) {
         Ok(frame) => Answer { pieces: vec![frame], ..Answer::default() },
         Err(error) => room::broken(&error),

@@ -20,7 +20,7 @@ use super::credential::{Credential, ITERATIONS_DEFAULT};
 use super::exchange::{Exchange, Step};
 use super::hash::Hash;
 use super::mapping::MappingRules;
-use super::oauth::Validator;
+use super::oauth::{ISSUER_KEYS, Storage, Validator};
 use super::users::{User, Users};
 use crate::config::{ConfigError, FirstUser, SecurityConfig};
 use crate::metadata::{Change, Found, Initialize, Journal, JournalError, View};
@@ -97,7 +97,7 @@ impl Security {
             password_checks: Arc::new(Semaphore::new(PASSWORD_CHECKS_MAX)),
             authentication: OnceLock::new(),
         });
-        security.apply(&journal.adopt(found, &[USERS, ACLS, SECRET]))?;
+        security.apply(&journal.adopt(found, &[USERS, ACLS, SECRET, ISSUER_KEYS]))?;
         journal.subscribe(&security);
         Ok(security)
     }
@@ -119,12 +119,26 @@ impl Security {
         Ok(())
     }
 
-    /// Enables tokens and mapping rules.
-    pub(crate) fn configure(&self, config: &AuthenticationConfig) -> Result<(), ConfigError> {
+    /// Enables tokens and mapping rules. A stateless broker has no `data_dir`.
+    pub(crate) fn configure(
+        &self,
+        config: &AuthenticationConfig,
+        data_dir: Option<PathBuf>,
+    ) -> Result<(), ConfigError> {
         config.validate()?;
-        let (rules, tokens) = (config.mapping_rules()?, Validator::start(&config.oauth)?.map(Arc::new));
+        let storage = data_dir.map_or_else(|| Storage::Metadata(self.journal.clone()), Storage::Directory);
+        let (rules, tokens) =
+            (config.mapping_rules()?, Validator::start(&config.oauth, storage)?.map(Arc::new));
         let set = self.authentication.set(Authentication { rules, tokens });
         set.map_err(|_| ConfigError::new("security", "...", "authentication can be configured only once"))
+    }
+
+    /// Fails while no client can log in with a token, which must hold up a rolling restart.
+    pub(crate) fn check_ready(&self) -> Result<(), String> {
+        match self.tokens().is_none_or(|tokens| tokens.has_keys()) {
+            true => Ok(()),
+            false => Err("the broker has no signing key from security.oauth.jwks_url".to_owned()),
+        }
     }
 
     pub(super) fn tokens(&self) -> Option<&Arc<Validator>> {

@@ -28,6 +28,8 @@ pub struct OAuthConfig {
     pub jwks_url: Option<String>,
     /// A PEM file with CA certificates to trust for that URL, besides the system's.
     pub jwks_ca: Option<PathBuf>,
+    /// A file with a bearer token to send to that URL. It is read for each request.
+    pub jwks_token_file: Option<PathBuf>,
     /// How often the keys are fetched, ms.
     pub jwks_refresh_ms: u64,
     /// The claim `iss`. It is required, because some providers sign for all their tenants with the same keys.
@@ -45,6 +47,7 @@ impl Default for OAuthConfig {
         OAuthConfig {
             jwks_url: None,
             jwks_ca: None,
+            jwks_token_file: None,
             jwks_refresh_ms: 300_000,
             issuer: None,
             audience: Vec::new(),
@@ -54,7 +57,7 @@ impl Default for OAuthConfig {
     }
 }
 
-/// The shortest time between two fetches of the keys. Any client can cause one with an unknown key id.
+/// The shortest time between two fetches of the keys. Any client can cause one with a made-up token.
 pub(super) const FETCH_INTERVAL_MIN_MS: u64 = 5000;
 
 /// Where the issuer's keys are.

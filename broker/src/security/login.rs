@@ -122,6 +122,11 @@ impl Login {
         self.state().refused
     }
 
+    /// Why the broker could not check the client's token. The connection then ends without a response.
+    pub(crate) fn outage(&self) -> Option<&'static str> {
+        self.state().rejection.filter(|reason| *reason == oauth::UNAVAILABLE)
+    }
+
     pub(crate) fn has_expired(&self, now: Instant) -> bool {
         self.state().has_expired(now)
     }
@@ -181,6 +186,10 @@ impl Login {
                     Ok((principal, left)) => {
                         lifetime = Some(lifetime.map_or(left, |limit| limit.min(left)));
                         Step::Authenticated(principal, Vec::new())
+                    }
+                    Err(oauth::UNAVAILABLE) => {
+                        self.state().rejection = Some(oauth::UNAVAILABLE);
+                        Step::Refused(oauth::UNAVAILABLE)
                     }
                     Err(reason) => {
                         tracing::info!(peer = %self.peer.address, reason, "authentication failed");

@@ -30,6 +30,9 @@ fn hint(error: &ClientError) -> Option<&'static str> {
         ClientError::Connect { .. } | ClientError::Address(_) => {
             "check the address in --broker or THALWEG_BROKER; `thalweg serve` starts a broker"
         }
+        ClientError::Closed { api, .. } if api == "SaslAuthenticate" => {
+            "see the broker's log: it ends a login with a token if it cannot fetch the issuer's keys"
+        }
         ClientError::Closed { .. } | ClientError::Malformed { .. } => {
             "the listener may require TLS (--tls, or --ca with its CA certificate) or authentication (--user)"
         }

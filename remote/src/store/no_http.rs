@@ -15,4 +15,16 @@ impl Download {
     pub async fn get(&self, _bytes_max: usize) -> Result<Vec<u8>, String> {
         match *self {}
     }
+
+    /// Cannot be called.
+    #[must_use]
+    pub fn is_exposed(&self) -> bool {
+        match *self {}
+    }
+
+    /// # Errors
+    /// Never, because it cannot be called.
+    pub async fn get_with_token(&self, _token: Option<&str>, _bytes_max: usize) -> Result<Vec<u8>, String> {
+        match *self {}
+    }
 }

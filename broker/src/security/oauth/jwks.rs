@@ -7,6 +7,8 @@ use serde_json::Value;
 
 /// 2048 bits, which RFC 7518 requires, to 8192.
 const MODULUS_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
+/// Enough to restore a key. A local file may also have its private part, which must not be copied.
+const PUBLIC_FIELDS: [&str; 8] = ["alg", "crv", "e", "kid", "kty", "n", "x", "y"];
 
 /// A public key that verifies signatures.
 #[derive(Clone)]
@@ -14,13 +16,23 @@ pub(super) struct Key {
     pub(super) id: Option<String>,
     pub(super) public: DecodingKey,
     algorithms: Vec<Algorithm>,
+    /// The [`PUBLIC_FIELDS`] that it was parsed from.
+    pub(super) jwk: Value,
+}
+
+impl PartialEq for Key {
+    fn eq(&self, other: &Key) -> bool {
+        self.jwk == other.jwk
+    }
+}
+
+pub(super) fn parse(document: &[u8]) -> Result<Vec<Key>, String> {
+    let document = document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(document);
+    keys_of(&serde_json::from_slice(document).map_err(|error| format!("the document is not JSON: {error}"))?)
 }
 
 /// Skips the keys that cannot verify a token: issuers also publish encryption keys and newer key types.
-pub(super) fn parse(document: &[u8]) -> Result<Vec<Key>, String> {
-    let document = document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(document);
-    let set: Value =
-        serde_json::from_slice(document).map_err(|error| format!("the document is not JSON: {error}"))?;
+pub(super) fn keys_of(set: &Value) -> Result<Vec<Key>, String> {
     match (set["keys"].as_array(), set["jwks_uri"].is_string()) {
         (Some(keys), _) => Ok(keys.iter().filter_map(Key::parse).collect()),
         (None, true) => Err("this is the issuer's discovery document: use its `jwks_uri`".to_owned()),
@@ -50,7 +62,8 @@ impl Key {
         if let Some(name) = text("alg") {
             algorithms = vec![name.parse::<Algorithm>().ok().filter(|it| algorithms.contains(it))?];
         }
-        Some(Key { id: text("kid").map(str::to_owned), public, algorithms })
+        let jwk = PUBLIC_FIELDS.into_iter().filter_map(|name| Some((name, text(name)?))).collect();
+        Some(Key { id: text("kid").map(str::to_owned), public, algorithms, jwk })
     }
 
     /// Whether this key may have signed a token with that header.

@@ -5,9 +5,13 @@
 mod jwks;
 mod message;
 mod refresh;
+mod saved;
+mod source;
 #[cfg(test)]
 mod tests;
 mod validator;
 
 pub(super) use message::{ERROR_CHALLENGE, FRAME_BYTES_MAX};
+pub(super) use refresh::UNAVAILABLE;
+pub(super) use saved::{ISSUER_KEYS, Storage};
 pub(super) use validator::Validator;

@@ -1,24 +1,21 @@
-//! Keeps the issuer's keys current. One task fetches them, and only a token with an unknown key waits for it.
+//! Keeps the issuer's keys current. One task fetches them, and only a token that they cannot verify waits.
 
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
 use jsonwebtoken::Header;
-use thalweg_remote::store::Download;
-use thalweg_remote::threads::spawn_blocking;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::jwks::{self, Key};
-use crate::config::ConfigError;
-use crate::security::config::{FETCH_INTERVAL_MIN_MS, Location, invalid};
+use super::saved::SavedKeys;
+use super::source::Fetch;
+use crate::security::config::FETCH_INTERVAL_MIN_MS;
 
-const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+/// The token may be valid, so the client must get no authentication error, which it would treat as fatal.
+pub(crate) const UNAVAILABLE: &str = "the broker cannot fetch the token issuer's keys";
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_INTERVAL_MIN: Duration = Duration::from_millis(FETCH_INTERVAL_MIN_MS);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -27,37 +24,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) const WAIT_MAX: Duration = FETCH_INTERVAL_MIN.saturating_add(FETCH_TIMEOUT);
 /// Bounds the work for a token without a key id.
 const CANDIDATES_MAX: usize = 4;
-
-/// Reads the JWKS document once.
-pub(super) type Fetch = Box<dyn Fn() -> BoxFuture<'static, Result<Vec<u8>, String>> + Send + Sync>;
-
-pub(super) fn fetch_from(location: Location<'_>, ca: Option<&Path>) -> Result<Fetch, ConfigError> {
-    match location {
-        Location::File(path) => Ok(Box::new(move || {
-            let path = path.clone();
-            spawn_blocking(move || read(&path).map_err(|error| format!("{}: {error}", path.display())))
-                .map(|done| done.unwrap_or_else(|error| Err(error.to_string())))
-                .boxed()
-        })),
-        Location::Http(url) => {
-            let ca = ca.map(Path::to_string_lossy);
-            let download = Download::new(url, ca.as_deref().map(|file| ("security.oauth.jwks_ca", file)));
-            let download = Arc::new(download.map_err(|reason| invalid("jwks_url", url, &reason))?);
-            Ok(Box::new(move || {
-                let download = download.clone();
-                async move { download.get(DOCUMENT_BYTES_MAX).await }.boxed()
-            }))
-        }
-    }
-}
-
-fn read(path: &Path) -> io::Result<Vec<u8>> {
-    let metadata = path.metadata()?;
-    if !metadata.is_file() || metadata.len() > DOCUMENT_BYTES_MAX as u64 {
-        return Err(io::Error::other(format!("not a regular file of at most {DOCUMENT_BYTES_MAX} bytes")));
-    }
-    std::fs::read(path)
-}
 
 /// The issuer's keys. Dropping it ends the task that fetches them.
 pub(super) struct KeyCache {
@@ -75,34 +41,42 @@ struct State {
 }
 
 impl KeyCache {
-    pub(super) fn start(fetch: Fetch, interval: Duration) -> KeyCache {
+    pub(super) fn start(fetch: Fetch, saved: SavedKeys, interval: Duration) -> KeyCache {
         let (sender, state) = watch::channel(State::default());
         let wanted = Arc::new(Notify::new());
-        KeyCache {
-            state,
-            wanted: wanted.clone(),
-            task: tokio::spawn(refresh(fetch, interval, sender, wanted)),
-        }
+        let (requests, changes) = (wanted.clone(), state.clone());
+        let task = tokio::spawn(async move {
+            let known = saved.load().await;
+            let fallback = known.clone().unwrap_or_default();
+            tokio::join!(refresh(fetch, fallback, interval, sender, requests), save(saved, known, changes));
+        });
+        KeyCache { state, wanted, task }
     }
 
-    /// The keys that may have signed a token: at least one.
-    pub(super) async fn find(&self, header: &Header) -> Result<Vec<Key>, &'static str> {
-        let has_key = |state: &State| state.keys.iter().any(|key| key.fits(header));
+    pub(super) fn is_empty(&self) -> bool {
+        self.state.borrow().keys.is_empty()
+    }
+
+    /// The keys that may have signed a token: at least one. `failed` is an earlier result that did not verify
+    /// it, or empty. Some issuers replace a key and keep its id.
+    pub(super) async fn find(&self, header: &Header, failed: &[Key]) -> Result<Vec<Key>, &'static str> {
+        let candidates = |state: &State| {
+            let keys = state.keys.iter().filter(|key| key.fits(header)).take(CANDIDATES_MAX);
+            Some(Vec::from_iter(keys.cloned())).filter(|keys| keys.iter().any(|key| !failed.contains(key)))
+        };
         let asked = Some(Instant::now());
-        if !has_key(&self.state.borrow()) {
-            self.wanted.notify_one();
-            // A fetch that started earlier may have missed the key.
-            let mut state = self.state.clone();
-            drop(timeout(WAIT_MAX, state.wait_for(|state| has_key(state) || state.started >= asked)).await);
+        if let Some(keys) = candidates(&self.state.borrow()) {
+            return Ok(keys);
         }
-        let state = self.state.borrow();
-        if has_key(&state) {
-            Ok(state.keys.iter().filter(|key| key.fits(header)).take(CANDIDATES_MAX).cloned().collect())
-        } else if state.succeeded && state.started >= asked {
-            Err("the issuer publishes no signing key for the token's key id and algorithm")
-        } else {
-            Err("the token's key is unknown, and the broker cannot fetch the issuer's keys")
-        }
+        self.wanted.notify_one();
+        // A fetch that started earlier may have missed the key.
+        let mut state = self.state.clone();
+        drop(timeout(WAIT_MAX, state.wait_for(|it| it.started >= asked || candidates(it).is_some())).await);
+        let state = state.borrow();
+        candidates(&state).ok_or(match state.succeeded && state.started >= asked && !state.keys.is_empty() {
+            true => "the issuer publishes no signing key for the token's key id and algorithm",
+            false => UNAVAILABLE,
+        })
     }
 }
 
@@ -112,7 +86,14 @@ impl Drop for KeyCache {
     }
 }
 
-async fn refresh(fetch: Fetch, interval: Duration, state: watch::Sender<State>, wanted: Arc<Notify>) {
+/// The keys of an earlier run apply only if the first fetch fails: the issuer may have withdrawn them.
+async fn refresh(
+    fetch: Fetch,
+    mut fallback: Vec<Key>,
+    interval: Duration,
+    state: watch::Sender<State>,
+    wanted: Arc<Notify>,
+) {
     loop {
         // This fetch serves every request so far.
         let _ = wanted.notified().now_or_never();
@@ -122,8 +103,11 @@ async fn refresh(fetch: Fetch, interval: Duration, state: watch::Sender<State>, 
             Err(_) => Err(format!("timed out after {FETCH_TIMEOUT:?}")),
         };
         let next = if keys.is_ok() { interval } else { interval.min(RETRY_INTERVAL) };
-        log(&state.borrow(), &keys);
         state.send_modify(|state| {
+            if state.started.is_none() {
+                state.keys = std::mem::take(&mut fallback);
+            }
+            log(state, &keys);
             (state.started, state.succeeded) = (Some(started), keys.is_ok());
             if let Ok(keys) = keys {
                 state.keys = keys;
@@ -131,6 +115,19 @@ async fn refresh(fetch: Fetch, interval: Duration, state: watch::Sender<State>, 
         });
         sleep(FETCH_INTERVAL_MIN).await;
         let _ = timeout(next.saturating_sub(FETCH_INTERVAL_MIN), wanted.notified()).await;
+    }
+}
+
+/// Runs beside the fetches, so that a slow disk or store delays none. It retries after each fetch.
+async fn save(saved: SavedKeys, mut known: Option<Vec<Key>>, mut state: watch::Receiver<State>) {
+    while state.changed().await.is_ok() {
+        let keys = Some(state.borrow_and_update()).filter(|it| it.succeeded).map(|it| it.keys.clone());
+        let Some(keys) = keys.filter(|keys| Some(keys) != known.as_ref()) else { continue };
+        let result = saved.save(&keys).await;
+        if let Err(error) = &result {
+            tracing::warn!(%error, "could not save the token issuer's keys for a restart; will retry");
+        }
+        known = result.is_ok().then_some(keys);
     }
 }
 
@@ -142,9 +139,9 @@ fn log(before: &State, fetched: &Result<Vec<Key>, String>) {
             tracing::warn!(?error, known_keys, "could not fetch security.oauth.jwks_url; will retry");
         }
         Ok(keys) if keys.is_empty() => {
-            tracing::warn!("security.oauth.jwks_url has no supported signing key: all tokens are rejected");
+            tracing::warn!("security.oauth.jwks_url has no supported signing key: no token is accepted");
         }
-        Ok(keys) if before.succeeded && ids(keys) == ids(&before.keys) => {}
+        Ok(keys) if before.succeeded && *keys == before.keys => {}
         Ok(keys) => tracing::info!(ids = ?ids(keys), "loaded the token issuer's keys"),
     }
 }

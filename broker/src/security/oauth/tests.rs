@@ -11,9 +11,11 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::message::ClientFirst;
-use super::refresh::{Fetch, KeyCache, WAIT_MAX};
+use super::refresh::{KeyCache, WAIT_MAX};
+use super::saved::SavedKeys;
+use super::source::Fetch;
 use super::validator::lifetime;
-use super::{ERROR_CHALLENGE, Validator, jwks};
+use super::{ERROR_CHALLENGE, Storage, UNAVAILABLE, Validator, jwks};
 use crate::clock::now_ms;
 use crate::config::SecurityConfig;
 use crate::security::authority::tests::run;
@@ -67,10 +69,17 @@ impl Issuer {
         format!("n,,\x01auth=Bearer {signed}.{}\x01\x01", encode(self.key.sign(signed.as_bytes()).unwrap()))
     }
 
+    fn validator(&self) -> Validator {
+        Validator::start(&self.config, Storage::Directory(self.dir.path().into())).unwrap().unwrap()
+    }
+
+    fn publish(&self, document: &Value) {
+        std::fs::write(self.dir.path().join("the keys"), document.to_string()).unwrap();
+    }
+
     /// The principal or the reason for the rejection must contain `want`.
     async fn check(&self, message: &str, want: &str) {
-        let validator = Validator::start(&self.config).unwrap().unwrap();
-        let found = format!("{:?}", validator.authenticate(message.as_bytes()).await);
+        let found = format!("{:?}", self.validator().authenticate(message.as_bytes()).await);
         assert!(found.contains(want), "{want} in {found}");
     }
 }
@@ -178,11 +187,13 @@ async fn keys_rotate_at_a_limited_rate_and_outlast_an_outage() {
             id => ready(Ok(json!({"keys": [jwk(id, &[1; 32])]}).to_string().into_bytes())).boxed(),
         }
     });
-    let cache = KeyCache::start(fetch, HOUR);
+    let dir = tempfile::tempdir().unwrap();
+    let saved = SavedKeys::new(Storage::Directory(dir.path().into()), &OAuthConfig::default());
+    let cache = KeyCache::start(fetch, saved, HOUR);
     let publish = |id: &'static str| *issuer.lock().unwrap() = (id, 0);
     let fetches = || issuer.lock().unwrap().1;
     let find = async |id: &str| {
-        cache.find(&Header { kid: Some(id.into()), ..Header::new(Algorithm::EdDSA) }).await.map(drop)
+        cache.find(&Header { kid: Some(id.into()), ..Header::new(Algorithm::EdDSA) }, &[]).await.map(drop)
     };
     assert_eq!(find("a").await, Ok(()));
 
@@ -222,7 +233,10 @@ fn a_session_ends_with_its_token_unless_the_same_user_renews_it() {
         };
         assert!(connect(true).begin("OAUTHBEARER", false).is_err(), "it is not configured");
         security
-            .configure(&AuthenticationConfig { oauth: issuer.config.clone(), ..Default::default() })
+            .configure(
+                &AuthenticationConfig { oauth: issuer.config.clone(), ..Default::default() },
+                Some(dir.path().into()),
+            )
             .unwrap();
         assert!(connect(false).begin("OAUTHBEARER", false).is_err(), "a remote client needs TLS");
 
@@ -245,4 +259,68 @@ fn a_session_ends_with_its_token_unless_the_same_user_renews_it() {
         assert_eq!(login.token("\x01".into(), now).await, Step::Refused("the token has expired"));
         assert!(login.is_refused());
     });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_key_under_a_known_id_is_fetched_at_a_limited_rate() {
+    let (issuer, other) = (Issuer::new(), Issuer::new());
+    let [old, new] = [&issuer, &other].map(|it| it.message(&json!({}), &json!({})));
+    let (validator, began) = (issuer.validator(), tokio::time::Instant::now());
+    assert!(validator.authenticate(old.as_bytes()).await.is_ok());
+    sleep(Duration::from_secs(1)).await;
+    issuer.publish(&json!({"keys": [jwk("new", other.key.public_key_raw())]}));
+    assert!(validator.authenticate(new.as_bytes()).await.is_ok());
+    assert_eq!(began.elapsed().as_secs(), 5);
+    assert_eq!(validator.authenticate(old.as_bytes()).await, Err("the token's signature is invalid"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn saved_keys_apply_only_while_their_own_issuer_is_down() {
+    let mut issuer = Issuer::new();
+    let (up, down) = (json!({"keys": [jwk("new", issuer.key.public_key_raw())]}), json!("down"));
+    let restart = async |issuer: &Issuer, document: &Value| {
+        issuer.publish(document);
+        let validator = issuer.validator();
+        let result = validator.authenticate(issuer.message(&json!({}), &json!({})).as_bytes()).await;
+        sleep(WAIT_MAX).await;
+        assert_eq!(validator.has_keys(), result.is_ok());
+        result.err()
+    };
+    let withdrawn = json!({"keys": []});
+    for (document, works) in
+        [(&down, false), (&up, true), (&down, true), (&withdrawn, false), (&down, false), (&up, true)]
+    {
+        assert_eq!(restart(&issuer, document).await, (!works).then_some(UNAVAILABLE));
+    }
+    let url = issuer.config.jwks_url.replace(format!("file:{}/other", issuer.dir.path().display()));
+    assert_eq!(restart(&issuer, &down).await, Some(UNAVAILABLE));
+    issuer.config.jwks_url = url;
+    assert_eq!(restart(&issuer, &down).await, None);
+
+    // The file is corrupt, and cannot be replaced for a while.
+    let file = issuer.dir.path().join("issuer-keys.json");
+    std::fs::write(&file, "{").unwrap();
+    std::fs::create_dir(file.with_extension("new")).unwrap();
+    assert_eq!(restart(&issuer, &down).await, Some(UNAVAILABLE));
+    assert_eq!(restart(&issuer, &up).await, None);
+    let validator = issuer.validator();
+    sleep(WAIT_MAX).await;
+    std::fs::remove_dir(file.with_extension("new")).unwrap();
+    sleep(HOUR).await;
+    drop(validator);
+    assert_eq!(restart(&issuer, &down).await, None);
+}
+
+#[tokio::test]
+async fn saved_keys_have_the_golden_bytes_and_no_private_part() {
+    let dir = tempfile::tempdir().unwrap();
+    let (issuer, jwks_url) = (Some("issuer".into()), Some("file:///keys".into()));
+    let config = OAuthConfig { issuer, jwks_url, ..OAuthConfig::default() };
+    let saved = SavedKeys::new(Storage::Directory(dir.path().into()), &config);
+    let keys =
+        jwks::keys_of(&json!({"keys": [changed(jwk("a", &[1; 32]), &json!({"d": "private"}))]})).unwrap();
+    saved.save(&keys).await.unwrap();
+    let written = std::fs::read_to_string(dir.path().join("issuer-keys.json")).unwrap();
+    assert_eq!(written, include_str!("../../../tests/golden/issuer-keys.json").trim_end());
+    assert!(saved.load().await == Some(keys));
 }

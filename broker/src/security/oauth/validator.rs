@@ -11,7 +11,9 @@ use tokio::sync::Semaphore;
 
 use super::jwks::Key;
 use super::message::ClientFirst;
-use super::refresh::{KeyCache, fetch_from};
+use super::refresh::KeyCache;
+use super::saved::{SavedKeys, Storage};
+use super::source::fetch_from;
 use crate::clock::now_ms;
 use crate::config::ConfigError;
 use crate::security::config::OAuthConfig;
@@ -23,6 +25,7 @@ const VERIFICATIONS_MAX: usize = 2;
 const LIFETIME_MS_MAX: f64 = i32::MAX as f64;
 
 const MALFORMED: &str = "the token is not a JWT that is signed with RSA, ES256, ES384 or EdDSA";
+const WRONG_SIGNATURE: &str = "the token's signature is invalid";
 const WRONG_ISSUER: &str = "the token's `iss` claim does not match security.oauth.issuer";
 const WRONG_AUDIENCE: &str = "the token's `aud` claim does not match security.oauth.audience";
 
@@ -35,16 +38,20 @@ pub(crate) struct Validator {
 
 impl Validator {
     /// Starts to fetch the keys in the background. Returns `None` if no issuer is configured.
-    pub(crate) fn start(config: &OAuthConfig) -> Result<Option<Validator>, ConfigError> {
+    pub(crate) fn start(config: &OAuthConfig, storage: Storage) -> Result<Option<Validator>, ConfigError> {
         let Some(location) = config.location()? else { return Ok(None) };
-        let fetch = fetch_from(location, config.jwks_ca.as_deref())?;
+        let fetch = fetch_from(location, config)?;
         // The library would panic in a program that enables both of its backends and has chosen neither.
         if CryptoProvider::try_get_default().is_none() {
             let _ = rust_crypto::DEFAULT_PROVIDER.install_default();
         }
         Ok(Some(Validator {
             config: config.clone(),
-            keys: KeyCache::start(fetch, Duration::from_millis(config.jwks_refresh_ms)),
+            keys: KeyCache::start(
+                fetch,
+                SavedKeys::new(storage, config),
+                Duration::from_millis(config.jwks_refresh_ms),
+            ),
             verifications: Arc::new(Semaphore::new(VERIFICATIONS_MAX)),
         }))
     }
@@ -54,14 +61,14 @@ impl Validator {
         let ClientFirst { authorization_id, token } = ClientFirst::parse(message)?;
         let header = jsonwebtoken::decode_header(&token).ok();
         let header = header.filter(|it| it.alg.family() != AlgorithmFamily::Hmac).ok_or(MALFORMED)?;
-        let keys = self.keys.find(&header).await?;
-        let validation = self.validation(header.alg);
-        let permit = self.verifications.clone().acquire_owned().await;
-        let verifying = thalweg_remote::threads::spawn_blocking(move || {
-            let _permit = permit;
-            verify(&token, &keys, &validation)
-        });
-        let claims = verifying.await.map_err(|_| "the broker could not verify the token")??;
+        let keys = self.keys.find(&header, &[]).await?;
+        let claims = match self.verify(&token, header.alg, keys.clone()).await {
+            Err(WRONG_SIGNATURE) => {
+                let keys = self.keys.find(&header, &keys).await.map_err(|_| WRONG_SIGNATURE)?;
+                self.verify(&token, header.alg, keys).await?
+            }
+            verified => verified?,
+        };
         let lifetime = lifetime(&claims, now_ms(), self.config.clock_skew_ms)?;
         let name = claims[&self.config.principal_claim].as_str().filter(|name| is_user_name(name));
         let name =
@@ -70,6 +77,20 @@ impl Validator {
             return Err("the authorization id must be empty or equal to the user name");
         }
         Ok((Principal::user(name), lifetime))
+    }
+
+    pub(crate) fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    async fn verify(&self, token: &str, algorithm: Algorithm, keys: Vec<Key>) -> Result<Value, &'static str> {
+        let permit = self.verifications.clone().acquire_owned().await;
+        let (token, validation) = (token.to_owned(), self.validation(algorithm));
+        let verifying = thalweg_remote::threads::spawn_blocking(move || {
+            let _permit = permit;
+            verify(&token, &keys, &validation)
+        });
+        verifying.await.map_err(|_| "the broker could not verify the token")?
     }
 
     fn validation(&self, algorithm: Algorithm) -> Validation {
@@ -101,7 +122,7 @@ fn verify(token: &str, keys: &[Key], validation: &Validation) -> Result<Value, &
             _ => MALFORMED,
         });
     }
-    Err("the token's signature is invalid")
+    Err(WRONG_SIGNATURE)
 }
 
 /// How long a token remains valid. It is at least 1 ms, because a session lifetime of 0 means no limit.

@@ -8,6 +8,7 @@ mod fetch_sessions;
 mod follower_reads;
 mod full_disks;
 mod half_dead;
+mod issuer_keys;
 mod kafka_tools;
 mod large_records;
 mod life_cycle;

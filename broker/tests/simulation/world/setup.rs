@@ -6,6 +6,7 @@ use thalweg::MaintenanceConfig;
 use thalweg_broker::broker::{BrokerOptions, Deployment, Running};
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
 use thalweg_broker::groups::ConsumerGroupsConfig;
+use thalweg_broker::security::AuthenticationConfig;
 use thalweg_broker::topics::Settings;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::Member;
@@ -32,6 +33,7 @@ pub(crate) struct Setup {
     /// Whether nodes announce their names instead of their IP addresses.
     pub has_names: bool,
     pub broker: BrokerConfig,
+    pub authentication: AuthenticationConfig,
     pub topic_defaults: Settings,
     pub cluster: ClusterConfig,
     pub groups: ConsumerGroupsConfig,
@@ -56,6 +58,7 @@ impl Setup {
             seeds: 0,
             has_names: false,
             broker,
+            authentication: AuthenticationConfig::default(),
             topic_defaults,
             cluster,
             groups,
@@ -109,6 +112,7 @@ impl Setup {
         };
         options.topic_defaults = self.topic_defaults;
         (options.consumer_groups, options.maintenance) = (self.groups, self.maintenance);
+        options.authentication = Some(self.authentication);
         Running::launch(options).await.map_err(explain)
     }
 }

@@ -1,5 +1,7 @@
 //! Small documents over HTTP, with the CA certificates and proxies that object stores use.
 
+use std::net::IpAddr;
+
 use reqwest::{Client, Url, header};
 
 use super::client::{Clients, describe};
@@ -29,8 +31,27 @@ impl Download {
     /// # Errors
     /// There is no successful response of at most `bytes_max` bytes.
     pub async fn get(&self, bytes_max: usize) -> Result<Vec<u8>, String> {
+        self.get_with_token(None, bytes_max).await
+    }
+
+    /// Whether requests leave this machine unencrypted.
+    #[must_use]
+    pub fn is_exposed(&self) -> bool {
+        let host = self.url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+        let is_loopback = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
+        self.url.scheme() != "https" && !is_loopback
+    }
+
+    /// As [`get`](Self::get), with a bearer token if there is one.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub async fn get_with_token(&self, token: Option<&str>, bytes_max: usize) -> Result<Vec<u8>, String> {
         // Web application firewalls reject requests without a user agent.
-        let request = self.client.get(self.url.clone()).header(header::USER_AGENT, "thalweg");
+        let mut request = self.client.get(self.url.clone()).header(header::USER_AGENT, "thalweg");
+        if let Some(token) = token {
+            request = request.bearer_auth(token);
+        }
         let mut response = request.send().await.map_err(describe)?;
         if !response.status().is_success() {
             return Err(format!("the server responded with {}", response.status()));
@@ -43,5 +64,18 @@ impl Download {
             body.extend_from_slice(&chunk);
         }
         Ok(body)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_is_exposed_except_on_loopback() {
+        let is_exposed =
+            |host: &str| Download::new(&format!("http://{host}/keys"), None).unwrap().is_exposed();
+        assert_eq!(["LOCALHOST:1", "127.0.0.2", "user@[::1]:1"].map(is_exposed), [false; 3]);
+        assert_eq!(["localhost.invalid", "localhost@a.invalid", "192.0.2.1"].map(is_exposed), [true; 3]);
     }
 }
