@@ -42,7 +42,9 @@ impl DenialLog {
         let name = &name[..name.floor_char_boundary(NAME_BYTES_MAX)];
         if let Some(suppressed) = self.admit(principal, host, (operation, kind, name), Instant::now()) {
             // The principal is not quoted, so that it can be copied into an ACL.
-            tracing::warn!(%principal, %host, ?operation, resource = ?kind, name, suppressed, "access denied");
+            tracing::warn!(
+                %principal, %host, ?operation, resource = ?kind, name, suppressed, "access denied"
+            );
         }
     }
 

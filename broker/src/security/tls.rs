@@ -29,7 +29,10 @@ pub enum TlsError {
         reason: String,
     },
     /// The certificate is unusable, or does not match the key.
-    #[error("cannot use tls.certificate={certificate:?} with tls.key={key:?}: {source}{}", version_hint(.source))]
+    #[error(
+        "cannot use tls.certificate={certificate:?} with tls.key={key:?}: {source}{}",
+        version_hint(.source)
+    )]
     Pair {
         /// The certificate.
         certificate: PathBuf,
