@@ -23,6 +23,8 @@ const SEEDS_MAX: usize = 100;
 pub struct ClusterConfig {
     /// Whether an empty data directory waits to be added to a cluster, instead of becoming a single broker.
     pub enabled: bool,
+    /// The cluster that an empty data directory may join or found. Without it, that is one without a name.
+    pub name: Option<String>,
     /// The replication listeners of the nodes that found the cluster, and through which any node finds it.
     /// Each is `host:port`, or a host with the port of `wal_address`.
     pub seeds: Vec<String>,
@@ -77,6 +79,7 @@ impl Default for ClusterConfig {
     fn default() -> ClusterConfig {
         ClusterConfig {
             enabled: false,
+            name: None,
             seeds: Vec::new(),
             advertised_host: None,
             wal_address: SocketAddr::from(([127, 0, 0, 1], 9192)),
@@ -129,6 +132,9 @@ impl ClusterConfig {
             if !(least..=most).contains(&value) {
                 return Err(NodeError::setting(key, value, format!("must be {least} to {most}")));
             }
+        }
+        if let Some(name) = self.name.as_ref().filter(|name| !(1..=255).contains(&name.len())) {
+            return Err(NodeError::setting("name", name.escape_debug(), "must have 1 to 255 bytes"));
         }
         if let Some(rack) = self.rack.as_ref().filter(|rack| rack.len() > 255) {
             return Err(NodeError::setting("rack", rack, "must have at most 255 bytes"));

@@ -19,6 +19,8 @@ const FORMAT_KEY: &str = "replication/format";
 pub(crate) const BARRIER_KEY: &str = "replication/controller";
 pub(crate) const THROTTLE_KEY: &str = "replication/throttle";
 pub(crate) const REBUILT_KEY: &str = "replication/rebuilt";
+/// The program writes it, with the other settings that the nodes agree on.
+pub(crate) const NAME_KEY: &str = "replication/terms/setting/cluster.name";
 const MEMBERS: &str = "replication/member/";
 const NODES: &str = "replication/node/";
 const PARTITIONS: &str = "replication/partition/";

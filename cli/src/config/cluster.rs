@@ -14,7 +14,7 @@ pub(super) const TABLE: &str = "cluster";
 pub(super) fn example() -> Value {
     let mut config = ClusterConfig::default();
     (config.rack, config.tls) = (Some("rack".to_owned()), Some(PeerTlsConfig::default()));
-    config.advertised_host = Some("host".to_owned());
+    (config.name, config.advertised_host) = (Some("name".to_owned()), Some("host".to_owned()));
     serde_json::to_value(config).expect("settings are a tree")
 }
 

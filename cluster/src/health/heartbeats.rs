@@ -134,6 +134,7 @@ async fn ask(dialer: &Dialer, peer: NodeId, address: &str) -> io::Result<Reply> 
     Ok(wire::decode::<(u64, Reply)>(&wire::receive(&mut stream, REQUEST_BYTES_MAX).await?)?.1)
 }
 
+#[cfg(test)]
 #[tokio::test]
 async fn a_node_responds_to_a_repeated_heartbeat_while_its_client_thread_is_blocked() {
     use crate::config::ClusterConfig;

@@ -34,7 +34,7 @@ pub(crate) fn announcement(
 ) -> Option<Announcement> {
     let addresses = config.member(listeners.first().filter(|_| config.announces())?);
     let Transport { node: from, directory, .. } = *transport;
-    Some(Announcement { from, directory, incarnation, cluster: None, addresses })
+    Some(Announcement { from, directory, incarnation, cluster: None, addresses, name: config.name.clone() })
 }
 
 /// A rebuilt node recognizes this text, so it is part of the peer protocol.
@@ -135,6 +135,9 @@ impl Membership {
 
     fn check_announcement(&self, caller: &Announcement) -> Result<(), String> {
         let (own, state, id) = (&self.local.dialer.cluster, self.local.quorum.state(), caller.from);
+        if caller.cluster.is_none() {
+            self.local.dialer.transport.name.check(self.local.id, id, caller.name.as_deref())?;
+        }
         let Member { kafka, wal, raft } = &caller.addresses;
         let has_rival = match self.health.liveness(id) {
             Liveness::Alive(heartbeat, _) => heartbeat.incarnation != caller.incarnation,

@@ -8,6 +8,7 @@
 //!    acknowledged nothing, and one that is wiped later finds seeds that are not empty.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ use crate::membership::readiness::Waiting;
 use crate::messages::Proposal;
 use crate::net::TcpListener;
 use crate::peer::discovery::{Announcement, Discovered};
-use crate::peer::transport::{Rejection, Transport};
+use crate::peer::transport::{Greeting, Rejection, Transport};
 use crate::records::Record;
 
 /// The ids of the seeds, until all have joined.
@@ -76,7 +77,8 @@ impl<'a> Bootstrap<'a> {
                 accepted = self.listener.accept(), if greetings.len() < GREETINGS_MAX => match accepted {
                     Ok((stream, _)) => {
                         let respond = |caller| self.respond(&caller);
-                        greetings.push(self.transport.accept(stream, |_| async { Ok(()) }, respond));
+                        let judge = |it: Greeting| ready(self.check_name(it.from, it.name.as_deref()));
+                        greetings.push(self.transport.accept(stream, judge, respond));
                     }
                     Err(_) => sleep(TICK).await,
                 },
@@ -89,11 +91,16 @@ impl<'a> Bootstrap<'a> {
         }
     }
 
+    fn check_name(&self, caller: NodeId, name: Option<&str>) -> Result<(), Rejection> {
+        self.transport.name.check(self.transport.node, caller, name).map_err(Rejection::Other)
+    }
+
     fn respond(&self, caller: &Announcement) -> Result<Discovered, Rejection> {
         self.knows_cluster.fetch_or(caller.cluster.is_some(), Ordering::Relaxed);
         let Some(own) = self.own.filter(|_| !self.knows_cluster.load(Ordering::Relaxed)) else {
             return Err(Rejection::Other("it is empty, and waits for an existing cluster to add it".into()));
         };
+        self.check_name(caller.from, caller.name.as_deref())?;
         let (addresses, seeds) = (own.addresses.clone(), self.seeds_checksum());
         Ok(Discovered::Empty { node: own.from, directory: own.directory, addresses, seeds })
     }

@@ -126,7 +126,7 @@ async fn ask_members(
     members.remove(&from);
     // No node records these addresses, because they are invalid.
     let (cluster, addresses) = (Some(rebuilt.clone()), Member::new("", "", ""));
-    let question = Announcement { from, directory, incarnation: 0, cluster, addresses };
+    let question = Announcement { from, directory, incarnation: 0, cluster, addresses, name: None };
     let others = members.into_values().map(|member| member.wal).collect();
     let rejects = |(_, response): &(String, io::Result<Discovered>)| {
         response.as_ref().is_err_and(|error| reasons.iter().any(|reason| Rejection::is(error, reason)))

@@ -20,7 +20,7 @@ use crate::metadata_log::deciding::Deciding;
 use crate::metadata_log::runner::Runner;
 use crate::metadata_log::shards::Shards;
 use crate::metadata_log::{Host, MetadataLog, duties};
-use crate::records::{self, BARRIER_KEY, Record, THROTTLE_KEY};
+use crate::records::{self, BARRIER_KEY, NAME_KEY, Record, THROTTLE_KEY};
 use crate::replication::{Frame, Leadership, Replicator, Standing, is_corrupt};
 
 /// Events that are taken before the replicators act and other tasks get a turn.
@@ -209,6 +209,10 @@ impl Driver {
                 partitions.push(*key);
                 elected.extend(assignment.iter().filter(|it| it.leader == Some(self.local.id)).map(|_| *key));
             }
+        }
+        if records.iter().any(|record| record.key == NAME_KEY) {
+            let agreed = self.local.applied.metadata().get(NAME_KEY);
+            self.local.dialer.transport.name.set(agreed.unwrap_or_else(|| self.local.config.name.clone()));
         }
         if records.iter().any(|record| record.key == THROTTLE_KEY) {
             let rate = self.local.applied.metadata().get(THROTTLE_KEY);

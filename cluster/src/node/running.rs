@@ -29,7 +29,7 @@ use crate::metadata_log::{Driver, Event, Host, read_metadata};
 use crate::net::TcpListener;
 use crate::node::handle::Parts;
 use crate::node::{Node, server};
-use crate::peer::discovery::Announcement;
+use crate::peer::discovery::{Announcement, ClusterName};
 use crate::peer::tls::Tls;
 use crate::peer::transport::{Dialer, Process, Transport};
 use crate::quorum::Quorum;
@@ -117,7 +117,8 @@ impl RunningNode {
             (bind(config.wal_address).await?, run_on(&control.0, bind(config.raft_address)).await?);
         let tls = config.tls.as_ref().map(|tls| Tls::open(tls, id)).transpose()?;
         let (directory, allow_plaintext) = (log.identity(), config.allow_plaintext);
-        let transport = Arc::new(Transport { node: id, directory, tls, allow_plaintext });
+        let name = ClusterName::new(config.name.clone());
+        let transport = Arc::new(Transport { node: id, directory, tls, allow_plaintext, name });
         let incarnation = getrandom::u64().map_err(|error| unusable(data_dir, error))?;
         let own = announcement(&config, &transport, incarnation, &listeners);
         let bootstrap = Bootstrap::new(&config, &transport, &wal, own.as_ref(), &waiting);

@@ -1,6 +1,8 @@
 //! The messages with which a node finds its cluster. Unlike a greeting, they need neither the cluster's id
 //! nor that of the node at the other end.
 
+use std::sync::{Mutex, PoisonError};
+
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ClusterId, Member};
@@ -15,6 +17,39 @@ pub(crate) struct Announcement {
     /// None while its directory is empty.
     pub cluster: Option<ClusterId>,
     pub addresses: Member,
+    /// Its `cluster.name`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+}
+
+/// This node's `cluster.name`, until it has read the cluster's from the metadata log. It matters only for
+/// empty directories, because all others know their cluster's id.
+#[derive(Default)]
+pub(crate) struct ClusterName(Mutex<Option<String>>);
+
+impl ClusterName {
+    pub(crate) fn new(name: Option<String>) -> ClusterName {
+        ClusterName(Mutex::new(name))
+    }
+
+    pub(crate) fn get(&self) -> Option<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, name: Option<String>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = name;
+    }
+
+    /// Compares it with a caller's. Both nodes log the reason.
+    pub(crate) fn check(&self, node: NodeId, caller: NodeId, theirs: Option<&str>) -> Result<(), String> {
+        let ours = self.get();
+        if ours.as_deref() == theirs {
+            return Ok(());
+        }
+        let [ours, theirs] =
+            [ours.as_deref(), theirs].map(|name| name.map_or("unset".into(), |it| format!("`{it}`")));
+        Err(format!("cluster.name is {ours} for node {node}, but {theirs} for node {caller}"))
+    }
 }
 
 /// The response to an announcement.

@@ -11,7 +11,7 @@ use crate::controller::{Refusal, Request};
 use crate::messages::Command;
 use crate::messages::{Call, Reply};
 use crate::net::{TcpListener, TcpStream};
-use crate::peer::discovery::{Announcement, Discovered};
+use crate::peer::discovery::{Announcement, ClusterName, Discovered};
 use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
 use crate::peer::wire;
 
@@ -74,9 +74,17 @@ async fn connections_start_with_the_golden_frames() {
     let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     for ((greeting, meaning), (response, verdict)) in frames("greeting").zip(frames("response")) {
-        let Greeting { cluster, from, directory, to, purpose, process } =
+        let Greeting { cluster, from, directory, to, purpose, process, name } =
             serde_json::from_str(meaning).unwrap();
-        let transport = |node| Arc::new(Transport { node, directory, tls: None, allow_plaintext: false });
+        let transport = |node| {
+            Arc::new(Transport {
+                node,
+                directory,
+                tls: None,
+                allow_plaintext: false,
+                name: ClusterName::new(name.clone()),
+            })
+        };
         let dialer = Dialer { transport: transport(from), cluster, process };
         let (dialed, ()) = tokio::join!(dialer.dial(to, &address, purpose), async {
             let mut stream = listener.accept().await.unwrap().0;
@@ -103,7 +111,8 @@ async fn announcements_are_the_golden_frames() {
     check_variants::<Discovered>("discovered");
     let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let transport = Transport { node: 1, directory: 1, tls: None, allow_plaintext: false };
+    let transport =
+        Transport { node: 1, directory: 1, tls: None, allow_plaintext: false, name: Default::default() };
     for ((announcement, meaning), (response, verdict)) in frames("announcement").zip(frames("discovered")) {
         let own: Announcement = serde_json::from_str(meaning).unwrap();
         let (discovered, ()) = tokio::join!(transport.announce(&address, &own), async {

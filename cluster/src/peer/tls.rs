@@ -190,7 +190,7 @@ mod tests {
 
     fn transport(config: &PeerTlsConfig, node: NodeId) -> Arc<Transport> {
         let tls = Some(Tls::open(config, node).unwrap());
-        Arc::new(Transport { node, directory: 1, tls, allow_plaintext: false })
+        Arc::new(Transport { node, directory: 1, tls, allow_plaintext: false, name: Default::default() })
     }
 
     /// The errors of a greeting and of an announcement from `from` to a server that claims to be `node`.
@@ -207,7 +207,7 @@ mod tests {
         let cluster = ClusterId { id: String::new(), founder: 1, generation: 0 };
         let dialer = Dialer { transport: caller.clone(), cluster, process: None };
         let addresses = Member::new("k:1", "w:1", "r:1");
-        let own = Announcement { from, directory: 1, incarnation: 1, cluster: None, addresses };
+        let own = Announcement { from, directory: 1, incarnation: 1, cluster: None, addresses, name: None };
         let calling = async {
             let greeted = dialer.dial(node, &address, Purpose::Requests).await.err();
             [greeted, caller.announce(&address, &own).await.err()]
@@ -222,7 +222,13 @@ mod tests {
         let optional = |authority: &Authority, node| {
             transport(&PeerTlsConfig { optional: true, ..write(dir.path(), authority, node) }, node)
         };
-        let plain = Arc::new(Transport { node: 1, directory: 1, tls: None, allow_plaintext: false });
+        let plain = Arc::new(Transport {
+            node: 1,
+            directory: 1,
+            tls: None,
+            allow_plaintext: false,
+            name: Default::default(),
+        });
         let (between, required) = (optional(&authority, 2), transport(&write(dir.path(), &authority, 3), 3));
         let foreign = optional(&Authority::generate().unwrap(), 4);
         let pairs = [

@@ -13,7 +13,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use crate::ids::ClusterId;
 use crate::image::NodeId;
 use crate::net::{TcpStream, resolve};
-use crate::peer::discovery::{Announcement, Discovered};
+use crate::peer::discovery::{Announcement, ClusterName, Discovered};
 use crate::peer::tls::{Tls, dns_name, names_node};
 use crate::peer::wire::{self, HEADER_BYTES, malformed, within};
 
@@ -49,6 +49,9 @@ pub(crate) struct Greeting {
     /// Release e0d8571 neither sends nor reads this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<Process>,
+    /// The cluster's name, as the caller knows it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
 }
 
 /// One run of a node.
@@ -92,6 +95,7 @@ pub(crate) struct Transport {
     pub directory: u128,
     pub tls: Option<Tls>,
     pub allow_plaintext: bool,
+    pub name: ClusterName,
 }
 
 /// Opens connections for a node that knows its cluster.
@@ -139,8 +143,15 @@ impl Dialer {
         purpose: Purpose,
     ) -> io::Result<Box<dyn Stream>> {
         let Transport { node: from, directory, .. } = *self.transport;
-        let greeting =
-            Greeting { cluster: self.cluster.clone(), from, directory, to, purpose, process: self.process };
+        let greeting = Greeting {
+            cluster: self.cluster.clone(),
+            from,
+            directory,
+            to,
+            purpose,
+            process: self.process,
+            name: self.transport.name.get(),
+        };
         within(GREETING_TIMEOUT, async {
             let (mut stream, certificate) = self.transport.connect(dns_name(to), address).await?;
             self.transport.check_name(certificate.as_ref(), to).map_err(io::Error::other)?;

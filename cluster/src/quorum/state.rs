@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use thalweg::LeaderEpoch;
 use thalweg_raft::{Application, Applied, Entry, Error, SnapshotSource};
 use tokio::sync::watch;
 
@@ -185,6 +184,8 @@ impl Application for Machine {
 
 #[cfg(test)]
 mod tests {
+    use thalweg::LeaderEpoch;
+
     use super::*;
     use crate::messages::Seed;
 

@@ -260,6 +260,34 @@ fn a_second_process_does_not_take_the_id_of_a_running_node() {
 }
 
 #[test]
+fn an_empty_node_joins_only_a_cluster_of_its_name() {
+    from_scratch(seeded(3), async |sim| {
+        let launch_as = |node, name: Option<&str>| {
+            sim.kill(node);
+            sim.setup.borrow_mut().cluster.name = name.map(String::from);
+            sim.launch(node);
+        };
+        sim.nodes().zip(["live", "live", "test"]).for_each(|(node, name)| launch_as(node, Some(name)));
+        check_stay_empty(&sim, &[3]).await;
+        launch_as(3, Some("live"));
+        write(&sim).await;
+        sim.healthy().await;
+
+        // A member follows its cluster's name. The others greet node 3 at its old address.
+        launch_as(2, Some("test"));
+        sim.healthy().await;
+        sim.kill(3);
+        sim.wipe(3);
+        for name in [Some("test"), None] {
+            launch_as(3, name);
+            check_stay_empty(&sim, &[3]).await;
+        }
+        launch_as(3, Some("live"));
+        check(&sim).await;
+    });
+}
+
+#[test]
 fn a_cluster_that_was_set_up_by_commands_takes_new_addresses_and_seeds() {
     simulate(Setup::cluster(3), async |sim| {
         write(&sim).await;
