@@ -20,7 +20,7 @@ use crate::protocol::check_answer;
 /// Largest answer, bytes: what Kafka's brokers send at most.
 const ANSWER_BYTES_MAX: u32 = 100 << 20;
 /// What brokers' logs call this client.
-pub(crate) const CLIENT_ID: &str = "thalweg";
+const CLIENT_ID: &str = "thalweg";
 /// The version of ApiVersions that is tried first, and the one that every broker understands.
 const API_VERSIONS: (i16, i16) = (3, 0);
 

@@ -11,7 +11,6 @@ mod token;
 mod versions;
 
 pub use cluster::{Cluster, To};
-pub(crate) use connection::CLIENT_ID;
 pub use connection::{Connection, Settings};
 pub use error::ClientError;
 pub use login::{Login, Mechanism};

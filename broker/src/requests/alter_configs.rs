@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use crate::backups;
 use crate::refusal::{Refusal, duplicates, outcome};
 use crate::requests::config_resource::ConfigResource;
-use crate::requests::mirroring::{ignores_tiering, is_strict};
+use crate::requests::mirroring::ignores_tiering;
 use crate::requests::parts::run_all;
 use crate::requests::{Call, backup, cluster_operations};
 use crate::security::Operation;
@@ -153,7 +153,7 @@ fn is_ignored(call: &Call, resource: ConfigResource<'_>, edit: &Given<'_>) -> bo
         (ConfigResource::Topic(name), Edit::SET) => {
             ignores_tiering(call, name, edit.key, edit.value.unwrap_or_default())
         }
-        (ConfigResource::Topic(_), Edit::DELETE) => Definition::find(edit.key).is_none() && !is_strict(call),
+        (ConfigResource::Topic(_), Edit::DELETE) => Definition::find(edit.key).is_none(),
         (ConfigResource::Broker(_), Edit::DELETE) => broker_settings().all(|(name, _)| name != edit.key),
         _ => false,
     }

@@ -138,6 +138,7 @@ fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult>
         ("node.id", int, config.node_id.to_string()),
         ("num.partitions", int, config.topics.partitions.to_string()),
         ("offsets.retention.minutes", int, (groups.offsets_retention_ms / 60_000).to_string()),
+        ("remote.log.storage.system.enable", BOOLEAN, call.broker.topics.policy.has_store.to_string()),
         ("socket.request.max.bytes", int, config.limits.request_bytes_max().to_string()),
     ];
     settings.into_iter().map(|(name, config_type, value)| read_only_entry(name, config_type, value))

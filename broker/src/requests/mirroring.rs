@@ -3,7 +3,6 @@
 //! If one setting is refused, MirrorMaker only logs that. Its producer then auto-creates the topic with the
 //! defaults, which delete records after a week.
 
-use crate::client::CLIENT_ID;
 use crate::requests::Call;
 use crate::settings::{MODE, TIERED};
 
@@ -31,16 +30,11 @@ pub(super) fn is_portable(name: &str, value: &str) -> bool {
     }
 }
 
-/// Whether the client is the `thalweg` command. It shows a refusal to its user, so nothing is ignored for it.
-pub(super) fn is_strict(call: &Call) -> bool {
-    &*call.session.client_id == CLIENT_ID
-}
-
 /// Whether a setting asks a broker without a store for tiered storage, and is left out with a warning. The
 /// topic then keeps on disk all that its retention covers.
 pub(super) fn ignores_tiering(call: &Call, topic: &str, key: &str, value: &str) -> bool {
     let wants_tiering = key == TIERED && value.trim().eq_ignore_ascii_case("true");
-    let is_ignored = wants_tiering && !call.broker.topics.policy.has_store && !is_strict(call);
+    let is_ignored = wants_tiering && !call.broker.topics.policy.has_store;
     if is_ignored && call.warned_of_tiering.set(()).is_ok() {
         tracing::warn!(
             topic,

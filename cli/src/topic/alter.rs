@@ -84,6 +84,8 @@ impl AlterArgs {
 /// Changes a topic, and shows it.
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &AlterArgs) -> anyhow::Result<ExitCode> {
     let info = broker.run(async |cluster| {
+        settings::check_store(cluster, &args.set).await?;
+        settings::check_known(cluster, &args.name, &args.unset).await?;
         // Two requests: that the second is refused should not leave half of it done.
         if args.partitions.is_some() && !(args.set.is_empty() && args.unset.is_empty()) {
             args.apply(cluster, true).await?;

@@ -91,6 +91,7 @@ impl CreateArgs {
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &CreateArgs) -> anyhow::Result<ExitCode> {
     let name = &args.name;
     let (partitions, created) = broker.run(async |cluster| {
+        settings::check_store(cluster, &args.set).await?;
         let answer = cluster.call(To::Controller, &args.request()).await?;
         let result =
             answer.topics.into_iter().next().context("the broker's response does not mention the topic")?;

@@ -1,18 +1,23 @@
 //! Settings of a topic, as arguments and as a broker tells them.
 
+use anyhow::ensure;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::DescribeConfigsRequest;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::protocol::StrBytes;
 use serde::Serialize;
 use thalweg_broker::client::{ClientError, Cluster, To};
+use thalweg_broker::topics::Settings;
 use thalweg_remote::modes::StorageMode;
 
 use crate::broker::Checked;
+use crate::output::warn;
 use crate::values::{boolean, duration, number, size};
 
 /// The number of topics among the kinds of things that have settings.
 pub(super) const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+const TIERED: &str = "remote.storage.enable";
 
 /// Parses `KEY=VALUE`. Kafka's protocol has no units, so `retention.ms=7d` becomes a plain number here.
 pub(crate) fn parse(text: &str) -> Result<(String, String), String> {
@@ -59,7 +64,7 @@ impl Setting {
 
     /// Whether it sends the topic's records to an object store.
     pub(super) fn is_tiering(&self) -> bool {
-        (self.key == "remote.storage.enable" && self.value.as_deref() == Some("true"))
+        (self.key == TIERED && self.value.as_deref() == Some("true"))
             || self.mode() == Some(StorageMode::Hybrid)
     }
 }
@@ -89,6 +94,45 @@ pub(super) async fn changed(cluster: &mut Cluster, topic: &str) -> anyhow::Resul
     }
     settings.sort_by(|a, b| a.key.cmp(&b.key));
     Ok(Some(settings))
+}
+
+/// Refuses tiered storage without a store. The broker would ignore it, for MirrorMaker's sake.
+pub(super) async fn check_store(cluster: &mut Cluster, set: &[(String, String)]) -> anyhow::Result<()> {
+    if !set.iter().any(|(key, value)| key == TIERED && value == "true") {
+        return Ok(());
+    }
+    for node in cluster.nodes() {
+        let resource = DescribeConfigsResource::default()
+            .with_resource_type(BROKER)
+            .with_resource_name(node.to_string().into())
+            .with_configuration_keys(Some(vec!["remote.log.storage.system.enable".into()]));
+        let request = DescribeConfigsRequest::default().with_resources(vec![resource]);
+        let Ok(response) = cluster.call(To::Node(node), &request).await else { continue };
+        if let Some(result) = response.results.iter().find(|it| it.error_code == 0) {
+            ensure!(
+                result.configs.iter().all(|it| it.value.as_deref() != Some("false")),
+                "{TIERED} must be false: the broker has no object store; set store.url to add one"
+            );
+            return Ok(());
+        }
+    }
+    warn(format_args!(
+        "cannot read the broker's settings; it ignores {TIERED} unless it has an object store"
+    ));
+    Ok(())
+}
+
+/// Refuses to reset a misspelled setting, which the broker would ignore.
+pub(super) async fn check_known(cluster: &mut Cluster, topic: &str, unset: &[String]) -> anyhow::Result<()> {
+    for key in unset {
+        // Another broker may have settings that this program does not know.
+        if let Err(unknown) = Settings::default().unset(key)
+            && changed(cluster, topic).await?.iter().flatten().all(|it| it.key != *key)
+        {
+            return Err(unknown.into());
+        }
+    }
+    Ok(())
 }
 
 /// Who set it; none for a default. Source: KIP-226.

@@ -89,7 +89,8 @@ fn a_topic_is_made_changed_and_deleted() {
     );
     broker.run("topic alter orders --partitions 1 --set retention.ms=1").fails(1, &["was not changed"]);
     assert_eq!(broker.run("topic describe orders --json").json()[0]["settings"], serde_json::json!([]));
-    // The broker ignores these two for other clients.
+    // The broker would ignore these settings.
+    broker.run("topic create tiered --set remote.storage.enable=yes").fails(1, &["no object store"]);
     broker.run("topic alter orders --set remote.storage.enable=true").fails(1, &["no object store"]);
     broker.run("topic alter orders --unset retention_ms").fails(1, &["did you mean retention.ms"]);
     broker.run("topic delete orders").fails(1, &["\"orders\" with 3 partitions and 0 offsets", "--yes"]);
