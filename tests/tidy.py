@@ -38,8 +38,8 @@ ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import on
 BROKER_LAYERS = [  # the same for broker/src
     "fixture", "planted", "clock", "mutex", "session", "batch", "protocol", "config", "metrics", "producers", "settings",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
-    "fetch_sessions", "groups", "catalog", "transactions", "backups", "services", "requests", "server", "admin",
-    "recovery", "node",
+    "fetch_sessions", "groups", "catalog", "spreading", "transactions", "backups", "services", "requests", "server",
+    "admin", "recovery", "node",
 ]
 CLUSTER_LAYERS = [  # the same for cluster/src
     "golden", "planted", "net", "image", "ids", "error", "controller", "replication", "config", "records", "messages",

@@ -41,6 +41,7 @@ pub mod server;
 mod services;
 pub mod session;
 mod settings;
+mod spreading;
 mod tiering;
 mod topology;
 pub mod transactions;

@@ -14,11 +14,13 @@ use crate::fetch_sessions::FetchSessions;
 use crate::groups::Groups;
 use crate::metadata::{Journal, ProducerIds};
 use crate::metrics::Metrics;
+use crate::producers::RefusedBatches;
 use crate::quotas::Quotas;
 use crate::security::{AuthenticationConfig, Security};
 use crate::settings::{Settings, SettingsError};
+use crate::spreading::Aliases;
 use crate::tiering::History;
-use crate::topology::{Aliases, Topology};
+use crate::topology::Topology;
 use crate::transactions::Transactions;
 use crate::transport::outgoing::Outgoing;
 
@@ -59,7 +61,8 @@ pub struct Broker {
     pub(crate) transactions: Arc<Transactions>,
     pub(crate) fetch_sessions: FetchSessions,
     pub(crate) backups: Backups,
-    pub(crate) aliases: Aliases,
+    pub(crate) aliases: Arc<Aliases>,
+    pub(crate) refused_batches: RefusedBatches,
     pub(crate) quotas: Arc<Quotas>,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) metadata: Journal,

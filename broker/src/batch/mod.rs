@@ -13,7 +13,7 @@ mod validate;
 
 pub(crate) use builder::BatchBuilder;
 pub(crate) use marker::{filler, marker, transaction_part};
-pub(crate) use records::find_by_time;
+pub(crate) use records::{find_by_time, same_contents};
 pub(crate) use validate::{Invalid, Policy, RecordError, Validated, validate};
 
 pub use check::{BatchLimits, Rejected, check_produced};

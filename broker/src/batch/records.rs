@@ -272,6 +272,13 @@ pub fn first_at_or_after(bytes: &[u8], timestamp_ms: i64) -> Result<Option<(i32,
     find_by_time(bytes, timestamp_ms, 0, -1)
 }
 
+/// Whether two batches have the same keys, values and headers. A retry may have new timestamps.
+pub(crate) fn same_contents(one: &[u8], other: &[u8]) -> bool {
+    let (Ok(one), Ok(other)) = (Records::open(one), Records::open(other)) else { return false };
+    let ones = one.iter().flatten().map(|it| (it.key, it.value, it.headers));
+    ones.eq(other.iter().flatten().map(|it| (it.key, it.value, it.headers)))
+}
+
 /// As [`first_at_or_after`], among the records from `offset_delta_min` on. Records without a timestamp count
 /// as `arrival_ms`. The header's largest timestamp is not trusted: some producers leave it unset.
 pub(crate) fn find_by_time(

@@ -171,6 +171,7 @@ impl Kept {
     pub(super) fn next_round(&mut self) -> Vec<Queued> {
         let forgets = |(write, _): &Queued| match write {
             Write::Commit(commits, _) => self.pending.replaced_by(commits).is_some(),
+            Write::Marker(marker) => !self.pending.overtaken_by(marker).is_empty(),
             write => matches!(write, Write::Forget(_)),
         };
         let count = match self.queue.iter().position(forgets) {

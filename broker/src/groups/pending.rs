@@ -10,7 +10,7 @@ use super::offsets::{Committed, Offsets, TopicPartition};
 use super::store::{offset_key, parse_offset_key};
 use super::table::{Groups, Shared, durable};
 use crate::metadata::Change;
-use crate::producers::{Fences, Marker};
+use crate::producers::{Fences, Marker, NewestConnection};
 
 pub(super) const PENDING: &str = "pending-offset/";
 
@@ -34,32 +34,64 @@ pub(super) fn parse_key(key: &str) -> Option<(i64, TopicPartition, &str)> {
 /// One group's pending offsets, by producer. An offset is here from its request on, before it is durable: a
 /// member that takes over the partition meanwhile must wait for the transaction too.
 #[derive(Debug, Default)]
-pub(super) struct Pending(BTreeMap<i64, Offsets>);
+pub(super) struct Pending {
+    offsets: BTreeMap<i64, Offsets>,
+    connections: BTreeMap<i64, NewestConnection>,
+}
 
 impl Pending {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.offsets.is_empty()
     }
 
     pub(super) fn contains(&self, topic: &str, partition: i32) -> bool {
-        self.0.values().any(|offsets| offsets.get(topic, partition).is_some())
+        self.offsets.values().any(|offsets| offsets.get(topic, partition).is_some())
     }
 
     /// A producer's offsets. They share the memory of the `committed` ones.
     pub(super) fn of(&mut self, producer: i64, committed: &Offsets) -> &mut Offsets {
-        self.0.entry(producer).or_insert_with(|| committed.another())
+        self.offsets.entry(producer).or_insert_with(|| committed.another())
+    }
+
+    /// The newest connection that has sent offsets in a producer's open transaction.
+    pub(super) fn connection(&mut self, producer: i64) -> &mut NewestConnection {
+        self.connections.entry(producer).or_default()
+    }
+
+    /// The offsets that other producers have sent for a partition.
+    fn others(&self, producer: i64, partition: &TopicPartition) -> impl Iterator<Item = (i64, &Committed)> {
+        let others = self.offsets.iter().filter(move |(id, _)| **id != producer);
+        others.filter_map(move |(id, offsets)| Some((*id, offsets.get(&partition.0, partition.1)?)))
+    }
+
+    /// The time for a new offset. It stores the order of the writes, whatever the coordinators' clocks say.
+    pub(super) fn time_after_others(&self, producer: i64, partition: &TopicPartition, now_ms: u64) -> u64 {
+        self.others(producer, partition)
+            .map(|(_, it)| it.committed_ms.saturating_add(1))
+            .fold(now_ms, u64::max)
+    }
+
+    /// The earlier offsets of other transactions that a marker replaces. As in Kafka, the later write wins.
+    pub(super) fn overtaken_by(&self, marker: &Marker) -> Vec<(i64, TopicPartition)> {
+        let (producer, mut overtaken) = (marker.producer.id, Vec::new());
+        for (partition, own) in self.all_of(producer).filter(|_| marker.is_commit) {
+            let earlier =
+                self.others(producer, &partition).filter(|(_, it)| it.committed_ms < own.committed_ms);
+            overtaken.extend(earlier.map(|(id, _)| (id, partition.clone())));
+        }
+        overtaken
     }
 
     /// The changes that store those of the `partitions` that are still pending.
     pub(super) fn puts(&self, group: &str, producer: i64, partitions: &[TopicPartition]) -> Vec<Change> {
         let put = |it: &TopicPartition| {
-            Some(Change::put(key(producer, it, group), self.0.get(&producer)?.get(&it.0, it.1)?))
+            Some(Change::put(key(producer, it, group), self.offsets.get(&producer)?.get(&it.0, it.1)?))
         };
         partitions.iter().filter_map(put).collect()
     }
 
     fn all_of(&self, producer: i64) -> impl Iterator<Item = (TopicPartition, &Committed)> {
-        let topics = self.0.get(&producer).into_iter().flat_map(Offsets::topics);
+        let topics = self.offsets.get(&producer).into_iter().flat_map(Offsets::topics);
         topics.flat_map(|(topic, all)| all.iter().map(|(index, it)| ((topic.clone(), *index), it)))
     }
 
@@ -71,19 +103,25 @@ impl Pending {
         }
         let committed = self.all_of(id).filter(|_| marker.is_commit);
         let puts = committed.map(|(partition, it)| Change::put(offset_key(&partition, group), it));
-        puts.chain(self.all_of(id).map(|(partition, _)| Change::delete(key(id, &partition, group)))).collect()
+        let ended = self.overtaken_by(marker).into_iter().chain(self.all_of(id).map(|(it, _)| (id, it)));
+        puts.chain(ended.map(|(id, partition)| Change::delete(key(id, &partition, group)))).collect()
     }
 
     pub(super) fn end(&mut self, marker: &Marker, committed: &mut Offsets) {
         for (partition, offset) in self.all_of(marker.producer.id).filter(|_| marker.is_commit) {
             committed.insert(partition, offset.clone());
         }
-        self.0.remove(&marker.producer.id);
+        for (id, partition) in self.overtaken_by(marker) {
+            self.offsets.entry(id).and_modify(|offsets| offsets.remove(&partition));
+        }
+        self.offsets.remove(&marker.producer.id);
+        self.connections.remove(&marker.producer.id);
     }
 
     /// The offsets that a deletion covers.
     pub(super) fn covered(&self, forget: &Forget) -> Vec<(i64, TopicPartition)> {
-        let all = self.0.iter().flat_map(|(id, it)| it.partitions(None).into_iter().map(|it| (*id, it)));
+        let all =
+            self.offsets.iter().flat_map(|(id, it)| it.partitions(None).into_iter().map(|it| (*id, it)));
         let is_covered = |(_, partition): &(i64, TopicPartition)| match forget {
             Forget::Group => true,
             Forget::Topic(topic) => *topic == partition.0,
@@ -111,10 +149,10 @@ impl Pending {
                 _ => false,
             };
             if !queue.iter().any(is_later) {
-                self.0.entry(producer).and_modify(|offsets| offsets.remove(&partition));
+                self.offsets.entry(producer).and_modify(|offsets| offsets.remove(&partition));
             }
         }
-        self.0.retain(|_, offsets| !offsets.is_empty());
+        self.offsets.retain(|_, offsets| !offsets.is_empty());
     }
 }
 

@@ -20,7 +20,9 @@ pub(crate) fn reconcile(
     committed: &BTreeSet<i64>,
     end_of: impl Fn(&str, i32) -> Option<i64>,
 ) -> Result<(), JournalError> {
-    for (key, offset) in found.take::<Committed>(PENDING)? {
+    let mut pending = found.take::<Committed>(PENDING)?;
+    pending.sort_by_key(|(_, offset)| offset.committed_ms);
+    for (key, offset) in pending {
         if let Some((_, partition, group)) =
             pending::parse_key(&key).filter(|(id, ..)| committed.contains(id))
         {

@@ -17,6 +17,7 @@ use super::pending::{self, PENDING};
 use super::table::Shared;
 use crate::config::GroupsConfig;
 use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::producers::NewestConnection;
 
 pub(super) const GROUP: &str = "group/";
 pub(super) const OFFSET: &str = "offset/";
@@ -93,6 +94,7 @@ pub(super) fn load(
         let entry = entry(group);
         let kept = &mut *entry.lock();
         kept.pending.of(producer, &kept.offsets).insert(partition, committed);
+        *kept.pending.connection(producer) = NewestConnection::unknown();
     }
     Ok(groups)
 }

@@ -18,8 +18,9 @@ use crate::quotas::Quotas;
 use crate::security::Security;
 use crate::server::connection_limit;
 use crate::services::Broker;
+use crate::spreading::Aliases;
 use crate::tiering::History;
-use crate::topology::{Aliases, Topology};
+use crate::topology::Topology;
 use crate::transactions::{Services, Transactions};
 use crate::transport::outgoing::Outgoing;
 
@@ -64,7 +65,8 @@ impl Parts {
             quotas: Quotas::open(metadata.clone(), found)?,
             transactions: Transactions::new(services, group_partitions, found),
             metrics: Arc::default(),
-            aliases: Aliases::new(connection_limit(&config, &log, &*topology) as usize),
+            refused_batches: Default::default(),
+            aliases: Aliases::new(topology.clone(), connection_limit(&config, &log, &*topology) as usize),
             monitor: topology.node().map(|node| node.monitor().clone()).unwrap_or_default(),
             request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
             outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),

@@ -5,16 +5,15 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::Ack;
+use thalweg::{Ack, FetchError, FetchOptions, Offset};
 use thalweg_remote::modes::Admission;
 
 use crate::batch::BatchHeader;
-use crate::clock::now_ms;
-use crate::partition::{Appending, Leader, Placed};
-use crate::producers::{Stamp, Verdict};
+use crate::partition::{Guarded, Leader};
+use crate::producers::{Arrival, Decision};
 
-/// An append that waits looks again after this long: the buffer that was full may have room by now.
-pub(super) const RECHECK_AFTER: Duration = Duration::from_millis(100);
+/// A waiting append is offered again after this long, because not every change wakes it.
+const RECHECK_AFTER: Duration = Duration::from_millis(100);
 
 /// What an acknowledgement needs beyond the append.
 pub(crate) struct Confirmation {
@@ -52,78 +51,62 @@ impl Leader {
         is_needed.then(|| Confirmation { leader: self.clone(), needs_commit, submitted_at })
     }
 
-    /// Begins to append a validated batch. To open a transaction, it must be `verified` by the coordinator.
+    /// Begins to append a validated batch, if it is admitted.
     pub(crate) fn append(
-        self: &Arc<Self>,
-        header: &BatchHeader,
-        bytes: Bytes,
-        ack: Ack,
-        now_ms: i64,
-        verified: Option<Stamp>,
-    ) -> Appending {
-        if self.wal().admission() == Admission::Wait {
-            return Appending::Waiting;
-        }
-        // The engine gives offsets in the order in which appends arrive: the lock makes it that of sequences.
-        let Ok(mut producers) = self.producers() else { return Appending::Waiting };
-        if self.is_sealed() {
-            return Appending::Waiting;
-        }
-        if let Err(error) = producers.check_transaction(header, verified) {
-            return Appending::Done(Err(error));
-        }
-        match producers.begin(header, now_ms) {
-            // After this error a client aborts and gets a new epoch. An out-of-order error would be fatal.
-            verdict if producers.reuses_sequence(header, &verdict) => {
-                Appending::Done(Err(ResponseError::UnknownProducerId))
-            }
-            Verdict::Append(place) => {
-                if header.is_transactional() {
-                    producers.open_transaction(header, &place, self.high_watermark() as u64);
-                }
-                let max_timestamp_ms =
-                    if header.max_timestamp_ms < 0 { now_ms } else { header.max_timestamp_ms };
-                let contents = (header.count.unsigned_abs(), max_timestamp_ms);
-                Appending::UnderWay(self.submit(place, bytes, contents, ack))
-            }
-            Verdict::Duplicate { base_offset, appended_ms } => {
-                Appending::Done(Ok(Placed { base_offset, appended_ms }))
-            }
-            Verdict::InFlight => Appending::Waiting,
-            // A full buffer refuses every new batch alike, and may have refused this one's predecessor.
-            Verdict::OutOfOrder { .. } if self.wal().admission() != Admission::Open => {
-                Appending::Done(Err(ResponseError::KafkaStorageError))
-            }
-            refused @ (Verdict::OutOfOrder { .. } | Verdict::Fenced { .. }) => {
-                Appending::Done(Err(refused.code().unwrap_or(ResponseError::UnknownServerError)))
-            }
-        }
-    }
-
-    /// As [`append`](Self::append), however long the batch has to wait.
-    pub(crate) async fn append_later(
         self: &Arc<Self>,
         header: &BatchHeader,
         bytes: &Bytes,
         ack: Ack,
-        verified: Option<Stamp>,
-    ) -> Result<Placed, ResponseError> {
+        now_ms: i64,
+        arrival: Option<Arrival<'_>>,
+    ) -> Decision<Guarded> {
+        if self.wal().admission() == Admission::Wait {
+            return Decision::Wait;
+        }
+        // The engine gives offsets in the order in which appends arrive: the lock makes it that of sequences.
+        let Ok(mut producers) = self.producers() else { return Decision::Wait };
+        if self.is_sealed() {
+            return Decision::Wait;
+        }
+        producers.admit(header, arrival, now_ms, |producers, ticket| {
+            if header.is_transactional() {
+                producers.open_transaction(header, &ticket, self.high_watermark() as u64);
+            }
+            let max_timestamp_ms = if header.max_timestamp_ms < 0 { now_ms } else { header.max_timestamp_ms };
+            self.submit(ticket, bytes.clone(), (header.count.unsigned_abs(), max_timestamp_ms), ack)
+        })
+    }
+
+    /// Repeats the `offer` of a batch or marker until that no longer has to wait. It has no timeout.
+    pub(crate) async fn until_decided<T>(
+        &self,
+        mut offer: impl FnMut() -> Option<T>,
+    ) -> Result<T, ResponseError> {
         self.load().await?;
         loop {
             self.wal().ready().await;
-            // Asked for before the look, so that an end in between is not missed.
+            // Created before the offer, so that an append that ends in between is not missed.
             let ended = self.ended.notified();
-            // The response must carry the time that the batch was stamped with.
-            let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
-            match self.append(header, bytes.clone(), ack, now, verified) {
-                Appending::UnderWay(under_way) => return under_way.await,
-                Appending::Done(done) => return done,
-                Appending::Waiting if self.is_sealed() && self.has_ended() => {
-                    return Err(ResponseError::NotLeaderOrFollower);
-                }
-                Appending::Waiting if self.wal().admission() == Admission::Wait => {}
-                Appending::Waiting => drop(tokio::time::timeout(RECHECK_AFTER, ended).await),
+            if let Some(decided) = offer() {
+                return Ok(decided);
+            }
+            self.check_leadership()?;
+            if self.wal().admission() != Admission::Wait {
+                _ = tokio::time::timeout(RECHECK_AFTER, ended).await;
             }
         }
+    }
+
+    /// The batch that a retry repeats, once it is committed. None if it is deleted. It has no timeout.
+    pub(crate) async fn original(&self, base_offset: u64) -> Result<Option<Bytes>, ResponseError> {
+        self.committed(base_offset + 1).await?;
+        let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
+        let fetched = match self.storage.segments.fetch(self.log(), Offset(base_offset), options).await {
+            Err(FetchError::BelowLogStart { .. }) => return Ok(None),
+            fetched => fetched.map_err(|error| self.read_failed(&error))?,
+        };
+        self.check_leadership()?;
+        let stored = fetched.batches.first().filter(|it| it.base_offset().0 == base_offset);
+        Ok(stored.and_then(|it| self.kafka_batch(it)))
     }
 }

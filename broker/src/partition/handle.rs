@@ -7,7 +7,9 @@ use kafka_protocol::ResponseError;
 use thalweg::{Ack, Partition, PartitionInfo};
 
 use crate::batch::BatchHeader;
+use crate::clock::now_ms;
 use crate::partition::{Appending, Leader, Placed};
+use crate::producers::Decision;
 
 /// A partition of a topic.
 #[derive(Debug)]
@@ -108,7 +110,15 @@ impl TopicPartition {
     /// Begins to append a checked batch. Where [`is_known`](Self::is_known) it is on its way when this
     /// returns, behind those that were before it. `now_ms` is the time, ms since the Unix epoch.
     pub fn append(self: &Arc<Self>, header: &BatchHeader, bytes: Bytes, ack: Ack, now_ms: i64) -> Appending {
-        self.leader().map_or(Appending::Waiting, |leader| leader.append(header, bytes, ack, now_ms, None))
+        match self.leader().map_or(Decision::Wait, |leader| leader.append(header, &bytes, ack, now_ms, None))
+        {
+            Decision::Append(append) => Appending::UnderWay(append),
+            Decision::Duplicate { base_offset, appended_ms } => {
+                Appending::Done(Ok(Placed { base_offset, appended_ms }))
+            }
+            Decision::Wait => Appending::Waiting,
+            Decision::Hold(error) | Decision::Refuse(error) => Appending::Done(Err(error)),
+        }
     }
 
     /// Appends a checked batch, however long it has to wait for others.
@@ -121,7 +131,15 @@ impl TopicPartition {
         bytes: &Bytes,
         ack: Ack,
     ) -> Result<Placed, ResponseError> {
-        self.leader()?.append_later(header, bytes, ack, None).await
+        let offer = || {
+            let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
+            Some(self.append(header, bytes.clone(), ack, now)).filter(|it| !matches!(it, Appending::Waiting))
+        };
+        match self.leader()?.until_decided(offer).await? {
+            Appending::UnderWay(append) => append.await,
+            Appending::Done(done) => done,
+            Appending::Waiting => unreachable!("the batch was decided"),
+        }
     }
 
     /// Offset and time of the first record with this time or a later one.

@@ -124,7 +124,6 @@ impl Leader {
         self.published_at.get_or_init(Instant::now);
     }
 
-    /// Whether no request that began at `time` or later can have found an earlier epoch.
     pub(crate) fn was_published_before(&self, time: Instant) -> bool {
         self.published_at.get().is_some_and(|published_at| *published_at < time)
     }

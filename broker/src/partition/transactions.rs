@@ -4,11 +4,9 @@ use std::sync::Arc;
 
 use kafka_protocol::ResponseError;
 use thalweg::Ack;
-use tokio::time::timeout;
 
 use crate::batch::{self, BatchHeader};
 use crate::clock::now_ms;
-use crate::partition::append::RECHECK_AFTER;
 use crate::partition::{Guarded, Leader};
 use crate::producers::{ActiveProducer, Marker, ProducerEpoch};
 
@@ -31,15 +29,7 @@ impl Leader {
     pub(crate) async fn write_marker(self: &Arc<Self>, marker: &Marker) -> Result<(), ResponseError> {
         self.load().await?;
         self.check_can_commit()?;
-        let appending = loop {
-            self.wal().ready().await;
-            let unsealed = self.ended.notified();
-            if let Some(appending) = self.submit_marker(marker)? {
-                break appending;
-            }
-            self.check_leadership()?;
-            let _ = timeout(RECHECK_AFTER, unsealed).await;
-        };
+        let appending = self.until_decided(|| self.submit_marker(marker).transpose()).await??;
         self.committed(appending.await?.base_offset + 1).await
     }
 

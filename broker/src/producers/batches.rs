@@ -2,10 +2,11 @@
 
 use std::collections::VecDeque;
 
+use crate::producers::NewestConnection;
 use crate::producers::partition::{BATCHES_KEPT, Verdict};
 
 /// The number of a record that comes `steps` after another: 2^31 - 1 is followed by 0.
-pub(crate) fn after(sequence: i32, steps: i32) -> i32 {
+pub(super) fn after(sequence: i32, steps: i32) -> i32 {
     sequence.wrapping_add(steps) & i32::MAX
 }
 
@@ -41,9 +42,8 @@ struct Sent {
 
 /// The batches of one epoch of one producer, in order of their sequences and without a gap.
 ///
-/// A failed append leaves a hole if a later batch was on its way and arrives. So while anything is under way
-/// behind a failure nothing new is taken; after that the producer goes on behind what is in the log.
-/// Clients send all that failed again, first things first.
+/// After a failed append, no batch is admitted until those in flight have ended. The producer then continues
+/// after its last batch in the log: clients retry all that failed, in order.
 #[derive(Clone, Debug)]
 pub(super) struct Batches {
     sent: VecDeque<Sent>,
@@ -51,12 +51,19 @@ pub(super) struct Batches {
     next: i32,
     /// Whether the next batch may leave some out.
     pub may_skip: bool,
+    /// Of a transactional producer, under this leader.
+    pub connection: NewestConnection,
 }
 
 impl Batches {
     /// None yet; the first has this sequence.
     pub(super) fn new(next: i32) -> Batches {
-        Batches { sent: VecDeque::new(), next, may_skip: false }
+        Batches { sent: VecDeque::new(), next, may_skip: false, connection: NewestConnection::default() }
+    }
+
+    /// Whether a batch that starts at `sequence` would leave a gap.
+    pub(super) fn ends_before(&self, sequence: i32) -> bool {
+        precedes(self.next, sequence)
     }
 
     /// Those that a log or a snapshot has.

@@ -1,17 +1,19 @@
-//! Idempotent producers (KIP-98): whoever sends a batch twice finds it once in the log, and batches of one
-//! producer stand there in the order it gave them.
+//! Idempotent producers (KIP-98): a retried batch is stored once, and a producer's batches keep their order.
 
+mod admission;
 mod batches;
 mod committed;
 mod encoding;
 mod fences;
+mod origin;
 mod partition;
 mod silence;
 mod snapshot;
 mod transactions;
 
-pub(crate) use batches::after as sequence_after;
+pub(crate) use admission::{Arrival, Boundary, Decision, RefusedBatches};
 pub(crate) use fences::{Fences, Marker, ProducerEpoch, Stamp};
+pub(crate) use origin::{NewestConnection, Origin};
 pub use partition::{BATCHES_KEPT, IDLE_MS_MAX, PRODUCERS_MAX, Producers, Ticket, Verdict};
 pub use silence::{PRODUCERS_IN_ALL_MAX, Silent};
 pub use snapshot::{ProducerSnapshot, ProducersSnapshot};

@@ -11,15 +11,16 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, Timed};
+use crate::producers::Origin;
 use crate::protocol::{self, Refused, Request};
 use crate::quotas::Rate;
-use crate::requests::produce::Producing;
-use crate::requests::spreading::Spreading;
+use crate::requests::produce::{Producing, Response};
 use crate::requests::{Call, Caller, fetch, produce, room};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
 use crate::services::Broker;
 use crate::session::{Identity, Principal, Session};
+use crate::spreading::Spreading;
 use crate::transport::frame::Frame;
 use crate::transport::queue::{Answer, Answering, Begun, Kind, Submitting, ready};
 
@@ -59,7 +60,7 @@ impl Client {
     ) -> Client {
         let principal = Principal::anonymous();
         let session = Session { principal, peer: peer.address, client_id: "".into(), advertised };
-        let caller = Caller::new(broker.clone(), session, None, None);
+        let caller = Caller::new(broker.clone(), session, None, Arc::new(Origin::newest()), None);
         let login = Arc::new(Login::new(broker.security.clone(), peer, authentication));
         Client { caller, login, certificate: None, known: false }
     }
@@ -100,7 +101,10 @@ impl Client {
         if matches!(request.key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
             return Ok(What::Login(self.login.clone(), request));
         }
-        let Caller { broker, session, spreading, .. } = &*self.caller;
+        let Caller { broker, session, origin, spreading, .. } = &*self.caller;
+        if origin.is_superseded() {
+            return Err("a transactional request may have been late, so its client must reconnect".to_owned());
+        }
         let principal = match self.login.principal(now) {
             Some(principal) => principal,
             None if request.key == ApiKey::ApiVersions => session.principal.clone(),
@@ -111,7 +115,9 @@ impl Client {
         };
         let client_id = request.client_id.as_deref().unwrap_or_default();
         let recognized = match &request.body {
-            RequestKind::ApiVersions(request) if spreading.is_none() => Spreading::for_client(request),
+            RequestKind::ApiVersions(request) if spreading.is_none() => {
+                Spreading::for_client(&broker.aliases, request)
+            }
             _ => None,
         };
         if principal != session.principal || *client_id != *session.client_id || recognized.is_some() {
@@ -120,6 +126,7 @@ impl Client {
                 broker.clone(),
                 session,
                 self.certificate.as_ref(),
+                origin.clone(),
                 recognized.or_else(|| spreading.clone()),
             );
         }
@@ -235,8 +242,8 @@ impl Produce {
             if producing.is_throttled() || paused_until.is_some() { Kind::Change } else { Kind::Produce };
         let bytes = bytes.max(producing.batch_bytes());
         let answer = Box::pin(async move {
-            let (mut answer, invalid) = producing.finish(&call).await;
-            timed.end_with(answer.errors());
+            let Response { mut answer, invalid, errors } = producing.finish(&call).await;
+            timed.end_with(errors.into_iter());
             answer.throttle_ms = answer.throttle_ms.max(call.meter.throttle_ms(Rate::Producer, paused_until));
             if !wants_answer {
                 return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };

@@ -74,7 +74,7 @@ pub(crate) async fn answer(call: &Call, request: MetadataRequest) -> MetadataRes
         .with_controller_id(BrokerId(controller))
         .with_topics(topics);
     if let Some(spreading) = &call.spreading {
-        spreading.add_aliases(call, &mut response);
+        spreading.add_aliases(&call.session, &call.broker.topics, &mut response);
     }
     if request.include_cluster_authorized_operations {
         return response.with_cluster_authorized_operations(operations(&call.access, Resource::Cluster));

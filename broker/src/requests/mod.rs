@@ -27,9 +27,7 @@ mod offset_for_leader_epoch;
 mod parts;
 mod produce;
 mod reassignments;
-mod refused_batches;
 mod room;
-mod spreading;
 mod transactions;
 mod update_features;
 
@@ -42,24 +40,24 @@ use kafka_protocol::ResponseError;
 pub(crate) use client::{Client, Prepared};
 
 use crate::partition::Leader;
+use crate::producers::Origin;
 use crate::quotas::Meter;
 use crate::refusal::Refusal;
-use crate::requests::refused_batches::RefusedBatches;
-use crate::requests::spreading::Spreading;
 use crate::security::Access;
 use crate::services::Broker;
 use crate::session::{Identity, Session};
+use crate::spreading::Spreading;
 use crate::topology::Endpoint;
 use crate::transport::alarm::SharedAlarm;
 
-/// Who asks whom: the same for one request after the other.
+/// What the consecutive requests of a connection share.
 pub(crate) struct Caller {
     pub broker: Arc<Broker>,
     pub session: Session,
     pub access: Access,
     alarm: SharedAlarm,
     meter: Meter,
-    refused_batches: RefusedBatches,
+    origin: Arc<Origin>,
     /// Set by the first warning, because MirrorMaker repeats its request for every topic.
     warned_of_tiering: OnceLock<()>,
     spreading: Option<Arc<Spreading>>,
@@ -76,6 +74,7 @@ impl Caller {
         broker: Arc<Broker>,
         session: Session,
         certificate: Option<&Identity>,
+        origin: Arc<Origin>,
         spreading: Option<Arc<Spreading>>,
     ) -> Arc<Caller> {
         // A client that has logged in as another user keeps no name of its certificate.
@@ -88,7 +87,7 @@ impl Caller {
             session,
             access,
             alarm: SharedAlarm::new(),
-            refused_batches: RefusedBatches::default(),
+            origin,
             warned_of_tiering: OnceLock::new(),
             spreading,
         })

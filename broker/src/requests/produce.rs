@@ -1,5 +1,7 @@
 //! Produce: each partition's batch is validated and submitted to the engine before the next request is
-//! looked at. The response waits until every batch is durable.
+//! begun, which keeps the order of every kind of producer. The response waits until each batch is durable.
+
+mod response;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,25 +14,26 @@ use thalweg::Ack;
 use tokio::time::timeout_at;
 use uuid::Uuid;
 
-use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, validate};
+pub(crate) use self::response::Response;
+use self::response::Slot;
+use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, same_contents, validate};
 use crate::catalog::Topic;
 use crate::clock::now_ms;
 use crate::metrics::Load;
-use crate::partition::{Appending, Confirmation, Guarded, Leader, Placed};
-use crate::producers::{ProducerEpoch, Stamp};
-use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
+use crate::partition::{Confirmation, Guarded, Leader, Placed};
+use crate::producers::{Arrival, Boundary, Decision, ProducerEpoch, Stamp};
+use crate::protocol::ProduceAnswer;
 use crate::refusal::Refusal;
 use crate::requests::Call;
-use crate::requests::refused_batches::{Sequences, refusal_of};
-use crate::requests::spreading::InFlight;
 use crate::security::{Operation, Resource};
+use crate::spreading::InFlight;
 use crate::transactions::{self, Participant, Participants};
 
 /// The first version in which a producer may use zstd (KIP-110).
 const ZSTD_SINCE: i16 = 7;
 
-/// The first version whose producers leave it to the broker to add a partition to a transaction (KIP-890).
-const ADDS_PARTITIONS_SINCE: i16 = 12;
+/// From this version on, each transaction has a new epoch, and the broker adds its partitions (KIP-890).
+const TRANSACTIONS_V2_SINCE: i16 = 12;
 
 /// Bytes that one request may decompress on the thread that serves other clients too: a few milliseconds.
 /// The rest of the request is validated on a blocking thread.
@@ -42,70 +45,62 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 /// Some clients send a timeout of 0.
 const COMMIT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// A response names the invalid records of at most this many batches.
-const NAMED_BATCHES_MAX: usize = 32;
 /// Partitions whose producer state one request loads at once.
 const LOADING_MAX: usize = 64;
 
 /// A request whose batches are being appended.
 pub(crate) struct Producing {
-    /// Complete except for the `pending` batches.
-    answer: ProduceAnswer,
-    invalid: RecordErrors,
-    pending: Vec<Pending>,
-    ack: Ack,
+    response: Response,
+    /// The batches that are over the request's `INLINE_BUDGET`.
+    unvalidated: Vec<(Slot, Arc<Leader>, Bytes, Policy)>,
+    /// Those that wait for their partition's producer state, for an earlier batch of their producer, for
+    /// room in the write buffer, or for their transaction's coordinator.
+    waiting: Vec<(Slot, Arc<Leader>, Validated)>,
+    submitted: Vec<Submitted>,
+    acks: i16,
     /// The engine's limit, which may be below a topic's.
     batch_bytes_max: u32,
-    began_at: Instant,
     deadline: Instant,
-    acks: i16,
     /// When to stop waiting for the other replicas or for the object store.
     commit_by: Instant,
-    /// See `RefusedBatches::drained_at`.
-    drained_at: Instant,
     /// Whether the batches that are left can be submitted only when all earlier requests have ended.
     needs_turn: bool,
+    has_turn: bool,
     transactional_id: Option<TransactionalId>,
     /// The ids of the response's topics, in a transaction.
     topic_ids: Vec<Uuid>,
+    /// The coordinator's response, once it has been asked.
+    verified: Option<(ProducerEpoch, Result<Stamp, ResponseError>)>,
     _in_flight: Option<InFlight>,
 }
 
-/// A batch whose outcome is not in the response yet.
-struct Pending {
-    /// The position of its topic and of its partition in the response.
-    place: (usize, usize),
+/// An admitted batch whose outcome is not in the response yet.
+struct Submitted {
+    slot: Slot,
     append_time: bool,
     load: Load,
-    sequences: Option<Sequences>,
     state: State,
     confirmation: Option<Confirmation>,
 }
 
-/// The rare states are boxed, to keep the common ones small.
 enum State {
     InFlight(Guarded),
     Done(Result<Placed, ResponseError>),
-    /// It has to wait for the partition's producer state, for an earlier batch of its producer, for
-    /// room in the write buffer, or for its transaction's coordinator.
-    Blocked(Box<(Arc<Leader>, Validated)>),
-    /// It is over the request's `INLINE_BUDGET`.
-    Unvalidated(Box<(Arc<Leader>, Bytes, Policy)>),
+    /// It looks like a retry of the batch there. But that may have arrived late from an aborted transaction,
+    /// whose sequence numbers librdkafka uses again.
+    Uncompared(Placed, Box<(Arc<Leader>, Bytes)>),
 }
 
 impl State {
-    /// None if the batch is blocked.
-    fn of(appending: Appending) -> Option<State> {
-        match appending {
-            Appending::UnderWay(append) => Some(State::InFlight(append)),
-            Appending::Done(done) => Some(State::Done(done)),
-            Appending::Waiting => None,
-        }
-    }
-
-    /// The partition and the batch, if that is blocked.
-    fn blocked(&self) -> Option<&(Arc<Leader>, Validated)> {
-        if let State::Blocked(blocked) = self { Some(blocked) } else { None }
+    async fn placed(&mut self, call: &Call, deadline: Instant) -> Result<Placed, ResponseError> {
+        let placed = match self {
+            State::InFlight(append) => call.alarm.until(deadline, append).await,
+            State::Done(done) => Some(*done),
+            State::Uncompared(placed, retry) => {
+                call.alarm.until(deadline, Box::pin(compare(call, *placed, &retry.0, retry.1.clone()))).await
+            }
+        };
+        placed.unwrap_or(Err(ResponseError::RequestTimedOut))
     }
 }
 
@@ -115,54 +110,50 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
         (Instant::now(), Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)));
     // The response is delayed while the object store has to catch up.
     let wait = call.broker.history.as_ref().and_then(|history| history.wait());
-    let throttle_ms = wait.map_or(0, |wait| wait.as_millis() as i32);
     let mut producing = Producing {
-        answer: ProduceAnswer { topics: Vec::with_capacity(request.topic_data.len()), throttle_ms },
-        invalid: RecordErrors::new(),
-        pending: Vec::with_capacity(1),
-        ack: if request.acks == 0 { Ack::Accepted } else { Ack::Flushed },
-        batch_bytes_max: call.broker.log.limits().batch_bytes_max,
-        began_at: now,
-        deadline: now + timeout.max(TIMEOUT_MIN),
+        response: Response::new(request, wait.map_or(0, |wait| wait.as_millis() as i32)),
+        unvalidated: Vec::new(),
+        waiting: Vec::new(),
+        submitted: Vec::with_capacity(1),
         acks: request.acks,
+        batch_bytes_max: call.broker.log.limits().batch_bytes_max,
+        deadline: now + timeout.max(TIMEOUT_MIN),
         commit_by: now + timeout.max(COMMIT_TIMEOUT_MIN),
-        drained_at: call.refused_batches.drained_at(),
         needs_turn: false,
+        has_turn: false,
         transactional_id: request.transactional_id.clone(),
         topic_ids: Vec::new(),
+        verified: None,
         _in_flight: call.spreading.as_ref().map(|it| it.begin_request()),
     };
-    let mut budget = Some(INLINE_BUDGET);
+    let mut budget = INLINE_BUDGET;
     for (topic_at, data) in request.topic_data.iter().enumerate() {
         let topic = find(call, request, &data.name);
         if request.transactional_id.is_some() {
             producing.topic_ids.push(topic.as_ref().map(|topic| topic.id).unwrap_or_default());
         }
-        let partitions = data.partition_data.iter().map(|part| ProducedPartition {
-            index: part.index,
-            base_offset: -1,
-            append_time_ms: -1,
-            log_start_offset: -1,
-            ..ProducedPartition::default()
-        });
-        producing
-            .answer
-            .topics
-            .push(ProducedTopic { name: data.name.clone(), partitions: partitions.collect() });
         for (at, part) in data.partition_data.iter().enumerate() {
-            let (place, bytes) = ((topic_at, at), part.records.clone().unwrap_or_default());
+            let bytes = part.records.clone().unwrap_or_default();
+            // Validation reports a malformed header.
+            let header = BatchHeader::read(&bytes).ok();
+            let slot = Slot { place: (topic_at, at), end: header.as_ref().and_then(Boundary::after) };
             let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
                 let partition = topic.led(part.index).map_err(Refusal::of)?;
                 if request.acks == -1 {
                     partition.check_can_commit().map_err(Refusal::of)?;
                 }
-                call.spreading.iter().try_for_each(|it| it.admit(call, topic, part.index, &bytes))?;
-                Ok((partition, topic.policy()))
+                header.iter().try_for_each(|header| check_features(call, request, header))?;
+                Ok((&**topic, partition))
             });
-            let found = call.refused_batches.keep_order((&data.name, part.index), &bytes, found);
-            match found.and_then(|found| check_features(call, request, &bytes).map(|()| found)) {
-                Ok((partition, policy)) => producing.add(place, partition, bytes, policy, &mut budget),
-                Err(refusal) => producing.refuse(place, refusal),
+            let redirect = |topic| {
+                call.spreading.as_ref()?.redirect(&call.session, (topic, part.index), header.as_ref()?)
+            };
+            match found {
+                Ok((topic, partition)) => match redirect(topic) {
+                    Some(redirect) => producing.response.send_back(call, slot, redirect),
+                    None => producing.add(call, slot, partition, bytes, topic.policy(), &mut budget),
+                },
+                Err(refusal) => producing.response.refuse(call, slot, refusal),
             }
         }
     }
@@ -187,9 +178,7 @@ fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>,
 }
 
 /// Rejects a batch that uses what its request does not allow.
-fn check_features(call: &Call, request: &ProduceRequest, bytes: &[u8]) -> Result<(), Refusal> {
-    // Validation reports a malformed header.
-    let Ok(header) = BatchHeader::read(bytes) else { return Ok(()) };
+fn check_features(call: &Call, request: &ProduceRequest, header: &BatchHeader) -> Result<(), Refusal> {
     if call.version < ZSTD_SINCE && header.compression() == Ok(Compression::Zstd) {
         let why = format!("zstd compression requires Produce version {ZSTD_SINCE} or later");
         return Err(Refusal::new(ResponseError::UnsupportedCompressionType, why));
@@ -201,250 +190,206 @@ fn check_features(call: &Call, request: &ProduceRequest, bytes: &[u8]) -> Result
     Ok(())
 }
 
-/// Validates a batch on a blocking thread, however much work that is.
-async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
+/// Runs work that decompresses batches on a blocking thread. None if it was interrupted.
+async fn offload<T: Send + 'static>(call: &Call, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     // The semaphore is never closed.
     let permit = call.broker.validators.clone().acquire_owned().await;
-    let validating = thalweg_remote::threads::spawn_blocking(move || {
+    let working = thalweg_remote::threads::spawn_blocking(move || {
         let _permit = permit;
-        validate(&bytes, &policy, now_ms(), &mut { usize::MAX })
+        work()
     });
-    validating.await.ok().and_then(Result::transpose).unwrap_or_else(|| {
+    working.await.ok()
+}
+
+/// Validates a batch, however much work that is.
+async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
+    let validating = offload(call, move || validate(&bytes, &policy, now_ms(), &mut { usize::MAX }));
+    validating.await.and_then(Result::transpose).unwrap_or_else(|| {
         let message = "batch validation was interrupted; send the batch again".to_owned();
         Err(Invalid { code: ResponseError::UnknownServerError, message, records: Vec::new() })
     })
 }
 
+/// Fails unless `retry` has the records of the batch that is stored `at` this place.
+async fn compare(call: &Call, at: Placed, partition: &Leader, retry: Bytes) -> Result<Placed, ResponseError> {
+    let Some(original) = partition.original(at.base_offset).await? else { return Ok(at) };
+    match offload(call, move || same_contents(&original, &retry)).await {
+        Some(true) => Ok(at),
+        Some(false) => Err(ResponseError::UnknownProducerId),
+        None => Err(ResponseError::RequestTimedOut),
+    }
+}
+
 impl Producing {
-    /// Validates and submits a batch. Once one is over the `budget` that becomes none and all later ones
-    /// are deferred too, so that they keep their order.
+    /// Validates and offers a batch. Once one is over the `budget`, all later ones are deferred too, so that
+    /// they keep their order.
     fn add(
         &mut self,
-        place: (usize, usize),
+        call: &Call,
+        slot: Slot,
         partition: &Arc<Leader>,
         bytes: Bytes,
         policy: Policy,
-        budget: &mut Option<usize>,
+        budget: &mut usize,
     ) {
-        self.produced(place).log_start_offset = partition.log_start();
-        let now = now_ms();
-        match budget.as_mut().map_or(Ok(None), |budget| validate(&bytes, &policy, now, budget)) {
-            Ok(Some(batch)) => self.submit(place, partition, batch, &policy),
-            Err(invalid) => self.reject(place, invalid),
-            Ok(None) => {
-                (*budget, self.needs_turn) = (None, true);
-                let sequences = Sequences::read(&bytes);
-                let state = State::Unvalidated(Box::new((partition.clone(), bytes, policy)));
-                self.pending.push(Pending {
-                    place,
-                    append_time: false,
-                    load: Load::default(),
-                    sequences,
-                    state,
-                    confirmation: None,
-                });
+        self.response.at(slot).log_start_offset = partition.log_start();
+        match if self.needs_turn { Ok(None) } else { validate(&bytes, &policy, now_ms(), budget) } {
+            Ok(Some(batch)) => {
+                if !self.offer(call, slot, partition, &batch) {
+                    self.waiting.push((slot, partition.clone(), batch));
+                }
             }
+            Ok(None) => {
+                self.needs_turn = true;
+                self.unvalidated.push((slot, partition.clone(), bytes, policy));
+            }
+            Err(invalid) => self.response.reject(call, slot, invalid),
         }
     }
 
-    fn submit(&mut self, place: (usize, usize), partition: &Arc<Leader>, batch: Validated, policy: &Policy) {
-        let Validated { header, bytes } = &batch;
+    /// Submits or refuses a batch. False if it has to wait.
+    fn offer(&mut self, call: &Call, slot: Slot, partition: &Arc<Leader>, batch: &Validated) -> bool {
+        let Validated { header, bytes } = batch;
         if let Err(refusal) = partition.check_size(bytes.len(), self.batch_bytes_max) {
-            return self.refuse(place, refusal);
+            self.response.refuse(call, slot, refusal);
+            return true;
         }
-        let load = Load {
-            records: header.count.unsigned_abs().into(),
-            bytes: bytes.len() as u64,
-            ..Load::default()
+        let state = match self.decide(call, slot, partition, batch) {
+            Decision::Append(append) => State::InFlight(append),
+            Decision::Duplicate { base_offset, appended_ms } => {
+                let placed = Placed { base_offset, appended_ms };
+                match header.is_transactional() && call.version < TRANSACTIONS_V2_SINCE {
+                    true => State::Uncompared(placed, Box::new((partition.clone(), bytes.clone()))),
+                    false => State::Done(Ok(placed)),
+                }
+            }
+            Decision::Wait => return false,
+            Decision::Hold(error) => {
+                let why = "the producer's previous batch was refused; retry both";
+                self.response.send_back(call, slot, Refusal::new(error, why));
+                return true;
+            }
+            Decision::Refuse(error) => {
+                self.response.fail(call, slot, error);
+                return true;
+            }
         };
-        let now = if policy.append_time { header.max_timestamp_ms } else { now_ms() };
-        let (sequences, append_time) = (Sequences::of(header), policy.append_time);
-        let may_overtake = sequences.is_some() && !partition.was_published_before(self.drained_at);
-        self.needs_turn |= may_overtake;
-        let appending = match may_overtake || partition.needs_verification(header) {
-            true => Appending::Waiting,
-            false => partition.append(header, bytes.clone(), self.ack, now, None),
+        let records = header.count.unsigned_abs().into();
+        let load = Load { records, bytes: bytes.len() as u64, ..Load::default() };
+        let (append_time, confirmation) = (header.has_append_time(), partition.confirmation(self.acks));
+        self.submitted.push(Submitted { slot, append_time, load, state, confirmation });
+        true
+    }
+
+    fn decide(&self, call: &Call, slot: Slot, leader: &Arc<Leader>, batch: &Validated) -> Decision<Guarded> {
+        let Validated { header, bytes } = batch;
+        let verified = match self.verified.filter(|_| header.is_transactional()) {
+            None if leader.needs_verification(header) => return Decision::Wait,
+            None => None,
+            Some((producer, _)) if producer_of(header) != producer => {
+                return Decision::Refuse(ResponseError::InvalidRecord);
+            }
+            Some((_, Err(error))) => return Decision::Refuse(error),
+            Some((_, Ok(stamp))) => Some(stamp),
         };
-        let state =
-            State::of(appending).unwrap_or_else(|| State::Blocked(Box::new((partition.clone(), batch))));
-        let confirmation = partition.confirmation(self.acks);
-        self.pending.push(Pending { place, append_time, load, sequences, state, confirmation });
-    }
-
-    fn produced(&mut self, place: (usize, usize)) -> &mut ProducedPartition {
-        &mut self.answer.topics[place.0].partitions[place.1]
-    }
-
-    #[cold]
-    fn refuse(&mut self, place: (usize, usize), refusal: Refusal) {
-        let produced = self.produced(place);
-        (produced.error, produced.message) = (refusal.code(), refusal.message());
-    }
-
-    /// Refuses a batch that was admitted but may not be in the log, and so those in flight behind it.
-    #[cold]
-    fn fail(&mut self, call: &Call, place: (usize, usize), batch: Option<Sequences>, error: ResponseError) {
-        let refusal = refusal_of(error, call.version);
-        call.refused_batches.remember(partition_at(&self.answer, place), batch, refusal.error());
-        self.refuse(place, refusal);
-    }
-
-    #[cold]
-    fn reject(&mut self, place: (usize, usize), invalid: Invalid) {
-        self.refuse(place, Refusal::new(invalid.code, invalid.message));
-        if !invalid.records.is_empty() && self.invalid.len() < NAMED_BATCHES_MAX {
-            self.invalid.insert(place, invalid.records);
-        }
+        let (partition, refused) = (self.response.partition(slot), &call.broker.refused_batches);
+        let arrival = Arrival { partition, refused, origin: &call.origin, has_turn: self.has_turn, verified };
+        let ack = if self.acks == 0 { Ack::Accepted } else { Ack::Flushed };
+        // The response must carry the time that the batch was stamped with.
+        let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
+        leader.append(header, bytes, ack, now, Some(arrival))
     }
 
     /// Whether every batch is submitted. If not, none of a later request may be: it could overtake one.
     pub(crate) fn has_begun(&self) -> bool {
-        self.pending.iter().all(|one| matches!(one.state, State::InFlight(_) | State::Done(_)))
+        self.waiting.is_empty() && self.unvalidated.is_empty()
     }
 
     pub(crate) fn needs_turn(&self) -> bool {
         self.needs_turn
     }
 
-    /// Submits more batches. If it [needs its turn](Self::needs_turn), that is all of them.
-    pub(crate) async fn submit_more(&mut self, call: &Call) {
-        let has_turn = std::mem::replace(&mut self.needs_turn, true);
-        if has_turn {
-            call.refused_batches.set_drained(self.began_at);
-            self.inherit_failures(call);
-            self.submit_deferred(call).await;
-        }
-        let verified = self.submit_blocked(call).await;
-        if has_turn && !self.has_begun() {
-            self.append_blocked(call, verified).await;
-        }
-        // The next request must know of them.
-        for one in std::mem::take(&mut self.pending) {
-            match one.state {
-                State::Done(Err(error)) => self.fail(call, one.place, one.sequences, error),
-                _ => self.pending.push(one),
-            }
-        }
-    }
-
     /// Bytes of the batches as they are stored.
     pub(crate) fn batch_bytes(&self) -> usize {
-        self.pending.iter().map(|one| one.load.bytes as usize).sum()
+        self.submitted.iter().map(|one| one.load.bytes as usize).sum()
     }
 
     /// Whether the response is delayed for uploads to catch up. That slows the producer only if its later
     /// requests wait too.
     pub(crate) fn is_throttled(&self) -> bool {
-        self.answer.throttle_ms > 0
+        self.response.answer.throttle_ms > 0
     }
 
-    /// Fails the batches whose predecessors have failed while this request waited.
-    fn inherit_failures(&mut self, call: &Call) {
-        for one in &mut self.pending {
-            if let (State::Blocked(_) | State::Unvalidated(_), Some(batch)) = (&one.state, one.sequences)
-                && let Some(error) =
-                    call.refused_batches.take_earlier(partition_at(&self.answer, one.place), batch)
-            {
-                one.state = State::Done(Err(error));
-            }
+    /// Submits more batches. If it [needs its turn](Self::needs_turn), that is all of them.
+    pub(crate) async fn submit_more(&mut self, call: &Call) {
+        self.has_turn = std::mem::replace(&mut self.needs_turn, true);
+        self.validate_deferred(call).await;
+        let partitions = Vec::from_iter(self.waiting.iter().map(|(_, partition, _)| partition.clone()));
+        // Each may have to read from the object store. `submit_in_order` reports a failure.
+        let loading = futures_util::stream::iter(partitions)
+            .for_each_concurrent(LOADING_MAX, |partition| async move { _ = partition.load().await });
+        _ = timeout_at(self.deadline.into(), loading).await;
+        self.verified = self.verify(call).await;
+        let mut waiting = std::mem::take(&mut self.waiting);
+        thalweg::burst(|| waiting.retain(|(slot, partition, it)| !self.offer(call, *slot, partition, it)));
+        self.waiting = waiting;
+        if self.has_turn {
+            self.submit_in_order(call).await;
         }
     }
 
-    /// Validates and submits the deferred batches, in order.
-    async fn submit_deferred(&mut self, call: &Call) {
-        for one in std::mem::take(&mut self.pending) {
-            let State::Unvalidated(deferred) = one.state else {
-                self.pending.push(one);
-                continue;
-            };
-            let (partition, bytes, policy) = *deferred;
+    async fn validate_deferred(&mut self, call: &Call) {
+        for (slot, partition, bytes, policy) in std::mem::take(&mut self.unvalidated) {
             if Instant::now() >= self.deadline {
-                self.fail(call, one.place, one.sequences, ResponseError::RequestTimedOut);
+                self.response.fail(call, slot, ResponseError::RequestTimedOut);
                 continue;
             }
             match validate_blocking(call, bytes, policy).await {
-                Ok(batch) => self.submit(one.place, &partition, batch, &policy),
-                Err(invalid) => self.reject(one.place, invalid),
+                Ok(batch) if self.waiting.is_empty() && self.offer(call, slot, &partition, &batch) => {}
+                Ok(batch) => self.waiting.push((slot, partition, batch)),
+                Err(invalid) => self.response.reject(call, slot, invalid),
             }
         }
     }
 
-    /// Has the coordinator verify the blocked batches of a transaction, if there are any.
+    /// Has the coordinator verify the waiting batches of a transaction, if there are any.
     async fn verify(&self, call: &Call) -> Option<(ProducerEpoch, Result<Stamp, ResponseError>)> {
-        let blocked = self.pending.iter().filter_map(|one| Some((one.place, one.state.blocked()?)));
-        let blocked = Vec::from_iter(blocked.filter(|(_, (_, batch))| batch.header.is_transactional()));
-        let (id, producer) = (self.transactional_id.as_ref()?, producer_of(&blocked.first()?.1.1.header));
-        let participants: Participants = blocked
+        let batches = Vec::from_iter(self.waiting.iter().filter(|(.., it)| it.header.is_transactional()));
+        let (id, producer) = (self.transactional_id.as_ref()?, producer_of(&batches.first()?.2.header));
+        let participants: Participants = batches
             .iter()
-            .map(|(place, (it, _))| Participant::Partition(self.topic_ids[place.0], it.index))
+            .map(|(slot, partition, _)| Participant::Partition(self.topic_ids[slot.place.0], partition.index))
             .collect();
-        let may_add = call.version >= ADDS_PARTITIONS_SINCE;
-        Some((
-            producer,
-            transactions::verify(&call.broker.transactions, id, producer, participants, may_add).await,
-        ))
+        let may_add = call.version >= TRANSACTIONS_V2_SINCE;
+        let verifying = transactions::verify(&call.broker.transactions, id, producer, participants, may_add);
+        Some((producer, verifying.await))
     }
 
-    /// Submits the batches that wait only for their partition's producer state or for their coordinator.
-    async fn submit_blocked(&mut self, call: &Call) -> Option<Stamp> {
-        let unknown =
-            Vec::from_iter(self.pending.iter().filter_map(|one| Some(one.state.blocked()?.0.clone())));
-        // Each may have to read from the object store. `append_blocked` reports a failure.
-        let loading = futures_util::stream::iter(unknown)
-            .for_each_concurrent(LOADING_MAX, |partition| async move { _ = partition.load().await });
-        _ = timeout_at(self.deadline.into(), loading).await;
-        let verified = self.verify(call).await;
-        self.inherit_failures(call);
-        thalweg::burst(|| {
-            for one in &mut self.pending {
-                let Some((partition, Validated { header, bytes })) = one.state.blocked() else { continue };
-                let now = if one.append_time { header.max_timestamp_ms } else { now_ms() };
-                let stamp = match verified.filter(|_| header.is_transactional()) {
-                    Some((producer, _)) if producer_of(header) != producer => {
-                        Err(ResponseError::InvalidRecord)
-                    }
-                    verified => verified.map(|(_, stamp)| stamp).transpose(),
-                };
-                let appending = match stamp {
-                    Ok(stamp) => partition.append(header, bytes.clone(), self.ack, now, stamp),
-                    Err(error) => Appending::Done(Err(error)),
-                };
-                if let Some(state) = State::of(appending) {
-                    one.state = state;
-                }
+    /// Waits for each batch's admission. No commit is awaited meanwhile, so that the batches share one.
+    async fn submit_in_order(&mut self, call: &Call) {
+        let (deadline, mut ended) = (self.deadline, 0);
+        for (slot, partition, batch) in std::mem::take(&mut self.waiting) {
+            // The batch may be waiting for one of these.
+            for one in &mut self.submitted[ended..] {
+                one.state = State::Done(one.state.placed(call, deadline).await);
             }
-        });
-        verified?.1.ok()
-    }
-
-    /// Appends the blocked batches in order, before any commit is awaited, so that they share their commits.
-    async fn append_blocked(&mut self, call: &Call, verified: Option<Stamp>) {
-        for one in &mut self.pending {
-            let placed = match &mut one.state {
-                // A blocked batch may be waiting for this one.
-                State::InFlight(append) => call.alarm.until(self.deadline, append).await,
-                State::Blocked(blocked) => {
-                    let (partition, Validated { header, bytes }) = &**blocked;
-                    let appending = Box::pin(partition.append_later(header, bytes, self.ack, verified));
-                    call.alarm.until(self.deadline, appending).await
-                }
-                _ => continue,
-            };
-            one.state = State::Done(placed.unwrap_or(Err(ResponseError::RequestTimedOut)));
+            ended = self.submitted.len();
+            let offer = || self.offer(call, slot, &partition, &batch).then_some(());
+            let offered = call.alarm.until(deadline, Box::pin(partition.until_decided(offer))).await;
+            if let Err(error) = offered.unwrap_or(Err(ResponseError::RequestTimedOut)) {
+                self.response.fail(call, slot, error);
+            }
         }
     }
 
-    /// The response, when every batch is durable or has failed, or the request has timed out. It must
-    /// [have begun](Self::has_begun).
-    pub(crate) async fn finish(mut self, call: &Call) -> (ProduceAnswer, RecordErrors) {
+    /// The response, when every batch is durable or has failed, or the request has timed out.
+    pub(crate) async fn finish(mut self, call: &Call) -> Response {
+        assert!(self.has_begun(), "every batch was submitted");
         let mut stored = Load::default();
-        for mut one in std::mem::take(&mut self.pending) {
-            let placed = match &mut one.state {
-                State::InFlight(append) => call.alarm.until(self.deadline, append).await,
-                State::Done(done) => Some(*done),
-                State::Blocked(_) | State::Unvalidated(_) => unreachable!("every batch was submitted"),
-            };
-            let mut placed = placed.unwrap_or(Err(ResponseError::RequestTimedOut));
+        for mut one in std::mem::take(&mut self.submitted) {
+            let awaits_commit = matches!(one.state, State::Uncompared(..)) && one.confirmation.is_some();
+            let deadline = if awaits_commit { self.commit_by } else { self.deadline };
+            let mut placed = one.state.placed(call, deadline).await;
             // A duplicate waits too: its original may not be committed yet.
             if let (Ok(at), Some(confirmation)) = (placed, &one.confirmation) {
                 let committing = Box::pin(confirmation.wait(at.base_offset + one.load.records));
@@ -453,30 +398,27 @@ impl Producing {
             }
             match placed {
                 Ok(placed) => {
-                    let produced = self.produced(one.place);
+                    let produced = self.response.at(one.slot);
                     produced.base_offset = placed.base_offset as i64;
                     produced.append_time_ms = if one.append_time { placed.appended_ms } else { -1 };
                     stored += one.load;
+                    if let Some(end) = one.slot.end.filter(|_| self.transactional_id.is_some()) {
+                        call.broker.refused_batches.forget(self.response.partition(one.slot), end);
+                    }
                 }
-                Err(error) => self.fail(call, one.place, one.sequences, error),
+                Err(error) => self.response.fail(call, one.slot, error),
             }
         }
         call.broker.metrics.traffic.produced(stored);
-        if self.answer.throttle_ms > 0 {
-            tokio::time::sleep(Duration::from_millis(self.answer.throttle_ms as u64)).await;
+        if self.is_throttled() {
+            tokio::time::sleep(Duration::from_millis(self.response.answer.throttle_ms as u64)).await;
         }
-        (self.answer, self.invalid)
+        self.response
     }
 }
 
 fn producer_of(header: &BatchHeader) -> ProducerEpoch {
     ProducerEpoch { id: header.producer_id, epoch: header.producer_epoch }
-}
-
-/// The topic's name and the partition's index at a position in the response.
-fn partition_at(answer: &ProduceAnswer, place: (usize, usize)) -> (&str, i32) {
-    let topic = &answer.topics[place.0];
-    (&topic.name, topic.partitions[place.1].index)
 }
 
 /// For a client that wants no answer: what went wrong, if anything did.

@@ -1,7 +1,6 @@
 //! Which brokers there are, and which of them lead and store a partition. Request handlers and coordinators
 //! ask a [`Topology`], and so work alike on a single broker and in a cluster.
 
-mod aliases;
 mod cluster;
 mod operation;
 mod single;
@@ -12,7 +11,6 @@ use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::{Assignment, Image, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
 
-pub(crate) use self::aliases::{Alias, Aliases, ProducerAliases};
 pub(crate) use self::cluster::Assign;
 pub(crate) use self::operation::shown;
 pub use self::operation::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};

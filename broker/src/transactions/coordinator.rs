@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::clock::now_ms;
 use crate::metadata::JournalError;
-use crate::producers::{ProducerEpoch, Stamp};
+use crate::producers::{Origin, ProducerEpoch, Stamp};
 use crate::transactions::record::{Record, State, Step};
 use crate::transactions::table::{Current, Entry, Partition};
 use crate::transactions::usage::Weight;
@@ -65,6 +65,16 @@ impl Turn {
 
     pub(super) fn record(&self) -> Result<Record, ResponseError> {
         self.entry.lock().record.clone().ok_or(ResponseError::InvalidProducerIdMapping)
+    }
+
+    /// Refuses a request that may belong to an earlier transaction of the producer's epoch.
+    fn check_origin(&self, origin: &Origin) -> Result<(), ResponseError> {
+        self.entry
+            .lock()
+            .connection
+            .advance(origin)
+            .then_some(())
+            .ok_or(ResponseError::CoordinatorLoadInProgress)
     }
 
     fn check_bounds(&self, next: &Record) -> Result<(), ResponseError> {
@@ -153,16 +163,19 @@ pub(super) fn verify(
     record.has(participants).then(|| partition.stamp(current.number)).ok_or(ResponseError::InvalidTxnState)
 }
 
-/// Adds participants to the producer's transaction, which begins if none is open.
+/// Adds participants to the producer's transaction, which begins if none is open. A producer that has a new
+/// epoch for each transaction adds them through their leaders, without an `origin`.
 pub(crate) async fn add(
     transactions: &Arc<Transactions>,
     id: &str,
     producer: ProducerEpoch,
     participants: &Participants,
+    origin: Option<&Origin>,
 ) -> Result<Stamp, ResponseError> {
     let turn = Turn::take(transactions, id, false).await?;
     let record = turn.record()?;
     record.check(producer)?;
+    origin.map_or(Ok(()), |origin| turn.check_origin(origin))?;
     if !record.has(participants) {
         // A topic that this node does not know yet would be taken for a deleted one, and get no marker.
         if !participants.iter().all(|it: Participant| markers::exists(transactions, &it)) {
@@ -182,10 +195,15 @@ pub(crate) async fn end(
     producer: ProducerEpoch,
     is_commit: bool,
     bumps: bool,
+    origin: &Origin,
 ) -> Result<ProducerEpoch, ResponseError> {
     let turn = Turn::take(transactions, id, false).await?;
     let record = turn.record()?;
-    if record.end(producer, is_commit, bumps)? == Step::Retry {
+    let step = record.end(producer, is_commit, bumps)?;
+    if !bumps {
+        turn.check_origin(origin)?;
+    }
+    if step == Step::Retry {
         return Ok(record.producer);
     }
     let successor = if bumps { Some(turn.successor(Some(&record)).await?) } else { None };

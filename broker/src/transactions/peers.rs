@@ -58,7 +58,7 @@ async fn verify_here(
 ) -> Result<Stamp, ResponseError> {
     match coordinator::verify(transactions, id, producer, participants) {
         Err(ResponseError::InvalidTxnState) if may_add => {
-            coordinator::add(transactions, id, producer, participants).await
+            coordinator::add(transactions, id, producer, participants, None).await
         }
         verified => verified,
     }

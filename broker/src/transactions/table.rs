@@ -10,10 +10,10 @@ use crate::catalog::Catalog;
 use crate::groups::Groups;
 use crate::metadata::{Change, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View};
 use crate::mutex::lock;
-use crate::producers::Stamp;
+use crate::producers::{NewestConnection, Stamp};
 use crate::topology::{Topology, partition_of};
 use crate::transactions::TransactionsConfig;
-use crate::transactions::record::Record;
+use crate::transactions::record::{Record, State};
 use crate::transactions::usage::{Usage, Weight};
 
 /// What the keys of transactional ids start with.
@@ -69,6 +69,8 @@ pub(crate) struct Current {
     /// The log does not say yet that the markers were written.
     pub is_unsaved: bool,
     pub is_removed: bool,
+    /// Of the producer's present epoch.
+    pub connection: NewestConnection,
 }
 
 /// Numbers for stamps. They keep rising when an id is removed and used again.
@@ -118,7 +120,8 @@ impl Transactions {
         let (entries, is_unloaded, usage) = (Mutex::default(), false.into(), self.usage.clone());
         let partition = Partition { journal, entries, is_unloaded, usage };
         for (id, record) in found.take::<Record>(KEYS)? {
-            drop(partition.find_or_add(&id).set(Some(record)));
+            let connection = (record.state == State::Ongoing).then(NewestConnection::unknown);
+            partition.find_or_add(&id).set(Some(record)).connection = connection.unwrap_or_default();
         }
         let mut partitions = lock(&self.partitions);
         if !partition.journal.has_ended() {
@@ -219,6 +222,9 @@ impl Entry {
         if let Some(before) = &current.record {
             let is_legal = record.as_ref().map_or(!before.state.is_open(), |next| before.allows(next));
             assert!(is_legal, "transactional id {:?} changes from {before:?} to {record:?}", self.id);
+            if record.as_ref().is_none_or(|next| next.producer != before.producer) {
+                current.connection = NewestConnection::default();
+            }
         }
         current.record = record;
         current

@@ -14,7 +14,7 @@ use crate::groups::Groups;
 use crate::groups::entry::{Kept, Write};
 use crate::groups::offsets::Committed;
 use crate::groups::table::durable;
-use crate::producers::Stamp;
+use crate::producers::{Origin, Stamp};
 use crate::security::{Access, Operation, Resource};
 
 impl Groups {
@@ -24,6 +24,7 @@ impl Groups {
         access: &Access,
         exists: PartitionExists<'_>,
         request: &TxnOffsetCommitRequest,
+        origin: &Origin,
         verification: impl Future<Output = Result<Stamp, ResponseError>>,
     ) -> TxnOffsetCommitResponse {
         let committing = async {
@@ -41,7 +42,9 @@ impl Groups {
                 check_member(kept, now_ms, request)?;
                 let fence = (group.to_string(), request.producer_id.0);
                 let passed = self.shared.fences().pass(fence, request.producer_epoch, stamp);
-                passed.map_err(|_| ResponseError::CoordinatorLoadInProgress)?;
+                if passed.is_err() || !kept.pending.connection(request.producer_id.0).advance(origin) {
+                    return Err(ResponseError::CoordinatorLoadInProgress);
+                }
                 let (topics, write) = self.add_pending(kept, now_ms, (access, exists), request);
                 Ok((topics, kept.write(write)))
             };
@@ -77,7 +80,7 @@ impl Groups {
                     offset: partition.committed_offset,
                     leader_epoch: partition.committed_leader_epoch,
                     metadata: metadata.to_owned(),
-                    committed_ms: now_ms,
+                    committed_ms: kept.pending.time_after_others(producer, &place, now_ms),
                     expires_ms: None,
                     topic_id,
                 };

@@ -72,7 +72,9 @@ pub(super) async fn add_partitions(
     let all = topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| find(&topic.name, *index)));
     let added = match all.collect::<Result<Participants, _>>() {
         Ok(all) if all.partitions.is_empty() => Ok(()),
-        Ok(all) => coordinator::add(&call.broker.transactions, id, producer, &all).await.map(drop),
+        Ok(all) => coordinator::add(&call.broker.transactions, id, producer, &all, Some(&call.origin))
+            .await
+            .map(drop),
         Err(_) => Err(ResponseError::OperationNotAttempted),
     };
     let results = topics.iter().map(|topic| {
@@ -105,6 +107,7 @@ pub(super) async fn add_offsets(call: &Call, request: &AddOffsetsToTxnRequest) -
             &request.transactional_id,
             producer,
             &group(&request.group_id)?,
+            Some(&call.origin),
         )
         .await
     };
@@ -124,7 +127,7 @@ pub(super) async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest
         })
     };
     let exists = |topic: &str, index| broker.topics.has_readable(topic, index);
-    broker.groups.txn_offset_commit(&call.access, &exists, request, verification).await
+    broker.groups.txn_offset_commit(&call.access, &exists, request, &call.origin, verification).await
 }
 
 pub(super) async fn end(call: &Call, request: &EndTxnRequest) -> EndTxnResponse {
@@ -132,7 +135,8 @@ pub(super) async fn end(call: &Call, request: &EndTxnRequest) -> EndTxnResponse 
     let producer = ProducerEpoch { id: request.producer_id.0, epoch: request.producer_epoch };
     let ending = async {
         authorize(call, id)?;
-        coordinator::end(&call.broker.transactions, id, producer, request.committed, bumps).await
+        coordinator::end(&call.broker.transactions, id, producer, request.committed, bumps, &call.origin)
+            .await
     };
     let ended = ending.await;
     let response = EndTxnResponse::default().with_error_code(code(call, ended));
