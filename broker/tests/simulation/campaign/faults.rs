@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join;
+use kafka_protocol::messages::ApiKey;
 
 use super::chance;
 use super::phases::Run;
@@ -31,6 +32,8 @@ pub(super) enum Fault {
     CutLink,
     /// A node gets its clients' requests, but they do not get its responses.
     LoseResponses,
+    /// Some requests of producers arrive after their retries.
+    LateRequests,
     FlakyNetwork,
     StoreOutage,
     FlakyStore,
@@ -54,12 +57,12 @@ impl Fault {
     pub(super) const ALL: &[Fault] = &[
         Kill, PowerCut, KillAll, Stop, Pause, Isolate, CutLink, LoseResponses, FlakyNetwork, StoreOutage,
         FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk, SlowDisk, HungDisk, HalfDead,
-        CloneMachine,
+        CloneMachine, LateRequests,
     ];
 
     pub(super) fn applies_to(self, plan: &Plan) -> bool {
         match self {
-            Kill | PowerCut | Stop | Pause | LoseResponses | FlakyNetwork => true,
+            Kill | PowerCut | Stop | Pause | LoseResponses | LateRequests | FlakyNetwork => true,
             StoreOutage | FlakyStore => plan.has_store,
             DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
             KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
@@ -118,6 +121,13 @@ async fn hold() {
     pass(fastrand::u64(if chance(35) { 0..1000 } else { 1000..7000 })).await;
 }
 
+/// Usually long enough to reach the producer's next transaction, and sometimes the next fault.
+fn lateness_ms(key: ApiKey) -> Option<u64> {
+    use ApiKey::{AddOffsetsToTxn, AddPartitionsToTxn, EndTxn, Produce, TxnOffsetCommit};
+    let is_late = matches!(key, Produce | AddPartitionsToTxn | AddOffsetsToTxn | TxnOffsetCommit | EndTxn);
+    (is_late && chance(30)).then(|| fastrand::u64(if chance(70) { 0..2000 } else { 2000..10_000 }))
+}
+
 struct Injector<'a> {
     run: &'a Run,
     sim: &'a Sim,
@@ -146,6 +156,9 @@ impl Injector<'_> {
                     .await
             }
             LoseResponses => during(|| network::cut(machine, CLIENTS), network::heal).await,
+            LateRequests => {
+                during(|| network::delay_requests(lateness_ms), || network::delay_requests(|_| None)).await
+            }
             FlakyNetwork => self.flaky_network().await,
             StoreOutage if chance(50) => during(|| network::cut(machine, STORE), network::heal).await,
             StoreOutage => during(|| sim.cut_store(), network::heal).await,

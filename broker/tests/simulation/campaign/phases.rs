@@ -123,6 +123,9 @@ pub(super) async fn run(plan: Plan) -> String {
     for (topic, partitions) in &plan.topics {
         run.sim.create_topic(topic.name(), *partitions, &topic.settings()).await;
     }
+    if plan.spreads {
+        workloads::spread::create_topic(&run).await;
+    }
     workloads::start(&run);
     let (before, after) = plan.faults.split_at(plan.recovers_after.unwrap_or(0));
     if plan.recovers_after.is_some() {

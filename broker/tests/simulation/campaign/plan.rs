@@ -105,6 +105,8 @@ pub(super) struct Plan {
     pub changes_modes: bool,
     /// Whether the cluster starts from seed nodes. A node then has a new address after a power cut.
     pub has_seeds: bool,
+    /// Whether a producer writes to a wide topic, so that it is spread.
+    pub spreads: bool,
 }
 
 impl Plan {
@@ -146,11 +148,13 @@ impl Plan {
             recovers_after: None,
             changes_modes: has_store && kind != Kind::Stateless && random.u32(..5) < 2,
             has_seeds: false,
+            spreads: false,
         };
         let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));
         plan.faults = (0..random.usize(4..9)).map(|_| **random.choice(&possible).unwrap()).collect();
         plan.recovers_after = (has_store && random.u32(..3) == 0).then(|| random.usize(..plan.faults.len()));
         plan.has_seeds = kind == Kind::Cluster && random.u32(..3) == 0;
+        plan.spreads = has_store && random.u32(..4) == 0;
         plan
     }
 

@@ -18,4 +18,6 @@ pub(crate) use consumer::{Fetched, Isolation};
 pub(crate) use fetch_session::FetchSession;
 pub(crate) use member::Member;
 pub(crate) use producer::{Batch, Producer};
-pub(crate) use routing::{Client, LOGIN_PORT, PORT, Result, To, check, is_retriable, retry, text};
+pub(crate) use routing::{
+    Client, LIBRDKAFKA, LOGIN_PORT, PORT, Result, To, check, is_retriable, retry, text,
+};

@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
 
-use super::{Client, Result, To, check, retry, text};
+use super::{Client, Connection, Result, To, check, retry, text};
 
 /// A Produce request for one partition, with `acks=all`. Sending it again is a retry.
 #[derive(Clone)]
@@ -32,22 +32,33 @@ impl Batch {
     }
 }
 
-impl Client {
+impl Connection {
     /// Sends all batches before it reads the first response. Returns their base offsets.
+    pub(crate) async fn produce(&mut self, batches: &[Batch]) -> Result<Vec<Result<i64>>> {
+        let mut results = Vec::new();
+        self.produce_into(batches, &mut results).await.map(|()| results)
+    }
+
+    async fn produce_into(&mut self, batches: &[Batch], results: &mut Vec<Result<i64>>) -> Result<()> {
+        for batch in batches {
+            self.send(&batch.request, batch.version).await?;
+        }
+        for batch in batches {
+            let response = self.receive::<ProduceRequest>(batch.version).await?;
+            let partition = &response.responses[0].partition_responses[0];
+            results.push(check(partition.error_code).map(|()| partition.base_offset));
+        }
+        Ok(())
+    }
+}
+
+impl Client {
+    /// As [`Connection::produce`]. If the connection breaks, the remaining batches get its error.
     pub(crate) async fn pipeline(&self, node: i32, batches: &[Batch]) -> Vec<Result<i64>> {
         let mut results = Vec::new();
         let exchange = async {
             let mut connection = self.connect(node).await?;
-            for batch in batches {
-                connection.send(&batch.request, batch.version).await?;
-            }
-            for batch in batches {
-                let response = connection.receive::<ProduceRequest>(batch.version).await?;
-                let partition = &response.responses[0].partition_responses[0];
-                results.push(check(partition.error_code).map(|()| partition.base_offset));
-            }
-            self.release(node, connection);
-            Ok(())
+            connection.produce_into(batches, &mut results).await.map(|()| self.release(node, connection))
         };
         if let Err(error) = exchange.await {
             results.resize(batches.len(), Err(error));

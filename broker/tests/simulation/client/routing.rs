@@ -10,7 +10,9 @@ use std::time::{Duration, Instant};
 use kafka_protocol::ResponseError::{self, ConcurrentTransactions, LeaderNotAvailable};
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, FindCoordinatorRequest, MetadataRequest, MetadataResponse,
+};
 use kafka_protocol::protocol::{Request, StrBytes};
 
 use super::connection::Connection;
@@ -19,6 +21,9 @@ use crate::world::{TIMEOUT, network, pass};
 /// Each node's listeners, without and with authentication.
 pub(crate) const PORT: u16 = 9092;
 pub(crate) const LOGIN_PORT: u16 = 9093;
+
+/// The name and version of a client that brokers may spread.
+pub(crate) const LIBRDKAFKA: (&str, &str) = ("librdkafka", "2.10.0");
 
 pub(crate) type Result<T> = std::result::Result<T, ResponseError>;
 
@@ -53,6 +58,15 @@ pub(crate) enum To<'a> {
     Leader(&'a str, i32),
     Group(&'a str),
     Transaction(&'a str),
+}
+
+impl Connection {
+    pub(crate) async fn metadata(&mut self, topic: &str) -> Result<MetadataResponse> {
+        let topics = vec![MetadataRequestTopic::default().with_name(Some(text(topic)))];
+        let request = MetadataRequest::default().with_topics(Some(topics));
+        self.send(&request.with_allow_auto_topic_creation(false), 12).await?;
+        self.receive::<MetadataRequest>(12).await
+    }
 }
 
 /// Clones share the connections and the cached routes.
@@ -97,6 +111,14 @@ impl Client {
         }
     }
 
+    /// As [`connect`](Self::connect), and names the client's software.
+    pub(crate) async fn connect_as(&self, node: i32, (name, version): (&str, &str)) -> Result<Connection> {
+        let mut connection = self.connect(node).await?;
+        let hello = ApiVersionsRequest::default().with_client_software_name(text(name));
+        connection.send(&hello.with_client_software_version(text(version)), 3).await?;
+        connection.receive::<ApiVersionsRequest>(3).await.map(|_| connection)
+    }
+
     pub(super) fn release(&self, node: i32, connection: Connection) {
         self.idle.borrow_mut().insert(node, connection);
     }
@@ -108,10 +130,9 @@ impl Client {
     }
 
     pub(crate) async fn metadata(&self, node: i32, topic: &str) -> Result<MetadataResponseTopic> {
-        let topics = vec![MetadataRequestTopic::default().with_name(Some(text(topic)))];
-        let request =
-            MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(false);
-        let topic = self.call(node, &request, 12).await?.topics.remove(0);
+        let mut connection = self.connect(node).await?;
+        let topic = connection.metadata(topic).await?.topics.remove(0);
+        self.release(node, connection);
         check(topic.error_code).map(|()| topic)
     }
 

@@ -11,6 +11,7 @@ mod half_dead;
 mod issuer_keys;
 mod kafka_tools;
 mod large_records;
+mod late_requests;
 mod life_cycle;
 mod metadata;
 mod mirroring;

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use kafka_protocol::messages::ApiKey;
 use thalweg_cluster::net::{self, Accept, TcpStream};
 use thalweg_io::Nanos;
 use thalweg_io::sim::system;
@@ -50,7 +51,11 @@ struct Network {
     /// When each socket takes its next write.
     busy_until: BTreeMap<u64, Nanos>,
     bytes_sent: usize,
+    /// See [`delay_requests`].
+    request_delay: Option<RequestDelay>,
 }
+
+type RequestDelay = Box<dyn FnMut(ApiKey) -> Option<u64>>;
 
 #[derive(Default)]
 struct Backlog {
@@ -83,11 +88,22 @@ impl Network {
     }
 
     fn send(&mut self, to: u64, bytes: Option<Bytes>) {
+        let delay_ms = bytes.as_ref().and_then(|frame| self.delay_request(to ^ 1, frame)).unwrap_or(0);
         let Some(inbox) = self.inboxes.get_mut(&to) else { return };
-        let at = system::now().plus_us(fastrand::u64(100..500 + self.jitter_us));
+        let at = system::now().plus_us(1000 * delay_ms + fastrand::u64(100..500 + self.jitter_us));
         self.digest = crc32c::crc32c_append(self.digest ^ at.0 as u32, bytes.as_deref().unwrap_or_default());
         inbox.in_flight.push_back((at, bytes));
         deliver_at(at, to);
+    }
+
+    /// If a client's request is to be late, breaks the client's end of the connection.
+    fn delay_request(&mut self, socket: u64, frame: &[u8]) -> Option<u64> {
+        let delay = self.request_delay.as_mut()?;
+        let inbox = self.inboxes.get_mut(&socket).filter(|it| it.route.1 == CLIENTS)?;
+        let delay_ms = delay(ApiKey::try_from(i16::from_be_bytes(*frame.get(4..)?.first_chunk()?)).ok()?)?;
+        inbox.in_flight = [(system::now(), None)].into();
+        deliver_at(system::now(), socket);
+        Some(delay_ms)
     }
 
     fn deliver(&mut self, to: u64) -> Option<Waiter> {
@@ -186,6 +202,12 @@ pub(super) fn power_on(machine: IpAddr) {
 /// Delays each write by up to this much more.
 pub(crate) fn set_jitter_ms(ms: u64) {
     NETWORK.with_borrow_mut(|it| it.jitter_us = ms * 1000);
+}
+
+/// `delay_ms` chooses requests that arrive late, as from a stalled proxy. Their clients see the connection
+/// break at once, so a retry arrives first.
+pub(crate) fn delay_requests(delay_ms: impl FnMut(ApiKey) -> Option<u64> + 'static) {
+    NETWORK.with_borrow_mut(|it| it.request_delay = Some(Box::new(delay_ms)));
 }
 
 /// Limits each direction of each connection.

@@ -4,6 +4,7 @@ pub(super) mod admin;
 mod consumers;
 mod groups;
 mod producers;
+pub(super) mod spread;
 mod transactions;
 
 use std::rc::Rc;
@@ -22,6 +23,9 @@ pub(super) fn start(run: &Rc<Run>) {
     run.spawn(async |run| consumers::tail_all(run).await);
     for name in ["first", "second"] {
         run.spawn(async move |run| transactions::run(run, name).await);
+    }
+    if run.plan.spreads {
+        run.spawn(async |run| spread::run(run).await);
     }
     let is_classic = chance(50);
     for _ in 0..2 {

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use kafka_protocol::ResponseError::{
-    InvalidProducerEpoch, InvalidTxnState, ProducerFenced, TransactionAbortable,
+    InvalidProducerEpoch, InvalidTxnState, ProducerFenced, TransactionAbortable, UnknownProducerId,
 };
 
 use super::admin;
@@ -26,6 +26,8 @@ struct Application<'a> {
     transaction: Transaction,
     /// The offset of a commit whose outcome is unknown, and its index in the register.
     in_doubt: Option<(i64, usize)>,
+    /// Whether this instance has reused the sequence numbers of a batch that may be stored.
+    has_rewound: bool,
 }
 
 /// Runs instances one after the other, until one has committed after the faults.
@@ -33,7 +35,8 @@ pub(super) async fn run(run: &Run, name: &'static str) {
     let mut sources = Vec::from_iter(run.plan.partitions().into_iter().map(|it| Source::new(run, it)));
     fastrand::shuffle(&mut sources);
     let (client, transaction) = (run.client(), Rc::new(Outcome::Failed.into()));
-    let mut application = Application { run, client, name, sources, transaction, in_doubt: None };
+    let mut application =
+        Application { run, client, name, sources, transaction, in_doubt: None, has_rewound: false };
     loop {
         match application.instance().await {
             Ok(()) => return,
@@ -41,6 +44,7 @@ pub(super) async fn run(run: &Run, name: &'static str) {
             Err(error @ (ProducerFenced | InvalidProducerEpoch | InvalidTxnState | TransactionAbortable)) => {
                 tracing::debug!("{name} restarts after {error:?}");
             }
+            Err(UnknownProducerId) if application.has_rewound => tracing::debug!("{name} needs a new epoch"),
             Err(error) => run.fatal(&format!("the transactional producer {name}"), error).await,
         }
     }
@@ -63,7 +67,8 @@ impl Application<'_> {
                     self.check_fenced(zombie).await;
                     continue;
                 }
-                1..4 => producer.abort().await?,
+                1..3 => self.abort_in_flight(&mut producer).await?,
+                3..5 => producer.abort().await?,
                 _ => self.commit(&mut producer, offset).await?,
             }
             if producer.bumps_epoch {
@@ -75,7 +80,7 @@ impl Application<'_> {
     /// Fences the previous instance. The group's offset then shows how its last transaction has ended.
     async fn start(&mut self) -> Result<Producer> {
         let mut producer = Producer::init(&self.client, Some(self.name), TIMEOUT_MS).await?;
-        producer.bumps_epoch = chance(50);
+        (producer.bumps_epoch, self.has_rewound) = (chance(50), false);
         tracing::debug!("{} is {:?}", self.name, (producer.id, producer.epoch, producer.bumps_epoch));
         self.run.history().new_epoch(&producer);
         let (key, since) = (self.offset_key(), now());
@@ -108,6 +113,21 @@ impl Application<'_> {
         let offset = producer.send(partition.topic.name(), partition.index, &records).await?;
         self.run.history().log(partition).acknowledged(offset, &records);
         Ok(offset)
+    }
+
+    /// Aborts as librdkafka does: it drops a batch without a response, and reuses its sequence numbers.
+    async fn abort_in_flight(&mut self, producer: &mut Producer) -> Result<()> {
+        let source = fastrand::choice(&mut self.sources).unwrap();
+        let ((topic, index), records) =
+            (source.partition.key(), source.records(self.run, Some(&self.transaction)));
+        producer.add_partition(topic, index).await?;
+        let batch = producer.clone().batch(topic, index, &records);
+        tokio::select! {
+            _ = self.client.send(&batch) => {}
+            () = pass(fastrand::u64(1..10)) => {}
+        }
+        self.has_rewound = !producer.bumps_epoch;
+        producer.abort().await
     }
 
     async fn commit(&mut self, producer: &mut Producer, offset: i64) -> Result<()> {
