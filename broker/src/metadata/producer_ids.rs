@@ -1,5 +1,5 @@
-//! Numbers for idempotent producers. They are taken from the metadata log by the thousand, so that most
-//! cost no write; what is left of a thousand when the broker ends is never used.
+//! Ids for idempotent producers. A broker reserves them in blocks, so that most need no write to the metadata
+//! log. The rest of a block is never used after a restart.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,14 +10,14 @@ use tokio::sync::Mutex;
 use crate::metadata::{Change, Command, Draft, Found, Journal, JournalError};
 
 const KEY: &str = "producer-ids";
-const AT_ONCE: i64 = 1000;
-/// More than a broker gives out while its store is behind: 100,000 a second through an outage of a day.
-const LEAP: i64 = 10_000_000_000;
+const BLOCK_SIZE: i64 = 1000;
+/// More than a broker gives out while its uploads lag: 100,000 a second through an outage of a day.
+const SKIPPED_AFTER_LOSS: i64 = 10_000_000_000;
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Taken {
-    /// Numbers below it may have been given out.
+    /// Ids below it may have been given out.
     end: i64,
 }
 
@@ -30,7 +30,7 @@ pub struct ProducerIds {
 }
 
 impl ProducerIds {
-    /// Goes on where the metadata log says.
+    /// Continues after the ids that the metadata log has reserved.
     ///
     /// # Errors
     /// [`JournalError`].
@@ -41,8 +41,7 @@ impl ProducerIds {
         Ok(ProducerIds { journal, block: Arc::default() })
     }
 
-    /// Numbers go on far behind those that `found` knows of: some may have been given out that were noted on
-    /// a disk that is gone.
+    /// The change that skips far past the ids in `found`, because a lost disk may have reserved more.
     ///
     /// # Errors
     /// [`JournalError`].
@@ -53,7 +52,7 @@ impl ProducerIds {
     /// The first id after that leap.
     pub(crate) fn first_after_loss(found: &mut Found) -> Result<i64, JournalError> {
         let taken: Vec<(String, Taken)> = found.take(KEY)?;
-        Ok(taken.first().map_or(0, |(_, taken)| taken.end) + LEAP)
+        Ok(taken.first().map_or(0, |(_, taken)| taken.end) + SKIPPED_AFTER_LOSS)
     }
 
     /// The change that marks all ids below `end` as taken.
@@ -66,7 +65,7 @@ impl ProducerIds {
         (key == KEY).then(|| serde_json::from_slice::<Taken>(value).ok())?.map(|taken| taken.end)
     }
 
-    /// A number that nobody had.
+    /// An id that no producer has had.
     ///
     /// # Errors
     /// [`JournalError`].
@@ -91,9 +90,9 @@ impl Command for TakeProducerIds {
 
     fn validate(&self, draft: &mut Draft<'_>) -> Range<i64> {
         let start = draft.get::<Taken>(KEY).map_or(0, |taken| taken.end);
-        draft.write(ProducerIds::taken_below(start + AT_ONCE));
+        draft.write(ProducerIds::taken_below(start + BLOCK_SIZE));
         draft.set_exclusive();
-        start..start + AT_ONCE
+        start..start + BLOCK_SIZE
     }
 }
 
@@ -109,8 +108,8 @@ mod tests {
     async fn no_id_is_given_out_twice_whatever_restarts() {
         let dir = tempfile::tempdir().unwrap();
         let mut given = HashSet::new();
-        // The third start goes on behind ids that the second one took and did not give out.
-        for count in [2, AT_ONCE + 1, 2] {
+        // The third start continues after ids that the second one took and did not give out.
+        for count in [2, BLOCK_SIZE + 1, 2] {
             let mut config = Config::new(dir.path());
             (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
             (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);

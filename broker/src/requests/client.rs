@@ -15,7 +15,7 @@ use crate::producers::Origin;
 use crate::protocol::{self, Refused, Request};
 use crate::quotas::Rate;
 use crate::requests::produce::{Producing, Response};
-use crate::requests::{Call, Caller, fetch, produce, room};
+use crate::requests::{Call, Caller, fetch, produce, responses};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
 use crate::services::Broker;
@@ -29,25 +29,25 @@ pub(crate) struct Client {
     caller: Arc<Caller>,
     login: Arc<Login>,
     certificate: Option<Identity>,
-    /// It has sent a request that makes sense.
+    /// Whether it has sent a valid request.
     known: bool,
 }
 
 /// A request that has arrived.
 pub(crate) struct Prepared {
-    what: What,
-    /// All of it, as it came.
+    message: Message,
+    /// The whole request, as it was received.
     frame: Bytes,
-    leave: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
-enum What {
+enum Message {
     Request(Call, Request),
-    /// About who it is, which a connection may ask before it is anybody.
+    /// A SASL request, which needs no authentication.
     Login(Arc<Login>, Request),
     /// A message of SASL without Kafka's header, as after SaslHandshake 0.
     Token(Arc<Login>, Bytes),
-    /// It can't be served, and the client is told so.
+    /// The error response to an unsupported request.
     Refused(Answer),
 }
 
@@ -69,7 +69,7 @@ impl Client {
         Client { certificate, ..self }
     }
 
-    /// Whether it has shown that it is a client of Kafka's, and who it is where that is asked for.
+    /// Whether it has sent a valid request, and has authenticated if the listener requires that.
     pub(crate) fn is_known(&self, now: Instant) -> bool {
         self.known && self.login.is_somebody(now)
     }
@@ -84,22 +84,22 @@ impl Client {
 
     /// Decodes a request. An error ends the connection: what follows could not be understood either.
     pub(crate) fn prepare(&mut self, frame: Frame, now: Instant) -> Result<Prepared, String> {
-        let Frame { bytes: frame, leave } = frame;
-        let what = if self.login.wants_token() {
-            What::Token(self.login.clone(), frame.clone())
+        let Frame { bytes: frame, permit } = frame;
+        let message = if self.login.wants_token() {
+            Message::Token(self.login.clone(), frame.clone())
         } else {
             match protocol::decode(frame.clone()) {
                 Ok(request) => self.take(request, now)?,
-                Err(refused) => What::Refused(self.refuse(&refused)?),
+                Err(refused) => Message::Refused(self.refuse(&refused)?),
             }
         };
-        Ok(Prepared { what, frame, leave })
+        Ok(Prepared { message, frame, permit })
     }
 
-    fn take(&mut self, request: Request, now: Instant) -> Result<What, String> {
+    fn take(&mut self, request: Request, now: Instant) -> Result<Message, String> {
         self.known = true;
         if matches!(request.key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
-            return Ok(What::Login(self.login.clone(), request));
+            return Ok(Message::Login(self.login.clone(), request));
         }
         let Caller { broker, session, origin, spreading, .. } = &*self.caller;
         if origin.is_superseded() {
@@ -131,7 +131,7 @@ impl Client {
             );
         }
         let call = Call { caller: self.caller.clone(), version: request.version };
-        Ok(What::Request(call, request))
+        Ok(Message::Request(call, request))
     }
 
     fn refuse(&self, refused: &Refused) -> Result<Answer, String> {
@@ -147,22 +147,24 @@ impl Prepared {
     }
 
     pub(crate) fn kind(&self) -> Kind {
-        // Who has gone is nobody's concern: his password is not looked at any more.
-        let What::Request(_, request) = &self.what else { return Kind::Look };
+        // A disconnected client's password need not be checked.
+        let Message::Request(_, request) = &self.message else { return Kind::Cancellable };
         match &request.body {
             RequestKind::Produce(_) => Kind::Produce,
-            // Who joins is a member at once: only to hear of the others takes time.
-            RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_) | RequestKind::Fetch(_) => Kind::Look,
-            other if room::only_looks(other) => Kind::Look,
+            // A join takes effect at once, and only its response waits for the other members.
+            RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_) | RequestKind::Fetch(_) => {
+                Kind::Cancellable
+            }
+            other if responses::is_read_only(other) => Kind::Cancellable,
             _ => Kind::Change,
         }
     }
 
     /// Begins to answer it.
     pub(crate) fn begin(self, metrics: &Arc<Metrics>) -> Begun {
-        let (kind, bytes, mut leave) = (self.kind(), self.bytes(), self.leave);
-        let answer: BoxFuture<'static, Answer> = match self.what {
-            What::Request(call, Request { key, correlation_id, body, .. }) => {
+        let (kind, bytes, mut permit) = (self.kind(), self.bytes(), self.permit);
+        let answer: BoxFuture<'static, Answer> = match self.message {
+            Message::Request(call, Request { key, correlation_id, body, .. }) => {
                 let (timed, frame) = (Timed::begin(metrics, key), self.frame);
                 let waits = matches!(body, RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_));
                 let answer: BoxFuture<'static, Answer> = match body {
@@ -176,7 +178,7 @@ impl Prepared {
                             paused_until,
                             timed,
                             bytes,
-                            leave,
+                            permit,
                         }
                         .proceed(producing);
                     }
@@ -184,32 +186,32 @@ impl Prepared {
                         Box::pin(fetch_within_quota(call, correlation_id, request, bytes, timed))
                     }
                     other => Box::pin(async move {
-                        room::answer(&call, key, correlation_id, other, frame, timed).await
+                        responses::answer(&call, key, correlation_id, other, frame, timed).await
                     }),
                 };
-                if waits { with_leave_until_it_waits(answer, leave.take()) } else { answer }
+                if waits { release_when_waiting(answer, permit.take()) } else { answer }
             }
-            What::Login(login, request) => {
+            Message::Login(login, request) => {
                 let timed = Timed::begin(metrics, request.key);
                 Box::pin(log_in(login, request, timed))
             }
-            What::Token(login, token) => Box::pin(take_token(login, token)),
-            What::Refused(answer) => ready(answer),
+            Message::Token(login, token) => Box::pin(take_token(login, token)),
+            Message::Refused(answer) => ready(answer),
         };
-        Begun::Answering(Answering { answer, kind, bytes, leave })
+        Begun::Answering(Answering { answer, kind, bytes, permit })
     }
 }
 
-/// Groups copy what they keep of a request. Its memory is free while it waits for other members: as long as
-/// those like.
-fn with_leave_until_it_waits(
+/// Releases a request's memory permit once it waits for other members, which may take long. Groups copy what
+/// they keep of a request.
+fn release_when_waiting(
     mut answer: BoxFuture<'static, Answer>,
-    mut leave: Option<OwnedSemaphorePermit>,
+    mut permit: Option<OwnedSemaphorePermit>,
 ) -> BoxFuture<'static, Answer> {
     Box::pin(poll_fn(move |context| {
         let polled = answer.as_mut().poll(context);
         if polled.is_pending() {
-            drop(leave.take());
+            drop(permit.take());
         }
         polled
     }))
@@ -223,7 +225,7 @@ struct Produce {
     paused_until: Option<Instant>,
     timed: Timed,
     bytes: usize,
-    leave: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Produce {
@@ -236,7 +238,7 @@ impl Produce {
             });
             return Begun::Submitting(Submitting { work, needs_turn });
         }
-        let Produce { call, correlation_id, wants_answer, paused_until, timed, bytes, leave } = self;
+        let Produce { call, correlation_id, wants_answer, paused_until, timed, bytes, permit } = self;
         // What follows has to wait for a pause.
         let kind =
             if producing.is_throttled() || paused_until.is_some() { Kind::Change } else { Kind::Produce };
@@ -249,14 +251,14 @@ impl Produce {
                 return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };
             }
             let frame = protocol::encode_produce_naming(correlation_id, call.version, &answer, &invalid);
-            // It takes more than the frame, which may have to wait.
+            // These take more memory than the frame, which may have to wait.
             drop((answer, invalid));
             match frame {
-                Ok(frame) => Answer { paused_until, ..room::send_frame(&call, frame).await },
-                Err(error) => room::broken(&error),
+                Ok(frame) => Answer { paused_until, ..responses::send_frame(&call, frame).await },
+                Err(error) => responses::broken(&error),
             }
         });
-        Begun::Answering(Answering { answer, kind, bytes, leave })
+        Begun::Answering(Answering { answer, kind, bytes, permit })
     }
 }
 
@@ -290,7 +292,7 @@ async fn fetch_within_quota(
             }
             Answer { pieces, paused_until, ..Answer::default() }
         }
-        Err(error) => room::broken(&error),
+        Err(error) => responses::broken(&error),
     }
 }
 
@@ -307,7 +309,7 @@ async fn log_in(login: Arc<Login>, request: Request, timed: Timed) -> Answer {
     }
     let mut answer = match protocol::encode(correlation_id, key, version, &response) {
         Ok(frame) => Answer { pieces: vec![frame], ..Answer::default() },
-        Err(error) => room::broken(&error),
+        Err(error) => responses::broken(&error),
     };
     if login.is_refused() {
         answer.close.get_or_insert_with(|| "SASL authentication failed".to_owned());
@@ -315,7 +317,7 @@ async fn log_in(login: Arc<Login>, request: Request, timed: Timed) -> Answer {
     answer
 }
 
-/// The answer to a message without header has none either, but a length.
+/// The response to a bare SASL token has only a length, and no header.
 async fn take_token(login: Arc<Login>, token: Bytes) -> Answer {
     match login.token(token, Instant::now()).await {
         Step::Continue(bytes) | Step::Authenticated(_, bytes) => {

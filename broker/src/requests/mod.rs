@@ -27,7 +27,7 @@ mod offset_for_leader_epoch;
 mod parts;
 mod produce;
 mod reassignments;
-mod room;
+mod responses;
 mod transactions;
 mod update_features;
 

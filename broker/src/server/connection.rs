@@ -194,11 +194,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// How long the client may take to read an answer. While others may wait for memory that it has, it is as
     /// long as for a request of that size.
-    fn patience(&self, bytes: usize, room: &Held) -> Duration {
+    fn patience(&self, bytes: usize, memory: &Held) -> Duration {
         let limits = &self.broker.config.limits;
         let (slow, idle) = (Duration::from_millis(limits.slow_ms), Duration::from_millis(limits.idle_ms));
         // The answer behind this one may have got its memory already.
-        if room.bytes() == 0 && self.queue.turn() == Turn::First {
+        if memory.bytes() == 0 && self.queue.turn() == Turn::First {
             return idle;
         }
         let requests = 1 + bytes / SLOW_BYTES.min(limits.frame_bytes_max as usize);
@@ -213,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Err(End::Stopping);
         }
         let bytes = answer.pieces.iter().map(Bytes::len).sum();
-        let patience = self.patience(bytes, &answer.room);
+        let patience = self.patience(bytes, &answer.memory);
         self.broker.metrics.traffic.sent_bytes.add(bytes as u64);
         let written = async {
             match &answer.pieces[..] {

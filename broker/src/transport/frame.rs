@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::transport::queue::{OVERHEAD_BYTES, Turn};
 
-/// What a connection may keep without leave of a request that is not whole, and of the first one that is
+/// What a connection may keep without a permit of a request that is not whole, and of the first one that is
 /// being answered: with 20,000 connections that is 2.6 GB at worst.
 const SMALL_BYTES: usize = 64 << 10;
 /// Most that the buffer grows ahead of what has arrived.
@@ -49,19 +49,19 @@ fn likely_cause(len: i32) -> &'static str {
     }
 }
 
-/// A request's bytes, and the leave to keep them in memory.
+/// A request's bytes, and the permit to keep them in memory.
 pub(crate) struct Frame {
     /// Without the length in front.
     pub bytes: Bytes,
     /// Given back when the request is answered.
-    pub leave: Option<OwnedSemaphorePermit>,
+    pub permit: Option<OwnedSemaphorePermit>,
 }
 
 /// What has come from a client.
 pub(crate) enum Arrived {
     /// A request.
     Whole(Frame),
-    /// A part of one, or leave to keep it: [`FrameReader::begun`] says something else than before.
+    /// A part of one, or a permit to keep it: [`FrameReader::begun`] says something else than before.
     Part,
     /// The client has closed the connection.
     End,
@@ -107,17 +107,24 @@ pub(crate) struct FrameReader {
     buffer: BytesMut,
     /// While there is one, `buffer` is empty.
     large: Option<Large>,
-    leave: Option<OwnedSemaphorePermit>,
+    permit: Option<OwnedSemaphorePermit>,
     memory: Arc<Semaphore>,
-    /// Whether a request waits for leave.
+    /// Whether a request waits for a permit.
     in_line: bool,
     begun: Option<Instant>,
 }
 
 impl FrameReader {
-    /// Takes leave for requests from `memory`, one permit a byte.
+    /// Takes permits for requests from `memory`, one permit a byte.
     pub(crate) fn new(memory: Arc<Semaphore>) -> FrameReader {
-        FrameReader { buffer: BytesMut::new(), large: None, leave: None, memory, in_line: false, begun: None }
+        FrameReader {
+            buffer: BytesMut::new(),
+            large: None,
+            permit: None,
+            memory,
+            in_line: false,
+            begun: None,
+        }
     }
 
     /// Since when a part of a request is here, and the rest is not, though it would be read.
@@ -152,8 +159,8 @@ impl FrameReader {
                     return Err(FrameError::Length { len, limit });
                 }
                 let whole = 4 + len as usize;
-                if self.needs_leave(whole, turn) && !self.has_leave_at_once(whole, turn) {
-                    self.wait_for_leave(whole, turn).await;
+                if self.needs_permit(whole, turn) && !self.has_permit_at_once(whole, turn) {
+                    self.wait_for_permit(whole, turn).await;
                     return Ok(Arrived::Part);
                 }
                 if self.buffer.len() >= whole {
@@ -166,7 +173,7 @@ impl FrameReader {
                 self.go_on();
                 return Ok(Arrived::Part);
             }
-            let read = match self.leave {
+            let read = match self.permit {
                 Some(_) if self.buffer.len() + missing <= SMALL_BYTES + AHEAD_BYTES => {
                     let begun = std::mem::take(&mut self.buffer);
                     self.large = Some(Large::new(&begun, begun.len() + missing));
@@ -174,7 +181,7 @@ impl FrameReader {
                 }
                 Some(_) => {
                     self.buffer.reserve(missing.min(AHEAD_BYTES));
-                    // Not more: the leave is for this request.
+                    // Not more: the permit is for this request.
                     stream.read_buf(&mut (&mut self.buffer).limit(missing)).await?
                 }
                 None => self.read_little(stream).await?,
@@ -185,7 +192,7 @@ impl FrameReader {
         }
     }
 
-    /// Reads as much as may be here without leave.
+    /// Reads as much as may be here without a permit.
     async fn read_little(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<usize> {
         let room = SMALL_BYTES - self.buffer.len();
         poll_fn(|context| {
@@ -201,20 +208,20 @@ impl FrameReader {
 
     /// Requests wait while others take the memory, but for a small one that is alone. Only who has sent a
     /// good part may ask.
-    fn needs_leave(&self, whole: usize, turn: Turn) -> bool {
+    fn needs_permit(&self, whole: usize, turn: Turn) -> bool {
         let is_free = turn == Turn::First && whole <= SMALL_BYTES;
-        !is_free && self.leave.is_none() && self.buffer.len() >= whole.min(SMALL_BYTES)
+        !is_free && self.permit.is_none() && self.buffer.len() >= whole.min(SMALL_BYTES)
     }
 
-    fn has_leave_at_once(&mut self, whole: usize, turn: Turn) -> bool {
+    fn has_permit_at_once(&mut self, whole: usize, turn: Turn) -> bool {
         if turn != Turn::Behind && !self.in_line {
-            self.leave = self.memory.clone().try_acquire_many_owned(permits(whole, turn)).ok();
+            self.permit = self.memory.clone().try_acquire_many_owned(permits(whole, turn)).ok();
         }
-        self.leave.is_some()
+        self.permit.is_some()
     }
 
     /// Stands in line the first time, and waits there the next: the client can't help it if that takes long.
-    async fn wait_for_leave(&mut self, whole: usize, turn: Turn) {
+    async fn wait_for_permit(&mut self, whole: usize, turn: Turn) {
         if !std::mem::replace(&mut self.in_line, true) {
             self.begun = None;
             return;
@@ -224,7 +231,7 @@ impl FrameReader {
             return pending().await;
         }
         // It is never closed.
-        self.leave = self.memory.clone().acquire_many_owned(permits(whole, turn)).await.ok();
+        self.permit = self.memory.clone().acquire_many_owned(permits(whole, turn)).await.ok();
         self.in_line = false;
         self.go_on();
     }
@@ -240,7 +247,7 @@ impl FrameReader {
         } else {
             self.begun = Some(Instant::now());
         }
-        Frame { bytes, leave: self.leave.take() }
+        Frame { bytes, permit: self.permit.take() }
     }
 }
 
@@ -329,12 +336,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_a_small_request_that_is_alone_needs_no_leave() {
+    async fn only_a_small_request_that_is_alone_needs_no_permit() {
         let memory = Arc::new(Semaphore::new(0));
         let mut reader = FrameReader::new(memory.clone());
         let mut sent = &frame(b"small").repeat(3)[..];
         let mut next = |turn| match reader.next(&mut sent, 1 << 20, turn).now_or_never() {
-            Some(Ok(Arrived::Whole(frame))) => Ok(frame.leave.map_or(0, |leave| leave.num_permits())),
+            Some(Ok(Arrived::Whole(frame))) => Ok(frame.permit.map_or(0, |permit| permit.num_permits())),
             Some(Ok(Arrived::Part)) => Err("in line"),
             None => Err("waits"),
             _ => panic!("not what was sent"),

@@ -41,7 +41,7 @@ pub(crate) struct Answer {
     /// The connection ends behind it, for this reason.
     pub close: Option<String>,
     /// Memory that others may wait for, held until all of it is written.
-    pub room: Held,
+    pub memory: Held,
     /// A quota pauses the connection after it, until this time (KIP-219).
     pub paused_until: Option<Instant>,
 }
@@ -54,9 +54,9 @@ pub(crate) struct Answering {
     pub kind: Kind,
     /// Bytes of the request, or of its batches if they grew when they were compressed again.
     pub bytes: usize,
-    /// The leave to keep those in memory.
+    /// The permit to keep those in memory.
     #[expect(dead_code, reason = "held until the request ends")]
-    pub leave: Option<OwnedSemaphorePermit>,
+    pub permit: Option<OwnedSemaphorePermit>,
 }
 
 /// A produce request with batches that are not submitted yet. A later request could overtake them,
@@ -80,8 +80,8 @@ pub(crate) enum Kind {
     Produce,
     /// Changes something, or may: finished also if the client has gone.
     Change,
-    /// Nobody needs the answer if the client has gone.
-    Look,
+    /// Dropped if the client disconnects.
+    Cancellable,
 }
 
 /// What the next request of a connection is to those being answered.
@@ -154,7 +154,7 @@ impl Queue {
                         together.pieces.extend(answer.pieces);
                         together.close = answer.close;
                         together.paused_until = together.paused_until.max(answer.paused_until);
-                        together.room.add(answer.room);
+                        together.memory.add(answer.memory);
                     }
                 }
                 if is_last {
@@ -180,7 +180,7 @@ impl Queue {
 
     /// The client has gone: finishes what must be finished.
     pub(crate) async fn abandon(mut self) {
-        self.answering.retain(|one| one.kind != Kind::Look);
+        self.answering.retain(|one| one.kind != Kind::Cancellable);
         while self.turn() != Turn::First {
             self.next().await;
         }
@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     fn begun(kind: Kind, answer: BoxFuture<'static, Answer>) -> Begun {
-        Begun::Answering(Answering { answer, kind, bytes: 10, leave: None })
+        Begun::Answering(Answering { answer, kind, bytes: 10, permit: None })
     }
 
     fn produced(answer: BoxFuture<'static, Answer>) -> Begun {
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_leave_together_in_order_up_to_the_first_that_is_not_there() {
+    fn answers_permit_together_in_order_up_to_the_first_that_is_not_there() {
         let mut queue = Queue::default();
         assert!(queue.next().now_or_never().is_none());
         let (send, late) = tokio::sync::oneshot::channel();
@@ -268,7 +268,7 @@ mod tests {
         let mut queue = Queue::default();
         let (made, change) = tokio::sync::oneshot::channel();
         queue.push(begun(Kind::Change, change.map(Result::unwrap).boxed()));
-        queue.push(begun(Kind::Look, std::future::pending().boxed()));
+        queue.push(begun(Kind::Cancellable, std::future::pending().boxed()));
         let mut leaving = Box::pin(queue.abandon());
         assert!((&mut leaving).now_or_never().is_none());
         made.send(Answer::default()).unwrap();

@@ -31,14 +31,14 @@ impl Again {
             RequestKind::SyncGroup(request) => Again::Sync(Box::new(sync_again(request))),
             // Topics that it names are made the first time.
             RequestKind::Metadata(_) => Again::Ask(frame),
-            _ if only_looks(request) => Again::Ask(frame),
+            _ if is_read_only(request) => Again::Ask(frame),
             _ => return None,
         })
     }
 }
 
 /// Whether a request changes nothing: nobody needs its answer if the client has gone.
-pub(super) fn only_looks(request: &RequestKind) -> bool {
+pub(super) fn is_read_only(request: &RequestKind) -> bool {
     match request {
         // Topics that it names may be made.
         RequestKind::Metadata(request) => request.topics.is_none(),
@@ -80,7 +80,7 @@ pub(super) async fn answer(
     }
     let again = Again::of(&request, frame);
     let (answers, groups) = (&call.broker.answers, &call.broker.groups);
-    let mut room = Held::default();
+    let mut memory = Held::default();
     let mut response = dispatch::answer(call, request).await;
     while let Some(made) = response {
         let Some(again) = &again else { return send(call, key, correlation_id, made, timed).await };
@@ -89,13 +89,13 @@ pub(super) async fn answer(
             Err(error) => return broken(&error),
         };
         let bytes = frame.len();
-        if let Some(room) = answers.fit(room, bytes) {
+        if let Some(memory) = answers.fit(memory, bytes) {
             timed.end(&made);
-            return Answer { pieces: vec![frame], room, ..Answer::default() };
+            return Answer { pieces: vec![frame], memory, ..Answer::default() };
         }
         drop(frame);
         let told = told(made);
-        room = answers.wait(bytes).await;
+        memory = answers.wait(bytes).await;
         response = match again {
             Again::Ask(question) => match protocol::decode(question.clone()) {
                 // In a box, for every request would have a place for it.
@@ -136,10 +136,10 @@ async fn send(call: &Call, key: ApiKey, correlation_id: i32, response: ResponseK
 }
 
 /// Sends an answer that can't be made again, when there is room for it. Until then it is kept, and so is the
-/// leave of its request, which bounds it.
+/// permit of its request, which bounds it.
 pub(super) async fn send_frame(call: &Call, frame: Bytes) -> Answer {
-    let room = call.broker.answers.wait(frame.len()).await;
-    Answer { pieces: vec![frame], room, ..Answer::default() }
+    let memory = call.broker.answers.wait(frame.len()).await;
+    Answer { pieces: vec![frame], memory, ..Answer::default() }
 }
 
 /// A response that can't be written is a mistake of ours: the client finds out by the end of the connection.
