@@ -106,7 +106,7 @@ fn a_late_offset_does_not_replace_that_of_the_next_transaction() {
     });
 }
 
-/// Aborts as librdkafka does: it drops its batches, of which the last is on its way, and reuses their numbers.
+/// Aborts as librdkafka does: it drops its batches, the last one in flight, and reuses their numbers.
 async fn abort_in_flight(sim: &Sim, producer: &mut Producer, batches: usize) {
     producer.add_partition("t", 0).await.unwrap();
     let mut dropping = producer.clone();

@@ -95,7 +95,7 @@ impl Sender {
             self.connections.insert(broker, connection);
             for (index, result) in results {
                 match result {
-                    // An acknowledgement also covers the batches before it, so this one is stored in any case.
+                    // An acknowledgement also covers the earlier batches.
                     Ok(_) => drop(self.partitions[index].unacknowledged.pop_front()),
                     Err(error) if is_retriable(error) => {}
                     Err(error) => return Err(error),
