@@ -15,9 +15,10 @@ use crate::topology::Topology;
 /// The ids of aliases start here, and each node has this many.
 const FIRST_ID: NodeId = 1_000_000_000;
 const IDS_PER_NODE: NodeId = 1000;
-/// A connection serves this many partitions within two uploads. With five or fewer, it has room while they
-/// have none, and librdkafka then busy-polls in its thread.
+/// A connection serves this many partitions within two uploads.
 pub(super) const PARTITIONS_PER_ALIAS: usize = 8;
+/// With fewer, a connection has room while its partitions have none, and librdkafka busy-polls in its thread.
+const PARTITIONS_PER_ALIAS_MIN: usize = 6;
 
 /// None if the node's own id is too large to have aliases.
 pub(super) fn alias_id(node: NodeId, alias: usize) -> Option<NodeId> {
@@ -47,7 +48,7 @@ impl Movable {
 
 /// The aliases of all producers that are connected to this broker.
 pub(crate) struct Aliases {
-    topology: Arc<dyn Topology>,
+    pub(super) topology: Arc<dyn Topology>,
     producers: Mutex<HashMap<i64, Producer>>,
     permits: Arc<Semaphore>,
 }
@@ -119,7 +120,9 @@ impl Producer {
 
     /// The aliases that it fills. Further connections show that another node has spread it.
     pub(super) fn filled(&self, brokers: usize) -> usize {
-        (self.busy.len() / PARTITIONS_PER_ALIAS).max(if brokers > 1 { self.connections - 1 } else { 0 })
+        let busy = self.busy.len();
+        let needed = busy.div_ceil(PARTITIONS_PER_ALIAS).min(busy / PARTITIONS_PER_ALIAS_MIN);
+        needed.max(if brokers > 1 { self.connections - 1 } else { 0 })
     }
 
     pub(super) fn note_busy(&mut self, partition: Movable, brokers: usize) {
@@ -130,14 +133,17 @@ impl Producer {
     }
 
     /// None if the partition stays with its real leader.
-    pub(super) fn alias_of(&self, partition: Movable, brokers: usize) -> Option<usize> {
+    pub(super) fn alias_of(&self, partition: Movable, is_led_here: bool, brokers: usize) -> Option<usize> {
         let limit = partition.aliases_max(brokers).min(self.listed());
         let used = self.filled(brokers).min(limit);
         // At the limit all nodes must agree, or each would keep redirecting the producer to its own layout.
-        let number = self.busy.get(&partition).copied().filter(|_| used < limit).unwrap_or_else(|| {
+        let number = if is_led_here && used < limit && !self.busy.is_empty() {
+            // The other partitions stay, so that the redirect finds those still queued in the client.
+            *self.busy.get(&partition)?
+        } else {
             // Neighbours usually have different leaders.
             usize::from(partition.topic.as_u128() as u16) + partition.index as usize / brokers
-        });
+        };
         (used > 1).then(|| number % used)
     }
 }

@@ -104,15 +104,14 @@ impl Spreading {
         }
         let (brokers, mut producers) = (self.aliases.broker_count(session)?, self.aliases.producers());
         let producer = producers.get_mut(&header.producer_id)?;
-        // Refusals are quick, so a redirect also reveals the partitions that were still queued in the client.
         if is_redirecting || is_overloaded {
             recent.iter().for_each(|it| producer.note_busy(*it, brokers));
         }
         if producer.filled(brokers).min(partition.aliases_max(brokers)) > 1 {
             self.aliases.grant(producer, partition.aliases_max(brokers));
         }
-        let own = producer.alias_of(partition, brokers);
-        if is_overloaded && recent.iter().any(|it| producer.alias_of(*it, brokers) != own) {
+        let own = producer.alias_of(partition, true, brokers);
+        if is_overloaded && recent.iter().any(|it| producer.alias_of(*it, true, brokers) != own) {
             tracing::debug!(peer = %session.peer, "redirecting a producer to aliases");
             *redirected_at = Some(now);
         } else if !is_redirecting {
@@ -146,7 +145,8 @@ impl Spreading {
             let Some(mut movable) = topic.and_then(|topic| Movable::of(&topic, 0)) else { continue };
             for partition in &mut described.partitions {
                 movable.index = partition.partition_index;
-                let alias = producer.alias_of(movable, response.brokers.len());
+                let is_led_here = partition.leader_id.0 == self.aliases.topology.id();
+                let alias = producer.alias_of(movable, is_led_here, response.brokers.len());
                 if let Some(id) = alias.and_then(|alias| alias_id(partition.leader_id.0, alias)) {
                     partition.leader_id = BrokerId(id);
                 }

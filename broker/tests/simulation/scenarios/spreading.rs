@@ -54,7 +54,7 @@ fn only_an_idempotent_librdkafka_with_many_busy_partitions_is_spread() {
         sim.create_topic("t", 20, &[diskless]).await;
         sim.create_topic("local", 20, &[]).await;
         sim.create_topic("off", 20, &[diskless, ("remote.storage.producer.connections", "1")]).await;
-        assert_eq!(librdkafka_shares(&sim, first("t", 20)).await, [10, 10]);
+        assert_eq!(librdkafka_shares(&sim, first("t", 20)).await, [7, 7, 6]);
         assert!(sim.read("t", 19, Committed).await.is_empty(), "the refused batch is stored");
         for busy in [first("t", 16).repeat(4), first("local", 20), first("off", 20)] {
             assert_eq!(librdkafka_shares(&sim, busy).await.len(), 1);
@@ -77,13 +77,13 @@ fn only_an_idempotent_librdkafka_with_many_busy_partitions_is_spread() {
 }
 
 #[test]
-fn each_alias_gets_at_least_eight_busy_partitions() {
+fn a_producer_gets_one_alias_for_eight_busy_partitions() {
     simulate(Setup::stateless(), async |sim| {
         sim.create_topic("wide", 108, &[]).await;
         assert_eq!(librdkafka_shares(&sim, first("wide", 108)).await, [9; 12]);
         assert_eq!(
             librdkafka_shares(&sim, first("wide", 108).into_iter().step_by(4).collect()).await,
-            [9; 3]
+            [7, 7, 7, 6]
         );
         let small = Vec::from_iter((0..24).map(|number| format!("small-{number}")));
         for topic in &small {
@@ -100,11 +100,11 @@ fn aliases_take_at_most_half_of_the_connections() {
     simulate(Setup::stateless().with(|it| it.broker.limits.connections_max = 30), async |sim| {
         sim.create_topic("t", 20, &[]).await;
         let (mut connection, producer) = (connect(&sim, LIBRDKAFKA).await, Producer::idempotent(&sim).await);
-        assert_eq!(shares(&mut connection, producer, first("t", 20), 5).await, [10, 10]);
+        assert_eq!(shares(&mut connection, producer, first("t", 20), 5).await, [7, 7, 6]);
         assert_eq!(librdkafka_shares(&sim, first("t", 20)).await, [20]);
         drop(connection);
         pass(100).await;
-        assert_eq!(librdkafka_shares(&sim, first("t", 20)).await, [10, 10]);
+        assert_eq!(librdkafka_shares(&sim, first("t", 20)).await, [7, 7, 6]);
     });
 }
 
@@ -114,7 +114,7 @@ fn no_batch_overtakes_a_redirected_one_on_another_connection() {
         sim.create_topic("t", 20, &[]).await;
         let mut producer = Producer::idempotent(&sim).await;
         let (mut old, mut new) = (connect(&sim, LIBRDKAFKA).await, connect(&sim, LIBRDKAFKA).await);
-        assert_eq!(shares(&mut old, producer.clone(), first("t", 20), 5).await, [10, 10]);
+        assert_eq!(shares(&mut old, producer.clone(), first("t", 20), 5).await, [7, 7, 6]);
         assert_eq!(new.metadata("t").await.unwrap().brokers.len(), 1);
         assert_eq!(new.metadata("missing").await.unwrap().brokers.len(), 13, "also the unused aliases");
         pass(20_000).await;
