@@ -98,9 +98,10 @@ def lead(rig, topic, node):
     until(f"node {node} to serve {topic}", lambda: produce(rig.address(node), topic, numbered(0)) == (0, 0))
 
 
-def check_retries(connection, topic):
+def check_retries(connection, topic, others=0):
     for number in 1, 2:
-        until(f"batch {number}", lambda it=number: connection.produce(topic, numbered(it)) == (0, it))
+        until(f"batch {number}",
+              lambda it=number: connection.produce(topic, numbered(it)) == (0, it + others))
 
 
 def a_batch_behind_a_refused_one_is_retried(rig):
@@ -136,13 +137,15 @@ def a_batch_behind_one_lost_with_its_epoch_is_retried(rig):
         for topic in "slow", "lost":
             connection.send(topic, numbered(1), timeout_ms=1000 * TIMEOUT_SECONDS)
         until("both uploads to be held", lambda: len(held) == 2)
-        for node in 2, 1:
-            lead(rig, "lost", node)
+        lead(rig, "lost", 2)
+        # Node 1 would keep its batch if no other took that offset.
+        assert produce(rig.address(2), "lost", batch([b"other"])) == (0, 1)
+        lead(rig, "lost", 1)
         connection.send("lost", numbered(2))
         rig.proxy.set_rule(None)
         responses = [connection.receive() for _ in range(3)]
         assert responses[1:] == [NOT_LEADER] * 2, responses
-        check_retries(connection, "lost")
+        check_retries(connection, "lost", others=1)
 
 
 def a_paused_leader_commits_nothing_after_its_successor(rig):
