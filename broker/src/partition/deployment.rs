@@ -101,7 +101,8 @@ impl Leader {
         }
     }
 
-    /// The epoch in which the record at `offset` was appended, or will be.
+    /// The epoch in which the record at `offset` was appended, or will be. It is -1 for a record that an
+    /// earlier leader appended and that only the object store has: the replica knows only its own epochs.
     pub(super) async fn epoch_of(&self, offset: i64) -> i32 {
         let (_, epoch_start) = self.wal().epoch();
         if let Deployment::Single(epochs) = &self.deployment {
@@ -109,12 +110,16 @@ impl Leader {
         } else if offset >= epoch_start.0 as i64 {
             return self.epoch();
         }
-        let epochs = self.describe_replica().await.map(|info| info.epochs).unwrap_or_default();
-        let found = epochs.iter().rfind(|(_, start)| start.0 as i64 <= offset);
+        let info = self.describe_replica().await.filter(|_| offset >= self.marks.local_start().0 as i64);
+        let Some(info) = info else { return -1 };
+        let found = info.epochs.iter().rfind(|(_, start)| start.0 as i64 <= offset);
         found.map_or(0, |(epoch, _)| epoch.0.cast_signed())
     }
 
     /// The latest epoch in the log that is not after `epoch`, and its end. None if `epoch` has not begun.
+    ///
+    /// An epoch before the replica's own records counts as lasting up to the first that it knows, as in
+    /// Kafka. That end is never too early, so no client takes it for a truncation.
     pub(crate) async fn end_of_epoch(&self, epoch: i32) -> Result<Option<(i32, i64)>, ResponseError> {
         if let Deployment::Single(epochs) = &self.deployment {
             return Ok(epochs.end_of(epoch, self.high_watermark()).map(|end| (epoch, end)));
@@ -123,10 +128,12 @@ impl Leader {
         self.check_leadership()?;
         if epoch == self.epoch() {
             return Ok(Some((epoch, info.log_end.0 as i64)));
+        } else if !(0..self.epoch()).contains(&epoch) {
+            return Ok(None);
         }
-        let found =
-            (0..self.epoch()).contains(&epoch).then(|| info.end_of_epoch(LeaderEpoch(epoch.cast_unsigned())));
-        Ok(found.map(|(found, end)| (found.0.cast_signed(), end.0 as i64)))
+        let (found, end) = info.end_of_epoch(LeaderEpoch(epoch.cast_unsigned()));
+        let is_known = end > self.marks.local_start();
+        Ok(Some((if is_known { found.0.cast_signed() } else { epoch }, end.0 as i64)))
     }
 
     /// What a client is told when a read has failed. A corrupt replica is replaced, if there is another.

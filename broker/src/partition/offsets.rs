@@ -103,9 +103,9 @@ impl Leader {
             OffsetQuery::MaxTimestamp => self.latest_time().await?.filter(is_visible),
             OffsetQuery::Timestamp(time) => self.first_at_or_after(time).await?.filter(is_visible),
         };
-        self.check_leadership()?;
-        let Some((offset, timestamp)) = found else { return Ok(None) };
-        Ok(Some((offset, timestamp, self.epoch_of(offset).await)))
+        let Some((offset, timestamp)) = found else { return self.check_leadership().map(|()| None) };
+        let epoch = self.epoch_of(offset).await;
+        self.check_leadership().map(|()| Some((offset, timestamp, epoch)))
     }
 
     /// Offset and time of the first record with this time or a later one.
