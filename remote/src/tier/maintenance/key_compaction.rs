@@ -15,6 +15,7 @@ use thalweg::{BatchView, FileNumber, KeyFilter, KeyScan, Offset, PartitionId};
 use thalweg_io::wall_ms;
 use tokio::time::Instant;
 
+use super::disk_tombstones::trim_stored;
 use super::paging;
 use super::retention::present_retentions;
 use super::rewrite::{Rewrite, Stretch};
@@ -364,11 +365,9 @@ impl Compactions {
         // Readers get the engine's copy while it has one, so one that is not compacted has to go.
         let name = cx.catalog().of_id(id).map(|kept| kept.meta.name.clone());
         if let Some(partition) = name.and_then(|name| cx.partition(&name, id))
-            && (!cx.is_shared() || cx.ranges.publisher.published_end(id) >= end)
             && partition.describe().await.is_some_and(|info| !info.config.compact && info.local_start < end)
-            && let Err(error) = partition.save_and_trim(end).await
         {
-            tracing::warn!(name = partition.name(), %error, "cannot drop local records after a compaction");
+            trim_stored(cx, &partition, end).await;
         }
     }
 }

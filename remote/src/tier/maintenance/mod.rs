@@ -2,11 +2,12 @@
 //!
 //! - Each partition's leader runs `rewrites` (by `layout` and `policy`), `key_compaction`, `from_disk`,
 //!   `paging`, and the `scrub` of paged objects.
-//! - Each node deletes the garbage that it has written (`gc`), and runs `disk_scrub`.
+//! - Each node deletes the garbage that it has written (`gc`), and runs `disk_scrub` and `disk_tombstones`.
 //! - The node that maintains the store applies `retention`, finds garbage (`sweep`), and runs the `scrub` of
 //!   the root's objects.
 
 mod disk_scrub;
+mod disk_tombstones;
 mod from_disk;
 mod gc;
 mod key_compaction;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::disk_scrub::DiskScrub;
+use super::disk_tombstones::DiskTombstones;
 use super::gc::Collector;
 use super::key_compaction::Compactions;
 use super::rewrites::Rewrites;
@@ -58,14 +59,24 @@ pub(crate) struct Maintainer {
     collector: Collector,
     scrub: Scrub,
     disk_scrub: DiskScrub,
+    tombstones: DiskTombstones,
     /// Whether there may be more to rewrite.
     is_rewriting: bool,
 }
 
 impl Maintainer {
     pub(crate) fn new(cx: Arc<Context>) -> Maintainer {
-        let (rewrites, compactions, collector, scrub, disk_scrub) = Default::default();
-        Maintainer { cx, rewrites, compactions, collector, scrub, disk_scrub, is_rewriting: false }
+        let (rewrites, compactions, collector, scrub, disk_scrub, tombstones) = Default::default();
+        Maintainer {
+            cx,
+            rewrites,
+            compactions,
+            collector,
+            scrub,
+            disk_scrub,
+            tombstones,
+            is_rewriting: false,
+        }
     }
 
     /// Runs until the handle is dropped. After fencing or a panic, it only rejects commands.
@@ -143,6 +154,7 @@ impl Maintainer {
             }
         }
         failures.note(cx, from_disk::replace_large(cx, &mut self.compactions).await).await?;
+        self.tombstones.trim(cx).await;
         failures.note(cx, self.collector.collect(cx).await).await?;
         failures.note(cx, self.scrub.run(cx, &mut self.compactions).await).await?;
         failures.0.map_or(Ok(()), Err)
