@@ -18,7 +18,7 @@ from listing import Fact
 LIST = Path(__file__).resolve().with_name("frames.txt")
 ROOT = LIST.parents[2]
 GOLDEN = """cluster/golden/* raft/tests/golden/*.txt remote/golden/* broker/tests/golden/*.jsonl
-    broker/tests/golden/commands.txt broker/tests/golden/producer-snapshot""".split()
+    broker/tests/golden/commands.txt broker/tests/golden/producer-snapshot*""".split()
 
 
 def observe() -> Iterator[Fact]:

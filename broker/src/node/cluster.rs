@@ -84,6 +84,7 @@ fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {
 async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHost, BrokerError> {
     let (config, led) = (&options.config, Arc::new(Led::default()));
     let producers = ProducerStates::open(log).await;
+    producers.join_cluster(led.clone());
     let history = History::start_shared(log, config, node.founder(), led.clone()).await?;
     let modes = history.as_ref().map(|history| {
         Modes::new(history.storage(config, log, Some(led.clone())), Some(MetadataUploads::new(log, history)))

@@ -1,6 +1,8 @@
 //! The producers of a replica's committed batches. Such a table only replays, so it is exact at its end.
 
+use crate::batch::BatchHeader;
 use crate::producers::Producers;
+use crate::producers::aborts::{AbortIndex, Lookup};
 use crate::producers::transactions::Open;
 
 impl Producers {
@@ -14,6 +16,47 @@ impl Producers {
         assert!(self.under_way.is_empty(), "a committed table has no append in flight");
         self.log_ends_at(end);
         self.transactions.iter_mut().for_each(|it| it.ending.clear());
+    }
+
+    /// Replays the next batch, which `is_abort` if it is such a marker.
+    pub(crate) fn replay_committed(
+        &mut self,
+        header: &BatchHeader,
+        offset: u64,
+        is_abort: bool,
+        now_ms: i64,
+    ) {
+        if header.is_transactional() {
+            let first = self.open(header.producer_id).map(|open| open.first);
+            let index = self.abort_index();
+            if let Some(first) = first.filter(|_| is_abort) {
+                index.insert(header.producer_id, first, offset);
+            }
+        }
+        self.replay(header, offset, now_ms);
+    }
+
+    pub(super) fn abort_index(&mut self) -> &mut AbortIndex {
+        self.aborts.get_or_insert_with(|| Box::new(AbortIndex::starting_at(self.log_end)))
+    }
+
+    /// None if the table has not reached the transaction's marker, or if its index cannot tell.
+    pub(super) fn is_aborted(&self, lookup: &Lookup) -> Option<bool> {
+        let decided_to = self.open(lookup.producer).map_or(self.log_end, |open| open.first);
+        self.aborts.as_ref().filter(|_| lookup.offset < decided_to)?.is_aborted(lookup)
+    }
+
+    pub(crate) fn has_aborts_before(&self, offset: u64) -> bool {
+        self.aborts.as_ref().is_some_and(|index| index.has_entries_before(offset))
+    }
+
+    pub(crate) fn trim_aborts(&mut self, log_start: u64) {
+        self.aborts.iter_mut().for_each(|index| index.trim(log_start));
+    }
+
+    /// The table has skipped batches, so its index may lack some aborts. A new one starts at its end.
+    pub(crate) fn forget_aborts(&mut self) {
+        self.aborts = None;
     }
 
     pub(super) fn open_transactions(&self) -> impl Iterator<Item = (&i64, &Open)> {
@@ -32,6 +75,11 @@ impl Producers {
     pub(crate) fn fork(&self) -> Producers {
         let (producers, log_end) = (self.producers.clone(), self.log_end);
         Producers { producers, log_end, ..Producers::default() }.with_transactions_of(self)
+    }
+
+    /// A copy that goes on replaying committed batches.
+    pub(crate) fn fork_committed(&self) -> Producers {
+        Producers { aborts: self.aborts.clone(), ..self.fork() }
     }
 
     /// What the table still knows of the batches before `log_start`. The log has to supply the rest.

@@ -2,14 +2,32 @@
 //!
 //! Source: `docs/format.md`, "Producer snapshots".
 
-use thalweg::wire::{Fields, Malformed, push_uvarint, zigzag};
+use thalweg::wire::{Fields, Malformed, push_prefixed, push_uvarint, zigzag};
 use thalweg::{Offset, StateSnapshot};
 
+use crate::producers::aborts::AbortIndex;
 use crate::producers::batches::{Appended, Batches};
 use crate::producers::partition::{Producer, Producers};
 use crate::producers::transactions::Open;
 
 const VERSION: u8 = 1;
+/// The index of aborted transactions, followed by a snapshot of version 1.
+const VERSION_WITH_ABORTS: u8 = 2;
+
+/// The encoded index, if the snapshot has one, and the bytes after it.
+fn split_index(bytes: &[u8]) -> Result<(Option<&[u8]>, &[u8]), Malformed> {
+    let Some(rest) = bytes.strip_prefix(&[VERSION_WITH_ABORTS]) else { return Ok((None, bytes)) };
+    let mut fields = Fields::new(rest);
+    let index = fields.prefixed("index of aborted transactions")?;
+    Ok((Some(index), &rest[rest.len() - fields.remaining()..]))
+}
+
+/// Cuts a snapshot after its index, which may be empty. Release 0.1.1 can read the second part.
+pub(crate) fn split_snapshot(snapshot: &StateSnapshot) -> (StateSnapshot, StateSnapshot) {
+    let StateSnapshot { end, bytes, .. } = snapshot;
+    let at = split_index(bytes).map_or(0, |(_, rest)| bytes.len() - rest.len());
+    (StateSnapshot::new(*end, bytes.slice(..at)), StateSnapshot::new(*end, bytes.slice(at..)))
+}
 
 fn push(out: &mut Vec<u8>, numbers: [i64; 4]) {
     numbers.into_iter().for_each(|number| push_uvarint(out, zigzag(number)));
@@ -33,7 +51,12 @@ impl Producers {
             assert!(offset < self.log_end, "a snapshot has no batch after its end");
             (self.log_end - offset).cast_signed()
         };
-        let (mut out, mut previous) = (vec![VERSION], (0, 0));
+        let (mut out, mut previous) = (Vec::new(), (0, 0));
+        if let Some(index) = &self.aborts {
+            out.push(VERSION_WITH_ABORTS);
+            push_prefixed(&mut out, &index.encode());
+        }
+        out.push(VERSION);
         push_uvarint(&mut out, self.producers.len() as u64);
         for (id, Producer { epoch, batches, seen_ms }) in &self.producers {
             let (id_delta, seen_delta) = (id.wrapping_sub(previous.0), seen_ms.wrapping_sub(previous.1));
@@ -53,13 +76,15 @@ impl Producers {
     }
 
     pub(crate) fn decode(snapshot: &StateSnapshot) -> Result<Producers, Malformed> {
-        let (fields, end) = (&mut Fields::new(&snapshot.bytes), snapshot.end.0);
+        let (index, rest) = split_index(&snapshot.bytes)?;
+        let (fields, end) = (&mut Fields::new(rest), snapshot.end.0);
+        let aborts = index.map(|bytes| AbortIndex::decode(bytes, end)).transpose()?.map(Box::new);
         let (found, known) = (fields.u8("version")?.into(), VERSION.into());
         if found != known {
             return Err(Malformed::Version { what: "producer snapshot", found, known });
         }
         let (mut table, mut id, mut seen_ms) =
-            (Producers { log_end: end, ..Producers::default() }, 0i64, 0i64);
+            (Producers { log_end: end, aborts, ..Producers::default() }, 0i64, 0i64);
         for _ in 0..fields.uvarint("producers")? {
             id = id.wrapping_add(read(fields, "producer id")?);
             let epoch = read(fields, "producer epoch")?;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use kafka_protocol::ResponseError;
 
 use crate::batch::BatchHeader;
+use crate::producers::aborts::AbortIndex;
 use crate::producers::batches::{Appended, Batches};
 use crate::producers::transactions::Transactions;
 
@@ -108,6 +109,8 @@ pub struct Producers {
     pub(super) expected_end: Option<u64>,
     /// None until the partition meets one.
     pub(super) transactions: Option<Box<Transactions>>,
+    /// Only a committed table has one, from its first transactional batch on.
+    pub(super) aborts: Option<Box<AbortIndex>>,
 }
 
 impl Producers {

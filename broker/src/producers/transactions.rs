@@ -1,18 +1,12 @@
-//! The transactions in one partition: which are open, and which were aborted.
-//!
-//! Snapshots have the open ones. The outcome of an older one is in its marker, for which a fetch searches the
-//! log.
+//! The open transactions of one partition.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use kafka_protocol::ResponseError;
 
 use crate::batch::BatchHeader;
 use crate::producers::batches::precedes;
 use crate::producers::{Fences, Marker, ProducerEpoch, Producers, Stamp, Ticket, Verdict};
-
-/// Aborted transactions, and searches, that a partition remembers.
-const REMEMBERED_MAX: usize = 256;
 
 #[derive(Clone, Debug)]
 pub(super) struct Open {
@@ -29,29 +23,6 @@ impl Open {
     /// One whose first batch is in the log.
     pub(super) fn stored(epoch: i16, first: u64, started_ms: i64) -> Open {
         Open { epoch, first, ticket: None, started_ms, is_closed: false }
-    }
-}
-
-#[derive(Debug)]
-struct Aborted {
-    producer: i64,
-    first: u64,
-    marker: u64,
-}
-
-/// How far the log has been searched for the marker of a producer's transaction that is open at `from`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Search {
-    pub producer: i64,
-    from: u64,
-    /// The marker is here or later.
-    pub to: u64,
-    pub is_aborted: Option<bool>,
-}
-
-impl Search {
-    pub(crate) fn new(producer: i64, from: u64) -> Search {
-        Search { producer, from, to: from, is_aborted: None }
     }
 }
 
@@ -72,10 +43,6 @@ pub(super) struct Transactions {
     /// The first offset and the marker of those whose markers may not be committed yet.
     pub ending: Vec<(u64, u64)>,
     fences: Fences<i64>,
-    /// Every aborted transaction whose marker is at `aborted_from` or later.
-    aborted: VecDeque<Aborted>,
-    aborted_from: u64,
-    searches: VecDeque<Search>,
 }
 
 impl Transactions {
@@ -86,20 +53,9 @@ impl Transactions {
             open.first = offset;
         }
         // A repeated marker may complete after the producer's next transaction has begun.
-        let Some(is_commit) = ticket.marker.filter(|_| open.is_closed && open.first <= offset) else {
-            return;
-        };
-        let first = open.first;
-        self.open.remove(&producer);
-        self.ending.push((first, offset));
-        if !is_commit {
-            let place = self.aborted.partition_point(|it| it.marker < offset);
-            self.aborted.insert(place, Aborted { producer, first, marker: offset });
-        }
-        if self.aborted.len() > REMEMBERED_MAX
-            && let Some(oldest) = self.aborted.pop_front()
-        {
-            self.aborted_from = self.aborted_from.max(oldest.marker + 1);
+        if ticket.marker.is_some() && open.is_closed && open.first <= offset {
+            self.ending.push((open.first, offset));
+            self.open.remove(&producer);
         }
     }
 
@@ -111,19 +67,15 @@ impl Transactions {
             assert!(open.first <= offset, "a marker follows the records of its transaction");
             self.ending.push((open.first, offset));
         }
-        // The replay may have started inside a transaction, so its aborts are left to the search.
-        self.aborted_from = offset + 1;
     }
 }
 
 impl Producers {
     pub(super) fn transactions(&mut self) -> &mut Transactions {
-        let aborted_from = self.log_end;
-        self.transactions
-            .get_or_insert_with(|| Box::new(Transactions { aborted_from, ..Transactions::default() }))
+        self.transactions.get_or_insert_default()
     }
 
-    fn open(&self, producer: i64) -> Option<&Open> {
+    pub(super) fn open(&self, producer: i64) -> Option<&Open> {
         self.transactions.as_ref()?.open.get(&producer)
     }
 
@@ -212,33 +164,6 @@ impl Producers {
     /// When the oldest open transaction began, ms since the Unix epoch.
     pub(crate) fn oldest_open_ms(&self) -> Option<i64> {
         self.transactions.as_ref()?.open.values().map(|open| open.started_ms).min()
-    }
-
-    /// Advances a search as far as earlier ones have come.
-    pub(crate) fn resume(&mut self, search: &mut Search) {
-        let covers = |it: &Search| it.producer == search.producer && (it.from..=it.to).contains(&search.to);
-        if let Some(earlier) = self.transactions().searches.iter().rfind(|it| covers(it)) {
-            (search.to, search.is_aborted) = (earlier.to, earlier.is_aborted);
-        }
-    }
-
-    /// Advances a search as far as memory knows. Its transaction has records before the last stable offset.
-    pub(crate) fn recall(&mut self, search: &mut Search) {
-        self.resume(search);
-        let Transactions { aborted, aborted_from, .. } = self.transactions();
-        if search.is_aborted.is_none() && search.to >= *aborted_from {
-            let mut later = aborted.range(aborted.partition_point(|it| it.marker < search.to)..);
-            let next = later.find(|it| it.producer == search.producer);
-            search.is_aborted = Some(next.is_some_and(|it| it.first < search.to));
-        }
-    }
-
-    /// Remembers a search, so that the next fetch of a long transaction does not repeat it.
-    pub(crate) fn remember(&mut self, search: Search) {
-        let searches = &mut self.transactions().searches;
-        searches.retain(|it| (it.producer, it.from) != (search.producer, search.from));
-        searches.push_back(search);
-        searches.drain(..searches.len().saturating_sub(REMEMBERED_MAX));
     }
 
     /// The producers that are remembered or have an open transaction.

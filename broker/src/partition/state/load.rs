@@ -205,6 +205,7 @@ impl ReplicaState {
             // Only committed batches are ever removed.
             self.commit(table, end);
             table.allow_skips();
+            table.forget_aborts();
         }
         Ok(())
     }
@@ -224,6 +225,7 @@ impl ReplicaState {
         self.tail().skip_to(to.0);
         self.commit(table, to.0);
         table.allow_skips();
+        table.forget_aborts();
         if to <= self.marks.log_start() {
             table.forget_transactions();
         }

@@ -5,11 +5,13 @@
 //! | `replica` | One replica's state: a table of its committed batches, and the tail after them. |
 //! | `tail` | The batches that the engine has reported, until they are committed. |
 //! | `load` | Catches up with batches that were not reported, as after a start. |
+//! | `aborts` | Reads what the index of aborted transactions lacks. |
 //! | `corruption` | Finds the end of corrupt records. |
 //! | `transfer` | Gives the leader's snapshot to a follower that cannot get every batch. |
 //! | `snapshots` | Stores the snapshots on this node's disk. |
 //! | `registry` | All replicas of a broker, and their background task. |
 
+mod aborts;
 mod corruption;
 mod load;
 mod registry;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use thalweg::{ControlError, Log, Partition, Watermarks};
-use thalweg_remote::tier::Tier;
+use thalweg_remote::tier::{Roles, Tier};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
@@ -18,7 +18,7 @@ use crate::metrics::StoreWaits;
 use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::LoadError;
-use crate::partition::state::replica::{ReplicaState, Role};
+use crate::partition::state::replica::{ClusterRoles, ReplicaState, Role};
 use crate::partition::state::snapshots::Snapshots;
 use crate::producers::{ActiveProducer, PRODUCERS_IN_ALL_MAX, Producers, ProducersSnapshot, Silent};
 use crate::settings::of_replica;
@@ -31,6 +31,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(60);
 /// Loads in the background, and how long one may keep the others waiting.
 const LOADS_MAX: usize = 16;
 const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Indexes of aborted transactions that are extended at once. They take turns as the loads do.
+const BACKFILLS_MAX: usize = 2;
 /// Replicas that a pass handles before it lets clients have the thread.
 const REPLICAS_PER_STEP: usize = 256;
 
@@ -38,6 +40,7 @@ pub(crate) struct ProducerStates {
     /// By name, because the engines on disk and in memory use the same ids.
     replicas: Mutex<BTreeMap<String, Arc<ReplicaState>>>,
     snapshots: Arc<Snapshots>,
+    cluster: ClusterRoles,
     /// The tiered storage of the engine on disk.
     pub tier: TierLink,
     /// Shared by the leaders of all hybrid and diskless partitions.
@@ -54,20 +57,28 @@ impl ProducerStates {
         let (snapshots, mut replicas, mut all) = (Arc::new(snapshots), BTreeMap::new(), log.partitions());
         all.retain(|partition| of_replica(partition.name()).is_some());
         let marks = join_all(all.iter().map(Partition::watermarks)).await;
+        let cluster = ClusterRoles::default();
         for (partition, marks) in all.iter().zip(marks) {
             let stored = stored.get(&partition.id()).map(|(_, snapshot)| snapshot);
-            let state = marks.map(|it| ReplicaState::attach(partition, &it, Some(snapshots.clone()), stored));
+            let state = marks
+                .map(|it| ReplicaState::attach(partition, &it, Some(snapshots.clone()), stored, &cluster));
             replicas.extend(state.map(|state| (partition.name().to_owned(), state)));
         }
         let (tier, store_waits, evicted) = Default::default();
         Arc::new(ProducerStates {
             replicas: Mutex::new(replicas),
             snapshots,
+            cluster,
             tier,
             store_waits,
             evicted,
             follower_reads: Semaphore::new(LOADS_MAX),
         })
+    }
+
+    /// Makes the snapshots that leave this node keep the format that all nodes of its cluster read.
+    pub(crate) fn join_cluster(&self, roles: Arc<dyn Roles>) {
+        self.cluster.get_or_init(|| roles);
     }
 
     pub(in crate::partition) fn find(&self, name: &str) -> Option<Arc<ReplicaState>> {
@@ -85,7 +96,8 @@ impl ProducerStates {
         if let Some(known) = replicas.get(log.name()).filter(|known| known.log.id() == log.id()) {
             return known.clone();
         }
-        let state = ReplicaState::attach(log, marks, is_on_disk.then(|| self.snapshots.clone()), None);
+        let state =
+            ReplicaState::attach(log, marks, is_on_disk.then(|| self.snapshots.clone()), None, &self.cluster);
         replicas.insert(log.name().to_owned(), state.clone());
         state
     }
@@ -186,17 +198,24 @@ impl ProducerStates {
     /// Runs until it is dropped.
     pub(crate) async fn maintain(&self) {
         let (mut loads, slots) = (JoinSet::new(), Arc::new(Semaphore::new(LOADS_MAX)));
+        let backfill_slots = Arc::new(Semaphore::new(BACKFILLS_MAX));
         let (mut swept_at, mut is_failing) = (Instant::now(), false);
         loop {
             while loads.try_join_next().is_some() {}
             for state in self.all() {
                 if state.needs_load() && !state.is_loading.swap(true, Relaxed) {
                     loads.spawn(load(state, slots.clone()));
+                } else if state.needs_backfill() && !state.is_backfilling.swap(true, Relaxed) {
+                    loads.spawn(backfill(state, backfill_slots.clone()));
                 }
             }
             let sweeps = swept_at.elapsed() >= SWEEP_EVERY;
             if sweeps {
                 self.shrink(|_| {}).await;
+                for state in self.all() {
+                    yield_now().await;
+                    state.expire_aborts(&self.tier).await;
+                }
                 swept_at = Instant::now();
             }
             self.bound(PRODUCERS_IN_ALL_MAX).await;
@@ -215,4 +234,10 @@ async fn load(state: Arc<ReplicaState>, slots: Arc<Semaphore>) {
     let _slot = slots.acquire().await;
     let _ = timeout(LOAD_TIMEOUT, state.load()).await;
     state.is_loading.store(false, Relaxed);
+}
+
+async fn backfill(state: Arc<ReplicaState>, slots: Arc<Semaphore>) {
+    let _slot = slots.acquire().await;
+    let _ = timeout(LOAD_TIMEOUT, state.backfill()).await;
+    state.is_backfilling.store(false, Relaxed);
 }

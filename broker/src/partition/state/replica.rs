@@ -6,10 +6,11 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
 use thalweg::{ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateSnapshot, Watermarks};
+use thalweg_remote::tier::Roles;
 use tokio::time::Instant;
 
 use crate::clock::now_ms;
@@ -17,7 +18,7 @@ use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::snapshots::Snapshots;
 use crate::partition::state::tail::Tail;
-use crate::producers::{Producers, ProducersSnapshot};
+use crate::producers::{AbortScans, Producers, ProducersSnapshot, split_snapshot};
 
 /// The shard moves batches to the table in steps of this many. The background task moves the rest.
 const COMMIT_BATCHES: usize = 16;
@@ -25,6 +26,9 @@ const COMMIT_BATCHES: usize = 16;
 /// bounds both the write amplification and what a start reads.
 const GROWTH_PER_SNAPSHOT: u64 = 64;
 const GROWTH_BYTES_MIN: u64 = 256 << 10;
+
+/// Says whether all nodes of the cluster read the new formats. It is not set on a single broker.
+pub(super) type ClusterRoles = Arc<OnceLock<Arc<dyn Roles>>>;
 
 /// Decides what replaces batches that are missing on this node.
 #[derive(Clone, Default)]
@@ -43,6 +47,9 @@ pub(in crate::partition) enum Role {
 #[derive(Default)]
 pub(super) struct Committed {
     pub table: Producers,
+    pub scans: AbortScans,
+    /// Whether a scan has extended the table's index, and that is not stored yet.
+    pub has_backfilled: bool,
     pub role: Role,
     /// How often the role was set.
     pub assignments: u64,
@@ -57,7 +64,7 @@ pub(super) struct Committed {
     /// Rises when the stored snapshot stops being true of this log.
     pub revision: u64,
     saved: Saved,
-    /// Whether the stored snapshot has producers that were forgotten since.
+    /// Whether the stored snapshot has producers or aborts that were forgotten since.
     pub has_shrunk: bool,
     /// The tables on which this node decides as the leader, one for each epoch that requests still hold.
     pub forks: Vec<Weak<Mutex<Producers>>>,
@@ -80,6 +87,10 @@ pub(in crate::partition) struct ReplicaState {
     pub(in crate::partition) marks: Watermarks,
     /// None for a replica in memory.
     snapshots: Option<Arc<Snapshots>>,
+    cluster: ClusterRoles,
+    /// Held during a scan's read, so that those who need the same batches share it.
+    pub(super) scanning: tokio::sync::Mutex<()>,
+    pub(super) is_backfilling: AtomicBool,
     /// Locked before `tail`. The shard never waits for it, because encoding a large table takes long.
     committed: Mutex<Committed>,
     tail: Mutex<Tail>,
@@ -104,6 +115,7 @@ impl ReplicaState {
         marks: &Watermarks,
         snapshots: Option<Arc<Snapshots>>,
         stored: Option<&StateSnapshot>,
+        cluster: &ClusterRoles,
     ) -> Arc<ReplicaState> {
         let mut table = stored.and_then(|snapshot| decode(log, snapshot)).unwrap_or_default();
         let stored_count = table.count();
@@ -116,6 +128,9 @@ impl ReplicaState {
             log: log.clone(),
             marks: marks.clone(),
             snapshots,
+            cluster: cluster.clone(),
+            scanning: tokio::sync::Mutex::default(),
+            is_backfilling: AtomicBool::new(false),
             committed: Mutex::new(Committed { table, saved, has_shrunk, ..Committed::default() }),
             tail: Mutex::new(tail),
             removable: AtomicU64::new(if end <= marks.log_end().0 { end } else { 0 }),
@@ -144,7 +159,9 @@ impl ReplicaState {
     pub(super) fn commit(&self, table: &mut Producers, end: u64) {
         if end > table.end() {
             let now_ms = now_ms();
-            let end = self.tail().drain(end, |offset, header| table.replay(header, offset, now_ms));
+            let end = self.tail().drain(end, |offset, header, is_abort| {
+                table.replay_committed(header, offset, is_abort, now_ms)
+            });
             table.commit_to(end);
             assert_eq!(table.end(), end, "the tail starts where the table ends");
         }
@@ -156,6 +173,12 @@ impl ReplicaState {
         self.removable.fetch_min(table.end(), Relaxed);
         self.wanted.store(table.end(), Relaxed);
         (committed.table, committed.received_in) = (table, None);
+        committed.scans = AbortScans::default();
+    }
+
+    /// Whether the snapshots for other nodes and for the store may have the index of aborted transactions.
+    pub(super) fn shares_aborts(&self) -> bool {
+        self.cluster.get().is_none_or(|roles| roles.allows_format_upgrade())
     }
 
     pub(in crate::partition) fn assign(&self, role: Role, seed: Option<ProducersSnapshot>) {
@@ -194,7 +217,7 @@ impl ReplicaState {
             return None;
         }
         let (mut table, tail, now_ms) = (committed.table.fork(), self.tail(), now_ms());
-        tail.batches.iter().for_each(|(offset, header)| table.replay(header, *offset, now_ms));
+        tail.batches.iter().for_each(|(offset, header, _)| table.replay(header, *offset, now_ms));
         table.log_ends_at(tail.end());
         let table = Arc::new(Mutex::new(table));
         committed.forks.retain(|fork| fork.strong_count() > 0);
@@ -298,7 +321,7 @@ impl DerivedState for ReplicaState {
         let mut tail = self.tail();
         tail.report(offsets.start.0..offsets.end.0, body);
         let end = self.marks.high_watermark().0;
-        let is_due = tail.batches.get(COMMIT_BATCHES - 1).is_some_and(|(offset, _)| *offset < end);
+        let is_due = tail.batches.get(COMMIT_BATCHES - 1).is_some_and(|(offset, ..)| *offset < end);
         drop(tail);
         if is_due && let Ok(mut committed) = self.committed.try_lock() {
             self.commit(&mut committed.table, end);
@@ -327,6 +350,7 @@ impl DerivedState for ReplicaState {
     }
 
     fn snapshot(&self) -> Option<StateSnapshot> {
-        self.at_high_watermark().map(|committed| committed.table.encode())
+        let snapshot = self.at_high_watermark()?.table.encode();
+        Some(if self.shares_aborts() { snapshot } else { split_snapshot(&snapshot).1 })
     }
 }

@@ -13,8 +13,12 @@ use thalweg::{
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
 use crate::partition::state::corruption::{end_of_corruption, fetch, is_corrupt};
+use crate::producers::split_snapshot;
 
 pub(super) const PARTITION: &str = "broker/producers";
+/// A snapshot's index of aborted transactions precedes it, under the replica's name with this suffix. Release
+/// 0.1.1 finds no such replica, and reads the snapshot without it.
+const INDEX_SUFFIX: &str = "#aborts";
 const PART_BYTES_MAX: u32 = 256 << 10;
 /// About what a record takes beside its part of a snapshot.
 const RECORD_OVERHEAD: usize = 100;
@@ -75,7 +79,11 @@ impl Writer {
             Err(_) => self.log.start_create(PARTITION, PartitionConfig::default()).await?,
         };
         let part_bytes = PART_BYTES_MAX.min(self.log.limits().batch_bytes_max / 4) as usize;
-        let records = changes.iter().flat_map(|(replica, snapshot)| records(replica, snapshot, part_bytes));
+        let records = changes.iter().flat_map(|(replica, snapshot)| {
+            let (index, rest) = split_snapshot(snapshot);
+            let index = records(replica, INDEX_SUFFIX, &index, part_bytes);
+            index.into_iter().chain(records(replica, "", &rest, part_bytes))
+        });
         let (tickets, mut results) = (Vec::from_iter(records.map(|it| partition.append(it))), Vec::new());
         // Every ticket is awaited: the failure of a dropped one would refuse later appends.
         for ticket in tickets {
@@ -90,7 +98,7 @@ impl Writer {
     }
 }
 
-fn records(replica: &Partition, snapshot: &StateSnapshot, part_bytes: usize) -> Vec<Record> {
+fn records(replica: &Partition, suffix: &str, snapshot: &StateSnapshot, part_bytes: usize) -> Vec<Record> {
     let (len, crc) = (snapshot.bytes.len(), crc32c::crc32c(&snapshot.bytes));
     let record = |position: usize| {
         let mut key = Vec::new();
@@ -98,6 +106,7 @@ fn records(replica: &Partition, snapshot: &StateSnapshot, part_bytes: usize) -> 
         [snapshot.end.0, position as u64, len as u64].into_iter().for_each(|number| key.put_u64_le(number));
         key.put_u32_le(crc);
         key.put_slice(replica.name().as_bytes());
+        key.put_slice(suffix.as_bytes());
         Record::new(snapshot.bytes.slice(position..len.min(position + part_bytes))).with_key(key)
     };
     (0..len).step_by(part_bytes).map(record).collect()
@@ -107,6 +116,7 @@ async fn read(log: &Log, latest: &mut Latest) -> Result<(), FetchError> {
     let Ok(partition) = log.partition(PARTITION) else { return Ok(()) };
     let Some(marks) = partition.watermarks().await else { return Ok(()) };
     let (mut next, mut bytes) = (marks.log_start(), Vec::new());
+    let mut index: Option<(PartitionId, StateSnapshot)> = None;
     while next < marks.flushed() {
         let fetched = match fetch(&partition, next).await {
             Err(error) if is_corrupt(&error) => {
@@ -121,7 +131,21 @@ async fn read(log: &Log, latest: &mut Latest) -> Result<(), FetchError> {
         next = fetched.next;
         for record in fetched.batches.iter().flat_map(|batch| batch.records()).flatten() {
             let (key, part) = (record.key().unwrap_or_default(), record.value().unwrap_or_default());
-            latest.extend(assemble(log, key, part, &mut bytes).map(|whole| (whole.0.id(), whole)));
+            let index_key = key.strip_suffix(INDEX_SUFFIX.as_bytes());
+            let Some((replica, mut snapshot)) = assemble(log, index_key.unwrap_or(key), part, &mut bytes)
+            else {
+                continue;
+            };
+            if index_key.is_some() {
+                index = Some((replica.id(), snapshot));
+                continue;
+            }
+            if let Some((_, index)) =
+                index.take().filter(|(id, it)| (*id, it.end) == (replica.id(), snapshot.end))
+            {
+                snapshot.bytes = [&index.bytes[..], &snapshot.bytes[..]].concat().into();
+            }
+            latest.insert(replica.id(), (replica, snapshot));
         }
     }
     Ok(())

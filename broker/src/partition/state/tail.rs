@@ -3,7 +3,9 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use crate::batch::BatchHeader;
+use thalweg::OpaqueTransaction::Abort;
+
+use crate::batch::{BatchHeader, transaction_part};
 
 /// Bounds the batches that are kept while a load is stuck.
 const LATER_BATCHES_MAX: usize = 10_000;
@@ -12,8 +14,8 @@ const LATER_BATCHES_MAX: usize = 10_000;
 pub(super) struct Tail {
     /// Every batch in this range is accounted for. It starts where the table ends.
     offsets: Range<u64>,
-    /// Those that have a producer, by base offset.
-    pub batches: VecDeque<(u64, BatchHeader)>,
+    /// Those that have a producer, by base offset, and whether each is an abort marker.
+    pub batches: VecDeque<(u64, BatchHeader, bool)>,
     /// Rises when a read that is in flight may no longer continue the tail.
     pub generation: u64,
     /// Bytes of all batches since the last snapshot.
@@ -52,12 +54,14 @@ impl Tail {
         let span = i32::try_from(offsets.end - offsets.start).unwrap_or(0);
         let fits = |it: &BatchHeader| it.last_offset_delta == span - 1 && (1..=span).contains(&it.count);
         let header = BatchHeader::read(body).ok().filter(|it| it.is_idempotent() && fits(it));
-        self.batches.extend(header.map(|header| (offsets.start, header)));
+        let is_abort =
+            |it: &BatchHeader| it.is_control() && matches!(transaction_part(body), Some(Abort { .. }));
+        self.batches.extend(header.map(|header| (offsets.start, header, is_abort(&header))));
         self.unsaved_bytes += body.len() as u64;
         self.offsets.end = offsets.end;
         if let Some(later) = self.later.take_if(|later| later.offsets.start <= offsets.end) {
             self.offsets.end = offsets.end.max(later.end());
-            self.batches.extend(later.batches.into_iter().filter(|(offset, _)| *offset >= offsets.end));
+            self.batches.extend(later.batches.into_iter().filter(|(offset, ..)| *offset >= offsets.end));
         }
     }
 
@@ -68,15 +72,16 @@ impl Tail {
 
     pub(super) fn truncate(&mut self, end: u64) {
         self.offsets.end = end.clamp(self.offsets.start, self.offsets.end);
-        self.batches.truncate(self.batches.partition_point(|(offset, _)| *offset < end));
+        self.batches.truncate(self.batches.partition_point(|(offset, ..)| *offset < end));
         (self.generation, self.later) = (self.generation + 1, None);
     }
 
     /// Passes on and removes the batches that begin before `end`. Returns the new start.
-    pub(super) fn drain(&mut self, end: u64, mut each: impl FnMut(u64, &BatchHeader)) -> u64 {
+    pub(super) fn drain(&mut self, end: u64, mut each: impl FnMut(u64, &BatchHeader, bool)) -> u64 {
         let mut start = end.clamp(self.offsets.start, self.offsets.end);
-        while let Some((offset, header)) = self.batches.pop_front_if(|(offset, _)| *offset < start) {
-            each(offset, &header);
+        while let Some((offset, header, is_abort)) = self.batches.pop_front_if(|(offset, ..)| *offset < start)
+        {
+            each(offset, &header, is_abort);
             start = start.max(offset + u64::from(header.last_offset_delta.unsigned_abs()) + 1);
         }
         self.offsets = start..self.offsets.end.max(start);

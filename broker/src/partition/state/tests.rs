@@ -13,7 +13,7 @@ use crate::fixture::open_engine;
 use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::{ProducerStates, ReplicaState, Role, snapshots};
-use crate::producers::{Producers, Verdict};
+use crate::producers::{Producers, Verdict, split_snapshot};
 
 const EPOCH: LeaderEpoch = LeaderEpoch(1);
 
@@ -172,6 +172,35 @@ async fn a_follower_may_start_above_the_high_watermark_of_a_new_leader() {
     assert!(follower.follow(&leader, EPOCH).await);
     let mut table = follower.lead().await;
     assert_eq!([1, 2].map(|sequence| retry(&mut table, 1, sequence)), [Some(1), None]);
+}
+
+#[tokio::test]
+async fn the_index_of_aborts_is_stored_apart_and_lasts_as_long_as_its_records() {
+    let (_dir, engine) = open_engine();
+    let node = Node::create(&engine).await;
+    let transactional = batch(&[Record { transactional: true, ..record(0, None, None) }]);
+    let has_abort = |node: &Node| node.state.committed().table.has_aborts_before(u64::MAX);
+    node.append([transactional.clone(), marker((7, 1), false, 0, 0)], 1).await;
+    node.replica.truncate(EPOCH, Offset(1)).await.unwrap();
+    node.append([marker((7, 1), true, 0, 0)], 2).await;
+    assert!(!has_abort(&node), "the abort marker was truncated");
+    node.append([transactional, marker((7, 1), false, 0, 0)], 4).await;
+    node.states.save(true).await.unwrap();
+
+    // What release 0.1.1 reads.
+    let stored = engine.partition(snapshots::PARTITION).unwrap();
+    let stored = stored.fetch(Offset(0), thalweg::FetchOptions::default()).await.unwrap();
+    let records = stored.batches.iter().flat_map(|batch| batch.records()).flatten();
+    let named = records.filter(|it| it.key().unwrap().ends_with(b"topics/t/0"));
+    let (_, version_1) = split_snapshot(&node.state.snapshot().unwrap());
+    assert_eq!(Vec::from_iter(named.map(|it| it.value().unwrap().to_vec())), [version_1.bytes.to_vec()]);
+
+    let node = node.restart().await;
+    for (start, is_kept) in [(2, true), (4, false)] {
+        node.replica.partition().save_and_trim(Offset(start)).await.unwrap();
+        node.state.expire_aborts(&TierLink::default()).await;
+        assert_eq!(has_abort(&node), is_kept);
+    }
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::clock::now_ms;
 use crate::partition::state::ProducerStates;
 use crate::partition::state::replica::{ReplicaState, Role, decode};
-use crate::producers::{Producers, ProducersSnapshot};
+use crate::producers::{Producers, ProducersSnapshot, split_snapshot};
 
 /// The first byte of a request. The other requests between brokers are JSON.
 const TAG: u8 = 0;
@@ -59,12 +59,13 @@ impl ProducerStates {
         let start = request.try_get_u64_le().ok()?;
         let state = self.find(str::from_utf8(request).ok()?)?;
         timeout(PART_TIMEOUT, state.load()).await.ok()?.ok()?;
+        let shares_aborts = state.shares_aborts();
         let mut committed = state.committed();
         let Role::Leader(_) = committed.role else { return None };
-        let snapshot = committed
-            .outgoing
-            .take()
-            .or_else(|| (position == 0).then(|| state.snapshot_from(&committed.table, start)))?;
+        let snapshot = committed.outgoing.take().or_else(|| {
+            let snapshot = (position == 0).then(|| state.snapshot_from(&committed.table, start))?;
+            Some(if shares_aborts { snapshot } else { split_snapshot(&snapshot).1 })
+        })?;
         let (rest, mut response) = (snapshot.bytes.get(position..)?, Vec::new());
         response.put_u64_le(snapshot.end.0);
         response.put_u64_le(snapshot.bytes.len() as u64);
@@ -82,9 +83,11 @@ impl ReplicaState {
         if start <= table.end() {
             return table.encode();
         }
-        let (mut table, tail, now_ms) = (table.fork(), self.tail(), now_ms());
-        let skipped = tail.batches.iter().take_while(|(offset, _)| *offset < start);
-        skipped.for_each(|(offset, header)| table.replay(header, *offset, now_ms));
+        let (mut table, tail, now_ms) = (table.fork_committed(), self.tail(), now_ms());
+        let skipped = tail.batches.iter().take_while(|(offset, ..)| *offset < start);
+        skipped.for_each(|(offset, header, is_abort)| {
+            table.replay_committed(header, *offset, *is_abort, now_ms)
+        });
         table.commit_to(start.min(tail.end()));
         drop(tail);
         table.encode()

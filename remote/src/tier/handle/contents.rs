@@ -114,6 +114,25 @@ impl Tier {
         Ok(self.archive.snapshot(name))
     }
 
+    /// Stores a derived state that has changed without new records. It does nothing unless the store's
+    /// snapshot has the same end: otherwise the next upload takes a new one.
+    ///
+    /// # Errors
+    /// [`TierError`].
+    pub async fn replace_state_snapshot(
+        &self,
+        partition: &Partition,
+        snapshot: StateSnapshot,
+    ) -> Result<(), TierError> {
+        self.check_process()?;
+        let is_stored = self.remote_range(partition.id()).is_some_and(|range| snapshot.end <= range.end);
+        if is_stored && self.shared.uploads(partition.name()) {
+            let exists = async { partition.describe().await.is_some() };
+            self.archive.replace(partition.name(), snapshot, exists).await?;
+        }
+        Ok(())
+    }
+
     /// Where each partition ends in the store, by name.
     pub(crate) fn ends(&self) -> BTreeMap<String, Offset> {
         self.catalog.read().partitions.values().map(|it| (it.meta.name.clone(), it.end())).collect()

@@ -124,6 +124,23 @@ impl Archive {
         Ok(())
     }
 
+    /// Replaces a partition's snapshot, if that has the same end and the partition `exists`.
+    pub(crate) async fn replace(
+        &self,
+        name: &str,
+        snapshot: StateSnapshot,
+        exists: impl Future<Output = bool>,
+    ) -> Result<(), StoreError> {
+        self.refresh().await?;
+        let stored = self.entry(name);
+        // Checked last, or the entry could be that of a new partition with the same name.
+        if stored.snapshot.end != snapshot.end || !exists.await {
+            return Ok(());
+        }
+        let entry = Entry { generation: stored.generation, version: stored.version + 1, snapshot };
+        self.write([(name.to_owned(), entry)].into()).await
+    }
+
     /// Replaces the bundles by one, if they are many or have entries that are no longer needed.
     pub(super) async fn merge(&self, is_needed: impl Fn(&str, &Entry) -> bool) -> Result<(), StoreError> {
         let (mut merged, inputs) = {

@@ -17,16 +17,17 @@ const HEADER_BYTES: usize = 12;
 pub(super) struct Entry {
     /// Rises when a new partition takes the name.
     pub generation: u64,
-    /// The manifest's version when the entry was made.
+    /// The manifest's version when the entry was made, or more if it replaces one of that version.
     pub version: u64,
     /// It ends at 0 if the entry only starts a generation.
     pub snapshot: StateSnapshot,
 }
 
 impl Entry {
-    /// Without new records a state can only shrink, so of two snapshots with one end the smaller is later.
+    /// Of two snapshots with one end and one version, the smaller is later, because state expires.
     pub(super) fn replaces(&self, other: &Entry) -> bool {
-        let rank = |it: &Entry| (it.generation, it.snapshot.end, Reverse(it.snapshot.bytes.len()));
+        let rank =
+            |it: &Entry| (it.generation, it.snapshot.end, it.version, Reverse(it.snapshot.bytes.len()));
         rank(self) > rank(other)
     }
 }

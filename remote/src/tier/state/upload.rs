@@ -110,9 +110,9 @@ impl Staged {
                 catalog.of_id(*id).is_some_and(|kept| snapshot.end <= kept.end())
             });
             for (_, (partition, snapshot)) in ready {
-                let generation = cx.archive.entry(partition.name()).generation;
-                bundle
-                    .insert(partition.name().into(), Entry { generation, version: catalog.number, snapshot });
+                let Entry { generation, version, .. } = cx.archive.entry(partition.name());
+                let version = version.max(catalog.number);
+                bundle.insert(partition.name().into(), Entry { generation, version, snapshot });
             }
         }
         let bytes: u64 = bundle.values().map(|entry| entry.snapshot.bytes.len() as u64).sum();
