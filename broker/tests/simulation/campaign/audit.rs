@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::ResponseError::OffsetOutOfRange;
+
 use super::history::{Key, Read, Register, Time, now};
 use super::phases::Run;
 use super::plan::Partition;
-use super::workloads::admin;
+use super::workloads::{admin, retention};
 use crate::client::{Isolation, retry};
 use crate::world::{Kind, pass, until};
 
@@ -25,6 +27,9 @@ pub(super) async fn at_end(run: &Run) {
         }
     }
     check_logs(run).await;
+    if run.plan.changes_retention {
+        retention::expire_all(run).await;
+    }
 }
 
 async fn check_registers(run: &Run, nodes: &[i32]) {
@@ -56,6 +61,9 @@ async fn check_logs(run: &Run) {
 /// The successor has a consistent cut with everything up to `uploaded`. The history continues from that cut.
 pub(super) async fn after_recovery(run: &Run, uploaded: Time) {
     for partition in run.plan.partitions() {
+        // Its tiering may have been off.
+        let uploaded =
+            if run.plan.changes_retention && !partition.topic.commits_to_store() { 0 } else { uploaded };
         let survives = match partition.topic {
             topic if topic.commits_to_store() && !run.plan.changes_modes => now(),
             topic if topic.commits_to_store() || topic.is_tiered() => uploaded,
@@ -92,17 +100,32 @@ async fn read_register(run: &Run, node: i32, key: Key) -> Option<i64> {
 
 /// Reads a partition at both isolation levels. It must have what was known by `known`. Returns its start.
 async fn scan(run: &Run, partition: Partition, known: Time, uploaded: Option<Time>) -> i64 {
+    loop {
+        if let Some(start) = try_scan(run, partition, known, uploaded).await {
+            return start;
+        }
+    }
+}
+
+/// None if retention overtakes the reads.
+async fn try_scan(run: &Run, partition: Partition, known: Time, uploaded: Option<Time>) -> Option<i64> {
     let (sim, (topic, index)) = (&run.sim, partition.key());
     let (start, end) = (sim.start_offset(topic, index).await, sim.end_offset(topic, index).await);
     let (_, most) = run.history().log(partition).possible_start();
     promise!(start <= most, "{partition:?} starts at {start}, but was deleted only up to {most}");
     let mut covers = start..run.history().log(partition).end_at(known).max(start);
     for isolation in [Isolation::Uncommitted, Isolation::Committed] {
-        let (mut records, mut from) = (BTreeMap::new(), start);
+        let (mut records, mut from, mut is_overtaken) = (BTreeMap::new(), start, false);
         until(&format!("{partition:?} is read to its end"), async || {
             let fetch = async |node| sim.fetch(node, partition.key(), from, isolation, 100).await;
             let fetched = match sim.route(partition.leader(), fetch).await {
                 Ok(fetched) => fetched,
+                Err(OffsetOutOfRange)
+                    if run.plan.changes_retention && sim.start_offset(topic, index).await > from =>
+                {
+                    is_overtaken = true;
+                    return true;
+                }
                 Err(error) => run.fatal(&format!("a fetch of {partition:?} at {from}"), error).await,
             };
             promise!(
@@ -114,9 +137,12 @@ async fn scan(run: &Run, partition: Partition, known: Time, uploaded: Option<Tim
             from >= end
         })
         .await;
+        if is_overtaken {
+            return None;
+        }
         tracing::debug!("{partition:?} has {start}..{end}, {isolation:?}: {records:?}");
         covers.end = covers.end.max(records.keys().last().map_or(0, |last| last + 1));
         run.history().log(partition).saw(Read { isolation, covers: covers.clone(), records, uploaded });
     }
-    start
+    Some(start)
 }

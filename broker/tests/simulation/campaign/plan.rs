@@ -103,6 +103,8 @@ pub(super) struct Plan {
     pub recovers_after: Option<usize>,
     /// Whether an administrator keeps changing the topics' storage modes.
     pub changes_modes: bool,
+    /// Whether one keeps changing their retention, cleanup policy and tiering.
+    pub changes_retention: bool,
     /// Whether the cluster starts from seed nodes. A node then has a new address after a power cut.
     pub has_seeds: bool,
 }
@@ -145,6 +147,7 @@ impl Plan {
             faults: Vec::new(),
             recovers_after: None,
             changes_modes: has_store && kind != Kind::Stateless && random.u32(..5) < 2,
+            changes_retention: seed % 3 == 1,
             has_seeds: false,
         };
         let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));

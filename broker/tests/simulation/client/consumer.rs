@@ -1,16 +1,23 @@
 //! Fetches and offsets.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use kafka_protocol::messages::list_offsets_response::ListOffsetsPartitionResponse;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::{FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{
+    FetchRequest, ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest, OffsetForLeaderEpochRequest,
+};
 use kafka_protocol::records::{Record, RecordBatchDecoder};
 use thalweg_broker::batch::BatchHeader;
 
@@ -19,7 +26,9 @@ use crate::world::until;
 
 /// The timestamps with which ListOffsets asks for the ends of a log.
 const LATEST: i64 = -1;
-const EARLIEST: i64 = -2;
+pub(crate) const EARLIEST: i64 = -2;
+pub(crate) const EARLIEST_LOCAL: i64 = -4;
+pub(crate) const LATEST_TIERED: i64 = -5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Isolation {
@@ -32,6 +41,8 @@ pub(crate) enum Isolation {
 pub(crate) struct Fetched {
     /// Those that the application gets, with their offsets, in the producer's notation.
     pub records: Vec<(i64, String)>,
+    /// The offsets and the leader epoch of each batch.
+    pub batches: Vec<(Range<i64>, i32)>,
     /// Where the next fetch starts.
     pub next: i64,
     pub log_start: i64,
@@ -46,10 +57,12 @@ impl Fetched {
         let (mut bytes, mut aborts) =
             (data.records.unwrap_or_default(), data.aborted_transactions.unwrap_or_default());
         let (mut records, mut next, mut aborting) = (Vec::new(), from, BTreeSet::new());
+        let mut batches = Vec::new();
         while !bytes.is_empty() {
             let header = BatchHeader::read(&bytes).unwrap();
             let batch = RecordBatchDecoder::decode(&mut bytes).unwrap().records;
             next = next.max(header.base_offset + i64::from(header.last_offset_delta) + 1);
+            batches.push((header.base_offset..next, header.leader_epoch));
             aborting.extend(aborts.extract_if(.., |it| it.first_offset < next).map(|it| it.producer_id.0));
             if header.is_control() {
                 if batch.first().is_some_and(|marker| marker.key.as_deref() == Some(&[0; 4])) {
@@ -64,6 +77,7 @@ impl Fetched {
         let preferred_replica = Some(data.preferred_read_replica.0).filter(|node| *node >= 0);
         Fetched {
             records,
+            batches,
             next,
             log_start,
             last_stable,
@@ -141,16 +155,40 @@ impl Client {
         timestamp: i64,
         isolation: Isolation,
     ) -> i64 {
+        let send = async |node| self.list_offset_at(node, (topic, partition), timestamp, isolation).await;
+        let found = self.route(To::Leader(topic, partition), send).await;
+        found.unwrap_or_else(|error| panic!("ListOffsets of {topic}/{partition} fails with {error:?}")).offset
+    }
+
+    pub(crate) async fn list_offset_at(
+        &self,
+        node: i32,
+        (topic, partition): (&str, i32),
+        timestamp: i64,
+        isolation: Isolation,
+    ) -> Result<ListOffsetsPartitionResponse> {
         let part = ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp);
         let topics = vec![ListOffsetsTopic::default().with_name(text(topic)).with_partitions(vec![part])];
         let request = ListOffsetsRequest::default().with_replica_id((-1).into()).with_topics(topics);
         let request = request.with_isolation_level(isolation as i8);
-        let send = async |node| {
-            let found = self.call(node, &request, 9).await?.topics.remove(0).partitions.remove(0);
-            check(found.error_code).map(|()| found.offset)
-        };
-        let found = self.route(To::Leader(topic, partition), send).await;
-        found.unwrap_or_else(|error| panic!("ListOffsets of {topic}/{partition} fails with {error:?}"))
+        let found = self.call(node, &request, 9).await?.topics.remove(0).partitions.remove(0);
+        check(found.error_code).map(|()| found)
+    }
+
+    /// The latest epoch up to `epoch` and its end, as the leader of the `current` epoch sees them.
+    pub(crate) async fn end_of_epoch(
+        &self,
+        node: i32,
+        (topic, partition): (&str, i32),
+        epoch: i32,
+        current: i32,
+    ) -> Result<(i32, i64)> {
+        let part = OffsetForLeaderPartition::default().with_partition(partition).with_leader_epoch(epoch);
+        let parts = vec![part.with_current_leader_epoch(current)];
+        let topics = vec![OffsetForLeaderTopic::default().with_topic(text(topic)).with_partitions(parts)];
+        let request = OffsetForLeaderEpochRequest::default().with_topics(topics);
+        let found = self.call(node, &request, 4).await?.topics.remove(0).partitions.remove(0);
+        check(found.error_code).map(|()| (found.leader_epoch, found.end_offset))
     }
 
     /// Commits as a consumer that is not a member.

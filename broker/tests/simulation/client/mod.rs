@@ -14,7 +14,7 @@ mod security;
 
 pub(crate) use admin::{BROKER_RESOURCE, TOPIC_RESOURCE};
 pub(crate) use connection::Connection;
-pub(crate) use consumer::{Fetched, Isolation};
+pub(crate) use consumer::{EARLIEST, EARLIEST_LOCAL, Fetched, Isolation, LATEST_TIERED};
 pub(crate) use fetch_session::FetchSession;
 pub(crate) use member::Member;
 pub(crate) use producer::{Batch, Producer};

@@ -1,9 +1,11 @@
 //! Scripted scenarios, one file for each area.
 
+mod aborts;
 mod busy_bucket;
 mod clones;
 mod corruption;
 mod diskless;
+mod epochs;
 mod fetch_sessions;
 mod follower_reads;
 mod full_disks;

@@ -4,7 +4,7 @@ use kafka_protocol::ResponseError::InvalidConfig;
 use thalweg_remote::store::Operation;
 
 use crate::client::Isolation::{Committed, Uncommitted};
-use crate::client::{Producer, retry};
+use crate::client::{FetchSession, Producer, retry};
 use crate::world::{Setup, Sim, network, pass, simulate, store, until};
 
 /// It has each of the six changes once.
@@ -204,6 +204,43 @@ fn a_compacted_topic_keeps_its_last_values_and_its_deletions() {
             until(&format!("{mode} is compacted"), async || sim.read("t", 0, Committed).await == expected)
                 .await;
         }
+    });
+}
+
+#[test]
+fn tombstones_and_markers_expire_on_every_replica_after_a_change_to_local() {
+    single_and_cluster(async |sim| {
+        let settings = [
+            ("storage.mode", "diskless"),
+            ("cleanup.policy", "compact"),
+            ("segment.ms", "500"),
+            ("delete.retention.ms", "1000"),
+            ("min.cleanable.dirty.ratio", "0"),
+        ];
+        sim.setup.borrow_mut().broker.tier.upload_age_max_ms = 1000;
+        restart_all(&sim).await;
+        sim.create_topic("t", 1, &settings).await;
+        sim.produce("t", 0, &["kept=1", "gone=1"]).await;
+        change(&sim, "local").await;
+        let mut producer = Producer::transactional(&sim, "id").await;
+        let tombstone = producer.send("t", 0, &["gone="]).await.unwrap();
+        producer.commit().await.unwrap();
+        sim.stable("t", 0).await;
+        for node in sim.nodes() {
+            until(&format!("node {node} has neither the tombstone nor its marker"), async || {
+                sim.produce("t", 0, &["busy=1"]).await;
+                pass(1000).await;
+                let rack = sim.setup_of(node).cluster.rack.unwrap();
+                let mut session = FetchSession::new(&sim, node, &rack, Uncommitted);
+                session.positions.insert(("t", 0), tombstone);
+                let (_, fetched) = session.fetch(500).await.unwrap().remove(0);
+                fetched.is_ok_and(|it| it.batches.first().is_some_and(|(at, _)| at.start > tombstone + 1))
+            })
+            .await;
+        }
+        let mut records = sim.read("t", 0, Committed).await;
+        records.dedup();
+        assert_eq!(records, ["kept=1", "busy=1"]);
     });
 }
 

@@ -25,6 +25,7 @@ thread_local! {
     static FAULT_PERCENT: Cell<u32> = Cell::default();
     static DELAYS_MS: RefCell<Vec<(Operation, &'static str, u64)>> = RefCell::default();
     static REQUESTS: RefCell<Vec<Operation>> = RefCell::default();
+    static RANGE_BYTES: Cell<usize> = Cell::default();
     static HAS_CLOUD_LATENCY: Cell<bool> = Cell::default();
     /// The creates that were sent: each name, its bytes, and whether it was free.
     static CREATES: RefCell<Vec<(String, usize, bool)>> = RefCell::default();
@@ -107,6 +108,11 @@ fn added_delay_ms(operation: Operation, name: &str) -> u64 {
 /// How many such requests were sent.
 pub(crate) fn requests(operation: Operation) -> usize {
     REQUESTS.with_borrow(|all| all.iter().filter(|it| **it == operation).count())
+}
+
+/// The bytes that were requested from parts of objects, which is how records are read.
+pub(crate) fn range_bytes() -> usize {
+    RANGE_BYTES.get()
 }
 
 /// Makes a create replace an existing object.
@@ -212,6 +218,7 @@ impl ObjectStore for Link {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
+        RANGE_BYTES.set(RANGE_BYTES.get() + (range.end - range.start) as usize);
         self.send(Operation::GetRange, name, async move |bucket, name| bucket.get_range(&name, range).await)
     }
 

@@ -23,7 +23,12 @@ pub(crate) struct Read {
     pub uploaded: Option<Time>,
 }
 
+/// The only `retention.ms` that expires within a run.
+pub(crate) const SHORT_RETENTION_MS: i64 = 6000;
+
 struct Write {
+    /// Its timestamp is no earlier.
+    sent_ms: i64,
     producer: i64,
     /// Rises in the order of sending.
     order: usize,
@@ -46,6 +51,10 @@ pub(crate) struct Log {
     reads: Vec<(Read, Time)>,
     /// DeleteRecords has succeeded up to the first offset, and was requested up to the second.
     deleted: (i64, i64),
+    /// Whether the short retention may be in force.
+    expires: bool,
+    /// Records that were sent before this time may have expired under earlier settings.
+    expired_ms: Option<i64>,
 }
 
 /// The tombstone of a record's key, which is also a prefix of all records with that key.
@@ -56,7 +65,7 @@ fn tombstone_of(record: &str) -> Option<&str> {
 impl Log {
     pub(super) fn new(partition: Partition) -> Log {
         let (writes, sent, known, reads, deleted) = Default::default();
-        Log { partition, writes, sent, known, reads, deleted }
+        Log { partition, writes, sent, known, reads, deleted, expires: false, expired_ms: None }
     }
 
     pub(super) fn records(&self) -> usize {
@@ -75,8 +84,10 @@ impl Log {
 
     pub(crate) fn sending(&mut self, record: &str, producer: i64, transaction: Option<Transaction>) {
         self.sent += 1;
-        self.writes
-            .insert(record.to_owned(), Write { producer, order: self.sent, transaction, offset: None });
+        self.writes.insert(
+            record.to_owned(),
+            Write { sent_ms: thalweg_io::wall_ms(), producer, order: self.sent, transaction, offset: None },
+        );
     }
 
     pub(crate) fn acknowledged(&mut self, base_offset: i64, records: &[String]) {
@@ -124,7 +135,47 @@ impl Log {
 
     /// The least and the greatest offset at which the log may start.
     pub(crate) fn possible_start(&self) -> (i64, i64) {
-        self.deleted
+        let Some(expired_ms) = self.expired_before_ms() else { return self.deleted };
+        let kept = self.sent_since(expired_ms).next().unwrap_or(i64::MAX);
+        (self.deleted.0, self.deleted.1.max(kept))
+    }
+
+    /// Call this before the short retention is requested.
+    pub(crate) fn begin_expiry(&mut self) {
+        self.expires = true;
+    }
+
+    /// All nodes have a long retention again.
+    pub(crate) fn end_expiry(&mut self) {
+        if std::mem::take(&mut self.expires) {
+            self.expired_ms = Some(thalweg_io::wall_ms());
+        }
+    }
+
+    fn expired_before_ms(&self) -> Option<i64> {
+        self.expires.then(|| thalweg_io::wall_ms() - SHORT_RETENTION_MS).max(self.expired_ms)
+    }
+
+    /// The offsets of the known records that were sent at this time or later, and that compaction must keep.
+    fn sent_since(&self, time_ms: i64) -> impl Iterator<Item = i64> {
+        let is_wanted =
+            move |record: &String| self.writes[record].sent_ms >= time_ms && !self.may_be_compacted(record);
+        self.known.iter().filter(move |(_, (record, _))| is_wanted(record)).map(|(offset, _)| *offset)
+    }
+
+    fn may_be_compacted(&self, record: &str) -> bool {
+        let (Some(tombstone), write) = (tombstone_of(record), &self.writes[record]) else { return false };
+        let mut of_key =
+            self.writes.range(tombstone.to_owned()..).take_while(|it| it.0.starts_with(tombstone));
+        record == tombstone
+            || !matches!(write.outcome(), Outcome::Done(_))
+            || of_key.any(|(_, other)| other.order > write.order)
+    }
+
+    /// A search for this time must not end after the returned offset.
+    pub(crate) fn first_kept_since(&self, time_ms: i64) -> Option<i64> {
+        let (_, start) = self.possible_start();
+        self.sent_since(time_ms.max(self.expired_before_ms().unwrap_or(0))).find(|offset| *offset >= start)
     }
 
     pub(super) fn check(&self) {
@@ -160,7 +211,8 @@ impl Log {
             // The key would be back.
             !others.any(|other| other.offset.is_some_and(|offset| read.records.contains_key(&offset)))
         } else {
-            others.any(|other| other.order > write.order)
+            // Compaction also drops expired records from the middle of a log.
+            others.any(|other| other.order > write.order) || Some(write.sent_ms) < self.expired_before_ms()
         }
     }
 

@@ -8,7 +8,7 @@ use crate::campaign::chance;
 use crate::campaign::history::{Read, now};
 use crate::campaign::phases::Run;
 use crate::campaign::plan::Partition;
-use crate::client::{Client, FetchSession, Fetched, Isolation, Result, is_retriable};
+use crate::client::{Client, EARLIEST, FetchSession, Fetched, Isolation, Result, is_retriable};
 
 /// Follows a partition, and sometimes goes back.
 pub(super) async fn tail(run: &Run, partition: Partition, isolation: Isolation) {
@@ -90,7 +90,11 @@ async fn take(
             run.history().log(partition).saw(Read { isolation, covers, records, uploaded: None });
             fetched.next
         }
-        Err(OffsetOutOfRange) if from < start => start,
+        Err(OffsetOutOfRange) if from < start => {
+            let client = run.client();
+            let reset = async |node| client.list_offset_at(node, partition.key(), EARLIEST, isolation).await;
+            client.attempt(partition.leader(), reset).await.map_or(from, |found| found.offset.max(from))
+        }
         Err(error) if is_retriable(error) => from,
         Err(error) => run.fatal(&format!("a fetch of {partition:?} at {from}"), error).await,
     }

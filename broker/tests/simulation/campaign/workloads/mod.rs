@@ -4,6 +4,8 @@ pub(super) mod admin;
 mod consumers;
 mod groups;
 mod producers;
+pub(super) mod retention;
+mod seeks;
 mod transactions;
 
 use std::rc::Rc;
@@ -28,6 +30,10 @@ pub(super) fn start(run: &Rc<Run>) {
         run.spawn(async move |run| groups::consume(run, is_classic).await);
     }
     run.spawn(admin::run);
+    run.spawn(async |run| seeks::run(run).await);
+    for (topic, _) in run.plan.topics.iter().copied().filter(|_| run.plan.changes_retention) {
+        run.spawn(async move |run| retention::change(run, topic).await);
+    }
     for (topic, _) in run.plan.topics.iter().copied().filter(|_| run.plan.changes_modes) {
         run.spawn(async move |run| admin::change_modes(run, topic.name()).await);
     }
