@@ -268,15 +268,6 @@ impl Image {
         is_demoted(id) && !assignment.is_external && healthy.count() >= assignment.isr_len_min()
     }
 
-    /// The replica that has to read its whole log before a reassignment deletes others: the first live one
-    /// that stays, once all that stay are in sync.
-    pub(crate) fn verifier(&self, assignment: &Assignment) -> Option<NodeId> {
-        let target = assignment.target.as_ref()?;
-        let deletes_copies = !assignment.is_external && target.len() < assignment.replicas.len();
-        let is_due = deletes_copies && target.iter().all(|node| assignment.isr.contains(node));
-        target.iter().copied().find(|node| is_due && self.is_alive(*node))
-    }
-
     /// The incarnation of a node's latest start.
     #[must_use]
     pub fn incarnation(&self, id: NodeId) -> Option<u64> {

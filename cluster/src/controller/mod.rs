@@ -2,6 +2,7 @@
 //!
 //! The controller only decides. Its caller commits the changes in order before any node applies them.
 
+pub(crate) mod completion;
 pub(crate) mod demotion;
 mod internal;
 mod load;
@@ -28,20 +29,19 @@ type Decision = Result<Vec<Change>, Refusal>;
 pub struct Controller {
     image: Image,
     totals: Totals,
-    /// Whether replicas read their logs before a reassignment deletes others.
-    has_verifiers: bool,
+    feature_level: u32,
 }
 
 impl Controller {
     /// A controller that continues from `image`, which must include every committed change.
     #[must_use]
     pub fn new(image: Image) -> Controller {
-        Controller { totals: Totals::new(&image), image, has_verifiers: false }
+        Controller { totals: Totals::new(&image), image, feature_level: 1 }
     }
 
     /// Sets the cluster's [feature level](crate::node::Node::feature_level), which is 1 at first.
     pub fn set_feature_level(&mut self, level: u32) {
-        self.has_verifiers |= level >= FEATURE_LEVEL_2;
+        self.feature_level = self.feature_level.max(level);
     }
 
     /// The metadata after all decisions so far.
@@ -235,7 +235,7 @@ impl Controller {
         if assignment.is_external {
             assignment.isr = assignment.replicas.iter().copied().filter(is_alive).collect();
         }
-        if !self.has_verifiers || self.image.verifier(assignment).is_none() {
+        if completion::verifier(&self.image, assignment, self.feature_level).is_none() {
             self.complete_if_in_sync(assignment);
         }
         let can_lead = |node: &NodeId| assignment.isr.contains(node) && is_alive(node);
@@ -245,12 +245,9 @@ impl Controller {
     }
 
     fn complete_if_in_sync(&self, assignment: &mut Assignment) {
-        let (isr, is_alive) = (&mut assignment.isr, |node: &NodeId| self.image.is_alive(*node));
-        let is_ready = |target: &mut Vec<NodeId>| {
-            target.iter().all(|node| isr.contains(node)) && target.iter().any(is_alive)
-        };
-        if let Some(target) = assignment.target.take_if(is_ready) {
-            isr.retain(|member| target.contains(member));
+        let is_ready = completion::is_ready(&self.image, assignment, self.feature_level);
+        if let Some(target) = assignment.target.take_if(|_| is_ready) {
+            assignment.isr.retain(|member| target.contains(member));
             // A removed node that is added again must delete its copy before it follows again. Otherwise the
             // epoch stays, because a new one interrupts clients and costs every replica a flush.
             assignment.epoch.0 += u32::from(target.len() < assignment.replicas.len());
@@ -367,7 +364,8 @@ impl Controller {
         original.retain(|node| !assignment.adding.contains(node));
         let in_sync: Vec<_> = assignment.isr.iter().copied().filter(|node| original.contains(node)).collect();
         let deletes_full_copy = !assignment.is_external && in_sync.len() < assignment.isr.len();
-        if in_sync.len() < assignment.isr_len_min() || (self.has_verifiers && deletes_full_copy) {
+        let has_verifiers = self.feature_level >= FEATURE_LEVEL_2;
+        if in_sync.len() < assignment.isr_len_min() || (has_verifiers && deletes_full_copy) {
             // The added replicas are needed until the original ones are in sync again, and one is verified.
             return self.reassign(key, original);
         }

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::controller::load::{Load, Totals};
-use crate::image::{Image, NodeId, PartitionKey};
+use crate::image::{Demotion, Image, NodeId, PartitionKey};
 
 /// A partition needs more nodes than there are.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -76,6 +76,11 @@ impl Plan<'_> {
         self.usable.binary_search(&node).is_ok()
     }
 
+    /// Whether a new replica on this node would stay out of the ISR, so that its move could not end.
+    fn is_sick(&self, node: NodeId) -> bool {
+        self.image.demotion(node) == Some(Demotion::FromIsr)
+    }
+
     /// What it costs to have a replica on `node` in place of `replaced`: its neighbours in the rack, and the
     /// node's other replicas, of the topic and in all.
     fn cost(&self, (key, replicas): &Target, node: NodeId, replaced: &[NodeId]) -> (usize, isize, isize) {
@@ -92,7 +97,9 @@ impl Plan<'_> {
     /// The best node for a new replica.
     fn candidate(&self, target: &Target, replaced: &[NodeId]) -> Option<NodeId> {
         let free = self.usable.iter().copied().filter(|node| !target.1.contains(node));
-        free.min_by_key(|node| (self.cost(target, *node, replaced), self.shared(target, *node)))
+        free.min_by_key(|node| {
+            (self.is_sick(*node), self.cost(target, *node, replaced), self.shared(target, *node))
+        })
     }
 
     /// Drops draining nodes, and adds or drops others. An error is the number of replicas that are possible.
@@ -116,7 +123,8 @@ impl Plan<'_> {
         let movable = target.1.iter().copied().enumerate().filter(|(_, node)| self.is_usable(*node));
         let moves = movable.filter_map(|(rank, node)| {
             let (present, better) = (self.cost(target, node, &[]), self.candidate(target, &[node])?);
-            (self.cost(target, better, &[node]) < present).then_some((present, rank, better))
+            (!self.is_sick(better) && self.cost(target, better, &[node]) < present)
+                .then_some((present, rank, better))
         });
         let (_, rank, better) = moves.max()?;
         self.edit(target, |it| it[rank] = better);
@@ -139,6 +147,7 @@ impl Plan<'_> {
     fn wants_trade(&self, target: &Target, from: NodeId, to: NodeId) -> bool {
         target.1[1..].contains(&from)
             && !target.1.contains(&to)
+            && !self.is_sick(to)
             && self.shared(target, from) > 2 * self.shared(target, to) + 3
             && self.cost(target, to, &[from]).0 <= self.cost(target, from, &[]).0
     }

@@ -43,8 +43,8 @@ pub enum Request {
     },
     /// Deletes a topic's partitions.
     DeleteTopic(u128),
-    /// Moves a partition to these nodes. Its present replicas stay until all of those are in sync, and from
-    /// feature level 2 on until one of those is [verified](Self::CompleteReassignment).
+    /// Moves a partition to these nodes. Its present replicas stay until enough of those are in sync, and
+    /// from feature level 2 on until one of those is [verified](Self::CompleteReassignment).
     Reassign(PartitionKey, Vec<NodeId>),
     /// Makes a partition's first replica its leader.
     ElectPreferred(PartitionKey),

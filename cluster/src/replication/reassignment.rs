@@ -8,6 +8,7 @@ use std::time::Duration;
 use thalweg::{FetchError, Offset, PartitionId, Replica};
 
 use crate::controller::Request;
+use crate::controller::completion::verifier;
 use crate::image::PartitionKey;
 use crate::replication::context::{Completion, Context, Pending};
 use crate::replication::verification::read_on;
@@ -50,7 +51,7 @@ impl Scan {
         replica: Option<&Replica>,
     ) -> bool {
         let is_verifier =
-            |it: &&_| context.has_proofs() && context.image.verifier(it) == Some(context.own.node);
+            |it: &&_| verifier(&context.image, it, context.feature_level) == Some(context.own.node);
         let assignment = context.image.partitions.get(&key).filter(is_verifier);
         let (Some(replica), Some(assignment)) = (replica, assignment.cloned()) else {
             self.stop();

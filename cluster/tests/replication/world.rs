@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use thalweg::Record;
 use thalweg_cluster::controller::{Controller, Request};
-use thalweg_cluster::image::{Assignment, Change, FEATURE_LEVEL_2, NodeId, PartitionKey};
+use thalweg_cluster::image::{Assignment, Change, FEATURE_LEVEL_3, NodeId, PartitionKey};
 use thalweg_cluster::replication::Frame;
 use thalweg_io::sim::SimRandom;
 
@@ -91,7 +91,7 @@ impl World {
     }
 
     fn feature_level(&self) -> u32 {
-        if self.now >= self.upgraded_at { FEATURE_LEVEL_2 } else { 1 }
+        if self.now >= self.upgraded_at { FEATURE_LEVEL_3 } else { 1 }
     }
 
     /// Returns whether the controller took the request.
