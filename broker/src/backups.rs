@@ -1,14 +1,24 @@
 //! The backups that administrators start. A client gives a name, and the operator the directory.
 
+mod cluster;
+mod part;
+
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 use thalweg::{Backup, BackupProgress, Log};
+use thalweg_cluster::image::{FEATURE_LEVEL_3, NodeId};
+use thalweg_cluster::node::Node;
 
+use self::cluster::Coordinated;
+use self::part::Part;
+pub use self::part::SimulatedBackups;
+pub(crate) use self::part::{Host, is_step};
 use crate::mutex::lock;
 use crate::refusal::Refusal;
 
@@ -16,6 +26,7 @@ use crate::refusal::Refusal;
 /// does that, and describing it gives a [`BackupStatus`] in JSON.
 pub const RESOURCE_TYPE: i8 = 101;
 
+const NO_DIRECTORY: &str = "backups are off: set backup_dir in the broker's configuration";
 const NAME_BYTES_MAX: usize = 100;
 /// The status of this many backups is kept.
 const RECENT_MAX: usize = 16;
@@ -30,6 +41,9 @@ pub struct BackupStatus {
     pub progress: BackupProgress,
     /// None while it runs.
     pub result: Option<Result<(), String>>,
+    /// The nodes of a cluster that were down, and have no part in it.
+    #[serde(default)]
+    pub skipped_nodes: Vec<NodeId>,
 }
 
 struct Started {
@@ -44,10 +58,17 @@ pub(crate) struct Backups {
     directory: Mutex<Option<PathBuf>>,
     /// The newest comes first, and only that one can be running.
     recent: Mutex<VecDeque<Arc<Mutex<Started>>>>,
+    /// The last backup of a cluster that this node has coordinated.
+    coordinated: Mutex<Option<Arc<Coordinated>>>,
+    part: Part,
 }
 
 pub(crate) fn invalid(why: impl Into<String>) -> Refusal {
     Refusal::new(ResponseError::InvalidRequest, why)
+}
+
+fn in_progress(name: &str) -> Refusal {
+    invalid(format!("the backup {name:?} is in progress; wait, or cancel it"))
 }
 
 fn check_name(name: &str) -> Result<(), Refusal> {
@@ -67,14 +88,44 @@ impl Backups {
         *lock(&self.directory) = directory;
     }
 
-    pub(crate) fn start(&self, log: &Log, name: &str) -> Result<(), Refusal> {
+    fn path(&self, name: &str) -> Result<PathBuf, Refusal> {
         check_name(name)?;
-        let path = lock(&self.directory).as_ref().map(|directory| directory.join(name));
-        let path =
-            path.ok_or_else(|| invalid("backups are off: set backup_dir in the broker's configuration"))?;
+        lock(&self.directory).as_ref().map(|it| it.join(name)).ok_or_else(|| invalid(NO_DIRECTORY))
+    }
+
+    /// Starts to back up every node that is up.
+    pub(crate) fn start_on_cluster(&self, node: &Node, name: &str) -> Result<(), Refusal> {
+        let path = self.path(name)?.display().to_string();
+        if node.feature_level() < FEATURE_LEVEL_3 {
+            return Err(invalid("a backup of a cluster needs feature level 3: upgrade all nodes"));
+        }
+        let mut latest = lock(&self.coordinated);
+        if let Some(running) = latest.as_ref().filter(|it| lock(&it.status).result.is_none()) {
+            return Err(in_progress(&running.name));
+        }
+        let (progress, result, skipped_nodes, cancelled) = Default::default();
+        let status = Mutex::new(BackupStatus { path, progress, result, skipped_nodes });
+        let backup = latest.insert(Arc::new(Coordinated { name: name.to_owned(), status, cancelled }));
+        tokio::spawn(cluster::run(node.clone(), backup.clone()));
+        Ok(())
+    }
+
+    /// Takes [a step](is_step) of a cluster's backup.
+    pub(crate) async fn respond(&self, host: Host<'_>, request: &[u8]) -> Option<Bytes> {
+        let request = serde_json::from_slice(request.get(1..)?).ok()?;
+        let directory = lock(&self.directory).clone();
+        serde_json::to_vec(&self.part.take(host, directory, request).await).ok().map(Bytes::from)
+    }
+
+    fn coordinated(&self, name: &str) -> Option<Arc<Coordinated>> {
+        lock(&self.coordinated).clone().filter(|it| it.name == name)
+    }
+
+    pub(crate) fn start(&self, log: &Log, name: &str) -> Result<(), Refusal> {
+        let path = self.path(name)?;
         let mut recent = lock(&self.recent);
         if let Some(running) = recent.front().map(|it| lock(it)).filter(|it| it.result.is_none()) {
-            return Err(invalid(format!("the backup {:?} is in progress; wait, or cancel it", running.name)));
+            return Err(in_progress(&running.name));
         }
         let (backup, path) = (log.backup(&path), path.display().to_string());
         let started = Arc::new(Mutex::new(Started { name: name.to_owned(), path, backup, result: None }));
@@ -85,14 +136,22 @@ impl Backups {
     }
 
     pub(crate) fn cancel(&self, name: &str) -> Result<(), Refusal> {
+        if let Some(backup) = self.coordinated(name) {
+            backup.cancelled.notify_one();
+            return Ok(());
+        }
         self.with_latest(name, |started| started.backup.cancel())
     }
 
     pub(crate) fn status(&self, name: &str) -> Result<BackupStatus, Refusal> {
+        if let Some(backup) = self.coordinated(name) {
+            return Ok(lock(&backup.status).clone());
+        }
         self.with_latest(name, |Started { path, backup, result, .. }| BackupStatus {
             path: path.clone(),
             progress: backup.progress(),
             result: result.clone(),
+            skipped_nodes: Vec::new(),
         })
     }
 

@@ -48,7 +48,7 @@ mod transport;
 
 /// How a client starts and follows a backup.
 pub mod backup {
-    pub use crate::backups::{BackupStatus, RESOURCE_TYPE};
+    pub use crate::backups::{BackupStatus, RESOURCE_TYPE, SimulatedBackups};
 }
 
 /// Starts, serves and stops a broker.
@@ -59,7 +59,8 @@ pub mod broker {
 
 /// The broker as a node of a cluster.
 pub mod cluster {
-    pub use crate::node::{ClusterError, init, is_recovered_cluster, read_metadata, recover_quorum};
+    pub use crate::node::{ClusterError, init, is_recovered_cluster, read_metadata, recover_quorum, restore};
+    pub use crate::recovery::{NodeBackup, RestoreError, RestoreOptions, Restored};
     pub use crate::topology::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
 }
 

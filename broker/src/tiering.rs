@@ -3,6 +3,7 @@
 
 mod metadata;
 mod ownership;
+pub(crate) mod roll_call;
 mod standing;
 
 use std::collections::BTreeMap;
@@ -97,7 +98,7 @@ pub(crate) fn storage_config(config: &BrokerConfig, store: Arc<dyn ObjectStore>)
 }
 
 /// The same store with retries.
-fn open_store(config: &BrokerConfig) -> Result<Option<Arc<RetryingStore>>, ConfigError> {
+pub(crate) fn open_store(config: &BrokerConfig) -> Result<Option<Arc<RetryingStore>>, ConfigError> {
     open_raw_store(config)?.map(|store| with_retries(config, store)).transpose()
 }
 

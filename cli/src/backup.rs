@@ -1,4 +1,4 @@
-//! `thalweg backup`: has a running broker back its data directory up.
+//! `thalweg backup`: has a running broker, or every node of its cluster, back its data directory up.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::Global;
 use crate::broker::{BrokerArgs, Resource};
 use crate::interrupt::Interrupt;
 use crate::log::size;
-use crate::output::print_result;
+use crate::output::{print_result, warn};
 use crate::progress::{Progress, ProgressKind, Unit};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,6 +36,7 @@ pub(crate) struct BackupArgs {
 struct JsonReport<'a> {
     path: &'a str,
     complete: bool,
+    skipped_nodes: Vec<i32>,
     #[serde(flatten)]
     progress: BackupProgress,
 }
@@ -46,9 +47,13 @@ pub(crate) fn run(global: &Global, args: &BackupArgs) -> anyhow::Result<ExitCode
     args.broker.run(async |cluster| {
         let interrupt = Interrupt::install()?;
         backup.operate(cluster, if args.cancel { "cancel" } else { "start" }).await?;
-        let BackupStatus { path, progress, result, .. } =
+        let BackupStatus { path, progress, result, skipped_nodes, .. } =
             follow(cluster, &backup, args.progress, &interrupt).await?;
-        let report = JsonReport { path: &path, complete: result == Some(Ok(())), progress };
+        let complete = result == Some(Ok(()));
+        if complete && !skipped_nodes.is_empty() {
+            warn(format_args!("nodes {skipped_nodes:?} are down; the others have all acknowledged records"));
+        }
+        let report = JsonReport { path: &path, complete, skipped_nodes, progress };
         let text = match result {
             Some(Err(error)) if args.cancel || interrupt.is_set() => error,
             Some(Err(error)) => return Err(anyhow!("{context} failed: {error}")),

@@ -151,7 +151,7 @@ enum Command {
         #[command(subcommand)]
         command: tier::TierCommand,
     },
-    /// Back up a running broker's data directory, on the broker's host
+    /// Back up a running broker, or every node of a cluster, on their own hosts
     Backup(backup::BackupArgs),
     /// Rebuild a lost data directory from its tiered storage in an object store
     Recover(recover::RecoverArgs),

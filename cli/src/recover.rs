@@ -104,7 +104,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     Ok(ExitCode::SUCCESS)
 }
 
-fn require_new(data_dir: &Path) -> anyhow::Result<()> {
+pub(crate) fn require_new(data_dir: &Path) -> anyhow::Result<()> {
     let is_new = match fs::read_dir(data_dir) {
         Ok(mut entries) => entries.next().is_none(),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => true,

@@ -21,6 +21,8 @@ pub(crate) const THROTTLE_KEY: &str = "replication/throttle";
 pub(crate) const REBUILT_KEY: &str = "replication/rebuilt";
 /// The program writes it, with the other settings that the nodes agree on.
 pub(crate) const NAME_KEY: &str = "replication/terms/setting/cluster.name";
+/// The replication factor that a restored topic has yet to regain.
+pub(crate) const REGROW: &str = "replication/regrow/";
 const MEMBERS: &str = "replication/member/";
 const NODES: &str = "replication/node/";
 const PARTITIONS: &str = "replication/partition/";
@@ -46,6 +48,12 @@ impl Record {
     #[must_use]
     pub fn throttle(bytes_per_s: Option<u64>) -> Record {
         Record::json(THROTTLE_KEY.into(), bytes_per_s.as_ref())
+    }
+
+    /// The record that has the controller raise a topic to this replication factor, once there are the nodes.
+    #[must_use]
+    pub fn regrow(topic: u128, replication_factor: usize) -> Record {
+        Record::json(format!("{REGROW}{topic:032x}"), Some(&replication_factor))
     }
 
     /// Whether the key is one of the cluster's own, and not the broker's.
@@ -168,6 +176,28 @@ impl Metadata {
             }
         }
         Ok(metadata)
+    }
+
+    /// What these records add up to.
+    ///
+    /// # Errors
+    /// [`NodeError::Metadata`].
+    pub fn of(records: impl IntoIterator<Item = Record>) -> Result<Metadata, NodeError> {
+        let mut metadata = Metadata::default();
+        metadata.apply(&Vec::from_iter(records)).map(|_| metadata)
+    }
+
+    /// The records that a restored cluster starts from. It has other nodes, and agrees on its terms afresh.
+    pub fn records_to_restore(&self) -> impl Iterator<Item = Record> {
+        let is_kept = |key: &str| [FORMAT_KEY, PARTITIONS].iter().any(|kept| key.starts_with(kept));
+        self.records().filter(move |it| !Record::is_of_cluster(&it.key) || is_kept(&it.key))
+    }
+
+    /// The most replicas that a partition of this topic has, or is to [regain](Record::regrow).
+    #[must_use]
+    pub fn replication_factor(&self, topic: u128) -> Option<usize> {
+        let present = self.image.topic(topic).map(|(_, it)| it.final_replicas().len()).max();
+        present.max(self.get(&format!("{REGROW}{topic:032x}")))
     }
 
     /// Applies records, and returns the changes of the image among them.

@@ -165,6 +165,57 @@ def the_store_alone_restores_a_cluster(cluster):
     cluster.check_goes_on("restored-2")
 
 
+def with_backups(cluster):
+    cluster.common.append(f"backup_dir={cluster.folder}/backups")
+    with_store(cluster)
+
+
+def a_backup_restores_one_node_a_new_cluster_and_the_original(cluster):
+    topics = {"plain": "storage.mode=local", "tiered": "remote.storage.enable=true",
+              "diskless": "storage.mode=diskless"}
+    for topic, setting in topics.items():
+        cluster.create(topic, setting)
+        cluster.produce(topic, range(100))
+    cluster.commit("readers", "plain", 40)
+    assert cluster.ask("backup", "monday")["complete"]
+    parts = [str(cluster.folder / f"backups/monday/node-{node}") for node in (1, 2, 3)]
+    for topic in "plain", "diskless":
+        cluster.produce(topic, range(100, 150))
+
+    cluster.stop(3)
+    shutil.rmtree(cluster.data(3))
+    shutil.copytree(parts[2], cluster.data(3))
+    assert "cluster restore" in cluster.attempt("cluster", "init", *cluster.settings(3)).stderr
+    cluster.start(3)
+    original = cluster.healthy()["cluster_id"]
+
+    (cluster.folder / "drill/bucket").mkdir(parents=True)
+    with type(cluster)(cluster.thalweg, cluster.folder / "drill") as drill:
+        restore = ["cluster", "restore", "--new-cluster", *parts, *drill.settings(1)]
+        assert "the original cluster's" in drill.attempt(*restore, f"--set=store.url={cluster.store}").stderr
+        drill.common.append(f"store.url=file://{drill.folder}/bucket")
+        [restored] = drill.run(*restore, f"--set={drill.common[-1]}")
+        assert restored["cluster_id"] != original and len(restored["losses"]) == 1, restored
+        drill.start(1)
+        drill.healthy()
+        drill.check("tiered", range(100))
+    cluster.check("plain", range(150))
+
+    lose_all_disks(cluster)
+    [restored] = cluster.run("cluster", "restore", "--yes", *parts, *cluster.settings(1))
+    assert (restored["cluster_id"], restored["losses"]) == (original, []), restored
+    cluster.start(1)
+    cluster.healthy()
+    cluster.add(2)
+    cluster.add(3)
+    until("three replicas", lambda: len(cluster.partition("plain")["in_sync"]) == 3)
+    for topic in topics:
+        cluster.check(topic, range(150 if topic == "diskless" else 100))
+    assert "of another data" in cluster.attempt("backup", "monday", "--broker", cluster.address()).stderr
+    assert cluster.committed("readers", "plain") == 40
+    cluster.check_goes_on("plain")
+
+
 def a_lost_quorum_is_rebuilt_from_two_survivors(cluster):
     """Nodes 3 and 4 are lost. Node 1 was down before that, so its metadata and its replicas are behind."""
     cluster.common += STEADY
@@ -274,6 +325,7 @@ SUITES = [
         a_new_replica_starts_where_the_store_ends,
         the_store_alone_restores_a_cluster,
     ]),
+    Suite([a_backup_restores_one_node_a_new_cluster_and_the_original], with_backups),
     Suite([a_lost_quorum_is_rebuilt_from_two_survivors], full=True),
     Suite(set_up=with_early_sealing, tests=[
         a_corrupt_segment_is_copied_again_when_the_leader_reads_it,

@@ -23,7 +23,7 @@ mod table;
 pub use consumer::ConsumerGroupsConfig;
 pub(crate) use consumer::Topics;
 pub use group::State;
-pub(crate) use recovery::reconcile;
+pub(crate) use recovery::{drop_pending, reconcile, topic_of_offset_key};
 pub(crate) use requests::find_coordinator_among;
 pub use requests::{PartitionExists, find_coordinator, sync_again};
 pub(crate) use store::group_of_key;

@@ -45,3 +45,13 @@ pub(crate) fn reconcile(
     }
     Ok(())
 }
+
+/// Drops the offsets of open transactions.
+pub(crate) fn drop_pending(found: &mut Found) {
+    found.take_where(|key| key.starts_with(PENDING));
+}
+
+/// The topic, if this is the key of a committed offset.
+pub(crate) fn topic_of_offset_key(key: &str) -> Option<&str> {
+    key.strip_prefix(OFFSET)?.split('/').next()
+}

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use thalweg::Log;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::{Node, NodeError, RunningNode, Startup};
 
 use crate::admin::Reporter;
+use crate::backups;
 use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
@@ -14,9 +16,12 @@ use crate::metadata::{Found, Journal};
 use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
+use crate::node::restoring::check_rebuilt_quorum;
 use crate::node::roles::{Led, commit_forwarded, is_commit};
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine};
 use crate::partition::ProducerStates;
+use crate::recovery::RestoreError;
+use crate::services::Broker;
 use crate::settings::Settings;
 use crate::tiering::{History, MetadataUploads, check_start};
 use crate::topology::GROUP_PARTITIONS;
@@ -32,6 +37,9 @@ pub enum ClusterError {
     /// The node's own part.
     #[error(transparent)]
     Node(#[from] NodeError),
+    /// The restore of a cluster from its backups.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
 }
 
 /// In a cluster, `min.insync.replicas` is 2 unless it is set. A topic with one replica needs only that.
@@ -58,6 +66,7 @@ pub(super) async fn start(
     engine.reserve_space(priority_on_node);
     options.configure_log(&engine).await?;
     check_start(&config, None).await.map_err(BrokerError::from)?;
+    check_rebuilt_quorum(&config).await?;
     let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
     let startup = startup(Log::clone(&engine), config.clone(), options.topic_defaults.clone());
     if let Some(admin) = &ports.admin {
@@ -118,9 +127,17 @@ async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHo
                 true => producers?.respond(request).await,
                 false if Reporter::takes(&request) => reporter.respond(&request).await,
                 false if is_commit(&request) => commit_forwarded(&committer, request).await,
+                false if backups::is_step(&request) => back_up(&*committer.upgrade()?, &request).await,
                 false => respond_to_peer(&transactions?, &request).await,
             }
         })
     });
     Ok(BrokerHost::new(broker, node.clone(), led))
+}
+
+async fn back_up(broker: &Broker, request: &[u8]) -> Option<Bytes> {
+    let Broker { log, transactions, history, .. } = broker;
+    let store_url = history.as_ref().map(|it| it.raw_store().url().to_owned());
+    let host = backups::Host { node: broker.topology.node().ok()?, log, transactions, store_url };
+    broker.backups.respond(host, request).await
 }

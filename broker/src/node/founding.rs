@@ -17,6 +17,7 @@ use crate::catalog::{EPOCHS, KEYS, STORAGE, StorageRecord, TopicRecord, stored_d
 use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key};
 use crate::node::cluster::with_cluster_defaults;
+use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, ClusterError, cluster_id, open_engine};
 use crate::partition::LeaderEpochs;
 use crate::recovery::{coordinator_of, heal_metadata};
@@ -43,6 +44,7 @@ fn found_in(metadata: &Metadata) -> Found {
 /// [`ClusterError`].
 pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result<String, ClusterError> {
     let engine = open_engine(config)?;
+    refuse_node_backup(&engine, config)?;
     check_deletions_are_uploaded(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     let id = found_cluster(&engine, config, defaults, member, BTreeMap::new())?;

@@ -11,14 +11,13 @@ use crate::catalog::KEYS;
 use crate::metadata::{LOG_STARTS, PARTITION};
 use crate::server::Admission;
 use crate::services::Broker;
+use crate::tiering::roll_call;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A failed probe is repeated soon, so that a store that only fails now and then is no lasting problem.
 const PROBE_AGAIN_AFTER: Duration = Duration::from_millis(250);
-/// No object has this name. That the store says so is enough.
-const PROBE_NAME: &str = "health-probe";
 
 /// A single broker's metadata log also has its groups' commits, which would use up the reserve.
 pub(super) fn priority_on_single_broker(partition: &str, records: &[Record]) -> Priority {
@@ -62,7 +61,8 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
     // An idle node asks too, or an outage of the store would seem to be the busy nodes' fault.
     let probing = async {
         while let Some(store) = broker.history.as_ref().filter(|_| is_node).map(|it| it.raw_store()) {
-            let error = match timeout(PROBE_TIMEOUT, store.info(PROBE_NAME)).await {
+            let probe = roll_call::probe(&*store, !broker.topology.is_isolated());
+            let error = match timeout(PROBE_TIMEOUT, probe).await {
                 Ok(result) => result.err().map(|error| error.to_string()),
                 Err(_) => Some(format!("no response within {PROBE_TIMEOUT:?}")),
             };

@@ -204,7 +204,8 @@ impl Replicas for BrokerHost {
     fn may_skip_to_store(&self, key: PartitionKey) -> bool {
         if key == METADATA {
             let reason = "it is older than its copy in the object store, as after a restore from a backup; \
-                start a node that has a newer one, or run `thalweg recover`";
+                start a node that has a newer one, or run `thalweg cluster restore` on the \
+                          copies or `thalweg recover` on the store";
             self.node.fail(NodeError::Metadata(reason.into()));
         }
         key != METADATA

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicPolicy};
-use crate::config::{BrokerConfig, engine_config};
+use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::groups::Groups;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::node::{BrokerError, BrokerOptions};
@@ -95,7 +95,7 @@ impl Parts {
 }
 
 /// The cluster's id in the metadata log.
-const CLUSTER: &str = "cluster";
+pub(super) const CLUSTER: &str = "cluster";
 
 #[derive(Serialize, Deserialize)]
 struct ClusterRecord {
@@ -112,6 +112,15 @@ pub(super) fn cluster_id(found: &mut Found) -> Result<(String, Option<Change>), 
     Ok((id.clone(), Some(Change::put(CLUSTER, &ClusterRecord { id }))))
 }
 
+/// The file that says how far `thalweg cluster restore` has come, and what it says until the end.
+pub(super) const RESTORE_FILE: &str = "RESTORE";
+pub(super) const UNFINISHED: &[u8] = b"unfinished\n";
+
 pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
+    let data_dir = &config.engine.data_dir;
+    if thalweg_io::small_file::read(data_dir, RESTORE_FILE).is_ok_and(|state| state == UNFINISHED) {
+        let rule = "was left incomplete by `thalweg cluster restore`: empty it, and run that command again";
+        return Err(ConfigError::new("engine.data_dir", data_dir.display(), rule).into());
+    }
     Ok(Engine::open(engine_config(config))?)
 }

@@ -11,6 +11,7 @@ use crate::config::ConfigError;
 use crate::groups::group_of_key;
 use crate::metadata::{Found, Journal, JournalError};
 use crate::node::health::priority_on_single_broker;
+use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, cluster_id, open_engine};
 use crate::partition::ProducerStates;
 use crate::recovery::heal_metadata;
@@ -31,6 +32,7 @@ pub(super) async fn start(
     let ports = Ports::bind(&options).await?;
     let opening = blocking(move || {
         let engine = open_engine(&config)?;
+        refuse_node_backup(&engine, &config)?;
         engine.reserve_space(priority_on_single_broker);
         heal_metadata(&engine, &config.engine.data_dir)?;
         Ok((config, engine))

@@ -17,8 +17,9 @@ use tokio::time::{Instant, sleep_until};
 use crate::metadata::PARTITION;
 use crate::recovery::journals::Journals;
 use crate::recovery::outcomes::Outcomes;
-use crate::recovery::partitions::Partitions;
+use crate::recovery::partitions::{Partitions, Wanted};
 use crate::tiering::{self, HistoryError, UNFINISHED_RECOVERY};
+use crate::transactions::record::Record;
 
 /// What a recovery has done.
 #[derive(Clone, Debug, Default)]
@@ -76,11 +77,7 @@ pub async fn recover(
     }
     let (copy, failed) = (tiering::copy(data_dir)?, |error| HistoryError::Tier(TierError::Store(error)));
     copy.create(UNFINISHED_RECOVERY, Bytes::new()).await.map_err(failed)?;
-    // Before the fencing: an owner that still runs may have the only intact copy.
-    if let Some(lost) = tier::verify_partition(&*store, PARTITION).await.map_err(RecoverError::from)? {
-        return Err(RecoveryError::MetadataLost(lost));
-    }
-    let recovered = tier::recover(log, store.clone(), copy.clone(), progress).await?;
+    let recovered = take_over(log, &store, &copy, progress).await?;
     let noticed_by = Instant::now() + 2 * OWNER_CHECK_INTERVAL;
     let recovery = reconcile(log, store, copy.clone()).await?;
     if recovery.is_cluster {
@@ -90,6 +87,20 @@ pub async fn recover(
     sleep_until(noticed_by).await;
     copy.delete(UNFINISHED_RECOVERY).await.map_err(failed)?;
     Ok(Recovery { recovered, ..recovery })
+}
+
+/// Fences the store's owner, and creates its partitions in the empty `log`.
+pub(super) async fn take_over(
+    log: &Log,
+    store: &Arc<dyn ObjectStore>,
+    copy: &Arc<dyn ObjectStore>,
+    progress: impl FnMut(u64, u64),
+) -> Result<Recovered, RecoveryError> {
+    // Before the fencing: an owner that still runs may have the only intact copy.
+    if let Some(lost) = tier::verify_partition(&**store, PARTITION).await.map_err(RecoverError::from)? {
+        return Err(RecoveryError::MetadataLost(lost));
+    }
+    Ok(tier::recover(log, store.clone(), copy.clone(), progress).await?)
 }
 
 /// The part of [`recover`] that follows [`tier::recover`], for a caller that has run that itself.
@@ -112,14 +123,36 @@ async fn reconcile(
     if !Journals::exist(log) {
         return Ok(Recovery::default());
     }
-    // Retention may depend on the broker's configuration, which is not known here.
-    let config = TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() };
-    let tier = Arc::new(Tier::start_within(log, store.clone(), copy, config.clone(), false).await?);
+    let tier = start_tier(log, store.clone(), copy).await?;
     let mut journals = Journals::read(log, (&*store, &tier)).await?;
-    let wanted = journals.partitions(&tier).await?;
+    let (wanted, decisions) = (journals.partitions(&tier).await?, journals.decisions()?);
+    settle(log, (store, tier), journals, wanted, decisions).await
+}
+
+/// Retention may depend on the broker's configuration, which is not known here.
+fn tier_config() -> TierConfig {
+    TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() }
+}
+
+pub(super) async fn start_tier(
+    log: &Log,
+    store: Arc<dyn ObjectStore>,
+    copy: Arc<dyn ObjectStore>,
+) -> Result<Arc<Tier>, HistoryError> {
+    Ok(Arc::new(Tier::start_within(log, store, copy, tier_config(), false).await?))
+}
+
+/// Ends the open transactions, and stores the journals in line with the partitions.
+pub(super) async fn settle(
+    log: &Log,
+    (store, tier): (Arc<dyn ObjectStore>, Arc<Tier>),
+    mut journals: Journals,
+    wanted: Vec<Wanted>,
+    decisions: Vec<Record>,
+) -> Result<Recovery, HistoryError> {
     let partitions =
-        Partitions::open(log, store, tier.clone(), config, wanted, journals.has_assignments).await?;
-    let outcomes = Outcomes::decide(&partitions.tails, journals.decisions()?);
+        Partitions::open(log, store, tier.clone(), tier_config(), wanted, journals.has_assignments).await?;
+    let outcomes = Outcomes::decide(&partitions.tails, decisions);
     // In this order, a repeated recovery finds a decision to commit until it is carried out, and never finds
     // one whose transaction was aborted here.
     partitions.write_markers(&outcomes.commits, true).await?;

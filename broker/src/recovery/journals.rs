@@ -8,7 +8,7 @@ use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{self, skip_lost_epochs};
 use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::Tier;
+use thalweg_remote::tier::{Tier, TierError};
 
 use crate::catalog::{EPOCHS, KEYS, PRODUCERS, STORAGE, StorageRecord, TopicRecord};
 use crate::clock::now_ms;
@@ -124,6 +124,25 @@ impl Journals {
             journals.grow_topics(log);
         }
         Ok(journals)
+    }
+
+    /// Those of the metadata log or of a group partition, which must exist.
+    pub(super) fn values(&mut self, name: &str) -> &mut Found {
+        &mut self.all.iter_mut().find(|it| it.partition.name() == name).expect("the log was read").values
+    }
+
+    /// Continues with other metadata of a cluster. It precedes the new epochs in the log, because a repeated
+    /// restore takes the metadata with the higher epochs for the newer.
+    pub(super) async fn replace_metadata(
+        &mut self,
+        log: &Log,
+        mut values: Found,
+    ) -> Result<(), JournalError> {
+        (self.topics, self.has_assignments) = (values.read(KEYS)?.into_iter().collect(), true);
+        let all = values.take_where(|_| true);
+        self.all[0].values = all.iter().cloned().collect();
+        self.grow_topics(log);
+        self.all[0].journal.write_again(all.into_iter().collect()).await
     }
 
     pub(super) fn is_cluster(&self) -> bool {
@@ -247,10 +266,12 @@ impl Journals {
     /// them and trims what precedes them, which deletes the keys that are left out.
     pub(super) async fn store(self, tier: &Tier) -> Result<(), HistoryError> {
         for Restored { partition, journal, values } in self.all {
-            let end = partition.describe().await.map_or(Offset(0), |info| info.log_end);
+            let info = partition.describe().await.ok_or(TierError::Stopped)?;
             journal.write_again(values).await?;
-            tier.flush().await?;
-            tier.trim(partition.id(), end).await?;
+            if info.config.tiered {
+                tier.flush().await?;
+                tier.trim(partition.id(), info.log_end).await?;
+            }
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! The store has each log as of another moment. `bucket` runs the steps that make one consistent state of
 //! them, over the logs with keys (`journals`) and the topics' `partitions`. `scan` finds the transactions
-//! that are open in those, and `outcomes` decides how each ends.
+//! that are open in those, and `outcomes` decides how each ends. `restore` adds a cluster's backups.
 
 mod bucket;
 mod heal;
@@ -10,8 +10,11 @@ mod journals;
 mod outcomes;
 mod partitions;
 mod reading;
+mod restore;
 mod scan;
 
 pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
 pub use heal::heal_metadata;
 pub(crate) use journals::coordinator_of;
+pub(crate) use restore::Restore;
+pub use restore::{NodeBackup, RestoreError, RestoreOptions, Restored};

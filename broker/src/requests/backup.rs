@@ -16,19 +16,16 @@ fn authorized(call: &Call) -> Result<&Backups, Refusal> {
     if call.broker.is_stateless() {
         return Err(invalid("a stateless broker has no data directory; all its data is in the object store"));
     }
-    if call.broker.topology.node().is_ok() {
-        return Err(invalid(
-            "a cluster's node has only part of the data, and is replaced instead of restored; use tiered \
-             storage to survive the loss of the cluster",
-        ));
-    }
     Ok(&call.broker.backups)
 }
 
 pub(super) fn operate(call: &Call, name: &str, operation: &str) -> Result<(), Refusal> {
     let backups = authorized(call)?;
     match operation {
-        "start" => backups.start(&call.broker.log, name),
+        "start" => match call.broker.topology.node() {
+            Ok(node) => backups.start_on_cluster(node, name),
+            Err(_) => backups.start(&call.broker.log, name),
+        },
         "cancel" => backups.cancel(name),
         _ => Err(invalid("the operation must be start or cancel")),
     }

@@ -102,7 +102,12 @@ impl Turn {
 
     /// Stores a decision, and hands the turn to a task that writes its markers.
     async fn decide(self, ending: Record, outcome: Outcome) -> Result<(), ResponseError> {
+        let unpaused = match outcome {
+            Outcome::Committed => Some(self.transactions.commits.read().await),
+            _ => None,
+        };
         self.store(ending).await?;
+        drop(unpaused);
         self.transactions.outcomes[outcome as usize].fetch_add(1, Ordering::Relaxed);
         tokio::spawn(markers::write_all(self));
         Ok(())

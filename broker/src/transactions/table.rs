@@ -38,6 +38,8 @@ pub(crate) struct Transactions {
     partitions: Mutex<Vec<Result<Arc<Partition>, ResponseError>>>,
     pub(super) services: Services,
     is_in_use: AtomicBool,
+    /// Each decision to commit holds this for reading, so that a backup can pause them.
+    pub(super) commits: Arc<tokio::sync::RwLock<()>>,
     pub(super) usage: Arc<Usage>,
     /// Transactions that were committed, aborted on request, and aborted by their timeout.
     pub(super) outcomes: [AtomicU64; 3],
@@ -86,6 +88,7 @@ impl Transactions {
             partitions: Mutex::new(vec![Err(ResponseError::NotCoordinator); partitions]),
             services,
             is_in_use: is_in_use.into(),
+            commits: Arc::default(),
             usage: Arc::default(),
             outcomes: Default::default(),
         });

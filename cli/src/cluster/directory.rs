@@ -20,7 +20,7 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "HOST:PORT")]
     raft: Option<String>,
     #[command(flatten)]
-    config: ConfigArgs,
+    pub config: ConfigArgs,
 }
 
 fn reachable(given: Option<&String>, bound: SocketAddr, flag: &str) -> anyhow::Result<String> {
@@ -34,15 +34,22 @@ fn reachable(given: Option<&String>, bound: SocketAddr, flag: &str) -> anyhow::R
     Ok(address)
 }
 
+impl InitArgs {
+    /// Where others reach the node.
+    pub(super) fn member(&self, Effective { options, cluster, .. }: &Effective) -> anyhow::Result<Member> {
+        let listener = &options.config.listeners[0];
+        Ok(Member::new(
+            listener.advertised.clone().unwrap_or_else(|| listener.address.to_string()),
+            reachable(self.wal.as_ref(), cluster.wal_address, "--wal")?,
+            reachable(self.raft.as_ref(), cluster.raft_address, "--raft")?,
+        ))
+    }
+}
+
 pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
-    let Effective { options, cluster, .. } = load(global, &args.config)?;
-    let (config, topic_defaults) = (options.config, options.topic_defaults);
-    let listener = &config.listeners[0];
-    let member = Member::new(
-        listener.advertised.clone().unwrap_or_else(|| listener.address.to_string()),
-        reachable(args.wal.as_ref(), cluster.wal_address, "--wal")?,
-        reachable(args.raft.as_ref(), cluster.raft_address, "--raft")?,
-    );
+    let effective = load(global, &args.config)?;
+    let member = args.member(&effective)?;
+    let (config, topic_defaults) = (effective.options.config, effective.options.topic_defaults);
     let (id, node) = (thalweg_broker::cluster::init(&config, topic_defaults, member)?, config.node_id);
     let mut out = Out::new()?;
     if global.json {
@@ -61,7 +68,7 @@ pub(super) fn recover_quorum(global: &Global, args: &ConfigArgs, consent: &Conse
     if config.store.url.is_some() {
         warn(format_args!(
             "the rebuilt quorum takes over store.url, and deletes the topics there that {dir} does not know. \
-             To test a backup, give it a copy of the store"
+             To test a backup, use `thalweg cluster restore --new-cluster`"
         ));
     }
     let question = format!("Make {dir} the only voter? Metadata that it lacks is lost on all nodes.");

@@ -6,6 +6,7 @@ mod directory;
 pub(crate) mod local;
 mod members;
 mod remote;
+mod restore;
 mod status;
 
 use std::process::ExitCode;
@@ -36,6 +37,8 @@ pub(crate) enum ClusterCommand {
     Status(BrokerArgs),
     /// Write the certificates for mutual TLS between nodes
     Certs(certs::CertsArgs),
+    /// Make an empty data directory the first node of a cluster, from the backups of its nodes
+    Restore(restore::RestoreArgs),
     /// Rebuild a lost quorum from the metadata log of a node that is not running
     RecoverQuorum {
         #[command(flatten)]
@@ -56,6 +59,7 @@ impl ClusterCommand {
             ClusterCommand::Elect(args) => members::elect(global, args),
             ClusterCommand::Status(broker) => status::show(global, &broker.run(remote::status)?),
             ClusterCommand::Certs(args) => certs::run(args),
+            ClusterCommand::Restore(args) => restore::run(global, args),
             ClusterCommand::RecoverQuorum { config, consent } => {
                 directory::recover_quorum(global, config, consent)
             }

@@ -44,6 +44,11 @@ pub(super) fn show(global: &Global, status: &ClusterStatus) -> anyhow::Result<()
             out.line(format_args!("node {}: {problem}", node.id))?;
         }
     }
+    if *offline > 0 {
+        out.line(
+            "offline partitions need an in-sync replica to return, or `thalweg cluster elect --unclean`",
+        )?;
+    }
     Ok(out.flush()?)
 }
 

@@ -68,7 +68,7 @@ fn backups_are_off_until_the_operator_gives_a_directory() {
 }
 
 #[test]
-fn a_stateless_broker_and_a_clusters_node_refuse() {
+fn a_stateless_broker_refuses_and_a_cluster_keeps_its_latest_backup() {
     let home = |settings: &str| {
         let home = Home::new();
         let engine = String::from_utf8(home.read("config.toml")).unwrap();
@@ -87,7 +87,11 @@ fn a_stateless_broker_and_a_clusters_node_refuse() {
     let [wal, raft] = ports.each_ref().map(Port::address);
     let node = home(&format!("[cluster]\nwal_address = \"{wal}\"\nraft_address = \"{raft}\""));
     node.run(&format!("cluster init --wal {wal} --raft {raft}")).succeeds();
-    Served::in_home(node).run("backup b").fails(1, &["cluster's node"]);
+    let node = Served::in_home(node);
+    for name in ["odd", "even", "odd"] {
+        node.run(&format!("backup {name}")).succeeds();
+    }
+    node.run("backup odd").fails(1, &["alternate between two names"]);
 }
 
 #[test]

@@ -70,6 +70,18 @@ impl<'a> Bootstrap<'a> {
         }
     }
 
+    /// Calls no node, and does not respond as an empty seed.
+    pub(super) async fn wait_for_greeting(&self, reason: &str) -> ClusterId {
+        self.knows_cluster.store(true, Ordering::Relaxed);
+        let mut listening = std::pin::pin!(self.listen());
+        loop {
+            self.waiting.set(reason.to_owned());
+            if let Ok(cluster) = tokio::time::timeout(ANNOUNCE_EVERY, &mut listening).await {
+                return cluster;
+            }
+        }
+    }
+
     async fn listen(&self) -> ClusterId {
         let (mut greetings, refusals) = (FuturesUnordered::new(), Waiting::default());
         loop {

@@ -8,6 +8,7 @@ use thalweg::Log;
 use crate::error::NodeError;
 use crate::ids::Member;
 use crate::image::NodeId;
+use crate::membership::backups::{is_node_backup, rejoin};
 use crate::membership::bootstrap::{Bootstrap, Bootstrapped};
 use crate::membership::founding::{delete_partitions, forget_quorum};
 use crate::membership::identity::{Identity, Stage, unusable};
@@ -45,6 +46,9 @@ pub(crate) async fn prepare(
     bootstrap: Bootstrap<'_>,
     found: Found,
 ) -> Result<Identity, NodeError> {
+    if is_node_backup(log, data_dir) {
+        rejoin(data_dir, &bootstrap).await?;
+    }
     let (transport, mut identity) = (bootstrap.transport, Identity::load(data_dir)?);
     let refuse = |reason: &str| Err(unusable(data_dir, reason));
     if identity.take_if(|it| it.stage == Stage::Bootstrapping).is_some() {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `identity`, `directory` | The file that names a directory's cluster; what a start does about it. |
 //! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
+//! | `backups` | A node's part of a backup waits for its cluster. |
 //! | `rebuild` | Whether a rebuilt quorum may replace the previous one. |
 //! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
 //! | `announcing` | New nodes and new addresses reach the member list. |
@@ -15,6 +16,7 @@
 //! | `leaving` | A controlled shutdown. |
 
 pub(crate) mod announcing;
+pub(crate) mod backups;
 pub(crate) mod bootstrap;
 pub(crate) mod campaigning;
 pub(crate) mod copies;

@@ -108,7 +108,7 @@ fn withdraw(data_dir: &Path, peer: &str) -> NodeError {
     let reason = format!(
         "its quorum was rebuilt, but the cluster still runs at {peer}. To rejoin that cluster, empty this \
          directory. To replace its metadata with this copy, stop all its nodes and repeat `thalweg cluster \
-         recover-quorum`. To test a backup, use a machine that reaches neither the nodes nor their store"
+         recover-quorum`. To test a backup, run `thalweg cluster restore --new-cluster`"
     );
     mark_repaired(data_dir).err().unwrap_or_else(|| unusable(data_dir, reason))
 }

@@ -9,6 +9,7 @@ use crate::health::{Health, Liveness};
 use crate::image::{Image, NodeId};
 use crate::messages::Proposal;
 use crate::metadata_log::deciding::Deciding;
+use crate::metadata_log::regrowth;
 use crate::records::{self, Record};
 
 /// Preferred leaders are elected every so many ticks, once their node has responded for so long.
@@ -43,6 +44,9 @@ pub(super) fn of_controller(
         let removed = image.nodes.iter().filter(|(id, it)| it.is_draining && !state.members.contains_key(id));
         requests.extend(removed.map(|(id, _)| Request::RemoveNode(*id)));
         requests.extend(plan_internal_moves(image));
+        let (moves, regrown) = regrowth::plan(image, &deciding.values);
+        requests.extend(moves);
+        records.extend(regrown);
         let copy = records::members(&deciding.values);
         let changed =
             copy.keys().chain(state.members.keys()).filter(|id| copy.get(id) != state.members.get(id));

@@ -8,7 +8,7 @@
 //! | `shards`, `runner` | The tasks that replicate all other partitions; the I/O of a replicator. |
 //! | `commands` | Sends the program's commands to the controller, to be executed at most once. |
 //! | `deciding`, `group_commit` | The controller's side of a change. |
-//! | `duties` | The changes that the controller makes by itself. |
+//! | `duties`, `regrowth` | The changes that the controller makes by itself. |
 
 mod commands;
 mod deciding;
@@ -16,6 +16,7 @@ mod driver;
 mod duties;
 mod group_commit;
 mod host;
+mod regrowth;
 mod runner;
 mod shards;
 

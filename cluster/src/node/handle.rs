@@ -17,6 +17,7 @@ use crate::ids::Member;
 use crate::image::{Assignment, NodeId, PartitionKey};
 use crate::local::Local;
 use crate::membership::Membership;
+use crate::membership::backups::BackupLabel;
 use crate::messages::{Call, Command, Outcome, Proposal, Reply};
 use crate::metadata_log::{Event, MetadataLog};
 use crate::records::Metadata;
@@ -76,6 +77,13 @@ impl Node {
     #[must_use]
     pub fn founder(&self) -> u128 {
         self.local().dialer.cluster.founder
+    }
+
+    /// The label of this node's part of a backup.
+    #[must_use]
+    pub fn backup_label(&self, backup: &str, store: Option<String>) -> BackupLabel {
+        let (directory, cluster) = (Some(self.local().log.identity()), self.local().dialer.cluster.clone());
+        BackupLabel { backup: Some(backup.to_owned()), node: self.id(), directory, cluster, store }
     }
 
     /// The metadata that this node has applied. The node can't apply more while the guard is held.

@@ -15,6 +15,7 @@ pub use crate::error::{ChangeError, NodeError};
 pub use crate::health::Monitor;
 pub use crate::ids::{FEATURE_LEVEL_MAX, METADATA, METADATA_NAME, Member};
 pub use crate::membership::announcing::NODES_MAX;
+pub use crate::membership::backups::{BackupLabel, is_node_backup, is_rebuilt};
 pub use crate::membership::founding::{
     Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs,
 };

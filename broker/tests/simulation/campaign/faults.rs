@@ -36,6 +36,8 @@ pub(super) enum Fault {
     FlakyStore,
     DeleteRecords,
     Reassign,
+    /// A backup is restored beside the cluster.
+    Drill,
     RestoreDisk,
     WipeDisk,
     CorruptDisk,
@@ -54,7 +56,7 @@ impl Fault {
     pub(super) const ALL: &[Fault] = &[
         Kill, PowerCut, KillAll, Stop, Pause, Isolate, CutLink, LoseResponses, FlakyNetwork, StoreOutage,
         FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk, SlowDisk, HungDisk, HalfDead,
-        CloneMachine,
+        CloneMachine, Drill,
     ];
 
     pub(super) fn applies_to(self, plan: &Plan) -> bool {
@@ -63,7 +65,7 @@ impl Fault {
             StoreOutage | FlakyStore => plan.has_store,
             DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
             KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
-            HalfDead | CloneMachine => plan.kind == Kind::Cluster,
+            HalfDead | CloneMachine | Drill => plan.kind == Kind::Cluster,
             SlowDisk | HungDisk => plan.kind != Kind::Stateless,
             // Only replicas repair each other.
             CorruptDisk => {
@@ -75,7 +77,7 @@ impl Fault {
     }
 
     fn is_exclusive(self) -> bool {
-        matches!(self, RestoreDisk | WipeDisk | CorruptDisk | HalfDead | CloneMachine)
+        matches!(self, RestoreDisk | WipeDisk | CorruptDisk | HalfDead | CloneMachine | Drill)
     }
 }
 
@@ -152,6 +154,9 @@ impl Injector<'_> {
             FlakyStore => during(|| store::set_fault_percent(30), || store::set_fault_percent(0)).await,
             DeleteRecords => self.delete_records().await,
             Reassign => self.reassign().await,
+            // The backup might have the corrupt record, and the restore would then ask for another node's.
+            Drill if self.has_corrupted.get() => {}
+            Drill => Box::pin(super::drill::run(self.run)).await,
             RestoreDisk => self.restore_disk().await,
             WipeDisk => self.take_down(|| self.wipe(node)).await,
             CorruptDisk => self.corrupt_disk().await,

@@ -1,11 +1,13 @@
 //! Scripted scenarios, one file for each area.
 
 mod aborts;
+mod backups;
 mod busy_bucket;
 mod clones;
 mod corruption;
 mod diskless;
 mod epochs;
+mod evacuation;
 mod fetch_sessions;
 mod follower_reads;
 mod full_disks;

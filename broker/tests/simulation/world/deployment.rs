@@ -132,8 +132,12 @@ impl Sim {
     fn spawn(&self, node: i32, main: impl Future + 'static) {
         assert!(self.program(node).is_none(), "node {node} is running");
         let (machine, address, disk) = (self.machine(node), self.address(node), self.disk(node));
-        let stores = SimulatedStores::new(Arc::new(store::Link(address)), Arc::new(disk.manifest));
-        let process = Process::new(disk.files, vec![network::interface(address), Rc::new(stores)]);
+        let url = self.setup.borrow().broker.store.url.clone().unwrap_or_default();
+        let stores = SimulatedStores::new(Arc::new(store::Link(address, url)), Arc::new(disk.manifest));
+        let process = Process::new(
+            disk.files,
+            vec![network::interface(address), Rc::new(stores), super::backups::service()],
+        );
         network::power_on(address);
         machine.program.replace(Some(Program::spawn(self.name(node), process, main)));
     }

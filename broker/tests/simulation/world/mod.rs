@@ -1,5 +1,6 @@
 //! Everything around the brokers: time, machines, the network and the object store.
 
+mod backups;
 mod deployment;
 mod disk;
 mod half_dead;
@@ -10,6 +11,7 @@ mod scheduler;
 mod setup;
 pub(crate) mod store;
 
+pub(crate) use backups::Backup;
 pub(crate) use deployment::{Sim, State};
 pub(crate) use disk::Disk;
 pub(crate) use half_dead::Defect;

@@ -110,6 +110,7 @@ impl Setup {
             Kind::Stateless => Deployment::Stateless,
             Kind::Cluster => Deployment::Cluster(Box::new(self.cluster)),
         };
+        options.backup_dir = Some("backups".into());
         options.topic_defaults = self.topic_defaults;
         (options.consumer_groups, options.maintenance) = (self.groups, self.maintenance);
         options.authentication = Some(self.authentication);

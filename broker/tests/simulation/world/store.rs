@@ -22,6 +22,7 @@ const LATENCY_MS: Range<u64> = 2..20;
 
 thread_local! {
     static BUCKET: Memory = Memory::default();
+    static OTHERS: RefCell<std::collections::BTreeMap<String, Memory>> = RefCell::default();
     static FAULT_PERCENT: Cell<u32> = Cell::default();
     static DELAYS_MS: RefCell<Vec<(Operation, &'static str, u64)>> = RefCell::default();
     static REQUESTS: RefCell<Vec<Operation>> = RefCell::default();
@@ -35,6 +36,21 @@ thread_local! {
 /// The bucket itself, without delays or faults.
 pub(crate) fn bucket() -> Memory {
     BUCKET.with(Memory::clone)
+}
+
+/// The URL of a new bucket.
+pub(crate) fn empty_bucket() -> String {
+    let url = format!("{URL}{}", fastrand::u64(..));
+    OTHERS.with_borrow_mut(|all| all.insert(url.clone(), Memory::default()));
+    url
+}
+
+/// The URL of a new bucket that has the objects of the first as they are now.
+pub(crate) fn copy_of_bucket() -> String {
+    let url = empty_bucket();
+    let copy = OTHERS.with_borrow(|all| all[&url].clone());
+    objects("").iter().for_each(|name| _ = at_once(copy.create(name, at_once(bucket().get(name)))));
+    url
 }
 
 /// The result of a request to a store in memory.
@@ -141,7 +157,7 @@ pub(crate) fn set_fault_percent(percent: u32) {
 }
 
 /// The bucket, as one machine reaches it.
-pub(super) struct Link(pub IpAddr);
+pub(super) struct Link(pub IpAddr, pub String);
 
 impl Link {
     /// Holds a request or a response during an outage, and may lose it.
@@ -169,8 +185,9 @@ impl Link {
                 + added_delay_ms(operation, name);
             REQUESTS.with_borrow_mut(|all| all.push(operation));
             let ((respond, mut response), owned) = (oneshot::channel(), name.to_owned());
+            let bucket = OTHERS.with_borrow(|all| all.get(&self.1).cloned()).unwrap_or_else(bucket);
             schedule(system::now().plus_us(delay_ms * 1000), move || {
-                let _ = respond.send(request(bucket(), owned).now_or_never().expect("it does not wait"));
+                let _ = respond.send(request(bucket, owned).now_or_never().expect("it does not wait"));
             });
             pass(delay_ms + fastrand::u64(LATENCY_MS)).await;
             self.cross(operation, name).await?;
@@ -192,7 +209,7 @@ fn is_faulty() -> bool {
 
 impl ObjectStore for Link {
     fn url(&self) -> &str {
-        URL
+        &self.1
     }
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {

@@ -1,7 +1,7 @@
 //! The records of one partition. Each record's text is unique, so that it can be traced.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -196,6 +196,22 @@ impl Log {
                     read.covers,
                 );
             }
+        }
+    }
+
+    /// Checks the committed records of a cluster that was restored from a backup that `began` then.
+    pub(crate) fn check_restored(&self, records: &BTreeSet<String>, began: Time) {
+        let partition = self.partition;
+        for record in records {
+            let outcome = self.writes.get(record).map_or(Outcome::Failed, Write::outcome);
+            promise!(outcome != Outcome::Failed, "the restored {partition:?} shows the uncommitted {record}");
+        }
+        for (_, (record, _)) in self.known.range(self.deleted.1..).filter(|(_, (_, at))| *at <= began) {
+            let is_due = matches!(self.writes[record].outcome(), Outcome::Done(at) if at <= began);
+            promise!(
+                records.contains(record) || !is_due || partition.topic.is_compacted(),
+                "the restored {partition:?} lacks {record}"
+            );
         }
     }
 

@@ -1,0 +1,144 @@
+//! The backups of a cluster's nodes, and which of them has the best copy of a partition.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use thalweg::{FetchOptions, Fetched, Log, Offset, PartitionConfig, Replica, ReplicaInfo};
+use thalweg_cluster::image::PartitionKey;
+use thalweg_cluster::node::{BackupLabel, Metadata, NodeError, Record};
+
+use crate::metadata::{Change, PARTITION};
+use crate::recovery::restore::RestoreError;
+
+/// One node's part of a backup, or a plain copy of its data directory. A restore only reads it.
+#[non_exhaustive]
+pub struct NodeBackup {
+    path: PathBuf,
+    log: Log,
+    pub(super) label: BackupLabel,
+}
+
+impl NodeBackup {
+    /// `log` has the directory `path` open, and should be read-only.
+    ///
+    /// # Errors
+    /// [`NodeError::Directory`] if it is not a node's, or the backup did not complete.
+    pub fn new(path: &Path, log: &Log) -> Result<NodeBackup, NodeError> {
+        Ok(NodeBackup { path: path.to_owned(), log: log.clone(), label: BackupLabel::load(path)? })
+    }
+
+    fn unreadable(&self, partition: &str, reason: impl ToString) -> RestoreError {
+        let (backup, partition) = (self.path.display().to_string(), partition.to_owned());
+        RestoreError::Unreadable { backup, partition, reason: reason.to_string() }
+    }
+
+    async fn open(&self, name: &str) -> Result<Option<Source<'_>>, RestoreError> {
+        let Ok(partition) = self.log.partition(name) else { return Ok(None) };
+        let replica = partition.to_replica().await.map_err(|error| self.unreadable(name, error))?;
+        let described = replica.describe().await.zip(partition.describe().await);
+        let (info, settings) = described.ok_or_else(|| self.unreadable(name, "the log is closed"))?;
+        Ok(Some(Source { backup: self, replica, info, config: settings.config }))
+    }
+}
+
+/// A replica in a backup. All its records count: it does not know how many of them were committed.
+pub(super) struct Source<'a> {
+    backup: &'a NodeBackup,
+    replica: Replica,
+    pub info: ReplicaInfo,
+    pub config: PartitionConfig,
+}
+
+impl Source<'_> {
+    fn unreadable(&self, reason: impl ToString) -> RestoreError {
+        self.backup.unreadable(self.replica.partition().name(), reason)
+    }
+
+    /// Reads on from an offset before the end.
+    pub(super) async fn fetch(&self, from: Offset) -> Result<Fetched, RestoreError> {
+        match self.replica.fetch(from, FetchOptions::default()).await {
+            Ok(fetched) if fetched.next > from => Ok(fetched),
+            Ok(_) => Err(self.unreadable(format_args!("it ends early, at offset {from}"))),
+            Err(error) => Err(self.unreadable(error)),
+        }
+    }
+
+    /// The last value of each key of the metadata log or of a group partition.
+    pub(super) async fn values(&self) -> Result<Vec<Change>, RestoreError> {
+        let (mut values, mut next) = (BTreeMap::new(), self.info.log_start);
+        while next < self.info.log_end {
+            let fetched = self.fetch(next).await?;
+            for record in fetched.batches.iter().flat_map(|batch| batch.records()) {
+                let record = record.map_err(|error| self.unreadable(error))?;
+                let key = String::from_utf8_lossy(record.key().unwrap_or_default()).into_owned();
+                match record.value() {
+                    Some(value) => values.insert(key, Bytes::copy_from_slice(value)),
+                    None => values.remove(&key),
+                };
+            }
+            next = fetched.next;
+        }
+        Ok(values.into_iter().map(|(key, value)| Change { key, value: Some(value) }).collect())
+    }
+}
+
+pub(super) struct Sources<'a> {
+    /// At least one.
+    pub all: &'a [NodeBackup],
+    /// The newest that any of them has.
+    pub metadata: Metadata,
+    /// Whether the cluster had an object store.
+    pub has_store: bool,
+}
+
+impl<'a> Sources<'a> {
+    pub(super) async fn open(all: &'a [NodeBackup]) -> Result<Sources<'a>, RestoreError> {
+        let origin = |it: &NodeBackup| (it.label.founder(), it.label.backup.clone());
+        if let Some(other) = all.iter().find(|it| origin(it) != origin(&all[0])) {
+            let (first, other) = (all[0].path.display(), other.path.display());
+            return Err(RestoreError::Refused(format!("{first} and {other} are parts of different backups")));
+        }
+        let newest = best(all, PARTITION, |_| true).await?;
+        let newest = newest.ok_or_else(|| RestoreError::Refused("no backup has a metadata log".into()))?;
+        let mut metadata = Metadata::of(newest.values().await?.into_iter().map(Record::from))?;
+        metadata.end = newest.info.log_end;
+        Ok(Sources { all, metadata, has_store: newest.config.tiered })
+    }
+
+    fn is_in_sync(&self, backup: &NodeBackup, key: PartitionKey) -> bool {
+        let (image, node) = (&self.metadata.image, backup.label.node);
+        image.partitions.get(&key).is_some_and(|it| it.isr.contains(&node))
+            && image.nodes.get(&node).is_some_and(|it| it.registration.directory == backup.log.identity())
+    }
+
+    /// Whether the cluster had replicas of a partition, and none that was in sync is here.
+    pub(super) fn lacks(&self, key: PartitionKey) -> bool {
+        self.metadata.image.partitions.get(&key).is_some_and(|it| !it.is_external)
+            && !self.all.iter().any(|backup| self.is_in_sync(backup, key))
+    }
+
+    pub(super) async fn best(
+        &self,
+        key: PartitionKey,
+        name: &str,
+    ) -> Result<Option<Source<'a>>, RestoreError> {
+        best(self.all, name, |backup| self.is_in_sync(backup, key)).await
+    }
+}
+
+/// Prefers a replica that was in sync, then the later epoch, and then the longer log.
+async fn best<'a>(
+    all: &'a [NodeBackup],
+    name: &str,
+    is_in_sync: impl Fn(&NodeBackup) -> bool,
+) -> Result<Option<Source<'a>>, RestoreError> {
+    let mut sources = Vec::new();
+    for backup in all {
+        sources.extend(backup.open(name).await?);
+    }
+    Ok(sources.into_iter().max_by_key(|Source { backup, info, .. }| {
+        let epoch = info.epochs.last().map(|(epoch, _)| *epoch);
+        (is_in_sync(backup), epoch, info.log_end, std::cmp::Reverse(info.log_start))
+    }))
+}
