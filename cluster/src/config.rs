@@ -53,6 +53,8 @@ pub struct ClusterConfig {
     pub prefer_leaders: bool,
     /// Keeps the cluster's feature level from rising above this, so that an upgrade can be rolled back.
     pub feature_level_max: Option<u32>,
+    /// The settings in which this node may differ from its cluster, during a rolling change of them.
+    pub changing: Vec<String>,
     /// The largest batch of a node at feature level 1, if that is below the engine's limit. It bounds all
     /// batches at that level, and those of the metadata log at any level. The broker derives it.
     #[serde(skip)]
@@ -93,6 +95,7 @@ impl Default for ClusterConfig {
             move_bytes_per_s: 100 << 20,
             prefer_leaders: true,
             feature_level_max: None,
+            changing: Vec::new(),
             level_1_batch_bytes_max: None,
         }
     }

@@ -20,6 +20,12 @@ use crate::local::applied::Applied;
 use crate::peer::transport::Dialer;
 use crate::quorum::Quorum;
 
+/// Why the program keeps this node from registering.
+pub(crate) enum Hold {
+    Checking,
+    Refused(String),
+}
+
 /// This node.
 pub(crate) struct Local {
     pub id: NodeId,
@@ -30,6 +36,7 @@ pub(crate) struct Local {
     pub dialer: Dialer,
     pub quorum: Quorum,
     pub applied: Applied,
+    pub hold: watch::Sender<Option<Hold>>,
     feature_level: AtomicU32,
     failure: watch::Sender<Option<NodeError>>,
 }
@@ -52,6 +59,7 @@ impl Local {
             dialer,
             quorum,
             applied: Applied::default(),
+            hold: watch::Sender::new(None),
             feature_level: 1.into(),
             failure: watch::Sender::new(None),
         }
@@ -70,6 +78,22 @@ impl Local {
 
     pub(crate) fn members(&self) -> BTreeMap<NodeId, Member> {
         self.quorum.state().members.clone()
+    }
+
+    /// Whether this start of the node is in the ISR of the metadata log.
+    pub(crate) fn is_in_sync(&self) -> bool {
+        let state = self.quorum.state();
+        state.image.incarnation(self.id) == Some(self.registration.incarnation)
+            && state.is_in_sync(self.id, self.registration.directory)
+    }
+
+    pub(crate) fn is_admitted(&self) -> bool {
+        self.hold.borrow().is_none()
+    }
+
+    pub(crate) fn refusal(&self) -> Option<String> {
+        let Some(Hold::Refused(reason)) = &*self.hold.borrow() else { return None };
+        Some(format!("node {} is refused: {reason}", self.id))
     }
 
     /// Ends the node. Only the first reason counts.

@@ -182,7 +182,7 @@ impl<'a> Bootstrap<'a> {
 
 impl Membership {
     /// The seeds of a new cluster that does not serve clients yet.
-    pub(super) fn forming_seeds(&self) -> Option<Vec<NodeId>> {
+    pub(crate) fn forming_seeds(&self) -> Option<Vec<NodeId>> {
         self.local.applied.metadata().get(FORMING_KEY)
     }
 

@@ -43,6 +43,15 @@ pub fn is_node(data_dir: &Path) -> bool {
     small_file::exists(data_dir, FILE)
 }
 
+/// The [founder](crate::node::Node::founder) of the cluster that a data directory belongs to.
+///
+/// # Errors
+/// [`NodeError::Directory`].
+pub fn founder_of(data_dir: &Path) -> Result<u128, NodeError> {
+    let identity = Identity::load(data_dir)?;
+    Ok(identity.ok_or_else(|| unusable(data_dir, "it is not a node of a cluster"))?.cluster.founder)
+}
+
 pub(crate) fn unusable(data_dir: &Path, reason: impl ToString) -> NodeError {
     NodeError::Directory(data_dir.to_owned(), reason.to_string())
 }

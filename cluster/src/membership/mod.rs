@@ -65,7 +65,10 @@ impl Membership {
             tokio::select! {
                 () = &mut joined => return Ok(()),
                 error = self.local.failed() => return Err(error),
-                () = sleep(5 * TICK) => waiting.set_joining(self.why_not_joined(), began.elapsed()),
+                () = sleep(5 * TICK) => match self.local.refusal() {
+                    Some(reason) => waiting.set(reason),
+                    None => waiting.set_joining(self.why_not_joined(), began.elapsed()),
+                },
             }
         }
     }

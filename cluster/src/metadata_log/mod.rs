@@ -110,7 +110,11 @@ impl MetadataLog {
     }
 
     /// Also returns whether an earlier attempt may have taken effect.
-    async fn propose(&self, proposal: &Proposal, deadline: Instant) -> Result<(Outcome, bool), ChangeError> {
+    pub(crate) async fn propose(
+        &self,
+        proposal: &Proposal,
+        deadline: Instant,
+    ) -> Result<(Outcome, bool), ChangeError> {
         match self.call_controller(&Call::Propose(proposal.clone()), deadline).await? {
             (Reply::Decided(outcome), is_repeated) => Ok((outcome, is_repeated)),
             _ => Err(ChangeError::Timeout),

@@ -13,7 +13,6 @@ use tokio::time::{Instant, Sleep, sleep};
 use crate::calls;
 use crate::controller::Request;
 use crate::image::PartitionKey;
-use crate::local::Local;
 use crate::messages::{Command, Lane, Proposal};
 use crate::metadata_log::MetadataLog;
 use crate::replication::{Leadership, Output};
@@ -86,7 +85,7 @@ async fn submit(shared: Arc<MetadataLog>, lane: Lane, requests: Vec<Request>) {
     }
     // A node that is still copying a compacted log lacks keys, and would delete replicas that it must keep.
     while matches!(requests[..], [Request::Register { .. } | Request::Rejoin { .. }])
-        && !is_in_sync(&shared.local)
+        && !(shared.local.is_in_sync() && shared.local.is_admitted())
     {
         if Instant::now() >= deadline {
             return;
@@ -94,10 +93,4 @@ async fn submit(shared: Arc<MetadataLog>, lane: Lane, requests: Vec<Request>) {
         sleep(RETRY_AFTER).await;
     }
     let _ = shared.propose(&Proposal::of_requests(requests), deadline).await;
-}
-
-fn is_in_sync(local: &Local) -> bool {
-    let (state, registration) = (local.quorum.state(), &local.registration);
-    state.image.incarnation(local.id) == Some(registration.incarnation)
-        && state.is_in_sync(local.id, registration.directory)
 }

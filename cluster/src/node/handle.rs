@@ -20,6 +20,7 @@ use crate::membership::Membership;
 use crate::membership::backups::BackupLabel;
 use crate::messages::{Call, Command, Outcome, Proposal, Reply};
 use crate::metadata_log::{Event, MetadataLog};
+use crate::node::admission::notes;
 use crate::records::Metadata;
 
 type Service = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
@@ -129,10 +130,10 @@ impl Node {
         self.0.health.monitor()
     }
 
-    /// What is wrong with a member that responds, in sentences for operators.
+    /// What is wrong with a member, in sentences for operators.
     #[must_use]
     pub fn problems(&self, id: NodeId) -> Vec<String> {
-        self.0.health.problems(id)
+        [self.0.health.problems(id), notes(&self.metadata(), id)].concat()
     }
 
     /// Whether this node leaves its roles to healthier ones.

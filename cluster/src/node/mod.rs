@@ -2,11 +2,13 @@
 //!
 //! [`RunningNode`] starts and stops the tasks of its parts, and [`Node`] is the handle that a program calls.
 
+mod admission;
 mod handle;
 mod running;
 mod server;
 mod status;
 
+pub use admission::Admission;
 pub use handle::Node;
 pub use running::{RunningNode, Startup};
 pub use status::{ClusterStatus, NodeState, NodeStatus};
@@ -19,7 +21,7 @@ pub use crate::membership::backups::{BackupLabel, is_node_backup, is_rebuilt};
 pub use crate::membership::founding::{
     Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs,
 };
-pub use crate::membership::identity::is_node;
+pub use crate::membership::identity::{founder_of, is_node};
 pub use crate::messages::{Outcome, Problem, Proposal};
 pub use crate::metadata_log::Host;
 pub use crate::records::{Metadata, Record};

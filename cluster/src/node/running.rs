@@ -149,7 +149,8 @@ impl RunningNode {
         &self.node
     }
 
-    fn spawn(&mut self, task: impl Future<Output = Result<(), NodeError>> + Send + 'static) {
+    /// Runs a task until the node stops. An error [ends the node](Node::fail).
+    pub fn spawn(&mut self, task: impl Future<Output = Result<(), NodeError>> + Send + 'static) {
         let node = self.node.clone();
         self.tasks.spawn(async move { task.await.unwrap_or_else(|error| node.fail(error)) });
     }

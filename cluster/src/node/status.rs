@@ -13,6 +13,7 @@ use crate::image::{NodeId, PartitionKey};
 use crate::messages::{Call, Reply};
 use crate::metadata_log::Event;
 use crate::node::Node;
+use crate::node::admission::notes;
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -74,7 +75,7 @@ pub struct NodeStatus {
     pub error: Option<String>,
     /// The highest feature level that it supports, if it responds.
     pub feature_level_max: Option<u32>,
-    /// What keeps it from making progress, if it responds.
+    /// What keeps it from making progress, and how its settings differ from the cluster's.
     #[serde(default)]
     pub problems: Vec<String>,
     /// Whether it leaves its roles to healthier nodes.
@@ -176,7 +177,7 @@ impl Node {
                 metadata_digest: None,
                 error: self.0.health.peers.trouble(*id),
                 feature_level_max: self.0.health.supported_feature_level(*id),
-                problems: self.problems(*id),
+                problems: [self.0.health.problems(*id), notes(&metadata, *id)].concat(),
                 is_demoted: state.image.demotion(*id).is_some(),
             });
         }

@@ -86,7 +86,11 @@ impl Context {
             self.ranges.clear().await;
             return self.take_ownership().await;
         }
-        self.ranges.publish_all(self.store.url()).await
+        if self.trusts_store() { self.ranges.publish_all(self.store.url()).await } else { Ok(()) }
+    }
+
+    pub(crate) fn trusts_store(&self) -> bool {
+        self.shared.roles.as_ref().is_none_or(|roles| roles.trusts_store())
     }
 
     /// Whether this process may commit.
@@ -143,7 +147,7 @@ impl Context {
             _ => Ok(()),
         };
         self.standing.in_doubt.fetch_or(resolved.is_err(), Ordering::AcqRel);
-        if self.is_shared() {
+        if self.is_shared() && self.trusts_store() {
             self.ranges.publish_changed().await;
         }
         if was_in_doubt && resolved.is_ok() && self.owns() {

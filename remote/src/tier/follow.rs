@@ -49,8 +49,9 @@ impl Follower {
             || since_check > 2 * CHECK_IDLE_EVERY
             || self.listed_at.elapsed() >= LIST_EVERY
             || cx.store.info(&edit_name(number + 1)).await?.is_some();
+        let publishes = cx.trusts_store();
         cx.catch_up(lists).await?;
-        if lists {
+        if lists && publishes {
             self.listed_at = Instant::now();
             cx.shared.refreshes.fetch_add(1, Ordering::Release);
         }

@@ -48,6 +48,8 @@ pub use owner::OWNER_CHECK_INTERVAL;
 pub(crate) use owner::Owner;
 pub use recovery::inspect::{CorruptObject, Held, read_catalog, read_catalog_root, verify, verify_partition};
 pub use recovery::recover::{RecoverError, Recovered, recover};
+#[doc(hidden)]
+pub use restored::check_restored;
 pub(crate) use roles::OBJECT_WAL_OWNER;
 pub use roles::Roles;
 pub use status::TierStatus;

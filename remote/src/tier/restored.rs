@@ -11,11 +11,10 @@ use crate::store::{Failure, ObjectStore, Operation, StoreError};
 const OWN_STORE_NAME: &str = "BACKUP-STORE";
 
 /// Lets such a log only take over an empty store, and return to that store. It writes nothing there.
-pub(crate) async fn check_restored(
-    log: &Log,
-    store: &dyn ObjectStore,
-    takes_over: bool,
-) -> Result<(), StoreError> {
+///
+/// # Errors
+/// [`StoreError`].
+pub async fn check_restored(log: &Log, store: &dyn ObjectStore, takes_over: bool) -> Result<(), StoreError> {
     let (Some(directory), url) = (log.restored_directory(), store.url()) else { return Ok(()) };
     let refuse = |reason| StoreError {
         store: url.to_owned(),

@@ -32,6 +32,12 @@ pub trait Roles: Send + Sync + 'static {
         Offset(0)
     }
 
+    /// Whether the store is known to be the right one. Until then, the manifest trims only replicas that are
+    /// [attached](super::Tier::attach).
+    fn trusts_store(&self) -> bool {
+        true
+    }
+
     /// Whether the manifest may enter format 2, which releases up to 0.1.1 refuse. Return false while one of
     /// them shares the store.
     fn allows_format_upgrade(&self) -> bool {
