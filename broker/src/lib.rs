@@ -66,7 +66,9 @@ pub mod cluster {
 
 /// Tiered storage, and recovery from it.
 pub mod history {
-    pub use crate::recovery::{Recovery, RecoveryError, bring_metadata_home, heal_metadata, recover};
+    pub use crate::recovery::{
+        Recovery, RecoveryError, begin_store_of_node, bring_metadata_home, heal_metadata, recover,
+    };
     pub use crate::tiering::{History, HistoryError, Places, copy, has_stateless_broker};
 }
 

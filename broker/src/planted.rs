@@ -9,6 +9,8 @@
 pub enum Planted {
     /// A node looks up what to delete in its own copy of the metadata, without catching up first.
     DecidedFromOwnCopy,
+    /// A node joins its cluster with whatever object store it has.
+    AnyStoreAdmitted,
     // Producer state.
     /// A replica that starts from a snapshot ignores the producers of the batches after it.
     TailNotReplayed,

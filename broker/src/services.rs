@@ -9,10 +9,10 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::backups::Backups;
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicError};
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::{BrokerConfig, ConfigError, TopicDefaults};
 use crate::fetch_sessions::FetchSessions;
 use crate::groups::Groups;
-use crate::metadata::{Journal, ProducerIds};
+use crate::metadata::{Journal, ProducerIds, terms};
 use crate::metrics::Metrics;
 use crate::quotas::Quotas;
 use crate::security::{AuthenticationConfig, Security};
@@ -72,7 +72,12 @@ impl Broker {
     /// # Errors
     /// [`SettingsError`].
     pub fn check_settings(&self, settings: &Settings) -> Result<(), SettingsError> {
-        self.topics.policy.check_settings(settings)
+        self.topics.current_policy().check_settings(settings)
+    }
+
+    /// The table `topics`: that of the cluster, or else this broker's.
+    pub(crate) fn topics_config(&self) -> TopicDefaults {
+        self.metadata.get(terms::TOPICS).unwrap_or_else(|| self.config.topics.clone())
     }
 
     /// Deletes a topic, and all that is kept for it.

@@ -1,6 +1,8 @@
 //! The history of topics in an object store: those with `remote.storage.enable` leave the disk when they are
 //! old. The broker's own metadata goes with them, so that the store alone is enough to begin again.
 
+mod gate;
+mod last_store;
 mod metadata;
 mod ownership;
 pub(crate) mod roll_call;
@@ -21,6 +23,8 @@ use thalweg_remote::store::{
 use thalweg_remote::tier::{Ownership, Roles, StartError, Tier, TierError, TierStatus};
 use tokio::task::unconstrained;
 
+pub(crate) use self::gate::{GatedStore, Verdict};
+pub(crate) use self::last_store::{BEGUN, LastStore, clear_copy, copied_store};
 pub(crate) use self::metadata::MetadataUploads;
 pub use self::ownership::has_stateless_broker;
 pub(crate) use self::ownership::{STATELESS, UNFINISHED_RECOVERY, check_start, has_manifest};
@@ -198,13 +202,14 @@ impl History {
     pub(crate) async fn start_shared(
         log: &Log,
         config: &BrokerConfig,
+        store: Arc<dyn ObjectStore>,
         owner: u128,
         roles: Arc<dyn Roles>,
-    ) -> Result<Option<Arc<History>>, HistoryError> {
-        let Some(store) = open_store(config)? else { return Ok(None) };
+    ) -> Result<Arc<History>, HistoryError> {
+        let store = with_retries(config, store)?;
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
         let tier = Tier::open(log, store.clone(), copy, settings, Ownership::Shared(owner, roles)).await?;
-        Ok(Some(Arc::new(History::new(tier, store))))
+        Ok(Arc::new(History::new(tier, store)))
     }
 
     /// Hybrid and diskless topics in the same store. `roles` are those of a cluster's node.

@@ -22,7 +22,7 @@ impl Catalog {
         wanted: Result<(Settings, NewPartitions), Refusal>,
         only_check: bool,
     ) -> Result<Created, Rejection> {
-        let (policy, id) = (self.policy.clone(), Uuid::new_v4());
+        let (policy, id) = (self.current_policy(), Uuid::new_v4());
         let created =
             self.journal.execute(CreateTopic { policy, name: name.into(), id, wanted, only_check }).await??;
         if !only_check {
@@ -37,7 +37,7 @@ impl Catalog {
         new: NewPartitions,
         only_check: bool,
     ) -> Result<(), Rejection> {
-        let policy = self.policy.clone();
+        let policy = self.current_policy();
         self.journal.execute(GrowTopic { policy, name: name.into(), new, only_check }).await??;
         if only_check { Ok(()) } else { self.opened(name).await }
     }
@@ -52,7 +52,7 @@ impl Catalog {
         edits: Edits,
         only_check: bool,
     ) -> Result<(), Rejection> {
-        let policy = self.policy.clone();
+        let policy = self.current_policy();
         let may_change_mode =
             self.local.get().map_or(self.journal.takes_commands(), |local| local.modes.is_some());
         self.journal
@@ -66,7 +66,7 @@ impl Catalog {
         edits: Edits,
         only_check: bool,
     ) -> Result<(), Rejection> {
-        let (policy, is_cluster) = (self.policy.clone(), self.local.get().is_none());
+        let (policy, is_cluster) = (self.current_policy(), self.local.get().is_none());
         self.journal.execute(ConfigureDefaults { policy, scope, edits, only_check, is_cluster }).await?
     }
 

@@ -14,7 +14,7 @@ use crate::catalog::placement::Placement;
 use crate::catalog::{
     EPOCHS, KEYS, NewPartitions, PRODUCERS, Rejection, STORAGE, Scope, TopicError, TopicPolicy, TopicRecord,
 };
-use crate::metadata::{Change, Command, Draft, LOG_STARTS};
+use crate::metadata::{Change, Command, Draft, LOG_STARTS, terms};
 use crate::refusal::Refusal;
 use crate::settings::{Defaults, Edits, MODE, Settings, SettingsError, check_name};
 use crate::topology::default_replication_factor;
@@ -32,7 +32,7 @@ pub(super) fn defaults(draft: &mut Draft<'_>, policy: &TopicPolicy) -> Arc<Defau
     Arc::new(Defaults {
         broker: stored(Scope::Broker),
         cluster: stored(Scope::Cluster),
-        file: policy.defaults.clone(),
+        file: draft.get(terms::TOPIC_DEFAULTS).unwrap_or_else(|| policy.defaults.clone()),
     })
 }
 
@@ -218,10 +218,7 @@ impl Command for ConfigureDefaults {
             return Ok(());
         }
         if after.min_isr() != before.min_isr() {
-            for name in draft.names(KEYS) {
-                let Ok(TopicRecord { id, settings, .. }) = topic(draft, name) else { continue };
-                draft.assign(Request::SetMinIsr(id.as_u128(), settings.with_defaults(&defaults).min_isr()));
-            }
+            set_min_isrs(draft, &defaults);
         }
         // `thalweg cluster` sets the same throttle, and other edits must leave that in force.
         if self.is_cluster && (self.edits.sets_throttle() || defaults.throttle() != throttle_before) {
@@ -231,5 +228,27 @@ impl Command for ConfigureDefaults {
             draft.write(change);
         }
         Ok(())
+    }
+}
+
+fn set_min_isrs(draft: &mut Draft<'_>, defaults: &Arc<Defaults>) {
+    for name in draft.names(KEYS) {
+        let Ok(TopicRecord { id, settings, .. }) = topic(draft, name) else { continue };
+        draft.assign(Request::SetMinIsr(id.as_u128(), settings.with_defaults(defaults).min_isr()));
+    }
+}
+
+/// Gives existing topics the `min.insync.replicas` that all nodes now have in their configuration.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ApplyMinIsr(pub TopicPolicy);
+
+impl Command for ApplyMinIsr {
+    const NAME: &'static str = "apply-min-isr";
+    type Output = ();
+
+    fn validate(&self, draft: &mut Draft<'_>) {
+        let defaults = defaults(draft, &self.0);
+        set_min_isrs(draft, &defaults);
+        draft.write(Change::delete(terms::MIN_ISR_CHANGED));
     }
 }

@@ -9,8 +9,9 @@ use crate::catalog::local::LocalPartitions;
 use crate::catalog::modes::Modes;
 use crate::catalog::registry::Registry;
 use crate::catalog::{EPOCHS, KEYS, PRODUCERS, Prepared, STORAGE, Scope, Topic, TopicError, TopicPolicy};
+use crate::config::TopicDefaults;
 use crate::groups::Groups;
-use crate::metadata::{Found, Journal, JournalError};
+use crate::metadata::{Found, Journal, JournalError, terms};
 use crate::partition::ProducerStates;
 use crate::settings::{Settings, check_name};
 use crate::tiering::History;
@@ -104,6 +105,18 @@ impl Catalog {
         tiered.map_or(Ok(()), |topic| Err(TopicError::NoStore(topic.name.to_string())))
     }
 
+    /// The policy, with the cluster's values in place of this broker's, except for the topic defaults.
+    pub(crate) fn current_policy(&self) -> TopicPolicy {
+        let (own, journal) = (&self.policy, &self.journal);
+        let topics = journal.get::<TopicDefaults>(terms::TOPICS);
+        TopicPolicy {
+            partitions_max: topics.map_or(own.partitions_max, |it| it.partitions_max),
+            replication_factor: journal.get(terms::REPLICATION_FACTOR).unwrap_or(own.replication_factor),
+            has_store: own.has_store && journal.get(terms::HAS_STORE).unwrap_or(true),
+            ..own.clone()
+        }
+    }
+
     /// The topic of this name.
     #[must_use]
     pub fn topic(&self, name: &str) -> Option<Arc<Topic>> {
@@ -131,7 +144,7 @@ impl Catalog {
         if self.readable(name).is_some() {
             return Err(TopicError::Exists(name.to_owned()));
         }
-        self.policy.check_count(name, partitions, 1).map(drop)
+        self.current_policy().check_count(name, partitions, 1).map(drop)
     }
 
     /// `settings`, with the broker's defaults for what they do not set.

@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use crate::catalog::{KEYS, STORAGE, Scope, StorageRecord, Topic, TopicRecord};
 use crate::groups::Topics;
-use crate::metadata::{Change, JournalError, partition_of_record};
+use crate::metadata::{Change, JournalError, partition_of_record, terms};
 use crate::partition::TopicPartition;
 use crate::settings::{Defaults, Settings, of_replica, replica_name};
 
@@ -39,6 +39,8 @@ pub(crate) type Prepared = HashMap<PartitionKey, TopicPartition>;
 #[derive(Default)]
 pub(super) struct Known {
     pub defaults: Arc<Defaults>,
+    /// Those of this broker's configuration, which its cluster's take the place of.
+    own_defaults: Settings,
     pub by_name: BTreeMap<Arc<str>, Arc<Topic>>,
     pub names: HashMap<Uuid, Arc<str>>,
     pub named_by_id: HashSet<Uuid>,
@@ -143,8 +145,8 @@ impl Known {
         followed.configured.push(id);
     }
 
-    fn follow_defaults(&mut self, scope: Scope, layer: Settings, followed: &mut Followed) {
-        *scope.layer(Arc::make_mut(&mut self.defaults)) = layer;
+    fn follow_defaults(&mut self, change: impl FnOnce(&mut Defaults), followed: &mut Followed) {
+        change(Arc::make_mut(&mut self.defaults));
         for topic in self.by_name.values_mut() {
             *topic = Arc::new(topic.with_settings(topic.settings.clone().with_defaults(&self.defaults)));
             followed.configured.push(topic.id);
@@ -155,8 +157,8 @@ impl Known {
 impl Registry {
     /// `file` has the topic defaults of the broker's configuration.
     pub(super) fn new(file: Settings) -> Registry {
-        let defaults = Arc::new(Defaults { file, ..Defaults::default() });
-        Registry(RwLock::new(Known { defaults, ..Known::default() }))
+        let defaults = Arc::new(Defaults { file: file.clone(), ..Defaults::default() });
+        Registry(RwLock::new(Known { defaults, own_defaults: file, ..Known::default() }))
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Known> {
@@ -194,7 +196,11 @@ impl Registry {
             } else if let Some(key) = partition_of_record(STORAGE, &change.key) {
                 self.write().follow_storage(key, change.parse()?, &mut followed);
             } else if let Some(scope) = Scope::ALL.into_iter().find(|it| it.key() == change.key) {
-                self.write().follow_defaults(scope, change.parse()?.unwrap_or_default(), &mut followed);
+                let layer = change.parse()?.unwrap_or_default();
+                self.write().follow_defaults(|all| *scope.layer(all) = layer, &mut followed);
+            } else if change.key == terms::TOPIC_DEFAULTS {
+                let file = change.parse()?.unwrap_or_else(|| self.read().own_defaults.clone());
+                self.write().follow_defaults(|all| all.file = file, &mut followed);
             }
         }
         Ok(followed)

@@ -105,7 +105,7 @@ impl Groups {
     /// Takes over the groups of a partition, unless its leadership has ended meanwhile.
     pub(crate) fn load(&self, index: usize, journal: Journal, found: &mut Found) -> Result<(), JournalError> {
         let shared = &self.shared;
-        let loaded = load(found, shared.config, &shared.memory, shared.clock.now_ms())?;
+        let loaded = load(found, shared.config(), &shared.memory, shared.clock.now_ms())?;
         {
             let mut partitions = shared.partitions.write().unwrap_or_else(PoisonError::into_inner);
             if journal.has_ended() {

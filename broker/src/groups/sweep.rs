@@ -30,7 +30,7 @@ pub(super) async fn sweep(shared: Arc<Shared>) {
 
 fn sweep_group(shared: &Arc<Shared>, entry: &Arc<Entry>) {
     shared.settle(entry, |kept, now_ms| {
-        if let Some(forget) = outdated(kept, shared.topics(), now_ms, shared.config.offsets_retention_ms) {
+        if let Some(forget) = outdated(kept, shared.topics(), now_ms, shared.config().offsets_retention_ms) {
             kept.queue.push_back((Write::Forget(forget), None));
         }
     });

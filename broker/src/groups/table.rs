@@ -35,7 +35,7 @@ pub struct Groups {
 
 /// What the tasks of groups need too.
 pub(super) struct Shared {
-    pub(super) config: GroupsConfig,
+    config: RwLock<GroupsConfig>,
     consumer_config: RwLock<ConsumerGroupsConfig>,
     topics: OnceLock<Box<dyn Topics>>,
     pub(super) resolvers: Arc<Semaphore>,
@@ -50,11 +50,20 @@ pub(super) struct Shared {
 
 impl std::fmt::Debug for Shared {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shared").field("config", &self.config).finish_non_exhaustive()
+        f.debug_struct("Shared").field("config", &self.config()).finish_non_exhaustive()
     }
 }
 
 impl Groups {
+    pub(crate) fn config(&self) -> GroupsConfig {
+        self.shared.config()
+    }
+
+    /// A group that is loaded keeps its limits, and the memory for all groups stays as it is.
+    pub(crate) fn set_config(&self, config: GroupsConfig) {
+        *self.shared.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+    }
+
     /// Takes over all groups that the metadata log has, and watches over them. Their members go on where
     /// they were. Must be called in a tokio runtime.
     ///
@@ -69,7 +78,7 @@ impl Groups {
     /// Groups that are stored in so many partitions, none of which is loaded yet.
     pub(crate) fn with_partitions(config: GroupsConfig, count: usize) -> Groups {
         let shared = Arc::new(Shared {
-            config,
+            config: RwLock::new(config),
             consumer_config: RwLock::default(),
             topics: OnceLock::new(),
             resolvers: Arc::new(Semaphore::new(RESOLVERS)),
@@ -165,6 +174,10 @@ impl Groups {
 }
 
 impl Shared {
+    pub(super) fn config(&self) -> GroupsConfig {
+        *self.config.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn topics(&self) -> &dyn Topics {
         self.topics.get().map_or(&NoTopics, Box::as_ref)
     }
@@ -190,17 +203,17 @@ impl Shared {
         let partitions = self.partitions();
         Partition::of(&partitions, id)?;
         let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        if !table.contains_key(id) && table.len() >= self.config.groups_max as usize {
+        if !table.contains_key(id) && table.len() >= self.config().groups_max as usize {
             warn!(
                 group = id,
-                limit = self.config.groups_max,
+                limit = self.config().groups_max,
                 "rejected a new consumer group: delete unused groups, or raise groups.groups_max"
             );
             return Err(ResponseError::PolicyViolation);
         }
         let id: Arc<str> = id.into();
         let new = || {
-            let group = Group::new(self.config, &self.memory.members, self.clock.now_ms());
+            let group = Group::new(self.config(), &self.memory.members, self.clock.now_ms());
             Arc::new(Entry::new(id.clone(), group, &self.memory.offsets, false))
         };
         Ok(table.entry(id.clone()).or_insert_with(new).clone())

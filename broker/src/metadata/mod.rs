@@ -11,6 +11,7 @@ mod execute;
 mod journal;
 mod log_starts;
 mod producer_ids;
+pub(crate) mod terms;
 mod view;
 
 pub use change::{Change, Found, JournalError};

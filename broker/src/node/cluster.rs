@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thalweg::Log;
 use thalweg_cluster::config::ClusterConfig;
-use thalweg_cluster::node::{Node, NodeError, RunningNode, Startup};
+use thalweg_cluster::node::{Admission, NodeError, RunningNode, Startup};
 
 use crate::admin::Reporter;
 use crate::backups;
@@ -13,6 +13,7 @@ use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::metadata::{Found, Journal};
+use crate::node::admission::{AdmissionTask, Applicant, StoreCheck, open_store};
 use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
@@ -23,8 +24,8 @@ use crate::partition::ProducerStates;
 use crate::recovery::RestoreError;
 use crate::services::Broker;
 use crate::settings::Settings;
-use crate::tiering::{History, MetadataUploads, check_start};
-use crate::topology::GROUP_PARTITIONS;
+use crate::tiering::{MetadataUploads, check_start};
+use crate::topology::{GROUP_PARTITIONS, NamedListener, security_protocol};
 use crate::transactions::respond_to_peer;
 
 /// Why a node did not start, or a command on its directory failed.
@@ -61,6 +62,7 @@ pub(super) async fn start(
         return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
     }
     cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
+    let applicant = Applicant::new(&options, &cluster).map_err(BrokerError::from)?;
     let ports = Ports::bind(&options).await?;
     let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
     engine.reserve_space(priority_on_node);
@@ -74,12 +76,22 @@ pub(super) async fn start(
     }
     let (id, data_dir) = (config.node_id, &config.engine.data_dir);
     let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
-    let host = open(options, &engine, node.node()).await?;
+    let (admission, listeners) = (Admission::require(node.node()), named_listeners(&options, &ports));
+    let (host, store) = open(options, &engine, &admission).await?;
     let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
+    let task = AdmissionTask { admission, broker: broker.clone(), applicant, listeners, store };
+    node.spawn(async move { match task.run().await {} });
     node.join(Arc::new(host)).await?;
-    broker.topics.check_store().map_err(BrokerError::from)?;
     broker.security.initialize().await.map_err(BrokerError::from)?;
     Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
+}
+
+fn named_listeners(options: &BrokerOptions, ports: &Ports) -> Vec<NamedListener> {
+    let listeners = options.config.listeners.iter().zip(&ports.listeners).enumerate();
+    Vec::from_iter(listeners.map(|(index, (config, bound))| {
+        let name = options.listener_names.get(index).cloned().flatten();
+        NamedListener::new(name, security_protocol(config), (*bound.advertised).clone())
+    }))
 }
 
 fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {
@@ -90,11 +102,15 @@ fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {
 }
 
 /// A broker without metadata, which it gets from its node.
-async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHost, BrokerError> {
-    let (config, led) = (&options.config, Arc::new(Led::default()));
+async fn open(
+    options: BrokerOptions,
+    log: &Log,
+    admission: &Admission,
+) -> Result<(BrokerHost, Option<Arc<StoreCheck>>), BrokerError> {
+    let (node, config, led) = (admission.node(), &options.config, Arc::new(Led::default()));
     let producers = ProducerStates::open(log).await;
     producers.join_cluster(led.clone());
-    let history = History::start_shared(log, config, node.founder(), led.clone()).await?;
+    let (store, history) = open_store(admission, log, config, led.clone()).await?;
     let modes = history.as_ref().map(|history| {
         Modes::new(history.storage(config, log, Some(led.clone())), Some(MetadataUploads::new(log, history)))
     });
@@ -119,20 +135,23 @@ async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHo
     let transactions = Arc::downgrade(&broker.transactions);
     let producers = Arc::downgrade(&broker.topics.producers);
     let (reporter, committer) = (Reporter::new(&broker), Arc::downgrade(&broker));
+    let witness = store.as_ref().map(Arc::downgrade).unwrap_or_default();
     node.serve(move |request| {
+        let witness = witness.upgrade();
         let (transactions, producers) = (transactions.upgrade(), producers.upgrade());
         let (reporter, committer) = (reporter.clone(), committer.clone());
         Box::pin(async move {
             match ProducerStates::takes(&request) {
                 true => producers?.respond(request).await,
                 false if Reporter::takes(&request) => reporter.respond(&request).await,
+                false if StoreCheck::takes(&request) => witness?.respond(&request).await,
                 false if is_commit(&request) => commit_forwarded(&committer, request).await,
                 false if backups::is_step(&request) => back_up(&*committer.upgrade()?, &request).await,
                 false => respond_to_peer(&transactions?, &request).await,
             }
         })
     });
-    Ok(BrokerHost::new(broker, node.clone(), led))
+    Ok((BrokerHost::new(broker, node.clone(), led), store))
 }
 
 async fn back_up(broker: &Broker, request: &[u8]) -> Option<Bytes> {

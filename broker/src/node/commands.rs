@@ -7,7 +7,9 @@ use thalweg_cluster::image::Image;
 use thalweg_cluster::node::Proposal;
 
 use crate::catalog::DeleteSeeds;
-use crate::catalog::commands::{ConfigureDefaults, ConfigureTopic, CreateTopic, DeleteTopic, GrowTopic};
+use crate::catalog::commands::{
+    ApplyMinIsr, ConfigureDefaults, ConfigureTopic, CreateTopic, DeleteTopic, GrowTopic,
+};
 use crate::catalog::storage::{BeginCopy, SwitchToCopy};
 use crate::metadata::{Initialize, SetLogStart, TakeProducerIds, validate_encoded};
 use crate::quotas::AlterQuotas;
@@ -26,6 +28,7 @@ pub(super) fn validate(
         validate_encoded::<DeleteTopic>,
         validate_encoded::<ConfigureTopic>,
         validate_encoded::<ConfigureDefaults>,
+        validate_encoded::<ApplyMinIsr>,
         validate_encoded::<BeginCopy>,
         validate_encoded::<SwitchToCopy>,
         validate_encoded::<SetLogStart>,

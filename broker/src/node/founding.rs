@@ -15,7 +15,7 @@ use tokio::task::unconstrained;
 
 use crate::catalog::{EPOCHS, KEYS, STORAGE, StorageRecord, TopicRecord, stored_defaults};
 use crate::config::{BrokerConfig, ConfigError};
-use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key};
+use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key, terms};
 use crate::node::cluster::with_cluster_defaults;
 use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, ClusterError, cluster_id, open_engine};
@@ -67,6 +67,9 @@ pub(super) fn found_cluster(
     }
     let mut changes =
         Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut found).map_err(BrokerError::from)?));
+    changes.extend(
+        found.take_where(|key| key.starts_with(terms::ALL)).into_iter().map(|it| Change::delete(it.key)),
+    );
     changes.extend(move_groups(log, &mut found).map_err(BrokerError::from)?);
     let partitions =
         partitions(&mut found, with_cluster_defaults(defaults), &mut founding).map_err(BrokerError::from)?;

@@ -1,5 +1,6 @@
 //! Starts and stops a broker. Only this module knows whether it is single, stateless or in a cluster.
 
+mod admission;
 mod cluster;
 mod commands;
 mod error;

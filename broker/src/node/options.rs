@@ -12,6 +12,7 @@ use crate::groups::ConsumerGroupsConfig;
 use crate::node::{BrokerError, ClusterError, Running, cluster, single, stateless};
 use crate::security::AuthenticationConfig;
 use crate::settings::Settings;
+use crate::topology::check_listener_names;
 use crate::transactions::TransactionsConfig;
 
 /// Where a broker keeps its metadata, and whether it has peers.
@@ -40,6 +41,8 @@ pub struct BrokerOptions {
     pub deployment: Deployment,
     /// Defaults for the settings that topics do not set.
     pub topic_defaults: Settings,
+    /// The names of the listeners in `config`, in order. The nodes of a cluster match listeners by them.
+    pub listener_names: Vec<Option<String>>,
     /// See [`Log::set_io_policy`].
     pub io_policy: IoPolicy,
     /// Whether to [allocate the tail cache](Log::prefault_cache) at the start.
@@ -67,8 +70,13 @@ impl BrokerOptions {
         BrokerOptions { config, topic_defaults, ..BrokerOptions::default() }
     }
 
-    pub(super) fn validate(&self) -> Result<(), ConfigError> {
+    /// Checks the settings that all deployments have.
+    ///
+    /// # Errors
+    /// [`ConfigError`] names the first that cannot work.
+    pub fn validate(&self) -> Result<(), ConfigError> {
         self.config.validate()?;
+        check_listener_names(&self.listener_names)?;
         self.consumer_groups.validate()?;
         self.transactions.validate()?;
         self.authentication.iter().try_for_each(AuthenticationConfig::validate)

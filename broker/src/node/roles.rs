@@ -10,9 +10,11 @@ use thalweg_cluster::image::{FEATURE_LEVEL_3, PartitionKey};
 use thalweg_cluster::node::METADATA_NAME;
 use thalweg_remote::modes::StorageMode;
 use thalweg_remote::tier::Roles;
+use tokio::sync::watch;
 
 use crate::services::Broker;
 use crate::settings::of_replica;
+use crate::tiering::Verdict;
 
 /// The first byte of a request with a forwarded commit.
 const TAG: u8 = 2;
@@ -47,6 +49,7 @@ pub(super) struct Led {
     names: Mutex<Names>,
     /// For replicas that may be retired, the end of the metadata when they were first found to be unknown.
     retired_by: Mutex<HashMap<String, Offset>>,
+    pub store: OnceLock<watch::Receiver<Verdict>>,
     /// Tiered storage starts before the broker exists.
     pub broker: OnceLock<Weak<Broker>>,
 }
@@ -94,7 +97,11 @@ impl Roles for Led {
     }
 
     fn maintains(&self) -> bool {
-        self.leads(METADATA_NAME)
+        self.leads(METADATA_NAME) && self.trusts_store()
+    }
+
+    fn trusts_store(&self) -> bool {
+        self.store.get().is_some_and(|verdict| *verdict.borrow() == Verdict::Verified)
     }
 
     fn allows_format_upgrade(&self) -> bool {

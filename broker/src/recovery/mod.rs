@@ -7,6 +7,7 @@
 mod bucket;
 mod heal;
 mod journals;
+mod new_store;
 mod outcomes;
 mod partitions;
 mod reading;
@@ -16,5 +17,7 @@ mod scan;
 pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
 pub use heal::heal_metadata;
 pub(crate) use journals::coordinator_of;
+pub use new_store::begin_store_of_node;
+pub(crate) use new_store::partitions_in;
 pub(crate) use restore::Restore;
 pub use restore::{NodeBackup, RestoreError, RestoreOptions, Restored};

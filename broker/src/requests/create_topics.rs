@@ -48,7 +48,7 @@ pub(super) fn authorize(call: &Call, topic: &str) -> Result<(), Refusal> {
 
 /// Adds a topic's partitions to those of its request.
 pub(super) fn count_partitions(call: &Call, count: i32, total: &mut u32) -> Result<(), Refusal> {
-    let of_topic_max = call.broker.config.topics.partitions_max;
+    let of_topic_max = call.broker.topics_config().partitions_max;
     // An invalid count gets its own error later.
     let count = u32::try_from(count).ok().filter(|count| (1..=of_topic_max).contains(count));
     *total = total.saturating_add(count.unwrap_or(1));
@@ -63,7 +63,7 @@ pub(super) fn count_partitions(call: &Call, count: i32, total: &mut u32) -> Resu
 
 fn count_of(call: &Call, topic: &CreatableTopic) -> i32 {
     match topic.num_partitions {
-        -1 if topic.assignments.is_empty() => call.broker.config.topics.partitions as i32,
+        -1 if topic.assignments.is_empty() => call.broker.topics_config().partitions as i32,
         -1 => topic.assignments.len() as i32,
         count => count,
     }

@@ -121,11 +121,12 @@ fn entry<'a>(
 fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult> {
     let (config, (host, port)) = (&call.broker.config, &*call.session.advertised);
     let (text, int) = (Kind::Text.code(), Kind::Int.code());
-    let (groups, consumers) = (&config.groups, call.broker.groups.consumer_config());
+    let (groups, consumers) = (call.broker.groups.config(), call.broker.groups.consumer_config());
+    let topics = call.broker.topics_config();
     let replication_factor = call.broker.topology.default_replication_factor();
     let settings = [
         ("advertised.listeners", text, format!("{host}:{port}")),
-        ("auto.create.topics.enable", BOOLEAN, config.topics.auto_create.to_string()),
+        ("auto.create.topics.enable", BOOLEAN, topics.auto_create.to_string()),
         ("broker.id", int, config.node_id.to_string()),
         ("default.replication.factor", int, replication_factor.to_string()),
         ("delete.topic.enable", BOOLEAN, "true".to_owned()),
@@ -136,7 +137,7 @@ fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult>
         ("group.min.session.timeout.ms", int, groups.session_timeout_min_ms.to_string()),
         ("log.dirs", text, config.engine.data_dir.display().to_string()),
         ("node.id", int, config.node_id.to_string()),
-        ("num.partitions", int, config.topics.partitions.to_string()),
+        ("num.partitions", int, topics.partitions.to_string()),
         ("offsets.retention.minutes", int, (groups.offsets_retention_ms / 60_000).to_string()),
         ("socket.request.max.bytes", int, config.limits.request_bytes_max().to_string()),
     ];

@@ -107,7 +107,7 @@ async fn find(
 /// Makes a topic because somebody asked for it, if that is allowed.
 async fn make(call: &Call, name: &str, may_create: bool) -> Result<Arc<Topic>, ResponseError> {
     check_name(name).map_err(|_| ResponseError::InvalidTopicException)?;
-    let defaults = &call.broker.config.topics;
+    let defaults = call.broker.topics_config();
     if !may_create || !defaults.auto_create {
         return Err(ResponseError::UnknownTopicOrPartition);
     }

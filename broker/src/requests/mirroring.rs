@@ -40,7 +40,7 @@ pub(super) fn is_strict(call: &Call) -> bool {
 /// topic then keeps on disk all that its retention covers.
 pub(super) fn ignores_tiering(call: &Call, topic: &str, key: &str, value: &str) -> bool {
     let wants_tiering = key == TIERED && value.trim().eq_ignore_ascii_case("true");
-    let is_ignored = wants_tiering && !call.broker.topics.policy.has_store && !is_strict(call);
+    let is_ignored = wants_tiering && !call.broker.topics.current_policy().has_store && !is_strict(call);
     if is_ignored && call.warned_of_tiering.set(()).is_ok() {
         tracing::warn!(
             topic,

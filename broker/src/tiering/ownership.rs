@@ -14,7 +14,7 @@ pub(crate) const STATELESS: &str = "stateless";
 /// An object in the local copy of the manifest, from the start of a recovery to its end.
 pub(crate) const UNFINISHED_RECOVERY: &str = "unfinished-recovery";
 /// The object in that copy that names its store.
-const STORE_URL: &str = "store";
+pub(super) const STORE_URL: &str = "store";
 const CLAIMS: &str = "wal/claim/";
 
 async fn has(store: &dyn ObjectStore, prefix: &str) -> Result<bool, StoreError> {

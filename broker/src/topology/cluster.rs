@@ -10,8 +10,9 @@ use thalweg_cluster::image::{Assignment, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
 use tokio::time::sleep;
 
-use crate::metadata::{Command, Draft, Journal, Refusals};
+use crate::metadata::{Command, Draft, Journal, Refusals, terms};
 use crate::refusal::Refusal;
+use crate::topology::listeners::{NamedListener, counterpart};
 use crate::topology::{Endpoint, Leader, Listener, Replicas, Topology, default_replication_factor};
 
 /// Requests to the controller in one command.
@@ -46,13 +47,17 @@ impl Topology for Node {
         Node::is_isolated(self)
     }
 
-    /// Each by the listener that has the same position as `listener` has here.
+    /// Below feature level 3, listeners are matched by their position.
     fn brokers(&self, listener: &Listener) -> Vec<Endpoint> {
-        let nodes = &self.metadata().image.nodes;
+        let metadata = self.metadata();
+        let (nodes, named) = (&metadata.image.nodes, NamedListener::of_node(&metadata, self.id()));
         let own = nodes.get(&self.id()).map(|node| &node.registration.listeners);
         let position = own.and_then(|all| all.iter().position(|it| it == listener)).unwrap_or(0);
         let live = nodes.iter().filter(|(_, node)| !node.is_fenced).filter_map(|(id, node)| {
-            let (host, port) = node.registration.listeners.get(position)?.clone();
+            let (host, port) = match named.as_ref().zip(NamedListener::of_node(&metadata, *id)) {
+                Some((own, theirs)) => counterpart(own, listener, &theirs)?,
+                None => node.registration.listeners.get(position)?.clone(),
+            };
             Some(Endpoint { id: *id, host, port, rack: node.registration.rack.clone() })
         });
         let live = Vec::from_iter(live);
@@ -64,7 +69,9 @@ impl Topology for Node {
     }
 
     fn default_replication_factor(&self) -> usize {
-        default_replication_factor(&self.metadata().image, self.config().replication_factor.into())
+        let metadata = self.metadata();
+        let configured = metadata.get(terms::REPLICATION_FACTOR).unwrap_or(self.config().replication_factor);
+        default_replication_factor(&metadata.image, configured.into())
     }
 
     fn leaders(&self, partitions: &[PartitionKey]) -> Vec<Option<Leader>> {

@@ -3,6 +3,7 @@
 
 mod aliases;
 mod cluster;
+mod listeners;
 mod operation;
 mod single;
 
@@ -14,6 +15,7 @@ use thalweg_cluster::node::Node;
 
 pub(crate) use self::aliases::{Alias, Aliases, ProducerAliases};
 pub(crate) use self::cluster::Assign;
+pub(crate) use self::listeners::{NamedListener, check_listener_names, security_protocol};
 pub(crate) use self::operation::shown;
 pub use self::operation::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
 pub(crate) use self::single::Single;

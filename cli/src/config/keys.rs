@@ -7,8 +7,8 @@ use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig}
 
 use crate::config::kafka::{self, Equivalent};
 use crate::config::{
-    authentication, backup, cluster, consumer_groups, env, io_policy, maintenance, prefault, renamed,
-    topic_defaults, transactions,
+    authentication, backup, cluster, consumer_groups, env, io_policy, listener_names, maintenance, prefault,
+    renamed, topic_defaults, transactions,
 };
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
@@ -29,6 +29,7 @@ impl Keys {
         let mut tree = serde_json::to_value(config).expect("settings are a tree");
         tree[topic_defaults::TABLE] = topic_defaults::unset();
         tree[io_policy::KEY] = io_policy::shown(thalweg::IoPolicy::default());
+        listener_names::put(&mut tree, &[Some("name".to_owned())]);
         tree[backup::KEY] = Value::Null;
         tree[prefault::KEY] = false.into();
         tree[maintenance::TABLE] = maintenance::shown(Default::default());

@@ -12,8 +12,8 @@ use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
 use crate::config::{
-    authentication, backup, cluster, consumer_groups, env, io_policy, maintenance, placeholders, prefault,
-    stored, topic_defaults, transactions,
+    authentication, backup, cluster, consumer_groups, env, io_policy, listener_names, maintenance,
+    placeholders, prefault, stored, topic_defaults, transactions,
 };
 use crate::values::address::{HostPort, KAFKA_PORT};
 
@@ -98,10 +98,10 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let consumer_groups = consumer_groups::take(&mut layers)?;
     let transactions = transactions::take(&mut layers)?;
     let authentication = authentication::take(&mut layers)?;
+    let listener_names = listener_names::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
     advertise_host_names(&mut config, &mut layers);
     stored::adopt(&mut config.engine, &mut layers, "engine.");
-    config.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
     layers.tree = serde_json::to_value(&config)?;
     layers.tree[topic_defaults::TABLE] = shown_defaults;
     layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
@@ -112,12 +112,15 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
     layers.tree[transactions::TABLE] = transactions::shown(transactions);
     authentication::put(&mut layers.tree, &authentication);
+    listener_names::put(&mut layers.tree, &listener_names);
     let mut options = BrokerOptions::new(config);
+    options.listener_names = listener_names;
     (options.topic_defaults, options.backup_dir) = (topic_defaults, backup_dir);
     (options.io_policy, options.prefault_cache, options.maintenance) =
         (io_policy, prefault_cache, maintenance);
     (options.consumer_groups, options.transactions) = (consumer_groups, transactions);
     options.authentication = Some(authentication);
+    options.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
     Ok(Effective { options, cluster, layers })
 }
 
@@ -256,6 +259,14 @@ mod tests {
         assert_eq!(listener("address = \"localhost:0\"").advertised, None);
         let both = listener("address = 1\nadvertised = \"PLAINTEXT://broker.example:2\"");
         assert_eq!(both.advertised.as_deref(), Some("broker.example:2"));
+    }
+
+    #[test]
+    fn listeners_may_have_distinct_names() {
+        let mut given = given("[[listeners]]\n[[listeners]]\nname = 'public'\n");
+        assert_eq!(given.load().unwrap().options.listener_names, [None, Some("public".to_owned())]);
+        given.set = vec!["listeners.0.name=public"];
+        given.refused(&["broker.toml:3:1", "another listener"]);
     }
 
     #[test]

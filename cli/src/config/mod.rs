@@ -12,6 +12,7 @@ mod io_policy;
 mod kafka;
 mod keys;
 mod layers;
+mod listener_names;
 mod load;
 mod maintenance;
 mod placeholders;

@@ -74,6 +74,7 @@ fn broker(text: &str, engine: &Settings) -> Settings {
     all.security.first_user = Some(FirstUser { name: "admin".into(), password_file: file() });
     let mut defaults = BTreeMap::new();
     leaves("", &serde_json::to_value(all).expect("it is a tree"), &mut defaults);
+    defaults.insert("listeners.0.name".to_owned(), Value::Null);
     let mut tree = serde_json::to_value(BrokerConfig::default()).expect("it is a tree");
     tree["consumer_groups"] = serde_json::to_value(ConsumerGroupsConfig::default()).expect("it is a tree");
     leaves("consumer_groups", &tree["consumer_groups"], &mut defaults);

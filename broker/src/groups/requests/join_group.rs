@@ -71,7 +71,7 @@ impl Groups {
     ) -> Result<Begun, ResponseError> {
         self.allowed_and_named(access, Operation::Read, &request.group_id)?;
         let group = request.group_id.clone();
-        let joining = joining(&self.shared.config, session, version, request)?;
+        let joining = joining(&self.shared.config(), session, version, request)?;
         let (caller, wait) = oneshot::channel();
         let is_new = joining.member_id.is_empty();
         let join = |kept: &mut Kept, now_ms| {

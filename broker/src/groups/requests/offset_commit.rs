@@ -76,8 +76,8 @@ impl Groups {
         version: i16,
         request: &OffsetCommitRequest,
     ) -> Result<Begun, ResponseError> {
-        let metadata_max = self.shared.config.offset_metadata_bytes_max as usize;
-        let retention_ms_max = self.shared.config.offsets_retention_ms.max(RETENTION_MS_MAX);
+        let metadata_max = self.shared.config().offset_metadata_bytes_max as usize;
+        let retention_ms_max = self.shared.config().offsets_retention_ms.max(RETENTION_MS_MAX);
         let retention_ms = u64::try_from(request.retention_time_ms).ok().map(|ms| ms.min(retention_ms_max));
         let generation = request.generation_id_or_member_epoch;
         let begin = |kept: &mut Kept, now_ms: u64| {

@@ -69,7 +69,7 @@ impl Groups {
             respond(topic, |partition| {
                 check(partition.partition_index)?;
                 let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
-                if metadata.encode_utf16().count() > self.shared.config.offset_metadata_bytes_max as usize {
+                if metadata.encode_utf16().count() > self.shared.config().offset_metadata_bytes_max as usize {
                     return Err(ResponseError::OffsetMetadataTooLarge);
                 }
                 let place = (topic.name.as_str().into(), partition.partition_index);

@@ -1,0 +1,21 @@
+//! Checks a node against its cluster's *terms* before it registers, and keeps those terms current.
+//!
+//! | File | Job |
+//! |---|---|
+//! | `settings` | Which settings must agree, and whether a node that differs follows or is refused. |
+//! | `review` | Decides the cluster's values from its members' declarations, and judges one node. |
+//! | `store` | Verifies that the node's object store is the cluster's. |
+//! | `task` | Commits those decisions, and admits the node. |
+//!
+//! Below feature level 3 a cluster has no terms, and each node uses its own settings.
+
+mod review;
+mod settings;
+mod store;
+mod task;
+#[cfg(test)]
+mod tests;
+
+pub(super) use review::Applicant;
+pub(super) use store::{StoreCheck, open_store};
+pub(super) use task::AdmissionTask;
