@@ -14,7 +14,7 @@ use super::phases::Run;
 use super::plan::Plan;
 use crate::client::retry;
 use crate::world::network::{self, CLIENTS, STORE};
-use crate::world::{Defect, Disk, Kind, Sim, State, pass, store, until};
+use crate::world::{Defect, Disk, Kind, Setup, Sim, State, pass, store, until};
 
 /// Ten seconds to move the roles, and two for a client's timeout and backoff.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(12);
@@ -45,6 +45,10 @@ pub(super) enum Fault {
     HungDisk,
     /// One node has a lasting [`Defect`].
     HalfDead,
+    /// One node runs for a while with other settings, on its own, an old or an empty disk.
+    OtherSettings,
+    /// The same with an empty store, a copy of the store, or none.
+    OtherStore,
     /// A copy of a running node boots beside it.
     CloneMachine,
 }
@@ -56,7 +60,7 @@ impl Fault {
     pub(super) const ALL: &[Fault] = &[
         Kill, PowerCut, KillAll, Stop, Pause, Isolate, CutLink, LoseResponses, FlakyNetwork, StoreOutage,
         FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk, SlowDisk, HungDisk, HalfDead,
-        CloneMachine, Drill,
+        OtherSettings, OtherStore, CloneMachine, Drill,
     ];
 
     pub(super) fn applies_to(self, plan: &Plan) -> bool {
@@ -65,7 +69,8 @@ impl Fault {
             StoreOutage | FlakyStore => plan.has_store,
             DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
             KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
-            HalfDead | CloneMachine | Drill => plan.kind == Kind::Cluster,
+            HalfDead | CloneMachine | Drill | OtherSettings => plan.kind == Kind::Cluster,
+            OtherStore => plan.kind == Kind::Cluster && plan.has_store,
             SlowDisk | HungDisk => plan.kind != Kind::Stateless,
             // Only replicas repair each other.
             CorruptDisk => {
@@ -78,6 +83,7 @@ impl Fault {
 
     fn is_exclusive(self) -> bool {
         matches!(self, RestoreDisk | WipeDisk | CorruptDisk | HalfDead | CloneMachine | Drill)
+            || matches!(self, OtherSettings | OtherStore)
     }
 }
 
@@ -163,6 +169,8 @@ impl Injector<'_> {
             SlowDisk => during(|| sim.disk(node).delay_writes(50), || sim.disk(node).repair()).await,
             HungDisk => self.hang_disk(node).await,
             HalfDead => self.half_dead(node).await,
+            OtherSettings => self.misconfigure(node, other_settings).await,
+            OtherStore => self.misconfigure(node, other_store).await,
             CloneMachine => self.boot_clone(node).await,
         }
         if fault.is_exclusive() {
@@ -256,7 +264,8 @@ impl Injector<'_> {
 
     fn take_snapshots(&self) {
         let mut snapshots = self.snapshots.borrow_mut();
-        for node in self.sim.nodes().filter(|_| self.run.plan.faults.contains(&RestoreDisk)) {
+        let restores = |fault: &Fault| matches!(fault, RestoreDisk | OtherSettings | OtherStore);
+        for node in self.sim.nodes().filter(|_| self.run.plan.faults.iter().any(restores)) {
             if !snapshots.contains_key(&node) || chance(30) {
                 snapshots.insert(node, self.sim.disk(node).snapshot());
             }
@@ -268,6 +277,23 @@ impl Injector<'_> {
         let stops_all = chance(30);
         self.sim.nodes().filter(|it| stops_all || *it == node).for_each(|it| self.sim.kill(it));
         self.take_down(|| self.sim.restore(node, &self.snapshots.borrow()[&node])).await;
+    }
+
+    async fn misconfigure(&self, node: i32, mistake: fn(&mut Setup)) {
+        let sim = self.sim;
+        sim.kill(node);
+        match fastrand::u32(..3) {
+            0 => self.wipe(node),
+            1 => sim.restore(node, &self.snapshots.borrow()[&node]),
+            _ => {}
+        }
+        sim.launch_with(node, mistake);
+        pass(fastrand::u64(3000..6000)).await;
+        // A node that has joined gets its leaderships back within this time.
+        if sim.state(node) == State::Serving {
+            pass(14_000).await;
+        }
+        sim.kill(node);
     }
 
     fn wipe(&self, node: i32) {
@@ -293,6 +319,22 @@ impl Injector<'_> {
             self.wipe(node);
         }
     }
+}
+
+fn other_settings(setup: &mut Setup) {
+    let defaults = [("retention.ms", "1"), ("cleanup.policy", "compact"), ("max.message.bytes", "1")];
+    let (key, value) = fastrand::choice(defaults).unwrap();
+    setup.topic_defaults.set(key, value).unwrap();
+    (setup.broker.groups.offsets_retention_ms, setup.broker.groups.members_max) = (1, 1);
+    if chance(40) {
+        setup.broker.security.super_users.clear();
+    }
+}
+
+fn other_store(setup: &mut Setup) {
+    store::copy_to("copy:");
+    setup.broker.store.url =
+        fastrand::choice([Some("copy:"), Some("empty:"), None]).flatten().map(Into::into);
 }
 
 async fn during(begin: impl FnOnce(), end: impl FnOnce()) {

@@ -35,6 +35,16 @@ const BUGS: &[Bug] = &[
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
     },
     Bug {
+        name: "AnyStoreAdmitted",
+        seed: 0,
+        plant: || broker::plant(Some(broker::Planted::AnyStoreAdmitted)),
+        can_show: |plan| {
+            plan.faults.len() == 4
+                && plan.count(Fault::OtherStore) > 1
+                && !plan.has_topic(|topic| !topic.commits_to_store())
+        },
+    },
+    Bug {
         name: "TailNotReplayed",
         seed: 5,
         plant: || broker::plant(Some(broker::Planted::TailNotReplayed)),
@@ -131,11 +141,12 @@ fn seeds_with(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
 }
 
 /// The checker must find each, not one of the product's assertions. In a full run, the seed must also pass
-/// without the bug.
+/// without the bug. `THALWEG_BUG_ONLY` names one bug to search for.
 #[test]
 fn planted_bugs_are_found() {
     let is_brief = number_from_env("THALWEG_PLANTED_FINDS") == Some(1);
-    for Bug { name, can_show, seed, .. } in BUGS {
+    let is_wanted = |bug: &&Bug| std::env::var("THALWEG_BUG_ONLY").ok().is_none_or(|name| name == bug.name);
+    for Bug { name, can_show, seed, .. } in BUGS.iter().filter(is_wanted) {
         let seeds = std::iter::once(*seed).chain(seeds_with(can_show).filter(|other| other != seed));
         let found = seeds.take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
             let failure = run_seed(seed, Some(("THALWEG_BUG", name))).err()?;

@@ -126,6 +126,7 @@ fn a_node_that_lags_lets_no_revoked_permission_delete_or_abort() {
     simulate(Setup::cluster(3), async |sim| {
         create_own_acls(&sim, 1, ALLOW, [(GROUP, ALL), (CLUSTER, ALL)]).await;
         sim.setup.borrow_mut().broker.security.super_users = vec!["User:admin".into()];
+        sim.setup.borrow_mut().cluster.changing = vec!["security.super_users".into()];
         for node in sim.nodes() {
             sim.restart(node).await;
             sim.healthy().await;

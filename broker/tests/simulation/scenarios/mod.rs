@@ -1,6 +1,7 @@
 //! Scripted scenarios, one file for each area.
 
 mod aborts;
+mod admission;
 mod backups;
 mod busy_bucket;
 mod clones;
@@ -19,6 +20,7 @@ mod life_cycle;
 mod metadata;
 mod mirroring;
 mod mode_changes;
+mod other_stores;
 mod producers;
 mod racks;
 mod rebuilt_quorum;

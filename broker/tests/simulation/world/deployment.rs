@@ -129,10 +129,10 @@ impl Sim {
         self.machine(node).state.borrow().clone()
     }
 
-    fn spawn(&self, node: i32, main: impl Future + 'static) {
+    fn spawn(&self, node: i32, store_url: Option<String>, main: impl Future + 'static) {
         assert!(self.program(node).is_none(), "node {node} is running");
         let (machine, address, disk) = (self.machine(node), self.address(node), self.disk(node));
-        let url = self.setup.borrow().broker.store.url.clone().unwrap_or_default();
+        let url = store_url.unwrap_or_default();
         let stores = SimulatedStores::new(Arc::new(store::Link(address, url)), Arc::new(disk.manifest));
         let process = Process::new(
             disk.files,
@@ -150,18 +150,28 @@ impl Sim {
     ) -> T {
         let (setup, result) = (self.setup_of(node), Rc::new(Cell::new(None)));
         let output = result.clone();
-        self.spawn(node, async move { output.set(Some(command(setup).await)) });
+        self.spawn(
+            node,
+            setup.broker.store.url.clone(),
+            async move { output.set(Some(command(setup).await)) },
+        );
         until("the command has ended", async || self.program(node).is_none()).await;
         result.take().expect("the command was not killed")
     }
 
     /// Starts a broker, and does not wait for it.
     pub(crate) fn launch(&self, node: i32) {
+        self.launch_with(node, |_| ());
+    }
+
+    /// As [`launch`](Self::launch), with other settings for this start only.
+    pub(crate) fn launch_with(&self, node: i32, change: impl FnOnce(&mut Setup)) {
         tracing::info!("start {}", self.name(node));
-        let (machine, setup, sigterm) = (self.machine(node), self.setup_of(node), Rc::new(Notify::new()));
+        let (machine, setup, sigterm) =
+            (self.machine(node), self.setup_of(node).with(change), Rc::new(Notify::new()));
         machine.state.replace(State::Starting);
         machine.sigterm.replace(sigterm.clone());
-        self.spawn(node, async move {
+        self.spawn(node, setup.broker.store.url.clone(), async move {
             let result = machine.serve(setup, &sigterm).await;
             tracing::info!("exited with {result:?}");
             machine.state.replace(result.map_or_else(State::Failed, |()| State::Down));

@@ -1,5 +1,6 @@
 //! Everything around the brokers: time, machines, the network and the object store.
 
+mod admission;
 mod backups;
 mod deployment;
 mod disk;
@@ -11,6 +12,7 @@ mod scheduler;
 mod setup;
 pub(crate) mod store;
 
+pub(crate) use admission::begin_store;
 pub(crate) use backups::Backup;
 pub(crate) use deployment::{Sim, State};
 pub(crate) use disk::Disk;

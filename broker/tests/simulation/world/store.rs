@@ -1,6 +1,7 @@
-//! The one bucket of a run. A request that was sent takes effect even if its sender has died.
+//! The buckets of a run. A request that was sent takes effect even if its sender has died.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Range;
 
@@ -16,13 +17,14 @@ use super::network::{STORE, is_connected};
 use super::pass;
 use super::scheduler::schedule;
 
-pub(super) const URL: &str = "memory:";
+pub(crate) const URL: &str = "memory:";
 /// In each direction.
 const LATENCY_MS: Range<u64> = 2..20;
 
 thread_local! {
-    static BUCKET: Memory = Memory::default();
-    static OTHERS: RefCell<std::collections::BTreeMap<String, Memory>> = RefCell::default();
+    /// By URL.
+    static BUCKETS: RefCell<BTreeMap<String, Memory>> = RefCell::default();
+    static CREATES_ELSEWHERE: Cell<usize> = Cell::default();
     static FAULT_PERCENT: Cell<u32> = Cell::default();
     static DELAYS_MS: RefCell<Vec<(Operation, &'static str, u64)>> = RefCell::default();
     static REQUESTS: RefCell<Vec<Operation>> = RefCell::default();
@@ -35,21 +37,47 @@ thread_local! {
 
 /// The bucket itself, without delays or faults.
 pub(crate) fn bucket() -> Memory {
-    BUCKET.with(Memory::clone)
+    bucket_at(URL)
+}
+
+/// An unknown URL has an empty bucket.
+fn bucket_at(url: &str) -> Memory {
+    BUCKETS.with_borrow_mut(|all| all.entry(url.to_owned()).or_default().clone())
+}
+
+/// Gives the bucket a further URL.
+pub(crate) fn alias(url: &str) {
+    let bucket = bucket();
+    BUCKETS.with_borrow_mut(|all| all.insert(url.to_owned(), bucket));
+}
+
+/// Puts an empty bucket at a URL.
+pub(crate) fn lose(url: &str) {
+    BUCKETS.with_borrow_mut(|all| all.remove(url));
+}
+
+/// Puts a copy of the bucket at a URL.
+pub(crate) fn copy_to(url: &str) {
+    lose(url);
+    for name in objects("") {
+        at_once(bucket_at(url).create(&name, at_once(bucket().get(&name))));
+    }
+}
+
+/// How many creates were sent to other URLs than the usual one.
+pub(crate) fn creates_elsewhere() -> usize {
+    CREATES_ELSEWHERE.get()
 }
 
 /// The URL of a new bucket.
 pub(crate) fn empty_bucket() -> String {
-    let url = format!("{URL}{}", fastrand::u64(..));
-    OTHERS.with_borrow_mut(|all| all.insert(url.clone(), Memory::default()));
-    url
+    format!("{URL}{}", fastrand::u64(..))
 }
 
 /// The URL of a new bucket that has the objects of the first as they are now.
 pub(crate) fn copy_of_bucket() -> String {
     let url = empty_bucket();
-    let copy = OTHERS.with_borrow(|all| all[&url].clone());
-    objects("").iter().for_each(|name| _ = at_once(copy.create(name, at_once(bucket().get(name)))));
+    copy_to(&url);
     url
 }
 
@@ -156,7 +184,7 @@ pub(crate) fn set_fault_percent(percent: u32) {
     FAULT_PERCENT.set(percent);
 }
 
-/// The bucket, as one machine reaches it.
+/// The bucket at a URL, as one machine reaches it.
 pub(super) struct Link(pub IpAddr, pub String);
 
 impl Link {
@@ -169,7 +197,7 @@ impl Link {
             return Ok(());
         }
         let failure = fastrand::choice([Failure::Other, Failure::Throttled, Failure::Unreachable]).unwrap();
-        let (store, name, reason) = (URL.to_owned(), name.to_owned(), "a simulated fault".to_owned());
+        let (store, name, reason) = (self.1.clone(), name.to_owned(), "a simulated fault".to_owned());
         Err(StoreError { store, operation, name, failure, reason })
     }
 
@@ -185,7 +213,7 @@ impl Link {
                 + added_delay_ms(operation, name);
             REQUESTS.with_borrow_mut(|all| all.push(operation));
             let ((respond, mut response), owned) = (oneshot::channel(), name.to_owned());
-            let bucket = OTHERS.with_borrow(|all| all.get(&self.1).cloned()).unwrap_or_else(bucket);
+            let bucket = bucket_at(&self.1);
             schedule(system::now().plus_us(delay_ms * 1000), move || {
                 let _ = respond.send(request(bucket, owned).now_or_never().expect("it does not wait"));
             });
@@ -213,6 +241,7 @@ impl ObjectStore for Link {
     }
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
+        CREATES_ELSEWHERE.set(CREATES_ELSEWHERE.get() + usize::from(self.1 != URL));
         self.send(Operation::Create, name, async move |bucket, name| {
             if IGNORES_CONDITIONS.get() {
                 bucket.delete(&name).await?;
