@@ -24,8 +24,15 @@ pub(super) const STORE: &str = "store.url";
 /// Only their security protocols.
 pub(super) const LISTENERS: &str = "listeners";
 /// A node uses the cluster's value of these. The others are fixed at its start, so it is refused instead.
-pub(super) const FOLLOWED: [&str; 6] =
-    [TOPIC_DEFAULTS, "topics", "groups", "consumer_groups", "transactions", "cluster.replication_factor"];
+pub(super) const FOLLOWED: [&str; 7] = [
+    TOPIC_DEFAULTS,
+    "topics",
+    "groups",
+    "consumer_groups",
+    "transactions",
+    "cluster.name",
+    "cluster.replication_factor",
+];
 /// A lower value of these deletes, refuses or endangers records. A negative one is unlimited.
 const LIMITS: [&str; 7] = [
     "retention.ms",
@@ -61,6 +68,7 @@ pub(super) fn of_node(options: &BrokerOptions, cluster: &ClusterConfig) -> Value
         ("groups", groups),
         ("consumer_groups", json!(options.consumer_groups)),
         ("transactions", transactions),
+        ("cluster.name", json!(cluster.name)),
         ("cluster.replication_factor", json!(cluster.replication_factor)),
         ("cluster.failure_timeout_ms", json!(cluster.failure_timeout_ms)),
         ("cluster.lag_max_ms", json!(cluster.lag_max_ms)),
