@@ -53,6 +53,33 @@ pub(crate) async fn a_fetch_brings_whole_batches_wherever_they_lie(mut host: imp
     }
 }
 
+pub(crate) async fn a_strict_fetch_reports_the_limit_that_it_needs(mut host: impl Host) {
+    host.open().await;
+    let p = host.create("p").await;
+    fill(&mut host, std::slice::from_ref(&p), 0, 100).await;
+    host.until("sealed", |stats| stats.segments > 2).await;
+    for reopened in [false, true] {
+        if reopened {
+            host.reopen().await;
+        }
+        let p = host.partition("p");
+        for from in [0, 310, 990].map(Offset) {
+            let mut bytes_max = 0;
+            // The batch may move to a segment between two attempts.
+            let fetched = loop {
+                match host.drive(p.fetch_within(from, FetchOptions { bytes_max, ..NOW })).await {
+                    Err(FetchError::TooLarge { bytes, .. }) if bytes > bytes_max => bytes_max = bytes,
+                    fetched => break fetched.unwrap(),
+                }
+            };
+            let bytes: usize = fetched.batches.iter().map(|batch| batch.bytes().len()).sum();
+            assert_eq!(fetched.batches[0].base_offset(), from);
+            assert!(bytes <= bytes_max as usize && bytes_max <= 128 << 10, "{bytes} of {bytes_max} B");
+            assert!((bytes..bytes_max as usize + 8192).contains(&fetched.memory_bytes()));
+        }
+    }
+}
+
 pub(crate) async fn a_fetch_at_the_end_waits_if_it_is_told_to(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;

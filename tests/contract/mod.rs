@@ -56,6 +56,7 @@ macro_rules! contract {
                 reading::the_tail_is_lent_without_a_copy
                 reading::an_offset_not_given_out_yet_is_refused
                 fetching::a_fetch_brings_whole_batches_wherever_they_lie
+                fetching::a_strict_fetch_reports_the_limit_that_it_needs
                 fetching::a_fetch_at_the_end_waits_if_it_is_told_to
                 fetching::a_fetch_outside_the_log_says_where_it_is
                 fetching::a_body_is_kept_without_its_view

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::api::fetching::{FetchOptions, Fetching};
+use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
@@ -32,7 +32,7 @@ impl Partition {
 
     /// As [`Replica::fetch`](crate::Replica::fetch), whether or not the partition is a replica.
     pub fn fetch_uncommitted(&self, from: Offset, options: FetchOptions) -> Fetching {
-        Fetching::new(self.id, self.link.clone(), from, options, true)
+        Fetching::new(self.id, self.link.clone(), from, options, FetchKind::PastWatermark)
     }
 
     /// As [`trim`](Self::trim), once the derived state has a snapshot that covers the records.

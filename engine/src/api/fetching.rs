@@ -48,6 +48,25 @@ pub struct Fetched {
     pub end: Offset,
 }
 
+impl Fetched {
+    /// The memory that its batches keep allocated. A buffer from disk also holds what lies between them.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        let by_buffer = self.batches.chunk_by(|a, b| std::ptr::eq(a.allocation(), b.allocation()));
+        by_buffer.map(|batches| batches[0].allocation().len()).sum()
+    }
+}
+
+/// The options that the choice of a method implies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FetchKind {
+    Plain,
+    /// It sees records above a replica's high watermark.
+    PastWatermark,
+    /// `bytes_max` also limits the first batch.
+    Strict,
+}
+
 /// A fetch in flight: a future that needs no runtime, and can be waited for. Resolves once; dropping it
 /// cancels the request.
 #[must_use = "await or wait for the fetch to get its batches"]
@@ -55,7 +74,7 @@ pub struct Fetching {
     partition: PartitionId,
     link: ShardLink,
     options: FetchOptions,
-    past_watermark: bool,
+    kind: FetchKind,
     /// Records before it are not shown.
     start: Offset,
     /// Where the request under way begins: behind `start` once compaction has left nothing there.
@@ -69,10 +88,10 @@ impl Fetching {
         link: ShardLink,
         start: Offset,
         options: FetchOptions,
-        past_watermark: bool,
+        kind: FetchKind,
     ) -> Fetching {
-        let ticket = send(partition, &link, ReadFrom::Offset(start), options, past_watermark, false);
-        Fetching { partition, link, options, past_watermark, start, from: start, ticket }
+        let ticket = send(partition, &link, ReadFrom::Offset(start), options, kind, false);
+        Fetching { partition, link, options, kind, start, from: start, ticket }
     }
 
     /// Blocks until the fetch completes.
@@ -103,14 +122,8 @@ impl Fetching {
 
     fn ask(&mut self, from: Offset, check: bool) {
         self.from = from;
-        self.ticket = send(
-            self.partition,
-            &self.link,
-            ReadFrom::Offset(from),
-            self.options,
-            self.past_watermark,
-            check,
-        );
+        self.ticket =
+            send(self.partition, &self.link, ReadFrom::Offset(from), self.options, self.kind, check);
     }
 }
 
@@ -119,7 +132,7 @@ pub(super) fn send(
     link: &ShardLink,
     from: ReadFrom,
     options: FetchOptions,
-    past_watermark: bool,
+    kind: FetchKind,
     check: bool,
 ) -> Ticket<Result<Found, FetchError>> {
     let FetchOptions { bytes_max, wait, level, for_history } = options;
@@ -129,7 +142,8 @@ pub(super) fn send(
         from,
         bytes_max,
         level,
-        past_watermark,
+        past_watermark: kind == FetchKind::PastWatermark,
+        is_strict: kind == FetchKind::Strict,
         wait,
         check,
         past_history: false,

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::api::fetching::{FetchOptions, send};
+use crate::api::fetching::{FetchKind, FetchOptions, send};
 use crate::api::partition::Partition;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
@@ -124,7 +124,9 @@ impl Partition {
 
     /// From the durable end to the end of the appends that were made before.
     async fn latest(&self) -> Result<std::ops::Range<Offset>, FetchError> {
-        let found = send(self.id, &self.link, ReadFrom::Latest, FetchOptions::default(), false, true).await?;
+        let found =
+            send(self.id, &self.link, ReadFrom::Latest, FetchOptions::default(), FetchKind::Plain, true)
+                .await?;
         Ok(found.next..found.end)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use smallvec::smallvec;
 
-use crate::api::fetching::{FetchOptions, Fetching};
+use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::reader::Reader;
 use crate::api::ticket::Ticket;
 use crate::append::admit::check_batch_shape;
@@ -204,7 +204,16 @@ impl Partition {
     /// # Errors
     /// The future's: see [`FetchError`](crate::FetchError).
     pub fn fetch(&self, from: Offset, options: FetchOptions) -> Fetching {
-        Fetching::new(self.id, self.link.clone(), from, options, false)
+        Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Plain)
+    }
+
+    /// As [`fetch`](Self::fetch), but `bytes_max` also limits the first batch, so that a server can reserve
+    /// memory before it reads. With a limit of 0 it only reports the size, which it takes from an index.
+    ///
+    /// # Errors
+    /// Also [`FetchError::TooLarge`](crate::FetchError::TooLarge), with the limit that a retry needs.
+    pub fn fetch_within(&self, from: Offset, options: FetchOptions) -> Fetching {
+        Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Strict)
     }
 
     /// Advances the log start offset, which permanently removes the records below it.

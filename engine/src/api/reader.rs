@@ -171,6 +171,7 @@ impl Reader {
             partition: self.partition,
             from,
             bytes_max,
+            is_strict: false,
             level: self.level,
             past_watermark: false,
             wait: !self.to_end,

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::api::fetching::{FetchOptions, Fetching};
+use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::api::write::{ReplicaWrite, send_write};
@@ -79,7 +79,7 @@ impl Replica {
     /// As [`Partition::fetch`], but also above the high watermark. A fetch that is in flight during a
     /// truncation may return the records from before it or from after it.
     pub fn fetch(&self, from: Offset, options: FetchOptions) -> Fetching {
-        Fetching::new(self.partition.id, self.partition.link.clone(), from, options, true)
+        Fetching::new(self.partition.id, self.partition.link.clone(), from, options, FetchKind::PastWatermark)
     }
 
     /// Its offsets and epochs; none if it was deleted or the log is closed.

@@ -128,6 +128,7 @@ impl<B: Backend> Committer<B> {
             partition,
             from: ReadFrom::Offset(offset),
             bytes_max: 1,
+            is_strict: false,
             level: ReadLevel::Flushed,
             past_watermark: true,
             wait: false,

@@ -9,9 +9,10 @@ use crate::mailbox::ahead::Promise;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::remote::RemoteFrom;
 use crate::mailbox::slot::Slot;
-use crate::record::BatchView;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
+use crate::record::{BATCH_HEADER_BYTES, BatchView};
 use crate::scheduler::Class;
+use crate::segment::ENTRY_BYTES_MIN;
 
 /// Where to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +119,18 @@ pub enum FetchError {
     /// The shard has stopped, or the engine is closed.
     #[error(transparent)]
     Ended(#[from] AppendError),
+    /// [`Partition::fetch_within`](crate::Partition::fetch_within) has read no batch, because the first needs
+    /// more than `bytes_max`.
+    #[error("partition {partition}: reading the next batch takes {bytes} B, more than the fetch allows")]
+    #[non_exhaustive]
+    TooLarge {
+        /// The partition.
+        partition: PartitionId,
+        /// The `bytes_max` that it needs. In a segment this includes the batches that share its index entry.
+        bytes: u32,
+        /// The largest of those batches has a body of at least this size.
+        body_bytes_min: u32,
+    },
 }
 
 /// Bytes read from disk for somebody who checks them himself.
@@ -163,6 +176,8 @@ pub(crate) struct FetchRequest {
     pub partition: PartitionId,
     pub from: ReadFrom,
     pub bytes_max: u32,
+    /// Whether `bytes_max` also limits the first batch.
+    pub is_strict: bool,
     pub level: ReadLevel,
     /// Whether it sees records above a replica's high watermark.
     pub past_watermark: bool,
@@ -183,6 +198,17 @@ pub(crate) struct FetchRequest {
 impl FetchRequest {
     pub(crate) fn refuse(self, error: &AppendError) {
         self.slot.fill(Err(FetchError::Ended(error.clone())));
+    }
+
+    /// Refuses a strict fetch whose first read, of so many bytes and batches, would exceed its limit.
+    pub(crate) fn check_size(&self, bytes: u32, batches: usize) -> Result<(), FetchError> {
+        const PADDING_BYTES_MAX: u32 = 7;
+        if !self.is_strict || bytes <= self.bytes_max {
+            return Ok(());
+        }
+        let neighbours = if batches > 1 { ENTRY_BYTES_MIN } else { 0 };
+        let body_bytes_min = bytes.saturating_sub(neighbours + BATCH_HEADER_BYTES as u32 + PADDING_BYTES_MAX);
+        Err(FetchError::TooLarge { partition: self.partition, bytes, body_bytes_min })
     }
 
     /// Where it begins, if that is between `start`, the first offset there is, and `log_start`, the first on

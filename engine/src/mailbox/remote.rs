@@ -10,6 +10,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
 use crate::mailbox::{Mailbox, Request};
 use crate::record::BatchView;
+use crate::segment::IndexEntry;
 
 /// Serves the records that partitions no longer have on disk.
 pub trait RemoteLog: Send + Sync + 'static {
@@ -55,6 +56,15 @@ impl RemoteFetch {
     #[must_use]
     pub fn bytes_max(&self) -> u32 {
         self.request.bytes_max
+    }
+
+    /// Checks the index entry at which the fetch begins, before its batches are read. A log that omits this
+    /// does not keep the limit of [`Partition::fetch_within`](crate::Partition::fetch_within).
+    ///
+    /// # Errors
+    /// [`FetchError::TooLarge`], for [`fail_with`](Self::fail_with).
+    pub fn check_size(&self, first: &IndexEntry) -> Result<(), FetchError> {
+        self.request.check_size(first.bytes, first.batches as usize)
     }
 
     /// Whether commits were active on the log's device when the fetch arrived. If so, work for the fetch
@@ -110,6 +120,11 @@ impl RemoteFetch {
     pub fn fail(self, reason: impl ToString) {
         let (partition, offset, reason) = (self.partition(), self.offset(), reason.to_string());
         self.request.slot.fill(Err(FetchError::History { partition, offset, reason }));
+    }
+
+    /// Fails the fetch with this error.
+    pub fn fail_with(self, error: FetchError) {
+        self.request.slot.fill(Err(error));
     }
 
     /// Tells the reader that the stored records are corrupt, so that it does not retry.

@@ -5,7 +5,7 @@ use thalweg_io::{BLOCK, Backend, Reactor};
 
 use crate::files::reread;
 use crate::ids::{FileNumber, Offset};
-use crate::mailbox::fetch::{FetchRequest, Unchecked};
+use crate::mailbox::fetch::{FetchError, FetchRequest, Unchecked};
 use crate::manifest::SegmentKind;
 use crate::planted::{Planted, planted};
 use crate::read::extents::{Extent, Place, extents};
@@ -25,6 +25,14 @@ pub(crate) struct Read {
     pub next: Offset,
     /// The file of the first piece. A fetch that the shard checks reads from no other.
     pub file: FileNumber,
+    /// Why a strict fetch has read nothing.
+    pub too_large: Option<FetchError>,
+}
+
+impl Read {
+    fn empty(next: Offset, file: FileNumber) -> Read {
+        Read { pieces: Vec::new(), next, file, too_large: None }
+    }
 }
 
 type Failure = (FileNumber, Flaw);
@@ -59,7 +67,7 @@ pub(super) async fn read_wal<B: Backend>(
     };
     let _lease = core.leases.take(id);
     let reader = SegmentReader::new(&core.scheduler, request.class(), id, len);
-    let nothing = Read { pieces: Vec::new(), next: bounds.from, file };
+    let nothing = Read::empty(bounds.from, file);
     read_places(core, request, entries.iter().map(place), &[(file, reader)], bounds, nothing).await
 }
 
@@ -91,12 +99,10 @@ pub(super) async fn read_runs<B: Backend>(
         until_failure(join_all(runs.iter().map(open)).await)?.into_iter().unzip();
     let places = opened.iter().flat_map(|(run, index, _)| places_of(run, index, target));
     let next = opened.last().map_or(bounds.from, |(run, ..)| run.end_offset);
-    let nothing = Read { pieces: Vec::new(), next, file: runs[0].file };
+    let nothing = Read::empty(next, runs[0].file);
     match read_places(core, request, places, &files, bounds, nothing).await {
         // The first run had nothing left to read. The next fetch starts in the one that failed.
-        Err((file, _)) if file != runs[0].file => {
-            Ok(Read { pieces: Vec::new(), next: runs[0].end_offset, file: runs[0].file })
-        }
+        Err((file, _)) if file != runs[0].file => Ok(Read::empty(runs[0].end_offset, runs[0].file)),
         read => read,
     }
 }
@@ -149,6 +155,11 @@ async fn read_places<B: Backend>(
 ) -> Result<Read, Failure> {
     let extent_max = core.scheduler.request_bytes(request.class()) as u64;
     let extents = extents(places, extent_max, request.bytes_max.into());
+    if let Some(first) = extents.first().map(|extent| &extent.places[0])
+        && let Err(error) = request.check_size(first.len, first.expected.batches)
+    {
+        return Ok(Read { too_large: Some(error), ..read });
+    }
     if let Some(last) = extents.last().and_then(|extent| extent.places.last()) {
         request.promise(last.next.min(bounds.end));
     }

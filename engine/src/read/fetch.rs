@@ -9,7 +9,7 @@ use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
 use crate::paging::{load_page, read_page};
 use crate::planted::{Planted, planted};
-use crate::read::disk::{check_pieces, read_runs, read_wal};
+use crate::read::disk::{Read, check_pieces, read_runs, read_wal};
 use crate::read::extents::EXTENTS_MAX;
 use crate::read::locate::{Located, Target, locate, visible_end};
 use crate::read::remote::{fetch_remote, may_be_remote};
@@ -116,7 +116,8 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
             // Without a copy, the fetch waits until the group is laid out, whether it wants to wait or not.
             let found = lend_open(state, request, from);
             found.map_or(Lookup::Wait, |it| {
-                Lookup::Done(Ok(Found { log_start: partition.log_start, end, ..it }))
+                let fits = request.check_size(it.batches[0].header().len, 1);
+                Lookup::Done(fits.map(|()| Found { log_start: partition.log_start, end, ..it }))
             })
         }
         Located::End | Located::Run { .. } if request.wait => Lookup::Wait,
@@ -126,6 +127,9 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
         }
         Located::Tail { index } => {
             let first = partition.tail[index];
+            if let Err(error) = request.check_size(first.len, 1) {
+                return Lookup::Done(Err(error));
+            }
             // The cache still has what compaction has left out, and may evict it in the middle of an
             // upload: that would have a value, and not its tombstone.
             let as_stored = request.for_history && partition.is_compacted() && partition.is_sealed(&first);
@@ -212,6 +216,7 @@ async fn read_plan<B: Backend>(
             },
         };
         let checked = match read {
+            Ok(Read { too_large: Some(error), .. }) => return Err(error),
             Ok(read) if !request.check => {
                 return Ok(build_response(&core.state, request, Vec::new(), read.pieces, read.next, &bounds));
             }

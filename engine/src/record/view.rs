@@ -88,6 +88,15 @@ impl BatchView {
         Bytes::from_owner(Body(self.bytes.slice(BATCH_HEADER_BYTES..len)))
     }
 
+    /// The memory that it keeps allocated: its whole buffer, or its own part of the tail cache.
+    pub(crate) fn allocation(&self) -> &[u8] {
+        match &self.bytes {
+            View::Cache(_) => &self.bytes,
+            View::Buffer { buf, .. } => buf,
+            View::Copy { bytes, .. } => bytes,
+        }
+    }
+
     /// Whether the body is the caller's own bytes.
     pub(crate) fn is_opaque(&self) -> bool {
         self.header.kind == BatchKind::Opaque

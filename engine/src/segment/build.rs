@@ -14,8 +14,9 @@ use crate::segment::encode::Steps;
 use crate::segment::footer::{Footer, IndexEntry, Run, Trailer};
 use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
 
-/// An index entry covers about so many bytes: one read finds a batch.
-const ENTRY_BYTES_MIN: u32 = 64 << 10;
+/// An index entry covers about so many bytes: one read finds a batch. A larger batch gets its own entry, so
+/// that the index tells its size, and a fetch of the batch before it does not read it.
+pub(crate) const ENTRY_BYTES_MIN: u32 = 64 << 10;
 
 /// Bytes of a footer that are checked at a time.
 const FOOTER_STEP_BYTES: usize = 128 << 10;
@@ -70,6 +71,7 @@ impl IndexBuilder {
         if let Some(entry) = self.footer.entries.last_mut()
             && self.open
             && entry.bytes < ENTRY_BYTES_MIN
+            && stride <= ENTRY_BYTES_MIN
             && entry.position + u64::from(entry.bytes) == position
         {
             entry.end_offset = header.end_offset();

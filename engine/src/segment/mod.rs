@@ -10,7 +10,7 @@ mod read;
 
 pub use build::SegmentIdentity;
 pub use build::{Built, SegmentWriter};
-pub(crate) use build::{IndexBuilder, check_segment, promote};
+pub(crate) use build::{ENTRY_BYTES_MIN, IndexBuilder, check_segment, promote};
 pub use encode::encode_footer;
 pub use footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
 pub use image::{SegmentImage, read_entry};

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg_io::{AlignedBuf, ChunkView, ChunkWriter, Region, View};
+use thalweg_io::{ChunkView, ChunkWriter, Region, View};
 
 use crate::ids::WalPosition;
 use crate::planted::{Planted, planted};
@@ -172,7 +172,7 @@ impl TailCache {
             if held.as_ref().is_none_or(|held| !held.shares_chunk_with(&view)) && self.is_in_chunk(&view) {
                 // `view` itself counts where the chunk was held by the cache alone until now.
                 if self.pinned() > self.pinned_max && !planted(Planted::ViewsUnbounded) {
-                    return Some(View::of(AlignedBuf::padded(&view), len));
+                    return Some(View::copy_of(&view));
                 }
                 held = Some(view.clone());
             }

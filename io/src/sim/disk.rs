@@ -271,6 +271,12 @@ impl SimDisk {
         self.state.borrow().counts[kind as usize]
     }
 
+    /// Bytes read so far.
+    #[must_use]
+    pub fn bytes_read(&self) -> u64 {
+        self.state.borrow().bytes_read
+    }
+
     /// A hash over everything that has happened, in order. The same seed and the same calls give
     /// the same hash.
     #[must_use]

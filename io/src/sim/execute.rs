@@ -195,6 +195,7 @@ impl State {
         let (file, from) = self.redirected(asked, position, effect.as_ref());
         self.file(file).read(from, &mut buf[..len]);
         self.mix_in_flight(file, from, &mut buf[..len]);
+        self.bytes_read += len as u64;
         match effect {
             Some(Effect::FlipBit) if len > 0 => flip_bit(&mut buf[..len], self.fault_random.draw()),
             Some(Effect::Short) if len > 0 => len = self.fault_random.below(len as u64) as usize,

@@ -54,6 +54,7 @@ pub(super) struct State {
     /// Syncs that failed and lost something.
     pub(super) syncs_lost: u64,
     pub(super) counts: [u64; KINDS],
+    pub(super) bytes_read: u64,
     pub(super) trace: Trace,
     pub(super) entropy: SimRandom,
     pub(super) fault_random: SimRandom,
@@ -85,6 +86,7 @@ impl State {
             faults_fired: 0,
             syncs_lost: 0,
             counts: [0; KINDS],
+            bytes_read: 0,
             trace: Trace::default(),
             entropy: SimRandom::new(seed, "entropy"),
             fault_random: SimRandom::new(seed, "fault"),

@@ -29,6 +29,12 @@ pub trait SegmentBackend: Send + Sync + 'static {
         partition.fetch(from, options)
     }
 
+    /// As [`fetch`](Self::fetch), with the strict limit of [`Partition::fetch_within`].
+    /// Override both or neither.
+    fn fetch_within(&self, partition: &Partition, from: Offset, options: FetchOptions) -> Fetching {
+        partition.fetch_within(from, options)
+    }
+
     /// Reads committed records in order, from an offset or a time.
     fn read(&self, partition: &Partition, from: ReadFrom) -> Reader {
         partition.read(from)

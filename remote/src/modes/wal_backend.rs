@@ -7,8 +7,8 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use thalweg::{
-    AppendOptions, AppendResult, Batch, FetchOptions, LeaderEpoch, Offset, Partition, Replica, ReplicaError,
-    Ticket, WriteResult,
+    AppendOptions, AppendResult, Batch, FetchError, FetchOptions, LeaderEpoch, Offset, Partition, Replica,
+    ReplicaError, Ticket, WriteResult,
 };
 use tokio::sync::Mutex;
 
@@ -177,8 +177,11 @@ fn is_enough(guarantee: WriteGuarantee, until: Durability) -> bool {
 /// Resolves when the high watermark has reached `end`.
 async fn is_readable(partition: Partition, end: Offset) -> Result<(), WalError> {
     let Some(last) = end.0.checked_sub(1) else { return Ok(()) };
-    let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
-    Ok(partition.fetch(Offset(last), options).await.map(drop)?)
+    let options = FetchOptions { bytes_max: 0, wait: true, ..FetchOptions::default() };
+    match partition.fetch_within(Offset(last), options).await {
+        Ok(_) | Err(FetchError::TooLarge { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
 }
 
 /// The disk's WAL.

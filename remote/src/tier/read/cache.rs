@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
-use thalweg::FileNumber;
 use thalweg::segment::{ENTRY_BYTES, IndexEntry};
+use thalweg::{FetchError, FileNumber};
 
 use super::limit::ReadLimit;
 use super::ranges;
@@ -26,6 +26,8 @@ pub(super) enum ReadError {
     Store(#[from] StoreError),
     #[error("the fetch was cancelled")]
     Cancelled,
+    #[error(transparent)]
+    TooLarge(FetchError),
 }
 
 /// The entries of a run, in the pieces that are read as one.

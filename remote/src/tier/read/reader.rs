@@ -140,7 +140,7 @@ impl Reader {
         }
         let Some((mut fetch, found)) = self.locate(fetch).await else { return };
         let mut read = self.read(&found, &fetch).await;
-        if read.is_err() {
+        if matches!(read, Err(ReadError::Store(_) | ReadError::Cancelled)) {
             // The object may have been merged into another, or trimmed, and deleted meanwhile.
             let Some((again, now)) = self.locate(fetch).await else { return };
             fetch = again;
@@ -151,7 +151,8 @@ impl Reader {
         match read {
             Ok((batches, next)) => fetch.answer(batches, next),
             Err(ReadError::Store(error)) => self.report(fetch, &error),
-            Err(error) => fetch.fail(error),
+            Err(ReadError::TooLarge(error)) => fetch.fail_with(error),
+            Err(error @ ReadError::Cancelled) => fetch.fail(error),
         }
     }
 
@@ -208,9 +209,12 @@ impl Reader {
         let position = if let RemoteFrom::Offset(offset) = fetch.from() { Some(offset) } else { None };
         let need = Need { is_wanted: &|| fetch.is_wanted(), is_limited: position.is_some() };
         let (part, index) = self.index_around(Located { placed, object }, from, need).await?;
-        let mut ahead = position.and_then(|offset| self.demand().take(id, offset));
         let has_start = |entries: &[IndexEntry]| entries.iter().any(|each| reaches(each, from));
         let at = index.partition_point(|entries| !has_start(entries));
+        if let Some(first) = index.get(at).and_then(|piece| piece.iter().find(|each| reaches(each, from))) {
+            fetch.check_size(first).map_err(ReadError::TooLarge)?;
+        }
+        let mut ahead = position.and_then(|offset| self.demand().take(id, offset));
         let Some(piece) = index.get(at) else {
             self.demand().remember(id, part.run.end_offset, ahead.unwrap_or_default());
             return Ok((Vec::new(), part.run.end_offset));
@@ -361,7 +365,7 @@ impl Reader {
             let (run, at) = ahead.requested.max((from, unread.start));
             if run == from && at < to {
                 ahead.requested = (from, to);
-                self.0.runtime.spawn(self.clone().read_pieces(id, from, at..to));
+                self.0.runtime.spawn(self.clone().read_pieces(id, from, at..to, 2 * ahead.window));
             }
             left -= to - unread.start;
             let Some(run) = self.0.runs.locate_cached(id, offsets.end).map(|it| it.placed.run) else {
@@ -389,13 +393,21 @@ impl Reader {
         }
     }
 
-    /// Brings the pieces into the cache that begin within these bytes of the run at `from`.
-    async fn read_pieces(self, id: PartitionId, from: Offset, bytes: Range<u64>) -> Option<()> {
+    /// Brings the pieces into the cache that begin within these bytes of the run at `from`. It leaves
+    /// a batch over `piece_max` to its fetch, which has reserved memory for it.
+    async fn read_pieces(
+        self,
+        id: PartitionId,
+        from: Offset,
+        bytes: Range<u64>,
+        piece_max: u64,
+    ) -> Option<()> {
         let found = self.0.runs.locate_cached(id, from)?;
         self.demand().note(id, found.placed.file);
         let (part, index) = self.index_around(found, RemoteFrom::Offset(from), READ_AHEAD).await.ok()?;
         let (object, start) = (found.object, index.first()?[0].position);
         let pieces = index.iter().filter(|piece| bytes.contains(&piece[0].position.saturating_sub(start)));
+        let pieces = pieces.filter(|piece| bytes_of(piece) <= piece_max);
         let mut requests = Vec::from_iter(pieces.map(|piece| self.requests_for(&object, &part.run, piece)));
         requests.retain(|ranges| !self.0.cache.has(part.file, ranges));
         join_all(Vec::from_iter(
