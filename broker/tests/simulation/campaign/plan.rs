@@ -55,6 +55,7 @@ impl Topic {
     pub(super) fn settings(self) -> Vec<(&'static str, &'static str)> {
         let all = [
             (true, "segment.ms", "2000"),
+            (true, "max.message.bytes", "3000000"),
             (self.is_compacted(), "cleanup.policy", "compact"),
             (self.is_compacted(), "delete.retention.ms", "2000"),
             (self.is_compacted(), "min.cleanable.dirty.ratio", "0.01"),
@@ -107,6 +108,8 @@ pub(super) struct Plan {
     pub changes_retention: bool,
     /// Whether the cluster starts from seed nodes. A node then has a new address after a power cut.
     pub has_seeds: bool,
+    /// Whether producers also write long batches and large values, with little memory for fetches.
+    pub has_volume: bool,
 }
 
 impl Plan {
@@ -149,11 +152,13 @@ impl Plan {
             changes_modes: has_store && kind != Kind::Stateless && random.u32(..5) < 2,
             changes_retention: seed % 3 == 1,
             has_seeds: false,
+            has_volume: false,
         };
         let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));
         plan.faults = (0..random.usize(4..9)).map(|_| **random.choice(&possible).unwrap()).collect();
         plan.recovers_after = (has_store && random.u32(..3) == 0).then(|| random.usize(..plan.faults.len()));
         plan.has_seeds = kind == Kind::Cluster && random.u32(..3) == 0;
+        plan.has_volume = random.u32(..4) == 0;
         plan
     }
 
@@ -168,6 +173,10 @@ impl Plan {
             it.seeds = if self.has_seeds { 3 } else { 0 };
             it.cluster.lag_max_ms = 3000;
             (it.groups.session_timeout_ms, it.groups.heartbeat_interval_ms) = (6000, 1000);
+            if self.has_volume {
+                (it.broker.engine.limits.batch_bytes_max, it.broker.limits.answers_bytes_max) =
+                    (3 << 20, 1 << 20);
+            }
             let tier = &mut it.broker.tier;
             (tier.upload_age_max_ms, tier.check_interval_ms, tier.merge_fan_in) = (self.upload_ms, 5000, 4);
             tier.linger_ms = 20_000;

@@ -88,7 +88,12 @@ impl Fetched {
 }
 
 fn notation(record: &Record) -> String {
-    let field = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
+    let field = |bytes: &Bytes| {
+        let end = bytes.iter().take(64).position(|byte| *byte == b'\t').unwrap_or(bytes.len());
+        let text = String::from_utf8_lossy(&bytes[..end]).into_owned();
+        assert!(bytes[end..] == *super::producer::padding(&text).as_bytes(), "{text} has the wrong padding");
+        text
+    };
     let key = record.key.as_ref().map(|key| field(key) + "=");
     key.into_iter().chain(record.value.as_ref().map(field)).collect()
 }

@@ -1,6 +1,7 @@
 //! Plain, idempotent and transactional producers.
 //!
-//! A record is written as text: `value`, `key=value`, or `key=` for a tombstone.
+//! A record is written as text: `value`, `key=value`, or `key=` for a tombstone. A value that ends in
+//! `~N` is sent with N bytes of padding, which consumers check and remove.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,10 @@ use kafka_protocol::messages::{
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
 
 use super::{Client, Result, To, check, retry, text};
+
+pub(super) fn padding(value: &str) -> String {
+    "\t".repeat(value.rsplit_once('~').and_then(|(_, bytes)| bytes.parse().ok()).unwrap_or(0))
+}
 
 /// A Produce request for one partition, with `acks=all`. Sending it again is a retry.
 #[derive(Clone)]
@@ -144,7 +149,7 @@ impl Producer {
             sequence: first_sequence + index,
             timestamp: thalweg_io::wall_ms(),
             key: field(key),
-            value: field(value),
+            value: field(&(value.to_owned() + &padding(value))),
             headers: Default::default(),
         }
     }

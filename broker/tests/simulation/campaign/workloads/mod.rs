@@ -21,6 +21,11 @@ pub(super) fn start(run: &Rc<Run>) {
         let isolation = if chance(60) { Isolation::Committed } else { Isolation::Uncommitted };
         run.spawn(async move |run| consumers::tail(run, partition, isolation).await);
     }
+    if run.plan.has_volume {
+        for _ in 0..2 {
+            run.spawn(async |run| producers::bulk(run, run.plan.any_partition()).await);
+        }
+    }
     run.spawn(async |run| consumers::tail_all(run).await);
     for name in ["first", "second"] {
         run.spawn(async move |run| transactions::run(run, name).await);

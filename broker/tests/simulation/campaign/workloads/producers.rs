@@ -110,3 +110,28 @@ pub(super) async fn retry_late(run: &Run, partition: Partition) {
         }
     }
 }
+
+/// Writes a few megabytes: long batches, and values that exceed an index entry, a commit group, a consumer's
+/// limit or a WAL file.
+pub(super) async fn bulk(run: &Run, partition: Partition) {
+    let (mut sender, (topic, index)) = (Sender::new(run, partition).await, partition.key());
+    let largest = if chance(50) { 1_100_000 } else { 2_200_000 };
+    let mut batches = [(40, 100), (20, 3000), (4, 10_000), (1, 70_000), (1, 300_000), (1, largest)];
+    fastrand::shuffle(&mut batches);
+    for (count, bytes) in batches {
+        if !run.goes_on(0..8000).await {
+            return;
+        }
+        let record = |_| {
+            let mut record = sender.source.record(run.history().unique());
+            if !record.ends_with('=') {
+                record += &format!("~{bytes}");
+            }
+            run.history().log(partition).sending(&record, sender.source.number, None);
+            record
+        };
+        let records = Vec::from_iter((0..count).map(record));
+        let batch = sender.producer.batch(topic, index, &records);
+        sender.deliver([(batch, records)].into()).await;
+    }
+}
