@@ -183,15 +183,15 @@ pub struct LimitsConfig {
     /// Largest answer to a fetch, bytes, whatever the client asks for. A first batch that is larger goes
     /// whole.
     pub fetch_bytes_max: u32,
-    /// Bytes of answers that are on their way to clients, all connections together. Three quarters are for
-    /// fetched records: when they are used up each fetch brings one batch. The rest is for all other answers
-    /// of more than 64 KiB: they wait for it, and a larger one than that goes alone.
+    /// Bytes of unsent responses, of all connections together. Three quarters are for fetched records, and
+    /// the rest for other responses over 64 KiB. Batches over 2 MiB may take the whole limit again. See
+    /// `docs/memory.md`.
     #[serde(alias = "responses_bytes_max")]
     pub answers_bytes_max: u64,
     /// A connection without a request for so long is closed, ms. Ten minutes, as in Kafka: clients expect it.
     pub idle_ms: u64,
-    /// Time a client has to send a request that it began, and to say who it is, ms. It has as much to take an
-    /// answer that others may have to wait for, for each 16 MiB of it.
+    /// Timeout for finishing a request and for authenticating, ms. A connection is also closed if its
+    /// response holds reserved memory and the client reads nothing for so long.
     #[serde(alias = "client_timeout_ms")]
     pub slow_ms: u64,
 }

@@ -20,6 +20,7 @@ use crate::settings::{Settings, SettingsError};
 use crate::tiering::History;
 use crate::topology::{Aliases, Topology};
 use crate::transactions::Transactions;
+use crate::transport::fetch_memory::FetchPools;
 use crate::transport::outgoing::Outgoing;
 
 /// What every connection shares.
@@ -44,10 +45,7 @@ pub struct Broker {
     pub metrics: Arc<Metrics>,
     /// Leave to keep requests in memory, one permit a byte.
     pub(crate) request_memory: Arc<Semaphore>,
-    /// Memory for records on their way to clients.
-    pub(crate) outgoing: Outgoing,
-    /// Memory for large fetched batches. It is separate, so that waiting for it slows no other fetch.
-    pub(crate) large_batches: Outgoing,
+    pub(crate) fetch_pools: FetchPools,
     /// Memory for all other answers. These wait for it, and must not wait for consumers that take their time.
     pub(crate) answers: Outgoing,
     /// Permits to validate a batch on a blocking thread, which may take `RECORDS_BYTES_MAX` of memory.
@@ -86,6 +84,12 @@ impl Broker {
     /// [`TopicError`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), TopicError> {
         self.topics.delete(name).await
+    }
+
+    /// The memory that is reserved for fetched records, which are being read or sent.
+    #[must_use]
+    pub fn fetch_memory_bytes(&self) -> u64 {
+        self.fetch_pools.reserved_bytes() as u64
     }
 
     /// Whether it was started without a disk.

@@ -95,7 +95,7 @@ pub(super) async fn answer(State(site): State<Site>) -> Result<Response, Unavail
     let (broker, survey) = site.look().await?;
     let mut families = families::of(&broker.metrics, &survey);
     families.extend(super::quotas::families(&broker.quotas));
-    families.extend(families::fetch_sessions(broker.fetch_sessions.usage()));
+    families.extend(families::fetches(broker.fetch_sessions.usage(), broker.fetch_memory_bytes()));
     Ok(match text(families) {
         Ok(text) => ([(CONTENT_TYPE, FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),

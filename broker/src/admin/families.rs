@@ -344,8 +344,9 @@ fn topics(topics: &[TopicFigures]) -> Vec<Family> {
     ]
 }
 
-pub(super) fn fetch_sessions((sessions, partitions): (usize, usize)) -> [Family; 2] {
+pub(super) fn fetches((sessions, partitions): (usize, usize), memory_bytes: u64) -> [Family; 3] {
     [
+        gauge("fetch_memory", "Memory reserved for fetched records.", Some(Unit::Bytes), one(memory_bytes)),
         gauge("fetch_sessions", "Fetch sessions in the cache.", None, one(sessions as u64)),
         gauge("fetch_session_partitions", "Partitions in all fetch sessions.", None, one(partitions as u64)),
     ]

@@ -21,6 +21,7 @@ use crate::services::Broker;
 use crate::tiering::History;
 use crate::topology::{Aliases, Topology};
 use crate::transactions::{Services, Transactions};
+use crate::transport::fetch_memory::FetchPools;
 use crate::transport::outgoing::Outgoing;
 
 pub(super) struct Parts {
@@ -67,8 +68,7 @@ impl Parts {
             aliases: Aliases::new(connection_limit(&config, &log, &*topology) as usize),
             monitor: topology.node().map(|node| node.monitor().clone()).unwrap_or_default(),
             request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
-            outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),
-            large_batches: Outgoing::new(config.limits.answers_bytes_max.max(1)),
+            fetch_pools: FetchPools::new(config.limits.answers_bytes_max),
             // However little it is, one response goes at a time.
             answers: Outgoing::new(answers_bytes.max(1)),
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),

@@ -29,7 +29,7 @@ pub(crate) use follower::Follower;
 pub use handle::TopicPartition;
 pub(crate) use leader::{Contents, Leader};
 pub(crate) use offsets::OffsetQuery;
-pub(crate) use read::{FetchOffsets, Isolation, ReadReplica};
+pub(crate) use read::{FetchOffsets, Isolation, ReadOutcome, ReadReplica};
 pub(crate) use replicated::Replicated;
 pub(crate) use state::{LoadError, ProducerStates};
 use tier_link::TierLink;

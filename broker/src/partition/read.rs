@@ -1,8 +1,6 @@
 //! Fetch: what a consumer may read, and the batches there.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -73,6 +71,16 @@ impl Leader {
     }
 }
 
+/// The result of a read with a strict limit.
+pub(crate) enum ReadOutcome {
+    Batches(Fetched),
+    /// Nothing was read: see [`FetchError::TooLarge`].
+    TooLarge {
+        bytes: usize,
+        body_bytes_min: usize,
+    },
+}
+
 /// The replica that a consumer reads from.
 pub(crate) enum ReadReplica {
     Leader(Arc<Leader>),
@@ -121,24 +129,6 @@ impl ReadReplica {
         end > offset.0 as i64
     }
 
-    fn read_batch_bytes(&self) -> Option<&AtomicU64> {
-        match self {
-            ReadReplica::Leader(leader) => Some(&leader.state.as_ref()?.read_batch_bytes),
-            ReadReplica::Follower(follower) => Some(&follower.state.read_batch_bytes),
-        }
-    }
-
-    /// What a read will probably return however little it asks for: a batch like the one before.
-    pub(crate) fn expected_bytes(&self) -> u64 {
-        self.read_batch_bytes().map_or(0, |bytes| bytes.load(Relaxed))
-    }
-
-    pub(crate) fn note_read(&self, fetched: &Fetched) {
-        if let Some((bytes, first)) = self.read_batch_bytes().zip(fetched.batches.first()) {
-            bytes.store(first.bytes().len() as u64, Relaxed);
-        }
-    }
-
     /// Whether a read from `offset` may take long, so that others should not wait for it.
     pub(crate) fn is_cold(&self, offset: Offset) -> bool {
         match self {
@@ -184,10 +174,13 @@ impl ReadReplica {
                 tokio::select! { () = appended => Ok(()), advanced = leader.committed(end.0 + 1) => advanced }
             }
             ReadReplica::Follower(follower) => {
-                let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
-                let reading = self.log().fetch(end, options);
+                let options = FetchOptions { bytes_max: 0, wait: true, ..FetchOptions::default() };
+                let reading = self.log().fetch_within(end, options);
                 tokio::select! {
-                    read = reading => read.map(drop).map_err(|it| self.read_failed(&it)),
+                    read = reading => match read {
+                        Ok(_) | Err(FetchError::TooLarge { .. }) => Ok(()),
+                        Err(error) => Err(self.read_failed(&error)),
+                    },
                     () = follower.node.isolated() => Err(ResponseError::NotLeaderOrFollower),
                 }
             }
@@ -211,7 +204,7 @@ impl ReadReplica {
         from: Offset,
         options: FetchOptions,
         isolation: Isolation,
-    ) -> Result<Fetched, ResponseError> {
+    ) -> Result<ReadOutcome, ResponseError> {
         if options.wait && isolation == Isolation::ReadCommitted {
             Box::pin(self.stable(from)).await?;
         }
@@ -220,10 +213,16 @@ impl ReadReplica {
             leader.committed(from.0 + 1).await?;
         }
         let fetching = match self.leader() {
-            Some(leader) => leader.storage.segments.fetch(self.log(), from, options),
-            None => self.log().fetch(from, options),
+            Some(leader) => leader.storage.segments.fetch_within(self.log(), from, options),
+            None => self.log().fetch_within(from, options),
         };
-        let mut fetched = fetching.await.map_err(|it| self.read_failed(&it))?;
+        let mut fetched = match fetching.await {
+            Err(FetchError::TooLarge { bytes, body_bytes_min, .. }) => {
+                let (bytes, body_bytes_min) = (bytes as usize, body_bytes_min as usize);
+                return self.offsets().map(|_| ReadOutcome::TooLarge { bytes, body_bytes_min });
+            }
+            fetched => fetched.map_err(|it| self.read_failed(&it))?,
+        };
         // Taken after the read. Without an open transaction it is the high watermark, which covers it.
         let stable = Offset(self.offsets()?.last_stable as u64);
         if isolation == Isolation::ReadCommitted {
@@ -235,7 +234,7 @@ impl ReadReplica {
         {
             wal.count_read(!self.is_cold(from));
         }
-        Ok(fetched)
+        Ok(ReadOutcome::Batches(fetched))
     }
 
     /// What clients get for a stored batch, if anything, and its leader epoch.

@@ -265,8 +265,8 @@ async fn fetch_within_quota(
         request.max_bytes = request.max_bytes.min(allowance.bytes_max());
         paused_until = allowance.pause_first();
     }
-    let (mut answer, extras, held) = match paused_until {
-        Some(_) => (fetch::throttled(&call, &request, bytes), Default::default(), fetch::Memory::default()),
+    let (mut answer, extras, fetch_memory) = match paused_until {
+        Some(_) => (fetch::throttled(&call, &request, bytes), Default::default(), Vec::new()),
         None => fetch::answer(&call, request, bytes).await,
     };
     if let Some(allowance) = allowance {
@@ -276,13 +276,7 @@ async fn fetch_within_quota(
     }
     timed.end_with(answer.errors());
     match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras) {
-        Ok(mut pieces) => {
-            held.batches.until_sent(&mut pieces);
-            if let Some(large) = held.large {
-                large.until_sent(&mut pieces);
-            }
-            Answer { pieces, paused_until, ..Answer::default() }
-        }
+        Ok(pieces) => Answer { pieces, paused_until, fetch_memory, ..Answer::default() },
         Err(error) => room::broken(&error),
     }
 }

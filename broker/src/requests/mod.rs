@@ -34,7 +34,7 @@ mod transactions;
 mod update_features;
 
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -51,12 +51,14 @@ use crate::services::Broker;
 use crate::session::{Identity, Session};
 use crate::topology::Endpoint;
 use crate::transport::alarm::SharedAlarm;
+use crate::transport::fetch_memory::SavedClaim;
 
 /// Who asks whom: the same for one request after the other.
 pub(crate) struct Caller {
     pub broker: Arc<Broker>,
     pub session: Session,
     pub access: Access,
+    fetch_claim: Mutex<Option<SavedClaim>>,
     alarm: SharedAlarm,
     meter: Meter,
     refused_batches: RefusedBatches,
@@ -87,6 +89,7 @@ impl Caller {
             broker,
             session,
             access,
+            fetch_claim: Mutex::default(),
             alarm: SharedAlarm::new(),
             refused_batches: RefusedBatches::default(),
             warned_of_tiering: OnceLock::new(),

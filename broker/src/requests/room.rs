@@ -1,6 +1,6 @@
-//! Answers wait until there is room for them. A question of a few bytes can have an answer of many megabytes,
-//! and its client may take its time to read it. What waits is the question: an answer that finds no room is
-//! thrown away, and made anew.
+//! Reserves memory for responses other than those to Fetch. A request of a few bytes can have a response of
+//! many megabytes, which its client may read slowly. If there is no memory, the broker drops the response,
+//! keeps the request, and builds the response again once memory is free.
 
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, JoinGroupResponse, RequestKind, ResponseKind, SyncGroupRequest};
@@ -12,35 +12,35 @@ use crate::requests::{Call, dispatch};
 use crate::transport::outgoing::Held;
 use crate::transport::queue::Answer;
 
-/// How an answer is had a second time.
-enum Again {
-    /// The request does no more if it is answered twice. It is kept as it came: decoded it is much larger.
-    Ask(Bytes),
-    /// A member of this group has joined, and is told so once more.
+/// How to build a response a second time.
+enum Rebuild {
+    /// Repeat an idempotent request. Its frame is much smaller than its decoded form.
+    Repeat(Bytes),
+    /// Describe this group again to the member that has joined it.
     Join(String),
-    /// A member asks for its part once more.
+    /// Look up the member's assignment again.
     Sync(Box<SyncGroupRequest>),
 }
 
-impl Again {
-    /// None for a request that changes something each time. `frame` is all of it.
-    fn of(request: &RequestKind, frame: Bytes) -> Option<Again> {
+impl Rebuild {
+    /// None for a request that is not idempotent.
+    fn of(request: &RequestKind, frame: Bytes) -> Option<Rebuild> {
         Some(match request {
-            // The memory of these is free while they wait for other members: nothing of them may stay.
-            RequestKind::JoinGroup(request) => Again::Join(request.group_id.to_string()),
-            RequestKind::SyncGroup(request) => Again::Sync(Box::new(sync_again(request))),
-            // Topics that it names are made the first time.
-            RequestKind::Metadata(_) => Again::Ask(frame),
-            _ if only_looks(request) => Again::Ask(frame),
+            // These release their memory permit while they wait for other members, so the frame must go.
+            RequestKind::JoinGroup(request) => Rebuild::Join(request.group_id.to_string()),
+            RequestKind::SyncGroup(request) => Rebuild::Sync(Box::new(sync_again(request))),
+            // Only the first attempt creates topics.
+            RequestKind::Metadata(_) => Rebuild::Repeat(frame),
+            _ if only_looks(request) => Rebuild::Repeat(frame),
             _ => return None,
         })
     }
 }
 
-/// Whether a request changes nothing: nobody needs its answer if the client has gone.
+/// Whether a request changes nothing, so that it can be cancelled when its client disconnects.
 pub(super) fn only_looks(request: &RequestKind) -> bool {
     match request {
-        // Topics that it names may be made.
+        // It may create the topics that it names.
         RequestKind::Metadata(request) => request.topics.is_none(),
         RequestKind::CreateTopics(request) => request.validate_only,
         RequestKind::ListOffsets(_)
@@ -65,7 +65,7 @@ pub(super) fn only_looks(request: &RequestKind) -> bool {
     }
 }
 
-/// Answers a request when there is room for the answer. `frame` is all of it, as it came.
+/// Handles a request, whose encoded form is `frame`, and reserves the memory of its response.
 pub(super) async fn answer(
     call: &Call,
     key: ApiKey,
@@ -78,33 +78,33 @@ pub(super) async fn answer(
         let reason = "this node is cut off from its cluster, so the client must ask another";
         return Answer { close: Some(reason.to_owned()), ..Answer::default() };
     }
-    let again = Again::of(&request, frame);
+    let rebuild = Rebuild::of(&request, frame);
     let (answers, groups) = (&call.broker.answers, &call.broker.groups);
     let mut room = Held::default();
     let mut response = dispatch::answer(call, request).await;
-    while let Some(made) = response {
-        let Some(again) = &again else { return send(call, key, correlation_id, made, timed).await };
-        let frame = match protocol::encode(correlation_id, key, call.version, &made) {
+    while let Some(built) = response {
+        let Some(rebuild) = &rebuild else { return send(call, key, correlation_id, built, timed).await };
+        let frame = match protocol::encode(correlation_id, key, call.version, &built) {
             Ok(frame) => frame,
             Err(error) => return broken(&error),
         };
         let bytes = frame.len();
         if let Some(room) = answers.fit(room, bytes) {
-            timed.end(&made);
+            timed.end(&built);
             return Answer { pieces: vec![frame], room, ..Answer::default() };
         }
         drop(frame);
-        let told = told(made);
+        let joined = join_fields(built);
         room = answers.wait(bytes).await;
-        response = match again {
-            Again::Ask(question) => match protocol::decode(question.clone()) {
-                // In a box, for every request would have a place for it.
+        response = match rebuild {
+            Rebuild::Repeat(frame) => match protocol::decode(frame.clone()) {
+                // Boxed, or it would enlarge the future of every request.
                 Ok(request) => Box::pin(dispatch::answer(call, request.body)).await,
-                // It could be decoded before.
+                // Unreachable: the same frame was decoded before.
                 Err(_) => None,
             },
-            Again::Join(group) => Some(groups.join_again(call.version, group, told).into()),
-            Again::Sync(request) => {
+            Rebuild::Join(group) => Some(groups.join_again(call.version, group, joined).into()),
+            Rebuild::Sync(request) => {
                 Some(groups.sync_group(&call.access, SyncGroupRequest::clone(request)).await.into())
             }
         };
@@ -112,37 +112,37 @@ pub(super) async fn answer(
     Answer { close: Some(format!("{key:?} is not supported")), ..Answer::default() }
 }
 
-/// Of what a member hears when it joins, as much as it takes to tell it again; of any other response nothing.
-fn told(response: ResponseKind) -> JoinGroupResponse {
-    let told = JoinGroupResponse::default();
+/// The fields from which a JoinGroup response is rebuilt. They are empty for any other response.
+fn join_fields(response: ResponseKind) -> JoinGroupResponse {
+    let empty = JoinGroupResponse::default();
     match response {
         ResponseKind::JoinGroup(joined) => {
-            told.with_member_id(joined.member_id).with_skip_assignment(joined.skip_assignment)
+            empty.with_member_id(joined.member_id).with_skip_assignment(joined.skip_assignment)
         }
-        _ => told,
+        _ => empty,
     }
 }
 
-/// Sends a response that can't be made again.
+/// Sends a response that cannot be rebuilt.
 async fn send(call: &Call, key: ApiKey, correlation_id: i32, response: ResponseKind, timed: Timed) -> Answer {
     timed.end(&response);
     let frame = match protocol::encode(correlation_id, key, call.version, &response) {
         Ok(frame) => frame,
         Err(error) => return broken(&error),
     };
-    // It takes several times as much as the frame.
+    // It takes several times as much memory as the frame.
     drop(response);
     send_frame(call, frame).await
 }
 
-/// Sends an answer that can't be made again, when there is room for it. Until then it is kept, and so is the
-/// leave of its request, which bounds it.
+/// Waits for the memory of a response that cannot be rebuilt. Its request keeps its memory permit meanwhile,
+/// which bounds the responses that wait.
 pub(super) async fn send_frame(call: &Call, frame: Bytes) -> Answer {
     let room = call.broker.answers.wait(frame.len()).await;
     Answer { pieces: vec![frame], room, ..Answer::default() }
 }
 
-/// A response that can't be written is a mistake of ours: the client finds out by the end of the connection.
+/// A response that cannot be encoded is a bug in the broker, so the connection is closed.
 pub(super) fn broken(error: &protocol::EncodeError) -> Answer {
     tracing::error!(%error, "internal error: could not encode a response; closing the connection");
     Answer { close: Some(error.to_string()), ..Answer::default() }

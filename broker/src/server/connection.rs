@@ -1,10 +1,11 @@
 //! One connection: reads requests, begins them, writes answers.
 
+use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
 use crate::requests::{Client, Prepared};
@@ -192,9 +193,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// How long the client may take to read an answer. While others may wait for memory that it has, it is as
-    /// long as for a request of that size.
-    fn patience(&self, bytes: usize, room: &Held) -> Duration {
+    /// How long the client may take to read a whole response. It is short if the response holds memory that
+    /// other requests than fetches wait for.
+    fn write_timeout(&self, bytes: usize, room: &Held) -> Duration {
         let limits = &self.broker.config.limits;
         let (slow, idle) = (Duration::from_millis(limits.slow_ms), Duration::from_millis(limits.idle_ms));
         // The answer behind this one may have got its memory already.
@@ -213,22 +214,42 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Err(End::Stopping);
         }
         let bytes = answer.pieces.iter().map(Bytes::len).sum();
-        let patience = self.patience(bytes, &answer.room);
+        let timeout = self.write_timeout(bytes, &answer.room);
         self.broker.metrics.traffic.sent_bytes.add(bytes as u64);
-        let written = async {
-            match &answer.pieces[..] {
-                // `send` has a shorter way through the kernel than `writev`.
-                [all] => self.stream.write_all(all).await?,
-                _ => self.stream.write_all_buf(&mut Pieces::new(answer.pieces)).await?,
+        let holds_memory = answer.room.bytes() > 0 || !answer.fetch_memory.is_empty();
+        let slow = Duration::from_millis(self.broker.config.limits.slow_ms);
+        let stall = if holds_memory { slow } else { timeout };
+        let (mut pieces, mut progress_at) = (Pieces::new(answer.pieces), self.last);
+        loop {
+            let (deadline, exceeded) = (self.last + timeout, timeout).min((progress_at + stall, stall));
+            let is_done = tokio::select! {
+                biased;
+                written = write_some(&mut self.stream, &mut pieces) => written.map_err(FrameError::from)?,
+                () = self.alarm.ring(deadline) => return Err(End::Slow(exceeded)),
+            };
+            if is_done {
+                break;
             }
-            self.stream.flush().await
-        };
-        tokio::select! {
-            biased;
-            written = written => written.map_err(FrameError::from)?,
-            () = self.alarm.ring(self.last + patience) => return Err(End::Slow(patience)),
+            progress_at = Instant::now();
         }
         self.reader.go_on();
         answer.close.map_or(Ok(()), |reason| Err(End::Refused(reason)))
+    }
+}
+
+/// Writes as much as the socket takes at once. Returns whether everything is written and flushed.
+async fn write_some(stream: &mut (impl AsyncWrite + Unpin), pieces: &mut Pieces) -> io::Result<bool> {
+    let written = match pieces.remaining() {
+        0 => return Ok(true),
+        // `send` has a shorter path through the kernel than `writev`.
+        bytes if bytes == pieces.chunk().len() => {
+            stream.write(pieces.chunk()).await.inspect(|written| pieces.advance(*written))?
+        }
+        _ => stream.write_buf(pieces).await?,
+    };
+    match (written, pieces.remaining()) {
+        (0, _) => Err(io::ErrorKind::WriteZero.into()),
+        (_, 0) => stream.flush().await.map(|()| true),
+        _ => Ok(false),
     }
 }

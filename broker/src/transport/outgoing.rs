@@ -1,27 +1,23 @@
-//! Memory for answers on their way to clients. One that asks for much and takes nothing would otherwise hold
-//! as much as it likes, for as long as `limits.idle_ms`.
+//! A pool of memory for responses that are not sent yet. It bounds what clients that do not read can hold.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// An answer of so many bytes needs no leave: who asks for little is answered whatever others hold. With
-/// 20,000 connections that is 1.3 GB at worst.
+/// A response up to this size needs no reservation, so it never waits. With 20,000 connections that is 1.3 GB
+/// at worst.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// What all connections together may take.
+/// All connections share it, and so do its clones.
+#[derive(Clone)]
 pub(crate) struct Outgoing {
     memory: Arc<Semaphore>,
     bytes_max: usize,
 }
 
-/// A part of it, given back when dropped.
+/// A reservation, released when it is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Held(Option<OwnedSemaphorePermit>);
-
-/// Bytes, and the memory they hold.
-struct Sent(Bytes, #[allow(dead_code, reason = "given back with the bytes")] Held);
 
 impl Outgoing {
     pub(crate) fn new(bytes_max: u64) -> Outgoing {
@@ -29,8 +25,11 @@ impl Outgoing {
         Outgoing { memory: Arc::new(Semaphore::new(bytes_max)), bytes_max }
     }
 
-    /// Takes as many bytes as wanted, or what is left. Never waits: who gets little reads little, and comes
-    /// again.
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        self.bytes_max - self.memory.available_permits()
+    }
+
+    /// Reserves the wanted bytes, or as many as are free. It never waits.
     pub(crate) fn take(&self, wanted: usize) -> Held {
         loop {
             let bytes = permits(wanted.min(self.memory.available_permits()));
@@ -44,7 +43,7 @@ impl Outgoing {
         }
     }
 
-    /// The memory for a whole answer, if there is so much; what is `held` counts, and is given back if not.
+    /// Resizes `held` for a whole response. If the pool lacks the memory, `held` is released.
     pub(crate) fn fit(&self, mut held: Held, bytes: usize) -> Option<Held> {
         let needed = self.needed(bytes);
         if held.bytes() < needed {
@@ -55,8 +54,8 @@ impl Outgoing {
         Some(held)
     }
 
-    /// Waits in line for the memory of a whole answer. The caller has to hold none: two that have a part each
-    /// would wait for each other.
+    /// Waits for the memory of a whole response, in order of arrival. The caller must hold none: two callers
+    /// with a part each could deadlock.
     pub(crate) async fn wait(&self, bytes: usize) -> Held {
         match self.needed(bytes) {
             0 => Held::default(),
@@ -65,7 +64,7 @@ impl Outgoing {
         }
     }
 
-    /// One that is larger than all there is gets all of it, and goes alone.
+    /// A response that is larger than the pool reserves all of it.
     fn needed(&self, bytes: usize) -> usize {
         if bytes <= SMALL_BYTES { 0 } else { bytes.min(self.bytes_max) }
     }
@@ -81,7 +80,7 @@ impl Held {
         self.0.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
     }
 
-    /// Gives back what is beyond so many bytes.
+    /// Releases what exceeds `bytes`.
     pub(crate) fn shrink(&mut self, bytes: usize) {
         let spare = self.bytes().saturating_sub(bytes);
         drop(self.0.as_mut().and_then(|held| held.split(spare)));
@@ -94,19 +93,6 @@ impl Held {
             None => self.0 = Some(more),
         }
     }
-
-    /// Holds on until the last of these pieces is sent, or thrown away.
-    pub(crate) fn until_sent(self, pieces: &mut [Bytes]) {
-        if let Some(last) = pieces.iter_mut().rfind(|piece| !piece.is_empty()) {
-            *last = Bytes::from_owner(Sent(std::mem::take(last), self));
-        }
-    }
-}
-
-impl AsRef<[u8]> for Sent {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
-    }
 }
 
 #[cfg(test)]
@@ -116,17 +102,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_shared_and_comes_back_with_the_last_piece() {
+    fn reservations_share_the_pool_until_they_are_dropped() {
         let outgoing = Outgoing::new(100);
         let (mut first, second) = (outgoing.take(70), outgoing.take(70));
         assert_eq!((first.bytes(), second.bytes(), outgoing.take(1).bytes()), (70, 30, 0));
         first.shrink(10);
         first.add(second);
         assert_eq!((first.bytes(), outgoing.take(100).bytes()), (40, 60));
-        let mut pieces = vec![Bytes::from_static(b"a"), Bytes::from_static(b"b"), Bytes::new()];
-        first.until_sent(&mut pieces);
-        assert_eq!((&pieces[1][..], outgoing.take(100).bytes()), (&b"b"[..], 60));
-        drop(pieces.remove(1));
+        assert_eq!(outgoing.reserved_bytes(), 40);
+        drop(first);
         assert_eq!(outgoing.take(100).bytes(), 100);
     }
 

@@ -44,6 +44,8 @@ pub(crate) struct Answer {
     pub room: Held,
     /// A quota pauses the connection after it, until this time (KIP-219).
     pub paused_until: Option<Instant>,
+    /// The reservations for its fetched records, held until all of it is written.
+    pub fetch_memory: Vec<Held>,
 }
 
 /// A request being answered.
@@ -152,6 +154,7 @@ impl Queue {
                     None => together = Some(answer),
                     Some(together) => {
                         together.pieces.extend(answer.pieces);
+                        together.fetch_memory.extend(answer.fetch_memory);
                         together.close = answer.close;
                         together.paused_until = together.paused_until.max(answer.paused_until);
                         together.room.add(answer.room);

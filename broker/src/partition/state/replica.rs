@@ -104,8 +104,6 @@ pub(in crate::partition) struct ReplicaState {
     pub(in crate::partition) is_sealed: AtomicBool,
     /// Whether that has happened.
     pub(in crate::partition) is_retired: AtomicBool,
-    /// The size of the first batch of the latest read for a consumer.
-    pub(in crate::partition) read_batch_bytes: AtomicU64,
 }
 
 impl ReplicaState {
@@ -139,7 +137,6 @@ impl ReplicaState {
             is_deleted: AtomicBool::new(false),
             is_sealed: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
-            read_batch_bytes: AtomicU64::new(0),
         });
         drop(log.set_derived_state(state.clone()));
         state

@@ -10,13 +10,13 @@ use crate::catalog::{Topic, key_of};
 use crate::fetch_sessions::{FetchKey, Wanted};
 use crate::partition::{FetchOffsets, Follower, Isolation, ReadReplica};
 use crate::requests::Call;
-use crate::requests::fetch::place::Place;
+use crate::requests::fetch::partition::PartitionFetch;
 use crate::security::{Operation, Resource};
 
 /// The first version in which a consumer can read zstd (KIP-110).
 const ZSTD_SINCE: i16 = 10;
 
-/// It keeps the last topic, so it must not outlive a wait.
+/// It caches the last topic, so it must not outlive a wait.
 pub(super) struct Lookup<'a> {
     call: &'a Call,
     /// The consumer's `client.rack`, or empty.
@@ -57,20 +57,20 @@ impl<'a> Lookup<'a> {
     }
 
     /// After `NOT_LEADER_OR_FOLLOWER`, kafka-python stays with a follower until the redirect expires.
-    pub(super) fn redirect_to_leader(&self, place: &mut Place) {
-        if place.answer.error == ResponseError::NotLeaderOrFollower.code()
-            && let Some(leader) = self.known_leader(&place.key, place.leader_epoch)
+    pub(super) fn redirect_to_leader(&self, partition: &mut PartitionFetch) {
+        if partition.answer.error == ResponseError::NotLeaderOrFollower.code()
+            && let Some(leader) = self.known_leader(&partition.key, partition.leader_epoch)
         {
-            (place.answer.error, place.extra.preferred_replica) = (0, Some(leader));
-            place.answer.batches.clear();
+            (partition.answer.error, partition.extra.preferred_replica) = (0, Some(leader));
+            partition.answer.batches.clear();
         }
     }
 
-    pub(super) fn place(&mut self, wanted: Wanted, isolation: Isolation) -> Place {
+    pub(super) fn partition(&mut self, wanted: Wanted, isolation: Isolation) -> PartitionFetch {
         let replica = self.replica(&wanted);
         let leader = replica.as_ref().ok().and_then(ReadReplica::leader);
         let redirect = leader.and_then(|it| it.redirect(self.call.session.peer, self.rack, wanted.offset));
-        Place::new(wanted, replica, redirect, isolation)
+        PartitionFetch::new(wanted, replica, redirect, isolation)
     }
 
     /// None if a fetch would fail, or might be redirected.

@@ -9,6 +9,7 @@ mod corruption;
 mod diskless;
 mod epochs;
 mod evacuation;
+mod fetch_memory;
 mod fetch_sessions;
 mod follower_reads;
 mod full_disks;

@@ -119,6 +119,10 @@ impl Sim {
         broker.history.as_ref().expect("it has a disk and a store").manifest_status()
     }
 
+    pub(crate) fn fetch_memory_bytes(&self, node: i32) -> usize {
+        self.machine(node).broker.borrow().upgrade().expect("the node serves").fetch_memory_bytes() as usize
+    }
+
     /// Gives a node that is down a new address. Its name follows it.
     pub(crate) fn relocate(&self, node: i32) {
         assert!(self.program(node).is_none(), "node {node} is running");

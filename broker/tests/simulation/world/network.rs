@@ -47,6 +47,8 @@ struct Network {
     digest: u32,
     /// See [`set_bandwidth`].
     bytes_per_s: Option<u64>,
+    /// See [`set_window`].
+    window_bytes: Option<usize>,
     /// When each socket takes its next write.
     busy_until: BTreeMap<u64, Nanos>,
     bytes_sent: usize,
@@ -66,6 +68,8 @@ struct Inbox {
     arrived: VecDeque<Bytes>,
     is_closed: bool,
     reader: Option<Waiter>,
+    /// The peer, while it waits for room in the window.
+    writer: Option<Waiter>,
 }
 
 impl Network {
@@ -76,8 +80,8 @@ impl Network {
     }
 
     fn open(&mut self, route: (IpAddr, IpAddr)) -> Socket {
-        let (in_flight, arrived, is_closed, reader) = Default::default();
-        self.inboxes.insert(self.sockets, Inbox { route, in_flight, arrived, is_closed, reader });
+        let (in_flight, arrived, is_closed, reader, writer) = Default::default();
+        self.inboxes.insert(self.sockets, Inbox { route, in_flight, arrived, is_closed, reader, writer });
         self.sockets += 1;
         Socket(self.sockets - 1)
     }
@@ -98,6 +102,17 @@ impl Network {
             inbox.arrived.extend(bytes.filter(|_| !inbox.is_closed));
         }
         inbox.reader.take()
+    }
+
+    /// How many bytes may be sent now. If none, the next read wakes the writer.
+    fn free_window(&mut self, to: u64, context: &mut Context<'_>) -> usize {
+        let Some((window, inbox)) = self.window_bytes.zip(self.inboxes.get_mut(&to)) else {
+            return usize::MAX;
+        };
+        let unread = inbox.in_flight.iter().filter_map(|it| it.1.as_ref()).chain(&inbox.arrived);
+        let free = window.saturating_sub(unread.map(Bytes::len).sum());
+        inbox.writer = (free == 0).then(|| Waiter::new(context));
+        free
     }
 
     fn retransmit(&self) {
@@ -191,6 +206,11 @@ pub(crate) fn set_jitter_ms(ms: u64) {
 /// Limits each direction of each connection.
 pub(crate) fn set_bandwidth(bytes_per_s: u64) {
     NETWORK.with_borrow_mut(|it| it.bytes_per_s = Some(bytes_per_s));
+}
+
+/// Makes a write wait while its peer has so many bytes unread.
+pub(crate) fn set_window(bytes: usize) {
+    NETWORK.with_borrow_mut(|it| it.window_bytes = Some(bytes));
 }
 
 pub(crate) fn bytes_sent() -> usize {
@@ -291,6 +311,7 @@ impl AsyncRead for Socket {
                 buffer.put_slice(&bytes.split_to(bytes.len().min(buffer.remaining())));
                 inbox.arrived.pop_front_if(|bytes| bytes.is_empty());
             }
+            inbox.writer.take().into_iter().for_each(Waiter::wake);
             Poll::Ready(Ok(()))
         })
     }
@@ -307,6 +328,10 @@ impl AsyncWrite for Socket {
             let waiter = Waiter::new(context);
             schedule(at, move || waiter.wake());
             return Poll::Pending;
+        }
+        match NETWORK.with_borrow_mut(|it| it.free_window(self.0 ^ 1, context)) {
+            0 => return Poll::Pending,
+            free => bytes = &bytes[..bytes.len().min(free)],
         }
         Poll::Ready(NETWORK.with_borrow_mut(|it| {
             if let Some(rate) = it.bytes_per_s {
@@ -345,7 +370,7 @@ impl Drop for Socket {
     fn drop(&mut self) {
         NETWORK.with_borrow_mut(|it| {
             it.send(self.0 ^ 1, None);
-            it.inboxes.remove(&self.0)
+            it.inboxes.remove(&self.0).and_then(|inbox| inbox.writer).into_iter().for_each(Waiter::wake);
         });
     }
 }

@@ -1,0 +1,195 @@
+//! One partition of a fetch, and the batches that were read for it so far.
+
+use bytes::Bytes;
+use kafka_protocol::ResponseError;
+use thalweg::{FetchOptions, Fetched, Offset};
+
+use crate::batch::{filler, transaction_part};
+use crate::fetch_sessions::{FetchKey, Wanted};
+use crate::metrics::Load;
+use crate::partition::{FetchOffsets, Isolation, Leader, ReadOutcome, ReadReplica};
+use crate::protocol::{FetchExtra, FetchedPartition, StoredBatch};
+
+/// How much of the response's `max_bytes` is used.
+#[derive(Default)]
+pub(super) struct Budget {
+    pub bytes_max: usize,
+    pub taken: usize,
+    /// Set aside for batches of known size that are being read.
+    pub promised: usize,
+    /// A batch did not fit into the response.
+    pub is_full: bool,
+    /// A batch did not fit into the response or into its partition's limit: waiting would add nothing.
+    pub is_cut: bool,
+}
+
+impl Budget {
+    fn free(&self) -> usize {
+        self.bytes_max.saturating_sub(self.taken + self.promised)
+    }
+
+    /// The bytes for which further reads may begin.
+    pub(super) fn left(&self) -> usize {
+        if self.is_full { 0 } else { self.free() }
+    }
+}
+
+pub(super) struct PartitionFetch {
+    pub key: FetchKey,
+    /// The leader epoch in the consumer's metadata.
+    pub leader_epoch: i32,
+    pub answer: FetchedPartition,
+    pub extra: FetchExtra,
+    pub replica: Option<ReadReplica>,
+    /// What remains of its `partition_max_bytes`.
+    pub bytes_left: usize,
+    /// Whether its last read has left records unread, which may be on disk.
+    pub is_behind: bool,
+    /// Whether its next batch waits for memory.
+    pub is_blocked: bool,
+    pub load: Load,
+    next: Offset,
+    isolation: Isolation,
+    /// The last offset of a stable range without batches, which starts at the requested offset.
+    skipped: Option<i64>,
+}
+
+impl PartitionFetch {
+    pub(super) fn new(
+        wanted: Wanted,
+        found: Result<ReadReplica, ResponseError>,
+        preferred_replica: Option<i32>,
+        isolation: Isolation,
+    ) -> PartitionFetch {
+        let error = found.as_ref().err().map_or(0, ResponseError::code);
+        PartitionFetch {
+            answer: FetchedPartition { index: wanted.key.index, error, ..FetchedPartition::default() },
+            key: wanted.key,
+            leader_epoch: wanted.leader_epoch,
+            extra: FetchExtra { preferred_replica, ..FetchExtra::default() },
+            replica: found.ok(),
+            next: Offset(u64::try_from(wanted.offset).unwrap_or(0)),
+            bytes_left: usize::try_from(wanted.bytes_max).unwrap_or(0).max(1),
+            is_behind: false,
+            is_blocked: false,
+            load: Load::default(),
+            isolation,
+            skipped: None,
+        }
+    }
+
+    /// False after an error or a redirect, which the consumer should get without a wait.
+    pub(super) fn is_served(&self) -> bool {
+        self.answer.error == 0 && self.extra.preferred_replica.is_none()
+    }
+
+    /// The leader, if it does not know its open transactions yet.
+    pub(super) fn unloaded_leader(&self) -> Option<&Leader> {
+        self.replica.as_ref()?.leader().filter(|leader| !leader.is_loaded())
+    }
+
+    pub(super) fn has_transactions(&self) -> bool {
+        self.isolation == Isolation::ReadCommitted
+            && self.answer.batches.iter().any(|batch| transaction_part(&batch.bytes).is_some())
+    }
+
+    pub(super) fn takes_more(&self) -> bool {
+        self.is_served() && self.bytes_left > 0 && !self.is_blocked
+    }
+
+    pub(super) fn has_more(&self) -> bool {
+        self.takes_more() && self.replica.as_ref().is_some_and(|it| it.has_more(self.next, self.isolation))
+    }
+
+    pub(super) fn is_cold(&self) -> bool {
+        self.replica.as_ref().is_some_and(|replica| replica.is_cold(self.next))
+    }
+
+    fn served_by(&self) -> &ReadReplica {
+        self.replica.as_ref().expect("a partition without an error has a replica")
+    }
+
+    pub(super) async fn read(&self, bytes_max: usize, wait: bool) -> Result<ReadOutcome, ResponseError> {
+        let options = FetchOptions { bytes_max: bytes_max as u32, wait, ..FetchOptions::default() };
+        self.served_by().read(self.next, options, self.isolation).await
+    }
+
+    pub(super) fn fail(&mut self, error: ResponseError, budget: &mut Budget) {
+        // Clients discard the batches that come with an error. The next request reports the corruption.
+        if error == ResponseError::CorruptMessage && !self.answer.batches.is_empty() {
+            (self.bytes_left, budget.is_cut) = (0, true);
+        } else {
+            self.answer.error = error.code();
+        }
+    }
+
+    /// Whether its next batch is within both limits. If not, the partition takes no more.
+    pub(super) fn fits(&mut self, bytes: usize, budget: &mut Budget) -> bool {
+        let fits = bytes.max(1) <= budget.free().min(self.bytes_left);
+        if !fits {
+            budget.is_full |= bytes > budget.free();
+            (self.bytes_left, budget.is_cut) = (0, true);
+        }
+        fits
+    }
+
+    /// Adds the batches that fit to the response, and returns the memory that they keep. With `is_first` it
+    /// takes one batch whatever its size, so that the consumer advances (KIP-74).
+    pub(super) fn take(&mut self, fetched: &Fetched, budget: &mut Budget, is_first: bool) -> usize {
+        let (next, count_before) = (fetched.next, self.answer.batches.len());
+        // A replica stores a range that its leader has compacted away as an empty batch.
+        let is_gap = self.next < next && fetched.batches.iter().all(|batch| batch.body().is_empty());
+        if self.isolation == Isolation::ReadCommitted && count_before == 0 && is_gap {
+            self.skipped = Some(next.0 as i64 - 1);
+        }
+        (self.next, self.is_behind) = (next.max(self.next), next < fetched.end);
+        let mut taken = 0;
+        for batch in &fetched.batches {
+            let Some((served, leader_epoch)) = self.served_by().kafka_batch(batch) else { continue };
+            let (bytes, is_exempt) = (served.len(), is_first && taken == 0);
+            if !is_exempt && !self.fits(bytes, budget) {
+                break;
+            }
+            taken += bytes;
+            budget.taken += bytes;
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+            let base_offset = batch.base_offset().0 as i64;
+            self.answer.batches.push(StoredBatch { base_offset, leader_epoch, bytes: served });
+            let (records, cached) = (batch.header().record_count.into(), batch.is_cached().into());
+            self.load += Load { records, bytes: bytes as u64, batches: 1, cached };
+        }
+        budget.is_cut |= self.bytes_left == 0;
+        let memory_bytes = fetched.memory_bytes();
+        if memory_bytes <= 2 * taken {
+            return memory_bytes.max(taken);
+        }
+        // A few small batches would keep large buffers allocated.
+        for batch in &mut self.answer.batches[count_before..] {
+            batch.bytes = Bytes::copy_from_slice(&batch.bytes);
+        }
+        taken
+    }
+
+    /// Completes its response. Returns the replica and its offsets, if it [is served](Self::is_served).
+    pub(super) fn finish(&mut self) -> Option<(ReadReplica, FetchOffsets)> {
+        // Compaction keeps the batch before the log's end, but not always that before the last stable offset.
+        if let Some(last) = self.skipped.filter(|_| self.answer.error == 0 && self.answer.batches.is_empty())
+        {
+            self.answer.batches.push(StoredBatch { base_offset: last, leader_epoch: -1, bytes: filler() });
+        }
+        let has_records = !self.answer.batches.is_empty();
+        let offsets =
+            self.replica.as_ref().map_or(Ok(FetchOffsets::UNKNOWN), |it| it.fetch_offsets(has_records));
+        if let Err(error) = offsets {
+            (self.answer.error, self.answer.batches) = (error.code(), Vec::new());
+        }
+        if self.answer.error != 0 {
+            self.extra.preferred_replica = None;
+        }
+        let offsets = offsets.unwrap_or(FetchOffsets::UNKNOWN);
+        self.answer.log_start_offset = offsets.log_start;
+        self.answer.last_stable_offset = offsets.last_stable;
+        self.answer.high_watermark = offsets.high_watermark;
+        self.replica.take().filter(|_| self.is_served()).map(|replica| (replica, offsets))
+    }
+}

@@ -1,0 +1,141 @@
+//! The memory for fetched records, from before they are read until they are sent.
+//!
+//! A fetch takes what the *shared* pool has, and never waits for that: with less memory it returns fewer
+//! batches. Only the first batch of a response is essential. If the shared pool cannot hold it, the fetch
+//! queues at a pool for first batches. Large ones have their own, so that they delay no others.
+//!
+//! No deadlock is possible, because a fetch waits only while it holds nothing. None starves, because the
+//! queues are in order of arrival, and a connection keeps its position from one fetch to the next.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
+use tokio::task::JoinSet;
+
+use crate::mutex::lock;
+use crate::transport::outgoing::{Held, Outgoing};
+
+/// What each fetch may hold without a reservation. It is enough for any index entry of small batches.
+pub(crate) const UNRESERVED_BYTES: usize = 128 << 10;
+/// A batch above this size is large.
+pub(crate) const LARGE_BYTES: usize = 2 << 20;
+/// How long a claim waits for its connection's next fetch.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(crate) struct FetchPools {
+    shared: Outgoing,
+    first: Outgoing,
+    large_first: Outgoing,
+}
+
+impl FetchPools {
+    pub(crate) fn new(responses_bytes_max: u64) -> FetchPools {
+        FetchPools {
+            shared: Outgoing::new(responses_bytes_max / 2),
+            // However small the limit is, one batch is sent at a time.
+            first: Outgoing::new((responses_bytes_max / 4).max(1)),
+            large_first: Outgoing::new(responses_bytes_max.max(1)),
+        }
+    }
+
+    pub(crate) fn reserved_bytes(&self) -> usize {
+        [&self.shared, &self.first, &self.large_first].into_iter().map(Outgoing::reserved_bytes).sum()
+    }
+}
+
+/// A position in a pool's queue. The pool grants the memory even while no task polls it.
+struct Claim {
+    bytes: usize,
+    memory: MaybeDone<BoxFuture<'static, Held>>,
+}
+
+/// A connection's claim between two fetches.
+pub(crate) struct SavedClaim {
+    claim: Arc<Mutex<Option<Claim>>>,
+    _expiry: JoinSet<()>,
+}
+
+/// The reservations of one fetch.
+pub(crate) struct FetchMemory<'a> {
+    pools: &'a FetchPools,
+    shared: Held,
+    /// The part of `shared`, and of the unreserved bytes, that the response's batches use.
+    kept: usize,
+    /// The part that reads in flight may use.
+    reading: usize,
+    /// For the first batch, unless `kept` counts it.
+    pub first: Held,
+    claim: Option<Claim>,
+    saved: &'a Mutex<Option<SavedClaim>>,
+}
+
+impl<'a> FetchMemory<'a> {
+    pub(crate) fn new(pools: &'a FetchPools, saved: &'a Mutex<Option<SavedClaim>>) -> FetchMemory<'a> {
+        let (shared, first) = Default::default();
+        FetchMemory { pools, shared, kept: 0, reading: 0, first, claim: None, saved }
+    }
+
+    /// Extends the shared reservation, and returns how many of the `wanted` bytes further reads may use.
+    pub(crate) fn reserve(&mut self, wanted: usize) -> usize {
+        let used = self.kept + self.reading;
+        let missing = (used + wanted).saturating_sub(UNRESERVED_BYTES + self.shared.bytes());
+        self.shared.add(self.pools.shared.take(missing));
+        wanted.min((UNRESERVED_BYTES + self.shared.bytes()).saturating_sub(used))
+    }
+
+    pub(crate) fn begin_read(&mut self, reserved: usize) {
+        self.reading += reserved;
+    }
+
+    pub(crate) fn end_read(&mut self, reserved: usize, kept: usize) {
+        self.reading -= reserved;
+        self.kept += kept;
+    }
+
+    /// Releases what the response does not use. All reads must have ended or been cancelled.
+    pub(crate) fn release_unused(&mut self) {
+        self.reading = 0;
+        self.shared.shrink(self.kept.saturating_sub(UNRESERVED_BYTES));
+    }
+
+    /// Reserves the memory for a first batch, or else joins the queue for it.
+    pub(crate) fn reserve_first(&mut self, bytes: usize) -> Option<Held> {
+        if let Some(saved) = lock(self.saved).take() {
+            self.claim = lock(&saved.claim).take();
+        }
+        let granted = self.claim.take_if(|claim| (&mut claim.memory).now_or_never().is_some());
+        if let Some(MaybeDone::Done(held)) = granted.filter(|it| it.bytes >= bytes).map(|it| it.memory) {
+            return Some(held);
+        }
+        let pool = if bytes > LARGE_BYTES { &self.pools.large_first } else { &self.pools.first };
+        let held = pool.fit(Held::default(), bytes);
+        if held.is_none() && self.claim.is_none() {
+            let pool = pool.clone();
+            let mut memory = maybe_done(async move { pool.wait(bytes).await }.boxed());
+            // The first poll joins the queue.
+            (&mut memory).now_or_never();
+            self.claim = Some(Claim { bytes, memory });
+        }
+        held
+    }
+
+    /// Resolves when a failed [`reserve_first`](Self::reserve_first) is worth repeating.
+    pub(crate) async fn granted(&mut self) {
+        if let Some(claim) = &mut self.claim {
+            (&mut claim.memory).await;
+        }
+    }
+
+    /// The reservations that the response holds until it is sent.
+    pub(crate) fn finish(self) -> Vec<Held> {
+        if self.claim.is_some() {
+            let (claim, mut expiry) = (Arc::new(Mutex::new(self.claim)), JoinSet::new());
+            let expiring = claim.clone();
+            expiry.spawn(tokio::time::sleep(CLAIM_TIMEOUT).map(move |()| *lock(&expiring) = None));
+            *lock(self.saved) = Some(SavedClaim { claim, _expiry: expiry });
+        }
+        [self.shared, self.first].into_iter().filter(|held| held.bytes() > 0).collect()
+    }
+}
