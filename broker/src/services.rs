@@ -9,10 +9,10 @@ use tokio::sync::{Mutex, Semaphore};
 use crate::backups::Backups;
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicError};
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::{BrokerConfig, ConfigError, TopicDefaults};
 use crate::fetch_sessions::FetchSessions;
 use crate::groups::Groups;
-use crate::metadata::{Journal, ProducerIds};
+use crate::metadata::{Journal, ProducerIds, terms};
 use crate::metrics::Metrics;
 use crate::producers::RefusedBatches;
 use crate::quotas::Quotas;
@@ -22,6 +22,7 @@ use crate::spreading::Aliases;
 use crate::tiering::History;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
+use crate::transport::fetch_memory::FetchPools;
 use crate::transport::outgoing::Outgoing;
 
 /// What every connection shares.
@@ -46,10 +47,7 @@ pub struct Broker {
     pub metrics: Arc<Metrics>,
     /// Leave to keep requests in memory, one permit a byte.
     pub(crate) request_memory: Arc<Semaphore>,
-    /// Memory for records on their way to clients.
-    pub(crate) outgoing: Outgoing,
-    /// Memory for large fetched batches. It is separate, so that waiting for it slows no other fetch.
-    pub(crate) large_batches: Outgoing,
+    pub(crate) fetch_pools: FetchPools,
     /// Memory for all other answers. These wait for it, and must not wait for consumers that take their time.
     pub(crate) answers: Outgoing,
     /// Permits to validate a batch on a blocking thread, which may take `RECORDS_BYTES_MAX` of memory.
@@ -75,7 +73,12 @@ impl Broker {
     /// # Errors
     /// [`SettingsError`].
     pub fn check_settings(&self, settings: &Settings) -> Result<(), SettingsError> {
-        self.topics.policy.check_settings(settings)
+        self.topics.current_policy().check_settings(settings)
+    }
+
+    /// The table `topics`: that of the cluster, or else this broker's.
+    pub(crate) fn topics_config(&self) -> TopicDefaults {
+        self.metadata.get(terms::TOPICS).unwrap_or_else(|| self.config.topics.clone())
     }
 
     /// Deletes a topic, and all that is kept for it.
@@ -84,6 +87,12 @@ impl Broker {
     /// [`TopicError`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), TopicError> {
         self.topics.delete(name).await
+    }
+
+    /// The memory that is reserved for fetched records, which are being read or sent.
+    #[must_use]
+    pub fn fetch_memory_bytes(&self) -> u64 {
+        self.fetch_pools.reserved_bytes() as u64
     }
 
     /// Whether it was started without a disk.

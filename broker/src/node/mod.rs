@@ -1,5 +1,6 @@
 //! Starts and stops a broker. Only this module knows whether it is single, stateless or in a cluster.
 
+mod admission;
 mod cluster;
 mod commands;
 mod error;
@@ -9,6 +10,7 @@ mod host;
 mod options;
 mod parts;
 mod replicas;
+mod restoring;
 mod roles;
 mod running;
 mod single;
@@ -19,5 +21,6 @@ pub use error::BrokerError;
 pub use founding::{init, is_recovered_cluster, read_metadata, recover_quorum};
 pub use options::{BrokerOptions, Deployment};
 use parts::{Parts, cluster_id, open_engine};
+pub use restoring::restore;
 pub use running::Running;
 use running::{Ports, blocking};

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicPolicy};
-use crate::config::{BrokerConfig, engine_config};
+use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::groups::Groups;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
 use crate::node::{BrokerError, BrokerOptions};
@@ -22,6 +22,7 @@ use crate::spreading::Aliases;
 use crate::tiering::History;
 use crate::topology::Topology;
 use crate::transactions::{Services, Transactions};
+use crate::transport::fetch_memory::FetchPools;
 use crate::transport::outgoing::Outgoing;
 
 pub(super) struct Parts {
@@ -69,8 +70,7 @@ impl Parts {
             aliases: Aliases::new(topology.clone(), connection_limit(&config, &log, &*topology) as usize),
             monitor: topology.node().map(|node| node.monitor().clone()).unwrap_or_default(),
             request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
-            outgoing: Outgoing::new(config.limits.answers_bytes_max - answers_bytes),
-            large_batches: Outgoing::new(config.limits.answers_bytes_max.max(1)),
+            fetch_pools: FetchPools::new(config.limits.answers_bytes_max),
             // However little it is, one response goes at a time.
             answers: Outgoing::new(answers_bytes.max(1)),
             validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
@@ -97,7 +97,7 @@ impl Parts {
 }
 
 /// The cluster's id in the metadata log.
-const CLUSTER: &str = "cluster";
+pub(super) const CLUSTER: &str = "cluster";
 
 #[derive(Serialize, Deserialize)]
 struct ClusterRecord {
@@ -114,6 +114,15 @@ pub(super) fn cluster_id(found: &mut Found) -> Result<(String, Option<Change>), 
     Ok((id.clone(), Some(Change::put(CLUSTER, &ClusterRecord { id }))))
 }
 
+/// The file that says how far `thalweg cluster restore` has come, and what it says until the end.
+pub(super) const RESTORE_FILE: &str = "RESTORE";
+pub(super) const UNFINISHED: &[u8] = b"unfinished\n";
+
 pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
+    let data_dir = &config.engine.data_dir;
+    if thalweg_io::small_file::read(data_dir, RESTORE_FILE).is_ok_and(|state| state == UNFINISHED) {
+        let rule = "was left incomplete by `thalweg cluster restore`: empty it, and run that command again";
+        return Err(ConfigError::new("engine.data_dir", data_dir.display(), rule).into());
+    }
     Ok(Engine::open(engine_config(config))?)
 }

@@ -1,5 +1,6 @@
 //! Idempotent producers (KIP-98): a retried batch is stored once, and a producer's batches keep their order.
 
+mod aborts;
 mod admission;
 mod batches;
 mod committed;
@@ -11,13 +12,15 @@ mod silence;
 mod snapshot;
 mod transactions;
 
+pub(crate) use aborts::{AbortScans, Excerpt, Lookup};
 pub(crate) use admission::{Arrival, Boundary, Decision, RefusedBatches};
+pub(crate) use encoding::split_snapshot;
 pub(crate) use fences::{Fences, Marker, ProducerEpoch, Stamp};
 pub(crate) use origin::{NewestConnection, Origin};
 pub use partition::{BATCHES_KEPT, IDLE_MS_MAX, PRODUCERS_MAX, Producers, Ticket, Verdict};
 pub use silence::{PRODUCERS_IN_ALL_MAX, Silent};
 pub use snapshot::{ProducerSnapshot, ProducersSnapshot};
-pub(crate) use transactions::{ActiveProducer, Search};
+pub(crate) use transactions::ActiveProducer;
 
 #[cfg(test)]
 mod tests;

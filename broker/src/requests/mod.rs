@@ -32,7 +32,7 @@ mod transactions;
 mod update_features;
 
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -49,12 +49,14 @@ use crate::session::{Identity, Session};
 use crate::spreading::Spreading;
 use crate::topology::Endpoint;
 use crate::transport::alarm::SharedAlarm;
+use crate::transport::fetch_memory::SavedClaim;
 
 /// What the consecutive requests of a connection share.
 pub(crate) struct Caller {
     pub broker: Arc<Broker>,
     pub session: Session,
     pub access: Access,
+    fetch_claim: Mutex<Option<SavedClaim>>,
     alarm: SharedAlarm,
     meter: Meter,
     origin: Arc<Origin>,
@@ -86,6 +88,7 @@ impl Caller {
             broker,
             session,
             access,
+            fetch_claim: Mutex::default(),
             alarm: SharedAlarm::new(),
             origin,
             warned_of_tiering: OnceLock::new(),

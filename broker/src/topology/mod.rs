@@ -2,6 +2,7 @@
 //! ask a [`Topology`], and so work alike on a single broker and in a cluster.
 
 mod cluster;
+mod listeners;
 mod operation;
 mod single;
 
@@ -12,6 +13,7 @@ use thalweg_cluster::image::{Assignment, Image, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
 
 pub(crate) use self::cluster::Assign;
+pub(crate) use self::listeners::{NamedListener, check_listener_names, security_protocol};
 pub(crate) use self::operation::shown;
 pub use self::operation::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
 pub(crate) use self::single::Single;

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `identity`, `directory` | The file that names a directory's cluster; what a start does about it. |
 //! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
+//! | `backups` | A node's part of a backup waits for its cluster. |
 //! | `rebuild` | Whether a rebuilt quorum may replace the previous one. |
 //! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
 //! | `announcing` | New nodes and new addresses reach the member list. |
@@ -15,6 +16,7 @@
 //! | `leaving` | A controlled shutdown. |
 
 pub(crate) mod announcing;
+pub(crate) mod backups;
 pub(crate) mod bootstrap;
 pub(crate) mod campaigning;
 pub(crate) mod copies;
@@ -63,7 +65,10 @@ impl Membership {
             tokio::select! {
                 () = &mut joined => return Ok(()),
                 error = self.local.failed() => return Err(error),
-                () = sleep(5 * TICK) => waiting.set_joining(self.why_not_joined(), began.elapsed()),
+                () = sleep(5 * TICK) => match self.local.refusal() {
+                    Some(reason) => waiting.set(reason),
+                    None => waiting.set_joining(self.why_not_joined(), began.elapsed()),
+                },
             }
         }
     }

@@ -17,8 +17,10 @@ use crate::ids::Member;
 use crate::image::{Assignment, NodeId, PartitionKey};
 use crate::local::Local;
 use crate::membership::Membership;
+use crate::membership::backups::BackupLabel;
 use crate::messages::{Call, Command, Outcome, Proposal, Reply};
 use crate::metadata_log::{Event, MetadataLog};
+use crate::node::admission::notes;
 use crate::records::Metadata;
 
 type Service = Box<dyn Fn(Bytes) -> BoxFuture<'static, Option<Bytes>> + Send + Sync>;
@@ -78,6 +80,13 @@ impl Node {
         self.local().dialer.cluster.founder
     }
 
+    /// The label of this node's part of a backup.
+    #[must_use]
+    pub fn backup_label(&self, backup: &str, store: Option<String>) -> BackupLabel {
+        let (directory, cluster) = (Some(self.local().log.identity()), self.local().dialer.cluster.clone());
+        BackupLabel { backup: Some(backup.to_owned()), node: self.id(), directory, cluster, store }
+    }
+
     /// The metadata that this node has applied. The node can't apply more while the guard is held.
     pub fn metadata(&self) -> RwLockReadGuard<'_, Metadata> {
         self.local().applied.metadata()
@@ -121,10 +130,10 @@ impl Node {
         self.0.health.monitor()
     }
 
-    /// What is wrong with a member that responds, in sentences for operators.
+    /// What is wrong with a member, in sentences for operators.
     #[must_use]
     pub fn problems(&self, id: NodeId) -> Vec<String> {
-        self.0.health.problems(id)
+        [self.0.health.problems(id), notes(&self.metadata(), id)].concat()
     }
 
     /// Whether this node leaves its roles to healthier ones.

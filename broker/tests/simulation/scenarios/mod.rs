@@ -1,9 +1,15 @@
 //! Scripted scenarios, one file for each area.
 
+mod aborts;
+mod admission;
+mod backups;
 mod busy_bucket;
 mod clones;
 mod corruption;
 mod diskless;
+mod epochs;
+mod evacuation;
+mod fetch_memory;
 mod fetch_sessions;
 mod follower_reads;
 mod full_disks;
@@ -16,6 +22,7 @@ mod life_cycle;
 mod metadata;
 mod mirroring;
 mod mode_changes;
+mod other_stores;
 mod producers;
 mod racks;
 mod rebuilt_quorum;

@@ -1,5 +1,7 @@
 //! Everything around the brokers: time, machines, the network and the object store.
 
+mod admission;
+mod backups;
 mod deployment;
 mod disk;
 mod half_dead;
@@ -10,6 +12,8 @@ mod scheduler;
 mod setup;
 pub(crate) mod store;
 
+pub(crate) use admission::begin_store;
+pub(crate) use backups::Backup;
 pub(crate) use deployment::{Sim, State};
 pub(crate) use disk::Disk;
 pub(crate) use half_dead::Defect;

@@ -1,6 +1,7 @@
-//! The one bucket of a run. A request that was sent takes effect even if its sender has died.
+//! The buckets of a run. A request that was sent takes effect even if its sender has died.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Range;
 
@@ -16,15 +17,18 @@ use super::network::{STORE, is_connected};
 use super::pass;
 use super::scheduler::schedule;
 
-pub(super) const URL: &str = "memory:";
+pub(crate) const URL: &str = "memory:";
 /// In each direction.
 const LATENCY_MS: Range<u64> = 2..20;
 
 thread_local! {
-    static BUCKET: Memory = Memory::default();
+    /// By URL.
+    static BUCKETS: RefCell<BTreeMap<String, Memory>> = RefCell::default();
+    static CREATES_ELSEWHERE: Cell<usize> = Cell::default();
     static FAULT_PERCENT: Cell<u32> = Cell::default();
     static DELAYS_MS: RefCell<Vec<(Operation, &'static str, u64)>> = RefCell::default();
     static REQUESTS: RefCell<Vec<Operation>> = RefCell::default();
+    static RANGE_BYTES: Cell<usize> = Cell::default();
     static HAS_CLOUD_LATENCY: Cell<bool> = Cell::default();
     /// The creates that were sent: each name, its bytes, and whether it was free.
     static CREATES: RefCell<Vec<(String, usize, bool)>> = RefCell::default();
@@ -33,7 +37,48 @@ thread_local! {
 
 /// The bucket itself, without delays or faults.
 pub(crate) fn bucket() -> Memory {
-    BUCKET.with(Memory::clone)
+    bucket_at(URL)
+}
+
+/// An unknown URL has an empty bucket.
+fn bucket_at(url: &str) -> Memory {
+    BUCKETS.with_borrow_mut(|all| all.entry(url.to_owned()).or_default().clone())
+}
+
+/// Gives the bucket a further URL.
+pub(crate) fn alias(url: &str) {
+    let bucket = bucket();
+    BUCKETS.with_borrow_mut(|all| all.insert(url.to_owned(), bucket));
+}
+
+/// Puts an empty bucket at a URL.
+pub(crate) fn lose(url: &str) {
+    BUCKETS.with_borrow_mut(|all| all.remove(url));
+}
+
+/// Puts a copy of the bucket at a URL.
+pub(crate) fn copy_to(url: &str) {
+    lose(url);
+    for name in objects("") {
+        at_once(bucket_at(url).create(&name, at_once(bucket().get(&name))));
+    }
+}
+
+/// How many creates were sent to other URLs than the usual one.
+pub(crate) fn creates_elsewhere() -> usize {
+    CREATES_ELSEWHERE.get()
+}
+
+/// The URL of a new bucket.
+pub(crate) fn empty_bucket() -> String {
+    format!("{URL}{}", fastrand::u64(..))
+}
+
+/// The URL of a new bucket that has the objects of the first as they are now.
+pub(crate) fn copy_of_bucket() -> String {
+    let url = empty_bucket();
+    copy_to(&url);
+    url
 }
 
 /// The result of a request to a store in memory.
@@ -109,6 +154,11 @@ pub(crate) fn requests(operation: Operation) -> usize {
     REQUESTS.with_borrow(|all| all.iter().filter(|it| **it == operation).count())
 }
 
+/// The bytes that were requested from parts of objects, which is how records are read.
+pub(crate) fn range_bytes() -> usize {
+    RANGE_BYTES.get()
+}
+
 /// Makes a create replace an existing object.
 pub(crate) fn ignore_conditions() {
     IGNORES_CONDITIONS.set(true);
@@ -134,8 +184,8 @@ pub(crate) fn set_fault_percent(percent: u32) {
     FAULT_PERCENT.set(percent);
 }
 
-/// The bucket, as one machine reaches it.
-pub(super) struct Link(pub IpAddr);
+/// The bucket at a URL, as one machine reaches it.
+pub(super) struct Link(pub IpAddr, pub String);
 
 impl Link {
     /// Holds a request or a response during an outage, and may lose it.
@@ -147,7 +197,7 @@ impl Link {
             return Ok(());
         }
         let failure = fastrand::choice([Failure::Other, Failure::Throttled, Failure::Unreachable]).unwrap();
-        let (store, name, reason) = (URL.to_owned(), name.to_owned(), "a simulated fault".to_owned());
+        let (store, name, reason) = (self.1.clone(), name.to_owned(), "a simulated fault".to_owned());
         Err(StoreError { store, operation, name, failure, reason })
     }
 
@@ -163,8 +213,9 @@ impl Link {
                 + added_delay_ms(operation, name);
             REQUESTS.with_borrow_mut(|all| all.push(operation));
             let ((respond, mut response), owned) = (oneshot::channel(), name.to_owned());
+            let bucket = bucket_at(&self.1);
             schedule(system::now().plus_us(delay_ms * 1000), move || {
-                let _ = respond.send(request(bucket(), owned).now_or_never().expect("it does not wait"));
+                let _ = respond.send(request(bucket, owned).now_or_never().expect("it does not wait"));
             });
             pass(delay_ms + fastrand::u64(LATENCY_MS)).await;
             self.cross(operation, name).await?;
@@ -186,10 +237,11 @@ fn is_faulty() -> bool {
 
 impl ObjectStore for Link {
     fn url(&self) -> &str {
-        URL
+        &self.1
     }
 
     fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
+        CREATES_ELSEWHERE.set(CREATES_ELSEWHERE.get() + usize::from(self.1 != URL));
         self.send(Operation::Create, name, async move |bucket, name| {
             if IGNORES_CONDITIONS.get() {
                 bucket.delete(&name).await?;
@@ -212,6 +264,7 @@ impl ObjectStore for Link {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
+        RANGE_BYTES.set(RANGE_BYTES.get() + (range.end - range.start) as usize);
         self.send(Operation::GetRange, name, async move |bucket, name| bucket.get_range(&name, range).await)
     }
 
