@@ -54,7 +54,7 @@ impl Catalog {
     ) -> Result<(), Rejection> {
         let policy = self.policy.clone();
         let may_change_mode =
-            self.local.get().map_or(self.journal.takes_commands(), |local| local.modes.is_some());
+            self.local.get().map_or(self.journal.takes_commands(), |local| local.reconciler.modes.is_some());
         self.journal
             .execute(ConfigureTopic { policy, name: name.into(), edits, only_check, may_change_mode })
             .await?
@@ -72,10 +72,10 @@ impl Catalog {
 
     /// Waits until a single broker has opened the partitions of a hybrid or diskless topic.
     async fn opened(&self, name: &str) -> Result<(), Rejection> {
-        let modes = self.local.get().and_then(|local| local.modes.as_ref());
+        let modes = self.local.get().and_then(|local| local.reconciler.modes.as_ref());
         let Some((modes, topic)) = modes.zip(self.topic(name)) else { return Ok(()) };
         let why = "the object store does not respond; the topic exists, and is available when it does";
-        let history = self.local.get().and_then(|local| local.history.get());
+        let history = self.local.get().and_then(|local| local.reconciler.history.get());
         let opening = timeout(STORE_TIMEOUT, async {
             // All else that waits shares the upload of the topic's record.
             if let Some(history) = history.filter(|_| topic.settings.commits_to_store()) {
@@ -102,7 +102,9 @@ impl Catalog {
         partitions: i32,
         settings: Settings,
     ) -> Result<Arc<Topic>, TopicError> {
-        if settings.commits_to_store() && self.local.get().is_some_and(|local| local.modes.is_none()) {
+        if settings.commits_to_store()
+            && self.local.get().is_some_and(|local| local.reconciler.modes.is_none())
+        {
             return Err(TopicError::NoStore(name.to_owned()));
         }
         let creating = self.create_topic(name, Ok((settings, NewPartitions::up_to(partitions))), false);

@@ -8,7 +8,9 @@ use uuid::Uuid;
 use crate::catalog::local::LocalPartitions;
 use crate::catalog::modes::Modes;
 use crate::catalog::registry::Registry;
-use crate::catalog::{EPOCHS, KEYS, PRODUCERS, Prepared, STORAGE, Scope, Topic, TopicError, TopicPolicy};
+use crate::catalog::{
+    EPOCHS, KEYS, PRODUCERS, Prepared, Reconciler, STORAGE, Scope, Topic, TopicError, TopicPolicy,
+};
 use crate::groups::Groups;
 use crate::metadata::{Found, Journal, JournalError};
 use crate::partition::ProducerStates;
@@ -73,7 +75,7 @@ impl Catalog {
         modes: Option<Arc<Modes>>,
         groups: Option<Groups>,
     ) -> Result<(), TopicError> {
-        let local = LocalPartitions::open(self, log, history, modes, groups).await?;
+        let local = LocalPartitions::open(Reconciler::new(self, log, (history, modes), groups, None)).await?;
         self.journal.subscribe(self.local.get_or_init(|| Arc::new(local)));
         Ok(())
     }

@@ -9,10 +9,10 @@ use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::StorageMode;
 use uuid::Uuid;
 
-use crate::catalog::{KEYS, STORAGE, Scope, StorageRecord, Topic, TopicRecord};
+use crate::catalog::{EPOCHS, KEYS, STORAGE, Scope, StorageRecord, Topic, TopicRecord};
 use crate::groups::Topics;
 use crate::metadata::{Change, JournalError, partition_of_record};
-use crate::partition::TopicPartition;
+use crate::partition::{LeaderEpochs, TopicPartition};
 use crate::settings::{Defaults, Settings, of_replica, replica_name};
 
 pub(crate) struct Registry(RwLock<Known>);
@@ -45,6 +45,8 @@ pub(super) struct Known {
     /// The first mode of each topic whose mode has changed, and where its partitions are.
     created_as: HashMap<Uuid, StorageMode>,
     storage: HashMap<PartitionKey, StorageRecord>,
+    /// Of each partition of a single broker's topic, from the topic's first recovery on.
+    epochs: HashMap<Uuid, Vec<LeaderEpochs>>,
     /// Rises with every change.
     pub version: u64,
     /// The view `__consumer_offsets`, and whether it is among all topics yet.
@@ -193,6 +195,11 @@ impl Registry {
                 self.write().follow_topic(name, change.parse()?, &mut prepared, &mut followed);
             } else if let Some(key) = partition_of_record(STORAGE, &change.key) {
                 self.write().follow_storage(key, change.parse()?, &mut followed);
+            } else if let Some(id) = change.key.strip_prefix(EPOCHS).and_then(|id| id.parse().ok()) {
+                match change.parse()? {
+                    Some(epochs) => self.write().epochs.insert(id, epochs),
+                    None => self.write().epochs.remove(&id),
+                };
             } else if let Some(scope) = Scope::ALL.into_iter().find(|it| it.key() == change.key) {
                 self.write().follow_defaults(scope, change.parse()?.unwrap_or_default(), &mut followed);
             }
@@ -219,6 +226,11 @@ impl Registry {
             mode if mode == topic.settings.mode() => Cow::Borrowed(&topic.settings),
             mode => Cow::Owned(topic.settings.while_in(mode)),
         }
+    }
+
+    pub(super) fn leader_epochs(&self, key: PartitionKey) -> LeaderEpochs {
+        let (known, id) = (self.read(), Uuid::from_u128(key.topic));
+        known.epochs.get(&id).and_then(|all| all.get(key.index as usize)).cloned().unwrap_or_default()
     }
 
     pub(crate) fn has_changed_mode(&self, topic: &Topic) -> bool {

@@ -75,11 +75,11 @@ pub(super) async fn start(
     let (id, data_dir) = (config.node_id, &config.engine.data_dir);
     let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
     let host = open(options, &engine, node.node()).await?;
-    let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
-    node.join(Arc::new(host)).await?;
+    let broker = host.broker.clone();
+    node.join(Arc::new(host.clone())).await?;
     broker.topics.check_store().map_err(BrokerError::from)?;
     broker.security.initialize().await.map_err(BrokerError::from)?;
-    Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
+    Ok(Running::new(broker, engine, ports, Some((node, host))))
 }
 
 fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {

@@ -8,7 +8,6 @@ mod health;
 mod host;
 mod options;
 mod parts;
-mod replicas;
 mod restoring;
 mod roles;
 mod running;

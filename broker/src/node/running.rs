@@ -15,7 +15,7 @@ use crate::admin::Admin;
 use crate::catalog::{NO_STORE, TopicError};
 use crate::config::ConfigError;
 use crate::groups::ConsumerGroupsConfig;
-use crate::node::replicas::OpenReplicas;
+use crate::node::host::BrokerHost;
 use crate::node::{BrokerError, BrokerOptions, health, stateless};
 use crate::security::AuthenticationConfig;
 use crate::server::{Admission, Bound, Stop};
@@ -69,8 +69,7 @@ pub struct Running {
     listeners: Vec<Bound>,
     admin: Option<Admin>,
     node: Option<RunningNode>,
-    /// Empty without a node.
-    replicas: Arc<OpenReplicas>,
+    host: Option<BrokerHost>,
 }
 
 impl Running {
@@ -78,14 +77,10 @@ impl Running {
         broker: Arc<Broker>,
         engine: Engine,
         ports: Ports,
-        node: Option<RunningNode>,
+        node: Option<(RunningNode, BrokerHost)>,
     ) -> Running {
-        let Ports { listeners, admin } = ports;
-        Running { broker, engine, listeners, admin, node, replicas: Arc::default() }
-    }
-
-    pub(super) fn with_replicas(self, replicas: Arc<OpenReplicas>) -> Running {
-        Running { replicas, ..self }
+        let (Ports { listeners, admin }, (node, host)) = (ports, node.unzip());
+        Running { broker, engine, listeners, admin, node, host }
     }
 
     /// Sets the bounds of the transaction coordinator.
@@ -151,18 +146,16 @@ impl Running {
     /// [`BrokerError::Close`] if the engine had stopped by itself. [`BrokerError::Config`] if another
     /// stateless broker has taken over the store, and [`BrokerError::History`] if another data directory has.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
-        let Running { broker, engine, listeners, mut admin, node, replicas } = self;
+        let Running { broker, engine, listeners, mut admin, node, host } = self;
         let (stopping, stopped) = watch::channel(false);
-        let (mut tasks, background) = spawn_tasks(&broker, listeners, &Stop(stopped));
+        let (mut tasks, background) = spawn_tasks(&broker, host, listeners, &Stop(stopped));
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
         let failed = OptionFuture::from(node.as_ref().map(|node| node.node().failed()));
-        let repairing = OptionFuture::from(node.as_ref().map(|it| replicas.report_corruption(it.node())));
         let (has_failed, fenced) = tokio::select! {
             () = stop => (false, None),
             Some(_) = failed => (true, None),
-            Some(never) = repairing => match never {},
             error = taken_over(&broker) => (true, Some(error)),
         };
         if let Some(admin) = &admin {
@@ -194,7 +187,7 @@ impl Running {
         if let Some(admin) = admin {
             admin.end().await;
         }
-        drop((broker, replicas));
+        drop(broker);
         let closing = thalweg_remote::threads::spawn_blocking(move || engine.close());
         match closing.await {
             Ok(closed) => fenced.map_or(Ok(closed?), Err),
@@ -213,14 +206,19 @@ async fn taken_over(broker: &Broker) -> BrokerError {
 
 /// Starts the listeners and the background task. It is neither generic nor async, so the request
 /// path is compiled once, in this crate, and not in every crate that calls [`Running::serve`].
-fn spawn_tasks(broker: &Arc<Broker>, listeners: Vec<Bound>, stop: &Stop) -> (JoinSet<()>, JoinHandle<()>) {
+fn spawn_tasks(
+    broker: &Arc<Broker>,
+    host: Option<BrokerHost>,
+    listeners: Vec<Bound>,
+    stop: &Stop,
+) -> (JoinSet<()>, JoinHandle<()>) {
     let admission = Arc::new(Admission::of(broker));
     let mut tasks = JoinSet::new();
     for listener in listeners {
         tasks.spawn(listener.serve(broker.clone(), admission.clone(), Stop(stop.0.clone())));
     }
     let background =
-        join(maintain(broker.clone(), admission), transactions::sweep(broker.transactions.clone()));
+        join(maintain(broker.clone(), host, admission), transactions::sweep(broker.transactions.clone()));
     (tasks, tokio::spawn(background.map(drop)))
 }
 
@@ -232,7 +230,7 @@ fn gave_up(ended: tokio::task::JoinError) -> BrokerError {
     }
 }
 
-async fn maintain(broker: Arc<Broker>, admission: Arc<Admission>) {
+async fn maintain(broker: Arc<Broker>, host: Option<BrokerHost>, admission: Arc<Admission>) {
     let watching = async {
         while let Some(history) = &broker.history {
             tokio::time::sleep(WATCH_EVERY).await;
@@ -243,6 +241,7 @@ async fn maintain(broker: Arc<Broker>, admission: Arc<Admission>) {
     let changing = OptionFuture::from(broker.modes.as_ref().map(|modes| topics.change_modes(modes)));
     tokio::join!(
         health::watch(&broker, &admission),
+        OptionFuture::from(host.as_ref().map(BrokerHost::maintain)),
         watching,
         changing,
         topics.producers.maintain(),

@@ -167,7 +167,7 @@ impl Modes {
         self.metadata.as_deref()
     }
 
-    /// Waits for the partitions of a single broker, all of which it [leads](Self::lead) by now. If the store
+    /// Waits for the partitions of a single broker, all of which it leads by now. If the store
     /// is unreachable, local topics are served meanwhile.
     pub(crate) async fn start_single(&self, topics: &[Arc<Topic>], is_store_down: bool) {
         self.set_complete(topics);
@@ -177,12 +177,6 @@ impl Modes {
                 "hybrid and diskless topics are unavailable until they have been read from the store"
             );
         }
-    }
-
-    /// On a single broker, opens the hybrid and diskless partitions of a topic, or applies its new settings.
-    pub(crate) fn lead(&self, topic: &Topic) {
-        self.maintain_copies(topic);
-        (0..topic.partitions.len() as i32).for_each(|index| self.set_role(topic, index, SINGLE));
     }
 
     /// Does nothing for a local partition.
