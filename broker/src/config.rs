@@ -465,8 +465,8 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, u16)> {
     is_reached.then(|| (bare.to_owned(), port))
 }
 
-pub(crate) fn engine_config(config: &BrokerConfig) -> thalweg::Config {
-    thalweg::Config { opaque: Some(KafkaRecords::of_broker()), ..config.engine.clone() }
+pub(crate) fn engine_config(config: &BrokerConfig, clock: thalweg::Clock) -> thalweg::Config {
+    thalweg::Config { opaque: Some(KafkaRecords::of_broker().with_clock(clock)), ..config.engine.clone() }
 }
 
 #[cfg(test)]

@@ -11,7 +11,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention, block_on};
+use thalweg::{
+    Clock, ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention, block_on,
+};
 #[cfg(feature = "etcd")]
 use thalweg_remote::leases::{Etcd, EtcdOptions};
 use thalweg_remote::modes::{Storage, StorageConfig};
@@ -90,10 +92,14 @@ pub(crate) fn open_raw_store(config: &BrokerConfig) -> Result<Option<Arc<dyn Obj
 }
 
 /// What hybrid and diskless topics take from the broker's settings.
-pub(crate) fn storage_config(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> StorageConfig {
+pub(crate) fn storage_config(
+    config: &BrokerConfig,
+    store: Arc<dyn ObjectStore>,
+    clock: Clock,
+) -> StorageConfig {
     let mut storage = StorageConfig::new(store);
     (storage.requests, storage.tier) = (config.store.requests.clone(), config.tier.clone());
-    storage.engine = engine_config(config);
+    storage.engine = engine_config(config, clock);
     storage
 }
 
@@ -209,7 +215,7 @@ impl History {
 
     /// Hybrid and diskless topics in the same store. `roles` are those of a cluster's node.
     pub(crate) fn storage(&self, config: &BrokerConfig, log: &Log, roles: Option<Arc<dyn Roles>>) -> Storage {
-        let mut storage = storage_config(config, self.store.inner());
+        let mut storage = storage_config(config, self.store.inner(), log.clock());
         (storage.disk, storage.disk_tier, storage.roles) =
             (Some(log.clone()), Some(self.tier.clone()), roles);
         Storage::new(storage)

@@ -143,6 +143,8 @@ pub(crate) enum Reply {
     Replaced,
     /// To a heartbeat, from feature level 2 on, once the node has registered.
     Vitals(Heartbeat, Vitals),
+    /// To a heartbeat, from feature level 3 on, with the time of the host in ms since the Unix epoch.
+    Timed(Heartbeat, Option<Vitals>, i64),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -179,6 +181,8 @@ pub enum Problem {
     Store,
     /// A node that others reach does not respond.
     Peer,
+    /// The time of day differs from that of the other nodes, or has jumped.
+    Clock,
 }
 
 impl Problem {
@@ -191,6 +195,7 @@ impl Problem {
         (Problem::Descriptors, "descriptors"),
         (Problem::Store, "store"),
         (Problem::Peer, "peer"),
+        (Problem::Clock, "clock"),
     ];
 }
 

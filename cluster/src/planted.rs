@@ -37,6 +37,8 @@ pub enum Planted {
     RestoredReplicaTrusted,
     /// A returning replica keeps its records although its leader has compacted those that follow them.
     MissedTombstonesIgnored,
+    /// A node expires data by its own clock, whatever the others show.
+    OwnClockTrusted,
 }
 
 thalweg_io::planted_switch!(feature = "planted");

@@ -14,8 +14,8 @@ pub use commit::{CommitConfig, CommitSetting};
 pub use maintenance::MaintenanceConfig;
 pub use partition::{PartitionConfig, Retention};
 use serde::{Deserialize, Serialize};
-use thalweg_io::BLOCK;
 use thalweg_io::boot::BackendChoice;
+use thalweg_io::{BLOCK, Clock};
 
 use crate::record::OpaqueFormat;
 use crate::scheduler::PERCENT_MIN;
@@ -325,6 +325,10 @@ const CACHE_CHUNKS_SPARE: u64 = 4;
 impl Config {
     pub(crate) fn derived_prefix(&self) -> Option<&'static str> {
         self.opaque.as_ref()?.derived_prefix
+    }
+
+    pub(crate) fn clock(&self) -> Clock {
+        self.opaque.as_ref().map(|format| format.clock.clone()).unwrap_or_default()
     }
 
     /// The defaults, in `data_dir`.

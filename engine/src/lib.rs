@@ -132,6 +132,7 @@ pub use record::{
 pub use recovery::open::OpenError;
 pub use recovery::recover::{RecoverError, RecoveryReport};
 pub use scheduler::IoPolicy;
+pub use thalweg_io::Clock;
 pub use thalweg_io::lock::LockError;
 
 /// The former name of [`AtomicAppendResult`].

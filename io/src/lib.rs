@@ -23,6 +23,7 @@ pub mod backend;
 pub mod blocking;
 pub mod boot;
 mod buffer;
+mod clock;
 mod copied;
 pub mod descriptors;
 pub mod device;
@@ -78,6 +79,7 @@ pub use backend::{
     Presence, Reply, Tag,
 };
 pub use blocking::BlockingBackend;
+pub use clock::Clock;
 pub use device::{Device, WriteCache};
 pub use in_memory::MemoryBackend;
 pub use lock::DirLock;

@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use thalweg::{
-    AppendError, CompactionTrigger, ControlError, Log, Offset, Partition, PartitionConfig, Retention,
-    Watermarks,
+    AppendError, CompactionTrigger, ControlError, LeaderEpoch, Log, Offset, Partition, PartitionConfig,
+    Retention, Watermarks,
 };
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{METADATA, METADATA_NAME, Node};
@@ -75,7 +75,7 @@ pub(crate) struct Reconciler {
     pub(super) modes: Option<Arc<Modes>>,
     groups: Option<Groups>,
     /// None on a single broker.
-    node: Option<Node>,
+    pub node: Option<Node>,
     /// Until then the metadata may be older than this start.
     has_started: AtomicBool,
     open: Mutex<BTreeMap<PartitionKey, Open>>,
@@ -228,6 +228,13 @@ impl Reconciler {
             if key.topic == GROUPS { Contents::Groups } else { Contents::Batches { seed: self.seed(key) } };
         let index = key.index.cast_signed();
         TopicPartition::led_by(Leader::new(index, storage, marks, deployment, contents, &self.producers))
+    }
+
+    /// The epoch in which this broker serves a topic's partition as its leader.
+    pub(crate) fn led_epoch(&self, key: PartitionKey) -> Option<LeaderEpoch> {
+        let topic = self.registry.topic_by_id(Uuid::from_u128(key.topic))?;
+        let partition = topic.partition(key.index.cast_signed()).filter(|it| it.leader().is_ok())?;
+        Some(LeaderEpoch(partition.leader_epoch().cast_unsigned()))
     }
 
     /// Acts on changes of the topics, and of the assignments of `reassigned`.

@@ -9,22 +9,33 @@ use tokio::time::{Instant, timeout};
 
 use super::table::Shared;
 
-/// Ms since 1970 that never go back: the time of day when it was made, and what has passed since. So the
-/// same figures serve deadlines and what is kept on disk.
+/// The times of groups, in ms since 1970.
 #[derive(Debug)]
 pub(super) struct Clock {
     began: Instant,
     began_ms: u64,
+    /// Groups without a broker have none, and use the time of their deadlines throughout.
+    of_broker: Option<thalweg::Clock>,
 }
 
 impl Clock {
-    pub(super) fn new() -> Clock {
-        let began_ms = u64::try_from(thalweg_io::wall_ms()).unwrap_or(0);
-        Clock { began: Instant::now(), began_ms }
+    pub(super) fn new(of_broker: Option<thalweg::Clock>) -> Clock {
+        Clock { began: Instant::now(), began_ms: crate::clock::now_ms().cast_unsigned(), of_broker }
     }
 
+    /// The time for deadlines. It never jumps, so it is as wrong as the host's clock was at the start.
     pub(super) fn now_ms(&self) -> u64 {
         self.began_ms + self.began.elapsed().as_millis() as u64
+    }
+
+    /// The time to store with offsets and groups.
+    pub(super) fn real_ms(&self) -> u64 {
+        self.of_broker.as_ref().map_or_else(|| self.now_ms(), |it| it.now_ms().cast_unsigned())
+    }
+
+    /// The time by which they expire.
+    pub(super) fn expiry_ms(&self) -> u64 {
+        self.of_broker.as_ref().map_or_else(|| self.now_ms(), |it| it.expiry_ms().cast_unsigned())
     }
 }
 

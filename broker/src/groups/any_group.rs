@@ -60,6 +60,13 @@ impl AnyGroup {
         }
     }
 
+    pub(super) fn set_since_ms(&mut self, since_ms: u64) {
+        match self {
+            Classic(group) => group.since_ms = since_ms,
+            Consumer(group) => group.since_ms = since_ms,
+        }
+    }
+
     /// For an empty group, when its last member left, ms.
     pub(super) fn since_ms(&self) -> u64 {
         match self {

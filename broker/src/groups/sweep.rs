@@ -29,7 +29,10 @@ pub(super) async fn sweep(shared: Arc<Shared>) {
 }
 
 fn sweep_group(shared: &Arc<Shared>, entry: &Arc<Entry>) {
-    shared.settle(entry, |kept, now_ms| {
+    shared.settle(entry, |kept, _| {
+        // A clock that was ahead must not keep a group for ever.
+        kept.group.set_since_ms(kept.group.since_ms().min(shared.clock.real_ms()));
+        let now_ms = shared.clock.expiry_ms();
         if let Some(forget) = outdated(kept, shared.topics(), now_ms, shared.config.offsets_retention_ms) {
             kept.queue.push_back((Write::Forget(forget), None));
         }

@@ -61,20 +61,24 @@ impl Groups {
     /// # Errors
     /// [`JournalError::Malformed`].
     pub fn open(journal: Journal, found: &mut Found, config: GroupsConfig) -> Result<Groups, JournalError> {
-        let groups = Groups::with_partitions(config, 1);
+        let groups = Groups::with_partitions(config, 1, None);
         groups.load(0, journal, found)?;
         Ok(groups)
     }
 
     /// Groups that are stored in so many partitions, none of which is loaded yet.
-    pub(crate) fn with_partitions(config: GroupsConfig, count: usize) -> Groups {
+    pub(crate) fn with_partitions(
+        config: GroupsConfig,
+        count: usize,
+        clock: Option<thalweg::Clock>,
+    ) -> Groups {
         let shared = Arc::new(Shared {
             config,
             consumer_config: RwLock::default(),
             topics: OnceLock::new(),
             resolvers: Arc::new(Semaphore::new(RESOLVERS)),
             partitions: RwLock::new(vec![Partition::Elsewhere; count]),
-            clock: Clock::new(),
+            clock: Clock::new(clock),
             alarms: Alarms::default(),
             memory: Halves::new(config.bytes_max),
             table: RwLock::default(),
@@ -200,7 +204,7 @@ impl Shared {
         }
         let id: Arc<str> = id.into();
         let new = || {
-            let group = Group::new(self.config, &self.memory.members, self.clock.now_ms());
+            let group = Group::new(self.config, &self.memory.members, self.clock.real_ms());
             Arc::new(Entry::new(id.clone(), group, &self.memory.offsets, false))
         };
         Ok(table.entry(id.clone()).or_insert_with(new).clone())
@@ -240,11 +244,15 @@ impl Shared {
         act: impl FnOnce(&mut Kept, u64) -> T,
     ) -> T {
         let mut kept = entry.lock();
-        let now_ms = self.clock.now_ms();
+        let (now_ms, since_ms) = (self.clock.now_ms(), kept.group.since_ms());
         let done = act(&mut kept, now_ms);
         // While groups are being loaded, there are no topics yet from which to write classic assignments.
         if let Some(topics) = self.topics.get() {
             kept.group.downgrade_if_ready(now_ms, &**topics);
+        }
+        // The state machines know only the time of their deadlines, and this one is stored.
+        if kept.group.since_ms() != since_ms {
+            kept.group.set_since_ms(self.clock.real_ms());
         }
         kept.save_changes();
         if !kept.queue.is_empty() && !kept.writing {

@@ -18,7 +18,7 @@ use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::restoring::check_rebuilt_quorum;
 use crate::node::roles::{Led, commit_forwarded, is_commit};
-use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine, trimming};
 use crate::partition::ProducerStates;
 use crate::recovery::RestoreError;
 use crate::services::Broker;
@@ -119,7 +119,10 @@ async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHo
     let transactions = Arc::downgrade(&broker.transactions);
     let producers = Arc::downgrade(&broker.topics.producers);
     let (reporter, committer) = (Reporter::new(&broker), Arc::downgrade(&broker));
+    let host = BrokerHost::new(broker, node.clone(), led);
+    let replicas = Arc::downgrade(&host.replicas);
     node.serve(move |request| {
+        let replicas = replicas.upgrade();
         let (transactions, producers) = (transactions.upgrade(), producers.upgrade());
         let (reporter, committer) = (reporter.clone(), committer.clone());
         Box::pin(async move {
@@ -128,11 +131,14 @@ async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHo
                 false if Reporter::takes(&request) => reporter.respond(&request).await,
                 false if is_commit(&request) => commit_forwarded(&committer, request).await,
                 false if backups::is_step(&request) => back_up(&*committer.upgrade()?, &request).await,
+                false if request.first() == Some(&trimming::TAG) => {
+                    trimming::respond(&*replicas?, &request).await
+                }
                 false => respond_to_peer(&transactions?, &request).await,
             }
         })
     });
-    Ok(BrokerHost::new(broker, node.clone(), led))
+    Ok(host)
 }
 
 async fn back_up(broker: &Broker, request: &[u8]) -> Option<Bytes> {

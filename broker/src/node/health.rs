@@ -8,6 +8,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::batch::TOPICS_PREFIX;
 use crate::catalog::KEYS;
+use crate::clock;
 use crate::metadata::{LOG_STARTS, PARTITION};
 use crate::server::Admission;
 use crate::services::Broker;
@@ -52,7 +53,10 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
         loop {
             sleep(SAMPLE_EVERY).await;
             broker.monitor.set(Problem::Descriptors, admission.shortage());
-            // A node samples its disk itself.
+            // A node checks its clock and its disk itself.
+            if !is_node {
+                broker.monitor.check_clock(&broker.log);
+            }
             if !is_node && !broker.is_stateless() {
                 broker.monitor.sample(&broker.log, SAMPLE_EVERY);
             }
@@ -73,5 +77,10 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
             sleep(pause).await;
         }
     };
-    tokio::join!(sampling, probing);
+    let storing = async {
+        if !broker.is_stateless() {
+            clock::keep_storing(broker.log.clock(), &broker.config.engine.data_dir).await;
+        }
+    };
+    tokio::join!(sampling, probing, storing);
 }

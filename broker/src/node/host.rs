@@ -14,8 +14,8 @@ use uuid::Uuid;
 
 use crate::catalog::{Followed, Prepared, Reconciler};
 use crate::metadata::{Change, Journal, JournalError, LOG_STARTS, partition_of_record, partition_record_key};
-use crate::node::commands;
 use crate::node::roles::Led;
+use crate::node::{commands, trimming};
 use crate::partition::{Replicated, TopicPartition};
 use crate::services::Broker;
 use crate::settings::of_replica;
@@ -39,9 +39,14 @@ impl BrokerHost {
         BrokerHost { broker, node, replicas, led }
     }
 
-    /// Retries settings that the engine has refused, and has the replicas copied again that it can't merge
-    /// or compact: they would keep deleted values until a client reads the corrupt batch. It never ends.
+    /// The background work on the replicas. It never ends.
     pub(super) async fn maintain(&self) {
+        tokio::join!(self.repair(), trimming::announce(&self.node, &self.replicas));
+    }
+
+    /// Retries settings that the engine has refused, and has the replicas copied again that it can't merge
+    /// or compact: they would keep deleted values until a client reads the corrupt batch.
+    async fn repair(&self) {
         let BrokerHost { node, replicas, .. } = self;
         loop {
             tokio::time::sleep(CHECK_EVERY).await;

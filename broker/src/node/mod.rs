@@ -13,6 +13,7 @@ mod roles;
 mod running;
 mod single;
 mod stateless;
+mod trimming;
 
 pub use cluster::ClusterError;
 pub use error::BrokerError;

@@ -9,6 +9,7 @@ use uuid::Uuid;
 
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicPolicy};
+use crate::clock;
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::groups::Groups;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
@@ -47,10 +48,11 @@ impl Parts {
         let config = options.config;
         history.iter().for_each(|history| producers.tier.connect(history.tier()));
         let topics = Catalog::load(metadata.clone(), found, policy, producers)?;
-        let groups = Groups::with_partitions(config.groups, group_partitions);
+        let groups = Groups::with_partitions(config.groups, group_partitions, Some(log.clock()));
         groups.use_topics(Box::new(topics.registry.clone()));
         let producer_ids = ProducerIds::open(metadata.clone(), found)?;
         let services = Services {
+            clock: log.clock(),
             metadata: metadata.clone(),
             topology: topology.clone(),
             topics: topics.clone(),
@@ -122,5 +124,5 @@ pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> 
         let rule = "was left incomplete by `thalweg cluster restore`: empty it, and run that command again";
         return Err(ConfigError::new("engine.data_dir", data_dir.display(), rule).into());
     }
-    Ok(Engine::open(engine_config(config))?)
+    Ok(Engine::open(engine_config(config, clock::load(data_dir)))?)
 }

@@ -69,6 +69,7 @@ pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, 
     }
     metadata.write(new_id.into_iter().collect()).await?;
     topics.lead_all(log, history.clone(), modes.clone(), Some(groups.clone())).await?;
+    broker.monitor.check_clock(log);
     groups.forget_gone(|topic| topics.readable(topic).is_some() && !topics.has_begun_anew(topic)).await;
     broker.security.initialize().await?;
     if let Some(modes) = modes {

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use thalweg::Clock;
 use thalweg_remote::modes::{Storage, StorageMode, Table, WalError};
 use thalweg_remote::store::{ObjectStore, RetryingStore};
 
 use crate::catalog::modes::Modes;
 use crate::catalog::{TopicError, TopicPolicy};
+use crate::clock::now_ms;
 use crate::config::{BrokerConfig, ConfigError, engine_config};
 use crate::metadata::{Journal, PARTITION};
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, single};
@@ -43,10 +45,10 @@ pub(super) async fn start(mut options: BrokerOptions) -> Result<Running, BrokerE
     defaults.set(MODE, StorageMode::Diskless.name()).map_err(TopicError::from)?;
     let ports = Ports::bind(&options).await?;
     check_store(&config, store.clone()).await?;
-    let like = engine_config(&config);
+    let like = engine_config(&config, Clock::with_reference(now_ms()));
     let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
     options.configure_log(&engine).await?;
-    let mut storage = storage_config(&config, store);
+    let mut storage = storage_config(&config, store, engine.clock());
     (storage.folders[1], storage.memory) = (STATELESS.to_owned(), Some(engine.log().clone()));
     let modes = Modes::new(Storage::new(storage), None);
     let table = Table::open(&modes.storage, PARTITION).await;

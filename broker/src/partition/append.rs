@@ -9,7 +9,6 @@ use thalweg::Ack;
 use thalweg_remote::modes::Admission;
 
 use crate::batch::BatchHeader;
-use crate::clock::now_ms;
 use crate::partition::{Appending, Leader, Placed};
 use crate::producers::{Stamp, Verdict};
 
@@ -114,7 +113,7 @@ impl Leader {
             // Asked for before the look, so that an end in between is not missed.
             let ended = self.ended.notified();
             // The response must carry the time that the batch was stamped with.
-            let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
+            let now = if header.has_append_time() { header.max_timestamp_ms } else { self.clock.now_ms() };
             match self.append(header, bytes.clone(), ack, now, verified) {
                 Appending::UnderWay(under_way) => return under_way.await,
                 Appending::Done(done) => return done,

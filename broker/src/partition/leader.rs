@@ -29,6 +29,7 @@ pub(crate) enum Contents {
 /// The interface for produce, fetch, offsets, DeleteRecords and markers.
 pub(crate) struct Leader {
     pub index: i32,
+    pub clock: thalweg::Clock,
     pub(super) storage: Components,
     pub(super) deployment: Deployment,
     pub(super) marks: Watermarks,
@@ -79,6 +80,7 @@ impl Leader {
         let (ended, redirects, published_at) = Default::default();
         Leader {
             index,
+            clock: states.clock.clone(),
             storage,
             deployment,
             marks,

@@ -7,7 +7,6 @@ use thalweg::Ack;
 use tokio::time::timeout;
 
 use crate::batch::{self, BatchHeader};
-use crate::clock::now_ms;
 use crate::partition::append::RECHECK_AFTER;
 use crate::partition::{Guarded, Leader};
 use crate::producers::{ActiveProducer, Marker, ProducerEpoch};
@@ -45,7 +44,7 @@ impl Leader {
 
     /// None while the partition is sealed.
     fn submit_marker(self: &Arc<Self>, marker: &Marker) -> Result<Option<Guarded>, ResponseError> {
-        let (Marker { producer, is_commit, stamp }, now) = (*marker, now_ms());
+        let (Marker { producer, is_commit, stamp }, now) = (*marker, self.clock.now_ms());
         let bytes = batch::marker((producer.id, producer.epoch), is_commit, stamp.coordinator_epoch, now);
         let mut producers = self.producers()?;
         if self.is_sealed() {

@@ -14,7 +14,6 @@ use uuid::Uuid;
 
 use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, validate};
 use crate::catalog::Topic;
-use crate::clock::now_ms;
 use crate::metrics::Load;
 use crate::partition::{Appending, Confirmation, Guarded, Leader, Placed};
 use crate::producers::{ProducerEpoch, Stamp};
@@ -205,9 +204,10 @@ fn check_features(call: &Call, request: &ProduceRequest, bytes: &[u8]) -> Result
 async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
     // The semaphore is never closed.
     let permit = call.broker.validators.clone().acquire_owned().await;
+    let now = call.broker.log.clock().now_ms();
     let validating = thalweg_remote::threads::spawn_blocking(move || {
         let _permit = permit;
-        validate(&bytes, &policy, now_ms(), &mut { usize::MAX })
+        validate(&bytes, &policy, now, &mut { usize::MAX })
     });
     validating.await.ok().and_then(Result::transpose).unwrap_or_else(|| {
         let message = "batch validation was interrupted; send the batch again".to_owned();
@@ -227,7 +227,7 @@ impl Producing {
         budget: &mut Option<usize>,
     ) {
         self.produced(place).log_start_offset = partition.log_start();
-        let now = now_ms();
+        let now = partition.clock.now_ms();
         match budget.as_mut().map_or(Ok(None), |budget| validate(&bytes, &policy, now, budget)) {
             Ok(Some(batch)) => self.submit(place, partition, batch, &policy),
             Err(invalid) => self.reject(place, invalid),
@@ -257,7 +257,7 @@ impl Producing {
             bytes: bytes.len() as u64,
             ..Load::default()
         };
-        let now = if policy.append_time { header.max_timestamp_ms } else { now_ms() };
+        let now = if policy.append_time { header.max_timestamp_ms } else { partition.clock.now_ms() };
         let (sequences, append_time) = (Sequences::of(header), policy.append_time);
         let may_overtake = sequences.is_some() && !partition.was_published_before(self.drained_at);
         self.needs_turn |= may_overtake;
@@ -398,7 +398,7 @@ impl Producing {
         thalweg::burst(|| {
             for one in &mut self.pending {
                 let Some((partition, Validated { header, bytes })) = one.state.blocked() else { continue };
-                let now = if one.append_time { header.max_timestamp_ms } else { now_ms() };
+                let now = if one.append_time { header.max_timestamp_ms } else { partition.clock.now_ms() };
                 let stamp = match verified.filter(|_| header.is_transactional()) {
                     Some((producer, _)) if producer_of(header) != producer => {
                         Err(ResponseError::InvalidRecord)

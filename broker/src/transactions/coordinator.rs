@@ -5,10 +5,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
+use thalweg::Clock;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::clock::now_ms;
 use crate::metadata::JournalError;
 use crate::producers::{ProducerEpoch, Stamp};
 use crate::transactions::record::{Record, State, Step};
@@ -79,7 +79,8 @@ impl Turn {
     /// After a failure the record may be in the log all the same. Nothing was done on its account, and the
     /// next record replaces it.
     async fn store(&self, record: Record) -> Result<(), ResponseError> {
-        let writing = self.partition.write(&self.entry, Some(Record { updated_ms: now_ms(), ..record }));
+        let updated_ms = self.transactions.services.clock.now_ms();
+        let writing = self.partition.write(&self.entry, Some(Record { updated_ms, ..record }));
         writing.await.map_err(|error| self.failed(&error))
     }
 
@@ -173,7 +174,7 @@ pub(crate) async fn add(
         if !participants.iter().all(|it: Participant| markers::exists(transactions, &it)) {
             return Err(ResponseError::UnknownTopicOrPartition);
         }
-        let next = record.with(participants, now_ms());
+        let next = record.with(participants, transactions.services.clock.now_ms());
         turn.check_bounds(&next)?;
         turn.store(next).await?;
     }
@@ -208,13 +209,25 @@ enum Duty {
 }
 
 impl Duty {
-    fn of(current: &Current, now_ms: i64, retention_ms: u64) -> Option<Duty> {
+    fn of(current: &mut Current, clock: &Clock, retention_ms: u64) -> Option<Duty> {
         let Some(record) = &current.record else { return (!current.is_removed).then_some(Duty::Expire) };
-        let idle_ms = now_ms.saturating_sub(record.updated_ms);
+        let expiry_ms = clock.expiry_ms();
+        let idle_ms = expiry_ms.saturating_sub(record.updated_ms);
         match record.state {
             State::Ending { .. } => Some(Duty::WriteMarkers),
-            State::Ongoing => record.has_timed_out(now_ms).then_some(Duty::Abort),
-            _ if current.is_unsaved && idle_ms >= SAVE_AFTER_MS => Some(Duty::Save),
+            State::Ongoing => {
+                // An open transaction blocks consumers, so it also times out while the time is in doubt.
+                current.seen_open.take_if(|(started_ms, _)| *started_ms != record.started_ms);
+                let (started_ms, at) =
+                    current.seen_open.get_or_insert((record.started_ms, std::time::Instant::now()));
+                let reached_ms = started_ms.saturating_add(at.elapsed().as_millis() as i64);
+                record.has_timed_out(expiry_ms.max(reached_ms)).then_some(Duty::Abort)
+            }
+            _ if current.is_unsaved
+                && clock.now_ms().saturating_sub(record.updated_ms).saturating_abs() >= SAVE_AFTER_MS =>
+            {
+                Some(Duty::Save)
+            }
             _ => (idle_ms >= 0_i64.saturating_add_unsigned(retention_ms)).then_some(Duty::Expire),
         }
     }
@@ -243,13 +256,12 @@ impl Duty {
 /// Times out transactions, finishes those of a former coordinator, and forgets unused ids. It never returns.
 pub(crate) async fn sweep(transactions: Arc<Transactions>) {
     loop {
-        let retention_ms = transactions.config().id_retention_ms;
+        let (clock, retention_ms) = (&transactions.services.clock, transactions.config().id_retention_ms);
         for partition in transactions.partitions().into_iter().flatten() {
             for some in partition.entries().chunks(1000) {
-                let now = now_ms();
                 for entry in some {
                     let Ok(guard) = entry.turn.clone().try_lock_owned() else { continue };
-                    let Some(duty) = Duty::of(&entry.lock(), now, retention_ms) else { continue };
+                    let Some(duty) = Duty::of(&mut entry.lock(), clock, retention_ms) else { continue };
                     let (transactions, partition, entry) =
                         (transactions.clone(), partition.clone(), entry.clone());
                     // The next sweep retries after a failure.

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::clock::now_ms;
 use crate::transactions::Transactions;
 
 #[derive(Debug, Default)]
@@ -30,8 +29,8 @@ impl TransactionFigures {
         });
         let topics = transactions.services.topics.topics();
         let led = topics.iter().flat_map(|topic| topic.partitions.iter()).filter_map(|it| it.leader().ok());
-        let age =
-            |since: Option<i64>| since.map_or(0, |ms| now_ms().saturating_sub(ms).max(0).cast_unsigned());
+        let now_ms = transactions.services.clock.now_ms();
+        let age = |since: Option<i64>| since.map_or(0, |ms| now_ms.saturating_sub(ms).max(0).cast_unsigned());
         let [ids, open, bytes] = transactions.usage.used();
         TransactionFigures {
             ids,

@@ -24,6 +24,7 @@ pub(crate) fn transactional_id_of_key(key: &str) -> Option<&str> {
 
 /// The parts of the broker that the coordinator uses.
 pub(crate) struct Services {
+    pub clock: thalweg::Clock,
     pub metadata: Journal,
     pub topology: Arc<dyn Topology>,
     pub topics: Catalog,
@@ -71,6 +72,8 @@ pub(crate) struct Current {
     /// The log does not say yet that the markers were written.
     pub is_unsaved: bool,
     pub is_removed: bool,
+    /// The stored start of the last transaction that a sweep found open, and when one first did.
+    pub seen_open: Option<(i64, std::time::Instant)>,
 }
 
 /// Numbers for stamps. They keep rising when an id is removed and used again.

@@ -26,7 +26,12 @@ pub(crate) fn for_data_dir(global: &Global) -> anyhow::Result<Config> {
         config.cache.bytes = config.cache_bytes_min().max(COMMAND_CACHE_BYTES);
     }
     // An open log is also compacted, and the directory may be a broker's.
-    config.opaque = Some(KafkaRecords::of_broker());
+    let mut format = KafkaRecords::of_broker();
+    if thalweg_cluster::node::is_node(&config.data_dir) {
+        // No peer confirms the time, so nothing expires.
+        format = format.with_clock(thalweg::Clock::with_reference(0));
+    }
+    config.opaque = Some(format);
     validated(config, &layers)
 }
 

@@ -41,6 +41,7 @@ impl Health {
                 tracing::info!(is_isolated, "the contact with the cluster has changed");
             }
             self.lease.set(self.lease_end());
+            self.check_clock();
             if self.peers.is_disowned() {
                 return Err(NodeError::replaced(self.local.id));
             }

@@ -4,10 +4,12 @@
 //! | File | Job |
 //! |---|---|
 //! | `heartbeats`, `peers` | Exchanges heartbeats; keeps each peer's link and last response. |
+//! | `clocks` | Which time this process believes. |
 //! | `lease` | How long this node may assume that it is not fenced. |
 //! | `monitor` | The problems of this process. |
 //! | `vitals`, `triage` | Compares the nodes' problems; decides who should be demoted. |
 
+mod clocks;
 mod heartbeats;
 mod lease;
 mod monitor;

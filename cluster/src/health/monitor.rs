@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use thalweg::{AppendError, Log, ShardProgress};
 
+use crate::health::clocks::{Reading, Timekeeper};
 use crate::messages::Problem;
 
 /// A disk has stalled when writes have waited this long without any progress.
@@ -23,6 +24,7 @@ const REASON_CHARS_MAX: usize = 300;
 pub struct Monitor {
     problems: Mutex<BTreeMap<Problem, String>>,
     disk: Mutex<Disk>,
+    timekeeper: Mutex<Timekeeper>,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +78,16 @@ impl Monitor {
         let full = "the disk is full; delete a topic, lower its retention, or add space";
         self.set(Problem::DiskFull, shortages().any(is_full).then(|| full.to_owned()));
         self.set(Problem::DiskFailing, shortages().find(|it| !is_full(it)).map(ToString::to_string));
+    }
+
+    /// Checks the host's clock for jumps, and lets data expire by the [log's clock](Log::clock). A broker that
+    /// is not a node calls it about once a second.
+    pub fn check_clock(&self, log: &Log) {
+        self.set(Problem::Clock, lock(&self.timekeeper).check_alone(&log.clock(), Reading::of_host()));
+    }
+
+    pub(super) fn compare_clocks(&self, log: &Log, peers: &[Option<Reading>]) {
+        self.set(Problem::Clock, lock(&self.timekeeper).check_with(&log.clock(), Reading::of_host(), peers));
     }
 
     /// The median latency of recent commits, µs, if at least so many were sampled.

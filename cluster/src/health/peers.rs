@@ -10,10 +10,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use thalweg::Clock;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 
 use crate::health::TICK;
+use crate::health::clocks::Reading;
 use crate::health::triage::View;
 use crate::ids::Member;
 use crate::image::NodeId;
@@ -37,6 +39,7 @@ struct Peer {
     alive_ticks: u32,
     last: Option<Heartbeat>,
     vitals: Option<Vitals>,
+    clock: Option<Reading>,
     /// The process that has last sent a heartbeat to this node, if its greeting named it.
     caller: Option<Process>,
     /// The heartbeat in flight, and its age.
@@ -55,9 +58,10 @@ struct Peer {
 impl Peer {
     /// Takes the response to a heartbeat that was sent at `asked_at`.
     fn take(&mut self, reply: Reply, asked_at: Instant) {
-        let (heartbeat, vitals) = match reply {
-            Reply::Heartbeat(heartbeat) => (heartbeat, None),
-            Reply::Vitals(heartbeat, vitals) => (heartbeat, Some(vitals)),
+        let (heartbeat, vitals, time_ms) = match reply {
+            Reply::Heartbeat(heartbeat) => (heartbeat, None, None),
+            Reply::Vitals(heartbeat, vitals) => (heartbeat, Some(vitals), None),
+            Reply::Timed(heartbeat, vitals, time_ms) => (heartbeat, vitals, Some(time_ms)),
             _ => return,
         };
         // A repeated heartbeat may have overtaken this one.
@@ -67,6 +71,9 @@ impl Peer {
             }
             (self.silent_ticks, self.confirmed_at) = (0, asked_at);
             (self.last, self.vitals) = (Some(heartbeat), vitals);
+            // The peer has read its clock at some moment of the round trip.
+            let is_prompt = asked_at.elapsed() < Duration::from_millis(Clock::TOLERANCE_MS / 2);
+            self.clock = time_ms.filter(|_| is_prompt).map(|shown_ms| Reading { shown_ms, at: asked_at });
         }
     }
 }
@@ -110,6 +117,7 @@ impl Peers {
                     alive_ticks: 0,
                     last: None,
                     vitals: None,
+                    clock: None,
                     late_ticks: 0,
                     caller: None,
                     asked: None,
@@ -246,6 +254,15 @@ impl Peers {
         let peers = self.lock();
         let alive = peers.iter().filter(|(_, peer)| peer.silent_ticks < self.timeout_ticks);
         alive.filter_map(|(node, peer)| Some((*node, peer.vitals.clone()?))).collect()
+    }
+
+    /// Those of the peers that are not known to be dead.
+    pub(super) fn clocks(&self) -> Vec<Option<Reading>> {
+        self.lock()
+            .values()
+            .filter(|peer| peer.silent_ticks < self.timeout_ticks)
+            .map(|peer| peer.clock)
+            .collect()
     }
 
     pub(super) fn liveness(&self, node: NodeId) -> Liveness {

@@ -48,7 +48,7 @@ struct History {
 
 fn demotion_for(problem: Problem) -> Demotion {
     match problem {
-        Problem::Descriptors | Problem::Store => Demotion::FromLeader,
+        Problem::Descriptors | Problem::Store | Problem::Clock => Demotion::FromLeader,
         _ => Demotion::FromIsr,
     }
 }

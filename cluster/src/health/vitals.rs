@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::health::monitor::median;
 use crate::health::triage::{Triage, View, cut_off_from};
 use crate::health::{Health, Liveness, Monitor, TICK};
-use crate::image::{Demotion, FEATURE_LEVEL_2, NodeId};
+use crate::image::{Demotion, FEATURE_LEVEL_2, FEATURE_LEVEL_3, NodeId};
 use crate::messages::{Heartbeat, Problem, Reply, Vitals};
 
 /// A disk is slow if so many sampled commits take at least this long, and this many times its peers' median.
@@ -59,14 +59,26 @@ impl Health {
 
     /// The response to a heartbeat.
     pub(super) fn with_vitals(&self, heartbeat: Heartbeat) -> Reply {
-        match self
-            .checkup()
-            .view
-            .get(&self.local.id)
-            .filter(|_| self.local.feature_level() >= FEATURE_LEVEL_2)
-        {
-            Some(vitals) => Reply::Vitals(heartbeat, vitals.clone()),
-            None => Reply::Heartbeat(heartbeat),
+        let vitals = self.checkup().view.get(&self.local.id).cloned();
+        match (self.local.feature_level(), vitals) {
+            (FEATURE_LEVEL_3.., vitals) => Reply::Timed(heartbeat, vitals, thalweg_io::wall_ms()),
+            (FEATURE_LEVEL_2, Some(mut vitals)) => {
+                vitals.problems.remove(&Problem::Clock);
+                Reply::Vitals(heartbeat, vitals)
+            }
+            _ => Reply::Heartbeat(heartbeat),
+        }
+    }
+
+    /// Called at each tick. A node that is cut off expires nothing: its settings may be outdated too.
+    pub(super) fn check_clock(&self) {
+        let (log, peers) = (&self.local.log, self.peers.clocks());
+        if self.is_isolated() {
+            log.clock().limit_expiry(0);
+        } else if !peers.is_empty() && self.local.feature_level() >= FEATURE_LEVEL_3 {
+            self.monitor().compare_clocks(log, &peers);
+        } else if self.local.applied.is_registered() {
+            self.monitor().check_clock(log);
         }
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::{pin, priority};
+use thalweg_io::{Clock, pin, priority};
 
 use crate::api::backup::BackupSource;
 use crate::api::feed::Feed;
@@ -248,6 +248,12 @@ impl Log {
     pub fn has_derived_state(&self, name: &str) -> bool {
         let prefix = self.inner.format.as_ref().and_then(|format| format.derived_prefix);
         prefix.is_some_and(|prefix| name.starts_with(prefix))
+    }
+
+    /// The clock by which records expire: the host's, or that of [`OpaqueFormat::with_clock`].
+    #[must_use]
+    pub fn clock(&self) -> Clock {
+        self.inner.format.as_ref().map(|format| format.clock.clone()).unwrap_or_default()
     }
 
     /// Starts a compaction of batches that are kept outside this log, and have its format.

@@ -99,7 +99,7 @@ pub(super) async fn compaction_of<B: Backend>(
         let waits = scan.keys.end().is_some() && scan.keys.end() == scan.transactions.first_open();
         state.searched_to = stretch.runs.last().filter(|_| waits).map_or(Offset(0), |run| run.end_offset);
     }
-    let now_ms = core.reactor.wall_ms();
+    let now_ms = core.expiry_ms();
     let before =
         |age_ms: Option<u64>| age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub_unsigned(age_ms));
     let PartitionConfig { tiered, retention, tombstone_age_ms, .. } = *stretch.config;

@@ -28,8 +28,8 @@ pub(super) async fn find_unexpired<B: Backend>(
     core: &Core<B>,
     id: PartitionId,
     run: RunRef,
+    now_ms: i64,
 ) -> Option<Offset> {
-    let now_ms = core.reactor.wall_ms();
     let (retention, log_start, limit, created_ms) = {
         let state = core.state();
         let (partition, segment) = (state.partitions.get(id)?, state.segments.get(run.file)?);

@@ -108,6 +108,7 @@ impl MaintainError {
 /// Starts the background tasks.
 pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
     core.state_mut().derived.prefix = core.config.derived_prefix();
+    core.state_mut().clock = core.config.clock();
     core.maintenance_tasks.set(7);
     tick(core);
     core.reactor.spawn(keep_spares(core.clone()));

@@ -87,7 +87,7 @@ async fn load_wanted<B: Backend>(core: &Core<B>) -> Result<bool, MaintainError> 
     if core.state().indexes.by_file.is_empty() {
         return Ok(false);
     }
-    let (mut wanted, now_ms) = (Vec::new(), core.reactor.wall_ms());
+    let (mut wanted, now_ms) = (Vec::new(), core.expiry_ms());
     walk_partitions(core, |id, it| wanted.extend(wanted_page(it, now_ms).map(|page| (id, page)))).await;
     let mut loaded = Ok(false);
     for (id, page) in wanted.iter().take_while(|_| !core.is_stopping()) {

@@ -84,15 +84,17 @@ fn allowed_start(
 
 /// Trims partitions whose oldest runs may go, and waits until that is done.
 pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
-    let now_ms = core.reactor.wall_ms();
+    let now_ms = core.expiry_ms();
     let (mut due, mut overdue) = (Vec::new(), Vec::new());
     let purge_within_ms = core.mailbox.maintenance().purge_within_ms;
     walk_partitions(core, |id, partition| {
-        if partition.config.retention == Retention::default() {
+        let state = core.state();
+        let is_allowed =
+            || partition.config.tiered || state.derived.get(id).is_none_or(|it| it.allows_retention());
+        if partition.config.retention == Retention::default() || !is_allowed() {
             return;
         }
         overdue.extend(overdue_run(partition, now_ms, purge_within_ms).map(|run| (id, run)));
-        let state = core.state();
         let newest_ms = |run: &RunRef| state.newest_ms(run, now_ms);
         let start_within = |limit| {
             allowed_start(partition, limit, now_ms, newest_ms).filter(|start| *start > partition.log_start)
@@ -105,7 +107,7 @@ pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
     // A run that goes as a whole needs no reading.
     overdue.retain(|(id, _)| due.binary_search_by_key(id, |(id, _)| *id).is_err());
     for (id, run) in overdue.into_iter().take(TRIMS_MAX) {
-        due.extend(find_unexpired(core, id, run).await.map(|start| (id, start)));
+        due.extend(find_unexpired(core, id, run, now_ms).await.map(|start| (id, start)));
     }
     core.state_mut().segments.is_partly_trimmed = due.len() > TRIMS_MAX;
     request_trims(core, &due).await;

@@ -302,7 +302,7 @@ fn segment_identity<B: Backend>(
         directory: core.directory,
         shard: core.shard,
         kind,
-        created_ms: core.reactor.wall_ms(),
+        created_ms: core.config.clock().now_at(core.reactor.wall_ms()),
         sequence_end: job.sequence_end.0,
     }
 }

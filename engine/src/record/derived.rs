@@ -28,7 +28,7 @@ impl StateSnapshot {
 /// What a program derives from the batches of one partition, such as its producers' sequence numbers. The
 /// program stores the snapshots, and the engine removes no record before that.
 ///
-/// The first four methods run on the shard's thread or on that of a blocking append, and must not block.
+/// The first five methods run on the shard's thread or on that of a blocking append, and must not block.
 pub trait DerivedState: Send + Sync {
     /// A batch is being written. `body` is empty for the engine's own records. Gaps are not reported.
     fn appended(&self, offsets: Range<Offset>, body: &[u8]);
@@ -42,6 +42,12 @@ pub trait DerivedState: Send + Sync {
     /// Retention or compaction wants to remove records before `wanted`. Returns up to where it may. If that
     /// is less, the program should store a snapshot soon.
     fn removable_to(&self, wanted: Offset) -> Offset;
+
+    /// Whether retention may remove records that tiered storage does not have. A replica that leaves this
+    /// decision to its leader returns false, and is trimmed by the program.
+    fn allows_retention(&self) -> bool {
+        true
+    }
 
     /// Stores a snapshot unless one reaches `end`. Resolves to whether the records before that may go.
     fn save(&self, end: Offset) -> Pin<Box<dyn Future<Output = bool> + Send + '_>>;

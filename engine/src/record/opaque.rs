@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use thalweg_io::Clock;
+
 use crate::ids::{Offset, PartitionId};
 
 /// An opaque batch as its format sees it.
@@ -84,12 +86,13 @@ pub trait OpaqueRecords: Send + Sync {
 pub struct OpaqueFormat {
     records: Arc<dyn OpaqueRecords>,
     pub(crate) derived_prefix: Option<&'static str>,
+    pub(crate) clock: Clock,
 }
 
 impl OpaqueFormat {
     /// Batches that `records` can read.
     pub fn new(records: impl OpaqueRecords + 'static) -> OpaqueFormat {
-        OpaqueFormat { records: Arc::new(records), derived_prefix: None }
+        OpaqueFormat { records: Arc::new(records), derived_prefix: None, clock: Clock::default() }
     }
 
     /// Announces a [`DerivedState`](crate::DerivedState) for each partition whose name starts with `prefix`.
@@ -97,6 +100,12 @@ impl OpaqueFormat {
     #[must_use]
     pub fn with_derived_state(self, prefix: &'static str) -> OpaqueFormat {
         OpaqueFormat { derived_prefix: Some(prefix), ..self }
+    }
+
+    /// Has the log and its tiered storage date their files and expire records by `clock`, from the opening on.
+    #[must_use]
+    pub fn with_clock(self, clock: Clock) -> OpaqueFormat {
+        OpaqueFormat { clock, ..self }
     }
 
     pub(crate) fn records(&self) -> &dyn OpaqueRecords {

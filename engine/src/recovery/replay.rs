@@ -177,6 +177,7 @@ impl Found<'_> {
             remote_ranges: FxHashMap::default(),
             compaction: FxHashMap::default(),
             triggers: FxHashMap::default(),
+            clock: Default::default(),
             derived: DerivedStates::default(),
             catalog: Vec::new(),
             replica_changes: Vec::new(),

@@ -69,6 +69,11 @@ pub(crate) struct Core<B: Backend> {
 }
 
 impl<B: Backend> Core<B> {
+    /// The time by which records expire.
+    pub(crate) fn expiry_ms(&self) -> i64 {
+        self.config.clock().expiry_at(self.reactor.wall_ms())
+    }
+
     pub(crate) fn state(&self) -> Ref<'_, State> {
         self.state.borrow()
     }

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
-use thalweg_io::Nanos;
 use thalweg_io::shared::RingWriter;
+use thalweg_io::{Clock, Nanos};
 
 use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
@@ -62,6 +62,8 @@ pub(crate) struct State {
     /// When to compact, for the partitions that were given a trigger.
     pub triggers: FxHashMap<PartitionId, CompactionTrigger>,
     pub derived: DerivedStates,
+    /// That of the configuration, once maintenance has started.
+    pub clock: Clock,
     /// Durable changes of the catalog that the manifest does not have yet.
     pub catalog: Vec<Change>,
     /// The same for replicas.

@@ -71,11 +71,13 @@ impl Process {
         Some(found.expect("a simulated process has every service that it uses"))
     }
 
-    /// Runs `work` as this process.
+    /// Runs `work` as this process, whose time of day is [that of its disk](SimDisk::shift_wall_ms).
     pub fn enter<T>(self: &Rc<Self>, work: impl FnOnce() -> T) -> T {
         self.entered_at.set(system::now());
         let outer = CURRENT.replace(Some(self.clone()));
+        let outer_shift_ms = system::WALL_SHIFT_MS.replace(self.disk.state.borrow().wall_shift_ms);
         let result = work();
+        system::WALL_SHIFT_MS.set(outer_shift_ms);
         CURRENT.set(outer);
         result
     }

@@ -23,6 +23,8 @@ const UPTIME_NS: u64 = 1_000_000_000_000_000;
 
 thread_local! {
     static NOW: Cell<Option<Nanos>> = const { Cell::new(None) };
+    /// How far the time of day of the running process is off.
+    pub(super) static WALL_SHIFT_MS: Cell<i64> = const { Cell::new(0) };
     static RANDOM: RefCell<Option<SimRandom>> = const { RefCell::new(None) };
     static IDLE_UNTIL: Cell<Option<Nanos>> = const { Cell::new(None) };
     static ON_IDLE: Cell<Option<Waker>> = const { Cell::new(None) };
@@ -68,7 +70,8 @@ pub unsafe fn clock_gettime(clock: c_int, time: *mut c_void) -> c_int {
         return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
     };
     let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
-    let nanos = now.0 + if is_wall { WALL_MS_START as u64 * 1_000_000 } else { UPTIME_NS };
+    let start_ms = (WALL_MS_START + WALL_SHIFT_MS.get()).max(0) as u64;
+    let nanos = now.0 + if is_wall { start_ms * 1_000_000 } else { UPTIME_NS };
     let value =
         libc::timespec { tv_sec: (nanos / 1_000_000_000) as _, tv_nsec: (nanos % 1_000_000_000) as _ };
     // SAFETY: the caller passes a writable `timespec`.

@@ -6,8 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use thalweg::manifest::SegmentKind;
-use thalweg::{FileNumber, ShardId};
-use thalweg_io::wall_ms;
+use thalweg::{Clock, FileNumber, ShardId};
 
 use super::manifest::file_set::{epoch_of, epoch_start};
 use super::upload::object::ObjectIdentity;
@@ -21,12 +20,20 @@ struct State {
 }
 
 /// The numbers of this process. Clones share them.
-#[derive(Clone, Default)]
-pub(crate) struct Names(Arc<Mutex<State>>);
+#[derive(Clone)]
+pub(crate) struct Names {
+    state: Arc<Mutex<State>>,
+    /// Dates the objects.
+    clock: Clock,
+}
 
 impl Names {
+    pub(crate) fn new(clock: Clock) -> Names {
+        Names { state: Arc::default(), clock }
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The next number, unless a new epoch is needed.
@@ -78,7 +85,7 @@ impl ObjectNames {
             directory: self.directory,
             shard,
             kind,
-            created_ms: wall_ms(),
+            created_ms: self.names.clock.now_ms(),
         }
     }
 }

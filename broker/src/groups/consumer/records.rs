@@ -87,7 +87,7 @@ impl Records {
 
     /// The group as it was stored. Its members' timeouts start anew.
     pub(crate) fn restore(self, limits: GroupsConfig, held: Share, now_ms: u64) -> ConsumerGroup {
-        let mut group = ConsumerGroup::new(limits, held, self.group.epoch, self.group.since_ms.min(now_ms));
+        let mut group = ConsumerGroup::new(limits, held, self.group.epoch, self.group.since_ms);
         let flatten = |topics: BTreeMap<Uuid, Vec<i32>>| -> Partitions {
             topics.into_iter().flat_map(|(id, all)| all.into_iter().map(move |index| (id, index))).collect()
         };

@@ -48,7 +48,7 @@ pub(crate) struct Group {
     pub(super) limits: GroupsConfig,
     pub(super) state: State,
     /// When the state began.
-    pub(super) since_ms: u64,
+    pub(crate) since_ms: u64,
     pub(super) generation: i32,
     pub(super) protocol_type: Option<StrBytes>,
     pub(super) protocol: Option<StrBytes>,

@@ -155,7 +155,7 @@ impl Group {
         }
         if group.members.is_empty() {
             group.protocol = None;
-            group.since_ms = snapshot.since_ms.min(now_ms);
+            group.since_ms = snapshot.since_ms;
             return Ok(group);
         }
         let leader = snapshot.leader.map(StrBytes::from_string);

@@ -80,6 +80,7 @@ impl Groups {
         let retention_ms_max = self.shared.config.offsets_retention_ms.max(RETENTION_MS_MAX);
         let retention_ms = u64::try_from(request.retention_time_ms).ok().map(|ms| ms.min(retention_ms_max));
         let generation = request.generation_id_or_member_epoch;
+        let real_ms = self.shared.clock.real_ms();
         let begin = |kept: &mut Kept, now_ms: u64| {
             let ids = (&request.member_id, request.group_instance_id.as_ref());
             let member = kept.group.may_commit(now_ms, ids, generation, version >= MEMBER_EPOCHS_SINCE);
@@ -99,7 +100,7 @@ impl Groups {
                         return Err(ResponseError::OffsetMetadataTooLarge);
                     }
                     let place = (topic.name.as_str().into(), partition.partition_index);
-                    let committed = Committed { topic_id, ..committed(partition, now_ms, retention_ms) };
+                    let committed = Committed { topic_id, ..committed(partition, real_ms, retention_ms) };
                     if !coming.grow(kept.offsets.growth(&place, &committed, counted)) {
                         return Err(ResponseError::InvalidCommitOffsetSize);
                     }

@@ -42,7 +42,8 @@ impl Groups {
                 let fence = (group.to_string(), request.producer_id.0);
                 let passed = self.shared.fences().pass(fence, request.producer_epoch, stamp);
                 passed.map_err(|_| ResponseError::CoordinatorLoadInProgress)?;
-                let (topics, write) = self.add_pending(kept, now_ms, (access, exists), request);
+                let (topics, write) =
+                    self.add_pending(kept, self.shared.clock.real_ms(), (access, exists), request);
                 Ok((topics, kept.write(write)))
             };
             let (topics, writing) = match request.generation_id {

@@ -7,13 +7,12 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::{ControlError, Log, Partition, Watermarks};
+use thalweg::{Clock, ControlError, Log, Partition, Watermarks};
 use thalweg_remote::tier::{Roles, Tier};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clock::now_ms;
 use crate::metrics::StoreWaits;
 use crate::mutex::lock;
 use crate::partition::TierLink;
@@ -45,6 +44,7 @@ pub(crate) struct ProducerStates {
     pub tier: TierLink,
     /// Shared by the leaders of all hybrid and diskless partitions.
     pub store_waits: Arc<StoreWaits>,
+    pub(in crate::partition) clock: Clock,
     evicted: AtomicU64,
     /// Bounds the followers that read their logs at once. They never wait for the object store.
     pub(super) follower_reads: Semaphore,
@@ -60,8 +60,9 @@ impl ProducerStates {
         let cluster = ClusterRoles::default();
         for (partition, marks) in all.iter().zip(marks) {
             let stored = stored.get(&partition.id()).map(|(_, snapshot)| snapshot);
-            let state = marks
-                .map(|it| ReplicaState::attach(partition, &it, Some(snapshots.clone()), stored, &cluster));
+            let state = marks.map(|it| {
+                ReplicaState::attach(partition, &it, Some(snapshots.clone()), stored, &cluster, log.clock())
+            });
             replicas.extend(state.map(|state| (partition.name().to_owned(), state)));
         }
         let (tier, store_waits, evicted) = Default::default();
@@ -71,6 +72,7 @@ impl ProducerStates {
             cluster,
             tier,
             store_waits,
+            clock: log.clock(),
             evicted,
             follower_reads: Semaphore::new(LOADS_MAX),
         })
@@ -96,8 +98,14 @@ impl ProducerStates {
         if let Some(known) = replicas.get(log.name()).filter(|known| known.log.id() == log.id()) {
             return known.clone();
         }
-        let state =
-            ReplicaState::attach(log, marks, is_on_disk.then(|| self.snapshots.clone()), None, &self.cluster);
+        let state = ReplicaState::attach(
+            log,
+            marks,
+            is_on_disk.then(|| self.snapshots.clone()),
+            None,
+            &self.cluster,
+            self.clock.clone(),
+        );
         replicas.insert(log.name().to_owned(), state.clone());
         state
     }
@@ -176,7 +184,7 @@ impl ProducerStates {
         let mut forgotten = 0;
         for state in self.all() {
             yield_now().await;
-            let (mut committed, now_ms) = (state.committed(), now_ms());
+            let (mut committed, now_ms) = (state.committed(), self.clock.expiry_ms());
             let all = committed.table.count();
             committed.table.expire(now_ms);
             let before = committed.table.count();
@@ -186,7 +194,10 @@ impl ProducerStates {
             committed.outgoing = None;
             for fork in committed.forks.iter().filter_map(Weak::upgrade) {
                 let mut fork = lock(&fork);
-                fork.expire_fences(now_ms);
+                // A generation that began at an unknown time would end at once.
+                if now_ms > 0 {
+                    fork.expire_fences(now_ms);
+                }
                 if fork.count() > committed.table.count() {
                     fork.forget_like(&committed.table);
                 }
@@ -200,6 +211,8 @@ impl ProducerStates {
         let (mut loads, slots) = (JoinSet::new(), Arc::new(Semaphore::new(LOADS_MAX)));
         let backfill_slots = Arc::new(Semaphore::new(BACKFILLS_MAX));
         let (mut swept_at, mut is_failing) = (Instant::now(), false);
+        // The time was not known yet when the stored snapshots were loaded.
+        self.shrink(|_| {}).await;
         loop {
             while loads.try_join_next().is_some() {}
             for state in self.all() {

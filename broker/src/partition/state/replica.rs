@@ -9,11 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
-use thalweg::{ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateSnapshot, Watermarks};
+use thalweg::{Clock, ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateSnapshot, Watermarks};
 use thalweg_remote::tier::Roles;
 use tokio::time::Instant;
 
-use crate::clock::now_ms;
 use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::snapshots::Snapshots;
@@ -85,6 +84,9 @@ struct Saved {
 pub(in crate::partition) struct ReplicaState {
     pub(in crate::partition) log: Partition,
     pub(in crate::partition) marks: Watermarks,
+    pub(super) clock: Clock,
+    /// Whether this node decides where the log starts. Without a role its settings may be outdated.
+    pub(super) applies_retention: AtomicBool,
     /// None for a replica in memory.
     snapshots: Option<Arc<Snapshots>>,
     cluster: ClusterRoles,
@@ -116,22 +118,22 @@ impl ReplicaState {
         snapshots: Option<Arc<Snapshots>>,
         stored: Option<&StateSnapshot>,
         cluster: &ClusterRoles,
+        clock: Clock,
     ) -> Arc<ReplicaState> {
-        let mut table = stored.and_then(|snapshot| decode(log, snapshot)).unwrap_or_default();
-        let stored_count = table.count();
-        table.expire(now_ms());
-        let has_shrunk = table.count() < stored_count;
+        let table = stored.and_then(|snapshot| decode(log, snapshot)).unwrap_or_default();
         let (end, mut tail) = (table.end(), Tail::default());
         tail.restart_at(end);
         let saved = Saved { revision: 0, end, bytes: stored.map_or(0, |it| it.bytes.len() as u64) };
         let state = Arc::new(ReplicaState {
             log: log.clone(),
             marks: marks.clone(),
+            clock,
+            applies_retention: AtomicBool::new(false),
             snapshots,
             cluster: cluster.clone(),
             scanning: tokio::sync::Mutex::default(),
             is_backfilling: AtomicBool::new(false),
-            committed: Mutex::new(Committed { table, saved, has_shrunk, ..Committed::default() }),
+            committed: Mutex::new(Committed { table, saved, ..Committed::default() }),
             tail: Mutex::new(tail),
             removable: AtomicU64::new(if end <= marks.log_end().0 { end } else { 0 }),
             wanted: AtomicU64::new(0),
@@ -158,7 +160,7 @@ impl ReplicaState {
 
     pub(super) fn commit(&self, table: &mut Producers, end: u64) {
         if end > table.end() {
-            let now_ms = now_ms();
+            let now_ms = self.clock.now_ms();
             let end = self.tail().drain(end, |offset, header, is_abort| {
                 table.replay_committed(header, offset, is_abort, now_ms)
             });
@@ -192,6 +194,7 @@ impl ReplicaState {
         }
         (committed.assignments, committed.outgoing) = (committed.assignments + 1, None);
         committed.follows_in = None;
+        self.applies_retention.store(matches!(role, Role::Leader(_) | Role::UnaidedFollower(_)), Relaxed);
         (committed.role, committed.seed) = (role, seed.filter(|it| it.end_offset > self.tail().end()));
     }
 
@@ -216,7 +219,7 @@ impl ReplicaState {
         if self.is_behind() || self.is_ahead(&committed) || self.has_stale_snapshot(&committed) {
             return None;
         }
-        let (mut table, tail, now_ms) = (committed.table.fork(), self.tail(), now_ms());
+        let (mut table, tail, now_ms) = (committed.table.fork(), self.tail(), self.clock.now_ms());
         tail.batches.iter().for_each(|(offset, header, _)| table.replay(header, *offset, now_ms));
         table.log_ends_at(tail.end());
         let table = Arc::new(Mutex::new(table));
@@ -343,6 +346,10 @@ impl DerivedState for ReplicaState {
             snapshots.wanted.notify_one();
         }
         Offset(removable)
+    }
+
+    fn allows_retention(&self) -> bool {
+        self.applies_retention.load(Relaxed)
     }
 
     fn save(&self, end: Offset) -> BoxFuture<'_, bool> {

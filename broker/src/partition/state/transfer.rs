@@ -3,16 +3,16 @@
 //!
 //! Source: `docs/format.md`, "Producer snapshots".
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use thalweg::{LeaderEpoch, Offset, Partition, StateSnapshot};
-use thalweg_cluster::image::{FEATURE_LEVEL_2, NodeId};
+use thalweg_cluster::image::{FEATURE_LEVEL_2, FEATURE_LEVEL_3, NodeId};
 use thalweg_cluster::node::Node;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use crate::clock::now_ms;
 use crate::partition::state::ProducerStates;
 use crate::partition::state::replica::{ReplicaState, Role, decode};
 use crate::producers::{Producers, ProducersSnapshot, split_snapshot};
@@ -38,6 +38,8 @@ impl ProducerStates {
             return state.rewind().await.is_ok();
         }
         state.assign(Role::Follower, seed);
+        // Below that level leaders do not announce their log starts.
+        state.applies_retention.store(node.feature_level() < FEATURE_LEVEL_3, Relaxed);
         let assignments = state.committed().assignments;
         let is_complete = state.complete(epoch, &self.follower_reads, |it| node.request(leader, it)).await;
         let mut committed = state.committed();
@@ -83,7 +85,7 @@ impl ReplicaState {
         if start <= table.end() {
             return table.encode();
         }
-        let (mut table, tail, now_ms) = (table.fork_committed(), self.tail(), now_ms());
+        let (mut table, tail, now_ms) = (table.fork_committed(), self.tail(), self.clock.now_ms());
         let skipped = tail.batches.iter().take_while(|(offset, ..)| *offset < start);
         skipped.for_each(|(offset, header, is_abort)| {
             table.replay_committed(header, *offset, *is_abort, now_ms)

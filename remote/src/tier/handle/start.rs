@@ -215,13 +215,13 @@ impl Tier {
             uploader: uploader.clone(),
             ranges: Ranges::new(log.clone(), publisher.clone()),
             archive: Arc::new(Archive::new(store.clone())),
+            names: Names::new(log.clock()),
             log,
             store,
             config,
             shared,
             manifest,
             index,
-            names: Names::default(),
             standing: Standing::default(),
         });
         cx.begin(takes_over).await?;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use thalweg::segment::ReadError;
 use thalweg::{BatchView, FileNumber, KeyFilter, KeyScan, Offset, PartitionId};
-use thalweg_io::wall_ms;
 use tokio::time::Instant;
 
 use super::disk_tombstones::trim_stored;
@@ -174,8 +173,10 @@ impl Compactions {
         kept: &'a PartitionEntry,
         settings: &KeyCompaction,
     ) -> (&'a [Placed], &'a [Placed]) {
-        let (newest_ms, end) =
-            (wall_ms().saturating_sub_unsigned(settings.lag_ms), cx.removable_to(&kept.meta));
+        let (newest_ms, end) = (
+            cx.log.clock().expiry_ms().saturating_sub_unsigned(settings.lag_ms),
+            cx.removable_to(&kept.meta),
+        );
         let is_ripe = |placed: &&Placed| {
             placed.run.end_offset <= end && (settings.lag_ms == 0 || catalog.newest_ms(placed) <= newest_ms)
         };
@@ -206,7 +207,7 @@ impl Compactions {
             .objects
             .get(&dirty[0].file)
             .map_or(dirty[0].run.max_timestamp_ms, |it| it.meta.created_ms);
-        let age_ms = wall_ms().saturating_sub(first).max(0) as u64;
+        let age_ms = cx.log.clock().now_ms().saturating_sub(first).max(0) as u64;
         let is_dirty =
             100 * dirty_bytes >= u64::from(settings.dirty_percent_min) * (clean_bytes + dirty_bytes);
         is_dirty && (dirty_bytes >= DIRTY_BYTES_MIN || age_ms >= settings.dirty_age_min_ms)
@@ -276,7 +277,7 @@ impl Compactions {
         for ((id, name, settings, end, records), keys) in partitions.into_iter().zip(scanned) {
             let Ok(keys) = keys.inspect_err(|error| cx.shared.failed(error)) else { continue };
             let seen_to = self.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
-            let before = |age_ms| wall_ms().saturating_sub_unsigned(age_ms);
+            let before = |age_ms| cx.log.clock().expiry_ms().saturating_sub_unsigned(age_ms);
             let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
             // Retention drops whole runs, and a compaction joins old records to new ones.
             if let Some(age_ms) = retentions.get(&name).and_then(|it| it.age_max_ms) {

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use thalweg::{FileNumber, PartitionId};
-use thalweg_io::wall_ms;
 
 use super::purge::PURGE_EVERY;
 use crate::tier::config::TierConfig;
@@ -119,7 +118,7 @@ impl Layout {
             let catalog = cx.catalog();
             let kept = catalog.partitions.get(&number).filter(|it| cx.shared.uploads(&it.meta.name))?;
             let lifetime = cx.shared.lifetime(kept.meta.id, Some(&kept.meta));
-            Some(Layout::new((&catalog, kept), lifetime, &cx.config, corrupt, wall_ms()))
+            Some(Layout::new((&catalog, kept), lifetime, &cx.config, corrupt, cx.log.clock().now_ms()))
         })
     }
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thalweg::Retention;
 use thalweg::segment::Run;
-use thalweg_io::wall_ms;
 
 use super::paging;
 use crate::tier::context::Context;
@@ -89,7 +88,7 @@ pub(super) async fn enforce(cx: &Context) -> Result<(), TierError> {
             kept.meta.retention,
             runs.iter().map(|it| (it.run, it.newest_ms())),
             kept.bytes(),
-            wall_ms(),
+            cx.log.clock().expiry_ms(),
         );
         expired.max(runs.partition_point(|it| it.run.end_offset <= kept.meta.start)) + RUNS_AHEAD
     };
@@ -99,7 +98,7 @@ pub(super) async fn enforce(cx: &Context) -> Result<(), TierError> {
 
 async fn advance_starts(cx: &Context) -> Result<(), TierError> {
     // The uploader keeps the manifest's retention up to date, so it serves to find the candidates.
-    let (now_ms, mut moved) = (wall_ms(), Vec::<TieredPartition>::new());
+    let (now_ms, mut moved) = (cx.log.clock().expiry_ms(), Vec::<TieredPartition>::new());
     let candidates = {
         let catalog = cx.catalog();
         let limited = catalog.partitions.values().filter(|kept| kept.meta.retention != Retention::default());

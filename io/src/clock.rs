@@ -1,0 +1,103 @@
+//! The time of day, for a program that does not take its host's word for it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicI64};
+use std::time::Instant;
+
+use crate::real_files::wall_ms;
+
+/// The host's clock, checked against a *reference*: a time that the program believes, advanced by the
+/// monotonic clock. In doubt, the later of the two is stored and the earlier one expires data, so a wrong
+/// clock only keeps data longer.
+///
+/// The default has no reference, and believes the host. Clones share their state. All times are in
+/// milliseconds since the Unix epoch.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Clock(Option<Arc<Reference>>);
+
+#[derive(Debug)]
+struct Reference {
+    origin: Instant,
+    origin_ms: AtomicI64,
+    is_confirmed: AtomicBool,
+    expiry_ms_max: AtomicI64,
+}
+
+impl Reference {
+    fn elapsed_ms(&self) -> i64 {
+        self.origin.elapsed().as_millis() as i64
+    }
+
+    fn now_ms(&self) -> i64 {
+        self.origin_ms.load(SeqCst).saturating_add(self.elapsed_ms())
+    }
+}
+
+impl Clock {
+    /// Clocks that differ by no more than this agree.
+    pub const TOLERANCE_MS: u64 = 10_000;
+
+    /// A clock by which nothing expires until [`limit_expiry`](Self::limit_expiry) allows it.
+    #[must_use]
+    pub fn with_reference(reference_ms: i64) -> Clock {
+        let (origin, origin_ms) = (Instant::now(), reference_ms.into());
+        Clock(Some(Arc::new(Reference {
+            origin,
+            origin_ms,
+            is_confirmed: false.into(),
+            expiry_ms_max: 0.into(),
+        })))
+    }
+
+    /// The time to store with something that will expire.
+    #[must_use]
+    pub fn now_ms(&self) -> i64 {
+        self.now_at(wall_ms()).max(0)
+    }
+
+    /// A time that has certainly come, and by which data may expire. It is 0 while none is known.
+    #[must_use]
+    pub fn expiry_ms(&self) -> i64 {
+        self.expiry_at(wall_ms()).max(0)
+    }
+
+    /// As [`now_ms`](Self::now_ms), for a caller that has read the host's clock.
+    #[must_use]
+    pub fn now_at(&self, host_ms: i64) -> i64 {
+        let Some(reference) = &self.0 else { return host_ms };
+        match reference.now_ms() {
+            reference_ms if reference_ms.abs_diff(host_ms) <= Clock::TOLERANCE_MS => host_ms,
+            reference_ms if reference.is_confirmed.load(SeqCst) => reference_ms,
+            reference_ms => reference_ms.max(host_ms),
+        }
+    }
+
+    /// As [`expiry_ms`](Self::expiry_ms), for a caller that has read the host's clock.
+    #[must_use]
+    pub fn expiry_at(&self, host_ms: i64) -> i64 {
+        self.0.as_ref().map_or(host_ms, |it| host_ms.min(it.now_ms()).min(it.expiry_ms_max.load(SeqCst)))
+    }
+
+    /// The reference, or without one the host's time.
+    #[must_use]
+    pub fn reference_ms(&self) -> i64 {
+        self.0.as_ref().map_or_else(wall_ms, |it| it.now_ms())
+    }
+
+    /// Moves the reference.
+    pub fn set_reference(&self, reference_ms: i64) {
+        self.0.iter().for_each(|it| it.origin_ms.store(reference_ms.saturating_sub(it.elapsed_ms()), SeqCst));
+    }
+
+    /// Says whether other machines confirm the reference. It then overrules a host's clock that is ahead too.
+    pub fn set_confirmed(&self, is_confirmed: bool) {
+        self.0.iter().for_each(|it| it.is_confirmed.store(is_confirmed, SeqCst));
+    }
+
+    /// Keeps [`expiry_ms`](Self::expiry_ms) at or below this time.
+    pub fn limit_expiry(&self, expiry_ms_max: i64) {
+        self.0.iter().for_each(|it| it.expiry_ms_max.store(expiry_ms_max, SeqCst));
+    }
+}
