@@ -59,7 +59,10 @@ pub mod broker {
 
 /// The broker as a node of a cluster.
 pub mod cluster {
-    pub use crate::node::{ClusterError, init, is_recovered_cluster, read_metadata, recover_quorum, restore};
+    pub use crate::node::{
+        ClusterError, init, is_recovered_cluster, read_metadata, recover_quorum, recover_quorum_with_topics,
+        restore,
+    };
     pub use crate::recovery::{NodeBackup, RestoreError, RestoreOptions, Restored};
     pub use crate::topology::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
 }

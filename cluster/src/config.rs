@@ -51,6 +51,8 @@ pub struct ClusterConfig {
     pub move_bytes_per_s: u64,
     /// Whether leadership returns to each partition's first replica once that is in sync.
     pub prefer_leaders: bool,
+    /// How long a node keeps what a rebuilt quorum has superseded or does not know, ms.
+    pub set_aside_ms: u64,
     /// Keeps the cluster's feature level from rising above this, so that an upgrade can be rolled back.
     pub feature_level_max: Option<u32>,
     /// The largest batch of a node at feature level 1, if that is below the engine's limit. It bounds all
@@ -92,6 +94,7 @@ impl Default for ClusterConfig {
             lag_max_ms: 10_000,
             move_bytes_per_s: 100 << 20,
             prefer_leaders: true,
+            set_aside_ms: 7 * 86_400_000,
             feature_level_max: None,
             level_1_batch_bytes_max: None,
         }
@@ -125,6 +128,7 @@ impl ClusterConfig {
             ("replication_factor", self.replication_factor.into(), 1, 100),
             ("failure_timeout_ms", self.failure_timeout_ms, 500, 600_000),
             ("lag_max_ms", self.lag_max_ms, 500, 3_600_000),
+            ("set_aside_ms", self.set_aside_ms, 1000, 1 << 40),
             ("move_bytes_per_s", self.move_bytes_per_s, 1024, 1 << 40),
             ("feature_level_max", self.supported_feature_level().into(), 1, FEATURE_LEVEL_MAX.into()),
         ];

@@ -6,7 +6,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thalweg::{BatchView, FetchOptions, Log, Offset};
+use thalweg::{BatchView, FetchOptions, Log, Offset, Partition};
 
 use crate::error::NodeError;
 use crate::ids::{FEATURE_LEVEL_MAX, METADATA_NAME, Member};
@@ -159,8 +159,11 @@ impl Metadata {
     /// # Errors
     /// [`NodeError::Metadata`].
     pub fn read(log: &Log) -> Result<Metadata, NodeError> {
+        log.partition(METADATA_NAME).map_or_else(|_| Ok(Metadata::default()), |it| Metadata::read_from(&it))
+    }
+
+    pub(crate) fn read_from(partition: &Partition) -> Result<Metadata, NodeError> {
         let mut metadata = Metadata::default();
-        let Ok(partition) = log.partition(METADATA_NAME) else { return Ok(metadata) };
         let Some(info) = partition.describe().wait() else { return Err(NodeError::metadata("it is closed")) };
         let replica = partition.as_replica();
         metadata.end = info.local_start;

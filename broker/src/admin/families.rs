@@ -29,6 +29,8 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(scheduler(&survey.shards));
     families.extend(maintenance(&survey.shards));
     families.push(health::family(&survey.problems));
+    let help = "Partitions that a rebuilt quorum has no use for, and that this node keeps for now.";
+    families.push(gauge("set_aside_partitions", help, None, one(survey.set_aside)));
     families.extend(requests(metrics));
     families.extend(traffic(metrics));
     families.extend(topics(&survey.topics));

@@ -35,6 +35,7 @@ const SIZED_MAX: usize = 1000;
 pub(super) struct Survey {
     pub shards: Vec<ShardStats>,
     pub problems: Vec<Problem>,
+    pub set_aside: u64,
     pub topics: Vec<TopicFigures>,
     pub groups: Vec<GroupFigures>,
     pub transactions: TransactionFigures,
@@ -186,6 +187,7 @@ impl Survey {
             partitions_not_led,
             problems: broker.monitor.problems().into_keys().collect(),
             partitions_to_move,
+            set_aside: broker.topics.set_aside.count() as u64,
             cluster,
         }
     }

@@ -9,7 +9,7 @@ use crate::catalog::local::LocalPartitions;
 use crate::catalog::modes::Modes;
 use crate::catalog::registry::Registry;
 use crate::catalog::{
-    EPOCHS, KEYS, PRODUCERS, Prepared, Reconciler, STORAGE, Scope, Topic, TopicError, TopicPolicy,
+    EPOCHS, KEYS, PRODUCERS, Prepared, Reconciler, STORAGE, Scope, SetAside, Topic, TopicError, TopicPolicy,
 };
 use crate::groups::Groups;
 use crate::metadata::{Found, Journal, JournalError};
@@ -23,6 +23,8 @@ pub struct Catalog {
     pub(crate) registry: Arc<Registry>,
     pub(crate) policy: TopicPolicy,
     pub(crate) producers: Arc<ProducerStates>,
+    /// Unused on a single broker.
+    pub(crate) set_aside: Arc<SetAside>,
     pub(super) journal: Journal,
     /// Unset in a cluster, where the node opens the partitions.
     pub(super) local: Arc<OnceLock<Arc<LocalPartitions>>>,
@@ -61,6 +63,7 @@ impl Catalog {
             registry,
             policy,
             producers,
+            set_aside: Arc::default(),
             journal,
             local: Arc::default(),
             configuring: Arc::default(),

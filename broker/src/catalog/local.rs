@@ -175,7 +175,7 @@ impl View for LocalPartitions {
                 if let Err(error) =
                     self.remove_partitions(&topic.name, 0..topic.partitions.len() as i32).await
                 {
-                    tracing::warn!(topic = &*topic.name, %error, "could not remove the partitions of a deleted topic");
+                    tracing::warn!(topic = &*topic.name, %error, "could not remove a deleted topic's logs");
                 }
             }
             // One topic that fails must not leave the others with their old settings.

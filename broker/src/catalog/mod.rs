@@ -15,6 +15,7 @@ mod producers;
 mod reconciler;
 mod record;
 mod registry;
+mod set_aside;
 pub(crate) mod storage;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,7 @@ pub(crate) use producers::DeleteSeeds;
 pub(crate) use reconciler::Reconciler;
 pub(crate) use record::{EPOCHS, KEYS, PRODUCERS, Scope, TopicRecord, stored_defaults};
 pub(crate) use registry::{Followed, Prepared, Retired};
+pub(crate) use set_aside::{DISCARD_REQUEST, SetAside};
 pub(crate) use storage::{STORAGE, StorageRecord};
 pub(crate) use topic::key_of;
 pub use topic::{Rules, Topic};

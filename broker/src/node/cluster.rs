@@ -9,8 +9,8 @@ use thalweg_cluster::node::{Node, NodeError, RunningNode, Startup};
 
 use crate::admin::Reporter;
 use crate::backups;
-use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
+use crate::catalog::{DISCARD_REQUEST, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::metadata::{Found, Journal};
 use crate::node::founding::found_cluster;
@@ -133,6 +133,10 @@ async fn open(options: BrokerOptions, log: &Log, node: &Node) -> Result<BrokerHo
                 false if backups::is_step(&request) => back_up(&*committer.upgrade()?, &request).await,
                 false if request.first() == Some(&trimming::TAG) => {
                     trimming::respond(&*replicas?, &request).await
+                }
+                false if request == DISCARD_REQUEST => {
+                    committer.upgrade()?.topics.set_aside.discard();
+                    Some(request)
                 }
                 false => respond_to_peer(&transactions?, &request).await,
             }

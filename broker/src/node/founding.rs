@@ -18,7 +18,7 @@ use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key};
 use crate::node::cluster::with_cluster_defaults;
 use crate::node::restoring::refuse_node_backup;
-use crate::node::{BrokerError, ClusterError, cluster_id, open_engine};
+use crate::node::{BrokerError, ClusterError, cluster_id, forgotten, open_engine};
 use crate::partition::LeaderEpochs;
 use crate::recovery::{coordinator_of, heal_metadata};
 use crate::security::secret_if_missing;
@@ -169,10 +169,22 @@ fn partitions(
 /// # Errors
 /// [`ClusterError`].
 pub fn recover_quorum(config: &BrokerConfig) -> Result<BTreeMap<NodeId, Member>, ClusterError> {
+    recover_quorum_with_topics(config, &[])
+}
+
+/// As [`recover_quorum`], and restores topics that an earlier rebuild has made this node set aside.
+///
+/// # Errors
+/// [`ClusterError`]. Nothing has changed if a topic cannot be restored.
+pub fn recover_quorum_with_topics(
+    config: &BrokerConfig,
+    topics: &[String],
+) -> Result<BTreeMap<NodeId, Member>, ClusterError> {
     let engine = open_engine(config)?;
+    let restored = forgotten::records_of(&engine, topics)?;
     // The copy may lack the last blocks of producer ids that were given out.
     let leap = |metadata: &Metadata| {
-        ProducerIds::leap(&mut found_in(metadata)).map(Record::from).into_iter().collect()
+        ProducerIds::leap(&mut found_in(metadata)).map(Record::from).into_iter().chain(restored).collect()
     };
     let members = node::recover_quorum(&engine, &config.engine.data_dir, leap)?;
     close(engine).map(|()| members)

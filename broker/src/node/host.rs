@@ -41,7 +41,9 @@ impl BrokerHost {
 
     /// The background work on the replicas. It never ends.
     pub(super) async fn maintain(&self) {
-        tokio::join!(self.repair(), trimming::announce(&self.node, &self.replicas));
+        let BrokerHost { broker, node, replicas, .. } = self;
+        let holding = broker.topics.set_aside.maintain(node, replicas, &broker.config.engine.data_dir);
+        tokio::join!(self.repair(), trimming::announce(node, replicas), holding);
     }
 
     /// Retries settings that the engine has refused, and has the replicas copied again that it can't merge
@@ -202,13 +204,17 @@ impl Host for BrokerHost {
             Ok(followed) => followed,
             Err(error) => return node.fail(NodeError::Metadata(error.to_string())),
         };
+        self.broker.topics.set_aside.follow(&followed);
         followed.retired.iter().for_each(|retired| self.led.set(retired.key, None));
         replicas.follow(&followed, partitions).into_iter().for_each(|work| drop(tokio::spawn(work)));
     }
 
-    /// Deletes the replicas that were moved or deleted while this node was down.
     fn registered(&self) {
-        tokio::spawn(self.replicas.delete(self.replicas.strays()));
+        self.broker.topics.set_aside.registered(
+            &self.node,
+            &self.replicas,
+            &self.broker.config.engine.data_dir,
+        );
         let led = self.led.clone();
         self.replicas.start(move |key, name| led.set(key, name.map(Arc::from)));
     }

@@ -3,6 +3,7 @@
 mod cluster;
 mod commands;
 mod error;
+mod forgotten;
 mod founding;
 mod health;
 mod host;
@@ -17,7 +18,7 @@ mod trimming;
 
 pub use cluster::ClusterError;
 pub use error::BrokerError;
-pub use founding::{init, is_recovered_cluster, read_metadata, recover_quorum};
+pub use founding::{init, is_recovered_cluster, read_metadata, recover_quorum, recover_quorum_with_topics};
 pub use options::{BrokerOptions, Deployment};
 use parts::{Parts, cluster_id, open_engine};
 pub use restoring::restore;

@@ -136,7 +136,9 @@ impl Roles for Led {
             partitions.retain(is_unknown);
             // This node's metadata may be older than the manifest, and lack a topic that is new.
             let is_current = !partitions.is_empty() && self.synced().await.is_some();
-            partitions.retain(|name| is_current && is_unknown(name));
+            partitions.retain(|name| {
+                is_current && is_unknown(name) && !broker.topics.set_aside.keeps_in_store(name)
+            });
             self.retain_obsolete(&broker, &mut partitions).await;
             partitions
         })

@@ -1,17 +1,21 @@
 //! Carries out the operations of `thalweg cluster`, on a node that has caught up with the metadata log.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use kafka_protocol::ResponseError;
 use thalweg_cluster::controller::{Controller, Request, plan_internal_moves, plan_moves};
-use thalweg_cluster::image::{Image, NodeId, PartitionKey};
+use thalweg_cluster::image::{FEATURE_LEVEL_3, Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Member, NODES_MAX, Node, Proposal, Record};
 
-use crate::catalog::{Catalog, TopicError};
+use crate::catalog::{Catalog, DISCARD_REQUEST, TopicError};
 use crate::config::host_and_port;
 use crate::metadata::REPLICATION_TIMEOUT;
 use crate::refusal::Refusal;
 use crate::settings::THROTTLE_MIN;
 use crate::topology::{ClusterOperation, Topology};
 
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
 const ADDRESS_BYTES_MAX: usize = 300;
 
 fn invalid(why: impl Into<String>) -> Refusal {
@@ -72,6 +76,7 @@ pub(super) async fn operate(
             // The controller is about to start the internal moves anyway; this way the caller waits for them.
             decide_all(node, &[plan_internal_moves(&image), plan(catalog, &image, factor)?].concat()).await
         }
+        ClusterOperation::DiscardSetAside => discard_set_aside(node).await,
         ClusterOperation::Throttle(Some(..THROTTLE_MIN)) => {
             Err(invalid("the throttle must be at least 1 KiB/s"))
         }
@@ -79,6 +84,22 @@ pub(super) async fn operate(
             let build = || Ok::<_, Refusal>((Proposal::of_records(vec![Record::throttle(rate)]), ()));
             node.change(REPLICATION_TIMEOUT, build).await.map(drop)
         }
+    }
+}
+
+async fn discard_set_aside(node: &Node) -> Result<(), Refusal> {
+    let ask = |id: NodeId| async move {
+        let understands = id == node.id() || node.feature_level() >= FEATURE_LEVEL_3;
+        let asking = tokio::time::timeout(DISCARD_TIMEOUT, node.request(id, DISCARD_REQUEST.into()));
+        (!understands || !matches!(asking.await, Ok(Some(_)))).then_some(id)
+    };
+    let missed = Vec::from_iter(join_all(node.members().into_keys().map(ask)).await.into_iter().flatten());
+    match missed.is_empty() {
+        true => Ok(()),
+        false => Err(invalid(format!(
+            "the nodes {missed:?} were not reached: repeat this when they are up, and below feature level 3 \
+             on each of them"
+        ))),
     }
 }
 

@@ -31,6 +31,8 @@ pub enum ClusterOperation {
     },
     /// Sets what each node sends for reassignments, bytes/s. None restores the nodes' settings.
     Throttle(Option<u64>),
+    /// Has every node delete what it has set aside since the quorum was rebuilt.
+    DiscardSetAside,
 }
 
 /// The keys and values of the metadata log, without secrets.

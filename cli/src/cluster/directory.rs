@@ -61,19 +61,25 @@ pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
     Ok(out.flush()?)
 }
 
-pub(super) fn recover_quorum(global: &Global, args: &ConfigArgs, consent: &Consent) -> anyhow::Result<()> {
+pub(super) fn recover_quorum(
+    global: &Global,
+    args: &ConfigArgs,
+    topics: &[String],
+    consent: &Consent,
+) -> anyhow::Result<()> {
     let config = load(global, args)?.options.config;
     let dir = config.engine.data_dir.display();
     ensure!(thalweg_cluster::node::is_node(&config.engine.data_dir), "{dir} is not a node of a cluster");
     if config.store.url.is_some() {
         warn(format_args!(
-            "the rebuilt quorum takes over store.url, and deletes the topics there that {dir} does not know. \
-             To test a backup, use `thalweg cluster restore --new-cluster`"
+            "the rebuilt quorum takes over store.url, and deletes the topics there that {dir} does not know \
+             after cluster.set_aside_ms. To test a backup, use `thalweg cluster restore --new-cluster`"
         ));
     }
-    let question = format!("Make {dir} the only voter? Metadata that it lacks is lost on all nodes.");
+    let question = format!("Make {dir} the only voter? Metadata that it lacks is set aside on all nodes.");
     consent.require(&question, "the quorum was not rebuilt")?;
-    let members = Vec::from_iter(thalweg_broker::cluster::recover_quorum(&config)?.into_keys());
+    let members =
+        Vec::from_iter(thalweg_broker::cluster::recover_quorum_with_topics(&config, topics)?.into_keys());
     remark(format_args!(
         "the quorum is rebuilt: start this node, and once it serves, the others of {members:?}"
     ));

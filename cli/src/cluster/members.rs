@@ -8,6 +8,7 @@ use thalweg_broker::cluster::ClusterOperation;
 use thalweg_cluster::node::{ClusterStatus, Member, NodeState};
 
 use crate::Global;
+use crate::ask::Consent;
 use crate::broker::{BrokerArgs, CHANGE_MS, Checked};
 use crate::cluster::remote::{self, operate, wait};
 use crate::cluster::status::show;
@@ -154,4 +155,11 @@ pub(super) fn elect(global: &Global, args: &ElectArgs) -> anyhow::Result<()> {
         remote::status(cluster).await
     })?;
     show(global, &status)
+}
+
+pub(super) fn discard_set_aside(broker: &BrokerArgs, consent: &Consent) -> anyhow::Result<()> {
+    consent.require("Permanently delete all that the nodes have set aside?", "nothing was deleted")?;
+    broker.run(async |cluster| operate(cluster, ClusterOperation::DiscardSetAside).await)?;
+    remark(format_args!("all nodes are deleting what they had set aside"));
+    Ok(())
 }

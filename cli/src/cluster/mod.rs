@@ -41,8 +41,18 @@ pub(crate) enum ClusterCommand {
     Restore(restore::RestoreArgs),
     /// Rebuild a lost quorum from the metadata log of a node that is not running
     RecoverQuorum {
+        /// Also restore a topic that an earlier rebuild has made this node set aside; can be repeated
+        #[arg(long, value_name = "NAME")]
+        restore_topic: Vec<String>,
         #[command(flatten)]
         config: ConfigArgs,
+        #[command(flatten)]
+        consent: crate::ask::Consent,
+    },
+    /// Delete now what the nodes have set aside since the quorum was rebuilt
+    DiscardSetAside {
+        #[command(flatten)]
+        broker: BrokerArgs,
         #[command(flatten)]
         consent: crate::ask::Consent,
     },
@@ -60,8 +70,11 @@ impl ClusterCommand {
             ClusterCommand::Status(broker) => status::show(global, &broker.run(remote::status)?),
             ClusterCommand::Certs(args) => certs::run(args),
             ClusterCommand::Restore(args) => restore::run(global, args),
-            ClusterCommand::RecoverQuorum { config, consent } => {
-                directory::recover_quorum(global, config, consent)
+            ClusterCommand::RecoverQuorum { restore_topic, config, consent } => {
+                directory::recover_quorum(global, config, restore_topic, consent)
+            }
+            ClusterCommand::DiscardSetAside { broker, consent } => {
+                members::discard_set_aside(broker, consent)
             }
         }?;
         Ok(ExitCode::SUCCESS)

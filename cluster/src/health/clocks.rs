@@ -4,8 +4,8 @@
 //! host can move that, not even between two heartbeats. A node that the others outvote stores their time and
 //! expires nothing.
 //!
-//! A broker without peers, or below feature level 3, has only its monotonic clock to compare with. It believes
-//! a jump once that has lasted.
+//! A broker without peers, or below feature level 3, has only its monotonic clock to compare with. It
+//! believes a jump once that has lasted.
 
 use std::time::Duration;
 

@@ -80,8 +80,8 @@ impl Monitor {
         self.set(Problem::DiskFailing, shortages().find(|it| !is_full(it)).map(ToString::to_string));
     }
 
-    /// Checks the host's clock for jumps, and lets data expire by the [log's clock](Log::clock). A broker that
-    /// is not a node calls it about once a second.
+    /// Checks the host's clock for jumps, and lets data expire by the [log's clock](Log::clock). A broker
+    /// that is not a node calls it about once a second.
     pub fn check_clock(&self, log: &Log) {
         self.set(Problem::Clock, lock(&self.timekeeper).check_alone(&log.clock(), Reading::of_host()));
     }

@@ -86,8 +86,7 @@ pub(crate) async fn prepare(
              records, so it cannot rejoin its cluster; empty it to copy everything from the other nodes, or \
              run `thalweg cluster recover-quorum` if it is the last",
         ),
-        Stage::Founder(_) => forget_quorum(log, false).await.map(|()| identity),
-        Stage::Superseded => forget_quorum(log, true).await.map(|()| identity),
+        Stage::Founder(_) | Stage::Superseded => forget_quorum(log, &identity).await.map(|()| identity),
         Stage::Member => Ok(identity),
     }
 }

@@ -11,6 +11,7 @@ use crate::ids::{ClusterId, METADATA_NAME, Member};
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
 use crate::membership::bootstrap::FORMING_KEY;
 use crate::membership::identity::{Identity, Stage, unusable};
+use crate::membership::set_aside::set_aside;
 use crate::messages::Seed;
 use crate::metadata_log::batches;
 use crate::quorum;
@@ -179,14 +180,17 @@ pub fn recover_quorum(
     Ok(members)
 }
 
-/// Deletes the Raft log and the checkpoints that were reported to it, and on request the metadata log.
-pub(super) async fn forget_quorum(log: &Log, with_metadata: bool) -> Result<(), NodeError> {
-    delete_partitions(log, |name| {
-        name.starts_with(quorum::PARTITIONS)
-            || name == METADATA_CHECKPOINTS
-            || (with_metadata && name == METADATA_NAME)
-    })
-    .await
+/// Sets the Raft log aside, and on a superseded node the metadata log. Deletes the checkpoints that were
+/// reported to that quorum.
+pub(super) async fn forget_quorum(log: &Log, identity: &Identity) -> Result<(), NodeError> {
+    let (is_superseded, generation) = (identity.stage == Stage::Superseded, identity.cluster.generation);
+    let is_old =
+        |name: &str| name.starts_with(quorum::PARTITIONS) || (is_superseded && name == METADATA_NAME);
+    // The founder of a new cluster has at most the Raft log of an interrupted start.
+    if is_superseded || generation > 0 {
+        set_aside(log, generation, is_old).await?;
+    }
+    delete_partitions(log, |name| is_old(name) || name == METADATA_CHECKPOINTS).await
 }
 
 pub(super) async fn delete_partitions(

@@ -23,7 +23,7 @@ pub(crate) enum Stage {
     /// The next start founds the quorum.
     Founder(Seed),
     Member,
-    /// The quorum was rebuilt elsewhere. The next start deletes the Raft log and the metadata log.
+    /// The quorum was rebuilt elsewhere. The next start sets the Raft log and the metadata log aside.
     Superseded,
     /// A repair may have removed records that this node has acknowledged, or its rebuilt quorum was refused.
     Repaired,

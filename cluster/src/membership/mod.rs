@@ -6,6 +6,7 @@
 //! | `founding` | Turns a data directory into a cluster's first node, or rebuilds a lost quorum on it. |
 //! | `backups` | A node's part of a backup waits for its cluster. |
 //! | `rebuild` | Whether a rebuilt quorum may replace the previous one. |
+//! | `set_aside` | Keeps copies of the logs of that one. |
 //! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
 //! | `announcing` | New nodes and new addresses reach the member list. |
 //! | `links` | Connects to the members, and checks the greetings of callers. |
@@ -28,6 +29,7 @@ pub(crate) mod links;
 pub(crate) mod raft_leader;
 pub(crate) mod readiness;
 pub(crate) mod rebuild;
+pub(crate) mod set_aside;
 
 use std::sync::Arc;
 

@@ -20,6 +20,7 @@ pub use crate::membership::founding::{
     Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs,
 };
 pub use crate::membership::identity::is_node;
+pub use crate::membership::set_aside::{SET_ASIDE_PREFIX, superseded_metadata};
 pub use crate::messages::{Outcome, Problem, Proposal};
 pub use crate::metadata_log::Host;
 pub use crate::records::{Metadata, Record};

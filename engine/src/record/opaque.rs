@@ -102,7 +102,7 @@ impl OpaqueFormat {
         OpaqueFormat { derived_prefix: Some(prefix), ..self }
     }
 
-    /// Has the log and its tiered storage date their files and expire records by `clock`, from the opening on.
+    /// Has the log and its tiered storage date their files and expire records by `clock`.
     #[must_use]
     pub fn with_clock(self, clock: Clock) -> OpaqueFormat {
         OpaqueFormat { clock, ..self }

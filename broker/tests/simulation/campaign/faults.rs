@@ -18,6 +18,8 @@ use crate::world::{Defect, Disk, Kind, Sim, State, pass, store, until};
 
 /// Ten seconds to move the roles, and two for a client's timeout and backoff.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(12);
+/// Beyond the plan's timeouts of sessions, transactions and seals, and the bucket's grace period.
+const LONG_OUTAGE_MS: u64 = 27_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
@@ -47,6 +49,10 @@ pub(super) enum Fault {
     HalfDead,
     /// A copy of a running node boots beside it.
     CloneMachine,
+    /// One node's time of day jumps by a minute to a year, and later back.
+    WrongClock,
+    /// One node is away, or lacks the store, for longer than every timeout.
+    LongOutage,
 }
 
 use Fault::*;
@@ -56,12 +62,13 @@ impl Fault {
     pub(super) const ALL: &[Fault] = &[
         Kill, PowerCut, KillAll, Stop, Pause, Isolate, CutLink, LoseResponses, FlakyNetwork, StoreOutage,
         FlakyStore, DeleteRecords, Reassign, RestoreDisk, WipeDisk, CorruptDisk, SlowDisk, HungDisk, HalfDead,
-        CloneMachine, Drill,
+        CloneMachine, Drill, WrongClock, LongOutage,
     ];
 
     pub(super) fn applies_to(self, plan: &Plan) -> bool {
         match self {
             Kill | PowerCut | Stop | Pause | LoseResponses | FlakyNetwork => true,
+            WrongClock | LongOutage => true,
             StoreOutage | FlakyStore => plan.has_store,
             DeleteRecords => plan.has_topic(|topic| !topic.is_compacted()),
             KillAll | Isolate | CutLink | Reassign | RestoreDisk | WipeDisk => plan.kind == Kind::Cluster,
@@ -76,6 +83,12 @@ impl Fault {
         }
     }
 
+    /// Two wrong clocks could be a majority, and a stateless broker must not start with one.
+    fn may_overlap(self, other: Fault, kind: Kind) -> bool {
+        let clocks = [self, other].iter().filter(|it| **it == WrongClock).count();
+        !self.is_exclusive() && !other.is_exclusive() && clocks <= usize::from(kind != Kind::Stateless)
+    }
+
     fn is_exclusive(self) -> bool {
         matches!(self, RestoreDisk | WipeDisk | CorruptDisk | HalfDead | CloneMachine | Drill)
     }
@@ -88,7 +101,7 @@ pub(super) async fn inject(run: &Run, faults: &[Fault]) {
     let mut faults = faults.iter().copied().peekable();
     while let Some(first) = faults.next() {
         injector.take_snapshots();
-        match faults.next_if(|second| !first.is_exclusive() && !second.is_exclusive() && chance(50)) {
+        match faults.next_if(|second| first.may_overlap(*second, run.plan.kind) && chance(50)) {
             Some(second) => drop(join(injector.inject(first), injector.inject(second)).await),
             None => injector.inject(first).await,
         }
@@ -164,6 +177,8 @@ impl Injector<'_> {
             HungDisk => self.hang_disk(node).await,
             HalfDead => self.half_dead(node).await,
             CloneMachine => self.boot_clone(node).await,
+            WrongClock => self.wrong_clock(node).await,
+            LongOutage => self.long_outage(node).await,
         }
         if fault.is_exclusive() {
             settle(self.run).await;
@@ -185,6 +200,35 @@ impl Injector<'_> {
         self.sim.terminate(node);
         until("the node has stopped", async || self.sim.state(node) != State::Stopping).await;
         self.take_down(|| ()).await;
+    }
+
+    async fn wrong_clock(&self, node: i32) {
+        let minutes = fastrand::choice([1, 30 * 1440, 365 * 1440]).unwrap();
+        let ms = minutes * if chance(65) { 60_000 } else { -60_000 };
+        // A stateless broker that starts has nothing to compare its clock with.
+        let is_stateless = self.run.plan.kind == Kind::Stateless;
+        if is_stateless {
+            settle(self.run).await;
+        }
+        self.sim.shift_clock(node, ms);
+        if !is_stateless && chance(30) {
+            self.take_down(|| self.sim.kill(node)).await;
+        }
+        hold().await;
+        self.sim.shift_clock(node, -ms);
+    }
+
+    async fn long_outage(&self, node: i32) {
+        match fastrand::u32(..4) {
+            0 => self.cut_power(node),
+            1 if self.run.plan.kind == Kind::Cluster => self.sim.isolate(&[node]),
+            2 if self.run.plan.has_store => network::cut(self.sim.address(node), STORE),
+            _ => self.sim.pause(node),
+        }
+        pass(LONG_OUTAGE_MS).await;
+        network::heal();
+        self.sim.resume(node);
+        revive(self.sim);
     }
 
     async fn hang_disk(&self, node: i32) {

@@ -47,6 +47,14 @@ const BUGS: &[Bug] = &[
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::RestoreDisk) > 2,
     },
     Bug {
+        name: "OwnClockTrusted",
+        seed: 0,
+        plant: || cluster::plant(Some(cluster::Planted::OwnClockTrusted)),
+        can_show: |plan| {
+            plan.kind == Kind::Cluster && plan.faults.len() == 4 && plan.count(Fault::WrongClock) > 2
+        },
+    },
+    Bug {
         name: "RecoveryTrustsEarlierCommit",
         seed: 295,
         plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
@@ -135,7 +143,10 @@ fn seeds_with(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
 #[test]
 fn planted_bugs_are_found() {
     let is_brief = number_from_env("THALWEG_PLANTED_FINDS") == Some(1);
-    for Bug { name, can_show, seed, .. } in BUGS {
+    let only = std::env::var("THALWEG_ONLY_BUG").ok();
+    for Bug { name, can_show, seed, .. } in
+        BUGS.iter().filter(|it| only.as_ref().is_none_or(|only| only == it.name))
+    {
         let seeds = std::iter::once(*seed).chain(seeds_with(can_show).filter(|other| other != seed));
         let found = seeds.take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
             let failure = run_seed(seed, Some(("THALWEG_BUG", name))).err()?;

@@ -3,6 +3,7 @@
 mod aborts;
 mod backups;
 mod busy_bucket;
+mod clocks;
 mod clones;
 mod corruption;
 mod diskless;
@@ -26,6 +27,7 @@ mod recovery;
 mod replicas;
 mod restarts;
 mod retention;
+mod set_aside;
 mod shards;
 mod spreading;
 mod transactions;

@@ -219,9 +219,9 @@ fn a_credential_stays_revoked_on_a_node_restored_from_before_its_tombstone_expir
         // A restart ends the grace period of tombstones that compaction has seen, and their age then counts.
         for _ in 0..4 {
             pass(5000).await;
+            sim.nodes().for_each(|node| sim.shift_clock(node, 86_400_000));
             for node in others(3) {
                 sim.stop(node).await;
-                sim.disk(node).files.shift_wall_ms(86_400_000);
                 sim.start(node).await;
                 sim.healthy().await;
             }

@@ -119,6 +119,19 @@ impl Sim {
         broker.history.as_ref().expect("it has a disk and a store").manifest_status()
     }
 
+    /// Uses the broker of a serving node. That runs next, and handles what this has asked of its engine.
+    pub(crate) fn on_node<T>(&self, node: i32, inspect: impl FnOnce(&Broker) -> T) -> T {
+        self.program(node).inspect(|program| program.wake());
+        let broker = self.machine(node).broker.borrow().upgrade().expect("the node serves");
+        inspect(&broker)
+    }
+
+    /// Moves a machine's time of day, and not its monotonic clock. A new disk resets it.
+    pub(crate) fn shift_clock(&self, node: i32, ms: i64) {
+        tracing::info!("shift the clock of {} by {ms} ms", self.name(node));
+        self.disk(node).files.shift_wall_ms(ms);
+    }
+
     /// Gives a node that is down a new address. Its name follows it.
     pub(crate) fn relocate(&self, node: i32) {
         assert!(self.program(node).is_none(), "node {node} is running");

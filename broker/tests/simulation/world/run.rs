@@ -86,9 +86,13 @@ pub(crate) async fn pass(ms: u64) {
 impl Sim {
     /// Lets hours pass at no cost, by pausing all nodes meanwhile.
     pub(crate) async fn skip_hours(&self, hours: u64) {
-        SKIPPED_NS.set(SKIPPED_NS.get() + hours * RUN_NS_MAX);
+        self.skip_seconds(hours * 3600).await;
+    }
+
+    pub(crate) async fn skip_seconds(&self, seconds: u64) {
+        SKIPPED_NS.set(SKIPPED_NS.get() + seconds * 1_000_000_000);
         self.nodes().for_each(|node| self.pause(node));
-        pass(hours * 3_600_000).await;
+        pass(seconds * 1000).await;
         self.nodes().for_each(|node| self.resume(node));
     }
 }
