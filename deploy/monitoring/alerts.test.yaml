@@ -29,6 +29,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: thalweg_set_aside_partitions{job="thalweg", instance="a"}
+        values: 0+0x9 3+0x14 0+0x9
+    alert_rule_test:
+      - { alertname: ThalwegDataSetAside, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThalwegDataSetAside
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a }
+            exp_annotations: { summary: "a has set 3 partitions aside. Restore or discard them." }
+      - { alertname: ThalwegDataSetAside, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
       - series: thalweg_cluster_offline_partitions{job="thalweg", instance="a"}
         values: 0+0x9 2+0x14 0+0x9
       - series: thalweg_cluster_offline_partitions{job="thalweg", instance="b"}

@@ -16,6 +16,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has the problem {{ $labels.problem }}. Its /healthz has the details."
 
+      - alert: ThalwegDataSetAside
+        expr: thalweg_set_aside_partitions > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has set {{ $value }} partitions aside. Restore or discard them."
+
       - alert: ThalwegPartitionsOffline
         expr: max by (job) (thalweg_cluster_offline_partitions) > 0
         for: 1m
