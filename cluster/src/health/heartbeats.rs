@@ -90,7 +90,8 @@ impl Health {
         let Local { quorum, dialer, .. } = &*self.local;
         let (address, asked_at) = (quorum.raft_address(peer).ok_or(ErrorKind::NotFound)?, Instant::now());
         let reply = wire::within(limit, ask(dialer, peer, &address)).await?;
-        let (Reply::Heartbeat(heartbeat) | Reply::Vitals(heartbeat, _)) = reply else {
+        let (Reply::Heartbeat(heartbeat) | Reply::Vitals(heartbeat, _) | Reply::Timed(heartbeat, ..)) = reply
+        else {
             return Err(ErrorKind::InvalidData.into());
         };
         self.peers.responded(peer, reply, asked_at);

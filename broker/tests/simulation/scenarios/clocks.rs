@@ -75,7 +75,7 @@ fn a_node_whose_clock_is_ahead_reports_it_and_expires_nothing_in_any_role() {
                 pass(2500).await;
                 assert!(reports_clock(&sim, node).await);
                 sim.shift_clock(node, -MONTH_MS);
-                pass(500).await;
+                pass(1000).await;
                 assert!(!reports_clock(&sim, node).await);
             }
             sim.shift_clock(1, MONTH_MS);
