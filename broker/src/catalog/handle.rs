@@ -8,7 +8,9 @@ use uuid::Uuid;
 use crate::catalog::local::LocalPartitions;
 use crate::catalog::modes::Modes;
 use crate::catalog::registry::Registry;
-use crate::catalog::{EPOCHS, KEYS, PRODUCERS, Prepared, STORAGE, Scope, Topic, TopicError, TopicPolicy};
+use crate::catalog::{
+    EPOCHS, KEYS, PRODUCERS, Prepared, Reconciler, STORAGE, Scope, SetAside, Topic, TopicError, TopicPolicy,
+};
 use crate::config::TopicDefaults;
 use crate::groups::Groups;
 use crate::metadata::{Found, Journal, JournalError, terms};
@@ -22,6 +24,8 @@ pub struct Catalog {
     pub(crate) registry: Arc<Registry>,
     pub(crate) policy: TopicPolicy,
     pub(crate) producers: Arc<ProducerStates>,
+    /// Unused on a single broker.
+    pub(crate) set_aside: Arc<SetAside>,
     pub(super) journal: Journal,
     /// Unset in a cluster, where the node opens the partitions.
     pub(super) local: Arc<OnceLock<Arc<LocalPartitions>>>,
@@ -60,6 +64,7 @@ impl Catalog {
             registry,
             policy,
             producers,
+            set_aside: Arc::default(),
             journal,
             local: Arc::default(),
             configuring: Arc::default(),
@@ -74,7 +79,7 @@ impl Catalog {
         modes: Option<Arc<Modes>>,
         groups: Option<Groups>,
     ) -> Result<(), TopicError> {
-        let local = LocalPartitions::open(self, log, history, modes, groups).await?;
+        let local = LocalPartitions::open(Reconciler::new(self, log, (history, modes), groups, None)).await?;
         self.journal.subscribe(self.local.get_or_init(|| Arc::new(local)));
         Ok(())
     }

@@ -9,8 +9,8 @@ use thalweg_cluster::node::{Admission, NodeError, RunningNode, Startup};
 
 use crate::admin::Reporter;
 use crate::backups;
-use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
+use crate::catalog::{DISCARD_REQUEST, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::metadata::{Found, Journal};
 use crate::node::admission::{AdmissionTask, Applicant, StoreCheck, open_store};
@@ -19,7 +19,7 @@ use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::restoring::check_rebuilt_quorum;
 use crate::node::roles::{Led, commit_forwarded, is_commit};
-use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine, trimming};
 use crate::partition::ProducerStates;
 use crate::recovery::RestoreError;
 use crate::services::Broker;
@@ -78,12 +78,12 @@ pub(super) async fn start(
     let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
     let (admission, listeners) = (Admission::require(node.node()), named_listeners(&options, &ports));
     let (host, store) = open(options, &engine, &admission).await?;
-    let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
+    let broker = host.broker.clone();
     let task = AdmissionTask { admission, broker: broker.clone(), applicant, listeners, store };
     node.spawn(async move { match task.run().await {} });
-    node.join(Arc::new(host)).await?;
+    node.join(Arc::new(host.clone())).await?;
     broker.security.initialize().await.map_err(BrokerError::from)?;
-    Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
+    Ok(Running::new(broker, engine, ports, Some((node, host))))
 }
 
 fn named_listeners(options: &BrokerOptions, ports: &Ports) -> Vec<NamedListener> {
@@ -136,7 +136,10 @@ async fn open(
     let producers = Arc::downgrade(&broker.topics.producers);
     let (reporter, committer) = (Reporter::new(&broker), Arc::downgrade(&broker));
     let witness = store.as_ref().map(Arc::downgrade).unwrap_or_default();
+    let host = BrokerHost::new(broker, node.clone(), led);
+    let replicas = Arc::downgrade(&host.replicas);
     node.serve(move |request| {
+        let replicas = replicas.upgrade();
         let witness = witness.upgrade();
         let (transactions, producers) = (transactions.upgrade(), producers.upgrade());
         let (reporter, committer) = (reporter.clone(), committer.clone());
@@ -147,11 +150,18 @@ async fn open(
                 false if StoreCheck::takes(&request) => witness?.respond(&request).await,
                 false if is_commit(&request) => commit_forwarded(&committer, request).await,
                 false if backups::is_step(&request) => back_up(&*committer.upgrade()?, &request).await,
+                false if request.first() == Some(&trimming::TAG) => {
+                    trimming::respond(&*replicas?, &request).await
+                }
+                false if request == DISCARD_REQUEST => {
+                    committer.upgrade()?.topics.set_aside.discard();
+                    Some(request)
+                }
                 false => respond_to_peer(&transactions?, &request).await,
             }
         })
     });
-    Ok((BrokerHost::new(broker, node.clone(), led), store))
+    Ok((host, store))
 }
 
 async fn back_up(broker: &Broker, request: &[u8]) -> Option<Bytes> {

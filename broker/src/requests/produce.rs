@@ -18,7 +18,6 @@ pub(crate) use self::response::Response;
 use self::response::Slot;
 use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, same_contents, validate};
 use crate::catalog::Topic;
-use crate::clock::now_ms;
 use crate::metrics::Load;
 use crate::partition::{Confirmation, Guarded, Leader, Placed};
 use crate::producers::{Arrival, Boundary, Decision, ProducerEpoch, Stamp};
@@ -203,7 +202,8 @@ async fn offload<T: Send + 'static>(call: &Call, work: impl FnOnce() -> T + Send
 
 /// Validates a batch, however much work that is.
 async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
-    let validating = offload(call, move || validate(&bytes, &policy, now_ms(), &mut { usize::MAX }));
+    let now = call.broker.log.clock().now_ms();
+    let validating = offload(call, move || validate(&bytes, &policy, now, &mut { usize::MAX }));
     validating.await.and_then(Result::transpose).unwrap_or_else(|| {
         let message = "batch validation was interrupted; send the batch again".to_owned();
         Err(Invalid { code: ResponseError::UnknownServerError, message, records: Vec::new() })
@@ -233,7 +233,7 @@ impl Producing {
         budget: &mut usize,
     ) {
         self.response.at(slot).log_start_offset = partition.log_start();
-        match if self.needs_turn { Ok(None) } else { validate(&bytes, &policy, now_ms(), budget) } {
+        match if self.needs_turn { Ok(None) } else { validate(&bytes, &policy, partition.clock.now_ms(), budget) } {
             Ok(Some(batch)) => {
                 if !self.offer(call, slot, partition, &batch) {
                     self.waiting.push((slot, partition.clone(), batch));
@@ -296,7 +296,7 @@ impl Producing {
         let arrival = Arrival { partition, refused, origin: &call.origin, has_turn: self.has_turn, verified };
         let ack = if self.acks == 0 { Ack::Accepted } else { Ack::Flushed };
         // The response must carry the time that the batch was stamped with.
-        let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
+        let now = if header.has_append_time() { header.max_timestamp_ms } else { partition.clock.now_ms() };
         leader.append(header, bytes, ack, now, Some(arrival))
     }
 

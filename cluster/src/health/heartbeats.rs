@@ -41,6 +41,7 @@ impl Health {
                 tracing::info!(is_isolated, "the contact with the cluster has changed");
             }
             self.lease.set(self.lease_end());
+            self.check_clock();
             if self.peers.is_disowned() {
                 return Err(NodeError::replaced(self.local.id));
             }
@@ -89,7 +90,8 @@ impl Health {
         let Local { quorum, dialer, .. } = &*self.local;
         let (address, asked_at) = (quorum.raft_address(peer).ok_or(ErrorKind::NotFound)?, Instant::now());
         let reply = wire::within(limit, ask(dialer, peer, &address)).await?;
-        let (Reply::Heartbeat(heartbeat) | Reply::Vitals(heartbeat, _)) = reply else {
+        let (Reply::Heartbeat(heartbeat) | Reply::Vitals(heartbeat, _) | Reply::Timed(heartbeat, ..)) = reply
+        else {
             return Err(ErrorKind::InvalidData.into());
         };
         self.peers.responded(peer, reply, asked_at);

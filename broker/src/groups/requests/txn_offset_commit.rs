@@ -45,7 +45,8 @@ impl Groups {
                 if passed.is_err() || !kept.pending.connection(request.producer_id.0).advance(origin) {
                     return Err(ResponseError::CoordinatorLoadInProgress);
                 }
-                let (topics, write) = self.add_pending(kept, now_ms, (access, exists), request);
+                let (topics, write) =
+                    self.add_pending(kept, self.shared.clock.real_ms(), (access, exists), request);
                 Ok((topics, kept.write(write)))
             };
             let (topics, writing) = match request.generation_id {

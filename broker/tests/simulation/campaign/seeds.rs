@@ -57,6 +57,14 @@ const BUGS: &[Bug] = &[
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::RestoreDisk) > 2,
     },
     Bug {
+        name: "OwnClockTrusted",
+        seed: 0,
+        plant: || cluster::plant(Some(cluster::Planted::OwnClockTrusted)),
+        can_show: |plan| {
+            plan.kind == Kind::Cluster && plan.faults.len() == 4 && plan.count(Fault::WrongClock) > 2
+        },
+    },
+    Bug {
         name: "RecoveryTrustsEarlierCommit",
         seed: 295,
         plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
