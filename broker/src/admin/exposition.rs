@@ -96,6 +96,8 @@ pub(super) async fn answer(State(site): State<Site>) -> Result<Response, Unavail
     let mut families = families::of(&broker.metrics, &survey);
     families.extend(super::quotas::families(&broker.quotas));
     families.extend(families::fetch_sessions(broker.fetch_sessions.usage()));
+    let (help, started) = ("When the broker started, since the Unix epoch.", site.started_seconds);
+    families.push(families::gauge("start_time", help, Some(Unit::Seconds), families::one(started)));
     Ok(match text(families) {
         Ok(text) => ([(CONTENT_TYPE, FORMAT)], text).into_response(),
         Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),

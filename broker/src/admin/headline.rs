@@ -1,8 +1,10 @@
 //! What is wrong with a broker or its cluster, and the page's headline that sums it up.
 
 use serde::Serialize;
-use thalweg_cluster::node::NodeState;
+use thalweg_cluster::image::FEATURE_LEVEL_2;
+use thalweg_cluster::node::{ClusterStatus, NodeState};
 
+use crate::admin::health::check_ready;
 use crate::admin::rows::Reports;
 use crate::admin::survey::Survey;
 use crate::services::Broker;
@@ -24,19 +26,20 @@ impl Headline {
         let (mut problems, mut offline) = (Vec::new(), survey.partitions_not_led);
         if let Some(cluster) = &survey.cluster {
             offline = cluster.status.offline;
-            for node in &cluster.status.nodes {
-                problems.extend((node.state == NodeState::Down).then(|| format!("node {} is down", node.id)));
-                problems.extend(node.problems.iter().map(|it| format!("node {}: {it}", node.id)));
-            }
+            problems = of_cluster(&cluster.status, reports);
         } else {
             problems.extend(broker.monitor.problems().into_values());
         }
         for (node, report) in reports {
             let prefix = survey.cluster.as_ref().map(|_| format!("node {node}: ")).unwrap_or_default();
+            problems.extend(report.warnings.iter().map(|it| format!("{prefix}{it}")));
             problems.extend(report.manifests().filter(|it| it.stalled_ms >= STALLED_AFTER_MS).map(|it| {
                 let seconds = it.stalled_ms / 1000;
                 format!("{prefix}no commit to the {} manifest has succeeded for {seconds} s", it.name)
             }));
+        }
+        if problems.is_empty() {
+            problems.extend(check_ready(broker).err().map(|why| format!("not ready: {why}")));
         }
         let isolated = || broker.topology.is_isolated().then(|| "Cut off from its cluster".to_owned());
         Headline::new(broker.log.ended().map(|error| error.to_string()).or_else(isolated), problems, offline)
@@ -58,6 +61,42 @@ impl Headline {
             offline_partitions,
         }
     }
+}
+
+fn of_cluster(status: &ClusterStatus, reports: &Reports<'_>) -> Vec<String> {
+    let mut problems = Vec::new();
+    for node in &status.nodes {
+        let is_silent = status.feature_level >= FEATURE_LEVEL_2 && !reports.contains_key(&node.id);
+        let state = match node.state {
+            NodeState::Down => Some("is down"),
+            NodeState::Joining => Some("has not joined"),
+            _ => is_silent.then_some("has not reported"),
+        };
+        problems.extend(state.map(|it| format!("node {} {it}", node.id)));
+        problems.extend(node.problems.iter().map(|it| format!("node {}: {it}", node.id)));
+    }
+    if status.controller.is_none() {
+        problems.push("the cluster has no controller".to_owned());
+    }
+    if status.under_replicated > 0 {
+        problems.push(format!("partitions with a replica out of sync: {}", status.under_replicated));
+    }
+    problems
+}
+
+#[test]
+fn lagging_replicas_a_missing_controller_and_corruption_are_problems() {
+    let (mut status, reports) = (ClusterStatus::default(), Reports::new());
+    assert_eq!(of_cluster(&status, &reports), ["the cluster has no controller"]);
+    (status.controller, status.under_replicated) = (Some(1), 2);
+    assert_eq!(of_cluster(&status, &reports), ["partitions with a replica out of sync: 2"]);
+    status.under_replicated = 0;
+    assert!(of_cluster(&status, &reports).is_empty());
+
+    let mut survey = Survey { shards: vec![Default::default()], ..Survey::default() };
+    assert!(survey.warnings().is_empty());
+    survey.shards[0].corrupt_segments = 1;
+    assert_eq!(survey.warnings(), ["corrupt segments on the disk: 1"]);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Whether the process is well, and whether clients can come: for whoever starts and stops it.
+//! The probes for liveness and readiness.
 
 use std::sync::Arc;
 
@@ -52,9 +52,12 @@ pub(super) fn serving(stage: &Stage) -> Result<Arc<Broker>, Unavailable> {
 }
 
 fn check(stage: &Stage) -> Result<(), Unavailable> {
-    let broker = serving(stage)?;
+    check_ready(&*serving(stage)?)
+}
+
+pub(super) fn check_ready(broker: &Broker) -> Result<(), Unavailable> {
     broker.log.ended().map_or(Ok(()), |error| Err(Unavailable::Ended(error)))?;
-    // Other problems leave it ready: if all disks are full, an operator must still get through.
+    // Other shared problems leave it ready: if all disks are full, an operator must still get through.
     let is_stalled = broker.monitor.problems().contains_key(&Problem::DiskStalled);
     if is_stalled || broker.topology.node().is_ok_and(Node::is_demoted) {
         return Err(Unavailable::Unhealthy);

@@ -32,6 +32,8 @@ pub(super) struct Report {
     /// None from a node of an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     store: Option<StoreReport>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// What one node knows of the object store.
@@ -124,6 +126,7 @@ impl Report {
             groups: Rows::of(&survey.groups, first_group, GroupRow::of),
             replica_lag: nodes.map(|node| (node.id, node.lag_records)).collect(),
             store: Some(StoreReport { topics: stored.collect(), manifests }),
+            warnings: survey.warnings(),
         }
     }
 

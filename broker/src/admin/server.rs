@@ -18,6 +18,7 @@ use crate::admin::bounded::Bounded;
 use crate::admin::rows::Report;
 use crate::admin::survey::{Latest, Survey};
 use crate::admin::{exposition, guard, health, latencies, outage, overview, page};
+use crate::clock::now_ms;
 use crate::config::AdminConfig;
 use crate::metrics::Metrics;
 use crate::server::ListenError;
@@ -47,6 +48,8 @@ pub(super) enum Stage {
 pub(super) struct Site {
     stage: watch::Receiver<Stage>,
     surveys: Arc<Latest<Survey>>,
+    /// Since the Unix epoch.
+    pub started_seconds: u64,
     /// Those of the other nodes, for the start of the lists.
     pub reports: Arc<Latest<BTreeMap<NodeId, Report>>>,
 }
@@ -85,8 +88,9 @@ impl Admin {
         let listener = TcpListener::bind(config.address).await.map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
         let (stage, mut seen) = watch::channel(Stage::default());
-        let routes =
-            routes(address, Site { stage: seen.clone(), surveys: Arc::default(), reports: Arc::default() });
+        let (surveys, reports) = Default::default();
+        let started_seconds = (now_ms() / 1000).unsigned_abs();
+        let routes = routes(address, Site { stage: seen.clone(), surveys, started_seconds, reports });
         let ended = async move {
             // An error means that nobody can say it any more: the broker is gone.
             let _ = seen.wait_for(|stage| matches!(stage, Stage::Ended)).await;

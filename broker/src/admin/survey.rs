@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::admin::cluster::ClusterFigures;
 use crate::admin::manifests::ManifestFigures;
 use crate::admin::peers;
-use crate::catalog::Topic;
+use crate::catalog::{Topic, key_of};
 use crate::groups::GroupSummary;
 use crate::metrics::Waits;
 use crate::partition::TopicPartition;
@@ -46,7 +46,7 @@ pub(super) struct Survey {
     pub manifests: Vec<ManifestFigures>,
     /// None without an object store.
     pub store_waits: Option<Waits>,
-    /// On a single broker, these are offline: it has not read them from the store yet.
+    /// Those that this broker should lead, and has not opened or read from the store yet.
     pub partitions_not_led: u64,
     /// The partitions of all topics that are not in their topic's mode yet.
     pub partitions_to_move: u64,
@@ -141,14 +141,35 @@ impl<T> Latest<T> {
     }
 }
 
+fn count_not_led(broker: &Broker, topic: &Topic) -> u64 {
+    let others = topic.partitions.iter().filter(|it| !it.is_led()).map(|it| key_of(topic, it.index));
+    let leaders = broker.topology.leaders(&Vec::from_iter(others));
+    leaders.iter().flatten().filter(|leader| leader.node == broker.topology.id()).count() as u64
+}
+
 impl Survey {
+    /// What is wrong beside `problems`, in sentences for the page. None of it demotes a node.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let segments = self.shards.iter().map(|it| it.corrupt_segments).sum();
+        let objects = self.history.as_ref().map_or(0, |it| it.damaged_objects);
+        // A single broker's count as offline.
+        let unopened = self.cluster.as_ref().map_or(0, |_| self.partitions_not_led);
+        let counts = [
+            (segments, "corrupt segments on the disk"),
+            (objects, "corrupt objects found in the store since the start"),
+            (unopened, "partitions that it leads and has not opened"),
+        ];
+        let is_behind = self.history.as_ref().is_some_and(|it| it.pressure >= 1.0);
+        let found = counts.iter().filter(|it| it.0 > 0).map(|(count, what)| format!("{what}: {count}"));
+        found.chain(is_behind.then(|| "the upload backlog is over its limit".to_owned())).collect()
+    }
+
     pub(super) async fn of(broker: &Arc<Broker>) -> Survey {
         let deadline = Instant::now() + PATIENCE;
         // All are asked before the first answer is waited for.
         let stats: Vec<_> = (0..broker.log.shards()).map(|shard| broker.log.stats(shard)).collect();
         let all = broker.topics.topics();
-        let partitions_not_led =
-            all.iter().flat_map(|it| &it.partitions).filter(|it| !it.is_led()).count() as u64;
+        let partitions_not_led = all.iter().map(|topic| count_not_led(broker, topic)).sum();
         let topics = topics(&all, deadline).await;
         let mut shards = Vec::new();
         for stats in stats {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use thalweg::Log;
+use thalweg::{Engine, Log};
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::{Node, NodeError, RunningNode, Startup};
 
@@ -14,9 +14,11 @@ use crate::metadata::{Found, Journal};
 use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
+use crate::node::replicas::OpenReplicas;
 use crate::node::roles::{Led, commit_forwarded, is_commit};
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine};
 use crate::partition::ProducerStates;
+use crate::services::Broker;
 use crate::settings::Settings;
 use crate::tiering::{History, MetadataUploads, check_start};
 use crate::topology::GROUP_PARTITIONS;
@@ -53,7 +55,21 @@ pub(super) async fn start(
         return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
     }
     cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
+    // An orchestrator gives an empty value if it does not know the zone.
+    cluster.rack.take_if(|rack| rack.is_empty());
     let ports = Ports::bind(&options).await?;
+    let joining = Box::pin(join(options, cluster, &ports));
+    let (broker, engine, node, replicas) = ports.refusing_clients(joining).await?;
+    Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
+}
+
+/// Opens the log and joins the cluster, which may take indefinitely.
+async fn join(
+    options: BrokerOptions,
+    cluster: ClusterConfig,
+    ports: &Ports,
+) -> Result<(Arc<Broker>, Engine, RunningNode, Arc<OpenReplicas>), ClusterError> {
+    let config = options.config.clone();
     let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
     engine.reserve_space(priority_on_node);
     options.configure_log(&engine).await?;
@@ -70,7 +86,7 @@ pub(super) async fn start(
     node.join(Arc::new(host)).await?;
     broker.topics.check_store().map_err(BrokerError::from)?;
     broker.security.initialize().await.map_err(BrokerError::from)?;
-    Ok(Running::new(broker, engine, ports, Some(node)).with_replicas(replicas))
+    Ok((broker, engine, node, replicas))
 }
 
 fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {

@@ -34,6 +34,6 @@ pub enum BrokerError {
     #[error(transparent)]
     Listen(#[from] ListenError),
     /// The engine had stopped before it was closed.
-    #[error("the log did not close cleanly: {0}")]
+    #[error("the log has failed: {0}")]
     Close(#[from] thalweg::AppendError),
 }

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use thalweg::{Priority, Record};
-use thalweg_cluster::node::Problem;
+use thalweg::{AppendError, Log, Priority, Record};
+use thalweg_cluster::node::{Node, Problem};
+use thalweg_remote::store::{ObjectStore, StoreFuture};
 use tokio::time::{sleep, timeout};
+use uuid::Uuid;
 
 use crate::batch::TOPICS_PREFIX;
 use crate::catalog::KEYS;
@@ -15,6 +17,7 @@ use crate::services::Broker;
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A failed probe is repeated soon, so that a store that only fails now and then is no lasting problem.
 const PROBE_AGAIN_AFTER: Duration = Duration::from_millis(250);
 /// No object has this name. That the store says so is enough.
@@ -46,6 +49,25 @@ pub(super) fn priority_on_node(partition: &str, _: &[Record]) -> Priority {
     }
 }
 
+/// Resolves when a shard has stopped. Only a new start recovers from that.
+pub(super) async fn halted(log: &Log) -> AppendError {
+    loop {
+        if let Some(error) = log.ended() {
+            // The exit waits for the disk, which may hang.
+            tracing::error!(%error, "a shard has stopped; the broker exits, and recovers at its next start");
+            return error;
+        }
+        sleep(SAMPLE_EVERY).await;
+    }
+}
+
+/// Keeps a node from being ready until [`watch`] has probed the store.
+pub(super) fn require_first_checks(broker: &Broker) {
+    if broker.history.is_some() {
+        broker.monitor.require_check(Problem::Store);
+    }
+}
+
 /// Keeps the broker's monitor up to date. It never ends.
 pub(super) async fn watch(broker: &Broker, admission: &Admission) {
     let is_node = broker.topology.node().is_ok();
@@ -59,19 +81,42 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
             }
         }
     };
-    // An idle node asks too, or an outage of the store would seem to be the busy nodes' fault.
     let probing = async {
-        while let Some(store) = broker.history.as_ref().filter(|_| is_node).map(|it| it.raw_store()) {
-            let error = match timeout(PROBE_TIMEOUT, store.info(PROBE_NAME)).await {
-                Ok(result) => result.err().map(|error| error.to_string()),
-                Err(_) => Some(format!("no response within {PROBE_TIMEOUT:?}")),
-            };
-            let pause = if error.is_some() { PROBE_AGAIN_AFTER } else { PROBE_EVERY };
-            broker
-                .monitor
-                .set(Problem::Store, error.map(|it| format!("cannot reach the object store: {it}")));
-            sleep(pause).await;
+        if let (Ok(node), Some(history)) = (broker.topology.node(), &broker.history) {
+            probe_store(node, &*history.raw_store()).await;
         }
     };
     tokio::join!(sampling, probing);
+}
+
+/// An idle node probes too, or an outage of the store would seem to be the busy nodes' fault.
+///
+/// Writes cost more than reads. A node proves that it can write after its start, which may have brought new
+/// credentials, and when a peer begins to fail, which shows whether that fault is shared.
+async fn probe_store(node: &Node, store: &dyn ObjectStore) {
+    let (mut must_write, mut had_failing_peer) = (true, false);
+    loop {
+        let has_failing_peer = node.has_peer_with(Problem::Store);
+        must_write |= has_failing_peer && !had_failing_peer;
+        had_failing_peer = has_failing_peer;
+        let mut reason = failure("reach", PROBE_TIMEOUT, store.info(PROBE_NAME)).await;
+        if must_write && reason.is_none() {
+            let name = format!("trial/{}", Uuid::new_v4().simple());
+            reason = failure("write to", WRITE_TIMEOUT, store.create(&name, PROBE_NAME.into())).await;
+            must_write = reason.is_some();
+            // The credentials need not allow this.
+            let _ = timeout(PROBE_TIMEOUT, store.delete(&name)).await;
+        }
+        let pause = if reason.is_some() { PROBE_AGAIN_AFTER } else { PROBE_EVERY };
+        node.monitor().set(Problem::Store, reason);
+        sleep(pause).await;
+    }
+}
+
+async fn failure<T>(action: &str, limit: Duration, request: StoreFuture<'_, T>) -> Option<String> {
+    let cause = match timeout(limit, request).await {
+        Ok(result) => result.err()?.to_string(),
+        Err(_) => format!("no response within {limit:?}"),
+    };
+    Some(format!("cannot {action} the object store: {cause}"))
 }

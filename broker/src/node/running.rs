@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{OptionFuture, join};
+use futures_util::future::{OptionFuture, join, join_all};
 use thalweg::Engine;
 use thalweg_cluster::node::{Node, RunningNode};
 use tokio::sync::watch;
@@ -60,6 +60,16 @@ impl Ports {
         };
         Ok(Ports { listeners, admin })
     }
+
+    /// Closes clients' connections while `work` runs, so that they try another node.
+    pub(super) async fn refusing_clients<T>(&self, work: impl Future<Output = T>) -> T {
+        let refusing = join_all(Vec::from_iter(self.listeners.iter().map(Bound::refuse_all)));
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = refusing.then(|_| std::future::pending()) => never,
+        }
+    }
 }
 
 /// A broker that is ready for clients.
@@ -81,6 +91,7 @@ impl Running {
         node: Option<RunningNode>,
     ) -> Running {
         let Ports { listeners, admin } = ports;
+        health::require_first_checks(&broker);
         Running { broker, engine, listeners, admin, node, replicas: Arc::default() }
     }
 
@@ -144,8 +155,8 @@ impl Running {
     }
 
     /// Serves clients until `stop` resolves. Then each connection gets the answers it waits for, and the log
-    /// is closed. A node first hands its partitions to other nodes. It also stops if it
-    /// [has failed](Node::failed).
+    /// is closed. A node first hands its partitions to other nodes. It also stops if a shard has stopped,
+    /// or if its node [has failed](Node::failed).
     ///
     /// # Errors
     /// [`BrokerError::Close`] if the engine had stopped by itself. [`BrokerError::Config`] if another
@@ -153,16 +164,19 @@ impl Running {
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
         let Running { broker, engine, listeners, mut admin, node, replicas } = self;
         let (stopping, stopped) = watch::channel(false);
-        let (mut tasks, background) = spawn_tasks(&broker, listeners, &Stop(stopped));
+        let (mut tasks, mut background) = spawn_tasks(&broker, listeners, &Stop(stopped));
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
         }
         let failed = OptionFuture::from(node.as_ref().map(|node| node.node().failed()));
         let repairing = OptionFuture::from(node.as_ref().map(|it| replicas.report_corruption(it.node())));
-        let (has_failed, fenced) = tokio::select! {
+        let (has_failed, cause) = tokio::select! {
             () = stop => (false, None),
             Some(_) = failed => (true, None),
             Some(never) = repairing => match never {},
+            error = health::halted(&broker.log) => (true, Some(error.into())),
+            // Without it, nothing would time out or be checked any more.
+            Err(panic) = &mut background => (true, Some(gave_up(panic))),
             error = taken_over(&broker) => (true, Some(error)),
         };
         if let Some(admin) = &admin {
@@ -197,7 +211,7 @@ impl Running {
         drop((broker, replicas));
         let closing = thalweg_remote::threads::spawn_blocking(move || engine.close());
         match closing.await {
-            Ok(closed) => fenced.map_or(Ok(closed?), Err),
+            Ok(closed) => cause.map_or(Ok(closed?), Err),
             Err(ended) => Err(gave_up(ended)),
         }
     }

@@ -17,6 +17,8 @@ use crate::server::connection::{Connection, End};
 use crate::server::disconnects::DisconnectLog;
 use crate::services::Broker;
 
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
 /// Why a listener could not be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
@@ -108,6 +110,15 @@ impl Bound {
         Ok(Bound { listener, tls, authentication, advertised, address })
     }
 
+    /// Closes each connection at once. It never ends.
+    pub(crate) async fn refuse_all(&self) {
+        loop {
+            if self.listener.accept().await.is_err() {
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+            }
+        }
+    }
+
     /// Takes connections until the broker stops, then waits until they have their answers.
     pub(crate) async fn serve(self, broker: Arc<Broker>, admission: Arc<Admission>, mut stop: Stop) {
         let mut connections = JoinSet::new();
@@ -126,7 +137,7 @@ impl Bound {
                     // Out of descriptors: those who are there go on, and some will leave.
                     admission.accept_failed(&error);
                     tracing::warn!(%error, "could not accept a connection; will retry");
-                    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                     continue;
                 }
             };

@@ -1,6 +1,6 @@
 //! What keeps this process from making progress. A single broker has a monitor too.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +22,7 @@ const REASON_CHARS_MAX: usize = 300;
 #[non_exhaustive]
 pub struct Monitor {
     problems: Mutex<BTreeMap<Problem, String>>,
+    unchecked: Mutex<BTreeSet<Problem>>,
     disk: Mutex<Disk>,
 }
 
@@ -44,6 +45,15 @@ impl Monitor {
         lock(&self.problems).clone()
     }
 
+    /// Keeps a node from being ready until this problem has been [set](Self::set), as present or absent.
+    pub fn require_check(&self, problem: Problem) {
+        lock(&self.unchecked).insert(problem);
+    }
+
+    pub(super) fn has_checked_all(&self) -> bool {
+        lock(&self.unchecked).is_empty()
+    }
+
     /// Records a problem with its reason, or that it is absent. Its start and its end are logged.
     pub fn set(&self, problem: Problem, reason: Option<String>) {
         let printable = |it: char| if it.is_control() { ' ' } else { it };
@@ -52,6 +62,7 @@ impl Monitor {
             Some(reason) => lock(&self.problems).insert(problem, reason.clone()),
             None => lock(&self.problems).remove(&problem),
         };
+        lock(&self.unchecked).remove(&problem);
         match (before, reason) {
             (None, Some(reason)) => tracing::warn!(reason, "this broker is unhealthy"),
             (Some(reason), None) => tracing::info!(reason, "a problem of this broker has ended"),

@@ -43,6 +43,27 @@ impl Health {
         problems
     }
 
+    pub(crate) fn has_peer_with(&self, problem: Problem) -> bool {
+        self.checkup().view.iter().any(|(id, it)| *id != self.local.id && it.problems.contains_key(&problem))
+    }
+
+    /// Fails if a peer may be free of one of this node's problems. It does not wait for a demotion, because a
+    /// rolling restart would have stopped the next node by then.
+    pub(crate) fn check_as_healthy_as_peers(&self) -> Result<(), String> {
+        if !self.monitor().has_checked_all() {
+            return Err("the node has not finished its first health checks".into());
+        }
+        for (problem, reason) in self.monitor().problems() {
+            let is_unknown = |id| matches!(self.liveness(id), Liveness::Unknown);
+            if self.local.members().into_keys().any(is_unknown)
+                || self.peers.vitals().values().any(|it| !it.problems.contains_key(&problem))
+            {
+                return Err(format!("the node has a problem that another node does not report: {reason}"));
+            }
+        }
+        Ok(())
+    }
+
     fn checkup(&self) -> MutexGuard<'_, State> {
         self.checkup.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -88,7 +88,7 @@ impl Membership {
                 && it.leader.is_some()
         };
         match self.local.applied.metadata().image.partitions.values().filter(is_behind).count() {
-            0 => Ok(()),
+            0 => self.health.check_as_healthy_as_peers(),
             behind => Err(format!("the node is catching up: {behind} of its replicas are not in sync")),
         }
     }

@@ -17,7 +17,7 @@ use crate::ids::Member;
 use crate::image::{Assignment, NodeId, PartitionKey};
 use crate::local::Local;
 use crate::membership::Membership;
-use crate::messages::{Call, Command, Outcome, Proposal, Reply};
+use crate::messages::{Call, Command, Outcome, Problem, Proposal, Reply};
 use crate::metadata_log::{Event, MetadataLog};
 use crate::records::Metadata;
 
@@ -127,6 +127,12 @@ impl Node {
         self.0.health.problems(id)
     }
 
+    /// Whether another node that responds has this problem.
+    #[must_use]
+    pub fn has_peer_with(&self, problem: Problem) -> bool {
+        self.0.health.has_peer_with(problem)
+    }
+
     /// Whether this node leaves its roles to healthier ones.
     #[must_use]
     pub fn is_demoted(&self) -> bool {
@@ -134,7 +140,7 @@ impl Node {
     }
 
     /// Checks that the cluster can count on this node, so that it is safe to stop another one: the node has
-    /// its place in the quorum, and its replicas are in sync.
+    /// its place in the quorum, its replicas are in sync, and it has no problem that a peer is free of.
     ///
     /// # Errors
     /// What is missing, as a message for the operator.

@@ -24,5 +24,6 @@ mod restarts;
 mod retention;
 mod shards;
 mod spreading;
+mod supervision;
 mod transactions;
 mod weeks;

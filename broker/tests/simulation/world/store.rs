@@ -28,6 +28,7 @@ thread_local! {
     static HAS_CLOUD_LATENCY: Cell<bool> = Cell::default();
     /// The creates that were sent: each name, its bytes, and whether it was free.
     static CREATES: RefCell<Vec<(String, usize, bool)>> = RefCell::default();
+    static READ_ONLY: RefCell<Vec<IpAddr>> = RefCell::default();
     static IGNORES_CONDITIONS: Cell<bool> = Cell::default();
 }
 
@@ -109,6 +110,11 @@ pub(crate) fn requests(operation: Operation) -> usize {
     REQUESTS.with_borrow(|all| all.iter().filter(|it| **it == operation).count())
 }
 
+/// Denies the creates of exactly these machines.
+pub(crate) fn set_read_only(machines: &[IpAddr]) {
+    READ_ONLY.set(machines.to_vec());
+}
+
 /// Makes a create replace an existing object.
 pub(crate) fn ignore_conditions() {
     IGNORES_CONDITIONS.set(true);
@@ -143,10 +149,12 @@ impl Link {
         while !is_connected(self.0, STORE) {
             pass(200).await;
         }
-        if !is_faulty() {
+        let is_denied = operation == Operation::Create && READ_ONLY.with_borrow(|it| it.contains(&self.0));
+        if !is_denied && !is_faulty() {
             return Ok(());
         }
         let failure = fastrand::choice([Failure::Other, Failure::Throttled, Failure::Unreachable]).unwrap();
+        let failure = if is_denied { Failure::Refused } else { failure };
         let (store, name, reason) = (URL.to_owned(), name.to_owned(), "a simulated fault".to_owned());
         Err(StoreError { store, operation, name, failure, reason })
     }

@@ -1,0 +1,94 @@
+//! What an orchestrator relies on: readiness, exits, and nodes that do not hold clients while they wait.
+
+use std::time::Instant;
+
+use kafka_protocol::ResponseError::NetworkException;
+
+use crate::client::Isolation::Committed;
+use crate::client::Producer;
+use crate::world::{Defect, Setup, Sim, State, pass, simulate, store, until};
+
+async fn is_never_ready(sim: &Sim, node: i32, reason: &str) {
+    for _ in 0..1000 {
+        assert!(sim.readiness(node).is_err());
+        pass(10).await;
+    }
+    assert!(sim.readiness(node).unwrap_err().contains(reason), "{:?}", sim.readiness(node));
+}
+
+#[test]
+fn a_rollout_stops_at_a_node_that_cannot_reach_the_store_or_write_to_it() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        sim.create_topic("t", 3, &[("storage.mode", "diskless")]).await;
+        sim.stop(3).await;
+        sim.impair(3, Defect::NoStore);
+        sim.start(3).await;
+        is_never_ready(&sim, 3, "cannot reach the object store").await;
+
+        sim.stop(3).await;
+        sim.repair();
+        store::set_read_only(&[sim.address(3)]);
+        sim.start(3).await;
+        is_never_ready(&sim, 3, "cannot write to the object store").await;
+        assert_eq!([sim.readiness(1), sim.readiness(2)], [Ok(()), Ok(())]);
+        for partition in 0..3 {
+            assert_eq!(sim.produce("t", partition, &["served"]).await, 0);
+        }
+        store::set_read_only(&[]);
+        sim.healthy().await;
+    });
+}
+
+#[test]
+fn a_store_that_denies_the_writes_of_all_nodes_does_not_stop_a_rollout() {
+    simulate(Setup::cluster(3).with_store(), async |sim| {
+        store::set_read_only(&[1, 2, 3].map(|node| sim.address(node)));
+        sim.restart(3).await;
+        sim.healthy().await;
+        pass(5000).await;
+        for node in sim.status(1).await.unwrap().nodes {
+            assert!(!node.is_demoted && node.problems[0].contains("cannot write"), "{node:?}");
+        }
+    });
+}
+
+#[test]
+fn a_broker_whose_shard_has_stopped_exits_and_recovers_at_its_next_start() {
+    for setup in [Setup::single(), Setup::cluster(3)] {
+        simulate(setup.with(|it| it.broker.engine.commit.stuck_ms = 1000), async |sim| {
+            sim.create_topic("t", 1, &[]).await;
+            let mut producer = Producer::idempotent(&sim).await;
+            producer.send("t", 0, &["before"]).await.unwrap();
+            let leader = sim.leader("t", 0).await;
+            sim.disk(leader).hang(1500);
+            let supervising = async {
+                let reason = sim.exited(leader).await.unwrap_err();
+                assert!(reason.contains("timed out"), "{reason}");
+                sim.start(leader).await;
+            };
+            assert_eq!(tokio::join!(producer.send("t", 0, &["during"]), supervising).0, Ok(1));
+            sim.healthy().await;
+            sim.restart(leader).await;
+            assert_eq!(sim.read("t", 0, Committed).await, ["before", "during"]);
+        });
+    }
+}
+
+#[test]
+fn a_node_closes_connections_until_it_has_joined() {
+    simulate(Setup::cluster(2), async |sim| {
+        sim.create_topic("t", 1, &[]).await;
+        sim.nodes().for_each(|node| sim.kill(node));
+        // One has no majority, and the other is in no cluster.
+        for node in [2, 3] {
+            sim.launch(node);
+            until("it listens", async || sim.new_client().connect(node).await.is_ok()).await;
+            let start = Instant::now();
+            assert_eq!(sim.new_client().metadata(node, "t").await, Err(NetworkException));
+            assert_eq!((start.elapsed().as_secs(), sim.state(node)), (0, State::Starting));
+        }
+        sim.start(1).await;
+        sim.healthy().await;
+        sim.metadata(2, "t").await.unwrap();
+    });
+}
