@@ -25,6 +25,7 @@ data:
         "thalweg-1.thalweg-nodes.${NAMESPACE}.svc",
         "thalweg-2.thalweg-nodes.${NAMESPACE}.svc",
     ]
+    rack = "${ZONE}"
     wal_address = "0.0.0.0:9192"
     raft_address = "0.0.0.0:9292"
     tls.ca = "/etc/thalweg/nodes/ca.pem"
@@ -49,12 +50,14 @@ spec:
     - { name: raft, port: 9292 }
     - { name: admin, port: 9644 }
 ---
-# The bootstrap address for clients.
+# The bootstrap address for clients. It includes unready pods, because a cluster can serve while no pod is ready.
+# A pod that cannot serve closes connections, and the client tries again.
 apiVersion: v1
 kind: Service
 metadata:
   name: thalweg
 spec:
+  publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: thalweg }
   ports:
     - { name: kafka, port: 9092 }
@@ -94,12 +97,13 @@ metadata:
   name: thalweg
 spec:
   # Before you raise this, add the new nodes' certificates to the secret. Before you lower it, run
-  # `thalweg cluster remove-node`.
+  # `thalweg cluster remove-node`. Afterwards delete that node's volume claim: a removed node does not start again.
   replicas: 3
   serviceName: thalweg-nodes
-  # No pod gets ready alone. Updates still replace one pod at a time.
+  # No pod gets ready alone.
   podManagementPolicy: Parallel
-  minReadySeconds: 10
+  # With that policy, a rolling update may stop one pod while another is down. Run restart-pods instead.
+  updateStrategy: { type: OnDelete }
   selector:
     matchLabels: { app.kubernetes.io/name: thalweg }
   template:
@@ -116,6 +120,13 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
                 matchLabels: { app.kubernetes.io/name: thalweg }
+      # Use DoNotSchedule to insist, if all machines have this label.
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: { app.kubernetes.io/name: thalweg }
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -132,6 +143,9 @@ spec:
             - { name: THALWEG_CONFIG, value: /etc/thalweg/config/thalweg.toml }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
+            # Kubernetes 1.35 copies this label from the machine. Without it, the node has no rack.
+            - name: ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
           ports:
             - { name: kafka, containerPort: 9092 }
             - { name: replication, containerPort: 9192 }

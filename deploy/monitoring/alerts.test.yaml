@@ -284,3 +284,16 @@ tests:
           - exp_labels: { severity: warning, job: thalweg, instance: a, manifest: diskless }
             exp_annotations: { summary: "The root of the diskless manifest is over 64 MB on a." }
       - { alertname: ThalwegManifestRootLarge, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
+      - series: thalweg_start_time_seconds{job="thalweg", instance="a"}
+        values: 1+0x9 600+0x14 1500+0x59
+    alert_rule_test:
+      - { alertname: ThalwegRestarting, eval_time: 24m, exp_alerts: [] }
+      - alertname: ThalwegRestarting
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a }
+            exp_annotations: { summary: "a keeps restarting, as when a shard stops. Its log has the cause." }
+      - { alertname: ThalwegRestarting, eval_time: 80m, exp_alerts: [] }

@@ -9,6 +9,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} does not respond to scrapes."
 
+      - alert: ThalwegRestarting
+        expr: changes(thalweg_start_time_seconds[1h]) > 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} keeps restarting, as when a shard stops. Its log has the cause."
+
       - alert: ThalwegUnhealthy
         expr: thalweg_unhealthy == 1
         for: 1m

@@ -52,6 +52,7 @@ class Deployment(Cluster):
         super().__init__(thalweg, folder)
         self.subnet = f"127.{random.randrange(100, 255)}.{random.randrange(256)}"
         self.containers, self.bootstraps, self.ca = [], [], None
+        self.racks = [None] * 3
         (self.folder / "thalweg").symlink_to(thalweg)
         subprocess.run([DEPLOY / "make-secrets", self.folder / "secrets", "0,1,2"], check=True,
                        capture_output=True, env={"PATH": f"{self.folder}:{os.defpath}"})
@@ -169,6 +170,7 @@ def kubernetes(deployment):
     headless, pod = objects["Service", stateful["serviceName"]], stateful["template"]["spec"]
     # Only then does Kubernetes start all pods and resolve their names before one is ready, as this test does.
     assert stateful["podManagementPolicy"] == "Parallel" and headless["publishNotReadyAddresses"]
+    assert service["publishNotReadyAddresses"] and stateful["updateStrategy"]["type"] == "OnDelete"
     budget = objects["PodDisruptionBudget", "thalweg"]["selector"]["matchLabels"]
     assert stateful["template"]["metadata"]["labels"] == service["selector"] == headless["selector"] == budget
 
@@ -180,9 +182,7 @@ def kubernetes(deployment):
         else:
             content = objects["ConfigMap", volume["configMap"]["name"]]
         files |= {f"{mounts[volume['name']]}/{name}": text for name, text in content.items()}
-    fields = {"metadata.namespace": NAMESPACE}
-    env = {it["name"]: it.get("value") or fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
-           for it in container["env"]}
+    [spread] = pod["topologySpreadConstraints"]
     ports = {it["name"]: it["containerPort"] for it in container["ports"]}
     requests = [container[f"{kind}Probe"]["httpGet"] for kind in ("readiness", "startup", "liveness")]
     probes = [["curl", "--fail", "--noproxy", "*", f"http://127.0.0.1:{ports[it['port']]}{it['path']}"]
@@ -191,6 +191,12 @@ def kubernetes(deployment):
     deployment.bootstraps = [f"thalweg.{NAMESPACE}.svc:{service['ports'][0]['port']}"]
     for ordinal in range(stateful["replicas"]):
         name = f"thalweg-{ordinal}"
+        # A missing label gives an empty value.
+        zone = ["a", "b", ""][ordinal]
+        deployment.racks[ordinal] = zone or None
+        fields = {"metadata.namespace": NAMESPACE, f"metadata.labels['{spread['topologyKey']}']": zone}
+        env = {it["name"]: it.get("value") or fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
+               for it in container["env"]}
         names = [f"{name}.{stateful['serviceName']}.{NAMESPACE}.svc", f"thalweg.{NAMESPACE}.svc"]
         deployment.containers.append(Container(
             container["image"], name, names, [*container["command"], *container.get("args", [])], env,
@@ -228,7 +234,53 @@ def every_listener_requires_a_login(deployment):
         assert "--user" in (done := deployment.client(*command)).stderr and done.returncode, done
 
 
-TESTS = [records_survive_the_restart_of_their_leader, every_listener_requires_a_login]
+def nodes_have_their_zones_as_racks(deployment):
+    if not deployment.running:
+        deployment.up()
+    command = [deployment.thalweg, "cluster", "status", "--json", "--broker", deployment.bootstraps[0],
+               "--user=admin", "--password-file", deployment.folder / "secrets/nodes/admin.password"]
+    done = deployment.client(*command, *(["--ca", deployment.ca] if deployment.ca else []))
+    assert [it["rack"] for it in json.loads(done.stdout)["nodes"]] == deployment.racks, done
+
+
+def the_image_alone_listens_beyond_loopback(deployment):
+    [(path, text)] = re.findall(r"COPY <<EOF (\S+)\n(.*?)EOF", (DEPLOY / "Containerfile").read_text(), re.S)
+    assert re.findall(r'address = "(.*?)"', text) == ["0.0.0.0:9092", "0.0.0.0:9644"]
+    deployment.containers.append(Container(
+        f"thalweg:{VERSION}", "alone", ["alone"], json.loads(IMAGE["CMD"]), {}, IMAGE["USER"], {path: text},
+        {"data": IMAGE["VOLUME"]}, [["curl", "--fail", "--noproxy", "*", "http://127.0.0.1:9644/readyz"]],
+    ))
+    deployment.up()
+    done = deployment.client(deployment.thalweg, "topic", "create", "events", "--broker=alone:9092")
+    assert done.returncode == 0, done.stderr
+
+
+#: Stands in for kubectl. A pod is ready unless it is $DOWN, or is $BREAKS and has been deleted.
+KUBECTL = """case "$3 $4" in
+    "get statefulset") echo 3 ;;
+    "delete pod") echo "$5"; [ "$5" != "$BREAKS" ] || touch "$5" ;;
+    "get pod") [ "$5" = "$DOWN" ] || [ -e "$5" ] || echo True ;;
+esac"""
+
+
+def a_rollout_never_has_two_pods_down(deployment):
+    for name, script in ("kubectl", KUBECTL), ("sleep", ""):
+        (deployment.folder / name).write_text(f"#!/bin/sh\n{script}\n")
+        (deployment.folder / name).chmod(0o755)
+
+    def restart(**faults):
+        done = subprocess.run([DEPLOY / "restart-pods", NAMESPACE, "4"], cwd=deployment.folder, text=True,
+                              capture_output=True, env={"PATH": f"{deployment.folder}:{os.defpath}"} | faults)
+        return done.returncode, done.stdout.split()
+    assert restart() == (0, ["thalweg-2", "thalweg-1", "thalweg-0"])
+    assert restart(DOWN="thalweg-0") == (1, [])
+    assert restart(BREAKS="thalweg-2") == (1, ["thalweg-2"])
+
+
+TESTS = [records_survive_the_restart_of_their_leader, every_listener_requires_a_login,
+         nodes_have_their_zones_as_racks]
+SUITES = [*(Suite(TESTS, it, it.__name__) for it in (compose, kubernetes)),
+          Suite([the_image_alone_listens_beyond_loopback, a_rollout_never_has_two_pods_down])]
 
 if __name__ == "__main__":
     asked = options(__doc__).parse_args()
@@ -236,4 +288,4 @@ if __name__ == "__main__":
         print("!! NOT RUN: container manifests (this host forbids user namespaces)")
         sys.exit()
     with workspace() as folder:
-        run_suites(asked, folder, [Suite(TESTS, it, it.__name__) for it in (compose, kubernetes)], Deployment)
+        run_suites(asked, folder, SUITES, Deployment)
