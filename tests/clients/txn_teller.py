@@ -28,8 +28,9 @@ def entries(transfer):
 def retrying(call, *arguments):
     """Gives up a producer that makes no progress, as Kafka Streams does.
 
-    After a broker has left the metadata, librdkafka 2.16 may stop sending requests, and may ignore a call's
-    timeout. The next teller has the same transactional id, so a broker that is stuck still fails the test.
+    docs/kafka-clients.md advises this: the broker wakes a librdkafka that waits for a departed coordinator,
+    but cannot if the transaction's coordinator fails at the same time. The next teller has the same
+    transactional id, so a broker that is stuck still fails the test.
     """
     watchdog = threading.Timer(STUCK_SECONDS, leave, ["a teller", "NO_PROGRESS", call.__name__])
     watchdog.start()

@@ -11,6 +11,7 @@ use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use super::layout::Layout;
+use super::new_leaders::NewLeaders;
 use super::response::EncodeError;
 
 /// What a consumer gets.
@@ -93,6 +94,7 @@ const COPIED_BYTES_MAX: usize = 512;
 
 /// What a partition takes beside its batches, at most.
 const PARTITION_BYTES: usize = 64;
+const CURRENT_LEADER_TAG: u8 = 1;
 
 /// Encodes the answer as a whole frame, its length in front, in pieces to be sent one behind the other.
 ///
@@ -103,19 +105,20 @@ pub fn encode_fetch(
     version: i16,
     answer: &FetchAnswer,
 ) -> Result<Vec<Bytes>, EncodeError> {
-    encode_fetch_with_extras(correlation_id, version, answer, &FetchExtras::new())
+    encode_fetch_with_extras(correlation_id, version, answer, &FetchExtras::new(), &NewLeaders::default())
 }
 
-/// As [`encode_fetch`], with aborted transactions and preferred replicas.
+/// As [`encode_fetch`], with aborted transactions, preferred replicas and new leaders.
 pub(crate) fn encode_fetch_with_extras(
     correlation_id: i32,
     version: i16,
     answer: &FetchAnswer,
     extras: &FetchExtras,
+    leaders: &NewLeaders,
 ) -> Result<Vec<Bytes>, EncodeError> {
     let partitions = answer.topics.iter().map(|topic| topic.partitions.len() + 1).sum::<usize>();
     let own = Layout::new(ApiKey::Fetch, version, correlation_id, PARTITION_BYTES * (partitions + 1));
-    let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0, extras, position: 0 };
+    let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0, extras, leaders, position: 0 };
     frame.own.out.put_i32(answer.throttle_ms);
     if version >= 7 {
         frame.own.out.put_i16(answer.error);
@@ -125,7 +128,7 @@ pub(crate) fn encode_fetch_with_extras(
     for topic in &answer.topics {
         frame.topic(topic)?;
     }
-    frame.own.no_tags();
+    leaders.end_response(&mut frame.own)?;
     frame.finish()
 }
 
@@ -136,6 +139,7 @@ struct Frame<'a> {
     batches: Vec<(usize, Bytes)>,
     batch_bytes: usize,
     extras: &'a FetchExtras,
+    leaders: &'a NewLeaders,
     position: usize,
 }
 
@@ -164,7 +168,6 @@ impl Frame<'_> {
         }
         let extra = self.extras.get(&self.position);
         let aborted = extra.map_or(&[][..], |extra| &extra.aborted);
-        self.position += 1;
         self.own.count(aborted.len());
         for (producer, first_offset) in aborted {
             self.own.out.put_i64(*producer);
@@ -178,7 +181,8 @@ impl Frame<'_> {
         for batch in &partition.batches {
             self.batch(batch)?;
         }
-        self.own.no_tags();
+        self.leaders.end_partition(&mut self.own, CURRENT_LEADER_TAG, self.position)?;
+        self.position += 1;
         Ok(())
     }
 

@@ -49,7 +49,10 @@ impl Layout {
         if !self.flexible {
             return self.out.put_u32(count as u32);
         }
-        let mut left = (count as u32).wrapping_add(1); // 0 stands for null
+        self.varint((count as u32).wrapping_add(1)); // 0 stands for null
+    }
+
+    fn varint(&mut self, mut left: u32) {
         while left >= 0x80 {
             self.out.put_u8(left as u8 | 0x80);
             left >>= 7;
@@ -62,6 +65,22 @@ impl Layout {
         if self.flexible {
             self.out.put_u8(0);
         }
+    }
+
+    /// The end of a structure with one tagged field.
+    pub(super) fn one_tag(
+        &mut self,
+        tag: u8,
+        write: impl FnOnce(&mut Layout) -> Result<(), EncodeError>,
+    ) -> Result<(), EncodeError> {
+        assert!(self.flexible, "only flexible versions have tagged fields");
+        let mut field = Layout { out: BytesMut::new(), ..*self };
+        write(&mut field)?;
+        self.varint(1);
+        self.varint(tag.into());
+        self.varint(field.out.len() as u32);
+        self.out.put(field.out);
+        Ok(())
     }
 
     pub(super) fn error(&self, reason: String) -> EncodeError {

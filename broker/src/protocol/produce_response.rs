@@ -7,6 +7,7 @@ use kafka_protocol::messages::{ApiKey, TopicName};
 use kafka_protocol::protocol::StrBytes;
 
 use super::layout::Layout;
+use super::new_leaders::NewLeaders;
 use super::response::EncodeError;
 use crate::batch::RecordError;
 
@@ -50,6 +51,7 @@ pub struct ProducedPartition {
 
 /// What a partition takes without a message, and a topic with a name of usual length.
 const PART_BYTES: usize = 48;
+const CURRENT_LEADER_TAG: u8 = 0;
 
 impl ProduceAnswer {
     /// The error code of each partition.
@@ -67,29 +69,33 @@ pub fn encode_produce(
     version: i16,
     answer: &ProduceAnswer,
 ) -> Result<Bytes, EncodeError> {
-    encode_produce_naming(correlation_id, version, answer, &RecordErrors::new())
+    encode_produce_naming(correlation_id, version, answer, &RecordErrors::new(), &NewLeaders::default())
 }
 
-/// As [`encode_produce`], and names invalid records.
+/// As [`encode_produce`], and names invalid records and new leaders.
 pub(crate) fn encode_produce_naming(
     correlation_id: i32,
     version: i16,
     answer: &ProduceAnswer,
     invalid: &RecordErrors,
+    leaders: &NewLeaders,
 ) -> Result<Bytes, EncodeError> {
     let parts = answer.topics.iter().map(|topic| topic.partitions.len() + 1).sum::<usize>();
     let mut frame = Layout::new(ApiKey::Produce, version, correlation_id, PART_BYTES * (parts + 1));
     frame.count(answer.topics.len());
+    let mut position = 0;
     for (topic_at, topic) in answer.topics.iter().enumerate() {
         frame.text(&topic.name)?;
         frame.count(topic.partitions.len());
         for (at, partition) in topic.partitions.iter().enumerate() {
             put_partition(&mut frame, partition, invalid.get(&(topic_at, at)).map_or(&[], Vec::as_slice))?;
+            leaders.end_partition(&mut frame, CURRENT_LEADER_TAG, position)?;
+            position += 1;
         }
         frame.no_tags();
     }
     frame.out.put_i32(answer.throttle_ms);
-    frame.no_tags();
+    leaders.end_response(&mut frame)?;
     Ok(frame.finish(0)?.freeze())
 }
 
@@ -114,6 +120,5 @@ fn put_partition(
         }
         frame.text_or_null(partition.message.as_deref())?;
     }
-    frame.no_tags();
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::protocol::{self, Refused, Request};
 use crate::quotas::Rate;
 use crate::requests::produce::Producing;
 use crate::requests::spreading::Spreading;
-use crate::requests::{Call, Caller, fetch, produce, room};
+use crate::requests::{Call, Caller, fetch, new_leaders, produce, room};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
 use crate::services::Broker;
@@ -71,6 +71,16 @@ impl Client {
     /// Whether it has shown that it is a client of Kafka's, and who it is where that is asked for.
     pub(crate) fn is_known(&self, now: Instant) -> bool {
         self.known && self.login.is_somebody(now)
+    }
+
+    /// Since when it may be [stalled](Self::check_stalled).
+    pub(crate) fn watched_since(&self) -> Option<Instant> {
+        self.caller.stall_watch.checked_at()
+    }
+
+    /// Whether it probably waits for a coordinator that is gone, until its connection is closed.
+    pub(crate) fn check_stalled(&self) -> bool {
+        self.caller.stall_watch.check(&*self.caller.broker.topology)
     }
 
     /// The largest request it may send at present.
@@ -241,9 +251,11 @@ impl Produce {
             if !wants_answer {
                 return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };
             }
-            let frame = protocol::encode_produce_naming(correlation_id, call.version, &answer, &invalid);
+            let leaders = new_leaders::for_produce(&call, &answer);
+            let frame =
+                protocol::encode_produce_naming(correlation_id, call.version, &answer, &invalid, &leaders);
             // It takes more than the frame, which may have to wait.
-            drop((answer, invalid));
+            drop((answer, invalid, leaders));
             match frame {
                 Ok(frame) => Answer { paused_until, ..room::send_frame(&call, frame).await },
                 Err(error) => room::broken(&error),
@@ -275,7 +287,8 @@ async fn fetch_within_quota(
         answer.throttle_ms = call.meter.throttle_ms(Rate::Consumer, paused_until);
     }
     timed.end_with(answer.errors());
-    match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras) {
+    let leaders = new_leaders::for_fetch(&call, &answer);
+    match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras, &leaders) {
         Ok(mut pieces) => {
             held.batches.until_sent(&mut pieces);
             if let Some(large) = held.large {

@@ -23,6 +23,7 @@ mod init_producer_id;
 mod list_offsets;
 mod metadata;
 mod mirroring;
+mod new_leaders;
 mod offset_for_leader_epoch;
 mod parts;
 mod produce;
@@ -40,12 +41,14 @@ use std::time::Duration;
 use kafka_protocol::ResponseError;
 
 pub(crate) use client::{Client, Prepared};
+pub(crate) use transactions::STALLED_AFTER;
 
 use crate::partition::Leader;
 use crate::quotas::Meter;
 use crate::refusal::Refusal;
 use crate::requests::refused_batches::RefusedBatches;
 use crate::requests::spreading::Spreading;
+use crate::requests::transactions::StallWatch;
 use crate::security::Access;
 use crate::services::Broker;
 use crate::session::{Identity, Session};
@@ -57,6 +60,7 @@ pub(crate) struct Caller {
     pub broker: Arc<Broker>,
     pub session: Session,
     pub access: Access,
+    stall_watch: StallWatch,
     alarm: SharedAlarm,
     meter: Meter,
     refused_batches: RefusedBatches,
@@ -87,6 +91,7 @@ impl Caller {
             broker,
             session,
             access,
+            stall_watch: StallWatch::default(),
             alarm: SharedAlarm::new(),
             refused_batches: RefusedBatches::default(),
             warned_of_tiering: OnceLock::new(),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use crate::requests::{Client, Prepared};
+use crate::requests::{Client, Prepared, STALLED_AFTER};
 use crate::server::listener::Stop;
 use crate::services::Broker;
 use crate::transport::alarm::Alarm;
@@ -31,6 +31,9 @@ pub(crate) enum End {
     /// A request did not arrive within `limits.client_timeout_ms`, or its answer was not taken.
     #[error("the client did not finish a request, authenticate or read a response within {0:?}")]
     Slow(Duration),
+    /// See [`Client::check_stalled`].
+    #[error("the producer may be waiting for a group coordinator that has moved")]
+    Stalled,
     /// The broker stops.
     #[error("the broker is shutting down")]
     Stopping,
@@ -114,6 +117,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     self.pause(until, stopping).await?;
                 }
             }
+            Event::Quiet(End::Stalled) if !self.client.check_stalled() => {}
             Event::Quiet(end) => return Err(end),
         }
         Ok(())
@@ -186,7 +190,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let (slow, idle) = (Duration::from_millis(limits.slow_ms), Duration::from_millis(limits.idle_ms));
         match self.reader.begun() {
             Some(begun) => (begun + slow, End::Slow(slow)),
-            None if self.client.is_known(self.last) => (self.last + idle, End::Idle(idle)),
+            None if self.client.is_known(self.last) => {
+                match self.client.watched_since().map(|since| since.max(self.last) + STALLED_AFTER) {
+                    Some(check_at) if check_at < self.last + idle => (check_at, End::Stalled),
+                    _ => (self.last + idle, End::Idle(idle)),
+                }
+            }
             // Whatever it asks: a stranger may not stay.
             None => (self.known + slow, End::Slow(slow)),
         }

@@ -31,7 +31,7 @@ impl DisconnectLog {
             {
                 tracing::warn!(%peer, reason = end.to_string(), suppressed, "closed a connection");
             }
-            End::Idle(_) if let Some(suppressed) = admit(&self.idle) => {
+            End::Idle(_) | End::Stalled if let Some(suppressed) = admit(&self.idle) => {
                 tracing::info!(%peer, reason = end.to_string(), suppressed, "closed an idle connection");
             }
             _ => tracing::debug!(%peer, reason = end.to_string(), "connection ended"),

@@ -66,6 +66,8 @@ pub(crate) struct Current {
     pub record: Option<Record>,
     /// Rises before and after each round of markers.
     pub number: u64,
+    /// That of the group coordinators when the producer last looked for one, if this node knows.
+    pub coordinators_version: Option<u64>,
     /// The log does not say yet that the markers were written.
     pub is_unsaved: bool,
     pub is_removed: bool,

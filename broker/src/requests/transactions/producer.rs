@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
 
 use crate::producers::ProducerEpoch;
 use crate::requests::Call;
+use crate::requests::transactions::stalls;
 use crate::security::{Operation, Resource};
 use crate::transactions::{Participant, Participants, coordinator, verify};
 
@@ -49,6 +50,11 @@ pub(crate) async fn init(
     let timeout_ms = timeout_ms.ok_or(ResponseError::InvalidTransactionTimeout)?;
     coordinator::init(&call.broker.transactions, id, timeout_ms, former)
         .await
+        .inspect(|_| {
+            if former.is_none() {
+                stalls::producer_started(call, id);
+            }
+        })
         .map_err(|it| for_version(it, call.version >= 4))
 }
 

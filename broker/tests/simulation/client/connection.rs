@@ -33,7 +33,7 @@ impl Connection {
     }
 
     /// Whether it is open, and no response is due.
-    pub(super) fn is_idle(&mut self) -> bool {
+    pub(crate) fn is_idle(&mut self) -> bool {
         self.sent == self.received && self.stream.read_u8().now_or_never().is_none()
     }
 

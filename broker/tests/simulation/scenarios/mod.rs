@@ -15,6 +15,7 @@ mod life_cycle;
 mod metadata;
 mod mirroring;
 mod mode_changes;
+mod moves;
 mod producers;
 mod racks;
 mod rebuilt_quorum;
