@@ -36,7 +36,8 @@ ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import on
     "shard", "api", "stages",
 ]
 BROKER_LAYERS = [  # the same for broker/src
-    "fixture", "planted", "clock", "mutex", "session", "batch", "protocol", "config", "metrics", "producers", "settings",
+    "fixture", "planted", "clock", "mutex", "re2",
+    "session", "batch", "protocol", "config", "metrics", "producers", "settings",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
     "fetch_sessions", "groups", "catalog", "transactions", "backups", "services", "requests", "server", "admin",
     "recovery", "node",

@@ -33,6 +33,7 @@ mod planted;
 pub mod producers;
 pub mod protocol;
 mod quotas;
+mod re2;
 mod recovery;
 mod refusal;
 mod requests;

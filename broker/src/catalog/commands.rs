@@ -47,8 +47,14 @@ fn add_partitions(
     let partitions = policy.check_count(name, new.count, topic.partitions + 1)?;
     let first = draft.image.partitions.get(&PartitionKey::new(topic.id.as_u128(), 0));
     let wanted = new.replication_factor.or(first.map(|it| it.final_replicas().len()));
-    let replication_factor =
-        wanted.unwrap_or_else(|| default_replication_factor(draft.image, policy.replication_factor));
+    let replication_factor = match wanted {
+        // The store keeps these records, so the factor promises no copies: it only counts possible leaders.
+        Some(wanted) if topic.settings.commits_to_store() && new.replicas.is_empty() => {
+            default_replication_factor(draft.image, wanted)
+        }
+        Some(wanted) => wanted,
+        None => default_replication_factor(draft.image, policy.replication_factor),
+    };
     let added = (partitions - topic.partitions) as usize;
     let placement = Placement { topic: &topic, added, replicas: &new.replicas, replication_factor };
     placement.check(draft.image)?;

@@ -111,6 +111,7 @@ fn of_tools(response: &ResponseKind, note: Note<'_>) {
             response.entries.iter().for_each(|one| note(one.error_code))
         }
         ResponseKind::DescribeLogDirs(response) => note(response.error_code),
+        ResponseKind::ListConfigResources(response) => note(response.error_code),
         ResponseKind::DescribeCluster(response) => note(response.error_code),
         _ => {}
     }

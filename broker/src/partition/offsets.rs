@@ -26,6 +26,8 @@ pub(crate) enum OffsetQuery {
     EarliestLocal,
     /// The last offset that the object store has (KIP-1005).
     LatestTiered,
+    /// The first offset that tiered storage has yet to upload (KIP-1023).
+    EarliestPendingUpload,
     /// The first record with the latest time (KIP-734).
     MaxTimestamp,
     /// The first record with this time or a later one.
@@ -99,6 +101,10 @@ impl Leader {
             OffsetQuery::LatestTiered => {
                 let range = self.tier.get().and_then(|tier| tier.remote_range(self.log().id()));
                 range.filter(|range| range.end.0 > 0).map(|range| (range.end.0 as i64 - 1, -1))
+            }
+            OffsetQuery::EarliestPendingUpload => {
+                let range = self.tier.get().and_then(|tier| tier.remote_range(self.log().id()));
+                Some((range.map_or(0, |range| range.end.0 as i64).max(self.log_start()), -1))
             }
             OffsetQuery::MaxTimestamp => self.latest_time().await?.filter(is_visible),
             OffsetQuery::Timestamp(time) => self.first_at_or_after(time).await?.filter(is_visible),

@@ -64,8 +64,8 @@ pub static APIS: &[Api] = &[
     // send records uncompressed, without a word, unless version 0 is advertised (KAFKA-18659).
     Api { advertised: 0..=12, ..api(ApiKey::Produce, "Produce", 3..=12, 9, shapes::PRODUCE) },
     api(ApiKey::Fetch, "Fetch", 4..=16, 12, shapes::FETCH),
-    api(ApiKey::ListOffsets, "ListOffsets", 1..=9, 6, shapes::LIST_OFFSETS),
-    api(ApiKey::Metadata, "Metadata", 0..=12, 9, shapes::METADATA),
+    Api { advertised: 1..=11, ..api(ApiKey::ListOffsets, "ListOffsets", 1..=10, 6, shapes::LIST_OFFSETS) },
+    api(ApiKey::Metadata, "Metadata", 0..=13, 9, shapes::METADATA),
     Api { advertised: 1..=9, ..api(ApiKey::OffsetCommit, "OffsetCommit", 2..=9, 8, shapes::OFFSET_COMMIT) },
     api(ApiKey::OffsetFetch, "OffsetFetch", 1..=9, 6, shapes::OFFSET_FETCH),
     api(ApiKey::FindCoordinator, "FindCoordinator", 0..=6, 3, shapes::FIND_COORDINATOR),
@@ -91,7 +91,7 @@ pub static APIS: &[Api] = &[
     api(ApiKey::WriteTxnMarkers, "WriteTxnMarkers", 1..=1, 1, txn::WRITE_MARKERS),
     api(ApiKey::DescribeProducers, "DescribeProducers", 0..=0, 0, txn::DESCRIBE_PRODUCERS),
     api(ApiKey::DescribeTransactions, "DescribeTransactions", 0..=0, 0, txn::DESCRIBE),
-    api(ApiKey::ListTransactions, "ListTransactions", 0..=1, 0, txn::LIST),
+    api(ApiKey::ListTransactions, "ListTransactions", 0..=2, 0, txn::LIST),
     api(ApiKey::OffsetForLeaderEpoch, "OffsetForLeaderEpoch", 2..=4, 4, shapes::OFFSET_FOR_LEADER_EPOCH),
     api(ApiKey::DescribeAcls, "DescribeAcls", 1..=3, 2, shapes::DESCRIBE_ACLS),
     api(ApiKey::CreateAcls, "CreateAcls", 1..=3, 2, shapes::CREATE_ACLS),
@@ -116,7 +116,7 @@ pub static APIS: &[Api] = &[
     api(
         ApiKey::AlterPartitionReassignments,
         "AlterPartitionReassignments",
-        0..=0,
+        0..=1,
         0,
         shapes::ALTER_PARTITION_REASSIGNMENTS,
     ),
@@ -144,9 +144,10 @@ pub static APIS: &[Api] = &[
         0,
         shapes::ALTER_USER_SCRAM_CREDENTIALS,
     ),
-    api(ApiKey::DescribeCluster, "DescribeCluster", 0..=1, 0, shapes::DESCRIBE_CLUSTER),
+    api(ApiKey::DescribeCluster, "DescribeCluster", 0..=2, 0, shapes::DESCRIBE_CLUSTER),
     api(ApiKey::DescribeQuorum, "DescribeQuorum", 0..=2, 0, shapes::DESCRIBE_QUORUM),
     api(ApiKey::UpdateFeatures, "UpdateFeatures", 0..=2, 0, shapes::UPDATE_FEATURES),
+    api(ApiKey::ListConfigResources, "ListConfigResources", 0..=1, 0, shapes::LIST_CONFIG_RESOURCES),
 ];
 
 /// Kafka's features, each with its lowest supported level and the level in force. Java clients before 3.9

@@ -1,6 +1,7 @@
-//! Two versions that Kafka 4.0 and the codec dropped, and that older releases of Sarama send by default,
-//! whatever is advertised: OffsetCommit 1 and DescribeConfigs 0. Such a request is rewritten to the next
-//! version before it is decoded.
+//! Versions that the codec lacks. Such a request is rewritten to the nearest version before it is decoded.
+//!
+//! Kafka 4.0 dropped OffsetCommit 1 and DescribeConfigs 0, which older releases of Sarama send by default,
+//! whatever is advertised. ListOffsets 11 is newer than the codec, and has the fields of version 10.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::{ApiKey, DescribeConfigsResponse};
@@ -10,6 +11,7 @@ use super::request::{self, Refused, Request};
 use super::response::EncodeError;
 
 const OFFSET_COMMIT: i16 = ApiKey::OffsetCommit as i16;
+const LIST_OFFSETS: i16 = ApiKey::ListOffsets as i16;
 const DESCRIBE_CONFIGS: i16 = ApiKey::DescribeConfigs as i16;
 /// Kafka's `ConfigSource.DEFAULT_CONFIG`.
 const DEFAULT_CONFIG: i8 = 5;
@@ -31,6 +33,11 @@ pub(super) fn decode(frame: &Bytes) -> Option<Result<Request, Refused>> {
             out.put_slice(rest);
             out.put_u8(0); // include_synonyms
             Some(request::decode(out.freeze()).map(|request| Request { version: 0, ..request }))
+        }
+        (LIST_OFFSETS, 11) => {
+            let mut out = begin(LIST_OFFSETS, 10);
+            out.put_slice(rest);
+            Some(request::decode(out.freeze()).map(|request| Request { version: 11, ..request }))
         }
         _ => None,
     }

@@ -149,6 +149,7 @@ pub(super) const LIST_OFFSETS: &[Field] = &[
             ),
         ],
     ),
+    fixed("timeout_ms", 4).since(10),
 ];
 pub(super) const INIT_PRODUCER_ID: &[Field] = &[
     text("transactional_id"),
@@ -292,8 +293,12 @@ pub(super) const CREATE_PARTITIONS: &[Field] = &[
 pub(super) const DELETE_GROUPS: &[Field] = &[texts("groups_names")];
 pub(super) const OFFSET_DELETE: &[Field] =
     &[text("group_id"), list("topics", &[text("name"), list("partitions", &[fixed("partition_index", 4)])])];
-pub(super) const DESCRIBE_CLUSTER: &[Field] =
-    &[fixed("include_cluster_authorized_operations", 1), fixed("endpoint_type", 1).since(1)];
+pub(super) const DESCRIBE_CLUSTER: &[Field] = &[
+    fixed("include_cluster_authorized_operations", 1),
+    fixed("endpoint_type", 1).since(1),
+    fixed("include_fenced_brokers", 1).since(2),
+];
+pub(super) const LIST_CONFIG_RESOURCES: &[Field] = &[numbers("resource_types", 1).since(1)];
 pub(super) const DESCRIBE_LOG_DIRS: &[Field] = &[list("topics", &[text("topic"), numbers("partitions", 4)])];
 pub(super) const OFFSET_FOR_LEADER_EPOCH: &[Field] = &[
     fixed("replica_id", 4).since(3),
@@ -358,6 +363,7 @@ pub(super) const ELECT_LEADERS: &[Field] = &[
 ];
 pub(super) const ALTER_PARTITION_REASSIGNMENTS: &[Field] = &[
     fixed("timeout_ms", 4),
+    fixed("allow_replication_factor_change", 1).since(1),
     list(
         "topics",
         &[text("name"), list("partitions", &[fixed("partition_index", 4), numbers("replicas", 4)])],

@@ -34,8 +34,12 @@ pub(super) const WRITE_MARKERS: &[Field] = &[list(
 )];
 pub(super) const DESCRIBE_PRODUCERS: &[Field] = &[TOPICS];
 pub(super) const DESCRIBE: &[Field] = &[texts("transactional_ids")];
-pub(super) const LIST: &[Field] =
-    &[texts("state_filters"), numbers("producer_id_filters", 8), fixed("duration_filter", 8).since(1)];
+pub(super) const LIST: &[Field] = &[
+    texts("state_filters"),
+    numbers("producer_id_filters", 8),
+    fixed("duration_filter", 8).since(1),
+    text("transactional_id_pattern").since(2),
+];
 
 /// The responses that our own client reads.
 pub(super) fn response(key: ApiKey) -> Option<&'static [Field]> {

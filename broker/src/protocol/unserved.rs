@@ -3,8 +3,8 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::error::ResponseError::UnsupportedVersion;
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, DescribeClusterResponse, DescribeLogDirsResponse, FetchResponse,
-    InitProducerIdResponse, ListGroupsResponse, MetadataResponse, ResponseKind,
+    ApiKey, ApiVersionsResponse, DescribeLogDirsResponse, FetchResponse, InitProducerIdResponse,
+    ListGroupsResponse, ResponseKind,
 };
 
 use super::apis::{Api, advertise};
@@ -23,14 +23,10 @@ pub(super) fn answer(api: &Api, version: i16, correlation_id: i32, rest: Bytes) 
         }
         ApiKey::Produce if (0..3).contains(&version) => return produce(api, version, correlation_id, rest),
         ApiKey::Fetch => ResponseKind::Fetch(FetchResponse::default().with_error_code(code)),
-        ApiKey::Metadata => ResponseKind::Metadata(MetadataResponse::default().with_error_code(code)),
         ApiKey::InitProducerId => {
             ResponseKind::InitProducerId(InitProducerIdResponse::default().with_error_code(code))
         }
         ApiKey::ListGroups => ResponseKind::ListGroups(ListGroupsResponse::default().with_error_code(code)),
-        ApiKey::DescribeCluster => {
-            ResponseKind::DescribeCluster(DescribeClusterResponse::default().with_error_code(code))
-        }
         ApiKey::DescribeLogDirs => {
             ResponseKind::DescribeLogDirs(DescribeLogDirsResponse::default().with_error_code(code))
         }

@@ -8,8 +8,8 @@ use crate::requests::Call;
 use crate::security::{Operation, Resource};
 
 /// Resource types of Kafka's protocol.
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
+pub(super) const TOPIC: i8 = 2;
+pub(super) const BROKER: i8 = 4;
 
 #[derive(Clone, Copy)]
 pub(super) enum ConfigResource<'a> {

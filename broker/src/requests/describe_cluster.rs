@@ -1,4 +1,4 @@
-//! DescribeCluster (KIP-700).
+//! DescribeCluster (KIP-700), which can list fenced brokers too (KIP-1073).
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
@@ -23,9 +23,13 @@ pub(crate) fn answer(call: &Call, request: &DescribeClusterRequest) -> DescribeC
             .with_error_code(error.code())
             .with_error_message(Some(message.into()));
     }
-    let (brokers, controller) = call.brokers();
+    let (mut brokers, controller) = call.brokers();
+    if request.include_fenced_brokers {
+        brokers = call.broker.topology.registered(&call.session.advertised);
+    }
     let brokers = brokers.into_iter().map(|it| {
-        let broker = DescribeClusterBroker::default().with_broker_id(BrokerId(it.id));
+        let broker =
+            DescribeClusterBroker::default().with_broker_id(BrokerId(it.id)).with_is_fenced(it.is_fenced);
         broker.with_host(it.host.into()).with_port(it.port.into()).with_rack(it.rack.map(Into::into))
     });
     let response = DescribeClusterResponse::default()

@@ -11,8 +11,8 @@ use crate::protocol;
 use crate::quotas::{alter_client_quotas, describe_client_quotas};
 use crate::requests::{
     Call, alter_configs, create_partitions, create_topics, delete_records, delete_topics, describe_cluster,
-    describe_configs, describe_log_dirs, describe_quorum, elect_leaders, init_producer_id, list_offsets,
-    metadata, offset_for_leader_epoch, reassignments, update_features,
+    describe_configs, describe_log_dirs, describe_quorum, elect_leaders, init_producer_id,
+    list_config_resources, list_offsets, metadata, offset_for_leader_epoch, reassignments, update_features,
 };
 use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
@@ -87,6 +87,7 @@ async fn topics(call: &Call, request: RequestKind) -> Option<ResponseKind> {
         RequestKind::IncrementalAlterConfigs(request) => {
             ResponseKind::IncrementalAlterConfigs(alter_configs::edit(call, request).await)
         }
+        RequestKind::ListConfigResources(request) => list_config_resources::answer(call, &request).into(),
         RequestKind::ElectLeaders(request) => elect_leaders::answer(call, &request).await.into(),
         RequestKind::AlterPartitionReassignments(request) => {
             reassignments::alter(call, &request).await.into()

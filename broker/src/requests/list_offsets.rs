@@ -1,11 +1,14 @@
 //! ListOffsets: where a partition begins and ends, and where a time is.
 
+use std::time::Duration;
+
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
 };
 use kafka_protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
+use tokio::time::{Instant, timeout_at};
 
 use crate::partition::{Isolation, OffsetQuery};
 use crate::refusal::duplicates;
@@ -19,12 +22,15 @@ pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffs
     }
     let repeated = duplicates(named.into_iter());
     let (isolation, repeated) = (Isolation::of_level(request.isolation_level), &repeated);
+    // It is 0 before version 10 (KIP-1075).
+    let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
+    let deadline = timeout_ms.map(|ms| Instant::now() + Duration::from_millis(ms));
     let mut parts = Vec::new();
     for topic in &request.topics {
         parts.extend(topic.partitions.iter().map(|asked| async move {
             match repeated.contains(&(&topic.name, asked.partition_index)) {
                 true => Err(ResponseError::InvalidRequest),
-                false => find(call, &topic.name, asked, isolation).await,
+                false => before(deadline, find(call, &topic.name, asked, isolation)).await,
             }
         }));
     }
@@ -47,6 +53,14 @@ pub(crate) async fn answer(call: &Call, request: ListOffsetsRequest) -> ListOffs
     ListOffsetsResponse::default().with_topics(topics)
 }
 
+async fn before<T>(
+    deadline: Option<Instant>,
+    lookup: impl Future<Output = Result<T, ResponseError>>,
+) -> Result<T, ResponseError> {
+    let Some(deadline) = deadline else { return lookup.await };
+    timeout_at(deadline, lookup).await.unwrap_or(Err(ResponseError::RequestTimedOut))
+}
+
 /// An offset, the time of its record if that was asked for, and its leader epoch.
 async fn find(
     call: &Call,
@@ -66,6 +80,10 @@ async fn find(
         -3 => OffsetQuery::MaxTimestamp,
         -4 => OffsetQuery::EarliestLocal,
         -5 => OffsetQuery::LatestTiered,
+        -6 if call.version >= 11 => match call.broker.topics.topic(topic) {
+            Some(topic) if topic.settings.is_tiered() => OffsetQuery::EarliestPendingUpload,
+            _ => return Ok(None),
+        },
         _ => return Err(ResponseError::UnsupportedVersion),
     };
     if isolation == Isolation::ReadCommitted && query.needs_end() {

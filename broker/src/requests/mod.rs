@@ -20,6 +20,7 @@ mod dispatch;
 mod elect_leaders;
 mod fetch;
 mod init_producer_id;
+mod list_config_resources;
 mod list_offsets;
 mod metadata;
 mod mirroring;

@@ -40,17 +40,30 @@ pub(super) async fn decide(call: &Call, requests: Vec<Result<Request, Refusal>>)
     requests.into_iter().map(outcome).collect()
 }
 
+/// Refuses a reassignment that changes the replication factor (KIP-860).
+fn check_factor(call: &Call, key: PartitionKey, wanted: usize) -> Result<(), Refusal> {
+    let factor = call.broker.topology.replicas(key).factor;
+    if wanted == factor {
+        return Ok(());
+    }
+    let why = format!("the request forbids changing the replication factor from {factor} to {wanted}");
+    Err(Refusal::new(ResponseError::InvalidReplicationFactor, why))
+}
+
 pub(super) async fn alter(
     call: &Call,
     request: &AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
-    let response = AlterPartitionReassignmentsResponse::default().with_error_message(None);
+    let may_change_factor = request.allow_replication_factor_change;
+    let response = AlterPartitionReassignmentsResponse::default()
+        .with_error_message(None)
+        .with_allow_replication_factor_change(may_change_factor);
     // The controller refuses the id of a deleted topic, but only this node can tell that it lacks a new one.
     let knows_all = request
         .topics
         .iter()
         .all(|topic| topic.partitions.iter().all(|it| find(call, &topic.name, it.partition_index).is_ok()));
-    let refreshed = match knows_all {
+    let refreshed = match knows_all && may_change_factor {
         true => call.refresh_access().await,
         false => call.broker.metadata.sync().await.map_err(Refusal::from),
     };
@@ -64,6 +77,9 @@ pub(super) async fn alter(
     for topic in &request.topics {
         requests.extend(topic.partitions.iter().map(|asked| {
             let key = find(call, &topic.name, asked.partition_index)?;
+            if let Some(target) = asked.replicas.as_ref().filter(|_| !may_change_factor) {
+                check_factor(call, key, target.len())?;
+            }
             let target = asked.replicas.as_ref().map(|ids| ids.iter().map(|id| id.0).collect());
             Ok(target.map_or(Request::CancelReassignment(key), |target| Request::Reassign(key, target)))
         }));

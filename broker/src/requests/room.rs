@@ -54,6 +54,7 @@ pub(super) fn only_looks(request: &RequestKind) -> bool {
         | RequestKind::DescribeTransactions(_)
         | RequestKind::DescribeProducers(_)
         | RequestKind::ListPartitionReassignments(_)
+        | RequestKind::ListConfigResources(_)
         | RequestKind::DescribeConfigs(_)
         | RequestKind::DescribeLogDirs(_)
         | RequestKind::DescribeQuorum(_)

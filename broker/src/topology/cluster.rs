@@ -47,16 +47,21 @@ impl Topology for Node {
     }
 
     /// Each by the listener that has the same position as `listener` has here.
-    fn brokers(&self, listener: &Listener) -> Vec<Endpoint> {
+    fn registered(&self, listener: &Listener) -> Vec<Endpoint> {
         let nodes = &self.metadata().image.nodes;
         let own = nodes.get(&self.id()).map(|node| &node.registration.listeners);
         let position = own.and_then(|all| all.iter().position(|it| it == listener)).unwrap_or(0);
-        let live = nodes.iter().filter(|(_, node)| !node.is_fenced).filter_map(|(id, node)| {
+        let all = nodes.iter().filter_map(|(id, node)| {
             let (host, port) = node.registration.listeners.get(position)?.clone();
-            Some(Endpoint { id: *id, host, port, rack: node.registration.rack.clone() })
+            Some(Endpoint {
+                id: *id,
+                host,
+                port,
+                rack: node.registration.rack.clone(),
+                is_fenced: node.is_fenced,
+            })
         });
-        let live = Vec::from_iter(live);
-        if live.is_empty() { vec![Endpoint::own(self.id(), listener)] } else { live }
+        all.collect()
     }
 
     fn controller(&self) -> Option<NodeId> {
@@ -79,6 +84,7 @@ impl Topology for Node {
             leader: it.leader,
             epoch: Some(it.epoch.0),
             all: it.replicas.clone(),
+            factor: it.final_replicas().len(),
             in_sync: it.isr.clone(),
             offline: it.replicas.iter().copied().filter(|node| !image.is_alive(*node)).collect(),
         })

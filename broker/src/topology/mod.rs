@@ -44,17 +44,18 @@ pub(crate) fn default_replication_factor(image: &Image, configured: usize) -> us
 /// The host and port that a listener of this broker advertises.
 pub(crate) type Listener = (String, u16);
 
-/// A live broker, as the clients of one listener reach it.
+/// A broker, as the clients of one listener reach it.
 pub(crate) struct Endpoint {
     pub id: NodeId,
     pub host: String,
     pub port: u16,
     pub rack: Option<String>,
+    pub is_fenced: bool,
 }
 
 impl Endpoint {
     fn own(id: NodeId, (host, port): &Listener) -> Endpoint {
-        Endpoint { id, host: host.clone(), port: *port, rack: None }
+        Endpoint { id, host: host.clone(), port: *port, rack: None, is_fenced: false }
     }
 }
 
@@ -73,6 +74,8 @@ pub(crate) struct Replicas {
     /// As in [`Leader`].
     pub epoch: Option<u32>,
     pub all: Vec<NodeId>,
+    /// Their number once a reassignment has ended.
+    pub factor: usize,
     pub in_sync: Vec<NodeId>,
     pub offline: Vec<NodeId>,
 }
@@ -84,8 +87,14 @@ pub(crate) trait Topology: Send + Sync {
     /// Whether this broker is cut off from the others, which probably lead its partitions by now.
     fn is_isolated(&self) -> bool;
 
+    /// The brokers, including the fenced ones.
+    fn registered(&self, listener: &Listener) -> Vec<Endpoint>;
+
     /// The live brokers, of which there is at least one.
-    fn brokers(&self, listener: &Listener) -> Vec<Endpoint>;
+    fn brokers(&self, listener: &Listener) -> Vec<Endpoint> {
+        let live = Vec::from_iter(self.registered(listener).into_iter().filter(|it| !it.is_fenced));
+        if live.is_empty() { vec![Endpoint::own(self.id(), listener)] } else { live }
+    }
 
     fn controller(&self) -> Option<NodeId>;
 

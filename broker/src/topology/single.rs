@@ -22,7 +22,7 @@ impl Topology for Single {
         false
     }
 
-    fn brokers(&self, listener: &Listener) -> Vec<Endpoint> {
+    fn registered(&self, listener: &Listener) -> Vec<Endpoint> {
         vec![Endpoint::own(self.0, listener)]
     }
 
@@ -39,7 +39,13 @@ impl Topology for Single {
     }
 
     fn replicas(&self, _: PartitionKey) -> Replicas {
-        Replicas { leader: Some(self.0), all: vec![self.0], in_sync: vec![self.0], ..Replicas::default() }
+        Replicas {
+            leader: Some(self.0),
+            all: vec![self.0],
+            factor: 1,
+            in_sync: vec![self.0],
+            ..Replicas::default()
+        }
     }
 
     fn assignments(&self, _: fn(PartitionKey, &Assignment) -> bool) -> Vec<(PartitionKey, Assignment)> {

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::{
-    ApiKey, ApiVersionsResponse, MetadataResponse, ProduceResponse, RequestKind, ResponseKind,
+    ApiKey, ApiVersionsResponse, FetchResponse, ProduceResponse, RequestKind, ResponseKind,
 };
 use kafka_protocol::protocol::{Decodable, StrBytes};
 use thalweg_broker::protocol::{
@@ -204,9 +204,9 @@ fn no_feature_has_a_range_from_zero_which_older_java_clients_refuse() {
 
 #[test]
 fn a_version_above_ours_is_answered_where_the_codec_has_a_place_for_it() {
-    let mut answer = answer(frame(ApiKey::Metadata, 13, &[]));
+    let mut answer = answer(frame(ApiKey::Fetch, 17, &[]));
     assert_eq!(answer.get_u8(), 0, "no tagged fields in the header");
-    assert_eq!(MetadataResponse::decode(&mut answer, 13).unwrap().error_code, 35);
+    assert_eq!(FetchResponse::decode(&mut answer, 17).unwrap().error_code, 35);
     assert!(decode(frame(ApiKey::Metadata, 99, &[])).unwrap_err().answer().is_none());
     assert!(decode(frame(ApiKey::Heartbeat, 99, &[])).unwrap_err().answer().is_none());
 }

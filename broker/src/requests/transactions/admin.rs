@@ -17,10 +17,12 @@ use kafka_protocol::messages::{
     TransactionalId, WriteTxnMarkersRequest, WriteTxnMarkersResponse, list_transactions_response,
 };
 use kafka_protocol::protocol::StrBytes;
+use thalweg_remote::threads::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use crate::clock::now_ms;
 use crate::producers::{ActiveProducer, ProducerEpoch};
+use crate::re2;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
 use crate::transactions::record::Record;
@@ -39,7 +41,25 @@ const STATES: [&str; 8] = [
 /// How long a request waits for its partitions.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(super) fn list(call: &Call, request: &ListTransactionsRequest) -> ListTransactionsResponse {
+pub(super) async fn list(call: &Call, request: &ListTransactionsRequest) -> ListTransactionsResponse {
+    let mut response = list_without_pattern(call, request);
+    let Some(pattern) = request.transactional_id_pattern.clone().filter(|it| !it.is_empty()) else {
+        return response;
+    };
+    let listed = std::mem::take(&mut response.transaction_states);
+    let permit = call.broker.validators.clone().acquire_owned().await;
+    let matching = spawn_blocking(move || {
+        let _permit = permit;
+        re2::matching(&pattern, listed, |it| it.transactional_id.as_str())
+    });
+    match matching.await {
+        Ok(Ok(matched)) => response.with_transaction_states(matched),
+        Ok(Err(_)) => response.with_error_code(ResponseError::InvalidRegularExpression.code()),
+        Err(_) => response.with_error_code(ResponseError::CoordinatorNotAvailable.code()),
+    }
+}
+
+fn list_without_pattern(call: &Call, request: &ListTransactionsRequest) -> ListTransactionsResponse {
     let partitions = call.broker.transactions.partitions();
     if partitions.iter().any(|it| matches!(it, Err(ResponseError::CoordinatorLoadInProgress))) {
         return ListTransactionsResponse::default()

@@ -27,7 +27,7 @@ pub(crate) async fn respond(call: &Call, request: RequestKind) -> Result<Respons
             stalls::transaction_ends(call);
             producer::end(call, &request).await.into()
         }
-        RequestKind::ListTransactions(request) => admin::list(call, &request).into(),
+        RequestKind::ListTransactions(request) => admin::list(call, &request).await.into(),
         RequestKind::DescribeTransactions(request) => admin::describe(call, &request).into(),
         RequestKind::DescribeProducers(request) => admin::describe_producers(call, &request).await.into(),
         RequestKind::WriteTxnMarkers(request) => admin::abort(call, &request).await.into(),

@@ -42,7 +42,8 @@ impl Connection {
         let header = RequestHeader::default().with_request_api_key(R::KEY).with_request_api_version(version);
         let mut frame = BytesMut::zeroed(4);
         header.with_correlation_id(self.sent).encode(&mut frame, R::header_version(version)).unwrap();
-        request.encode(&mut frame, version).unwrap();
+        // ListOffsets 11 has the fields of the last version that the codec knows.
+        request.encode(&mut frame, version.min(R::VERSIONS.max)).unwrap();
         let len = frame.len() as u32 - 4;
         frame[..4].copy_from_slice(&len.to_be_bytes());
         self.stream.write_all(&frame).await.map_err(|_| NetworkException)
@@ -50,7 +51,7 @@ impl Connection {
 
     pub(crate) async fn receive<R: Request>(&mut self, version: i16) -> Result<R::Response> {
         let mut body = self.next_body(R::Response::header_version(version)).await?;
-        Ok(R::Response::decode(&mut body, version).unwrap())
+        Ok(R::Response::decode(&mut body, version.min(R::VERSIONS.max)).unwrap())
     }
 
     async fn next_body(&mut self, header_version: i16) -> Result<Bytes> {

@@ -9,7 +9,9 @@ use kafka_protocol::ResponseError::{
 use kafka_protocol::messages::describe_quorum_request::{self, TopicData};
 use kafka_protocol::messages::describe_quorum_response::{PartitionData, ReplicaState};
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
-use kafka_protocol::messages::{ApiVersionsRequest, DescribeQuorumRequest, UpdateFeaturesRequest};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, DescribeQuorumRequest, ListConfigResourcesRequest, UpdateFeaturesRequest,
+};
 use thalweg_broker::cluster::ClusterOperation;
 
 use crate::client::Isolation::Uncommitted;
@@ -164,6 +166,8 @@ fn the_tools_need_permissions_on_the_cluster() {
         assert_eq!(update_feature(&sim, "group.version", 1, 1).await, Err(ClusterAuthorizationFailed));
         let edited = sim.edit(1, (BROKER_RESOURCE, "1"), &[(LEADER_RATE, None)]).await;
         assert_eq!(edited, Err(ClusterAuthorizationFailed));
+        let listed = sim.call(1, &ListConfigResourcesRequest::default(), 1).await.unwrap();
+        assert_eq!(check(listed.error_code), Err(ClusterAuthorizationFailed));
     });
 }
 

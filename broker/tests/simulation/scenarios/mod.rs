@@ -1,5 +1,6 @@
 //! Scripted scenarios, one file for each area.
 
+mod admin_options;
 mod busy_bucket;
 mod clones;
 mod corruption;
