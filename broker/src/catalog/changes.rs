@@ -11,7 +11,7 @@ use crate::catalog::commands::{
 };
 use crate::catalog::modes::STORE_TIMEOUT;
 use crate::catalog::{Catalog, NewPartitions, Rejection, Scope, Topic, TopicError};
-use crate::metadata::JournalError;
+use crate::metadata::CommitError;
 use crate::refusal::Refusal;
 use crate::settings::{Edits, Settings, SettingsError};
 
@@ -88,7 +88,7 @@ impl Catalog {
 
     /// A topic as it is after all changes that have been committed.
     async fn current(&self, name: &str) -> Result<Arc<Topic>, TopicError> {
-        self.journal.sync().await.map_err(JournalError::from)?;
+        self.journal.sync().await.map_err(CommitError::into_released)?;
         self.topic(name).ok_or_else(|| TopicError::Unknown(name.to_owned()))
     }
 

@@ -81,7 +81,7 @@ impl Rejection {
         match self {
             Rejection::Topic(error) => error,
             Rejection::Other(refusal) if refusal.error() == ResponseError::RequestTimedOut => {
-                TopicError::Journal(CommitError::Refused(refusal).into())
+                TopicError::Journal(CommitError::Refused(refusal).into_released())
             }
             Rejection::Other(refusal) => SettingsError::new("topic", topic, refusal.to_string()).into(),
         }

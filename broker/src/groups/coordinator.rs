@@ -11,7 +11,7 @@ use super::offsets::Committed;
 use super::pending::{self, PENDING};
 use super::store::{OFFSET, load, parse_offset_key, write_all};
 use super::table::{Groups, Shared};
-use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::metadata::{Change, CommitError, Found, Journal, JournalError};
 use crate::topology::partition_of;
 
 #[derive(Clone)]
@@ -73,7 +73,7 @@ impl Groups {
         metadata: &Journal,
         journal: &Journal,
         found: &mut Found,
-    ) -> Result<(), JournalError> {
+    ) -> Result<(), CommitError> {
         while !self.offsets_of_replaced_topics(found)?.is_empty() {
             // It may be this node that has the older id.
             metadata.sync().await?;

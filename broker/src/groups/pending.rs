@@ -156,7 +156,7 @@ impl Groups {
             None => {
                 let journal = self.shared.journal(group)?;
                 check_epoch()?;
-                let writing = journal.write(vec![probe(producer.id, group)]);
+                let writing = journal.store(vec![probe(producer.id, group)]);
                 writing.await.map_err(|_| ResponseError::CoordinatorNotAvailable)
             }
         }

@@ -16,7 +16,7 @@ use super::offsets::{Committed, TopicPartition};
 use super::pending::{self, PENDING};
 use super::table::Shared;
 use crate::config::GroupsConfig;
-use crate::metadata::{Change, Found, Journal, JournalError};
+use crate::metadata::{Change, CommitError, Found, Journal, JournalError};
 
 pub(super) const GROUP: &str = "group/";
 pub(super) const OFFSET: &str = "offset/";
@@ -119,7 +119,7 @@ pub(super) async fn write_queue(shared: Arc<Shared>, entry: Arc<Entry>) {
         };
         changes.extend(members.iter().flat_map(|it| it.changes.clone()));
         let mut written = write_round(&journal, &entry, &mut round, changes).await;
-        if let Err(JournalError::Append(AppendError::BatchTooLarge { .. })) = written {
+        if let Err(CommitError::Failed(JournalError::Append(AppendError::BatchTooLarge { .. }))) = written {
             // Only a group with its members can be: better without them than not at all.
             round.iter_mut().for_each(|(write, _)| write.forget_members());
             let mut changes = all_changes(&entry.id, &entry.lock(), &round);
@@ -202,7 +202,7 @@ async fn write_round(
     entry: &Entry,
     round: &mut [Queued],
     changes: Vec<Change>,
-) -> Result<(), JournalError> {
+) -> Result<(), CommitError> {
     let mut writing = pin!(write_all(journal, changes));
     loop {
         tokio::select! {
@@ -214,7 +214,7 @@ async fn write_round(
     }
 }
 
-pub(super) async fn write_all(journal: &Journal, changes: Vec<Change>) -> Result<(), JournalError> {
+pub(super) async fn write_all(journal: &Journal, changes: Vec<Change>) -> Result<(), CommitError> {
     let (mut part, mut bytes) = (Vec::new(), 0);
     for change in changes {
         let more = change.key.len() + change.value.as_ref().map_or(0, |value| value.len());

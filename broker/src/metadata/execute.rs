@@ -23,7 +23,7 @@ const ITEMS_MAX: usize = 1000;
 /// A stateless broker deletes this key, which never has a value, to prove that it still owns its store.
 const BARRIER: &str = "barrier";
 
-/// Why a command has no output.
+/// Why a command has no output, or a write was not confirmed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum CommitError {
     /// Clients must be told of a timeout, never of a failure.
@@ -32,9 +32,9 @@ pub(crate) enum CommitError {
     /// Nothing has changed.
     #[error("{0}")]
     Refused(Refusal),
-    /// Nothing has changed.
+    /// Nothing has changed, unless the engine stopped during a write that was not a command.
     #[error(transparent)]
-    Failed(JournalError),
+    Failed(#[from] JournalError),
 }
 
 impl From<ChangeError> for CommitError {
@@ -64,13 +64,19 @@ impl From<ChangeError> for Refusal {
     }
 }
 
-/// [`JournalError`] is released and cannot gain a variant, so the cause goes to the log.
-impl From<CommitError> for JournalError {
-    fn from(error: CommitError) -> JournalError {
-        if let CommitError::Failed(error) = error {
+impl From<AppendError> for CommitError {
+    fn from(error: AppendError) -> CommitError {
+        CommitError::Failed(error.into())
+    }
+}
+
+impl CommitError {
+    /// Only for released functions. Their error cannot gain a variant, so the cause goes to the log.
+    pub(crate) fn into_released(self) -> JournalError {
+        if let CommitError::Failed(error) = self {
             return error;
         }
-        tracing::warn!(%error, "a change of the metadata was not confirmed");
+        tracing::warn!(error = %self, "a change of the metadata was not confirmed");
         AppendError::Closed.into()
     }
 }
@@ -192,8 +198,10 @@ impl Journal {
         }
         self.write_without_timeout(changes.clone()).await.map_err(|error| match error {
             // The write may have reached the disk or the store, where the next start finds it.
-            JournalError::Append(AppendError::Halted { .. } | AppendError::Closed) => unknown(error),
-            _ => CommitError::Failed(error),
+            CommitError::Failed(
+                error @ JournalError::Append(AppendError::Halted { .. } | AppendError::Closed),
+            ) => unknown(error),
+            error => error,
         })?;
         self.applied.commits.fetch_add(1, Ordering::Relaxed);
         self.applied.update(&changes);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kafka_protocol::ResponseError;
 use thalweg::{
     AppendError, AppendResult, Log, Offset, Partition, PartitionConfig, ReadFrom, Record, Replica, Ticket,
     block_on,
@@ -16,7 +17,8 @@ use thalweg_remote::modes::{Table, WalError};
 use tokio::time::{sleep, timeout};
 
 use crate::metadata::view::Applied;
-use crate::metadata::{Change, Found, JournalError};
+use crate::metadata::{Change, CommitError, Found, JournalError};
+use crate::refusal::Refusal;
 
 /// Name of the engine's partition that holds it.
 pub const PARTITION: &str = "broker/metadata";
@@ -146,15 +148,20 @@ impl Journal {
     /// # Errors
     /// [`JournalError::Append`].
     pub async fn write(&self, changes: Vec<Change>) -> Result<(), JournalError> {
+        self.store(changes).await.map_err(CommitError::into_released)
+    }
+
+    /// As [`write`](Self::write), with the cause of a failure.
+    pub(crate) async fn store(&self, changes: Vec<Change>) -> Result<(), CommitError> {
         tokio::select! {
             biased;
             written = self.write_without_timeout(changes) => written,
-            () = self.overdue() => Err(AppendError::Closed.into()),
+            () = self.overdue() => Err(CommitError::Unknown("the write was not confirmed in time".into())),
         }
     }
 
-    /// As [`write`](Self::write), but it waits for the outcome for as long as this broker owns the log.
-    pub(crate) async fn write_without_timeout(&self, changes: Vec<Change>) -> Result<(), JournalError> {
+    /// As [`store`](Self::store), but it waits for the outcome for as long as this broker owns the log.
+    pub(crate) async fn write_without_timeout(&self, changes: Vec<Change>) -> Result<(), CommitError> {
         if changes.is_empty() {
             return Ok(());
         }
@@ -227,21 +234,21 @@ fn append(partition: &Partition, changes: Vec<Change>) -> Ticket<AppendResult> {
     partition.append(records(changes))
 }
 
-async fn write_table(table: &Table, changes: Vec<Change>) -> Result<(), JournalError> {
+async fn write_table(table: &Table, changes: Vec<Change>) -> Result<(), CommitError> {
     table.write(changes.into_iter().map(|it| (it.key, it.value)).collect()).await.map_err(not_stored)
 }
 
-fn not_stored(error: WalError) -> JournalError {
+fn not_stored(error: WalError) -> CommitError {
     if let WalError::Engine(thalweg::ReplicaError::Append(error)) = error {
         return error.into();
     }
-    tracing::warn!(%error, "could not write the metadata to the object store");
-    AppendError::Closed.into()
+    CommitError::Unknown(format!("could not write to the object store: {error}"))
 }
 
-async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -> Result<(), JournalError> {
+async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -> Result<(), CommitError> {
     if !leadership.has_enough_replicas() || node.is_isolated() {
-        return Err(AppendError::Closed.into());
+        let why = "too few replicas are in sync, or this node is cut off from them";
+        return Err(CommitError::Refused(Refusal::new(ResponseError::NotEnoughReplicas, why)));
     }
     let batch = thalweg::Batch::from(records(changes));
     let (size, limit) = (batch.encoded_len_max(), node.batch_bytes_max());
@@ -251,9 +258,9 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
     let end = match leadership.append(batch).await {
         Ok(offsets) => offsets[0].end,
         Err(thalweg::ReplicaError::Append(error)) => return Err(error.into()),
-        Err(_) => return Err(AppendError::Closed.into()),
+        Err(error) => return Err(CommitError::Unknown(error.to_string())),
     };
-    leadership.committed(end).await.map_err(|_| AppendError::Closed.into())
+    leadership.committed(end).await.map_err(|error| CommitError::Unknown(error.to_string()))
 }
 
 #[cfg(test)]

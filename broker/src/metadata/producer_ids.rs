@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use crate::metadata::{Change, Command, Draft, Found, Journal, JournalError};
+use crate::metadata::{Change, Command, CommitError, Draft, Found, Journal, JournalError};
 
 const KEY: &str = "producer-ids";
 const AT_ONCE: i64 = 1000;
@@ -41,7 +41,7 @@ impl ProducerIds {
         Ok(ProducerIds { journal, block: Arc::default() })
     }
 
-    /// Numbers go on far behind those that `found` knows of: some may have been given out that were noted on
+    /// Skips far past the ids that `found` knows of, because later ones may have been recorded only on
     /// a disk that is gone.
     ///
     /// # Errors
@@ -66,11 +66,16 @@ impl ProducerIds {
         (key == KEY).then(|| serde_json::from_slice::<Taken>(value).ok())?.map(|taken| taken.end)
     }
 
-    /// A number that nobody had.
+    /// An id that no producer has had.
     ///
     /// # Errors
     /// [`JournalError`].
     pub async fn next(&self) -> Result<i64, JournalError> {
+        self.take().await.map_err(CommitError::into_released)
+    }
+
+    /// As [`next`](Self::next), with the cause of a failure.
+    pub(crate) async fn take(&self) -> Result<i64, CommitError> {
         let mut block = self.block.lock().await;
         loop {
             match block.next() {

@@ -18,6 +18,7 @@ use crate::node::replicas::OpenReplicas;
 use crate::node::roles::{Led, commit_forwarded, is_commit};
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine};
 use crate::partition::ProducerStates;
+use crate::security::SecurityError;
 use crate::services::Broker;
 use crate::settings::Settings;
 use crate::tiering::{History, MetadataUploads, check_start};
@@ -34,6 +35,15 @@ pub enum ClusterError {
     /// The node's own part.
     #[error(transparent)]
     Node(#[from] NodeError),
+    /// The cluster did not confirm a change that the start needs. Another start may succeed.
+    #[error("cannot store the cluster's first metadata: {0}")]
+    Unconfirmed(String),
+}
+
+impl From<SecurityError> for ClusterError {
+    fn from(error: SecurityError) -> ClusterError {
+        ClusterError::Broker(error.into())
+    }
 }
 
 /// In a cluster, `min.insync.replicas` is 2 unless it is set. A topic with one replica needs only that.
@@ -85,7 +95,7 @@ async fn join(
     let (broker, replicas) = (host.broker.clone(), host.replicas.clone());
     node.join(Arc::new(host)).await?;
     broker.topics.check_store().map_err(BrokerError::from)?;
-    broker.security.initialize().await.map_err(BrokerError::from)?;
+    broker.security.initialize(|error| ClusterError::Unconfirmed(error.to_string())).await?;
     Ok((broker, engine, node, replicas))
 }
 

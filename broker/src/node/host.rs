@@ -15,7 +15,9 @@ use uuid::Uuid;
 
 use crate::catalog::modes::Role;
 use crate::catalog::{Followed, PRODUCERS, Prepared, Retired, Topic, key_of};
-use crate::metadata::{Change, Journal, JournalError, LOG_STARTS, partition_of_record, partition_record_key};
+use crate::metadata::{
+    Change, CommitError, Journal, JournalError, LOG_STARTS, partition_of_record, partition_record_key,
+};
 use crate::node::commands;
 use crate::node::replicas::{Open, OpenReplicas, Wanted};
 use crate::node::roles::Led;
@@ -153,14 +155,14 @@ impl BrokerHost {
         while leadership.committed(leadership.epoch_start()).await.is_ok() && !leadership.has_ended() {
             let Err(error) = self.load_groups(key, &leadership).await else { return };
             tracing::error!(partition = key.index, %error, "cannot load consumer groups; retrying");
-            if matches!(&error, JournalError::Read(error) if is_corrupt(error)) {
+            if matches!(&error, CommitError::Failed(JournalError::Read(error)) if is_corrupt(error)) {
                 self.node.report_corrupt(key);
             }
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
     }
 
-    async fn load_groups(&self, key: PartitionKey, leadership: &Leadership) -> Result<(), JournalError> {
+    async fn load_groups(&self, key: PartitionKey, leadership: &Leadership) -> Result<(), CommitError> {
         leadership.replica().set_high_watermark(leadership.epoch_start()).await;
         let (_, mut found) = Journal::open_partition(leadership.partition().clone()).await?;
         let journal = Journal::led(leadership.clone(), self.node.clone());

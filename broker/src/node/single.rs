@@ -14,6 +14,7 @@ use crate::node::health::priority_on_single_broker;
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, cluster_id, open_engine};
 use crate::partition::ProducerStates;
 use crate::recovery::heal_metadata;
+use crate::security::SecurityError;
 use crate::services::Broker;
 use crate::tiering::{History, HistoryError, MetadataUploads, check_start, open_raw_store};
 use crate::topology::Single;
@@ -68,7 +69,7 @@ pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, 
     metadata.write(new_id.into_iter().collect()).await?;
     topics.lead_all(log, history.clone(), modes.clone(), Some(groups.clone())).await?;
     groups.forget_gone(|topic| topics.readable(topic).is_some() && !topics.has_begun_anew(topic)).await;
-    broker.security.initialize().await?;
+    broker.security.initialize(SecurityError::unconfirmed).await?;
     if let Some(modes) = modes {
         let is_store_down = history.as_ref().is_some_and(|it| it.tier().started_offline());
         modes.start_single(&topics.topics(), is_store_down).await;

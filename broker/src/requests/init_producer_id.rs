@@ -5,6 +5,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
 use crate::errors;
+use crate::metadata::CommitError;
 use crate::producers::ProducerEpoch;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
@@ -36,10 +37,13 @@ async fn give(call: &Call, request: &InitProducerIdRequest) -> Result<ProducerEp
         return Err(ResponseError::ClusterAuthorizationFailed);
     }
     // A producer that lost its place asks with its old id (KIP-360): a new one serves it as well.
-    let next = call.broker.producer_ids.next().await.map(|id| ProducerEpoch { id, epoch: 0 });
-    next.map_err(|error| match errors::of_journal(&error) {
-        // As in Kafka, when the controller gives no block of ids: clients retry it.
-        ResponseError::RequestTimedOut => ResponseError::CoordinatorLoadInProgress,
-        code => code,
+    let next = call.broker.producer_ids.take().await.map(|id| ProducerEpoch { id, epoch: 0 });
+    next.map_err(|error| match error {
+        CommitError::Failed(error) => errors::of_journal(&error),
+        error => {
+            tracing::warn!(%error, "could not take a block of producer ids");
+            // As in Kafka, when the controller gives no block of ids: clients retry it.
+            ResponseError::CoordinatorLoadInProgress
+        }
     })
 }

@@ -23,7 +23,7 @@ use super::mapping::MappingRules;
 use super::oauth::{ISSUER_KEYS, Storage, Validator};
 use super::users::{User, Users};
 use crate::config::{ConfigError, FirstUser, SecurityConfig};
-use crate::metadata::{Change, Found, Initialize, Journal, JournalError, View};
+use crate::metadata::{Change, CommitError, Found, Initialize, Journal, JournalError, View};
 use crate::session::{Identity, Principal};
 
 /// Passwords that are hashed at once. The limit keeps password guessing from taking all cores.
@@ -50,6 +50,13 @@ pub enum SecurityError {
     /// The broker is stopping. The change may or may not have been stored.
     #[error("the broker is shutting down")]
     Stopping,
+}
+
+impl SecurityError {
+    /// For released functions.
+    pub(crate) fn unconfirmed(error: CommitError) -> SecurityError {
+        error.into_released().into()
+    }
 }
 
 /// Authenticates and authorizes a broker's clients.
@@ -79,7 +86,7 @@ impl Security {
         found: &mut Found,
     ) -> Result<Arc<Security>, SecurityError> {
         let security = Security::load(config, journal, found)?;
-        security.initialize().await?;
+        security.initialize(SecurityError::unconfirmed).await?;
         Ok(security)
     }
 
@@ -103,16 +110,17 @@ impl Security {
     }
 
     /// Creates the secret for logins and the configured first user, if there are none.
-    pub(crate) async fn initialize(&self) -> Result<(), SecurityError> {
+    pub(crate) async fn initialize<E: From<SecurityError>>(
+        &self,
+        failed: fn(CommitError) -> E,
+    ) -> Result<(), E> {
         if self.journal.get::<IgnoredAny>(SECRET).is_none() {
-            self.journal
-                .execute(Initialize::new(SECRET, "", &random()?))
-                .await
-                .map_err(JournalError::from)?;
+            let secret = random().map_err(SecurityError::from)?;
+            self.journal.execute(Initialize::new(SECRET, "", &secret)).await.map_err(failed)?;
         }
         if let Some(first) = self.config.first_user.as_ref().filter(|_| self.users().names.is_empty()) {
             let command = Initialize::new(USERS, &first.name, &first_user(first)?);
-            if self.journal.execute(command).await.map_err(JournalError::from)? {
+            if self.journal.execute(command).await.map_err(failed)? {
                 tracing::info!(name = first.name, "created the first user");
             }
         }

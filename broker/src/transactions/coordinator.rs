@@ -9,7 +9,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::clock::now_ms;
-use crate::metadata::JournalError;
+use crate::metadata::CommitError;
 use crate::producers::{ProducerEpoch, Stamp};
 use crate::transactions::record::{Record, State, Step};
 use crate::transactions::table::{Current, Entry, Partition};
@@ -83,7 +83,7 @@ impl Turn {
         writing.await.map_err(|error| self.failed(&error))
     }
 
-    fn failed(&self, error: &JournalError) -> ResponseError {
+    fn failed(&self, error: &CommitError) -> ResponseError {
         if self.partition.journal.is_deposed() {
             return ResponseError::NotCoordinator;
         }
@@ -96,7 +96,7 @@ impl Turn {
         if let Some(bumped) = record.and_then(Record::bumped) {
             return Ok(bumped);
         }
-        let id = self.transactions.services.producer_ids.next().await.map_err(|error| self.failed(&error))?;
+        let id = self.transactions.services.producer_ids.take().await.map_err(|error| self.failed(&error))?;
         Ok(ProducerEpoch { id, epoch: 0 })
     }
 

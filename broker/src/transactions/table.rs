@@ -8,7 +8,9 @@ use kafka_protocol::ResponseError;
 
 use crate::catalog::Catalog;
 use crate::groups::Groups;
-use crate::metadata::{Change, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View};
+use crate::metadata::{
+    Change, CommitError, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View,
+};
 use crate::mutex::lock;
 use crate::producers::Stamp;
 use crate::topology::{Topology, partition_of};
@@ -108,7 +110,7 @@ impl Transactions {
         self.is_in_use.load(Ordering::Acquire)
     }
 
-    pub(super) async fn start_using(&self) -> Result<(), JournalError> {
+    pub(super) async fn start_using(&self) -> Result<(), CommitError> {
         if !self.is_in_use() {
             self.services.metadata.execute(Initialize::new(IN_USE, "", &true)).await?;
         }
@@ -189,10 +191,10 @@ impl Partition {
     }
 
     /// Stores an id's record, or deletes the id. The caller has the entry's turn.
-    pub(super) async fn write(&self, entry: &Entry, record: Option<Record>) -> Result<(), JournalError> {
+    pub(super) async fn write(&self, entry: &Entry, record: Option<Record>) -> Result<(), CommitError> {
         let key = format!("{KEYS}{}", entry.id);
         let change = record.as_ref().map_or_else(|| Change::delete(&key), |record| Change::put(&key, record));
-        self.journal.write(vec![change]).await?;
+        self.journal.store(vec![change]).await?;
         if record.is_none() {
             self.remove(entry);
         }
