@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
-use crate::metadata::{Change, Command, Draft, Found, Journal, JournalError};
+use crate::metadata::{Change, Command, CommitError, Draft, Found, Journal, JournalError};
 
 const KEY: &str = "producer-ids";
 const BLOCK_SIZE: i64 = 1000;
@@ -41,7 +41,7 @@ impl ProducerIds {
         Ok(ProducerIds { journal, block: Arc::default() })
     }
 
-    /// The change that skips far past the ids in `found`, because a lost disk may have reserved more.
+    /// Skips far past the ids in `found`, because a lost disk may have reserved more.
     ///
     /// # Errors
     /// [`JournalError`].
@@ -70,6 +70,11 @@ impl ProducerIds {
     /// # Errors
     /// [`JournalError`].
     pub async fn next(&self) -> Result<i64, JournalError> {
+        self.take().await.map_err(CommitError::into_released)
+    }
+
+    /// As [`next`](Self::next), with the cause of a failure.
+    pub(crate) async fn take(&self) -> Result<i64, CommitError> {
         let mut block = self.block.lock().await;
         loop {
             match block.next() {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use thalweg::Log;
+use thalweg::{Engine, Log};
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::{Admission, NodeError, RunningNode, Startup};
 
@@ -22,6 +22,7 @@ use crate::node::roles::{Led, commit_forwarded, is_commit};
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine, trimming};
 use crate::partition::ProducerStates;
 use crate::recovery::RestoreError;
+use crate::security::SecurityError;
 use crate::services::Broker;
 use crate::settings::Settings;
 use crate::tiering::{MetadataUploads, check_start};
@@ -41,6 +42,15 @@ pub enum ClusterError {
     /// The restore of a cluster from its backups.
     #[error(transparent)]
     Restore(#[from] RestoreError),
+    /// The cluster did not confirm a change that the start needs. Another start may succeed.
+    #[error("cannot store the cluster's first metadata: {0}")]
+    Unconfirmed(String),
+}
+
+impl From<SecurityError> for ClusterError {
+    fn from(error: SecurityError) -> ClusterError {
+        ClusterError::Broker(error.into())
+    }
 }
 
 /// In a cluster, `min.insync.replicas` is 2 unless it is set. A topic with one replica needs only that.
@@ -62,8 +72,23 @@ pub(super) async fn start(
         return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
     }
     cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
+    // An orchestrator gives an empty value if it does not know the zone.
+    cluster.rack.take_if(|rack| rack.is_empty());
     let applicant = Applicant::new(&options, &cluster).map_err(BrokerError::from)?;
     let ports = Ports::bind(&options).await?;
+    let joining = Box::pin(join(options, cluster, applicant, &ports));
+    let (engine, node, host) = ports.refusing_clients(joining).await?;
+    Ok(Running::new(host.broker.clone(), engine, ports, Some((node, host))))
+}
+
+/// Opens the log and joins the cluster, which may take indefinitely.
+async fn join(
+    options: BrokerOptions,
+    cluster: ClusterConfig,
+    applicant: Applicant,
+    ports: &Ports,
+) -> Result<(Engine, RunningNode, BrokerHost), ClusterError> {
+    let config = options.config.clone();
     let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
     engine.reserve_space(priority_on_node);
     options.configure_log(&engine).await?;
@@ -76,14 +101,14 @@ pub(super) async fn start(
     }
     let (id, data_dir) = (config.node_id, &config.engine.data_dir);
     let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
-    let (admission, listeners) = (Admission::require(node.node()), named_listeners(&options, &ports));
+    let (admission, listeners) = (Admission::require(node.node()), named_listeners(&options, ports));
     let (host, store) = open(options, &engine, &admission).await?;
     let broker = host.broker.clone();
     let task = AdmissionTask { admission, broker: broker.clone(), applicant, listeners, store };
     node.spawn(async move { match task.run().await {} });
     node.join(Arc::new(host.clone())).await?;
-    broker.security.initialize().await.map_err(BrokerError::from)?;
-    Ok(Running::new(broker, engine, ports, Some((node, host))))
+    broker.security.initialize(|error| ClusterError::Unconfirmed(error.to_string())).await?;
+    Ok((engine, node, host))
 }
 
 fn named_listeners(options: &BrokerOptions, ports: &Ports) -> Vec<NamedListener> {

@@ -15,7 +15,7 @@ use crate::producers::Origin;
 use crate::protocol::{self, Refused, Request};
 use crate::quotas::Rate;
 use crate::requests::produce::{Producing, Response};
-use crate::requests::{Call, Caller, fetch, produce, responses};
+use crate::requests::{Call, Caller, fetch, new_leaders, produce, responses};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
 use crate::services::Broker;
@@ -72,6 +72,16 @@ impl Client {
     /// Whether it has sent a valid request, and has authenticated if the listener requires that.
     pub(crate) fn is_known(&self, now: Instant) -> bool {
         self.known && self.login.is_somebody(now)
+    }
+
+    /// Since when it may be [stalled](Self::check_stalled).
+    pub(crate) fn watched_since(&self) -> Option<Instant> {
+        self.caller.stall_watch.checked_at()
+    }
+
+    /// Whether it probably waits for a coordinator that is gone, until its connection is closed.
+    pub(crate) fn check_stalled(&self) -> bool {
+        self.caller.stall_watch.check(&*self.caller.broker.topology)
     }
 
     /// The largest request it may send at present.
@@ -250,9 +260,11 @@ impl Produce {
             if !wants_answer {
                 return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };
             }
-            let frame = protocol::encode_produce_naming(correlation_id, call.version, &answer, &invalid);
+            let leaders = new_leaders::for_produce(&call, &answer);
+            let frame =
+                protocol::encode_produce_naming(correlation_id, call.version, &answer, &invalid, &leaders);
             // These take more memory than the frame, which may have to wait.
-            drop((answer, invalid));
+            drop((answer, invalid, leaders));
             match frame {
                 Ok(frame) => Answer { paused_until, ..responses::send_frame(&call, frame).await },
                 Err(error) => responses::broken(&error),
@@ -284,7 +296,8 @@ async fn fetch_within_quota(
         answer.throttle_ms = call.meter.throttle_ms(Rate::Consumer, paused_until);
     }
     timed.end_with(answer.errors());
-    match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras) {
+    let leaders = new_leaders::for_fetch(&call, &answer);
+    match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras, &leaders) {
         Ok(pieces) => Answer { pieces, paused_until, fetch_memory, ..Answer::default() },
         Err(error) => responses::broken(&error),
     }

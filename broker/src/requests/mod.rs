@@ -20,9 +20,11 @@ mod dispatch;
 mod elect_leaders;
 mod fetch;
 mod init_producer_id;
+mod list_config_resources;
 mod list_offsets;
 mod metadata;
 mod mirroring;
+mod new_leaders;
 mod offset_for_leader_epoch;
 mod parts;
 mod produce;
@@ -38,11 +40,13 @@ use std::time::Duration;
 use kafka_protocol::ResponseError;
 
 pub(crate) use client::{Client, Prepared};
+pub(crate) use transactions::STALLED_AFTER;
 
 use crate::partition::Leader;
 use crate::producers::Origin;
 use crate::quotas::Meter;
 use crate::refusal::Refusal;
+use crate::requests::transactions::StallWatch;
 use crate::security::Access;
 use crate::services::Broker;
 use crate::session::{Identity, Session};
@@ -57,6 +61,7 @@ pub(crate) struct Caller {
     pub session: Session,
     pub access: Access,
     fetch_claim: Mutex<Option<SavedClaim>>,
+    stall_watch: StallWatch,
     alarm: SharedAlarm,
     meter: Meter,
     origin: Arc<Origin>,
@@ -89,6 +94,7 @@ impl Caller {
             session,
             access,
             fetch_claim: Mutex::default(),
+            stall_watch: StallWatch::default(),
             alarm: SharedAlarm::new(),
             origin,
             warned_of_tiering: OnceLock::new(),

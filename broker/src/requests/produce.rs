@@ -296,7 +296,7 @@ impl Producing {
         let arrival = Arrival { partition, refused, origin: &call.origin, has_turn: self.has_turn, verified };
         let ack = if self.acks == 0 { Ack::Accepted } else { Ack::Flushed };
         // The response must carry the time that the batch was stamped with.
-        let now = if header.has_append_time() { header.max_timestamp_ms } else { partition.clock.now_ms() };
+        let now = if header.has_append_time() { header.max_timestamp_ms } else { call.broker.log.clock().now_ms() };
         leader.append(header, bytes, ack, now, Some(arrival))
     }
 

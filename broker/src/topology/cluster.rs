@@ -48,20 +48,25 @@ impl Topology for Node {
     }
 
     /// Below feature level 3, listeners are matched by their position.
-    fn brokers(&self, listener: &Listener) -> Vec<Endpoint> {
+    fn registered(&self, listener: &Listener) -> Vec<Endpoint> {
         let metadata = self.metadata();
         let (nodes, named) = (&metadata.image.nodes, NamedListener::of_node(&metadata, self.id()));
         let own = nodes.get(&self.id()).map(|node| &node.registration.listeners);
         let position = own.and_then(|all| all.iter().position(|it| it == listener)).unwrap_or(0);
-        let live = nodes.iter().filter(|(_, node)| !node.is_fenced).filter_map(|(id, node)| {
+        let all = nodes.iter().filter_map(|(id, node)| {
             let (host, port) = match named.as_ref().zip(NamedListener::of_node(&metadata, *id)) {
                 Some((own, theirs)) => counterpart(own, listener, &theirs)?,
                 None => node.registration.listeners.get(position)?.clone(),
             };
-            Some(Endpoint { id: *id, host, port, rack: node.registration.rack.clone() })
+            Some(Endpoint {
+                id: *id,
+                host,
+                port,
+                rack: node.registration.rack.clone(),
+                is_fenced: node.is_fenced,
+            })
         });
-        let live = Vec::from_iter(live);
-        if live.is_empty() { vec![Endpoint::own(self.id(), listener)] } else { live }
+        all.collect()
     }
 
     fn controller(&self) -> Option<NodeId> {
@@ -86,6 +91,7 @@ impl Topology for Node {
             leader: it.leader,
             epoch: Some(it.epoch.0),
             all: it.replicas.clone(),
+            factor: it.final_replicas().len(),
             in_sync: it.isr.clone(),
             offline: it.replicas.iter().copied().filter(|node| !image.is_alive(*node)).collect(),
         })

@@ -18,7 +18,7 @@ use crate::image::{Assignment, NodeId, PartitionKey};
 use crate::local::Local;
 use crate::membership::Membership;
 use crate::membership::backups::BackupLabel;
-use crate::messages::{Call, Command, Outcome, Proposal, Reply};
+use crate::messages::{Call, Command, Outcome, Problem, Proposal, Reply};
 use crate::metadata_log::{Event, MetadataLog};
 use crate::node::admission::notes;
 use crate::records::Metadata;
@@ -136,6 +136,12 @@ impl Node {
         [self.0.health.problems(id), notes(&self.metadata(), id)].concat()
     }
 
+    /// Whether another node that responds has this problem.
+    #[must_use]
+    pub fn has_peer_with(&self, problem: Problem) -> bool {
+        self.0.health.has_peer_with(problem)
+    }
+
     /// Whether this node leaves its roles to healthier ones.
     #[must_use]
     pub fn is_demoted(&self) -> bool {
@@ -143,7 +149,7 @@ impl Node {
     }
 
     /// Checks that the cluster can count on this node, so that it is safe to stop another one: the node has
-    /// its place in the quorum, and its replicas are in sync.
+    /// its place in the quorum, its replicas are in sync, and it has no problem that a peer is free of.
     ///
     /// # Errors
     /// What is missing, as a message for the operator.
