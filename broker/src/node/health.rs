@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::batch::TOPICS_PREFIX;
 use crate::catalog::KEYS;
 use crate::clock;
-use crate::metadata::{LOG_STARTS, PARTITION};
+use crate::metadata::{LOG_STARTS, PARTITION, terms};
 use crate::server::Admission;
 use crate::services::Broker;
 use crate::tiering::roll_call;
@@ -109,7 +109,9 @@ async fn probe_store(node: &Node, store: &dyn ObjectStore) {
         had_failing_peer = has_failing_peer;
         let probe = Box::pin(roll_call::probe(store, !node.is_isolated()));
         let mut reason = failure("reach", PROBE_TIMEOUT, probe).await;
-        if must_write && reason.is_none() {
+        // A store that is being added takes no write until all nodes have it.
+        let is_in_use = node.metadata().get(terms::HAS_STORE) != Some(false);
+        if must_write && is_in_use && reason.is_none() {
             let name = format!("trial/{}", Uuid::new_v4().simple());
             reason = failure("write to", WRITE_TIMEOUT, store.create(&name, "probe".into())).await;
             must_write = reason.is_some();

@@ -233,7 +233,11 @@ impl Producing {
         budget: &mut usize,
     ) {
         self.response.at(slot).log_start_offset = partition.log_start();
-        match if self.needs_turn { Ok(None) } else { validate(&bytes, &policy, partition.clock.now_ms(), budget) } {
+        match if self.needs_turn {
+            Ok(None)
+        } else {
+            validate(&bytes, &policy, partition.clock.now_ms(), budget)
+        } {
             Ok(Some(batch)) => {
                 if !self.offer(call, slot, partition, &batch) {
                     self.waiting.push((slot, partition.clone(), batch));
@@ -296,7 +300,7 @@ impl Producing {
         let arrival = Arrival { partition, refused, origin: &call.origin, has_turn: self.has_turn, verified };
         let ack = if self.acks == 0 { Ack::Accepted } else { Ack::Flushed };
         // The response must carry the time that the batch was stamped with.
-        let now = if header.has_append_time() { header.max_timestamp_ms } else { call.broker.log.clock().now_ms() };
+        let now = if header.has_append_time() { header.max_timestamp_ms } else { leader.clock.now_ms() };
         leader.append(header, bytes, ack, now, Some(arrival))
     }
 
