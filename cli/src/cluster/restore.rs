@@ -51,6 +51,9 @@ pub(super) fn run(global: &Global, args: &RestoreArgs) -> anyhow::Result<()> {
     if config.store.url.is_some() && !args.new_cluster {
         let question = "Take over store.url? The nodes' present directories cannot start on it afterwards.";
         args.consent.require(question, "the cluster was not restored")?;
+    } else if config.store.url.is_some() && backups.iter().all(|it| it.store_url().is_none()) {
+        let question = "Take over store.url? The copies name no store, and it must not be the original's.";
+        args.consent.require(question, "the cluster was not restored")?;
     }
     let mut options = RestoreOptions::default();
     (options.is_new_cluster, options.allows_loss) = (args.new_cluster, args.allow_loss);

@@ -10,6 +10,7 @@ use thalweg_cluster::node::{BackupLabel, Metadata, NodeError, Record};
 
 use crate::metadata::{Change, PARTITION};
 use crate::recovery::restore::RestoreError;
+use crate::tiering::LastStore;
 
 /// One node's part of a backup, or a plain copy of its data directory. A restore only reads it.
 #[non_exhaustive]
@@ -25,7 +26,15 @@ impl NodeBackup {
     /// # Errors
     /// [`NodeError::Directory`] if it is not a node's, or the backup did not complete.
     pub fn new(path: &Path, log: &Log) -> Result<NodeBackup, NodeError> {
-        Ok(NodeBackup { path: path.to_owned(), log: log.clone(), label: BackupLabel::load(path)? })
+        let mut label = BackupLabel::load(path)?;
+        label.store = label.store.or_else(|| LastStore::read(path)?.url);
+        Ok(NodeBackup { path: path.to_owned(), log: log.clone(), label })
+    }
+
+    /// The URL of the node's object store. A plain copy from before release 0.1.2 does not name it.
+    #[must_use]
+    pub fn store_url(&self) -> Option<&str> {
+        self.label.store.as_deref()
     }
 
     fn unreadable(&self, partition: &str, reason: impl ToString) -> RestoreError {

@@ -79,7 +79,7 @@ impl<'a> Restore<'a> {
             )));
         }
         let takes_store_over = match &store {
-            Some(store) => store::check(&**store, &backups[0].label, options.is_new_cluster).await?,
+            Some(store) => store::check(&**store, backups, options.is_new_cluster).await?,
             None if sources.has_store => {
                 let reason = "the cluster has an object store; set store.url to it, a copy or an empty one";
                 return Err(RestoreError::Refused(reason.into()));

@@ -4,7 +4,7 @@ use thalweg_cluster::node::BackupLabel;
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::read_catalog_root;
 
-use crate::recovery::restore::RestoreError;
+use crate::recovery::restore::{NodeBackup, RestoreError};
 use crate::tiering::{has_manifest, has_stateless_broker, roll_call};
 
 /// An empty object that says whose store a restore has taken over, so that the restore can be repeated.
@@ -15,11 +15,11 @@ pub(super) fn mark(label: &BackupLabel) -> String {
 /// Returns whether the store has the cluster's data. Otherwise it is empty.
 pub(super) async fn check(
     store: &dyn ObjectStore,
-    label: &BackupLabel,
+    backups: &[NodeBackup],
     is_new_cluster: bool,
 ) -> Result<bool, RestoreError> {
     let refuse = |why: &str| Err(RestoreError::Refused(format!("{} {why}", store.url())));
-    if is_new_cluster && label.store.as_deref() == Some(store.url()) {
+    if is_new_cluster && backups.iter().any(|it| it.store_url() == Some(store.url())) {
         return refuse("is the original cluster's store; give the new cluster a copy of it, or an empty one");
     }
     if roll_call::is_in_use(store).await? {
@@ -35,6 +35,7 @@ pub(super) async fn check(
             Ok(false)
         };
     }
+    let label = &backups[0].label;
     if read_catalog_root(store).await?.owner != label.founder() && store.info(&mark(label)).await?.is_none() {
         return refuse("belongs to another cluster than the backup; check store.url, or use an empty store");
     }

@@ -247,6 +247,8 @@ fn one_node_catches_up_from_its_backup_but_backups_alone_form_no_cluster() {
         pass(20_000).await;
         assert!(sim.nodes().all(|node| sim.state(node) == State::Starting));
         lose_all_disks(&sim);
+        let error = sim.restore_cluster(&snapshots, "--new-cluster").await.unwrap_err();
+        assert!(error.contains("the original cluster's store"), "{error}");
         sim.restore_cluster(&snapshots, "").await.unwrap();
         start_all(&sim).await;
         assert_eq!(sim.read("t", 0, Committed).await, ["before", "after"]);
