@@ -20,7 +20,7 @@ use crate::node::cluster::with_cluster_defaults;
 use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, ClusterError, cluster_id, forgotten, open_engine};
 use crate::partition::LeaderEpochs;
-use crate::recovery::{coordinator_of, heal_metadata};
+use crate::recovery::{DefaultsChange, coordinator_of, heal_metadata};
 use crate::security::secret_if_missing;
 use crate::settings::Settings;
 use crate::tiering;
@@ -59,7 +59,8 @@ pub(super) fn found_cluster(
     member: Member,
     seeds: BTreeMap<NodeId, Member>,
 ) -> Result<String, ClusterError> {
-    let mut found = found_in(&Metadata::read(log)?);
+    let metadata = Metadata::read(log)?;
+    let mut found = found_in(&metadata);
     let (id, new_id) = cluster_id(&mut found).map_err(BrokerError::from)?;
     let mut founding = Founding::begin_with_seeds(log, &config.engine.data_dir, config.node_id, &id, seeds)?;
     if log.partition(node::METADATA_NAME).is_err() {
@@ -67,6 +68,10 @@ pub(super) fn found_cluster(
     }
     let mut changes =
         Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut found).map_err(BrokerError::from)?));
+    // These precede the deletion of the terms, which a repeated call would need.
+    let new_defaults = DefaultsChange::new(&metadata, &metadata, &defaults);
+    let topics = found.read::<TopicRecord>(KEYS).map_err(BrokerError::from)?;
+    changes.extend(topics.into_iter().filter_map(|(name, topic)| new_defaults.keep_retention(&name, topic)));
     changes.extend(
         found.take_where(|key| key.starts_with(terms::ALL)).into_iter().map(|it| Change::delete(it.key)),
     );

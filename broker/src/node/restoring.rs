@@ -41,7 +41,7 @@ pub async fn restore(
             .map_err(|error| NodeError::Directory(data_dir.clone(), error.to_string()))
     };
     mark(UNFINISHED)?;
-    let restored = Box::pin(restore.run(&engine, data_dir, progress)).await?;
+    let restored = Box::pin(restore.run(&engine, data_dir, &broker.topic_defaults, progress)).await?;
     let cluster_id = found_cluster(&engine, config, broker.topic_defaults.clone(), member, [].into())?;
     engine.close().map_err(BrokerError::from)?;
     mark(b"complete\n")?;

@@ -12,6 +12,7 @@ mod outcomes;
 mod partitions;
 mod reading;
 mod restore;
+mod retention;
 mod scan;
 
 pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
@@ -21,3 +22,4 @@ pub use new_store::begin_store_of_node;
 pub(crate) use new_store::partitions_in;
 pub(crate) use restore::Restore;
 pub use restore::{NodeBackup, RestoreError, RestoreOptions, Restored};
+pub(crate) use retention::DefaultsChange;

@@ -13,7 +13,8 @@ use uuid::Uuid;
 use crate::catalog::{EPOCHS, KEYS, PRODUCERS, STORAGE, TopicRecord};
 use crate::groups::topic_of_offset_key;
 use crate::metadata::{Change, Found, JournalError, LOG_STARTS, ProducerIds};
-use crate::settings::of_replica;
+use crate::recovery::retention::DefaultsChange;
+use crate::settings::{Settings, of_replica};
 use crate::topology::GROUPS;
 
 /// What the object store contributes.
@@ -47,6 +48,7 @@ impl Merge {
         log: &Log,
         backup: &Metadata,
         store: &Metadata,
+        defaults: &Settings,
     ) -> Result<(Merge, Found), JournalError> {
         let (mut merge, mut merged, known) = (Merge::default(), backup.clone(), topics(backup)?);
         let (partitions, is_newer) = (log.partitions(), recency(store) >= recency(backup));
@@ -74,6 +76,13 @@ impl Merge {
                 .values
                 .extend(newer.filter(|(key, it)| is_stored(key) || ProducerIds::end_in(key, it).is_some()));
             merged.image.partitions.extend(store.image.partitions.clone());
+        }
+        let [of_backup, of_store] = [backup, store].map(|it| DefaultsChange::new(it, backup, defaults));
+        for (name, topic) in topics(&merged)? {
+            let change = if is_newer && merge.stored.contains(&topic.id) { &of_store } else { &of_backup };
+            if let Some(Change { key, value: Some(value) }) = change.keep_retention(&name, topic) {
+                merged.values.insert(key, value);
+            }
         }
         // An earlier restore may have left the store with one replica of each partition.
         let factors = topics(&merged)?.into_values().filter_map(|topic| {

@@ -21,6 +21,7 @@ use crate::recovery::restore::copy::{Copied, copy};
 use crate::recovery::restore::merge::Merge;
 use crate::recovery::restore::sources::Sources;
 use crate::recovery::restore::{NodeBackup, RestoreError, store};
+use crate::settings::Settings;
 use crate::tiering;
 use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX};
 
@@ -99,13 +100,14 @@ impl<'a> Restore<'a> {
         mut self,
         log: &Log,
         data_dir: &Path,
+        defaults: &Settings,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<Restored, RestoreError> {
         let (store, tier) = self.open_store(log, data_dir).await?;
         let mut journals = Journals::read(log, (&*store, &tier)).await?;
         // The backup has no commit in progress, but the store's partitions may.
         let decisions = journals.decisions()?;
-        let merge = self.merge(log, &mut journals).await?;
+        let merge = self.merge(log, &mut journals, defaults).await?;
         let mut wanted = journals.partitions(&tier).await?;
         let partitions = wanted.len();
         for (done, partition) in (1..).zip(&mut wanted) {
@@ -146,12 +148,17 @@ impl<'a> Restore<'a> {
         Ok((store.clone(), start_tier(log, store, manifest).await?))
     }
 
-    async fn merge(&mut self, log: &Log, journals: &mut Journals) -> Result<Merge, RestoreError> {
+    async fn merge(
+        &mut self,
+        log: &Log,
+        journals: &mut Journals,
+        defaults: &Settings,
+    ) -> Result<Merge, RestoreError> {
         let values = journals.values(PARTITION).take_where(|_| true);
         let mut stored = Metadata::of(values.into_iter().map(Record::from))?;
         let info = log.partition(PARTITION).map_err(JournalError::from)?.describe().await;
         stored.end = info.map_or(Offset(0), |it| it.log_end);
-        let (merge, metadata) = Merge::new(log, &self.sources.metadata, &stored)?;
+        let (merge, metadata) = Merge::new(log, &self.sources.metadata, &stored, defaults)?;
         for (key, name) in group_partitions() {
             let backup = match self.sources.best(key, &name).await? {
                 Some(source) => source.values().await?,

@@ -187,6 +187,21 @@ fn a_restore_in_place_keeps_what_the_store_has_gained_and_can_be_repeated() {
 }
 
 #[test]
+fn a_restore_on_a_node_with_a_shorter_default_retention_deletes_nothing() {
+    simulate(seeded(3).with(|it| it.topic_defaults.set("retention.ms", "-1").unwrap()), async |sim| {
+        sim.create_topic("t", 1, &[]).await;
+        sim.produce("t", 0, &["kept"]).await;
+        let backup = sim.back_up(1, "first").await.unwrap();
+        let drill = sim.beside(1, None);
+        drill.setup.borrow_mut().topic_defaults.set("retention.ms", "1").unwrap();
+        drill.restore_cluster(&backup, "--new-cluster").await.unwrap();
+        drill.start(1).await;
+        assert_eq!(drill.read("t", 0, Committed).await, ["kept"]);
+        assert_eq!(drill.config(1, "t", "retention.ms").await.unwrap(), "-1");
+    });
+}
+
+#[test]
 fn a_new_cluster_runs_beside_the_original_and_never_gets_its_store() {
     simulate(seeded(3).with_store(), async |sim| {
         create_topics(&sim).await;
