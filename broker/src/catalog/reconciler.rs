@@ -70,7 +70,7 @@ pub(crate) struct Reconciler {
     pub log: Log,
     pub(super) journal: Journal,
     pub(super) registry: Arc<Registry>,
-    pub(super) producers: Arc<ProducerStates>,
+    pub producers: Arc<ProducerStates>,
     pub(super) history: OnceLock<Arc<History>>,
     pub(super) modes: Option<Arc<Modes>>,
     groups: Option<Groups>,

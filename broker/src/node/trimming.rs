@@ -14,7 +14,7 @@ use futures_util::stream::FuturesUnordered;
 use thalweg::{LeaderEpoch, Offset};
 use thalweg_cluster::image::{FEATURE_LEVEL_3, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::catalog::Reconciler;
 
@@ -30,6 +30,10 @@ type Follower = (NodeId, u64);
 
 /// The leader's side. It never ends.
 pub(super) async fn announce(node: &Node, replicas: &Reconciler) {
+    while node.feature_level() < FEATURE_LEVEL_3 {
+        sleep(SEND_EVERY).await;
+    }
+    replicas.producers.end_retention_on_followers();
     // A follower has no list while a request to it is in flight, so a slow one delays no other.
     let mut reached = HashMap::<Follower, Option<Vec<Start>>>::new();
     let (mut requests, mut ticks) = (FuturesUnordered::new(), interval(SEND_EVERY));
@@ -52,9 +56,6 @@ pub(super) async fn announce(node: &Node, replicas: &Reconciler) {
 
 fn starts_by_follower(node: &Node, replicas: &Reconciler) -> HashMap<Follower, Vec<Start>> {
     let mut all = HashMap::<Follower, Vec<Start>>::new();
-    if node.feature_level() < FEATURE_LEVEL_3 {
-        return all;
-    }
     let trimmed = replicas.select(|key, open| {
         Some((key, open.marks.log_start())).filter(|(_, start)| *start > Offset(0) && !open.config.tiered)
     });

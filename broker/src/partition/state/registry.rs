@@ -129,7 +129,7 @@ impl ProducerStates {
         state.fork().map(|table| lock(&table).active()).ok_or(LoadError::Missing)
     }
 
-    fn all(&self) -> Vec<Arc<ReplicaState>> {
+    pub(super) fn all(&self) -> Vec<Arc<ReplicaState>> {
         let mut replicas = lock(&self.replicas);
         replicas.retain(|_, state| !state.is_deleted.load(Relaxed));
         replicas.values().cloned().collect()

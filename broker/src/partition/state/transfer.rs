@@ -49,6 +49,16 @@ impl ProducerStates {
         is_complete
     }
 
+    /// The cluster has reached feature level 3, so its followers leave retention to their leaders.
+    pub(crate) fn end_retention_on_followers(&self) {
+        for state in self.all() {
+            let committed = state.committed();
+            if matches!(committed.role, Role::Follower | Role::UnaidedFollower(_)) {
+                state.applies_retention.store(false, Relaxed);
+            }
+        }
+    }
+
     /// Whether another node's request is for [`respond`](Self::respond).
     pub(crate) fn takes(request: &[u8]) -> bool {
         request.first() == Some(&TAG)
