@@ -31,10 +31,11 @@ pub(super) async fn copy(log: &Log, name: &str, source: &Source<'_>) -> Result<C
     };
     let stored_end = partition.describe().await.map_or(Offset(0), |info| info.log_end);
     let (start, end) = (source.info.log_start, source.info.log_end);
-    if end <= stored_end {
-        return Ok(Copied::Whole);
-    } else if start < stored_end && !continues(source, &partition, stored_end).await? {
+    let shared_end = end.min(stored_end);
+    if start < shared_end && !continues(source, &partition, shared_end).await? {
         return Ok(Copied::Diverged);
+    } else if end <= stored_end {
+        return Ok(Copied::Whole);
     }
     partition.configure(config).await.map_err(ReplicaError::from)?;
     let mut writer = Writer { replica: partition.to_replica().await?, source, end: stored_end };
@@ -60,7 +61,7 @@ pub(super) async fn copy(log: &Log, name: &str, source: &Source<'_>) -> Result<C
     Ok(if start > stored_end { Copied::From(start) } else { Copied::Whole })
 }
 
-/// Whether the store's last batch is the backup's too, as far as compaction has left both.
+/// Whether the store and the backup have the same batch before `end`, as far as compaction has left both.
 async fn continues(source: &Source<'_>, stored: &Partition, end: Offset) -> Result<bool, RestoreError> {
     let last = Offset(end.0 - 1);
     let has_last = |it: &BatchView| it.base_offset() <= last && it.header().record_count > 0;
