@@ -152,7 +152,7 @@ impl Plan {
             faults: Vec::new(),
             recovers_after: None,
             changes_modes: has_store && kind != Kind::Stateless && random.u32(..5) < 2,
-            changes_retention: seed % 3 == 1,
+            changes_retention: false,
             has_seeds: false,
             spreads: false,
             has_volume: false,
@@ -160,6 +160,9 @@ impl Plan {
         let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));
         plan.faults = (0..random.usize(4..9)).map(|_| **random.choice(&possible).unwrap()).collect();
         plan.recovers_after = (has_store && random.u32(..3) == 0).then(|| random.usize(..plan.faults.len()));
+        // A wrong clock may shift expiry by more than a run lasts, and a drill expects every record.
+        plan.changes_retention =
+            seed % 3 == 1 && plan.count(Fault::WrongClock) + plan.count(Fault::Drill) == 0;
         plan.has_seeds = kind == Kind::Cluster && random.u32(..3) == 0;
         plan.spreads = has_store && random.u32(..4) == 0;
         plan.has_volume = random.u32(..4) == 0;
