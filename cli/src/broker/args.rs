@@ -44,6 +44,8 @@ impl Brokers {
         for address in others {
             match Cluster::connect_with_token(&address.to_string(), settings.clone(), token.clone()).await {
                 Err(error @ (ClientError::Connect { .. } | ClientError::Late { .. })) => warn(&error),
+                // A node that has not joined its cluster closes connections, also during a handshake.
+                Err(error @ (ClientError::Closed { .. } | ClientError::Tls { .. })) => warn(&error),
                 done => return done,
             }
         }

@@ -34,7 +34,8 @@ fn hint(error: &ClientError) -> Option<&'static str> {
             "see the broker's log: it ends a login with a token if it cannot fetch the issuer's keys"
         }
         ClientError::Closed { .. } | ClientError::Malformed { .. } => {
-            "the listener may require TLS (--tls, or --ca with its CA certificate) or authentication (--user)"
+            "the listener may require TLS (--tls, or --ca with its CA certificate) or authentication \
+             (--user), or the node may not have joined its cluster yet"
         }
         ClientError::Tls { .. } => {
             "omit --tls if the listener does not use TLS; otherwise give the broker's CA \

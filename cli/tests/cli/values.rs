@@ -158,3 +158,12 @@ fn broker_commands_take_units_and_host_names() {
     broker.run("acl remove --host localhost --yes").quiet();
     assert!(broker.run("acl list --json").json().is_empty());
 }
+
+#[test]
+fn a_command_tries_the_next_broker_if_one_closes_the_connection() {
+    let (broker, closing) = (Served::new(""), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let command = format!("topic list --broker {},{}", closing.local_addr().unwrap(), broker.address);
+    let accepting = std::thread::spawn(move || drop(closing.accept().unwrap()));
+    assert_eq!(broker.run(&command).code, Some(0));
+    accepting.join().unwrap();
+}
