@@ -195,8 +195,8 @@ impl Injector<'_> {
             SlowDisk => during(|| sim.disk(node).delay_writes(50), || sim.disk(node).repair()).await,
             HungDisk => self.hang_disk(node).await,
             HalfDead => self.half_dead(node).await,
-            OtherSettings => self.misconfigure(node, other_settings).await,
-            OtherStore => self.misconfigure(node, other_store).await,
+            OtherSettings => self.misconfigure(other_settings).await,
+            OtherStore => self.misconfigure(other_store).await,
             CloneMachine => self.boot_clone(node).await,
             WrongClock => self.wrong_clock(node).await,
             LongOutage => self.long_outage(node).await,
@@ -336,8 +336,8 @@ impl Injector<'_> {
         self.take_down(|| self.sim.restore(node, &self.snapshots.borrow()[&node])).await;
     }
 
-    async fn misconfigure(&self, node: i32, mistake: fn(&mut Setup)) {
-        let sim = self.sim;
+    async fn misconfigure(&self, mistake: fn(&mut Setup)) {
+        let (sim, node) = (self.sim, self.sim.find(self.run.plan.any_partition().leader()).await);
         sim.kill(node);
         match fastrand::u32(..3) {
             0 => self.wipe(node),
@@ -390,8 +390,9 @@ fn other_settings(setup: &mut Setup) {
 
 fn other_store(setup: &mut Setup) {
     store::copy_to("copy:");
-    setup.broker.store.url =
-        fastrand::choice([Some("copy:"), Some("empty:"), None]).flatten().map(Into::into);
+    // Only the admission tells a fresh copy from the store.
+    let url = if chance(65) { Some("copy:") } else { chance(65).then_some("empty:") };
+    setup.broker.store.url = url.map(Into::into);
 }
 
 async fn during(begin: impl FnOnce(), end: impl FnOnce()) {
