@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_permit_together_in_order_up_to_the_first_that_is_not_there() {
+    fn answers_leave_together_in_order_up_to_the_first_that_is_not_there() {
         let mut queue = Queue::default();
         assert!(queue.next().now_or_never().is_none());
         let (send, late) = tokio::sync::oneshot::channel();
