@@ -8,7 +8,7 @@
 //! | is stored or in flight | is appended, or acknowledged again if it is a retry |
 //! | was refused with a retriable error | is held back with the same error, and so counts as refused too |
 //! | may be in an unfinished request of the connection | waits until that has ended |
-//! | is unknown | is out of order; or appended, if the partition may have forgotten the producer |
+//! | is unknown | is out of order; or appended, as in Kafka, if the partition does not know the producer |
 //!
 //! Without the middle rows, a partition that becomes ready between two batches would store the second one
 //! first, or report it as out of order. librdkafka would then start a new epoch, and duplicate every batch
