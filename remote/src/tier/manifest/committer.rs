@@ -161,12 +161,16 @@ impl Manifest {
         if proposals.is_empty() {
             return Ok(Vec::new());
         }
-        let waiting = self.shared.health.begin_commit();
+        // A commit that waits for the node's admission says nothing about the store or the committer.
+        let is_admitted = self.shared.roles.as_ref().is_none_or(|roles| roles.trusts_store());
+        let waiting = is_admitted.then(|| self.shared.health.begin_commit());
         let response = match self.forward(&proposals).await {
             Some(response) => self.reach(response.head).await.map(|()| response),
             None => self.commit_here(proposals).await,
         };
-        waiting.end(response.is_ok());
+        if let Some(waiting) = waiting {
+            waiting.end(response.is_ok());
+        }
         response.map(|it| it.verdicts)
     }
 
