@@ -19,7 +19,8 @@ use crate::tiering::roll_call;
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 const PROBE_EVERY: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A write also waits while the store is unverified. Peers must hear of that before leaderships return here.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A failed probe is repeated soon, so that a store that only fails now and then is no lasting problem.
 const PROBE_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
