@@ -3,6 +3,7 @@
 import json
 import signal
 import socket
+import struct
 import subprocess
 import threading
 import time
@@ -55,6 +56,17 @@ def free_address():
     held.bind(("127.0.0.1", 0))
     RESERVED.append(held)
     return f"127.0.0.1:{held.getsockname()[1]}"
+
+
+def accepts_clients(address):
+    """Whether a node responds to ApiVersions. It closes clients' connections until it has joined."""
+    host, port = address.rsplit(":", 1)
+    try:
+        with socket.create_connection((host, int(port)), timeout=TIMEOUT_SECONDS) as connection:
+            connection.sendall(struct.pack(">ihhih", 10, 18, 0, 0, -1))
+            return bool(connection.recv(4096))
+    except ConnectionError:
+        return False
 
 
 class Cluster:
@@ -177,13 +189,17 @@ class Cluster:
             return None
 
     def healthy(self):
-        """The status, once every node is up, votes, and has the same metadata as the others."""
+        """The status, once every node is up, votes, accepts clients, and has the others' metadata."""
         def look():
             status = self.status()
             if not status or status["under_replicated"] or status["offline"] or status["moving"]:
                 return None
             states = {(it["state"], it["is_voter"], it["metadata_digest"]) for it in status["nodes"]}
-            return len(states) == 1 and states.pop()[:2] == ("up", True) and status
+            if len(states) != 1 or states.pop()[:2] != ("up", True):
+                return None
+            # Its peers can report a node as up before it has joined.
+            members = [it["id"] for it in status["nodes"] if it["id"] in self.running]
+            return all(accepts_clients(self.addresses[node][0]) for node in members) and status
         return until("a healthy cluster", look)
 
     def leader(self, topic, partition=0):
