@@ -124,10 +124,6 @@ pub(in crate::node) async fn open_store(
                 let why = format!("its manifest is at version {found}, and this node has seen {copied}");
                 refusal = Some(check.wrong(&why));
             }
-            // A known store has been taken over by the cluster's successor, which ends this node.
-            Err(HistoryError::Start(StartError::Tier(TierError::Fenced { .. }))) if !check.is_known() => {
-                refusal = Some(check.wrong("it belongs to another cluster or broker"));
-            }
             Err(error) => return Err(error),
         }
     }
