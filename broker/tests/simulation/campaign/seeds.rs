@@ -30,13 +30,13 @@ struct Bug {
 const BUGS: &[Bug] = &[
     Bug {
         name: "DecidedFromOwnCopy",
-        seed: 1814,
+        seed: 1221,
         plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
     },
     Bug {
         name: "AnyStoreAdmitted",
-        seed: 0,
+        seed: 2003,
         plant: || broker::plant(Some(broker::Planted::AnyStoreAdmitted)),
         can_show: |plan| {
             plan.faults.len() == 4
@@ -52,13 +52,13 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "RestoredReplicaTrusted",
-        seed: 1254,
+        seed: 15483,
         plant: || cluster::plant(Some(cluster::Planted::RestoredReplicaTrusted)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::RestoreDisk) > 2,
     },
     Bug {
         name: "OwnClockTrusted",
-        seed: 0,
+        seed: 18793,
         plant: || cluster::plant(Some(cluster::Planted::OwnClockTrusted)),
         can_show: |plan| {
             plan.kind == Kind::Cluster && plan.faults.len() == 4 && plan.count(Fault::WrongClock) > 2
@@ -66,7 +66,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "RecoveryTrustsEarlierCommit",
-        seed: 295,
+        seed: 103,
         plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
         can_show: |plan| {
             plan.kind == Kind::Single

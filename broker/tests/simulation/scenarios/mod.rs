@@ -1,9 +1,9 @@
 //! Scripted scenarios, one file for each area.
 
 mod aborts;
+mod admin_options;
 mod admission;
 mod backups;
-mod admin_options;
 mod busy_bucket;
 mod clocks;
 mod clones;
@@ -24,8 +24,8 @@ mod life_cycle;
 mod metadata;
 mod mirroring;
 mod mode_changes;
-mod other_stores;
 mod moves;
+mod other_stores;
 mod producers;
 mod racks;
 mod rebuilt_quorum;
