@@ -119,7 +119,8 @@ async fn live_for_weeks(sim: Sim) {
         for topic in &mut topics {
             retained += topic.check(&sim, turn % 10 == 1).await;
         }
-        if turn >= 10 {
+        // Until its upgrade, a cluster leaves the objects of interrupted uploads in the bucket.
+        if turn >= if sim.kind() == Kind::Cluster { 13 } else { 10 } {
             let ratio = || (store::bytes("segment/") + store::bytes("index/")) as f64 / retained as f64;
             until("the bucket has little more than is retained", async || ratio() <= 1.3).await;
             worst = worst.max(ratio());
