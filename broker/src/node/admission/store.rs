@@ -198,8 +198,11 @@ impl StoreCheck {
 
     /// Keeps the verdict current.
     pub(super) async fn run(&self) -> Infallible {
+        if !self.has_started {
+            return std::future::pending().await;
+        }
         let (mut checked, mut due) = (None, Instant::now());
-        while self.has_started {
+        loop {
             let recorded: (Option<String>, Option<bool>) = {
                 let metadata = self.admission.node().metadata();
                 (metadata.get(terms::STORE_MARK), metadata.get(terms::HAS_STORE))
@@ -216,7 +219,6 @@ impl StoreCheck {
             let is_pending = matches!(self.verdict(), Verdict::Pending(_));
             sleep(if is_pending { POLL_WHILE_PENDING } else { POLL_EVERY }).await;
         }
-        std::future::pending().await
     }
 
     /// Returns the time until the next check. One without a result leaves an earlier result in force.
