@@ -56,7 +56,7 @@ fn a_late_commit_spares_a_transaction_that_began_under_another_coordinator() {
         sim.healthy().await;
         sim.stop(second).await;
         until("the first coordinator is back", async || coordinator().await == first).await;
-        assert!(sent_at.elapsed().as_millis() < DELAY_MS.into(), "the commit has arrived too early");
+        assert!(sent_at.elapsed().as_millis() < u128::from(DELAY_MS), "the commit has arrived too early");
         pass(DELAY_MS).await;
         producer.abort().await.unwrap();
         assert_eq!(visible(&sim).await, ["committed"]);
