@@ -19,6 +19,9 @@ use crate::transport::outgoing::{Held, Outgoing};
 
 /// What each fetch may hold without a reservation. It is enough for any index entry of small batches.
 pub(crate) const UNRESERVED_BYTES: usize = 128 << 10;
+/// A first batch up to this size never waits, so stalled consumers cannot delay a topic with the default
+/// `max.message.bytes`. Each connection holds at most one.
+const ORDINARY_BYTES: usize = 1100 << 10;
 /// A batch above this size is large.
 pub(crate) const LARGE_BYTES: usize = 2 << 20;
 /// How long a claim waits for its connection's next fetch.
@@ -110,7 +113,7 @@ impl<'a> FetchMemory<'a> {
             return Some(held);
         }
         let pool = if bytes > LARGE_BYTES { &self.pools.large_first } else { &self.pools.first };
-        let held = pool.fit(Held::default(), bytes);
+        let held = pool.fit(Held::default(), bytes).or_else(|| (bytes <= ORDINARY_BYTES).then(Held::default));
         if held.is_none() && self.claim.is_none() {
             let pool = pool.clone();
             let mut memory = maybe_done(async move { pool.wait(bytes).await }.boxed());
