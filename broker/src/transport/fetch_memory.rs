@@ -21,7 +21,7 @@ use crate::transport::outgoing::{Held, Outgoing};
 pub(crate) const UNRESERVED_BYTES: usize = 128 << 10;
 /// A first batch up to this size never waits, so stalled consumers cannot delay a topic with the default
 /// `max.message.bytes`. Each connection holds at most one.
-const ORDINARY_BYTES: usize = 1100 << 10;
+const ORDINARY_BYTES: usize = (1 << 20) + 4096;
 /// A batch above this size is large.
 pub(crate) const LARGE_BYTES: usize = 2 << 20;
 /// How long a claim waits for its connection's next fetch.
