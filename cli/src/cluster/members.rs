@@ -103,7 +103,15 @@ pub(super) async fn join(cluster: &mut Cluster, id: i32, member: Member) -> anyh
             .then(|| format!("waiting for node {id}{reason}"))
             .or(moves(status))
     };
-    wait(cluster, PATIENCE, pending).await
+    let registered = wait(cluster, PATIENCE, pending).await?;
+    // The node accepts clients only once it has applied its own registration.
+    let end = registered.nodes.iter().filter_map(|node| node.metadata_offset).max();
+    let catching_up = |status: &ClusterStatus| {
+        let applied = status.nodes.iter().find(|node| node.id == id)?.metadata_offset;
+        (applied < end)
+            .then(|| format!("node {id} is reading the metadata, at offset {}", applied.unwrap_or(0)))
+    };
+    wait(cluster, PATIENCE, catching_up).await
 }
 
 pub(super) fn add(global: &Global, args: &AddArgs) -> anyhow::Result<()> {
