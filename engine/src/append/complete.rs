@@ -5,6 +5,7 @@ use thalweg_io::{Backend, Nanos};
 use crate::append::committer::Committer;
 use crate::append::formed::{Formed, InFlight, Writer};
 use crate::append::pipeline::Pipeline;
+use crate::append::planted;
 use crate::append::watchdog::IoStatus;
 use crate::planted::{Planted, planted};
 use crate::state::State;
@@ -40,7 +41,7 @@ impl<B: Backend> Committer<B> {
             let Some(InFlight { formed, .. }) = self.in_flight.pop_front() else { break };
             busy = true;
             if let Err(error) = result {
-                let Some(formed) = self.overlook(formed) else { continue };
+                let Some(formed) = planted::ignore_failed_write(self, formed) else { continue };
                 let reason = format!("writing commit group {} failed: {error}", formed.number);
                 self.stop(formed, &reason);
                 return true;

@@ -8,7 +8,7 @@ use crate::append::feed::send_to_feeds;
 use crate::append::formed::{Formed, InFlight, Writer};
 use crate::append::group::{Assigned, GroupBuilder, GroupStart};
 use crate::append::pipeline::Pipeline;
-use crate::append::planted::{group_durability, is_written, proven};
+use crate::append::planted::{self, group_durability, is_written, proven};
 use crate::append::share::share;
 use crate::ids::WalPosition;
 use crate::maintain::backlog::update_wal_backlog;
@@ -132,7 +132,7 @@ impl Pipeline {
 impl<B: Backend> Committer<B> {
     /// Steps 3 and 4: lays the group out in the tail cache and sends it to the disk.
     pub(crate) fn write_group(&mut self, mut formed: Formed) {
-        self.tear_atomic(&formed);
+        planted::tear_atomic(self, &formed);
         let (core, stamp) = (self.core.clone(), self.stamp());
         let write = self.pipeline.lay_out(&mut core.state_mut(), &mut formed, stamp, core.reactor.wall_ms());
         formed.formed_at = core.reactor.now();

@@ -26,50 +26,52 @@ pub(crate) fn proven(durable: GroupNumber, number: GroupNumber) -> GroupNumber {
     if planted(Planted::ProofTooEarly) { number } else { durable }
 }
 
-impl<B: Backend> Committer<B> {
-    /// Takes a group whose write failed for one that did not, or goes on without it. Gives it back when
-    /// no bug overlooks it.
-    pub(crate) fn overlook(&mut self, formed: Formed) -> Option<Formed> {
-        if planted(Planted::FailedWriteAcked) {
-            self.flushed(formed);
-        } else if planted(Planted::ShardGoesOnAfterFailure) {
-            self.core.mailbox.release(formed.budget);
-            formed.fail(&AppendError::Closed);
-        } else if planted(Planted::FailedSyncRetried) && formed.budget > 0 {
-            self.sync_again(formed);
-        } else {
-            return Some(formed);
-        }
-        None
+/// Acknowledges, drops or retries a group whose write failed. Returns the group if no such bug is planted.
+pub(crate) fn ignore_failed_write<B: Backend>(
+    committer: &mut Committer<B>,
+    formed: Formed,
+) -> Option<Formed> {
+    if planted(Planted::FailedWriteAcked) {
+        committer.flushed(formed);
+    } else if planted(Planted::ShardGoesOnAfterFailure) {
+        committer.core.mailbox.release(formed.budget);
+        formed.fail(&AppendError::Closed);
+    } else if planted(Planted::FailedSyncRetried) && formed.budget > 0 {
+        sync_again(committer, formed);
+    } else {
+        return Some(formed);
     }
+    None
+}
 
-    /// Syncs the file, and takes that for the write.
-    fn sync_again(&mut self, mut formed: Formed) {
-        let file = self.core.state().wal.active.as_ref().map(|active| active.id);
-        let Some(file) = file else { return self.flushed(formed) };
-        self.core.mailbox.release(std::mem::take(&mut formed.budget));
-        let writer = Writer::Shard(self.core.reactor.start(Op::Sync { file }));
-        self.in_flight.push_front(InFlight { writer, formed });
-    }
+/// Syncs the file, and treats the result as that of the write.
+fn sync_again<B: Backend>(committer: &mut Committer<B>, mut formed: Formed) {
+    let file = committer.core.state().wal.active.as_ref().map(|active| active.id);
+    let Some(file) = file else { return committer.flushed(formed) };
+    committer.core.mailbox.release(std::mem::take(&mut formed.budget));
+    let writer = Writer::Shard(committer.core.reactor.start(Op::Sync { file }));
+    committer.in_flight.push_front(InFlight { writer, formed });
+}
 
-    /// Sends the first batch of a joint append as a group of its own.
-    pub(crate) fn tear_atomic(&mut self, formed: &Formed) {
-        if planted(Planted::JointAppendTorn) && !formed.atomics.is_empty() && self.pipeline.assigned.len() > 1
-        {
-            let rest = self.pipeline.assigned.split_off(1);
-            self.write_group(Formed::default());
-            self.reserve_again(formed.bytes_max);
-            self.pipeline.assigned = rest;
-        }
+/// Sends the first batch of a joint append as a group of its own.
+pub(crate) fn tear_atomic<B: Backend>(committer: &mut Committer<B>, formed: &Formed) {
+    if planted(Planted::JointAppendTorn)
+        && !formed.atomics.is_empty()
+        && committer.pipeline.assigned.len() > 1
+    {
+        let rest = committer.pipeline.assigned.split_off(1);
+        committer.write_group(Formed::default());
+        reserve_again(committer, formed.bytes_max);
+        committer.pipeline.assigned = rest;
     }
+}
 
-    /// Makes room in the tail cache for a group more.
-    fn reserve_again(&self, bytes: u64) {
-        let mut state = self.core.state_mut();
-        let state = &mut *state;
-        let Some(active) = &state.wal.active else { return };
-        let position = WalPosition::new(active.sequence, active.position, state.wal.stride());
-        let len = (bytes + GROUP_OVERHEAD) as usize + BLOCK;
-        state.cache.reserve(position, len.min(state.cache.chunk_bytes()));
-    }
+/// Makes room in the tail cache for one more group.
+fn reserve_again<B: Backend>(committer: &Committer<B>, bytes: u64) {
+    let mut state = committer.core.state_mut();
+    let state = &mut *state;
+    let Some(active) = &state.wal.active else { return };
+    let position = WalPosition::new(active.sequence, active.position, state.wal.stride());
+    let len = (bytes + GROUP_OVERHEAD) as usize + BLOCK;
+    state.cache.reserve(position, len.min(state.cache.chunk_bytes()));
 }
