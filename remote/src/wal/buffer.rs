@@ -35,8 +35,6 @@ pub(super) struct Buffer {
     full_since: Option<Instant>,
     pub flushed_at: Option<Instant>,
     pub committed_at: Option<Instant>,
-    /// The latency of the latest upload.
-    pub upload_time: Duration,
 }
 
 impl Buffer {
@@ -64,19 +62,9 @@ impl Buffer {
     fn due_at(&self, now: Instant, timeout: Duration) -> Instant {
         match self.flushed_at.zip(self.committed_at).filter(|(_, committed_at)| now < *committed_at + timeout)
         {
-            Some((flushed_at, _)) => {
-                let interval = self.flush_interval(timeout);
-                (flushed_at + interval).max(now + FOLLOW_UP).min(now + interval)
-            }
+            Some((flushed_at, _)) => (flushed_at + timeout).max(now + FOLLOW_UP).min(now + timeout),
             None => now + timeout,
         }
-    }
-
-    /// If an upload takes about a timeout, the appends that follow its commit would just miss the next flush,
-    /// which doubles their latency. The flush waits for them if that costs the others little.
-    fn flush_interval(&self, timeout: Duration) -> Duration {
-        let round_trip = self.upload_time + 2 * FOLLOW_UP;
-        if round_trip.saturating_sub(timeout) <= timeout / 4 { round_trip.max(timeout) } else { timeout }
     }
 
     /// Makes the next flush due now.
@@ -103,12 +91,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flush_waits_only_for_an_upload_that_is_about_to_finish() {
-        let (now, ms) = (Instant::now(), Duration::from_millis);
-        for (upload_ms, due_ms) in [(30, 100), (100, 110), (115, 125), (116, 100), (2000, 100)] {
-            let (flushed_at, committed_at, upload_time) = (Some(now), Some(now), ms(upload_ms));
-            let buffer = Buffer { flushed_at, committed_at, upload_time, ..Buffer::default() };
-            assert_eq!(buffer.due_at(now, ms(100)), now + ms(due_ms));
+    fn flushes_stay_a_timeout_apart_and_leave_time_for_the_appends_that_follow_a_commit() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        for (upload_ms, due_ms) in [(30, 100), (100, 105), (2000, 2005)] {
+            let now = start + ms(upload_ms);
+            let buffer = Buffer { flushed_at: Some(start), committed_at: Some(now), ..Buffer::default() };
+            assert_eq!(buffer.due_at(now, ms(100)), start + ms(due_ms));
             assert_eq!(buffer.due_at(now, Duration::ZERO), now);
         }
     }

@@ -89,7 +89,6 @@ impl Writer {
                     // An upload ends only with its outcome, or when the runtime shuts down.
                     let Ok((sequence, bytes, (outcome, latency))) = joined else { return };
                     self.latencies.record(latency, bytes);
-                    self.wal.buffer().upload_time = latency;
                     self.outcomes.insert(sequence, outcome == PutOutcome::Ours);
                 }
                 () = self.wal.wake_writer.notified() => {}
