@@ -1,7 +1,7 @@
-//! Memory for buffers, on huge pages: a device gets it in few pieces.
+//! Memory for buffers, on huge pages, so that a request reaches the device in few pieces.
 //!
-//! On ordinary pages a request of 1 MiB is 256 pieces from all over memory, and where a hypervisor looks at
-//! each of them it takes five times as long as on a huge page (`ARCHITECTURE.md`).
+//! On ordinary pages a request of 1 MiB has 256 scattered pieces, and a hypervisor handles each of them. On
+//! virtio, such a request took about five times as long as one from a huge page.
 
 use std::ptr::NonNull;
 use std::sync::OnceLock;

@@ -4,6 +4,23 @@
 //! The steps that need no I/O are methods of a [`pipeline`], and run on whichever thread has the shard's
 //! state. That is the shard's own, where the [`committer`] decides when a group [`start`]s, or that of a
 //! waiting [`caller`], to which an idle shard [`lend`]s its state.
+//!
+//! One commit group accumulates while the previous one is written. It may then wait for the callers that the
+//! previous group has released, for less than a commit takes and only while they usually return in that time
+//! (`gather.rs`).
+//!
+//! Lending saves a caller two wake-ups (`handover.rs`). A thread of lower priority than the shard's never
+//! borrows the state, because the shard would have to wait for it.
+//!
+//! # Truncation
+//!
+//! A truncation of a replica is a control batch in the WAL. It rewrites no file: the runs that it shortens
+//! are *clipped* in the manifest.
+//!
+//! - It waits for the partition's writes in flight, because a commit group stores controls before batches.
+//! - Its clips reach the manifest only once it is durable. Otherwise a crash could leave clipped runs without
+//!   the truncation.
+//! - A seal in progress is clipped when it finishes, and a merge in progress starts over.
 
 pub(crate) mod admit;
 mod assign;

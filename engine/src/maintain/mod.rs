@@ -1,6 +1,16 @@
 //! What a shard does in the background: it keeps spare WAL files ready, seals full ones into
 //! segments, enforces retention, rewrites, compacts and scrubs. All of it through the scheduler, a step at
 //! a time between turns; none of it holds up a commit.
+//!
+//! Start with `seal.rs` and with `policy.rs`, which chooses the next rewrite. These rules hold for all jobs:
+//!
+//! - No file is deleted until its replacement is durable, verified and in the manifest.
+//! - A file that a backup has pinned, or that has several hard links, is never recycled, truncated or
+//!   punched.
+//! - Retention and compaction stop at a replica's high watermark. Merging does not, because one idle Raft
+//!   group's uncommitted entry would keep a whole shared segment on disk.
+//! - No periodic job looks at all segments or runs. `state/segments.rs` keeps totals and queues of work.
+//! - A job that keeps failing is reported to the appends that wait for it, and by `close`.
 
 mod adopt;
 pub(crate) mod backlog;

@@ -1,4 +1,14 @@
 //! Opening a data directory: creates a new one, or rebuilds each shard's state from its files.
+//!
+//! 1. Opening takes the directory lock and reads the superblock.
+//! 2. Each shard reads its manifest, its index files or segment footers, and its WAL. After a clean close,
+//!    the manifest says where the WAL ends, and the shard skips the unused rest.
+//! 3. `wal::decide` tells a torn write from corruption. Corruption fails the open, and changes no file.
+//! 4. `decide_atomics` compares the shards, to find the cross-shard appends that lack a part.
+//! 5. Each shard replays the groups that remain, and checks that every offset is covered. It keeps the bytes
+//!    that it has dropped in quarantine.
+//!
+//! A read-only open reaches the same state in memory, without writing.
 
 pub(crate) mod cursor;
 pub(crate) mod follow;

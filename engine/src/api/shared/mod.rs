@@ -1,4 +1,16 @@
 //! Readers in other processes: a snapshot of the files, and then a ring in shared memory or the WAL.
+//!
+//! A shard that shares its tail copies each commit group to the ring, and advances a position there when the
+//! group is durable. The tail cache itself stays private, so it keeps its huge pages, and no reader can reach
+//! the bytes that go to the disk.
+//!
+//! Without a ring, a reader follows the WAL up to the last *stable* group (`recovery/follow.rs`). A later
+//! group or the manifest proves a group durable. A killed writer leaves no proof, so the reader then syncs
+//! the file itself.
+//!
+//! A reader that lags recovers the shard's files read-only, and fetches from that snapshot with the ordinary
+//! read path. It takes no lock, so the writer may move records meanwhile. Checksums and offsets reveal that,
+//! and the reader takes a new snapshot.
 
 mod attachment;
 mod directory;
