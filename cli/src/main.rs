@@ -141,7 +141,7 @@ enum Command {
     Bench(bench::BenchArgs),
     /// Run a soak test: append, read, trim, compact and restart, and check every record
     Soak(soak::SoakArgs),
-    /// Inspect the metadata store: owners, leases and upload progress
+    /// Inspect a cluster's metadata log, or a log's subscriptions and upload leases
     Meta {
         #[command(subcommand)]
         command: meta::MetaCommand,

@@ -1,4 +1,4 @@
-//! `thalweg meta`: what several processes know of the log.
+//! `thalweg meta`: prints a cluster's metadata log, or a log's subscriptions and upload leases.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -14,7 +14,10 @@ use crate::output::{Out, Text, remark, table};
 /// The commands under `thalweg meta`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MetaCommand {
-    /// Show every key with its value: owners, writers, subscription progress
+    /// Show every key with its value
+    ///
+    /// With --live, or on the directory of a stopped cluster node, this prints the cluster's metadata log.
+    /// Otherwise it prints the cursors of subscriptions, and the leases and progress of uploads.
     Dump(DumpArgs),
 }
 
