@@ -14,6 +14,7 @@ mod placement;
 mod proofs;
 mod world;
 
+use std::io::Write as _;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -58,6 +59,12 @@ fn committed_records_survive_and_replicas_converge() {
     println!("{runs} runs, {acked} acknowledged batches");
     assert_eq!(failed.into_inner(), 0, "runs failed");
     assert!(runs < 5 || acked > 50 * runs, "the clusters made little progress");
+    if let Some(path) = std::env::var_os("THALWEG_SCOREBOARD") {
+        let line =
+            format!(r#"{{"method": "replication", "counted": {{"seeds": {runs}, "batches": {acked}}}}}"#);
+        let mut file = std::fs::File::options().append(true).create(true).open(path).unwrap();
+        file.write_all((line + "\n").as_bytes()).unwrap();
+    }
 }
 
 #[test]

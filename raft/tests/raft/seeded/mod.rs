@@ -4,6 +4,7 @@
 mod history;
 mod machine;
 
+use std::io::Write as _;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -140,6 +141,11 @@ fn every_run_is_linearizable() {
     println!("{runs} runs, {answered} answered requests");
     assert_eq!(failed.into_inner(), 0, "runs failed");
     assert!(runs < 5 || answered > 20 * runs, "the clusters made little progress");
+    if let Some(path) = std::env::var_os("THALWEG_SCOREBOARD") {
+        let line = format!(r#"{{"method": "Raft", "counted": {{"seeds": {runs}, "requests": {answered}}}}}"#);
+        let mut file = std::fs::File::options().append(true).create(true).open(path).unwrap();
+        file.write_all((line + "\n").as_bytes()).unwrap();
+    }
 }
 
 #[test]
