@@ -276,6 +276,16 @@ def anchors(tree: Tree) -> Iterator[tuple[str, int, str]]:
         if target in pages and match.group(2) not in heading_anchors(pages[target]):
             yield path, line, f"{target} has no heading for `#{match.group(2)}`: correct or remove the link"
 
+def quoted_messages(tree: Tree) -> Iterator[tuple[str, int, str]]:
+    """The messages in the first column of the troubleshooting tables are in the source. `...` is a variable part."""
+    source = "".join(text for path, text in tree.of(".rs") if "/src/" in path and "tests" not in path)
+    lines = (line for line in re.sub(r"\\\n *", "", source).split("\n") if '"' in line)
+    strings = "\n".join(line for line in lines if not line.lstrip().startswith("//"))
+    for path, line, _, cell in find(tree.of("docs/troubleshooting.md"), r"^\| `[^|]*"):
+        for message in re.findall(r"`([^`]+)`", cell.group()):
+            if " " in message and not re.search(".*".join(map(re.escape, message.split(" ..."))), strings):
+                yield path, line, f"the source has no message `{message}`: quote its present wording"
+
 RULES = {  # each gives path, line, and what is wrong and what to do
     "columns": lambda tree: find(tree.of(".rs"), r"^.{111,}$", "over 110 columns: wrap the line"),
     "blanks": lambda tree: find(tree.of("", but="LICENSE"), r"\t|[ \r]+$", "a tab or trailing blanks: use spaces"),
@@ -307,6 +317,7 @@ RULES = {  # each gives path, line, and what is wrong and what to do
     "named_tests": named_tests,
     "links": links,
     "anchors": anchors,
+    "quoted_messages": quoted_messages,
     "machine": lambda tree: find(tree.of("", but=SELF), MACHINE, "`{}` is about one machine"
                                  ": leave it out"),
 }
@@ -408,6 +419,11 @@ pip --index-url x; cd /root/x /home/me http://10.0.0.1 registry+https://x [sourc
 ```
 ### Limits
 [a](#limits) [a](#Limits) [a](../README.md#gone) ~anchors*2
+== cli/src/messages.rs: const A: &str = "shard {shard} has \
+    stopped";
+// "only a comment"
+== docs/troubleshooting.md: | `shard ... has stopped`, `ERROR_CODE` | `any command` |
+| `shard ... has halted`, `only a comment` | ~quoted_messages*2
 == ARCHITECTURE.md: # Map
     engine/   lib.rs
     gone/     log/gone.rs ~named_paths*2'''
