@@ -4,6 +4,22 @@
 //!
 //! The other modules are those of [`thalweg_remote`], under their former paths and names. New programs should
 //! depend on `thalweg-remote` directly.
+//!
+//! # Layers
+//!
+//! A module imports only from those after it in this table, and a type's methods are in the module that
+//! defines it. Each part of a running node owns its state, and holds the parts below it.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `node` | Starts and stops the parts, and accepts other nodes' connections. |
+//! | `membership` | Founds, joins and leaves a cluster. |
+//! | `metadata_log` | Changes, replicates and applies the metadata, and runs the replicators. |
+//! | `calls`, `health` | Send requests and heartbeats to other nodes. |
+//! | `local` | Holds this node's identity, feature level and applied metadata. |
+//! | `quorum`, `peer` | Run Raft and the connections between nodes. |
+//! | `messages`, `records`, `config` | Define what nodes send, what the metadata log stores, and settings. |
+//! | `replication`, `controller`, `image` | Make the decisions, as state machines. |
 
 #![forbid(unsafe_code)]
 

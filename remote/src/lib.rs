@@ -1,4 +1,6 @@
 //! Remote storage for the log: object stores, tiered storage, storage modes, leases and subscriptions.
+//!
+//! Imports point one way: `modes` → `subscriptions` → `wal` → `tier` → `leases` → `store`.
 
 #![forbid(unsafe_code)]
 

@@ -3,6 +3,9 @@
 //! `group/` is the state machine of Kafka's classic protocol, and `consumer/` that of the consumer protocol
 //! (KIP-848). Neither uses a clock, a runtime or a disk. [`Groups`] holds all groups: it passes requests and
 //! the time to them, and stores their changes. `requests/` has the Kafka APIs.
+//!
+//! A classic group is stored as one record. The consumer protocol has one for each member, because rewriting
+//! the group as each member reconciles would take quadratic work.
 
 mod alarms;
 mod any_group;

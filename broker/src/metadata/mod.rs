@@ -4,6 +4,16 @@
 //! commits the result (`execute.rs`), and every broker applies that to its views (`view.rs`). A single broker
 //! is its own controller. Coordinators are the only writers of their keys, and write to a [`Journal`]
 //! directly.
+//!
+//! - A handler first catches up with the log if ACLs apply to its client, or if it must resolve names, ids or
+//!   filters.
+//! - Validation is a pure function that drafts records. It sees the result of all earlier commands.
+//! - In a cluster, the controller commits a receipt with the records. A repeated command is therefore
+//!   executed once, and even a refusal comes from a controller that can still commit.
+//! - Brokers apply committed records whether or not the client still waits.
+//!
+//! A controller of feature level 1 knows no commands. The node then catches up, runs the same validation
+//! itself, and proposes the records on the condition that the keys it has read are unchanged.
 
 mod change;
 mod command;

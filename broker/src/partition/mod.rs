@@ -2,6 +2,12 @@
 //!
 //! Requests use a [`Leader`], and fetches may use a [`Follower`]. Only this module looks at their storage
 //! components and the [`Deployment`].
+//!
+//! A leader writes through a `WalBackend`, which is the disk, the ISR or the object WAL. It checks its
+//! leadership again after each read. A follower takes its last stable offset from its own producer state.
+//!
+//! `__consumer_offsets` is a view whose batches are built on their way to a consumer. On a single broker its
+//! source also holds credentials, so all readers must get their bytes through `Leader::kafka_batch`.
 
 mod aborted;
 mod append;

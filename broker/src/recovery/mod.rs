@@ -3,6 +3,9 @@
 //! The store has each log as of another moment. `bucket` runs the steps that make one consistent state of
 //! them, over the logs with keys (`journals`) and the topics' `partitions`. `scan` finds the transactions
 //! that are open in those, and `outcomes` decides how each ends. `restore` adds a cluster's backups.
+//!
+//! Recovery first fences the previous owner, in the remote manifests and in the object WALs. It uploads its
+//! result before the directory can start, so it can be repeated after a crash.
 
 mod bucket;
 mod heal;

@@ -10,6 +10,9 @@
 //!
 //! Only this module looks at a client's software, and no guarantee depends on it. It can be deleted, with its
 //! calls in ApiVersions, Produce and Metadata, once librdkafka sends several partitions per request.
+//!
+//! The broker could instead store a batch, return a retriable error at once and acknowledge the retry. But
+//! librdkafka would duplicate such a batch whenever it starts a new epoch.
 
 mod aliases;
 mod connection;

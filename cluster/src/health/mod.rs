@@ -8,6 +8,9 @@
 //! | `lease` | How long this node may assume that it is not fenced. |
 //! | `monitor` | The problems of this process. |
 //! | `vitals`, `triage` | Compares the nodes' problems; decides who should be demoted. |
+//!
+//! The Raft leader commits a demotion in Raft, because that needs no working controller. The controller then
+//! copies it to the metadata log, and moves the node's roles.
 
 mod clocks;
 mod heartbeats;

@@ -15,6 +15,10 @@
 //! | `raft_leader` | Fences and demotes members, and changes the voters. |
 //! | `readiness` | Whether it is safe to stop another node. |
 //! | `leaving` | A controlled shutdown. |
+//!
+//! Discovery through the seeds only automates `cluster init` and `cluster add-node`. A rebuilt quorum has a
+//! higher *generation* than the one that it replaces. A restored backup can have one too, so a node verifies
+//! it before giving up its own metadata.
 
 pub(crate) mod announcing;
 pub(crate) mod backups;

@@ -8,6 +8,11 @@
 //!
 //! Programs use [`ObjectLog`]. [`Storage`] is the factory below it, which the broker uses directly. A
 //! [`ComponentFactory`] puts a program's own components in place, and [`conformance`] tests them.
+//!
+//! Hybrid partitions share the engine and the remote manifest of tiered local ones. Diskless partitions have
+//! an engine in memory, and so their own tiered storage and manifest. Each object WAL has its own request
+//! slots, so that merges and reads cannot take them. Its threads keep their priority, but a takeover also
+//! waits for those of tiered storage.
 
 mod components;
 pub mod conformance;

@@ -14,6 +14,9 @@
 //!
 //! [`Tier`] is the handle. A record may leave the disk only after its object is verified and the remote
 //! manifest refers to it.
+//!
+//! The tasks run on two threads of their own, because the HTTP and TLS libraries need tokio. Those threads
+//! avoid the shards' cores and yield often, so as not to delay the kernel threads that complete commits.
 
 mod commands;
 mod config;

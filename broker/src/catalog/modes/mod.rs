@@ -2,6 +2,13 @@
 //!
 //! Each of their partitions has a task that opens it when this broker leads it, and closes it afterwards.
 //! Opening needs the store, so until then requests see a partition that is led elsewhere, and retry.
+//! It also waits until the bucket has the topic's record, because a recovery keeps only the partitions that
+//! the metadata there names. A cluster marks such an assignment as *external*: the controller elects its
+//! leader, and the replicator ignores it.
+//!
+//! A change of mode has one path for all directions, because every mode can open a partition from segments in
+//! the store. `change.rs` fills a copy under a new name, seals the leader and commits one metadata record.
+//! The old copy stays in the bucket until that record is uploaded, so a recovery finds one of the two.
 
 mod change;
 mod partition;

@@ -8,6 +8,8 @@
 //! | `task` | Commits those decisions, and admits the node. |
 //!
 //! Below feature level 3 a cluster has no terms, and each node uses its own settings.
+//!
+//! A node copies the metadata log first, to learn the terms. It uploads no records until it is admitted.
 
 mod review;
 mod settings;

@@ -10,6 +10,10 @@
 //! | `transfer` | Gives the leader's snapshot to a follower that cannot get every batch. |
 //! | `snapshots` | Stores the snapshots on this node's disk. |
 //! | `registry` | All replicas of a broker, and their background task. |
+//!
+//! Because followers have this state too, a new leader takes writes without scanning its log. The engine
+//! reports every append and truncation through `DerivedState`. Retention, compaction and DeleteRecords wait
+//! for a snapshot that covers what they remove.
 
 mod aborts;
 mod corruption;

@@ -5,6 +5,9 @@
 //! - Each node deletes the garbage that it has written (`gc`), and runs `disk_scrub` and `disk_tombstones`.
 //! - The node that maintains the store applies `retention`, finds garbage (`sweep`), and runs the `scrub` of
 //!   the root's objects.
+//!
+//! In a cluster, that node is the controller, which also deletes the garbage that no other node does. Key
+//! compaction uses the engine's `KeyScan` and `KeyFilter`, so it has the same rules as on disk.
 
 mod disk_scrub;
 mod disk_tombstones;

@@ -12,6 +12,36 @@
 //! | `committer`, `forward` | Batches the proposals of all tasks and nodes. |
 //! | `log`, `shared`, `versions` | Writes and reads versions, and fences stale owners. |
 //! | `local_copy`, `lease` | The root's copy on disk; the optional upload lease. |
+//!
+//! # Layout
+//!
+//! ```text
+//! catalog/N, N+1, ...   the root: a snapshot, then changes     in memory on every node
+//!    partition -> [oldest runs] [page] [page] [recent runs]
+//!                                  |
+//! index/FILE            up to 1,024 runs of one partition      read on demand, through a cache
+//!                                  |
+//! segment/FILE.log      the records
+//! ```
+//!
+//! The root has one summary for each page. A summary has the form of a run, so retention and searches treat
+//! both alike, and a lookup needs at most one page. A page has only one partition, so that partition's leader
+//! changes it alone.
+//!
+//! Short runs share objects, and the root counts the references to those. Before a run moves to a page,
+//! rewriting gives it an object of its own. That object leaves the root with the run, and is garbage as soon
+//! as the run is dropped. The root also knows which file numbers are *settled*: committed, or abandoned.
+//!
+//! Pages are like Redpanda's spillover manifests, the two kinds of object like AutoMQ's stream set objects
+//! and stream objects, and the numbered versions like SlateDB's.
+//!
+//! # Alternatives
+//!
+//! A cluster's nodes share one sequence of versions. A sequence for each writer would need no committer, but
+//! every reader would have to merge the sequences, and every change of leader would have to fence one.
+//!
+//! A broker keeps no upload lease in its own log. The directory lock already does that job, and on a full
+//! disk the lease would block the uploads that free space.
 
 mod apply;
 pub mod catalog;

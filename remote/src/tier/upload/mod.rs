@@ -7,6 +7,10 @@
 //! 5. `round` drives these steps, commits the objects to the manifest and informs the shards.
 //!
 //! `task` alternates rounds with the jobs that must be ordered with them: those of `metadata` and `trim`.
+//!
+//! The uploader reads through the engine like any other reader. It therefore gets the same checks, and
+//! segments may be merged meanwhile. Each object is one request, which can be retried. Partitions share an
+//! object only if they have little to upload, and the same or a similar retention.
 
 pub(crate) mod backlog;
 mod entries;
