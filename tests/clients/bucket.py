@@ -7,6 +7,7 @@ import time
 from contextlib import contextmanager
 
 from nodes import TIMEOUT_SECONDS, free_address, spawn
+from runner import MISSING
 
 #: MinIO's own, until it is told others.
 KEYS = {"AWS_ACCESS_KEY_ID": "minioadmin", "AWS_SECRET_ACCESS_KEY": "minioadmin"}
@@ -21,7 +22,8 @@ def program(home):
 def minio(home, folder, what):
     """Yields a bucket. Without MinIO it reports `what` as not run, and yields None."""
     if not program(home).is_file():
-        print(f"!! NOT RUN: {what} (tests/stores/install {home} installs MinIO)", flush=True)
+        print(f"!! NOT RUN: {what} (MinIO is missing, so the store is a directory)", flush=True)
+        MISSING.add("MinIO")
         yield None
         return
     os.environ.update(KEYS)

@@ -12,8 +12,8 @@ installed by `tests/clients/install`, in the versions that stand there.
 
 import json
 import re
+import shutil
 import subprocess
-import sys
 from contextlib import contextmanager
 from importlib.metadata import distributions
 from pathlib import Path
@@ -21,7 +21,7 @@ from pathlib import Path
 from bucket import minio
 from matrix import run_matrix, select
 from nodes import MODES
-from runner import options, workspace
+from runner import options, report, workspace
 from suite import CLUSTER_FEATURES, FEATURES
 
 HERE = Path(__file__).resolve().parent
@@ -29,6 +29,12 @@ HERE = Path(__file__).resolve().parent
 
 def clients(home, full):
     """Command of each driver, without the broker's address, and the version it has."""
+    def is_installed(name, is_there, needs):
+        if not is_there:
+            report(f"!! NOT RUN: the client {name} (it is not installed, and needs {needs})")
+            found[name] = None
+        return is_there
+
     python, modules = str(home / "venv/bin/python3"), home.resolve() / "node/node_modules"
     installed = distributions(path=map(str, home.glob("venv/lib/*/site-packages")))
     versions = {package.name: package.version for package in installed}
@@ -36,21 +42,22 @@ def clients(home, full):
     files = {"confluent-kafka": "confluent.py", "kafka-python": "kafka_python.py", "aiokafka": "aio.py"}
     for name, file in files.items():
         found[f"{name} {versions[name]}"] = [python, str(HERE / "drivers" / file)]
-    kcat = output("kcat", "-V").split("Version ")[1].split()[0]
-    found[f"kcat {kcat}"] = [python, str(HERE / "drivers/kcat.py")]
+    if is_installed("kcat", shutil.which("kcat"), "the system's package"):
+        kcat = output("kcat", "-V").split("Version ")[1].split()[0]
+        found[f"kcat {kcat}"] = [python, str(HERE / "drivers/kcat.py")]
     for name, file in [("kafkajs", "kafkajs.mjs"), ("@platformatic/kafka", "platformatic.mjs")]:
-        version = json.loads((modules / name / "package.json").read_text())["version"]
-        found[f"{name} {version}"] = ["node", str(HERE / "drivers" / file), str(modules)]
-    built = {"Sarama": [str(home / "sarama/driver")]}
+        if is_installed(name, shutil.which("node") and (modules / name).exists(), "Node and npm"):
+            version = json.loads((modules / name / "package.json").read_text())["version"]
+            found[f"{name} {version}"] = ["node", str(HERE / "drivers" / file), str(modules)]
+    built = [("Sarama", "sarama/driver", "Debian's packages", [str(home / "sarama/driver")])]
     if full:
-        built["rdkafka"] = [str(home / "rdkafka-driver")]
-        quick_start = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
-        built["Java"] = ["java", *quick_start, "-cp", f"{home}/java:{home}/java/*", "Driver"]
-    for name, command in built.items():
-        try:
+        java = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{home}/java:{home}/java/*"]
+        install = f"`tests/clients/install {home} --full`"
+        built += [("rdkafka", "rdkafka-driver", install, [str(home / "rdkafka-driver")]),
+                  ("Java", "java/installed", f"a JDK and {install}", [*java, "Driver"])]
+    for name, file, needs, command in built:
+        if is_installed(name, (home / file).exists(), needs):
             found[f"{name} {output(*command, '--version').strip()}"] = command
-        except (FileNotFoundError, subprocess.CalledProcessError):
-            sys.exit(f"{name} is not installed: run tests/clients/install {home}{' --full' if full else ''}")
     return found if full else {**found, "rdkafka": None, "Java": None}
 
 
@@ -126,6 +133,8 @@ def main():
     if asked.storage_mode == "mixed" and not asked.cluster:
         arguments.error("--storage-mode mixed needs --cluster")
     known = clients(asked.home, asked.full)
+    if asked.write and not all(known.values()):
+        arguments.error("--write takes the whole matrix: install the missing clients")
     modes = [asked.storage_mode] if asked.storage_mode else ["mixed"] if asked.cluster else MODES
     with workspace() as folder:
         for mode in reversed(modes):  # the first is the one for the page

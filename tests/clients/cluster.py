@@ -19,11 +19,13 @@ from disk import Disk
 from network import Network
 from nodes import TIMEOUT_SECONDS, until
 from operated import CLIENT, Operated
-from runner import Suite, options, report, run_suites, workspace
+from runner import Suite, count, options, report, run_suites, shares, workspace
 
 TOPIC, PARTITIONS = "orders", 3
 #: By default, enough for Raft to take a snapshot (256 entries) and to drop the log that a node lacks.
 MANY_TOPICS, MANY_TOPICS_FULL = 350, 1000
+#: A fault mostly waits for timeouts, so several clusters share the rounds.
+ROUNDS_MAX, TOGETHER = 72, 8
 
 
 def describes(address, topic):
@@ -90,7 +92,7 @@ class Load:
 class Faults(Operated):
     def __init__(self, many_topics, *arguments):
         super().__init__(*arguments)
-        self.many_topics, self.disk = many_topics, Disk(self.folder)
+        self.many_topics, self.disk, self.faults = many_topics, Disk(self.folder), 0
         self.disks = self.disk.path
         # Only real threads can show a race between the replicators of a node.
         self.own[2] += ["engine.shards=2", "client_threads=2"]
@@ -193,6 +195,7 @@ def step(name, fault):
         fault(cluster)
         cluster.load.check()
         cluster.healthy()
+        cluster.faults += 1
     test.__name__ = name
     return test
 
@@ -228,23 +231,28 @@ def every_replica_has_each_record_once_and_in_order(cluster):
         names = [name for name in listed if TOPIC in name]
         logs.append([cluster.run("log", "read", name, *directory) for name in sorted(names)])
     assert len(logs[0]) == PARTITIONS and all(logs[0]) and all(log == logs[0] for log in logs)
+    count("cluster", faults=cluster.faults, records=len(cluster.load.acked))
 
 
 def main():
     arguments = options(__doc__)
-    arguments.add_argument("--rounds", type=int, help="faults in turn on one more cluster: 500 with --full")
+    arguments.add_argument("--rounds", type=int, help="faults in turn on further clusters: 500 with --full")
     asked = arguments.parse_args()
     every, last = [*RESTARTS, *PAUSES, *NETWORK_FAULTS], every_replica_has_each_record_once_and_in_order
     rounds = asked.rounds or (500 if asked.full else len(every))
+    turns = [[every[(first + number) % len(every)] for number in range(share)]
+             for first, share in enumerate(shares(rounds, ROUNDS_MAX))]
+    turns[-1] += FINAL_STEPS
     suites = [
+        *(Suite([*faults, last], Faults.set_up_with_proxies, f"all faults in turn {number}", not asked.rounds)
+          for number, faults in enumerate(turns, 1)),
         Suite([*RESTARTS, *FINAL_STEPS, last], Faults.set_up, "restarts"),
         Suite([*PAUSES, last], Faults.set_up, "pauses", full=True),
         Suite([*NETWORK_FAULTS, last], Faults.set_up_with_proxies, "network", full=True),
-        Suite([*(every[number % len(every)] for number in range(rounds)), *FINAL_STEPS, last],
-              Faults.set_up_with_proxies, "all faults in turn", full=not asked.rounds),
     ]
     with workspace() as folder:
-        run_suites(asked, folder, suites, partial(Faults, MANY_TOPICS_FULL if asked.full else MANY_TOPICS))
+        topics = MANY_TOPICS_FULL if asked.full else MANY_TOPICS
+        run_suites(asked, folder, suites, partial(Faults, topics), TOGETHER)
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 
 from nodes import STEADY, TIMEOUT_SECONDS, until
-from runner import Suite
+from runner import Suite, needs
 
 ARCHIVES = sorted((Path(__file__).resolve().parents[1] / "golden/released").glob("*.tar.xz"))
 assert ARCHIVES
@@ -50,6 +50,7 @@ def with_released_data(archive, cluster):
                        "groups.offsets_retention_ms=3153600000000"]
 
 
+@needs("kcat", "xz")
 def released_data_becomes_a_cluster_and_its_copy_a_single_broker_again(cluster):
     data, bucket, copy = (cluster.folder / name for name in ("broker-data", "bucket", "bucket-copy"))
     expected = (cluster.folder / "expected").read_text().splitlines()

@@ -8,8 +8,6 @@ and the group has to have read all of them, going on where it had committed. Nee
 `tests/clients/install` puts below --home.
 """
 
-import json
-import os
 import random
 import signal
 import time
@@ -17,9 +15,9 @@ from functools import partial
 
 from load import PARTITIONS, Group, Producers, read_all
 from nodes import Cluster, until
-from runner import Suite, options, report, run_suites, workspace
+from runner import Suite, count, options, report, run_suites, workspace
 
-TOPIC, METHOD = "kills", "kill -9, Kafka clients"
+TOPIC, METHOD = "kills", "single broker"
 #: Brokers at a time, which share the kills: most of a start is waiting for the disk.
 TOGETHER = 6
 TOGETHER_BY_DEFAULT = 2
@@ -96,12 +94,8 @@ def set_up(kills, seed, broker):
 
 def records_and_commits_survive_kills(broker):
     counted, wrong = run(broker, broker.kills, broker.choose)
-    line = json.dumps({"method": METHOD, "counted": counted, "found": sum(wrong.values())})
-    report(line)
-    if board := os.environ.get("THALWEG_SCOREBOARD"):
-        with open(board, "a") as file:
-            file.write(line + "\n")
     assert not any(wrong.values()), wrong
+    count(METHOD, **counted)
     broker.stop(1, signal.SIGTERM)
 
 

@@ -1,4 +1,4 @@
-"""Hybrid and diskless topics on MinIO, with real processes and real clients.
+"""Hybrid and diskless topics on MinIO or else in a directory, with real processes and real clients.
 
     target/clients/venv/bin/python3 tests/clients/modes.py --thalweg BINARY [--full] [--only TEXT]
 
@@ -22,6 +22,5 @@ SUITES = [*modes_cluster.SUITES, *modes_faults.SUITES, *modes_stateless.SUITES, 
 
 if __name__ == "__main__":
     asked = options(__doc__).parse_args()
-    with workspace() as folder, minio(asked.stores, folder, "storage modes") as bucket:
-        if bucket:
-            run_suites(asked, folder, SUITES, partial(Rig, bucket), together=5)
+    with workspace() as folder, minio(asked.stores, folder, "storage modes on S3") as bucket:
+        run_suites(asked, folder, SUITES, partial(Rig, bucket), together=5)

@@ -11,7 +11,7 @@ from modes_single import check_deletions
 from network import Network
 from nodes import STEADY, TIMEOUT_SECONDS, until
 from operated import value
-from runner import Suite, report
+from runner import Suite, needs, report
 from store_proxy import HANG, hold_uploads_of
 from wire import metadata
 
@@ -121,6 +121,7 @@ def a_batch_behind_a_refused_one_is_retried(rig):
             check_retries(connection, topic)
 
 
+@needs("MinIO")
 def a_batch_behind_one_lost_with_its_epoch_is_retried(rig):
     """The leadership leaves and returns, while the lost batch's response waits behind a slow commit."""
     for topic, mode in zip(("slow", "lost"), REMOTE_MODES, strict=True):
@@ -148,6 +149,7 @@ def a_batch_behind_one_lost_with_its_epoch_is_retried(rig):
         check_retries(connection, "lost", others=1)
 
 
+@needs("MinIO")
 def a_paused_leader_commits_nothing_after_its_successor(rig):
     """It has uploads in flight when it stops, and finds new requests when it wakes."""
     old = min(set(NODES) - {rig.healthy()["controller"]})

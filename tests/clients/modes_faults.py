@@ -11,7 +11,7 @@ from modes_rig import REMOTE_MODES, advance, check
 from modes_stateless import move
 from nodes import TIMEOUT_SECONDS, until
 from operated import read
-from runner import Suite, report
+from runner import Suite, count, needs, report
 from store_proxy import ERROR, ERROR_AFTER_SUCCESS, HANG, LATE, LOST_RESPONSE, NOT_FOUND, SLOW_DOWN, latency
 from wire import producer_ids
 
@@ -36,7 +36,7 @@ def invisible_after_a_put(request):
 
 #: Each rule stays until its fault has been injected a few times.
 RULES = [
-    (latency(0), lambda _: latency(random.choice([0, 0, 0.02, 0.1, 0.4]))),
+    (latency(0), lambda _: random.choice([None, None, *map(latency, [0.02, 0.1, 0.4])])),
     (LOST_RESPONSE, sometimes(0.25, LOST_RESPONSE)),
     (ERROR_AFTER_SUCCESS, sometimes(0.25, ERROR, ERROR_AFTER_SUCCESS)),
     (SLOW_DOWN, sometimes(0.3, SLOW_DOWN)),
@@ -57,9 +57,11 @@ def survive_faults(rig, loads, restart):
     check(loads)
     restart()
     check(loads)
-    report(f"{sum(load.count for load in loads)} records survived {dict(rig.proxy.injected)}")
+    count("storage modes", records=sum(load.count for load in loads), kills=len(RULES) + 1,
+          faults=rig.proxy.injected.total(), **rig.proxy.injected)
 
 
+@needs("MinIO")
 def store_faults_lose_and_duplicate_nothing(rig):
     loads = [rig.load(mode, mode, "--remote-storage-batch-timeout-ms=20") for mode in rig.modes]
     survive_faults(rig, loads, rig.restart)
@@ -77,6 +79,7 @@ def stateless(rig):
     rig.stateless(1)
 
 
+@needs("MinIO")
 def a_hanging_store_pushes_back_on_producers(rig):
     """The buffer is filled by requests that do not wait for the store."""
     def offer():
@@ -139,6 +142,7 @@ def flooding(mode, acks, rig):
     rig.flood = mode, acks
 
 
+@needs("MinIO")
 def a_default_producer_is_not_limited_to_a_few_requests_per_upload(rig):
     """At 500 small records a second, librdkafka sends a request every 5 ms.
 

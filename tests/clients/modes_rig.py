@@ -20,13 +20,21 @@ REMOTE_MODES = ["hybrid", "diskless"]
 
 
 class Rig(Operated):
-    """Nodes with their own prefix in the bucket. They are a cluster, or single brokers."""
+    """Nodes with their own prefix in the bucket. They are a cluster, or single brokers.
+
+    Without a bucket their store is a directory, and there is no proxy.
+    """
 
     def __init__(self, bucket, thalweg, folder):
         super().__init__(thalweg, folder)
-        self.proxy, self.loads, self.is_stateless = StoreProxy(bucket.port), [], False
-        self.store = f"s3://bucket/{self.folder.name}?endpoint=http://127.0.0.1:{self.proxy.port}"
-        self.objects_folder = self.folder.parent / "store/bucket" / self.folder.name
+        self.proxy, self.loads, self.is_stateless = bucket and StoreProxy(bucket.port), [], False
+        if bucket:
+            self.objects_folder = self.folder.parent / "store/bucket" / self.folder.name
+            self.store = f"s3://bucket/{self.folder.name}?endpoint=http://127.0.0.1:{self.proxy.port}"
+        else:
+            self.objects_folder = self.folder / "store"
+            self.objects_folder.mkdir()
+            self.store = f"file://{self.objects_folder}"
         self.common.append(f"store.url={self.store}")
         self.admin_addresses = {node: free_address() for node in self.own}
         for node, address in self.admin_addresses.items():
@@ -36,7 +44,8 @@ class Rig(Operated):
         for load in self.loads:
             load.ending.set()
         super().__exit__()
-        self.proxy.close()
+        if self.proxy:
+            self.proxy.close()
 
     def stateless(self, node):
         """Starts a stateless broker that cannot create a file, even as root.
@@ -82,7 +91,10 @@ class Rig(Operated):
 
     def objects(self, prefix):
         """The objects below a prefix. MinIO keeps each as a folder, whose name is the object's."""
-        return {folder for folder, _, files in os.walk(self.objects_folder / prefix) if "xl.meta" in files}
+        found = os.walk(self.objects_folder / prefix)
+        if not self.proxy:
+            return {f"{folder}/{file}" for folder, _, files in found for file in files}
+        return {folder for folder, _, files in found if "xl.meta" in files}
 
 
 class Load(Producers):

@@ -10,7 +10,7 @@ from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, C
 from modes_rig import REMOTE_MODES, advance, check
 from nodes import TIMEOUT_SECONDS, until
 from operated import CLIENT, value
-from runner import Suite, report
+from runner import Suite, needs, report
 from store_proxy import ERROR, HANG
 from wire import start_offset, topic_configs
 
@@ -71,7 +71,8 @@ def invalid_settings_are_refused_with_the_reason(rig):
 
 def the_command_line_sets_and_shows_the_mode(rig):
     rig.common.remove(f"store.url={rig.store}")
-    rig.single("--tiering-enabled", "--tiering-bucket", rig.store, "--tiering-region", "us-east-1",
+    region = ["--tiering-region", "us-east-1"] if rig.proxy else []
+    rig.single("--tiering-enabled", "--tiering-bucket", rig.store, *region,
                "--set=topic_defaults.storage_mode=diskless")
     for mode in "local", *REMOTE_MODES:
         rig.create_with_flags(mode, "--storage-mode", mode)
@@ -97,6 +98,7 @@ def the_command_line_sets_and_shows_the_mode(rig):
     rig.check("default", range(10))
 
 
+@needs("MinIO")
 def diskless_records_never_reach_the_disk(rig):
     """The same records in a local topic show that the counter works."""
     def written(topic):
@@ -131,6 +133,7 @@ def diskless_records_never_reach_the_disk(rig):
     assert diskless < size / 50 and local >= size
 
 
+@needs("MinIO")
 def a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill(rig):
     rig.single()
     create_both(rig)
@@ -235,6 +238,7 @@ def deleted_records_and_topics_stay_deleted(rig):
     check_deletions(rig, REMOTE_MODES, rig.restart_all)
 
 
+@needs("MinIO")
 def wal_objects_are_deleted_after_they_are_merged_and_not_before(rig):
     """Also those of a process that was killed."""
     def write(numbers):

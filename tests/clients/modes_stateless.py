@@ -9,7 +9,7 @@ from modes_rig import advance
 from modes_single import assert_invalid, check_deletions
 from nodes import TIMEOUT_SECONDS, until
 from operated import CLIENT, value
-from runner import Suite, report
+from runner import Suite, needs, report
 from store_proxy import ERROR, LATE, hold_uploads_of
 from wire import producer_ids, topic_configs
 
@@ -41,7 +41,8 @@ def a_stateless_broker_is_killed_and_has_everything_elsewhere(rig):
         rig.create(f"new-{number}")
         rig.ask("topic", "alter", "quiet", f"--set=max.message.bytes={50_000 + number}")
         rig.commit("readers", "quiet", number + 1)
-        assert (written := rig.counter("io", "write_bytes")) == 0, f"it wrote {written} bytes"
+        if rig.proxy:  # a directory store counts among the writes
+            assert (written := rig.counter("io", "write_bytes")) == 0, f"it wrote {written} bytes"
         acknowledged = load.last_offsets()
         # A shutdown merges, so the last start finds the producer's state in segments only.
         began = move(rig, signal.SIGTERM if number == 2 else signal.SIGKILL)
@@ -97,14 +98,17 @@ def recover_at_the_bound(rig, size):
     rig.check_goes_on("full")
 
 
+@needs("MinIO")
 def a_stateless_broker_recovers_the_most_unmerged_objects(rig):
     recover_at_the_bound(rig, 1000)
 
 
+@needs("MinIO")
 def a_stateless_broker_recovers_the_most_unmerged_bytes(rig):
     recover_at_the_bound(rig, 600_000)
 
 
+@needs("MinIO")
 def a_paused_stateless_broker_commits_nothing_after_its_successor(rig):
     """It has uploads in flight when it stops, and finds new requests when it wakes."""
     rig.stateless(1)

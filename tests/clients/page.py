@@ -298,12 +298,12 @@ def main():
                 browser.resize(1200, 1500)
                 picture = browser.call("Page.captureScreenshot")["data"]
                 Path(given.picture).write_bytes(base64.b64decode(picture))
-        with minio(given.stores, folder, "the store on the page") as bucket:
-            if bucket:
-                with Rig(bucket, given.thalweg, folder) as rig:
-                    admin = prepare_stateless(rig)
-                    for name, what in {"store size": store_size, "store outage": store_outage}.items():
-                        check(given, folder, name, what, browser, rig, admin)
+        with minio(given.stores, folder, "a store outage on the page") as bucket:
+            with Rig(bucket, given.thalweg, folder) as rig:
+                admin = prepare_stateless(rig)
+                check(given, folder, "store size", store_size, browser, rig, admin)
+                if bucket:
+                    check(given, folder, "store outage", store_outage, browser, rig, admin)
 
 if __name__ == "__main__":
     main()

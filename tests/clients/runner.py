@@ -1,11 +1,12 @@
 """What every script of tests shares: its options, its folder, running its suites, and its output.
 
 A run of a test prints `test CASE [VARIANT] ... VERDICT`, which tests/run counts. The verdict is `ok`,
-`FAILED`, `ignored, REASON` if a client lacks the feature, or `left out` if only --full runs it.
+`FAILED`, `ignored, REASON` if a feature or a tool is missing, or `left out` if only --full runs it.
 """
 
 import argparse
 import contextlib
+import json
 import os
 import shutil
 import sys
@@ -19,6 +20,8 @@ from pathlib import Path
 
 TARGET = Path(__file__).resolve().parents[2] / "target"
 FAILED = []
+#: What this host lacks of the things that only some tests need. `bucket.minio` adds MinIO.
+MISSING = {tool for tool in ("kcat", "xz") if not shutil.which(tool)}
 
 
 @dataclass
@@ -30,6 +33,14 @@ class Suite:
     variant: str = ""
     #: Whether only --full runs it.
     full: bool = False
+
+
+def needs(*tools):
+    """Marks a test that is skipped if one of these is in MISSING."""
+    def mark(test):
+        test.needs = tools
+        return test
+    return mark
 
 
 def options(description, only="run the tests with this in their name or variant"):
@@ -51,6 +62,20 @@ def record(case, variant, verdict):
     if verdict.startswith("FAILED"):
         FAILED.append(case)
     report(f"test {case}{f' [{variant}]' if variant else ''} ... {verdict}")
+
+
+def count(method, **counted):
+    """Records figures for tests/scoreboard.py."""
+    report(line := json.dumps({"method": method, "counted": counted}))
+    if path := os.environ.get("THALWEG_SCOREBOARD"):
+        with open(path, "a") as file:
+            file.write(line + "\n")
+
+
+def shares(total, share_max):
+    """Divides a number of faults evenly among the fewest deployments."""
+    deployments = -(-total // share_max)
+    return [len(range(index, total, deployments)) for index in range(deployments)]
 
 
 def failure(folder):
@@ -78,6 +103,10 @@ def run_suites(asked, folder, suites, make, together=4):
         left = selected(suite)
         while left and suite.full and not asked.full:
             record(left.pop(0).__name__, suite.variant, "left out")
+        for test in list(left):
+            if missing := MISSING.intersection(getattr(test, "needs", ())):
+                left.remove(test)
+                record(test.__name__, suite.variant, f"ignored, it needs {' and '.join(sorted(missing))}")
         while left:
             own = tempfile.mkdtemp(prefix=f"{left[0].__name__[:30]}-", dir=folder)
             with make(asked.thalweg, own) as deployment:

@@ -25,7 +25,7 @@ from bucket import minio
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from operated import Operated
-from runner import Suite, options, run_suites, workspace
+from runner import Suite, needs, options, run_suites, workspace
 from wire import producer_ids
 
 TOPIC, GROUP, PARTITIONS, VALUE_BYTES = "long", "readers", 2, 1000
@@ -204,10 +204,12 @@ def set_up(asked, bucket, broker):
     broker.common += [*SETTINGS, f"store.url={broker.store}"]
 
 
+@needs("MinIO")
 def doctor_accepts_the_store(broker):
     assert not doubts(broker.thalweg, broker.store)
 
 
+@needs("kcat")
 def records_offsets_and_producer_ids_survive_a_lost_disk(broker):
     broker.single()
     assert not any((wrong := lose_the_disk(broker, broker.asked)).values()), wrong
@@ -215,6 +217,7 @@ def records_offsets_and_producer_ids_survive_a_lost_disk(broker):
     broker.stop(1, signal.SIGTERM)
 
 
+@needs("MinIO", "kcat")
 def an_outage_of_the_store_slows_producers_and_loses_nothing(broker):
     broker.common += OUTAGE
     broker.single()
@@ -230,11 +233,9 @@ def main():
     asked = arguments.parse_args()
     if asked.local_megabytes * 2 >= asked.megabytes:
         arguments.error("--local-megabytes has to be less than half of --megabytes, or nothing leaves the disk")
-    with workspace() as folder, minio(asked.stores, folder, "topics in MinIO, and while it is away") as bucket:
-        tests = [records_offsets_and_producer_ids_survive_a_lost_disk]
-        if bucket:
-            tests.append(doctor_accepts_the_store)
-        if bucket and asked.outage_seconds:
+    with workspace() as folder, minio(asked.stores, folder, "tiered topics on S3") as bucket:
+        tests = [records_offsets_and_producer_ids_survive_a_lost_disk, doctor_accepts_the_store]
+        if asked.outage_seconds:
             tests.append(an_outage_of_the_store_slows_producers_and_loses_nothing)
         # One at a time: the outage stops the store for all.
         suites = [Suite([test], partial(set_up, asked, bucket)) for test in tests]

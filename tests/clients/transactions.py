@@ -13,7 +13,7 @@ import txn_modes
 import txn_protocol
 import txn_storage
 from bucket import minio
-from runner import Suite, options, run_suites, workspace
+from runner import Suite, options, run_suites, shares, workspace
 from txn_bank import transfers_are_booked_once_through_kills_and_pauses as bank
 from txn_rig import Deployment
 
@@ -50,15 +50,25 @@ FULL = [
     ("cluster", [*PROTOCOL, TIMEOUT, *STORAGE, COMPACTION]),
     ("stateless", [*PROTOCOL, TIMEOUT, *STORAGE]),
 ]
+#: A bank mostly waits for timeouts, so several share the kills.
+BANK_KILLS_MAX = 125
+
+
+def suites(kills):
+    for tier in DEFAULT, FULL:
+        for kind, tests in tier:
+            for number, share in enumerate(shares(kills, BANK_KILLS_MAX) if bank in tests else [kills], 1):
+                variant = kind if share == kills else f"{kind} {number}"
+                yield Suite(tests, partial(Deployment.deploy, kind=kind, kills=share), variant, tier is FULL)
+
 
 if __name__ == "__main__":
     arguments = options(__doc__)
     arguments.add_argument("--kills", type=int, metavar="N",
-                           help="at least so many in each run of the bank: 12, or 500 with --full")
+                           help="at least so many in the banks of each kind: 12, or 500 with --full")
+    arguments.add_argument("--no-banks", action="store_true", help="run only the other tests")
     asked = arguments.parse_args()
-    kills = asked.kills or (500 if asked.full else 12)
-    suites = [Suite(tests, partial(Deployment.deploy, kind=kind, kills=kills), kind, full=tier is FULL)
-              for tier in (DEFAULT, FULL) for kind, tests in tier]
-    with workspace() as folder, minio(asked.stores, folder, "transactions") as bucket:
-        if bucket:
-            run_suites(asked, folder, suites, partial(Deployment, bucket))
+    wanted = [suite for suite in suites(asked.kills or (500 if asked.full else 12))
+              if not (asked.no_banks and bank in suite.tests)]
+    with workspace() as folder, minio(asked.stores, folder, "transactions on S3") as bucket:
+        run_suites(asked, folder, wanted, partial(Deployment, bucket))

@@ -22,7 +22,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from nodes import TIMEOUT_SECONDS, until
 from offsets import committed
 from operated import CLIENT, READER
-from runner import report
+from runner import count, report
 from txn_teller import entries
 from txn_wire import GROUP, coordinator, leader, list_offset
 
@@ -371,4 +371,4 @@ def transfers_are_booked_once_through_kills_and_pauses(rig):
                 with bank.advancing():
                     bank.await_open_transactions()
         bank.check()
-    report(f"{rig.kind}: {', '.join(f'{count} {what}' for what, count in sorted(faults.counts.items()))}")
+    count(f"bank, {rig.kind}", kills=faults.kills(), transfers=bank.sent, **faults.counts)

@@ -129,6 +129,5 @@ if __name__ == "__main__":
     set_up = partial(Mixed.found, previous=asked.previous or build_release(asked.release),
                      level=LEVELS[asked.release])
     suite = Suite([a_rolling_upgrade_loses_and_repeats_nothing], set_up, asked.release)
-    with workspace() as folder, minio(asked.stores, folder, "rolling upgrade") as bucket:
-        if bucket:
-            run_suites(asked, folder, [suite], partial(Mixed, bucket))
+    with workspace() as folder, minio(asked.stores, folder, "a rolling upgrade on S3") as bucket:
+        run_suites(asked, folder, [suite], partial(Mixed, bucket))
