@@ -1,84 +1,151 @@
 #!/usr/bin/env python3
-"""What the tests have counted, as a table.
+"""Checks what the tests have counted, and writes the scoreboard of docs/reliability.md.
 
-    tests/scoreboard.py FILE          prints the table of the lines in FILE (that THALWEG_SCOREBOARD named)
-    tests/scoreboard.py FILE --write  puts it into docs/reliability.md, between its two marks
-    tests/scoreboard.py FILE --check  prints the table; ends with 1 if a method of the lines is not in that
-                                      document, or counts something else there; reports a method of the
-                                      document that has no line as not run
-
-A line is {"method": "...", "counted": {"what": number, ...}}; lines of one method are
-added up. The figures in the document are those of one run: they may differ from another's.
+A test appends {"method": "...", "counted": {"what": number, ...}} to the file that THALWEG_SCOREBOARD names.
+The lines of a method are added up. What follows a comma in its name is a variant, and is ignored.
 """
 
+import argparse
 import json
+import re
 import sys
+from collections import Counter
+from dataclasses import dataclass
 from pathlib import Path
 
-DOCUMENT = Path(__file__).parent.parent / "docs/reliability.md"
+sys.path.insert(0, str(Path(__file__).with_name("runner")))
+from parts import BANKS, BINARY_PARTS, FULL_RESULTS, PARTS, PASSED  # noqa: E402
+
+DOCUMENT = Path(__file__).parents[1] / "docs/reliability.md"
 MARKS = ("<!-- the scoreboard begins -->\n", "<!-- the scoreboard ends -->\n")
-HEAD = "| method | counted |\n|---|---|\n"
+FIGURE = re.compile(r"{(.*?)}")
+#: The tests of these parts count nothing on a host without root, or without the Kafka clients.
+SKIPPABLE = {"crash", *BINARY_PARTS}
 
-def read(path):
-    """The lines of a file, added up: method to what it counted."""
-    methods = {}
-    for number, line in enumerate(Path(path).read_text().splitlines(), 1):
-        try:
-            entry = json.loads(line)
-            counted = methods.setdefault(entry["method"], {})
-            for what, count in entry["counted"].items():
-                counted[what] = counted.get(what, 0) + int(count)
-        except (ValueError, KeyError, TypeError, AttributeError) as error:
-            sys.exit(f"{path}:{number}: no line of a scoreboard: {error!r}")
-    return dict(sorted(methods.items()))
 
-def table(methods):
-    def row(method, counted):
-        figures = ", ".join(f"{count:,} {what.replace('_', ' ')}" for what, count in counted.items())
-        return f"| {method} | {figures} |\n"
-    return HEAD + "".join(row(method, of) for method, of in methods.items())
+@dataclass(frozen=True)
+class Row:
+    #: Each of these parts counts all of the row's figures. The soak has none.
+    parts: list[str]
+    done: str
+    #: `{METHOD: WHAT}` stands for a count.
+    how_often: str
+    checked: str
 
-def parts():
-    """The document before, between and behind its marks."""
-    before, found, rest = DOCUMENT.read_text().partition(MARKS[0])
-    inside, found_too, behind = rest.partition(MARKS[1])
-    if not found or not found_too:
+
+ROWS = [
+    Row(["simulation"], "The engine on a simulated disk that fails",
+        "{simulation: seeds} runs with {simulation: faults} I/O faults and "
+        "{simulation: crash_points} power cuts",
+        "Every acknowledged record keeps its offset and its bytes."),
+    Row(["planted"], "Bugs planted in the engine on purpose", "{planted bugs: bugs} bugs",
+        "The simulation finds each of them."),
+    Row(["recovery"], "Simulated power cuts, and flipped bits in stored files",
+        "{crash points: cuts} cuts and {bit flips: flips} flips",
+        "A cut loses no acknowledged record, and corrupt data is never served."),
+    Row(["crash"], "Power cuts and `kill -9` of the engine on a real kernel",
+        "{FUSE states: states} disk states on FUSE, {block images: images} on ext4 and XFS, and "
+        "{kill -9: kills} kills",
+        "The log opens, and has every acknowledged record."),
+    Row(["replication"], "Simulated Raft clusters with network partitions, kills and power cuts",
+        "{Raft: seeds} runs with {Raft: requests} requests", "Reads and writes are linearizable."),
+    Row(["replication"], "Simulated replication with lost messages, power cuts and wiped disks",
+        "{replication: seeds} runs with {replication: batches} acknowledged batches",
+        "Committed records survive, and the replicas converge."),
+    Row(["seeds"], "Whole brokers with simulated clients, disks, network and object store",
+        "{whole brokers: seeds} runs ({whole brokers: cluster_seeds} of clusters) with "
+        "{whole brokers: faults} faults",
+        "Clients lose no acknowledged record, and transactions are atomic."),
+    Row(["modes"], "`kill -9` of a single broker under real Kafka clients",
+        "{single broker: kills} kills during {single broker: records acknowledged} records",
+        "Each record is stored once and in order, and a consumer group skips none."),
+    Row(["failover"], "Real three-node clusters with kills, pauses, network partitions and wiped disks",
+        "{cluster: faults} faults during {cluster: records} records",
+        "A consumer group reads every acknowledged record, and all replicas are equal."),
+    Row(["modes"], "Hybrid and diskless topics on an S3 server that fails",
+        "{storage modes: faults} failed or delayed requests and {storage modes: kills} kills during "
+        "{storage modes: records} records",
+        "Each record is stored once, at the offset that was acknowledged."),
+    Row(list(BANKS), "Bank transfers in transactions, on clusters, single brokers and stateless brokers",
+        "{bank: kills} kills of brokers and clients during {bank: transfers} transfers",
+        "Each transfer is booked exactly once, and aborted transactions stay hidden."),
+    Row([], "A soak of the installed package on three nodes",
+        "{soak: minutes} minutes with {soak: kills} kills and {soak: records_acknowledged} records; "
+        "backups: {soak: backups}",
+        "No acknowledged record is lost, and the use of resources levels off."),
+]
+
+
+def read(*files: Path) -> Counter[str]:
+    counts: Counter[str] = Counter()
+    for file in files:
+        for number, line in enumerate(file.read_text().splitlines(), 1):
+            try:
+                entry = json.loads(line)
+                for what, count in entry["counted"].items():
+                    counts[f"{entry['method'].partition(',')[0]}: {what}"] += int(count)
+            except (ValueError, KeyError, TypeError, AttributeError) as error:
+                sys.exit(f"{file}:{number}: not a line of counts: {error!r}")
+    return counts
+
+
+def uncounted(row: Row, counts: Counter[str]) -> list[str]:
+    return [figure for figure in FIGURE.findall(row.how_often) if counts[figure] <= 0]
+
+
+def check(file: Path, parts: list[str]) -> None:
+    counts, wrong = read(file), []
+    methods = {figure.partition(":")[0] for figure in counts}
+    for row in (row for row in ROWS if set(row.parts) & set(parts)):
+        figures = uncounted(row, counts)
+        if figures and SKIPPABLE >= set(row.parts) and not methods & {it.partition(":")[0] for it in figures}:
+            print(f"!! NOT RUN: {row.done} (no test has counted it for the scoreboard)")
+        else:
+            wrong += figures
+    if wrong:
+        sys.exit(f"these counts are missing or zero: {', '.join(wrong)}")
+
+
+def table(results: Path, soak: Path) -> str:
+    if failed := [part for part in PARTS if not (results / part / PASSED).exists()]:
+        sys.exit(f"these parts have failed, or have no results in {results}: {', '.join(failed)}")
+    text = "| What was done | How often | What was checked |\n|---|---|---|\n"
+    for row in ROWS:
+        files = [results / part / "scoreboard" for part in row.parts] or [soak]
+        for file in files:
+            if figures := uncounted(row, read(file)):
+                sys.exit(f"these counts are missing or zero in {file}: {', '.join(figures)}")
+        how_often = row.how_often
+        for figure, count in read(*files).items():
+            how_often = how_often.replace(f"{{{figure}}}", f"{count:,}")
+        text += f"| {row.done} | {how_often} | {row.checked} |\n"
+    return text
+
+
+def write(rows: str) -> None:
+    before, begin, rest = DOCUMENT.read_text().partition(MARKS[0])
+    _, end, after = rest.partition(MARKS[1])
+    if not end:
         sys.exit(f"{DOCUMENT}: the marks of the scoreboard are missing")
-    return before + MARKS[0], inside, MARKS[1] + behind
+    DOCUMENT.write_text(before + begin + rows + end + after)
 
-def names(rows):
-    """Of each row of a table: the method, and what it counts."""
-    cells = [[cell.strip() for cell in row.split("|")[1:-1]] for row in rows.splitlines()[2:]]
-    what = lambda figures: tuple(figure.split(" ", 1)[1] for figure in figures.split(", ") if " " in figure)
-    return {cell[0]: what(cell[1]) for cell in cells if len(cell) >= 2}
 
-def check(methods):
-    written, wrong = names(parts()[1]), []
-    for method, counts in names(table(methods)).items():
-        if method not in written:
-            wrong.append(f"{method}: not in {DOCUMENT.name}: write it there with --write")
-        elif written[method] != counts:
-            wrong.append(f"{method}: counts {counts}, in {DOCUMENT.name} {written[method]}")
-    for method in sorted(written.keys() - methods.keys()):
-        print(f"!! NOT RUN: {method} (it is in {DOCUMENT.name}, and no test counted it)")
-    print(*wrong, f"scoreboard: {len(methods)} methods, {len(wrong)} wrong", sep="\n")
-    return bool(wrong)
-
-def main():
-    options = [argument for argument in sys.argv[1:] if argument.startswith("--")]
-    files = [argument for argument in sys.argv[1:] if not argument.startswith("--")]
-    if len(files) != 1 or options not in ([], ["--write"], ["--check"]):
-        sys.exit(__doc__)
-    methods = read(files[0])
-    if options == ["--check"]:
-        print(table(methods))
-        return check(methods)
-    if options == ["--write"]:
-        before, _, behind = parts()
-        DOCUMENT.write_text(before + table(methods) + behind)
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    action = parser.add_mutually_exclusive_group(required=True)
+    action.add_argument("--check", type=Path, metavar="FILE", help="fail if a run's count is missing or zero")
+    action.add_argument("--write", type=Path, metavar="FILE",
+                        help=f"write the table from the soak's counts in FILE and those in {FULL_RESULTS}")
+    parser.add_argument("--part", choices=PARTS, metavar="PART", help="check only the counts of this part")
+    asked = parser.parse_args()
+    if asked.check:
+        check(asked.check, [asked.part] if asked.part else PARTS)
     else:
-        print(table(methods), end="")
-    return False
+        write(table(FULL_RESULTS, asked.write))
+
 
 if __name__ == "__main__":
-    sys.exit(main())
+    try:
+        main()
+    except OSError as error:
+        sys.exit(f"error: {error}")

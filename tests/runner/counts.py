@@ -10,7 +10,9 @@ THALWEG_YEAR_SEEDS       1       2       +8      simulated logs that age
 THALWEG_YEAR_DAYS        10      20      365     days of each
 THALWEG_RAFT_SEEDS       5       30      +1000   simulated Raft clusters
 THALWEG_ISR_SEEDS        5       30      +1000   simulated clusters that replicate partitions
-THALWEG_BROKER_SECONDS   10      30      1200    seconds of seeds for whole simulated brokers
+THALWEG_WAL_SEEDS        12      12      100     simulated object WALs
+THALWEG_BROKER_SEEDS     2       6       100     simulated deployments of whole brokers
+THALWEG_BROKER_JOBS      1       1       2       of those at once
 THALWEG_LARGE_MIB        3       3       64      MiB of the large records in simulated brokers
 THALWEG_SIM_SAME         5       10      +200    worlds that are run twice and compared
 THALWEG_MODEL_SEEDS      0..50   0..100  +2000   runs against the model

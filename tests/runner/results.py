@@ -19,12 +19,12 @@ from xml.etree import ElementTree
 
 ALLOWED = Path(__file__).parent.with_name("allowed-skips")
 NOTICE = re.compile(r"!! NOT RUN: (.*)")
-RUN = re.compile(r"^test (.*?) \.\.\. (ok|FAILED|failed|ignored.*|left out)", re.M)
+RUN = re.compile(r"^test (.*?) \.\.\. (ok|FAILED|failed|ignored.*|skipped.*|left out)", re.M)
 VARIANT = re.compile(r" \[[^\[]*\]$")
 #: A script's report of a failed test, up to the next test's line.
 FAILURE = re.compile(r"^test .* \.\.\. (?:FAILED|failed).*(?:\n(?!test ).*)*", re.M)
 #: Steps that are no test, and count only if they fail.
-PREPARATIONS = ("build", "install")
+PREPARATIONS = ("build", "install", "check the counts")
 SLOWEST_SHOWN, CAUSES_SHOWN, CAUSE_LINES = 8, 6, 20
 
 
@@ -82,7 +82,7 @@ class Results:
         suite, runs, notices = VARIANT.sub("", step), RUN.findall(log), NOTICE.findall(log)
         for run, said in runs:
             case = suite, VARIANT.sub("", run)
-            if said.startswith("ignored"):
+            if said.startswith(("ignored", "skipped")):
                 self.skip(case, run, [f"{suite}: {run} ... {said}"])
             else:
                 verdicts = {"ok": Verdict.PASSED, "left out": Verdict.LEFT_OUT}
@@ -114,19 +114,21 @@ def print_counted(label: str, lines: list[str]) -> None:
         print(f"{label}: {line}" + (f" ({count} runs)" if count > 1 else ""))
 
 
-def summarize(folder: Path) -> int:
-    """Prints the summary, and returns the exit code."""
+def summarize(folder: Path, is_part: bool = False) -> int:
+    """Prints the summary of all runs below the folder, and returns the exit code."""
     allowed = [line for line in ALLOWED.read_text().splitlines() if line and line[0] != "#"]
     results, times = Results(allowed if os.environ.get("THALWEG_NO_SKIPS") == "1" else ["*"]), []
-    for line in (folder / "steps").read_text().splitlines():
-        number, code, seconds, step = line.split(" ", 3)
-        results.add_step(step, folder / number, int(code))
-        times.append((int(seconds), step))
+    for steps in sorted(folder.rglob("steps")):
+        for line in steps.read_text().splitlines():
+            number, code, seconds, step = line.split(" ", 3)
+            results.add_step(step, steps.with_name(number), int(code))
+            times.append((int(seconds), step))
     for took, step in sorted(times, reverse=True)[:SLOWEST_SHOWN]:
         print(f"{took:5} s  {step}")
     left_out, listing = results.runs(Verdict.LEFT_OUT), folder / "left-out"
     listing.write_text("".join(f"{suite}: {run}\n" for suite, run in left_out))
-    print_counted("LEFT OUT", [suite for suite, _ in left_out])
+    if not is_part:  # the other parts run what it leaves out
+        print_counted("LEFT OUT", [suite for suite, _ in left_out])
     print_counted("SKIPPED", results.notices)
     for cause in results.causes[:CAUSES_SHOWN]:
         print("\n  | ".join(line[:300] for line in cause.splitlines()[:CAUSE_LINES]))
@@ -135,5 +137,7 @@ def summarize(folder: Path) -> int:
     print(f"The cases below passed in {len(results.runs(Verdict.PASSED))} runs. "
           f"Left out: {len(left_out)} runs, among them all runs of {cases[Verdict.LEFT_OUT]} cases; "
           f"see {os.path.relpath(listing)}")
+    if not cases[Verdict.PASSED] and not results.failures:
+        print("FAILED: no test has run")
     print(f"{cases[Verdict.PASSED]} passed, {cases[Verdict.FAILED]} failed, {cases[Verdict.SKIPPED]} skipped")
-    return 1 if results.failures else 0
+    return 0 if cases[Verdict.PASSED] and not results.failures else 1

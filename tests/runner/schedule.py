@@ -28,6 +28,8 @@ class Step:
     report: Path | None = None
     #: Whether it fills two cores by itself. Two such steps at once only make each other poll for longer.
     is_heavy: bool = False
+    #: The part of the full tier that runs it.
+    part: str = "workspace"
 
 
 class Schedule:

@@ -47,6 +47,9 @@ class Summary(unittest.TestCase):
         self.assertEqual(summary(cases=cases, no_skips=True), ("0 passed, 3 failed, 1 skipped", 1))
         self.assertEqual(summary("!! NOT RUN: x (y)", no_skips=True), ("0 passed, 1 failed, 0 skipped", 1))
 
+    def test_a_run_that_skips_everything_fails(self):
+        self.assertEqual(summary("test a ... skipped 'why'"), ("0 passed, 0 failed, 1 skipped", 1))
+
     def test_failures_and_timeouts_count_once(self):
         cases = ["", "<failure/>", "<error/>"]
         self.assertEqual(summary(cases=cases, code=100), ("1 passed, 2 failed, 0 skipped", 1))
