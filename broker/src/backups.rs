@@ -16,9 +16,9 @@ use thalweg_cluster::image::{FEATURE_LEVEL_3, NodeId};
 use thalweg_cluster::node::Node;
 
 use self::cluster::Coordinated;
+pub(crate) use self::part::Host;
 use self::part::Part;
 pub use self::part::SimulatedBackups;
-pub(crate) use self::part::{Host, is_step};
 use crate::mutex::lock;
 use crate::refusal::Refusal;
 
@@ -110,7 +110,7 @@ impl Backups {
         Ok(())
     }
 
-    /// Takes [a step](is_step) of a cluster's backup.
+    /// Takes a step of a cluster's backup.
     pub(crate) async fn respond(&self, host: Host<'_>, request: &[u8]) -> Option<Bytes> {
         let request = serde_json::from_slice(request.get(1..)?).ok()?;
         let directory = lock(&self.directory).clone();

@@ -17,9 +17,8 @@ use tokio::time::timeout;
 use crate::admin::rows::{Cursor, Report};
 use crate::admin::survey::{Latest, Survey};
 use crate::services::Broker;
+use crate::topology::PeerRequest;
 
-/// The first byte of a request.
-const TAG: u8 = 1;
 /// Half of what a frame between nodes holds.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// A report waits for its node's shards and for the ends, and the page waits 5 s.
@@ -50,7 +49,9 @@ async fn ask_others<T: DeserializeOwned>(
     limit: Duration,
 ) -> BTreeMap<NodeId, T> {
     let node = broker.topology.node().ok().filter(|node| node.feature_level() >= FEATURE_LEVEL_2);
-    let Some((node, request)) = node.zip(encode(&[TAG], request)) else { return BTreeMap::new() };
+    let Some((node, request)) = node.zip(encode(&PeerRequest::Report.tag(), request)) else {
+        return BTreeMap::new();
+    };
     let others = Vec::from_iter(node.members().into_keys().filter(|id| *id != node.id()));
     let asking = others.iter().map(|id| timeout(limit, broker.topology.request(*id, request.clone())));
     let responses = join_all(Vec::from_iter(asking)).await.into_iter().zip(others);
@@ -102,13 +103,9 @@ impl Reporter {
         Reporter { broker: Arc::downgrade(broker), survey: Arc::default() }
     }
 
-    pub(crate) fn takes(request: &[u8]) -> bool {
-        request.first() == Some(&TAG)
-    }
-
     pub(crate) async fn respond(&self, request: &[u8]) -> Option<Bytes> {
         let broker = self.broker.upgrade()?;
-        match serde_json::from_slice(request.strip_prefix(&[TAG])?).ok()? {
+        match serde_json::from_slice(request.strip_prefix(&PeerRequest::Report.tag())?).ok()? {
             Request::Ends(topics) => encode(&[], &led_ends(&broker, &topics)),
             Request::Report(cursor) => {
                 let survey = Box::pin(self.survey.get(Survey::of(&broker))).await;

@@ -14,10 +14,9 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::backups::{NO_DIRECTORY, check_name};
 use crate::metadata::REPLICATION_TIMEOUT;
+use crate::topology::PeerRequest;
 use crate::transactions::{Transactions, pause_commits};
 
-/// The first byte of a [`Request`].
-const TAG: u8 = b'B';
 /// The key in the metadata log with the name of the last complete backup.
 pub(super) const LATEST: &str = "replication/backup";
 /// The longest that one attempt delays the commits of transactions.
@@ -54,7 +53,12 @@ pub(super) struct Request {
 
 impl Request {
     pub(super) fn encode(&self) -> Bytes {
-        [vec![TAG], serde_json::to_vec(self).expect("a request serializes to JSON")].concat().into()
+        [
+            PeerRequest::BackupStep.tag().to_vec(),
+            serde_json::to_vec(self).expect("a request serializes to JSON"),
+        ]
+        .concat()
+        .into()
     }
 }
 
@@ -133,11 +137,6 @@ pub(crate) struct Host<'a> {
 
 #[derive(Default)]
 pub(super) struct Part(Mutex<Option<Job>>);
-
-/// Whether another node's request is a step of a backup.
-pub(crate) fn is_step(request: &[u8]) -> bool {
-    request.first() == Some(&TAG)
-}
 
 impl Part {
     pub(super) async fn take(

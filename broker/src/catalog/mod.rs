@@ -30,7 +30,7 @@ pub(crate) use producers::DeleteSeeds;
 pub(crate) use reconciler::Reconciler;
 pub(crate) use record::{EPOCHS, KEYS, PRODUCERS, Scope, TopicRecord, stored_defaults};
 pub(crate) use registry::{Followed, Prepared, Retired};
-pub(crate) use set_aside::{DISCARD_REQUEST, SetAside};
+pub(crate) use set_aside::SetAside;
 pub(crate) use storage::{STORAGE, StorageRecord};
 pub(crate) use topic::key_of;
 pub use topic::{Rules, Topic};

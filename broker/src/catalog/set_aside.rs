@@ -20,8 +20,6 @@ use crate::catalog::{Followed, Reconciler};
 use crate::mutex::lock;
 use crate::settings::of_replica;
 
-/// The whole request by which one node has another end its hold.
-pub(crate) const DISCARD_REQUEST: &[u8] = &[9];
 const FILE: &str = "set-aside.json";
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 

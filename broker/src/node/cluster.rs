@@ -9,8 +9,8 @@ use thalweg_cluster::node::{Admission, NodeError, RunningNode, Startup};
 
 use crate::admin::Reporter;
 use crate::backups;
+use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
-use crate::catalog::{DISCARD_REQUEST, TopicPolicy};
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::metadata::{Found, Journal};
 use crate::node::admission::{AdmissionTask, Applicant, StoreCheck, open_store};
@@ -18,7 +18,7 @@ use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::restoring::check_rebuilt_quorum;
-use crate::node::roles::{Led, commit_forwarded, is_commit};
+use crate::node::roles::{Led, commit_forwarded};
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine, trimming};
 use crate::partition::ProducerStates;
 use crate::recovery::RestoreError;
@@ -26,7 +26,7 @@ use crate::security::SecurityError;
 use crate::services::Broker;
 use crate::settings::Settings;
 use crate::tiering::{MetadataUploads, check_start};
-use crate::topology::{GROUP_PARTITIONS, NamedListener, security_protocol};
+use crate::topology::{GROUP_PARTITIONS, NamedListener, PeerRequest, security_protocol};
 use crate::transactions::respond_to_peer;
 
 /// Why a node did not start, or a command on its directory failed.
@@ -159,30 +159,29 @@ async fn open(
     led.broker.get_or_init(|| Arc::downgrade(&broker));
     let transactions = Arc::downgrade(&broker.transactions);
     let producers = Arc::downgrade(&broker.topics.producers);
-    let (reporter, committer) = (Reporter::new(&broker), Arc::downgrade(&broker));
-    let witness = store.as_ref().map(Arc::downgrade).unwrap_or_default();
+    let (reporter, weak_broker) = (Reporter::new(&broker), Arc::downgrade(&broker));
+    let store_check = store.as_ref().map(Arc::downgrade).unwrap_or_default();
     let host = BrokerHost::new(broker, node.clone(), led);
     let replicas = Arc::downgrade(&host.replicas);
     node.serve(move |request| {
         let replicas = replicas.upgrade();
-        let witness = witness.upgrade();
+        let store_check = store_check.upgrade();
         let (transactions, producers) = (transactions.upgrade(), producers.upgrade());
-        let (reporter, committer) = (reporter.clone(), committer.clone());
+        let (reporter, weak_broker) = (reporter.clone(), weak_broker.clone());
         Box::pin(async move {
-            match ProducerStates::takes(&request) {
-                true => producers?.respond(request).await,
-                false if Reporter::takes(&request) => reporter.respond(&request).await,
-                false if StoreCheck::takes(&request) => witness?.respond(&request).await,
-                false if is_commit(&request) => commit_forwarded(&committer, request).await,
-                false if backups::is_step(&request) => back_up(&*committer.upgrade()?, &request).await,
-                false if request.first() == Some(&trimming::TAG) => {
-                    trimming::respond(&*replicas?, &request).await
-                }
-                false if request == DISCARD_REQUEST => {
-                    committer.upgrade()?.topics.set_aside.discard();
+            match PeerRequest::of(&request) {
+                Some(PeerRequest::ProducerSnapshot) => producers?.respond(request).await,
+                Some(PeerRequest::Report) => reporter.respond(&request).await,
+                Some(PeerRequest::ManifestCommit) => commit_forwarded(&weak_broker, request).await,
+                Some(PeerRequest::StoreCheck) => store_check?.respond(&request).await,
+                Some(PeerRequest::LogStarts) => trimming::respond(&*replicas?, &request).await,
+                Some(PeerRequest::DiscardSetAside) if request.len() > 1 => None,
+                Some(PeerRequest::DiscardSetAside) => {
+                    weak_broker.upgrade()?.topics.set_aside.discard();
                     Some(request)
                 }
-                false => respond_to_peer(&transactions?, &request).await,
+                Some(PeerRequest::BackupStep) => back_up(&*weak_broker.upgrade()?, &request).await,
+                None => respond_to_peer(&transactions?, &request).await,
             }
         })
     });

@@ -15,16 +15,10 @@ use tokio::sync::watch;
 use crate::services::Broker;
 use crate::settings::of_replica;
 use crate::tiering::Verdict;
+use crate::topology::PeerRequest;
 
-/// The first byte of a request with a forwarded commit.
-const TAG: u8 = 2;
 /// Half of what a frame between nodes holds.
 const REQUEST_BYTES_MAX: usize = 8 << 20;
-
-/// Whether another node asks this one to commit to a remote manifest.
-pub(super) fn is_commit(request: &[u8]) -> bool {
-    request.first() == Some(&TAG)
-}
 
 /// Commits to the manifest that the request is for: that of the disks, or that of diskless topics.
 pub(super) async fn commit_forwarded(broker: &Weak<Broker>, request: Bytes) -> Option<Bytes> {
@@ -114,7 +108,7 @@ impl Roles for Led {
             let node = self.broker.get()?.upgrade()?.topology.node().ok()?.clone();
             let can_forward = node.feature_level() >= FEATURE_LEVEL_3 && request.len() <= REQUEST_BYTES_MAX;
             let controller = node.controller().filter(|id| can_forward && *id != node.id())?;
-            node.request(controller, [&[TAG], &request[..]].concat().into()).await
+            node.request(controller, [&PeerRequest::ManifestCommit.tag(), &request[..]].concat().into()).await
         })
     }
 

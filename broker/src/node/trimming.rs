@@ -17,9 +17,8 @@ use thalweg_cluster::node::Node;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::catalog::Reconciler;
+use crate::topology::PeerRequest;
 
-/// The first byte of a request. A list of [`Start`]s in JSON follows, and the response lists those reached.
-pub(super) const TAG: u8 = 8;
 const SEND_EVERY: Duration = Duration::from_millis(500);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTS_PER_REQUEST: usize = 10_000;
@@ -99,12 +98,15 @@ pub(super) async fn respond(replicas: &Reconciler, request: &[u8]) -> Option<Byt
     Some(encode(&Vec::from_iter(join_all(trims).await.into_iter().flatten())))
 }
 
+/// A request is its tag and a list of [`Start`]s in JSON. The response lists those reached likewise.
 fn encode(starts: &[Start]) -> Bytes {
-    [vec![TAG], serde_json::to_vec(starts).expect("numbers serialize to JSON")].concat().into()
+    [PeerRequest::LogStarts.tag().to_vec(), serde_json::to_vec(starts).expect("numbers serialize to JSON")]
+        .concat()
+        .into()
 }
 
 fn decode(message: &[u8]) -> Option<Vec<Start>> {
-    serde_json::from_slice(message.strip_prefix(&[TAG])?).ok()
+    serde_json::from_slice(message.strip_prefix(&PeerRequest::LogStarts.tag())?).ok()
 }
 
 #[test]

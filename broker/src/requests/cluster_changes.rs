@@ -8,12 +8,12 @@ use thalweg_cluster::controller::{Controller, Request, plan_internal_moves, plan
 use thalweg_cluster::image::{FEATURE_LEVEL_3, Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Member, NODES_MAX, Node, Proposal, Record};
 
-use crate::catalog::{Catalog, DISCARD_REQUEST, TopicError};
+use crate::catalog::{Catalog, TopicError};
 use crate::config::host_and_port;
 use crate::metadata::REPLICATION_TIMEOUT;
 use crate::refusal::Refusal;
 use crate::settings::THROTTLE_MIN;
-use crate::topology::{ClusterOperation, Topology};
+use crate::topology::{ClusterOperation, PeerRequest, Topology};
 
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
 const ADDRESS_BYTES_MAX: usize = 300;
@@ -90,7 +90,8 @@ pub(super) async fn operate(
 async fn discard_set_aside(node: &Node) -> Result<(), Refusal> {
     let ask = |id: NodeId| async move {
         let understands = id == node.id() || node.feature_level() >= FEATURE_LEVEL_3;
-        let asking = tokio::time::timeout(DISCARD_TIMEOUT, node.request(id, DISCARD_REQUEST.into()));
+        let request = PeerRequest::DiscardSetAside.tag().to_vec();
+        let asking = tokio::time::timeout(DISCARD_TIMEOUT, node.request(id, request.into()));
         (!understands || !matches!(asking.await, Ok(Some(_)))).then_some(id)
     };
     let missed = Vec::from_iter(join_all(node.members().into_keys().map(ask)).await.into_iter().flatten());

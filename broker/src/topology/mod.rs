@@ -4,6 +4,7 @@
 mod cluster;
 mod listeners;
 mod operation;
+mod peer_request;
 mod single;
 
 use bytes::Bytes;
@@ -16,6 +17,7 @@ pub(crate) use self::cluster::Assign;
 pub(crate) use self::listeners::{NamedListener, check_listener_names, security_protocol};
 pub(crate) use self::operation::shown;
 pub use self::operation::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
+pub(crate) use self::peer_request::PeerRequest;
 pub(crate) use self::single::Single;
 use crate::metadata::Refusals;
 use crate::refusal::Refusal;

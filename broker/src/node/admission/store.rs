@@ -42,9 +42,8 @@ use crate::tiering::{
     BEGUN, GatedStore, History, HistoryError, LastStore, Places, Verdict, clear_copy, copied_store,
     open_raw_store,
 };
+use crate::topology::PeerRequest;
 
-/// The first byte of a [`Request`].
-const TAG: u8 = 3;
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 const WITNESS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_EVERY: Duration = Duration::from_millis(500);
@@ -379,19 +378,14 @@ impl StoreCheck {
     }
 
     async fn ask(&self, node: NodeId, request: Request, limit: Duration) -> Option<Standing> {
-        let request = [vec![TAG], serde_json::to_vec(&request).ok()?].concat();
+        let request = [PeerRequest::StoreCheck.tag().to_vec(), serde_json::to_vec(&request).ok()?].concat();
         let response = timeout(limit, self.admission.node().request(node, request.into())).await.ok()??;
         serde_json::from_slice(&response).ok()
     }
 
-    /// Whether another node's request is for [`respond`](Self::respond).
-    pub(in crate::node) fn takes(request: &[u8]) -> bool {
-        request.first() == Some(&TAG)
-    }
-
     pub(in crate::node) async fn respond(&self, request: &[u8]) -> Option<Bytes> {
         let standing = self.standing()?;
-        match serde_json::from_slice(request.strip_prefix(&[TAG])?).ok()? {
+        match serde_json::from_slice(request.strip_prefix(&PeerRequest::StoreCheck.tag())?).ok()? {
             Request::Standing => {}
             _ if standing != Standing::Verified => return None,
             Request::CreateProof(id) => {

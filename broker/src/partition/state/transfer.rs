@@ -16,9 +16,8 @@ use tokio::time::timeout;
 use crate::partition::state::ProducerStates;
 use crate::partition::state::replica::{ReplicaState, Role, decode};
 use crate::producers::{Producers, ProducersSnapshot, split_snapshot};
+use crate::topology::PeerRequest;
 
-/// The first byte of a request. The other requests between brokers are JSON.
-const TAG: u8 = 0;
 const PART_BYTES: usize = 1 << 20;
 const PART_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -59,14 +58,9 @@ impl ProducerStates {
         }
     }
 
-    /// Whether another node's request is for [`respond`](Self::respond).
-    pub(crate) fn takes(request: &[u8]) -> bool {
-        request.first() == Some(&TAG)
-    }
-
     /// A part of the snapshot of a partition that this node leads.
     pub(crate) async fn respond(&self, request: Bytes) -> Option<Bytes> {
-        let mut request = request.strip_prefix(&[TAG])?;
+        let mut request = request.strip_prefix(&PeerRequest::ProducerSnapshot.tag())?;
         let position = usize::try_from(request.try_get_u64_le().ok()?).ok()?;
         let start = request.try_get_u64_le().ok()?;
         let state = self.find(str::from_utf8(request).ok()?)?;
@@ -148,9 +142,13 @@ async fn download<F: Future<Output = Option<Bytes>>>(
 ) -> Option<StateSnapshot> {
     let mut bytes = Vec::new();
     loop {
-        let request =
-            [&[TAG][..], &(bytes.len() as u64).to_le_bytes(), &start.0.to_le_bytes(), name.as_bytes()]
-                .concat();
+        let request = [
+            &PeerRequest::ProducerSnapshot.tag()[..],
+            &(bytes.len() as u64).to_le_bytes(),
+            &start.0.to_le_bytes(),
+            name.as_bytes(),
+        ]
+        .concat();
         let mut part = timeout(PART_TIMEOUT, send(request.into())).await.ok()??;
         let (end, len) = (part.try_get_u64_le().ok()?, part.try_get_u64_le().ok()?);
         let crc = part.try_get_u32_le().ok()?;
