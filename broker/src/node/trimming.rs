@@ -20,6 +20,9 @@ use crate::catalog::Reconciler;
 use crate::topology::PeerRequest;
 
 const SEND_EVERY: Duration = Duration::from_millis(500);
+/// A round looks up the leader and the followers of every trimmed replica, even an idle one. Rounds are at
+/// least this far apart for each such replica, which bounds their share of a core.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(100);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const STARTS_PER_REQUEST: usize = 10_000;
 
@@ -41,7 +44,12 @@ pub(super) async fn announce(node: &Node, replicas: &Reconciler) {
         tokio::select! {
             Some((follower, starts)) = requests.next() => drop(reached.insert(follower, Some(starts))),
             _ = ticks.tick() => {
-                let all = starts_by_follower(node, replicas);
+                let trimmed = trimmed_replicas(replicas);
+                let pause = PAUSE_PER_REPLICA * trimmed.len() as u32;
+                if pause > SEND_EVERY {
+                    ticks.reset_after(pause);
+                }
+                let all = starts_by_follower(node, replicas, trimmed);
                 reached.retain(|follower, known| known.is_none() || all.contains_key(follower));
                 for (follower, starts) in all {
                     if let Some(known) = reached.entry(follower).or_insert(Some(Vec::new())).take() {
@@ -53,11 +61,19 @@ pub(super) async fn announce(node: &Node, replicas: &Reconciler) {
     }
 }
 
-fn starts_by_follower(node: &Node, replicas: &Reconciler) -> HashMap<Follower, Vec<Start>> {
-    let mut all = HashMap::<Follower, Vec<Start>>::new();
-    let trimmed = replicas.select(|key, open| {
+/// The log starts of the local replicas that have dropped records and are not tiered.
+fn trimmed_replicas(replicas: &Reconciler) -> Vec<(PartitionKey, Offset)> {
+    replicas.select(|key, open| {
         Some((key, open.marks.log_start())).filter(|(_, start)| *start > Offset(0) && !open.config.tiered)
-    });
+    })
+}
+
+fn starts_by_follower(
+    node: &Node,
+    replicas: &Reconciler,
+    trimmed: Vec<(PartitionKey, Offset)>,
+) -> HashMap<Follower, Vec<Start>> {
+    let mut all = HashMap::<Follower, Vec<Start>>::new();
     // Being elected is not enough: the replica may still turn out to be unfit.
     let led = Vec::from_iter(
         trimmed.into_iter().filter_map(|(key, start)| Some((key, replicas.led_epoch(key)?, start))),
