@@ -14,7 +14,7 @@ use crate::metrics::{Metrics, Timed};
 use crate::producers::Origin;
 use crate::protocol::{self, Refused, Request};
 use crate::quotas::Rate;
-use crate::requests::produce::{Producing, Response};
+use crate::requests::produce::Producing;
 use crate::requests::{Call, Caller, fetch, new_leaders, produce, responses};
 use crate::security::requests::{sasl_authenticate, sasl_handshake};
 use crate::security::{Login, Peer, Step};
@@ -22,7 +22,7 @@ use crate::services::Broker;
 use crate::session::{Identity, Principal, Session};
 use crate::spreading::Spreading;
 use crate::transport::frame::Frame;
-use crate::transport::queue::{Answer, Answering, Begun, Kind, Submitting, ready};
+use crate::transport::queue::{InFlight, Kind, Response, Started, Submitting, ready};
 
 /// The client of one connection.
 pub(crate) struct Client {
@@ -30,7 +30,7 @@ pub(crate) struct Client {
     login: Arc<Login>,
     certificate: Option<Identity>,
     /// Whether it has sent a valid request.
-    known: bool,
+    has_sent_request: bool,
 }
 
 /// A request that has arrived.
@@ -48,7 +48,7 @@ enum Message {
     /// A message of SASL without Kafka's header, as after SaslHandshake 0.
     Token(Arc<Login>, Bytes),
     /// The error response to an unsupported request.
-    Refused(Answer),
+    Refused(Response),
 }
 
 impl Client {
@@ -62,7 +62,7 @@ impl Client {
         let session = Session { principal, peer: peer.address, client_id: "".into(), advertised };
         let caller = Caller::new(broker.clone(), session, None, Arc::new(Origin::newest()), None);
         let login = Arc::new(Login::new(broker.security.clone(), peer, authentication));
-        Client { caller, login, certificate: None, known: false }
+        Client { caller, login, certificate: None, has_sent_request: false }
     }
 
     pub(crate) fn with_certificate(self, certificate: Option<Identity>) -> Client {
@@ -70,8 +70,8 @@ impl Client {
     }
 
     /// Whether it has sent a valid request, and has authenticated if the listener requires that.
-    pub(crate) fn is_known(&self, now: Instant) -> bool {
-        self.known && self.login.is_somebody(now)
+    pub(crate) fn is_established(&self, now: Instant) -> bool {
+        self.has_sent_request && self.login.has_principal(now)
     }
 
     /// Since when it may be [stalled](Self::check_stalled).
@@ -86,7 +86,7 @@ impl Client {
 
     /// The largest request it may send at present.
     pub(crate) fn frame_bytes_max(&self, limits: &LimitsConfig, now: Instant) -> u32 {
-        match self.login.is_somebody(now) {
+        match self.login.has_principal(now) {
             true => limits.request_bytes_max(),
             false => self.login.frame_bytes_max(limits.unauthenticated_frame_bytes_max),
         }
@@ -99,15 +99,15 @@ impl Client {
             Message::Token(self.login.clone(), frame.clone())
         } else {
             match protocol::decode(frame.clone()) {
-                Ok(request) => self.take(request, now)?,
+                Ok(request) => self.accept(request, now)?,
                 Err(refused) => Message::Refused(self.refuse(&refused)?),
             }
         };
         Ok(Prepared { message, frame, permit })
     }
 
-    fn take(&mut self, request: Request, now: Instant) -> Result<Message, String> {
-        self.known = true;
+    fn accept(&mut self, request: Request, now: Instant) -> Result<Message, String> {
+        self.has_sent_request = true;
         if matches!(request.key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate) {
             return Ok(Message::Login(self.login.clone(), request));
         }
@@ -144,10 +144,10 @@ impl Client {
         Ok(Message::Request(call, request))
     }
 
-    fn refuse(&self, refused: &Refused) -> Result<Answer, String> {
-        let answer = refused.answer().ok_or_else(|| refused.to_string())?;
+    fn refuse(&self, refused: &Refused) -> Result<Response, String> {
+        let response = refused.answer().ok_or_else(|| refused.to_string())?;
         tracing::debug!(peer = %self.caller.session.peer, %refused, "rejected a request");
-        Ok(Answer { pieces: vec![answer], ..Answer::default() })
+        Ok(Response { pieces: vec![response], ..Response::default() })
     }
 }
 
@@ -171,20 +171,20 @@ impl Prepared {
     }
 
     /// Begins to answer it.
-    pub(crate) fn begin(self, metrics: &Arc<Metrics>) -> Begun {
+    pub(crate) fn start(self, metrics: &Arc<Metrics>) -> Started {
         let (kind, bytes, mut permit) = (self.kind(), self.bytes(), self.permit);
-        let answer: BoxFuture<'static, Answer> = match self.message {
+        let response: BoxFuture<'static, Response> = match self.message {
             Message::Request(call, Request { key, correlation_id, body, .. }) => {
                 let (timed, frame) = (Timed::begin(metrics, key), self.frame);
                 let waits = matches!(body, RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_));
-                let answer: BoxFuture<'static, Answer> = match body {
+                let response: BoxFuture<'static, Response> = match body {
                     RequestKind::Produce(request) => {
                         let producing = thalweg::burst(|| produce::begin(&call, &request));
-                        let (wants_answer, paused_until) = (request.acks != 0, call.meter.produced(bytes));
+                        let (wants_response, paused_until) = (request.acks != 0, call.meter.produced(bytes));
                         return Produce {
                             call,
                             correlation_id,
-                            wants_answer,
+                            wants_response,
                             paused_until,
                             timed,
                             bytes,
@@ -196,30 +196,30 @@ impl Prepared {
                         Box::pin(fetch_within_quota(call, correlation_id, request, bytes, timed))
                     }
                     other => Box::pin(async move {
-                        responses::answer(&call, key, correlation_id, other, frame, timed).await
+                        responses::respond(&call, key, correlation_id, other, frame, timed).await
                     }),
                 };
-                if waits { release_when_waiting(answer, permit.take()) } else { answer }
+                if waits { release_when_waiting(response, permit.take()) } else { response }
             }
             Message::Login(login, request) => {
                 let timed = Timed::begin(metrics, request.key);
                 Box::pin(log_in(login, request, timed))
             }
-            Message::Token(login, token) => Box::pin(take_token(login, token)),
-            Message::Refused(answer) => ready(answer),
+            Message::Token(login, token) => Box::pin(respond_to_token(login, token)),
+            Message::Refused(response) => ready(response),
         };
-        Begun::Answering(Answering { answer, kind, bytes, permit })
+        Started::InFlight(InFlight { response, kind, bytes, permit })
     }
 }
 
 /// Releases a request's memory permit once it waits for other members, which may take long. Groups copy what
 /// they keep of a request.
 fn release_when_waiting(
-    mut answer: BoxFuture<'static, Answer>,
+    mut response: BoxFuture<'static, Response>,
     mut permit: Option<OwnedSemaphorePermit>,
-) -> BoxFuture<'static, Answer> {
+) -> BoxFuture<'static, Response> {
     Box::pin(poll_fn(move |context| {
-        let polled = answer.as_mut().poll(context);
+        let polled = response.as_mut().poll(context);
         if polled.is_pending() {
             drop(permit.take());
         }
@@ -231,7 +231,7 @@ fn release_when_waiting(
 struct Produce {
     call: Call,
     correlation_id: i32,
-    wants_answer: bool,
+    wants_response: bool,
     paused_until: Option<Instant>,
     timed: Timed,
     bytes: usize,
@@ -239,38 +239,39 @@ struct Produce {
 }
 
 impl Produce {
-    fn proceed(self, mut producing: Producing) -> Begun {
-        if !producing.has_begun() {
+    fn proceed(self, mut producing: Producing) -> Started {
+        if !producing.is_submitted() {
             let needs_turn = producing.needs_turn();
             let work = Box::pin(async move {
                 producing.submit_more(&self.call).await;
                 self.proceed(producing)
             });
-            return Begun::Submitting(Submitting { work, needs_turn });
+            return Started::Submitting(Submitting { work, needs_turn });
         }
-        let Produce { call, correlation_id, wants_answer, paused_until, timed, bytes, permit } = self;
+        let Produce { call, correlation_id, wants_response, paused_until, timed, bytes, permit } = self;
         // What follows has to wait for a pause.
         let kind =
             if producing.is_throttled() || paused_until.is_some() { Kind::Change } else { Kind::Produce };
         let bytes = bytes.max(producing.batch_bytes());
-        let answer = Box::pin(async move {
-            let Response { mut answer, invalid, errors } = producing.finish(&call).await;
+        let response = Box::pin(async move {
+            let produce::Response { answer: mut response, invalid, errors } = producing.finish(&call).await;
             timed.end_with(errors.into_iter());
-            answer.throttle_ms = answer.throttle_ms.max(call.meter.throttle_ms(Rate::Producer, paused_until));
-            if !wants_answer {
-                return Answer { close: produce::failure(&answer), paused_until, ..Answer::default() };
+            response.throttle_ms =
+                response.throttle_ms.max(call.meter.throttle_ms(Rate::Producer, paused_until));
+            if !wants_response {
+                return Response { close: produce::failure(&response), paused_until, ..Response::default() };
             }
-            let leaders = new_leaders::for_produce(&call, &answer);
+            let leaders = new_leaders::for_produce(&call, &response);
             let frame =
-                protocol::encode_produce_naming(correlation_id, call.version, &answer, &invalid, &leaders);
+                protocol::encode_produce_naming(correlation_id, call.version, &response, &invalid, &leaders);
             // These take more memory than the frame, which may have to wait.
-            drop((answer, invalid, leaders));
+            drop((response, invalid, leaders));
             match frame {
-                Ok(frame) => Answer { paused_until, ..responses::send_frame(&call, frame).await },
-                Err(error) => responses::broken(&error),
+                Ok(frame) => Response { paused_until, ..responses::send_frame(&call, frame).await },
+                Err(error) => responses::encoding_failed(&error),
             }
         });
-        Begun::Answering(Answering { answer, kind, bytes, permit })
+        Started::InFlight(InFlight { response, kind, bytes, permit })
     }
 }
 
@@ -280,60 +281,62 @@ async fn fetch_within_quota(
     mut request: FetchRequest,
     bytes: usize,
     timed: Timed,
-) -> Answer {
+) -> Response {
     let (allowance, mut paused_until) = (call.meter.allowance(), None);
     if let Some(allowance) = &allowance {
         request.max_bytes = request.max_bytes.min(allowance.bytes_max());
         paused_until = allowance.pause_first();
     }
-    let (mut answer, extras, fetch_memory) = match paused_until {
+    let (mut response, extras, fetch_memory) = match paused_until {
         Some(_) => (fetch::throttled(&call, &request, bytes), Default::default(), Vec::new()),
         None => fetch::answer(&call, request, bytes).await,
     };
     if let Some(allowance) = allowance {
-        let batches = answer.topics.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.batches);
+        let batches = response.topics.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.batches);
         paused_until = paused_until.or_else(|| allowance.fetched(batches.map(|it| it.bytes.len()).sum()));
-        answer.throttle_ms = call.meter.throttle_ms(Rate::Consumer, paused_until);
+        response.throttle_ms = call.meter.throttle_ms(Rate::Consumer, paused_until);
     }
-    timed.end_with(answer.errors());
-    let leaders = new_leaders::for_fetch(&call, &answer);
-    match protocol::encode_fetch_with_extras(correlation_id, call.version, &answer, &extras, &leaders) {
-        Ok(pieces) => Answer { pieces, paused_until, fetch_memory, ..Answer::default() },
-        Err(error) => responses::broken(&error),
+    timed.end_with(response.errors());
+    let leaders = new_leaders::for_fetch(&call, &response);
+    match protocol::encode_fetch_with_extras(correlation_id, call.version, &response, &extras, &leaders) {
+        Ok(pieces) => Response { pieces, paused_until, fetch_memory, ..Response::default() },
+        Err(error) => responses::encoding_failed(&error),
     }
 }
 
-async fn log_in(login: Arc<Login>, request: Request, timed: Timed) -> Answer {
+async fn log_in(login: Arc<Login>, request: Request, timed: Timed) -> Response {
     let Request { key, version, correlation_id, body, .. } = request;
     let response = match body {
         RequestKind::SaslHandshake(request) => sasl_handshake(&login, version, &request).into(),
         RequestKind::SaslAuthenticate(request) => sasl_authenticate(&login, version, request).await.into(),
-        _ => return Answer { close: Some(format!("{key:?} is not a SASL request")), ..Answer::default() },
+        _ => {
+            return Response { close: Some(format!("{key:?} is not a SASL request")), ..Response::default() };
+        }
     };
     timed.end(&response);
     if let Some(reason) = login.outage() {
-        return Answer { close: Some(reason.to_owned()), ..Answer::default() };
+        return Response { close: Some(reason.to_owned()), ..Response::default() };
     }
-    let mut answer = match protocol::encode(correlation_id, key, version, &response) {
-        Ok(frame) => Answer { pieces: vec![frame], ..Answer::default() },
-        Err(error) => responses::broken(&error),
+    let mut response = match protocol::encode(correlation_id, key, version, &response) {
+        Ok(frame) => Response { pieces: vec![frame], ..Response::default() },
+        Err(error) => responses::encoding_failed(&error),
     };
     if login.is_refused() {
-        answer.close.get_or_insert_with(|| "SASL authentication failed".to_owned());
+        response.close.get_or_insert_with(|| "SASL authentication failed".to_owned());
     }
-    answer
+    response
 }
 
 /// The response to a bare SASL token has only a length, and no header.
-async fn take_token(login: Arc<Login>, token: Bytes) -> Answer {
+async fn respond_to_token(login: Arc<Login>, token: Bytes) -> Response {
     match login.token(token, Instant::now()).await {
         Step::Continue(bytes) | Step::Authenticated(_, bytes) => {
             let mut frame = BytesMut::with_capacity(4 + bytes.len());
             frame.put_u32(bytes.len() as u32);
             frame.put_slice(&bytes);
-            Answer { pieces: vec![frame.freeze()], ..Answer::default() }
+            Response { pieces: vec![frame.freeze()], ..Response::default() }
         }
         // There is no place for a reason: clients take the end of the connection for a refusal.
-        Step::Refused(reason) => Answer { close: Some(reason.to_owned()), ..Answer::default() },
+        Step::Refused(reason) => Response { close: Some(reason.to_owned()), ..Response::default() },
     }
 }

@@ -305,7 +305,7 @@ impl Producing {
     }
 
     /// Whether every batch is submitted. If not, none of a later request may be: it could overtake one.
-    pub(crate) fn has_begun(&self) -> bool {
+    pub(crate) fn is_submitted(&self) -> bool {
         self.waiting.is_empty() && self.unvalidated.is_empty()
     }
 
@@ -388,7 +388,7 @@ impl Producing {
 
     /// The response, when every batch is durable or has failed, or the request has timed out.
     pub(crate) async fn finish(mut self, call: &Call) -> Response {
-        assert!(self.has_begun(), "every batch was submitted");
+        assert!(self.is_submitted(), "every batch was submitted");
         let mut stored = Load::default();
         for mut one in std::mem::take(&mut self.submitted) {
             let awaits_commit = matches!(one.state, State::Uncompared(..)) && one.confirmation.is_some();

@@ -10,7 +10,7 @@ use crate::metrics::Timed;
 use crate::protocol;
 use crate::requests::{Call, dispatch};
 use crate::transport::outgoing::Held;
-use crate::transport::queue::Answer;
+use crate::transport::queue::Response;
 
 /// How to build a response a second time.
 enum Rebuild {
@@ -67,17 +67,17 @@ pub(super) fn is_read_only(request: &RequestKind) -> bool {
 }
 
 /// Handles a request, whose encoded form is `frame`, and reserves the memory of its response.
-pub(super) async fn answer(
+pub(super) async fn respond(
     call: &Call,
     key: ApiKey,
     correlation_id: i32,
     request: RequestKind,
     frame: Bytes,
     timed: Timed,
-) -> Answer {
+) -> Response {
     if dispatch::needs_another_node(call, &request) {
         let reason = "this node is cut off from its cluster, so the client must ask another";
-        return Answer { close: Some(reason.to_owned()), ..Answer::default() };
+        return Response { close: Some(reason.to_owned()), ..Response::default() };
     }
     let rebuild = Rebuild::of(&request, frame);
     let (answers, groups) = (&call.broker.answers, &call.broker.groups);
@@ -87,12 +87,12 @@ pub(super) async fn answer(
         let Some(rebuild) = &rebuild else { return send(call, key, correlation_id, built, timed).await };
         let frame = match protocol::encode(correlation_id, key, call.version, &built) {
             Ok(frame) => frame,
-            Err(error) => return broken(&error),
+            Err(error) => return encoding_failed(&error),
         };
         let bytes = frame.len();
         if let Some(memory) = answers.fit(memory, bytes) {
             timed.end(&built);
-            return Answer { pieces: vec![frame], memory, ..Answer::default() };
+            return Response { pieces: vec![frame], memory, ..Response::default() };
         }
         drop(frame);
         let joined = join_fields(built);
@@ -110,7 +110,7 @@ pub(super) async fn answer(
             }
         };
     }
-    Answer { close: Some(format!("{key:?} is not supported")), ..Answer::default() }
+    Response { close: Some(format!("{key:?} is not supported")), ..Response::default() }
 }
 
 /// The fields from which a JoinGroup response is rebuilt. They are empty for any other response.
@@ -125,11 +125,17 @@ fn join_fields(response: ResponseKind) -> JoinGroupResponse {
 }
 
 /// Sends a response that cannot be rebuilt.
-async fn send(call: &Call, key: ApiKey, correlation_id: i32, response: ResponseKind, timed: Timed) -> Answer {
+async fn send(
+    call: &Call,
+    key: ApiKey,
+    correlation_id: i32,
+    response: ResponseKind,
+    timed: Timed,
+) -> Response {
     timed.end(&response);
     let frame = match protocol::encode(correlation_id, key, call.version, &response) {
         Ok(frame) => frame,
-        Err(error) => return broken(&error),
+        Err(error) => return encoding_failed(&error),
     };
     // It takes several times as much memory as the frame.
     drop(response);
@@ -138,13 +144,13 @@ async fn send(call: &Call, key: ApiKey, correlation_id: i32, response: ResponseK
 
 /// Waits for the memory of a response that cannot be rebuilt. Its request keeps its memory permit meanwhile,
 /// which bounds the responses that wait.
-pub(super) async fn send_frame(call: &Call, frame: Bytes) -> Answer {
+pub(super) async fn send_frame(call: &Call, frame: Bytes) -> Response {
     let memory = call.broker.answers.wait(frame.len()).await;
-    Answer { pieces: vec![frame], memory, ..Answer::default() }
+    Response { pieces: vec![frame], memory, ..Response::default() }
 }
 
 /// A response that cannot be encoded is a bug in the broker, so the connection is closed.
-pub(super) fn broken(error: &protocol::EncodeError) -> Answer {
+pub(super) fn encoding_failed(error: &protocol::EncodeError) -> Response {
     tracing::error!(%error, "internal error: could not encode a response; closing the connection");
-    Answer { close: Some(error.to_string()), ..Answer::default() }
+    Response { close: Some(error.to_string()), ..Response::default() }
 }

@@ -101,7 +101,7 @@ impl Login {
     }
 
     /// Whether the client has a [principal](Self::principal).
-    pub(crate) fn is_somebody(&self, now: Instant) -> bool {
+    pub(crate) fn has_principal(&self, now: Instant) -> bool {
         self.state().principal(now).is_some()
     }
 

@@ -12,10 +12,10 @@ use crate::requests::{Client, Prepared, STALLED_AFTER};
 use crate::server::listener::Stop;
 use crate::services::Broker;
 use crate::transport::alarm::Alarm;
-use crate::transport::frame::{Arrived, FrameError, FrameReader};
+use crate::transport::frame::{FrameError, FrameReader, ReadEvent};
 use crate::transport::outgoing::Held;
 use crate::transport::pieces::Pieces;
-use crate::transport::queue::{Answer, Queue, Turn, requests_max};
+use crate::transport::queue::{Queue, Response, Turn, requests_max};
 
 /// A client has `limits.client_timeout_ms` to read each so many bytes of a response.
 const SLOW_BYTES: usize = 16 << 20;
@@ -57,15 +57,15 @@ pub(crate) struct Connection<S> {
     waiting: Option<Prepared>,
     alarm: Alarm,
     /// When the last request came, or the last answer was there. What is asked in between is asked for then.
-    last: Instant,
+    active_at: Instant,
     /// When it last was a client that has said who it is; at first, when it came.
-    known: Instant,
+    established_at: Instant,
 }
 
 enum Event {
-    Arrived(Arrived),
-    Answer(Answer),
-    Quiet(End),
+    Read(ReadEvent),
+    Response(Response),
+    Timeout(End),
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
@@ -73,16 +73,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let reader = FrameReader::new(broker.request_memory.clone());
         let now = Instant::now();
         let (queue, alarm) = (Queue::default(), Alarm::new());
-        Connection { stream, broker, client, reader, queue, waiting: None, alarm, last: now, known: now }
+        Connection {
+            stream,
+            broker,
+            client,
+            reader,
+            queue,
+            waiting: None,
+            alarm,
+            active_at: now,
+            established_at: now,
+        }
     }
 
     /// Serves the client until one of both has enough.
     pub(crate) async fn serve(mut self, stop: Stop) -> End {
         // One wait for all requests: to get in line for it and out again costs more than to stay there.
-        let mut asked = stop.clone();
-        let mut stopping = pin!(asked.wait());
+        let mut signal = stop.clone();
+        let mut stopping = pin!(signal.wait());
         let end = loop {
-            match self.step(stop.is_asked(), stopping.as_mut()).await {
+            match self.step(stop.is_requested(), stopping.as_mut()).await {
                 Ok(()) => {}
                 Err(end) => break end,
             }
@@ -98,28 +108,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// `stops` says whether the broker stops, and `stopping` resolves when it does.
     async fn step(
         &mut self,
-        stops: bool,
+        is_stopping: bool,
         mut stopping: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), End> {
-        self.begin_waiting();
-        match self.next_event(stops, stopping.as_mut()).await? {
-            Event::Arrived(Arrived::End) => return Err(End::Closed),
+        self.start_waiting_request();
+        match self.next_event(is_stopping, stopping.as_mut()).await? {
+            Event::Read(ReadEvent::End) => return Err(End::Closed),
             // There is another deadline now.
-            Event::Arrived(Arrived::Part) => {}
-            Event::Arrived(Arrived::Whole(frame)) => {
+            Event::Read(ReadEvent::Partial) => {}
+            Event::Read(ReadEvent::Complete(frame)) => {
                 self.note_activity();
                 self.broker.metrics.traffic.received_bytes.add(4 + frame.bytes.len() as u64);
-                self.waiting = Some(self.client.prepare(frame, self.last).map_err(End::Refused)?);
+                self.waiting = Some(self.client.prepare(frame, self.active_at).map_err(End::Refused)?);
             }
-            Event::Answer(answer) => {
-                let paused_until = answer.paused_until;
-                self.write(answer).await?;
+            Event::Response(response) => {
+                let paused_until = response.paused_until;
+                self.write(response).await?;
                 if let Some(until) = paused_until {
                     self.pause(until, stopping).await?;
                 }
             }
-            Event::Quiet(End::Stalled) if !self.client.check_stalled() => {}
-            Event::Quiet(end) => return Err(end),
+            Event::Timeout(End::Stalled) if !self.client.check_stalled() => {}
+            Event::Timeout(end) => return Err(end),
         }
         Ok(())
     }
@@ -127,9 +137,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// If the session has expired since the last activity, the time to re-authenticate starts now: an idle
     /// client renews its session only when it has a request to send (KIP-368).
     fn note_activity(&mut self) {
-        let before = std::mem::replace(&mut self.last, Instant::now());
-        if self.client.is_known(before) {
-            self.known = self.last;
+        let before = std::mem::replace(&mut self.active_at, Instant::now());
+        if self.client.is_established(before) {
+            self.established_at = self.active_at;
         }
     }
 
@@ -145,43 +155,48 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         // The pause does not count against the client's timeouts.
         self.note_activity();
-        self.reader.go_on();
+        self.reader.restart_timeout();
         Ok(())
     }
 
     /// Begins the request that waits, if it may.
-    fn begin_waiting(&mut self) {
+    fn start_waiting_request(&mut self) {
         let limits = &self.broker.config.limits;
-        let may_begin = self.waiting.as_ref().is_some_and(|next| {
+        let may_start = self.waiting.as_ref().is_some_and(|next| {
             let requests_max = requests_max(limits, self.broker.request_memory.available_permits());
-            self.queue.has_room(next.kind(), next.bytes(), requests_max, limits.connection_bytes_max as usize)
+            self.queue.can_start(
+                next.kind(),
+                next.bytes(),
+                requests_max,
+                limits.connection_bytes_max as usize,
+            )
         });
-        if may_begin && let Some(next) = self.waiting.take() {
-            self.queue.push(next.begin(&self.broker.metrics));
-            self.reader.go_on();
+        if may_start && let Some(next) = self.waiting.take() {
+            self.queue.push(next.start(&self.broker.metrics));
+            self.reader.restart_timeout();
         }
     }
 
     async fn next_event(
         &mut self,
-        stops: bool,
+        is_stopping: bool,
         stopping: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<Event, End> {
-        let len_max = self.client.frame_bytes_max(&self.broker.config.limits, self.last);
-        let (deadline, late) = self.deadline();
+        let len_max = self.client.frame_bytes_max(&self.broker.config.limits, self.active_at);
+        let (deadline, reason) = self.deadline();
         // Once the broker stops, what has begun is finished and nothing more is read.
-        let (reads, turn) = (self.waiting.is_none() && !stops, self.queue.turn());
+        let (reads, turn) = (self.waiting.is_none() && !is_stopping, self.queue.turn());
         let idle = turn == Turn::First;
         // Half a request takes room for all of it, whatever else the client waits for.
-        let is_owed = idle || reads && self.reader.begun().is_some();
+        let awaits_client = idle || reads && self.reader.partial_since().is_some();
         let arriving = self.reader.next(&mut self.stream, len_max, turn);
         tokio::select! {
             // An answer that is there goes first, then what the client has sent.
             biased;
-            answer = self.queue.next(), if !idle => Ok(Event::Answer(answer)),
-            arrived = arriving, if reads => Ok(Event::Arrived(arrived?)),
+            response = self.queue.next(), if !idle => Ok(Event::Response(response)),
+            arrived = arriving, if reads => Ok(Event::Read(arrived?)),
             () = stopping, if idle => Err(End::Stopping),
-            () = self.alarm.ring(deadline), if is_owed => Ok(Event::Quiet(late)),
+            () = self.alarm.ring(deadline), if awaits_client => Ok(Event::Timeout(reason)),
         }
     }
 
@@ -189,16 +204,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn deadline(&self) -> (Instant, End) {
         let limits = &self.broker.config.limits;
         let (slow, idle) = (Duration::from_millis(limits.slow_ms), Duration::from_millis(limits.idle_ms));
-        match self.reader.begun() {
-            Some(begun) => (begun + slow, End::Slow(slow)),
-            None if self.client.is_known(self.last) => {
-                match self.client.watched_since().map(|since| since.max(self.last) + STALLED_AFTER) {
-                    Some(check_at) if check_at < self.last + idle => (check_at, End::Stalled),
-                    _ => (self.last + idle, End::Idle(idle)),
+        match self.reader.partial_since() {
+            Some(since) => (since + slow, End::Slow(slow)),
+            None if self.client.is_established(self.active_at) => {
+                match self.client.watched_since().map(|since| since.max(self.active_at) + STALLED_AFTER) {
+                    Some(check_at) if check_at < self.active_at + idle => (check_at, End::Stalled),
+                    _ => (self.active_at + idle, End::Idle(idle)),
                 }
             }
             // Whatever it asks: a stranger may not stay.
-            None => (self.known + slow, End::Slow(slow)),
+            None => (self.established_at + slow, End::Slow(slow)),
         }
     }
 
@@ -215,22 +230,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         slow.saturating_mul(requests as u32).min(idle)
     }
 
-    async fn write(&mut self, answer: Answer) -> Result<(), End> {
+    async fn write(&mut self, response: Response) -> Result<(), End> {
         self.note_activity();
         if let Some(history) = &self.broker.history
-            && !history.may_respond(self.last.into()).await
+            && !history.may_respond(self.active_at.into()).await
         {
             return Err(End::Stopping);
         }
-        let bytes = answer.pieces.iter().map(Bytes::len).sum();
-        let timeout = self.write_timeout(bytes, &answer.memory);
+        let bytes = response.pieces.iter().map(Bytes::len).sum();
+        let timeout = self.write_timeout(bytes, &response.memory);
         self.broker.metrics.traffic.sent_bytes.add(bytes as u64);
-        let holds_memory = answer.memory.bytes() > 0 || !answer.fetch_memory.is_empty();
+        let holds_memory = response.memory.bytes() > 0 || !response.fetch_memory.is_empty();
         let slow = Duration::from_millis(self.broker.config.limits.slow_ms);
         let stall = if holds_memory { slow } else { timeout };
-        let (mut pieces, mut progress_at) = (Pieces::new(answer.pieces), self.last);
+        let (mut pieces, mut progress_at) = (Pieces::new(response.pieces), self.active_at);
         loop {
-            let (deadline, exceeded) = (self.last + timeout, timeout).min((progress_at + stall, stall));
+            let (deadline, exceeded) = (self.active_at + timeout, timeout).min((progress_at + stall, stall));
             let is_done = tokio::select! {
                 biased;
                 written = write_some(&mut self.stream, &mut pieces) => written.map_err(FrameError::from)?,
@@ -241,8 +256,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             progress_at = Instant::now();
         }
-        self.reader.go_on();
-        answer.close.map_or(Ok(()), |reason| Err(End::Refused(reason)))
+        self.reader.restart_timeout();
+        response.close.map_or(Ok(()), |reason| Err(End::Refused(reason)))
     }
 }
 

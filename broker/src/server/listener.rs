@@ -71,7 +71,7 @@ pub(crate) struct Stop(pub(crate) watch::Receiver<bool>);
 
 impl Stop {
     /// Whether the broker stops.
-    pub(crate) fn is_asked(&self) -> bool {
+    pub(crate) fn is_requested(&self) -> bool {
         *self.0.borrow()
     }
 
@@ -141,7 +141,7 @@ impl Bound {
                     continue;
                 }
             };
-            let Some((place, time)) = admission.admit() else {
+            let Some((permit, time)) = admission.admit() else {
                 // Those who are refused come again at once: one line is enough.
                 if !std::mem::replace(&mut full, true) {
                     tracing::warn!(%peer, "refusing new connections: {} is reached", admission.limit());
@@ -150,7 +150,7 @@ impl Bound {
                 continue;
             };
             full = false;
-            let greeted = Greeted {
+            let connection = Accepted {
                 broker: broker.clone(),
                 authentication: self.authentication,
                 advertised: self.advertised.clone(),
@@ -162,11 +162,11 @@ impl Bound {
             let disconnects = disconnects.clone();
             connections.spawn(async move {
                 let end = match tls {
-                    Some(tls) => greeted.serve_tls(tls, stream, stop).await,
-                    None => greeted.serve(stream, stop).await,
+                    Some(tls) => connection.serve_tls(tls, stream, stop).await,
+                    None => connection.serve(stream, stop).await,
                 };
                 disconnects.record(peer, &end);
-                drop((place, connected));
+                drop((permit, connected));
             });
         }
         // Nobody new waits for an answer that will not come.
@@ -176,14 +176,14 @@ impl Bound {
 }
 
 /// A connection that was taken.
-struct Greeted {
+struct Accepted {
     broker: Arc<Broker>,
     authentication: bool,
     advertised: Arc<(String, u16)>,
     peer: SocketAddr,
 }
 
-impl Greeted {
+impl Accepted {
     async fn serve(self, stream: TcpStream, stop: Stop) -> End {
         // Answers are whole when they are written: waiting for more would only hold them up.
         let _ = stream.set_nodelay(true);
@@ -194,15 +194,15 @@ impl Greeted {
 
     async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, stop: Stop) -> End {
         let _ = stream.set_nodelay(true);
-        let patience = Duration::from_millis(self.broker.config.limits.slow_ms);
-        let stream = match tokio::time::timeout(patience, tls.accept(stream)).await {
+        let timeout = Duration::from_millis(self.broker.config.limits.slow_ms);
+        let stream = match tokio::time::timeout(timeout, tls.accept(stream)).await {
             Ok(Ok(stream)) => stream,
             // A health check connects and hangs up.
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => return End::Closed,
             Ok(Err(error)) => {
                 return End::Refused(format!("the TLS handshake failed: {error}{}", version_hint(&error)));
             }
-            Err(_) => return End::Slow(patience),
+            Err(_) => return End::Slow(timeout),
         };
         let identity = match self.broker.security.identify(stream.get_ref().1) {
             Ok(identity) => identity,

@@ -23,7 +23,7 @@ const AHEAD_BYTES: usize = 1 << 20;
 
 thread_local! {
     /// Where bytes go first. So an idle connection holds no memory, and a request as much as it has.
-    static ARRIVING: RefCell<Vec<u8>> = RefCell::new(vec![0; SMALL_BYTES]);
+    static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; SMALL_BYTES]);
 }
 
 /// Why no further request can be read from a connection.
@@ -58,35 +58,35 @@ pub(crate) struct Frame {
 }
 
 /// What has come from a client.
-pub(crate) enum Arrived {
+pub(crate) enum ReadEvent {
     /// A request.
-    Whole(Frame),
+    Complete(Frame),
     /// A part of one, or a permit to keep it: [`FrameReader::begun`] says something else than before.
-    Part,
+    Partial,
     /// The client has closed the connection.
     End,
 }
 
 /// A large request whose rest is still to come. Its memory is the kind that is kept from one use to the next:
 /// an allocator returns such pieces to the kernel, and to get them anew takes longer than to fill them.
-struct Large {
+struct LargeFrame {
     buffer: AlignedBuf,
     filled: usize,
-    whole: usize,
+    frame_len: usize,
 }
 
-impl Large {
+impl LargeFrame {
     /// Room for `whole` bytes, of which `begun` are the first.
-    fn new(begun: &[u8], whole: usize) -> Large {
-        let mut buffer = AlignedBuf::to_fill(whole);
-        buffer[..begun.len()].copy_from_slice(begun);
-        Large { buffer, filled: begun.len(), whole }
+    fn new(prefix: &[u8], frame_len: usize) -> LargeFrame {
+        let mut buffer = AlignedBuf::to_fill(frame_len);
+        buffer[..prefix.len()].copy_from_slice(prefix);
+        LargeFrame { buffer, filled: prefix.len(), frame_len }
     }
 
     /// Reads up to its end. May be dropped, and called again.
     async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<(), FrameError> {
-        while self.filled < self.whole {
-            match stream.read(&mut self.buffer[self.filled..self.whole]).await? {
+        while self.filled < self.frame_len {
+            match stream.read(&mut self.buffer[self.filled..self.frame_len]).await? {
                 0 => return Err(FrameError::Truncated),
                 read => self.filled += read,
             }
@@ -95,7 +95,7 @@ impl Large {
     }
 }
 
-impl AsRef<[u8]> for Large {
+impl AsRef<[u8]> for LargeFrame {
     /// Only what has arrived: behind it is what others left there.
     fn as_ref(&self) -> &[u8] {
         &self.buffer[..self.filled]
@@ -106,12 +106,12 @@ impl AsRef<[u8]> for Large {
 pub(crate) struct FrameReader {
     buffer: BytesMut,
     /// While there is one, `buffer` is empty.
-    large: Option<Large>,
+    large: Option<LargeFrame>,
     permit: Option<OwnedSemaphorePermit>,
     memory: Arc<Semaphore>,
     /// Whether a request waits for a permit.
-    in_line: bool,
-    begun: Option<Instant>,
+    awaits_permit: bool,
+    partial_since: Option<Instant>,
 }
 
 impl FrameReader {
@@ -122,20 +122,20 @@ impl FrameReader {
             large: None,
             permit: None,
             memory,
-            in_line: false,
-            begun: None,
+            awaits_permit: false,
+            partial_since: None,
         }
     }
 
     /// Since when a part of a request is here, and the rest is not, though it would be read.
-    pub(crate) fn begun(&self) -> Option<Instant> {
-        self.begun
+    pub(crate) fn partial_since(&self) -> Option<Instant> {
+        self.partial_since
     }
 
     /// Nothing was read for a while, for reasons of ours: the client's time begins anew.
-    pub(crate) fn go_on(&mut self) {
+    pub(crate) fn restart_timeout(&mut self) {
         let has_part = !self.buffer.is_empty() || self.large.is_some();
-        self.begun = (has_part && !self.in_line).then(Instant::now);
+        self.partial_since = (has_part && !self.awaits_permit).then(Instant::now);
     }
 
     /// What comes next; a request has at most `limit` bytes.
@@ -144,13 +144,13 @@ impl FrameReader {
         stream: &mut (impl AsyncRead + Unpin),
         limit: u32,
         turn: Turn,
-    ) -> Result<Arrived, FrameError> {
+    ) -> Result<ReadEvent, FrameError> {
         loop {
             if let Some(large) = &mut self.large {
                 large.fill(stream).await?;
             }
             if let Some(large) = self.large.take() {
-                return Ok(Arrived::Whole(self.frame(Bytes::from_owner(large))));
+                return Ok(ReadEvent::Complete(self.frame(Bytes::from_owner(large))));
             }
             let mut missing = 0;
             if let Some(len) = self.buffer.first_chunk::<4>() {
@@ -158,25 +158,25 @@ impl FrameReader {
                 if len <= 0 || len.unsigned_abs() > limit {
                     return Err(FrameError::Length { len, limit });
                 }
-                let whole = 4 + len as usize;
-                if self.needs_permit(whole, turn) && !self.has_permit_at_once(whole, turn) {
-                    self.wait_for_permit(whole, turn).await;
-                    return Ok(Arrived::Part);
+                let frame_len = 4 + len as usize;
+                if self.needs_permit(frame_len, turn) && !self.try_acquire_permit(frame_len, turn) {
+                    self.wait_for_permit(frame_len, turn).await;
+                    return Ok(ReadEvent::Partial);
                 }
-                if self.buffer.len() >= whole {
-                    let bytes = self.buffer.split_to(whole).freeze();
-                    return Ok(Arrived::Whole(self.frame(bytes)));
+                if self.buffer.len() >= frame_len {
+                    let bytes = self.buffer.split_to(frame_len).freeze();
+                    return Ok(ReadEvent::Complete(self.frame(bytes)));
                 }
-                missing = whole - self.buffer.len();
+                missing = frame_len - self.buffer.len();
             }
-            if self.begun.is_none() && !self.buffer.is_empty() {
-                self.go_on();
-                return Ok(Arrived::Part);
+            if self.partial_since.is_none() && !self.buffer.is_empty() {
+                self.restart_timeout();
+                return Ok(ReadEvent::Partial);
             }
             let read = match self.permit {
                 Some(_) if self.buffer.len() + missing <= SMALL_BYTES + AHEAD_BYTES => {
-                    let begun = std::mem::take(&mut self.buffer);
-                    self.large = Some(Large::new(&begun, begun.len() + missing));
+                    let prefix = std::mem::take(&mut self.buffer);
+                    self.large = Some(LargeFrame::new(&prefix, prefix.len() + missing));
                     continue;
                 }
                 Some(_) => {
@@ -184,20 +184,20 @@ impl FrameReader {
                     // Not more: the permit is for this request.
                     stream.read_buf(&mut (&mut self.buffer).limit(missing)).await?
                 }
-                None => self.read_little(stream).await?,
+                None => self.read_without_permit(stream).await?,
             };
             if read == 0 {
-                return if self.buffer.is_empty() { Ok(Arrived::End) } else { Err(FrameError::Truncated) };
+                return if self.buffer.is_empty() { Ok(ReadEvent::End) } else { Err(FrameError::Truncated) };
             }
         }
     }
 
     /// Reads as much as may be here without a permit.
-    async fn read_little(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<usize> {
-        let room = SMALL_BYTES - self.buffer.len();
+    async fn read_without_permit(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<usize> {
+        let capacity = SMALL_BYTES - self.buffer.len();
         poll_fn(|context| {
-            ARRIVING.with_borrow_mut(|arriving| {
-                let mut read = ReadBuf::new(&mut arriving[..room]);
+            SCRATCH.with_borrow_mut(|scratch| {
+                let mut read = ReadBuf::new(&mut scratch[..capacity]);
                 ready!(Pin::new(&mut *stream).poll_read(context, &mut read))?;
                 self.buffer.extend_from_slice(read.filled());
                 Poll::Ready(Ok(read.filled().len()))
@@ -208,53 +208,53 @@ impl FrameReader {
 
     /// Requests wait while others take the memory, but for a small one that is alone. Only who has sent a
     /// good part may ask.
-    fn needs_permit(&self, whole: usize, turn: Turn) -> bool {
-        let is_free = turn == Turn::First && whole <= SMALL_BYTES;
-        !is_free && self.permit.is_none() && self.buffer.len() >= whole.min(SMALL_BYTES)
+    fn needs_permit(&self, frame_len: usize, turn: Turn) -> bool {
+        let is_free = turn == Turn::First && frame_len <= SMALL_BYTES;
+        !is_free && self.permit.is_none() && self.buffer.len() >= frame_len.min(SMALL_BYTES)
     }
 
-    fn has_permit_at_once(&mut self, whole: usize, turn: Turn) -> bool {
-        if turn != Turn::Behind && !self.in_line {
-            self.permit = self.memory.clone().try_acquire_many_owned(permits(whole, turn)).ok();
+    fn try_acquire_permit(&mut self, frame_len: usize, turn: Turn) -> bool {
+        if turn != Turn::Blocked && !self.awaits_permit {
+            self.permit = self.memory.clone().try_acquire_many_owned(permits(frame_len, turn)).ok();
         }
         self.permit.is_some()
     }
 
     /// Stands in line the first time, and waits there the next: the client can't help it if that takes long.
-    async fn wait_for_permit(&mut self, whole: usize, turn: Turn) {
-        if !std::mem::replace(&mut self.in_line, true) {
-            self.begun = None;
+    async fn wait_for_permit(&mut self, frame_len: usize, turn: Turn) {
+        if !std::mem::replace(&mut self.awaits_permit, true) {
+            self.partial_since = None;
             return;
         }
-        if turn == Turn::Behind {
+        if turn == Turn::Blocked {
             // What can't begin takes no memory from others. The next answer changes that.
             return pending().await;
         }
         // It is never closed.
-        self.permit = self.memory.clone().acquire_many_owned(permits(whole, turn)).await.ok();
-        self.in_line = false;
-        self.go_on();
+        self.permit = self.memory.clone().acquire_many_owned(permits(frame_len, turn)).await.ok();
+        self.awaits_permit = false;
+        self.restart_timeout();
     }
 
     /// A request is whole: `bytes` is all of it, with its length.
     fn frame(&mut self, mut bytes: Bytes) -> Frame {
         bytes.advance(4);
-        self.in_line = false;
+        self.awaits_permit = false;
         if self.buffer.is_empty() {
             // What is left would keep the memory of this request.
             self.buffer = BytesMut::new();
-            self.begun = None;
+            self.partial_since = None;
         } else {
-            self.begun = Some(Instant::now());
+            self.partial_since = Some(Instant::now());
         }
         Frame { bytes, permit: self.permit.take() }
     }
 }
 
 /// One for each byte of a request, and of its overhead if it is in flight beside others.
-fn permits(whole: usize, turn: Turn) -> u32 {
-    let overhead = if turn == Turn::Beside { OVERHEAD_BYTES } else { 0 };
-    u32::try_from(whole + overhead).unwrap_or(u32::MAX)
+fn permits(frame_len: usize, turn: Turn) -> u32 {
+    let overhead = if turn == Turn::Pipelined { OVERHEAD_BYTES } else { 0 };
+    u32::try_from(frame_len + overhead).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]
@@ -269,16 +269,16 @@ mod tests {
     }
 
     /// The next request, in however many parts it comes.
-    async fn whole(
+    async fn next_frame(
         reader: &mut FrameReader,
         stream: &mut (impl AsyncRead + Unpin),
         limit: u32,
     ) -> Result<Option<Bytes>, FrameError> {
         loop {
             match reader.next(stream, limit, Turn::First).await? {
-                Arrived::Whole(frame) => return Ok(Some(frame.bytes)),
-                Arrived::Part => {}
-                Arrived::End => return Ok(None),
+                ReadEvent::Complete(frame) => return Ok(Some(frame.bytes)),
+                ReadEvent::Partial => {}
+                ReadEvent::End => return Ok(None),
             }
         }
     }
@@ -302,34 +302,34 @@ mod tests {
             });
             let mut reader = reader();
             for want in &bodies {
-                assert_eq!(whole(&mut reader, &mut stream, 2 << 20).await.unwrap().unwrap(), want);
+                assert_eq!(next_frame(&mut reader, &mut stream, 2 << 20).await.unwrap().unwrap(), want);
             }
-            assert!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().is_none());
+            assert!(next_frame(&mut reader, &mut stream, 1 << 20).await.unwrap().is_none());
         }
     }
 
     #[tokio::test]
-    async fn a_large_request_stays_owed_until_it_is_whole_and_is_nothing_if_it_is_cut() {
+    async fn a_partial_large_request_keeps_its_timeout_and_fails_if_truncated() {
         let (mut client, mut stream) = tokio::io::duplex(1 << 20);
         let (mut reader, sent) = (reader(), frame(&[7; 100_000]));
         client.write_all(&sent[..80_000]).await.unwrap();
-        assert!(whole(&mut reader, &mut stream, 1 << 20).now_or_never().is_none());
-        reader.go_on();
-        assert!(reader.begun().is_some(), "its client could stall for ever");
+        assert!(next_frame(&mut reader, &mut stream, 1 << 20).now_or_never().is_none());
+        reader.restart_timeout();
+        assert!(reader.partial_since().is_some(), "its client could stall for ever");
         client.write_all(&[&sent[80_000..], &sent[..80_000]].concat()).await.unwrap();
-        assert_eq!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().unwrap(), sent[4..]);
-        assert!(reader.begun().is_none());
+        assert_eq!(next_frame(&mut reader, &mut stream, 1 << 20).await.unwrap().unwrap(), sent[4..]);
+        assert!(reader.partial_since().is_none());
         drop(client);
-        assert!(matches!(whole(&mut reader, &mut stream, 1 << 20).await, Err(FrameError::Truncated)));
+        assert!(matches!(next_frame(&mut reader, &mut stream, 1 << 20).await, Err(FrameError::Truncated)));
     }
 
     #[tokio::test]
-    async fn who_has_nothing_to_say_holds_no_memory() {
+    async fn an_idle_connection_holds_no_memory() {
         let (mut client, mut stream) = tokio::io::duplex(1 << 20);
         let mut reader = reader();
         client.write_all(&frame(&[7; 1020]).repeat(64)).await.unwrap();
         for _ in 0..64 {
-            assert!(whole(&mut reader, &mut stream, 1 << 20).await.unwrap().is_some());
+            assert!(next_frame(&mut reader, &mut stream, 1 << 20).await.unwrap().is_some());
         }
         assert!(reader.next(&mut stream, 1 << 20, Turn::First).now_or_never().is_none());
         assert_eq!(reader.buffer.capacity(), 0);
@@ -341,8 +341,8 @@ mod tests {
         let mut reader = FrameReader::new(memory.clone());
         let mut sent = &frame(b"small").repeat(3)[..];
         let mut next = |turn| match reader.next(&mut sent, 1 << 20, turn).now_or_never() {
-            Some(Ok(Arrived::Whole(frame))) => Ok(frame.permit.map_or(0, |permit| permit.num_permits())),
-            Some(Ok(Arrived::Part)) => Err("in line"),
+            Some(Ok(ReadEvent::Complete(frame))) => Ok(frame.permit.map_or(0, |permit| permit.num_permits())),
+            Some(Ok(ReadEvent::Partial)) => Err("in line"),
             None => Err("waits"),
             _ => panic!("not what was sent"),
         };
@@ -352,16 +352,16 @@ mod tests {
         }
         assert_eq!(first.last(), Some(&Ok(0)));
         // The second gets it when there is some, and can begin.
-        assert_eq!([next(Turn::Beside), next(Turn::Beside)], [Err("in line"), Err("waits")]);
+        assert_eq!([next(Turn::Pipelined), next(Turn::Pipelined)], [Err("in line"), Err("waits")]);
         let cost = 9 + OVERHEAD_BYTES;
         memory.add_permits(cost);
-        assert_eq!(next(Turn::Behind), Err("waits"));
+        assert_eq!(next(Turn::Blocked), Err("waits"));
         while !matches!(beside.last(), Some(Ok(_))) {
-            beside.push(next(Turn::Beside));
+            beside.push(next(Turn::Pipelined));
         }
         assert_eq!((beside.last(), memory.available_permits()), (Some(&Ok(cost)), cost));
         // The third doesn't need it any more when it has become the first.
-        assert_eq!([next(Turn::Behind), next(Turn::Behind)], [Err("in line"), Err("waits")]);
+        assert_eq!([next(Turn::Blocked), next(Turn::Blocked)], [Err("in line"), Err("waits")]);
         assert_eq!(next(Turn::First), Ok(0));
     }
 
@@ -369,11 +369,11 @@ mod tests {
     async fn an_announced_length_takes_no_memory() {
         let mut reader = reader();
         let mut sent = &frame(&[0; 60_000])[..10];
-        assert!(matches!(whole(&mut reader, &mut sent, 1 << 30).await, Err(FrameError::Truncated)));
+        assert!(matches!(next_frame(&mut reader, &mut sent, 1 << 30).await, Err(FrameError::Truncated)));
         assert!(reader.buffer.capacity() < 100, "{}", reader.buffer.capacity());
         for len in [-1, 0, 11, i32::MAX] {
             let sent = len.to_be_bytes();
-            let read = whole(&mut self::reader(), &mut &sent[..], 10).await;
+            let read = next_frame(&mut self::reader(), &mut &sent[..], 10).await;
             assert!(matches!(read, Err(FrameError::Length { limit: 10, .. })), "{len}");
         }
     }

@@ -35,7 +35,7 @@ pub(crate) fn requests_max(limits: &LimitsConfig, free_bytes: usize) -> usize {
 
 /// What a request comes to.
 #[derive(Debug, Default)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     /// The response, length and header included. Nothing for a produce request with acks=0.
     pub pieces: Vec<Bytes>,
     /// The connection ends behind it, for this reason.
@@ -49,9 +49,9 @@ pub(crate) struct Answer {
 }
 
 /// A request being answered.
-pub(crate) struct Answering {
+pub(crate) struct InFlight {
     /// The answer to come.
-    pub answer: BoxFuture<'static, Answer>,
+    pub response: BoxFuture<'static, Response>,
     /// What it is.
     pub kind: Kind,
     /// Bytes of the request, or of its batches if they grew when they were compressed again.
@@ -64,15 +64,15 @@ pub(crate) struct Answering {
 /// A produce request with batches that are not submitted yet. A later request could overtake them,
 /// and therefore waits.
 pub(crate) struct Submitting {
-    pub work: BoxFuture<'static, Begun>,
+    pub work: BoxFuture<'static, Started>,
     /// Whether `work` must wait until the requests before it have ended.
     pub needs_turn: bool,
 }
 
 /// A request that has begun.
-pub(crate) enum Begun {
+pub(crate) enum Started {
     Submitting(Submitting),
-    Answering(Answering),
+    InFlight(InFlight),
 }
 
 /// How a request goes together with others.
@@ -92,15 +92,15 @@ pub(crate) enum Turn {
     /// There are none.
     First,
     /// It may be under way together with them, if it is of their kind.
-    Beside,
+    Pipelined,
     /// It has to wait for them.
-    Behind,
+    Blocked,
 }
 
 /// Requests being answered.
 #[derive(Default)]
 pub(crate) struct Queue {
-    answering: VecDeque<Answering>,
+    in_flight: VecDeque<InFlight>,
     /// It comes after those.
     submitting: Option<Submitting>,
     bytes: usize,
@@ -110,80 +110,81 @@ impl Queue {
     /// Whose turn it is.
     pub(crate) fn turn(&self) -> Turn {
         // Nothing begins behind a request of another kind, so only the last can be one.
-        match self.answering.back() {
-            _ if self.submitting.is_some() => Turn::Behind,
+        match self.in_flight.back() {
+            _ if self.submitting.is_some() => Turn::Blocked,
             None => Turn::First,
-            Some(last) if last.kind == Kind::Produce => Turn::Beside,
-            Some(_) => Turn::Behind,
+            Some(last) if last.kind == Kind::Produce => Turn::Pipelined,
+            Some(_) => Turn::Blocked,
         }
     }
 
     /// Whether a request of this kind and size may begin.
-    pub(crate) fn has_room(&self, kind: Kind, bytes: usize, requests_max: usize, bytes_max: usize) -> bool {
-        let requests = self.answering.len();
-        let few = requests < requests_max && self.bytes + bytes + requests * OVERHEAD_BYTES <= bytes_max;
+    pub(crate) fn can_start(&self, kind: Kind, bytes: usize, requests_max: usize, bytes_max: usize) -> bool {
+        let requests = self.in_flight.len();
+        let is_within_limits =
+            requests < requests_max && self.bytes + bytes + requests * OVERHEAD_BYTES <= bytes_max;
         match self.turn() {
             Turn::First => true,
-            Turn::Beside => kind == Kind::Produce && few,
-            Turn::Behind => false,
+            Turn::Pipelined => kind == Kind::Produce && is_within_limits,
+            Turn::Blocked => false,
         }
     }
 
-    pub(crate) fn push(&mut self, begun: Begun) {
-        match begun {
-            Begun::Submitting(submitting) => self.submitting = Some(submitting),
-            Begun::Answering(answering) => {
-                self.bytes += answering.bytes;
-                self.answering.push_back(answering);
+    pub(crate) fn push(&mut self, started: Started) {
+        match started {
+            Started::Submitting(submitting) => self.submitting = Some(submitting),
+            Started::InFlight(in_flight) => {
+                self.bytes += in_flight.bytes;
+                self.in_flight.push_back(in_flight);
             }
         }
     }
 
     /// The answers that are there, as one, so that they leave in one write; waits for the first, for ever if
     /// there is none. The answer is empty if only the turn has changed. May be dropped at any time.
-    pub(crate) async fn next(&mut self) -> Answer {
+    pub(crate) async fn next(&mut self) -> Response {
         poll_fn(|context| {
-            let mut together: Option<Answer> = None;
-            while let Some(first) = self.answering.front_mut()
-                && let Poll::Ready(answer) = first.answer.as_mut().poll(context)
+            let mut merged: Option<Response> = None;
+            while let Some(first) = self.in_flight.front_mut()
+                && let Poll::Ready(response) = first.response.as_mut().poll(context)
             {
                 self.bytes -= first.bytes;
-                self.answering.pop_front();
-                let is_last = answer.close.is_some();
-                match &mut together {
-                    None => together = Some(answer),
-                    Some(together) => {
-                        together.pieces.extend(answer.pieces);
-                        together.fetch_memory.extend(answer.fetch_memory);
-                        together.close = answer.close;
-                        together.paused_until = together.paused_until.max(answer.paused_until);
-                        together.memory.add(answer.memory);
+                self.in_flight.pop_front();
+                let is_last = response.close.is_some();
+                match &mut merged {
+                    None => merged = Some(response),
+                    Some(merged) => {
+                        merged.pieces.extend(response.pieces);
+                        merged.fetch_memory.extend(response.fetch_memory);
+                        merged.close = response.close;
+                        merged.paused_until = merged.paused_until.max(response.paused_until);
+                        merged.memory.add(response.memory);
                     }
                 }
                 if is_last {
                     break;
                 }
             }
-            if self.answering.is_empty() {
-                self.answering.shrink_to(IDLE_SLOTS);
+            if self.in_flight.is_empty() {
+                self.in_flight.shrink_to(IDLE_SLOTS);
             }
-            if together.is_none()
+            if merged.is_none()
                 && let Some(Submitting { work, needs_turn }) = &mut self.submitting
-                && (!*needs_turn || self.answering.is_empty())
-                && let Poll::Ready(begun) = work.as_mut().poll(context)
+                && (!*needs_turn || self.in_flight.is_empty())
+                && let Poll::Ready(started) = work.as_mut().poll(context)
             {
                 self.submitting = None;
-                self.push(begun);
-                return Poll::Ready(Answer::default());
+                self.push(started);
+                return Poll::Ready(Response::default());
             }
-            together.map_or(Poll::Pending, Poll::Ready)
+            merged.map_or(Poll::Pending, Poll::Ready)
         })
         .await
     }
 
     /// The client has gone: finishes what must be finished.
     pub(crate) async fn abandon(mut self) {
-        self.answering.retain(|one| one.kind != Kind::Cancellable);
+        self.in_flight.retain(|one| one.kind != Kind::Cancellable);
         while self.turn() != Turn::First {
             self.next().await;
         }
@@ -191,9 +192,9 @@ impl Queue {
 }
 
 /// A future that has its value.
-pub(crate) fn ready(answer: Answer) -> BoxFuture<'static, Answer> {
-    let mut answer = Some(answer);
-    Box::pin(poll_fn(move |_| Poll::Ready(answer.take().unwrap_or_default())))
+pub(crate) fn ready(response: Response) -> BoxFuture<'static, Response> {
+    let mut response = Some(response);
+    Box::pin(poll_fn(move |_| Poll::Ready(response.take().unwrap_or_default())))
 }
 
 #[cfg(test)]
@@ -202,34 +203,34 @@ mod tests {
 
     use super::*;
 
-    fn begun(kind: Kind, answer: BoxFuture<'static, Answer>) -> Begun {
-        Begun::Answering(Answering { answer, kind, bytes: 10, permit: None })
+    fn started(kind: Kind, response: BoxFuture<'static, Response>) -> Started {
+        Started::InFlight(InFlight { response, kind, bytes: 10, permit: None })
     }
 
-    fn produced(answer: BoxFuture<'static, Answer>) -> Begun {
-        begun(Kind::Produce, answer)
+    fn produced(response: BoxFuture<'static, Response>) -> Started {
+        started(Kind::Produce, response)
     }
 
-    fn said(text: &'static str, close: Option<&str>) -> Begun {
+    fn completed(text: &'static str, close: Option<&str>) -> Started {
         let close = close.map(str::to_owned);
-        produced(ready(Answer { pieces: vec![text.into()], close, ..Answer::default() }))
+        produced(ready(Response { pieces: vec![text.into()], close, ..Response::default() }))
     }
 
     #[test]
-    fn answers_leave_together_in_order_up_to_the_first_that_is_not_there() {
+    fn ready_responses_are_merged_in_request_order() {
         let mut queue = Queue::default();
         assert!(queue.next().now_or_never().is_none());
         let (send, late) = tokio::sync::oneshot::channel();
-        [said("a", None), said("b", None)].into_iter().for_each(|one| queue.push(one));
+        [completed("a", None), completed("b", None)].into_iter().for_each(|one| queue.push(one));
         queue.push(produced(late.map(Result::unwrap).boxed()));
-        queue.push(said("d", Some("enough")));
-        queue.push(said("e", None));
+        queue.push(completed("d", Some("enough")));
+        queue.push(completed("e", None));
         assert_eq!(queue.next().now_or_never().unwrap().pieces, ["a", "b"]);
         assert!(queue.next().now_or_never().is_none());
-        send.send(Answer { pieces: vec!["c".into()], ..Answer::default() }).unwrap();
+        send.send(Response { pieces: vec!["c".into()], ..Response::default() }).unwrap();
         let last = queue.next().now_or_never().unwrap();
         assert_eq!((last.pieces, last.close.as_deref()), (vec!["c".into(), "d".into()], Some("enough")));
-        assert_eq!((queue.answering.len(), queue.bytes), (1, 10));
+        assert_eq!((queue.in_flight.len(), queue.bytes), (1, 10));
     }
 
     #[test]
@@ -237,13 +238,16 @@ mod tests {
         for needs_turn in [false, true] {
             let (mut queue, (commit, committed)) = (Queue::default(), tokio::sync::oneshot::channel());
             queue.push(produced(committed.map(Result::unwrap).boxed()));
-            queue.push(Begun::Submitting(Submitting { work: async { said("b", None) }.boxed(), needs_turn }));
-            assert_eq!(queue.turn(), Turn::Behind);
+            queue.push(Started::Submitting(Submitting {
+                work: async { completed("b", None) }.boxed(),
+                needs_turn,
+            }));
+            assert_eq!(queue.turn(), Turn::Blocked);
             assert_eq!(queue.next().now_or_never().is_none(), needs_turn);
-            assert_eq!(queue.turn(), if needs_turn { Turn::Behind } else { Turn::Beside });
-            commit.send(Answer { pieces: vec!["a".into()], ..Answer::default() }).unwrap();
-            let answers = Vec::from_iter(std::iter::from_fn(|| queue.next().now_or_never()));
-            assert_eq!(Vec::from_iter(answers.into_iter().flat_map(|it| it.pieces)), ["a", "b"]);
+            assert_eq!(queue.turn(), if needs_turn { Turn::Blocked } else { Turn::Pipelined });
+            commit.send(Response { pieces: vec!["a".into()], ..Response::default() }).unwrap();
+            let responses = Vec::from_iter(std::iter::from_fn(|| queue.next().now_or_never()));
+            assert_eq!(Vec::from_iter(responses.into_iter().flat_map(|it| it.pieces)), ["a", "b"]);
         }
     }
 
@@ -251,11 +255,11 @@ mod tests {
     fn small_requests_are_bounded_by_the_memory_that_they_take() {
         let admitted = |requests_max, bytes_max| {
             let mut queue = Queue::default();
-            while queue.has_room(Kind::Produce, 10, requests_max, bytes_max) {
-                queue.push(said("a", None));
+            while queue.can_start(Kind::Produce, 10, requests_max, bytes_max) {
+                queue.push(completed("a", None));
             }
             let responses = queue.next().now_or_never().unwrap().pieces.len();
-            assert!(queue.answering.capacity() <= IDLE_SLOTS);
+            assert!(queue.in_flight.capacity() <= IDLE_SLOTS);
             responses
         };
         assert_eq!(admitted(usize::MAX, 1000 * (10 + OVERHEAD_BYTES)), 1000);
@@ -267,14 +271,14 @@ mod tests {
     }
 
     #[test]
-    fn who_has_gone_leaves_when_his_changes_are_made() {
+    fn changes_finish_after_their_client_disconnects() {
         let mut queue = Queue::default();
         let (made, change) = tokio::sync::oneshot::channel();
-        queue.push(begun(Kind::Change, change.map(Result::unwrap).boxed()));
-        queue.push(begun(Kind::Cancellable, std::future::pending().boxed()));
+        queue.push(started(Kind::Change, change.map(Result::unwrap).boxed()));
+        queue.push(started(Kind::Cancellable, std::future::pending().boxed()));
         let mut leaving = Box::pin(queue.abandon());
         assert!((&mut leaving).now_or_never().is_none());
-        made.send(Answer::default()).unwrap();
+        made.send(Response::default()).unwrap();
         assert!(leaving.now_or_never().is_some());
     }
 }

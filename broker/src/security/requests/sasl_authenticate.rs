@@ -18,7 +18,7 @@ pub async fn sasl_authenticate(
 ) -> SaslAuthenticateResponse {
     let response = SaslAuthenticateResponse::default();
     let in_order = login.is_exchanging();
-    if !in_order && login.is_somebody(Instant::now()) {
+    if !in_order && login.has_principal(Instant::now()) {
         // The client keeps its connection and its identity.
         let reason = "SaslAuthenticate must follow a SaslHandshake";
         let (code, message) = Refusal::new(ResponseError::IllegalSaslState, reason).into_parts();
