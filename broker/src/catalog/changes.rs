@@ -77,7 +77,7 @@ impl Catalog {
         let why = "the object store does not respond; the topic exists, and is available when it does";
         let history = self.local.get().and_then(|local| local.reconciler.history.get());
         let opening = timeout(STORE_TIMEOUT, async {
-            // All else that waits shares the upload of the topic's record.
+            // Upload the topic's record now, together with all other pending records.
             if let Some(history) = history.filter(|_| topic.settings.commits_to_store()) {
                 let _ = history.flush().await;
             }
@@ -92,7 +92,7 @@ impl Catalog {
         self.topic(name).ok_or_else(|| TopicError::Unknown(name.to_owned()))
     }
 
-    /// Makes a topic. It is there, with all of its partitions, or not at all.
+    /// Creates a topic atomically, with all of its partitions.
     ///
     /// # Errors
     /// [`TopicError`].
@@ -115,7 +115,7 @@ impl Catalog {
     /// Gives a topic more partitions, `wanted` in all.
     ///
     /// # Errors
-    /// [`TopicError`]; fewer than it has can't be.
+    /// [`TopicError`], for example if `wanted` is less than the current count.
     pub async fn grow(&self, name: &str, wanted: i32, only_check: bool) -> Result<(), TopicError> {
         self.grow_topic(name, NewPartitions::up_to(wanted), only_check)
             .await

@@ -122,7 +122,7 @@ impl Command for GrowTopic {
     }
 }
 
-/// It names the id, so that it spares a newer topic of the same name.
+/// Deletes a topic by its id, so that a newer topic of the same name is spared.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct DeleteTopic {
     pub name: String,

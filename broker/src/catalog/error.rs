@@ -12,26 +12,26 @@ use crate::settings::SettingsError;
 /// Why a topic was not made, changed or deleted.
 #[derive(Clone, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum TopicError {
-    /// There is one of this name.
+    /// A topic of this name exists.
     #[error("topic {0:?} already exists")]
     Exists(String),
-    /// There is none of this name.
+    /// No topic has this name.
     #[error("topic {0:?} does not exist")]
     Unknown(String),
     /// The name breaks a rule.
     #[error("{0}")]
     BadName(String),
-    /// So many partitions can't be.
+    /// The partition count is invalid.
     #[error("topic {topic:?} cannot have {wanted} partitions: the count {rule}")]
     BadCount {
         /// The topic.
         topic: String,
-        /// What was asked for.
+        /// The requested count.
         wanted: i32,
-        /// What it must be.
+        /// The rule that the count breaks.
         rule: String,
     },
-    /// It has records in an object store, and none is set.
+    /// The topic has records in an object store, but no store is configured.
     #[error("topic {0:?} is in an object store (remote.storage.enable, storage.mode): set store.url to it")]
     NoStore(String),
     /// A setting was refused.
@@ -48,7 +48,7 @@ pub enum TopicError {
 }
 
 impl TopicError {
-    /// What a client is told.
+    /// The Kafka error code.
     #[must_use]
     pub fn code(&self) -> ResponseError {
         match self {

@@ -34,7 +34,7 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The topics that the metadata log knows of, with the engine's partitions as they should be.
+    /// Loads the topics from the metadata log, and brings the engine's partitions in line with them.
     ///
     /// # Errors
     /// [`TopicError`] if the log can't be understood, or the engine can't be changed.
@@ -84,17 +84,17 @@ impl Catalog {
         Ok(())
     }
 
-    /// Whether all records of a topic were gone when the broker started, as after a recovery from an object
-    /// store that it did not go to.
+    /// Whether all records of a topic were gone when the broker started, as when a topic that was not tiered
+    /// is recovered from an object store.
     #[must_use]
     pub fn has_begun_anew(&self, topic: &str) -> bool {
         self.local.get().is_some_and(|local| local.begun_anew.contains(topic))
     }
 
-    /// Gives topics a history.
+    /// Attaches tiered storage.
     ///
     /// # Errors
-    /// [`TopicError::NoStore`] if there is none, and a topic has a part of its records there.
+    /// [`TopicError::NoStore`] if `history` is none, but a topic has records in an object store.
     pub fn with_history(mut self, history: Option<Arc<History>>) -> Result<Catalog, TopicError> {
         if let Some((local, history)) = self.local.get().zip(history) {
             self.producers.tier.connect(history.tier());

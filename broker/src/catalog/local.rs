@@ -99,7 +99,8 @@ impl LocalPartitions {
         }
         let marks = reconciler.adopt(key, &log).await?;
         OptionFuture::from(reconciler.configure(key)).await.transpose()?;
-        // A seed that describes records beyond the end would seem valid once new ones have those offsets.
+        // A producer snapshot that describes records past the log end would seem valid once new records have
+        // those offsets.
         if reconciler.seed(key).is_some_and(|seed| seed.end_offset > marks.flushed().0) {
             let _ =
                 reconciler.journal.write(vec![Change::delete(partition_record_key(PRODUCERS, key))]).await;

@@ -16,7 +16,7 @@ use crate::settings::Settings;
 use crate::topology::GROUPS;
 
 pub(super) const OFFSETS_TOPIC: &str = "__consumer_offsets";
-/// That of a cluster's group partitions.
+/// The topic id of a cluster's group partitions.
 const OFFSETS_TOPIC_ID: Uuid = Uuid::from_u128(GROUPS);
 
 impl Topic {

@@ -14,11 +14,11 @@ use crate::refusal::Refusal;
 /// The partitions that a topic is to get.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct NewPartitions {
-    /// With those that it has.
+    /// The topic's total partition count, including its existing partitions.
     pub count: i32,
-    /// The replicas of each new one, or nothing to leave the choice to the controller.
+    /// The replicas of each new partition. If it is empty, the controller chooses them.
     pub replicas: Vec<Vec<NodeId>>,
-    /// None for the default, or for the topic's present one.
+    /// None means the default for a new topic, and the current factor for an existing one.
     pub replication_factor: Option<usize>,
 }
 
@@ -30,7 +30,7 @@ impl NewPartitions {
 
 /// Partitions that are added to a topic.
 pub(super) struct Placement<'a> {
-    /// The topic without them. Its settings include the defaults.
+    /// The topic before the partitions are added. Its settings include the defaults.
     pub topic: &'a TopicRecord,
     pub added: usize,
     pub replicas: &'a [Vec<NodeId>],

@@ -9,7 +9,8 @@ use crate::settings::{MODE, Settings, SettingsError};
 
 pub(crate) const NO_STORE: &str = "needs an object store, and the broker has none: set store.url";
 
-/// Commands carry it, so that their validation depends on nothing but them and the metadata.
+/// The limits and defaults for topics. Commands carry a copy, so that their validation does not depend on the
+/// controller's configuration.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TopicPolicy {
     pub partitions_max: u32,
@@ -35,7 +36,7 @@ impl TopicPolicy {
         }
     }
 
-    /// That of a single broker with a disk.
+    /// The policy of a single broker with a disk.
     pub(crate) fn of(config: &BrokerConfig, defaults: Settings) -> TopicPolicy {
         let limits = TopicPolicy::new(config.topics.partitions_max);
         TopicPolicy { defaults, has_store: config.store.url.is_some(), ..limits }

@@ -8,7 +8,8 @@ use thalweg_cluster::image::PartitionKey;
 use crate::catalog::{Catalog, PRODUCERS, key_of};
 use crate::metadata::{Change, Command, Draft, JournalError, partition_record_key};
 
-/// Followers have this long to take a seed after their leader has.
+/// A *seed* is a producer snapshot that an earlier release kept in the metadata log. Followers have this long
+/// to load one after their leader has.
 const SEED_GRACE: Duration = Duration::from_secs(15);
 const REPORT_EVERY: Duration = Duration::from_secs(3);
 const SEEDS_PER_COMMAND: usize = 1000;
@@ -31,7 +32,7 @@ impl Catalog {
     /// so itself. Retention and compaction wait for these snapshots.
     ///
     /// # Errors
-    /// [`JournalError`]: then a start takes longer.
+    /// [`JournalError`] if a snapshot was not stored. The next start then takes longer.
     pub async fn note_producers(&self, everywhere: bool) -> Result<(), JournalError> {
         self.producers.catch_up().await;
         Ok(self.producers.save(everywhere).await?)

@@ -41,9 +41,9 @@ pub(crate) struct Wanted {
     pub name: String,
     pub config: PartitionConfig,
     trigger: CompactionTrigger,
-    /// On disk and in the object store together.
+    /// The total retention, on disk and in the object store together.
     retention: Retention,
-    /// In the object store.
+    /// The key compaction in the object store.
     compaction: Option<KeyCompaction>,
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Reconciler {
     groups: Option<Groups>,
     /// None on a single broker.
     pub node: Option<Node>,
-    /// Until then the metadata may be older than this start.
+    /// Whether [`start`](Self::start) was called. Before that, the metadata may be outdated.
     has_started: AtomicBool,
     open: Mutex<BTreeMap<PartitionKey, Open>>,
 }
@@ -320,7 +320,7 @@ impl Reconciler {
             // Tiered storage drops it from the store with the next metadata, which must name its successor.
             modes.after_metadata_upload(async move {
                 let deleting = reconciler.upgrade().and_then(|it| {
-                    // A name without an id goes with its topic, and a new topic may then have it.
+                    // A name without an id is deleted with its topic, and may belong to a new topic by now.
                     let (known, has_id) = (it.registry.read(), of_replica(&name)?.2.is_some());
                     (has_id || known.names.contains_key(&id)).then(|| it.delete([name.clone()]))
                 });

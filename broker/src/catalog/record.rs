@@ -7,11 +7,11 @@ use uuid::Uuid;
 use crate::metadata::{Change, Found, JournalError};
 use crate::settings::{Defaults, Settings};
 
-/// What keys of topics begin with in the metadata log.
+/// The key prefix of topics in the metadata log.
 pub(crate) const KEYS: &str = "topic/";
-/// And those of their idempotent producers, by the topic's id and the partition's index.
+/// The key prefix of producer snapshots. The topic's id and the partition's index follow.
 pub(crate) const PRODUCERS: &str = "producers/";
-/// And those of their leader epochs, by the topic's id. A topic has one from its first recovery on.
+/// The key prefix of leader epochs. The topic's id follows. A topic has this key from its first recovery on.
 pub(crate) const EPOCHS: &str = "leader-epochs/";
 /// Where the defaults that AlterConfigs sets are in the metadata log.
 const CLUSTER_KEY: &str = "topic-defaults/cluster";

@@ -39,7 +39,7 @@ pub(crate) type Prepared = HashMap<PartitionKey, TopicPartition>;
 #[derive(Default)]
 pub(super) struct Known {
     pub defaults: Arc<Defaults>,
-    /// Those of this broker's configuration, which its cluster's take the place of.
+    /// The topic defaults in this broker's configuration. Its cluster's values override them.
     own_defaults: Settings,
     pub by_name: BTreeMap<Arc<str>, Arc<Topic>>,
     pub names: HashMap<Uuid, Arc<str>>,
@@ -47,7 +47,7 @@ pub(super) struct Known {
     /// The first mode of each topic whose mode has changed, and where its partitions are.
     created_as: HashMap<Uuid, StorageMode>,
     storage: HashMap<PartitionKey, StorageRecord>,
-    /// Of each partition of a single broker's topic, from the topic's first recovery on.
+    /// On a single broker, the leader epochs of each topic's partitions, from its first recovery on.
     epochs: HashMap<Uuid, Vec<LeaderEpochs>>,
     /// Rises with every change.
     pub version: u64,

@@ -23,7 +23,7 @@ use crate::settings::of_replica;
 const FILE: &str = "set-aside.json";
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// As in [`FILE`]. If that is lost, the hold starts again.
+/// The state that [`FILE`] stores. If the file is lost, the hold starts again.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Hold {
     /// Identifies the last rebuild that this node has joined.

@@ -84,8 +84,8 @@ impl Command for BeginCopy {
     }
 }
 
-/// Makes a complete copy the partition, or else abandons it. The output says whether it is the partition. It
-/// is final: no command that is still on its way can change it.
+/// Switches a partition to its finished copy, or else abandons the copy. The output says whether it has
+/// switched, and is final: no command in flight can change it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct SwitchToCopy {
     pub policy: TopicPolicy,

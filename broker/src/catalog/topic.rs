@@ -1,4 +1,4 @@
-//! A topic as it is at the moment. A change makes a new one; who holds the old one finishes with it.
+//! An immutable snapshot of a topic. A change creates a new one, and requests in flight keep the old one.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ pub struct Topic {
     pub name: Arc<str>,
     /// Its id: another one each time a topic of the name is made (KIP-516).
     pub id: Uuid,
-    /// What was set for it.
+    /// Its settings.
     pub settings: Settings,
-    /// What that means for each batch.
+    /// The rules for batches that follow from the settings.
     pub rules: Rules,
     /// Its partitions, by index.
     pub partitions: Vec<Arc<TopicPartition>>,
@@ -28,9 +28,9 @@ pub struct Topic {
 /// What a topic asks of a batch: its settings, read once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// Size and times.
+    /// The limits on a batch's size and timestamps.
     pub limits: BatchLimits,
-    /// Whose time records carry.
+    /// Whether records carry the producer's time or the broker's.
     pub timestamp_type: TimestampType,
     /// Whether every record needs a key.
     pub keys: bool,
@@ -43,7 +43,7 @@ impl Topic {
         let timestamp_type = settings.timestamp_type();
         let (before, after) = match timestamp_type {
             TimestampType::CreateTime => settings.timestamp_bounds_ms(),
-            // Whatever the producer says is replaced.
+            // The broker replaces the producer's timestamps, so any are accepted.
             TimestampType::LogAppendTime => (i64::MAX, i64::MAX),
         };
         let limits = BatchLimits {

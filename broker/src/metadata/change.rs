@@ -8,24 +8,24 @@ use serde::de::DeserializeOwned;
 use thalweg::{AppendError, ControlError, FetchError};
 use thalweg_cluster::node;
 
-/// One change: a key gets a value, or goes.
+/// Sets or deletes one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// What it is about: a kind and a name, as `topic/orders`. `docs/format.md`, "Broker metadata".
+    /// A kind and a name, such as `topic/orders`. See `docs/format.md`, "Broker metadata".
     pub key: String,
     /// The new value, JSON; none deletes the key.
     pub value: Option<Bytes>,
 }
 
 impl Change {
-    /// The key gets this value.
+    /// A change that sets the key.
     pub fn put(key: impl Into<String>, value: &impl Serialize) -> Change {
         // Values are our own types, with keys that are strings.
         let value = serde_json::to_vec(value).expect("metadata values serialize to JSON");
         Change { key: key.into(), value: Some(value.into()) }
     }
 
-    /// The key goes.
+    /// A change that deletes the key.
     pub fn delete(key: impl Into<String>) -> Change {
         Change { key: key.into(), value: None }
     }
@@ -85,7 +85,7 @@ impl FromIterator<Change> for Found {
 }
 
 impl Found {
-    /// Takes out all keys of a kind: what is behind `prefix` in each, and its value.
+    /// Removes all keys that start with `prefix`. Returns the rest of each key, and its value.
     ///
     /// # Errors
     /// [`JournalError::Malformed`] if a value is not of that type.

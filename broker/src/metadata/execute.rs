@@ -26,7 +26,7 @@ const BARRIER: &str = "barrier";
 /// Why a command has no output, or a write was not confirmed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum CommitError {
-    /// Clients must be told of a timeout, never of a failure.
+    /// The change may still take effect, so clients must be told of a timeout, never of a failure.
     #[error("{0} (the change may still take effect)")]
     Unknown(String),
     /// Nothing has changed.
@@ -81,7 +81,7 @@ impl CommitError {
     }
 }
 
-/// Its output shows that a single broker's metadata is current.
+/// A command without changes. Once it has run, a single broker's metadata is known to be current.
 #[derive(Serialize, Deserialize)]
 struct Nothing;
 
@@ -163,8 +163,9 @@ impl Journal {
             });
             (Vec::from_iter(deleted.chain(records.into_iter().map(Change::from))), output)
         };
-        // Another stateless broker may have taken over. The second commit from here on has begun after this
-        // call, and disproves that as well as a barrier does.
+        // Another stateless broker may have taken over, and only a commit that starts after this call
+        // disproves that. If two have finished since the call, the second is such a commit. Otherwise write a
+        // barrier.
         if changes.is_empty()
             && matches!(self.target, Target::Table(_))
             && self.commits() < commits_before + 2
@@ -189,7 +190,7 @@ impl Journal {
         self.applied.commits.load(Ordering::Relaxed)
     }
 
-    /// Writes and applies a single broker's changes. The caller has the turn.
+    /// Writes and applies a single broker's changes. The caller holds the lock `Applied::turn`.
     async fn commit(&self, changes: Vec<Change>) -> Result<(), CommitError> {
         let unknown = |error: JournalError| CommitError::Unknown(error.to_string());
         let views = self.applied.views();
@@ -240,7 +241,8 @@ async fn execute_in_cluster<C: Command>(
             |error| CommitError::Unknown(format!("cannot read the controller's response: {error}"));
         (outcome, serde_json::from_str(&output).map_err(unreadable)?)
     } else {
-        // An older controller knows no commands. It checks that all which the validation has read is current.
+        // An older controller knows no commands, so this node validates. The controller only checks that the
+        // keys which the validation has read are unchanged.
         node.sync(REPLICATION_TIMEOUT).await?;
         let propose = || {
             let metadata = node.metadata();

@@ -20,10 +20,10 @@ use crate::metadata::view::Applied;
 use crate::metadata::{Change, CommitError, Found, JournalError};
 use crate::refusal::Refusal;
 
-/// Name of the engine's partition that holds it.
+/// The name of the engine's partition that holds the metadata log.
 pub const PARTITION: &str = "broker/metadata";
 
-/// Bytes of changes in one append, about, when all of them are written again.
+/// The approximate size of one append when all keys are rewritten.
 const BYTES_AT_ONCE: usize = 1 << 20;
 
 /// How long a write waits for other nodes.
@@ -43,7 +43,7 @@ pub(super) enum Target {
     Led(Leadership, Node),
     /// The metadata log of a cluster. Only commands change it.
     Cluster(Node),
-    /// That of a stateless broker, in the object store.
+    /// The metadata log of a stateless broker, in the object store.
     Table(Table),
     /// Refuses every write.
     Closed,
@@ -122,7 +122,7 @@ impl Journal {
         if let Target::Led(leadership, _) = &self.target { leadership.epoch().0 } else { 0 }
     }
 
-    /// That of the cluster, if this is a partition that a node leads.
+    /// The cluster's feature level, if this is a partition that a node leads.
     pub(crate) fn feature_level(&self) -> Option<u32> {
         if let Target::Led(_, node) = &self.target { Some(node.feature_level()) } else { None }
     }
@@ -200,7 +200,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Writes what was found once more, the last value of each key, behind all that is there.
+    /// Appends the last value of each key in `found` to the log again.
     ///
     /// # Errors
     /// [`JournalError::Append`].
@@ -208,7 +208,7 @@ impl Journal {
         let (mut some, mut bytes) = (Vec::new(), 0);
         for (key, value) in found.0 {
             let more = key.len() + value.len();
-            // A large one may fill an append by itself.
+            // A large change may fill an append by itself.
             if bytes + more > BYTES_AT_ONCE {
                 self.write(std::mem::take(&mut some)).await?;
                 bytes = 0;

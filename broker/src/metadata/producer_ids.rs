@@ -49,7 +49,7 @@ impl ProducerIds {
         ProducerIds::first_after_loss(found).map(ProducerIds::taken_below)
     }
 
-    /// The first id after that leap.
+    /// The first id after those that [`leap`](Self::leap) skips.
     pub(crate) fn first_after_loss(found: &mut Found) -> Result<i64, JournalError> {
         let taken: Vec<(String, Taken)> = found.take(KEY)?;
         Ok(taken.first().map_or(0, |(_, taken)| taken.end) + SKIPPED_AFTER_LOSS)
@@ -60,7 +60,7 @@ impl ProducerIds {
         Change::put(KEY, &Taken { end })
     }
 
-    /// The `end` of such a change, if this is one.
+    /// The `end` of a record that [`taken_below`](Self::taken_below) has made. None for any other record.
     pub(crate) fn end_in(key: &str, value: &[u8]) -> Option<i64> {
         (key == KEY).then(|| serde_json::from_slice::<Taken>(value).ok())?.map(|taken| taken.end)
     }

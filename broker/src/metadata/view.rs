@@ -33,7 +33,7 @@ pub(super) struct Applied {
     state: Mutex<State>,
     /// A single broker's command holds it from its validation until the views have finished.
     pub turn: Arc<tokio::sync::Mutex<()>>,
-    /// Counts those commands' commits.
+    /// Counts the commits of a single broker's commands.
     pub commits: AtomicU64,
 }
 

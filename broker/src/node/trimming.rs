@@ -114,7 +114,8 @@ pub(super) async fn respond(replicas: &Reconciler, request: &[u8]) -> Option<Byt
     Some(encode(&Vec::from_iter(join_all(trims).await.into_iter().flatten())))
 }
 
-/// A request is its tag and a list of [`Start`]s in JSON. The response lists those reached likewise.
+/// Requests and responses are the tag and a list of [`Start`]s in JSON. A response lists the starts that the
+/// follower has reached.
 fn encode(starts: &[Start]) -> Bytes {
     [PeerRequest::LogStarts.tag().to_vec(), serde_json::to_vec(starts).expect("numbers serialize to JSON")]
         .concat()

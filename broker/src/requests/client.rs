@@ -29,11 +29,11 @@ pub(crate) struct Client {
     caller: Arc<Caller>,
     login: Arc<Login>,
     certificate: Option<Identity>,
-    /// Whether it has sent a valid request.
+    /// Whether the client has sent a valid request.
     has_sent_request: bool,
 }
 
-/// A request that has arrived.
+/// A request that is decoded, but has not started.
 pub(crate) struct Prepared {
     message: Message,
     /// The whole request, as it was received.
@@ -69,22 +69,23 @@ impl Client {
         Client { certificate, ..self }
     }
 
-    /// Whether it has sent a valid request, and has authenticated if the listener requires that.
+    /// Whether the client has sent a valid request, and has authenticated if the listener requires that.
     pub(crate) fn is_established(&self, now: Instant) -> bool {
         self.has_sent_request && self.login.has_principal(now)
     }
 
-    /// Since when it may be [stalled](Self::check_stalled).
+    /// The time from which the next [check for a stall](Self::check_stalled) is scheduled, if one is needed.
     pub(crate) fn watched_since(&self) -> Option<Instant> {
         self.caller.stall_watch.checked_at()
     }
 
-    /// Whether it probably waits for a coordinator that is gone, until its connection is closed.
+    /// Whether the client probably waits for a coordinator that is gone. Closing its connection ends that
+    /// wait.
     pub(crate) fn check_stalled(&self) -> bool {
         self.caller.stall_watch.check(&*self.caller.broker.topology)
     }
 
-    /// The largest request it may send at present.
+    /// The largest request that the client may send now. Another limit applies before authentication.
     pub(crate) fn frame_bytes_max(&self, limits: &LimitsConfig, now: Instant) -> u32 {
         match self.login.has_principal(now) {
             true => limits.request_bytes_max(),
@@ -170,7 +171,7 @@ impl Prepared {
         }
     }
 
-    /// Begins to answer it.
+    /// Starts to handle the request.
     pub(crate) fn start(self, metrics: &Arc<Metrics>) -> Started {
         let (kind, bytes, mut permit) = (self.kind(), self.bytes(), self.permit);
         let response: BoxFuture<'static, Response> = match self.message {
@@ -249,7 +250,7 @@ impl Produce {
             return Started::Submitting(Submitting { work, needs_turn });
         }
         let Produce { call, correlation_id, wants_response, paused_until, timed, bytes, permit } = self;
-        // What follows has to wait for a pause.
+        // A throttled request ends pipelining, so that later requests wait for its pause.
         let kind =
             if producing.is_throttled() || paused_until.is_some() { Kind::Change } else { Kind::Produce };
         let bytes = bytes.max(producing.batch_bytes());
@@ -264,7 +265,7 @@ impl Produce {
             let leaders = new_leaders::for_produce(&call, &response);
             let frame =
                 protocol::encode_produce_naming(correlation_id, call.version, &response, &invalid, &leaders);
-            // These take more memory than the frame, which may have to wait.
+            // Free these before waiting for response memory: they are larger than the encoded frame.
             drop((response, invalid, leaders));
             match frame {
                 Ok(frame) => Response { paused_until, ..responses::send_frame(&call, frame).await },
@@ -336,7 +337,7 @@ async fn respond_to_token(login: Arc<Login>, token: Bytes) -> Response {
             frame.put_slice(&bytes);
             Response { pieces: vec![frame.freeze()], ..Response::default() }
         }
-        // There is no place for a reason: clients take the end of the connection for a refusal.
+        // A bare token has no error field. Clients treat the disconnect as a failed authentication.
         Step::Refused(reason) => Response { close: Some(reason.to_owned()), ..Response::default() },
     }
 }

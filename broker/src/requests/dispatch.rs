@@ -1,4 +1,4 @@
-//! From a decoded request to whoever answers it.
+//! Routes a decoded request to its handler.
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
@@ -33,8 +33,8 @@ pub(super) fn needs_another_node(call: &Call, request: &RequestKind) -> bool {
     asks_for_leaders && call.broker.topology.is_isolated()
 }
 
-/// The response to any request but those that a connection treats in a way of their own: produce, fetch, and
-/// saying who one is. None for a request that is not served.
+/// Handles any request but Produce, Fetch and those of SASL, which `client.rs` starts itself. Returns none
+/// for an unsupported request.
 pub(crate) async fn answer(call: &Call, request: RequestKind) -> Option<ResponseKind> {
     Some(match request {
         RequestKind::ApiVersions(_) => ResponseKind::ApiVersions(protocol::api_versions()),

@@ -53,7 +53,7 @@ pub enum SecurityError {
 }
 
 impl SecurityError {
-    /// For released functions.
+    /// Converts the error for public functions, whose error type cannot gain a variant.
     pub(crate) fn unconfirmed(error: CommitError) -> SecurityError {
         error.into_released().into()
     }

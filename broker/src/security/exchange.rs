@@ -18,7 +18,7 @@ pub(crate) enum Mechanism {
 }
 
 impl Mechanism {
-    /// All, the better ones first.
+    /// All mechanisms, in order of preference.
     pub(crate) const ALL: [Mechanism; 3] =
         [Mechanism::Scram(Hash::Sha512), Mechanism::Scram(Hash::Sha256), Mechanism::Plain];
 
@@ -59,7 +59,8 @@ enum State {
 }
 
 impl Exchange {
-    /// Begins one. `nonce` is the server's part of SCRAM's: printable, without commas, never used before.
+    /// Starts an exchange. `nonce` is the server's part of the SCRAM nonce: printable, without commas, and
+    /// unique.
     #[must_use]
     pub(crate) fn new(mechanism: Mechanism, nonce: String) -> Exchange {
         Exchange { mechanism, state: State::Begun { nonce } }

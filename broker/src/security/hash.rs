@@ -33,7 +33,7 @@ impl Hash {
         Hash::ALL.into_iter().find(|hash| hash.code() == code)
     }
 
-    /// Bytes of its result.
+    /// The length of a digest, bytes.
     #[must_use]
     pub(crate) fn bytes(self) -> usize {
         match self {

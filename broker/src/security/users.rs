@@ -40,7 +40,7 @@ impl User {
         let by = |hash: Hash| Some((hash, self.get(hash)?));
         match hash {
             Some(hash) => by(hash),
-            // That one may have been removed.
+            // The newest credential may have been removed.
             None => self.newest.and_then(by).or_else(|| Hash::ALL.into_iter().find_map(by)),
         }
     }

@@ -24,7 +24,7 @@ const FOR_PEER: u64 = 8;
 const PEERS_ADDED: u64 = 8;
 /// Tiered storage and the object WALs each have their own limit on requests.
 const STORE_CLIENTS: u64 = 4;
-/// While descriptors are short, so many more clients are served for so long: enough to delete a topic.
+/// While descriptors are short, this many extra clients get a brief connection: enough to delete a topic.
 const BRIEF_MAX: u64 = 16;
 const BRIEF_FOR: Duration = Duration::from_secs(5);
 
@@ -69,7 +69,7 @@ impl Admission {
         Admission { places: places(connections), brief_places, is_lowered, has_run_out: false.into() }
     }
 
-    /// A place for a new connection, and the time after which it has to end.
+    /// A permit for a new connection, and its time limit if it has one.
     pub(super) fn admit(&self) -> Option<(OwnedSemaphorePermit, Option<Duration>)> {
         match self.places.clone().try_acquire_owned() {
             Ok(place) => Some((place, None)),

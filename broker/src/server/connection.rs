@@ -1,4 +1,4 @@
-//! One connection: reads requests, begins them, writes answers.
+//! One connection: reads requests, starts them, and writes their responses.
 
 use std::io;
 use std::pin::{Pin, pin};
@@ -17,7 +17,7 @@ use crate::transport::outgoing::Held;
 use crate::transport::pieces::Pieces;
 use crate::transport::queue::{Queue, Response, Turn, requests_max};
 
-/// A client has `limits.client_timeout_ms` to read each so many bytes of a response.
+/// A client has `limits.client_timeout_ms` for every this many bytes of a response.
 const SLOW_BYTES: usize = 16 << 20;
 
 /// Why a connection ended.
@@ -26,10 +26,10 @@ pub(crate) enum End {
     /// The client closed it.
     #[error("closed by the client")]
     Closed,
-    /// It was quiet for `limits.idle_ms`.
+    /// The client sent no request for `limits.idle_ms`.
     #[error("no request for {0:?} (limits.idle_ms)")]
     Idle(Duration),
-    /// A request did not arrive within `limits.client_timeout_ms`, or its answer was not taken.
+    /// The client took too long to finish a request, to authenticate or to read a response.
     #[error("the client did not finish a request, authenticate or read a response within {0:?}")]
     Slow(Duration),
     /// See [`Client::check_stalled`].
@@ -38,15 +38,15 @@ pub(crate) enum End {
     /// The broker stops.
     #[error("the broker is shutting down")]
     Stopping,
-    /// What the client sent can't be answered.
+    /// The broker closed the connection for this reason, such as an invalid request.
     #[error("{0}")]
     Refused(String),
-    /// Broken, or not a request.
+    /// An I/O error or an invalid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
 }
 
-/// What a connection is made of.
+/// The state of one client connection.
 pub(crate) struct Connection<S> {
     stream: S,
     broker: Arc<Broker>,
@@ -56,9 +56,9 @@ pub(crate) struct Connection<S> {
     /// A request that has arrived and may not begin yet.
     waiting: Option<Prepared>,
     alarm: Alarm,
-    /// When the last request came, or the last answer was there. What is asked in between is asked for then.
+    /// The time of the last request or response. Checks in between use it instead of reading the clock.
     active_at: Instant,
-    /// When it last was a client that has said who it is; at first, when it came.
+    /// When the client was last [established](Client::is_established), or else when it connected.
     established_at: Instant,
 }
 
@@ -86,9 +86,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Serves the client until one of both has enough.
+    /// Serves the client until either side ends the connection.
     pub(crate) async fn serve(mut self, stop: Stop) -> End {
-        // One wait for all requests: to get in line for it and out again costs more than to stay there.
+        // One future serves all requests, which is cheaper than registering a waiter for each.
         let mut signal = stop.clone();
         let mut stopping = pin!(signal.wait());
         let end = loop {
@@ -99,13 +99,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         };
         let queue = std::mem::take(&mut self.queue);
         drop(self);
-        // Here and not in a task of its own, so that it counts as a connection until then: who hangs up and
-        // comes again would have more under way each time.
+        // Not spawned, so that the connection counts against the limit until its requests end. Otherwise a
+        // client could pile up requests in flight by reconnecting.
         queue.abandon().await;
         end
     }
 
-    /// `stops` says whether the broker stops, and `stopping` resolves when it does.
+    /// Handles one event. `stopping` resolves when the broker begins to shut down.
     async fn step(
         &mut self,
         is_stopping: bool,
@@ -114,7 +114,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.start_waiting_request();
         match self.next_event(is_stopping, stopping.as_mut()).await? {
             Event::Read(ReadEvent::End) => return Err(End::Closed),
-            // There is another deadline now.
+            // The next step computes the new deadline.
             Event::Read(ReadEvent::Partial) => {}
             Event::Read(ReadEvent::Complete(frame)) => {
                 self.note_activity();
@@ -143,7 +143,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Reads nothing for a while. No request is in progress: none begins behind one that causes a pause.
+    /// Throttles the client. No request is in flight, because none starts after one that causes a pause.
     async fn pause(
         &mut self,
         until: Instant,
@@ -159,7 +159,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Ok(())
     }
 
-    /// Begins the request that waits, if it may.
+    /// Starts the waiting request, if the queue admits it.
     fn start_waiting_request(&mut self) {
         let limits = &self.broker.config.limits;
         let may_start = self.waiting.as_ref().is_some_and(|next| {
@@ -187,11 +187,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         // Once the broker stops, what has begun is finished and nothing more is read.
         let (reads, turn) = (self.waiting.is_none() && !is_stopping, self.queue.turn());
         let idle = turn == Turn::First;
-        // Half a request takes room for all of it, whatever else the client waits for.
+        // A partial request may hold a permit for its full size, so it times out even while others are in
+        // flight.
         let awaits_client = idle || reads && self.reader.partial_since().is_some();
         let arriving = self.reader.next(&mut self.stream, len_max, turn);
         tokio::select! {
-            // An answer that is there goes first, then what the client has sent.
+            // Send a ready response before reading more requests.
             biased;
             response = self.queue.next(), if !idle => Ok(Event::Response(response)),
             arrived = arriving, if reads => Ok(Event::Read(arrived?)),
@@ -200,7 +201,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// When the client has taken too long, and what for.
+    /// The client's next deadline, and the reason to close the connection if it passes.
     fn deadline(&self) -> (Instant, End) {
         let limits = &self.broker.config.limits;
         let (slow, idle) = (Duration::from_millis(limits.slow_ms), Duration::from_millis(limits.idle_ms));
@@ -212,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     _ => (self.active_at + idle, End::Idle(idle)),
                 }
             }
-            // Whatever it asks: a stranger may not stay.
+            // Requests do not extend the deadline of a client that still has to authenticate.
             None => (self.established_at + slow, End::Slow(slow)),
         }
     }
@@ -222,7 +223,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     fn write_timeout(&self, bytes: usize, memory: &Held) -> Duration {
         let limits = &self.broker.config.limits;
         let (slow, idle) = (Duration::from_millis(limits.slow_ms), Duration::from_millis(limits.idle_ms));
-        // The answer behind this one may have got its memory already.
+        // The queue must be empty too, because a later response may have reserved memory already.
         if memory.bytes() == 0 && self.queue.turn() == Turn::First {
             return idle;
         }

@@ -1,4 +1,4 @@
-//! Where clients connect.
+//! Binds a Kafka listener, and accepts its connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Why a listener could not be bound.
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
-    /// The address can't be had.
+    /// The address could not be bound.
     #[error("cannot listen on {address}{}", hint(.source))]
     Address {
         /// The address.
@@ -30,7 +30,7 @@ pub enum ListenError {
         /// What the system says.
         source: std::io::Error,
     },
-    /// The same of the admin port, which is there without being asked for.
+    /// The admin port, which is enabled by default, could not be bound.
     #[error(
         "the admin server cannot listen on {address}; choose another address with admin.address, or disable \
          it with admin.enabled=false"
@@ -61,21 +61,21 @@ pub struct Bound {
     authentication: bool,
     /// Host and port that its clients are told to use.
     pub advertised: Arc<(String, u16)>,
-    /// The address that it has.
+    /// The local address that it is bound to.
     pub address: SocketAddr,
 }
 
-/// Tells everybody that the broker stops.
+/// The shutdown signal for listeners and connections.
 #[derive(Clone)]
 pub(crate) struct Stop(pub(crate) watch::Receiver<bool>);
 
 impl Stop {
-    /// Whether the broker stops.
+    /// Whether the shutdown has begun.
     pub(crate) fn is_requested(&self) -> bool {
         *self.0.borrow()
     }
 
-    /// The same for one connection, which also stops after `time`.
+    /// A signal for one connection, which also fires after `time`.
     fn or_after(&self, time: Duration) -> Stop {
         let ((stopping, stopped), mut broker) = (watch::channel(false), self.clone());
         tokio::spawn(async move {
@@ -89,7 +89,7 @@ impl Stop {
 
     /// Resolves when the broker stops.
     pub(crate) async fn wait(&mut self) {
-        // An error means that nobody can say it any more: the broker is gone.
+        // An error means that the broker has dropped the sender, which is a shutdown too.
         let _ = self.0.wait_for(|stops| *stops).await;
     }
 }
@@ -119,7 +119,7 @@ impl Bound {
         }
     }
 
-    /// Takes connections until the broker stops, then waits until they have their answers.
+    /// Accepts connections until the broker stops, then waits for them to finish their requests.
     pub(crate) async fn serve(self, broker: Arc<Broker>, admission: Arc<Admission>, mut stop: Stop) {
         let mut connections = JoinSet::new();
         let mut full = false;
@@ -127,14 +127,14 @@ impl Bound {
         loop {
             let accepted = tokio::select! {
                 accepted = self.listener.accept() => accepted,
-                // Looked at as they end: each would keep its memory until then.
+                // Reap finished tasks, which keep their memory until they are joined.
                 Some(_) = connections.join_next() => continue,
                 () = stop.wait() => break,
             };
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    // Out of descriptors: those who are there go on, and some will leave.
+                    // Probably out of file descriptors. Connections that close will free some.
                     admission.accept_failed(&error);
                     tracing::warn!(%error, "could not accept a connection; will retry");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -142,7 +142,7 @@ impl Bound {
                 }
             };
             let Some((permit, time)) = admission.admit() else {
-                // Those who are refused come again at once: one line is enough.
+                // Refused clients reconnect at once, so log only the first refusal in a row.
                 if !std::mem::replace(&mut full, true) {
                     tracing::warn!(%peer, "refusing new connections: {} is reached", admission.limit());
                 }
@@ -169,13 +169,13 @@ impl Bound {
                 drop((permit, connected));
             });
         }
-        // Nobody new waits for an answer that will not come.
+        // Close the socket first, so that new clients are refused instead of waiting in the backlog.
         drop(self);
         while connections.join_next().await.is_some() {}
     }
 }
 
-/// A connection that was taken.
+/// An accepted connection, before any TLS handshake.
 struct Accepted {
     broker: Arc<Broker>,
     authentication: bool,
@@ -185,7 +185,7 @@ struct Accepted {
 
 impl Accepted {
     async fn serve(self, stream: TcpStream, stop: Stop) -> End {
-        // Answers are whole when they are written: waiting for more would only hold them up.
+        // Responses are complete when they are written, so Nagle's algorithm would only delay them.
         let _ = stream.set_nodelay(true);
         let peer = Peer { address: self.peer, tls: false, certificate: None };
         let client = Client::new(&self.broker, self.authentication, self.advertised, peer);

@@ -5,14 +5,14 @@ use std::thread::available_parallelism;
 
 use tokio::runtime::{Builder, Runtime};
 
-/// A runtime with `client_threads` threads; if that is not set, with one for every two cores. Shards need
-/// cores too, and a thread that finds nothing to do costs each request a wake-up: of 75 µs that a lone
-/// request takes on top of its append on two cores, it is 12.
+/// A runtime with `client_threads` threads, by default one for every two cores. Shards need cores too, and an
+/// idle thread costs each request a wake-up: on two cores, 12 of the 75 µs that a lone request takes on top
+/// of its append.
 ///
-/// If it is one thread, that is the caller of [`Runtime::block_on`]: there is no work to share out then.
+/// With one thread, tasks run on the caller of [`Runtime::block_on`].
 ///
 /// # Errors
-/// There are no threads to be had.
+/// The operating system could not provide the runtime's resources.
 pub fn runtime(client_threads: Option<u32>) -> io::Result<Runtime> {
     let cores = available_parallelism().map_or(1, usize::from);
     let threads = client_threads.map_or(cores / 2, |threads| threads as usize).max(1);

@@ -1,5 +1,5 @@
-//! A timer that is seldom set. A deadline of a connection moves with each request, and hardly any is reached:
-//! to set a timer each time, and to remove it, costs more than to let an old one ring.
+//! A timer that is reset lazily. A connection's deadline moves with each request and is rarely reached, so
+//! letting an outdated timer fire is cheaper than resetting it each time.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -17,12 +17,12 @@ impl Alarm {
         Alarm(Box::pin(sleep(Duration::ZERO)))
     }
 
-    /// Resolves at this time. May be dropped, and asked for another one.
+    /// Resolves at `at`. Cancel safe, and the next call may have another deadline.
     pub(crate) async fn ring(&mut self, at: Instant) {
         poll_fn(|context| self.poll(at, context)).await;
     }
 
-    /// Whether it is this time. If not, the task that asked last is woken by then.
+    /// Ready once `at` has passed. Otherwise the task that polled last is woken by then.
     pub(crate) fn poll(&mut self, at: Instant, context: &mut Context<'_>) -> Poll<()> {
         let at = tokio::time::Instant::from_std(at);
         if at < self.0.deadline() {
@@ -46,7 +46,7 @@ impl SharedAlarm {
         SharedAlarm(Mutex::new(Alarm::new()))
     }
 
-    /// What `work` comes to; none if it has not by this time.
+    /// The output of `work`, or none if it has not finished by `at`.
     pub(crate) async fn until<F: Future + Unpin>(&self, at: Instant, mut work: F) -> Option<F::Output> {
         poll_fn(|context| match Pin::new(&mut work).poll(context) {
             Poll::Ready(done) => Poll::Ready(Some(done)),

@@ -1,5 +1,5 @@
-//! Requests as they arrive: a length, then so many bytes. Memory is taken as the bytes come, never because
-//! a client says that they will.
+//! Reads length-prefixed requests. A length alone reserves no memory: the client must first send the request,
+//! or the start of a large one.
 
 use std::cell::RefCell;
 use std::future::{pending, poll_fn};
@@ -15,24 +15,24 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::transport::queue::{OVERHEAD_BYTES, Turn};
 
-/// What a connection may keep without a permit of a request that is not whole, and of the first one that is
-/// being answered: with 20,000 connections that is 2.6 GB at worst.
+/// Without a memory permit, a connection may hold this much of a partial request, and as much for its first
+/// request in flight. With 20,000 connections that is 2.6 GB at worst.
 const SMALL_BYTES: usize = 64 << 10;
 /// Most that the buffer grows ahead of what has arrived.
 const AHEAD_BYTES: usize = 1 << 20;
 
 thread_local! {
-    /// Where bytes go first. So an idle connection holds no memory, and a request as much as it has.
+    /// Reads without a permit go here first, so that an idle connection needs no buffer of its own.
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; SMALL_BYTES]);
 }
 
 /// Why no further request can be read from a connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// Not a length that a request can have here.
+    /// The length prefix is not positive, or exceeds the limit.
     #[error("a request of {len} bytes is not within 1 to {limit} bytes: {}", likely_cause(*len))]
     Length { len: i32, limit: u32 },
-    /// It ended in the middle of a request.
+    /// The connection ended in the middle of a request.
     #[error("the connection ended in the middle of a request")]
     Truncated,
     /// The connection is broken.
@@ -53,22 +53,23 @@ fn likely_cause(len: i32) -> &'static str {
 pub(crate) struct Frame {
     /// Without the length in front.
     pub bytes: Bytes,
-    /// Given back when the request is answered.
+    /// Released when the response is ready.
     pub permit: Option<OwnedSemaphorePermit>,
 }
 
-/// What has come from a client.
+/// The result of [`FrameReader::next`].
 pub(crate) enum ReadEvent {
     /// A request.
     Complete(Frame),
-    /// A part of one, or a permit to keep it: [`FrameReader::begun`] says something else than before.
+    /// No request is complete yet, but [`FrameReader::partial_since`] may have changed, and with it the
+    /// deadline.
     Partial,
     /// The client has closed the connection.
     End,
 }
 
-/// A large request whose rest is still to come. Its memory is the kind that is kept from one use to the next:
-/// an allocator returns such pieces to the kernel, and to get them anew takes longer than to fill them.
+/// A large request that is still arriving. Its buffer is pooled: an allocator returns large blocks to the
+/// kernel, and faulting them in again takes longer than filling them.
 struct LargeFrame {
     buffer: AlignedBuf,
     filled: usize,
@@ -76,14 +77,14 @@ struct LargeFrame {
 }
 
 impl LargeFrame {
-    /// Room for `whole` bytes, of which `begun` are the first.
+    /// A buffer for `frame_len` bytes that starts with `prefix`.
     fn new(prefix: &[u8], frame_len: usize) -> LargeFrame {
         let mut buffer = AlignedBuf::to_fill(frame_len);
         buffer[..prefix.len()].copy_from_slice(prefix);
         LargeFrame { buffer, filled: prefix.len(), frame_len }
     }
 
-    /// Reads up to its end. May be dropped, and called again.
+    /// Reads the rest of the request. Cancel safe.
     async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<(), FrameError> {
         while self.filled < self.frame_len {
             match stream.read(&mut self.buffer[self.filled..self.frame_len]).await? {
@@ -96,13 +97,13 @@ impl LargeFrame {
 }
 
 impl AsRef<[u8]> for LargeFrame {
-    /// Only what has arrived: behind it is what others left there.
+    /// Only the bytes received: the rest of a pooled buffer has data from its earlier uses.
     fn as_ref(&self) -> &[u8] {
         &self.buffer[..self.filled]
     }
 }
 
-/// Puts requests together. [`next`](Self::next) may be dropped at any await: what has arrived stays.
+/// Assembles requests from a stream. [`next`](Self::next) is cancel safe.
 pub(crate) struct FrameReader {
     buffer: BytesMut,
     /// While there is one, `buffer` is empty.
@@ -127,18 +128,18 @@ impl FrameReader {
         }
     }
 
-    /// Since when a part of a request is here, and the rest is not, though it would be read.
+    /// Since when the reader has waited for the rest of a partial request. None while it waits for a permit.
     pub(crate) fn partial_since(&self) -> Option<Instant> {
         self.partial_since
     }
 
-    /// Nothing was read for a while, for reasons of ours: the client's time begins anew.
+    /// Restarts the timeout of a partial request, after a delay that the broker has caused.
     pub(crate) fn restart_timeout(&mut self) {
         let has_part = !self.buffer.is_empty() || self.large.is_some();
         self.partial_since = (has_part && !self.awaits_permit).then(Instant::now);
     }
 
-    /// What comes next; a request has at most `limit` bytes.
+    /// Reads until the next event. A request may have at most `limit` bytes.
     pub(crate) async fn next(
         &mut self,
         stream: &mut (impl AsyncRead + Unpin),
@@ -181,7 +182,7 @@ impl FrameReader {
                 }
                 Some(_) => {
                     self.buffer.reserve(missing.min(AHEAD_BYTES));
-                    // Not more: the permit is for this request.
+                    // Stop at the end of this request, because the permit covers no more.
                     stream.read_buf(&mut (&mut self.buffer).limit(missing)).await?
                 }
                 None => self.read_without_permit(stream).await?,
@@ -192,7 +193,7 @@ impl FrameReader {
         }
     }
 
-    /// Reads as much as may be here without a permit.
+    /// Reads into the buffer, which may hold at most `SMALL_BYTES`.
     async fn read_without_permit(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<usize> {
         let capacity = SMALL_BYTES - self.buffer.len();
         poll_fn(|context| {
@@ -206,8 +207,8 @@ impl FrameReader {
         .await
     }
 
-    /// Requests wait while others take the memory, but for a small one that is alone. Only who has sent a
-    /// good part may ask.
+    /// A small request with none in flight before it needs no permit. Any other needs one once it has
+    /// arrived, or `SMALL_BYTES` of it have, so that a length prefix alone cannot reserve memory.
     fn needs_permit(&self, frame_len: usize, turn: Turn) -> bool {
         let is_free = turn == Turn::First && frame_len <= SMALL_BYTES;
         !is_free && self.permit.is_none() && self.buffer.len() >= frame_len.min(SMALL_BYTES)
@@ -220,28 +221,30 @@ impl FrameReader {
         self.permit.is_some()
     }
 
-    /// Stands in line the first time, and waits there the next: the client can't help it if that takes long.
+    /// The first call only suspends the client's timeout, because the wait is not the client's fault. The
+    /// next call waits for the permit.
     async fn wait_for_permit(&mut self, frame_len: usize, turn: Turn) {
         if !std::mem::replace(&mut self.awaits_permit, true) {
             self.partial_since = None;
             return;
         }
         if turn == Turn::Blocked {
-            // What can't begin takes no memory from others. The next answer changes that.
+            // A blocked request takes no memory from others. The connection calls again after its next
+            // response.
             return pending().await;
         }
-        // It is never closed.
+        // The semaphore is never closed.
         self.permit = self.memory.clone().acquire_many_owned(permits(frame_len, turn)).await.ok();
         self.awaits_permit = false;
         self.restart_timeout();
     }
 
-    /// A request is whole: `bytes` is all of it, with its length.
+    /// Finishes a request. `bytes` includes its length prefix.
     fn frame(&mut self, mut bytes: Bytes) -> Frame {
         bytes.advance(4);
         self.awaits_permit = false;
         if self.buffer.is_empty() {
-            // What is left would keep the memory of this request.
+            // The empty buffer would keep this request's allocation alive.
             self.buffer = BytesMut::new();
             self.partial_since = None;
         } else {
@@ -251,7 +254,7 @@ impl FrameReader {
     }
 }
 
-/// One for each byte of a request, and of its overhead if it is in flight beside others.
+/// One permit for each byte of a request, plus its overhead if it is pipelined.
 fn permits(frame_len: usize, turn: Turn) -> u32 {
     let overhead = if turn == Turn::Pipelined { OVERHEAD_BYTES } else { 0 };
     u32::try_from(frame_len + overhead).unwrap_or(u32::MAX)
@@ -351,7 +354,7 @@ mod tests {
             first.push(next(Turn::First));
         }
         assert_eq!(first.last(), Some(&Ok(0)));
-        // The second gets it when there is some, and can begin.
+        // The second request gets its permit once memory is free and it is not blocked.
         assert_eq!([next(Turn::Pipelined), next(Turn::Pipelined)], [Err("in line"), Err("waits")]);
         let cost = 9 + OVERHEAD_BYTES;
         memory.add_permits(cost);
@@ -360,7 +363,7 @@ mod tests {
             beside.push(next(Turn::Pipelined));
         }
         assert_eq!((beside.last(), memory.available_permits()), (Some(&Ok(cost)), cost));
-        // The third doesn't need it any more when it has become the first.
+        // The third needs no permit once nothing is in flight before it.
         assert_eq!([next(Turn::Blocked), next(Turn::Blocked)], [Err("in line"), Err("waits")]);
         assert_eq!(next(Turn::First), Ok(0));
     }

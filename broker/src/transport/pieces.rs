@@ -1,11 +1,11 @@
-//! An answer in several pieces, written without putting them together.
+//! A response in several buffers, for vectored writes without a copy.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-/// Bytes one behind the other.
+/// A sequence of buffers that reads as one.
 #[derive(Debug, Default)]
 pub(crate) struct Pieces {
     pieces: VecDeque<Bytes>,

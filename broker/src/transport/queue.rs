@@ -1,8 +1,7 @@
-//! What a connection is being answered: in the order in which it asked.
+//! The requests in flight on one connection. Responses leave in request order.
 //!
-//! Kafka answers one request of a connection after the other. Here produce requests that follow each other
-//! are under way together, so that they share a group of the log; anything else begins when everything before
-//! it is answered.
+//! Kafka handles a connection's requests one at a time. Here consecutive Produce requests are pipelined, so
+//! that they share a commit group. Any other request starts when all earlier ones have their responses.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -16,8 +15,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::config::LimitsConfig;
 use crate::transport::outgoing::Held;
 
-/// What a request that is in flight beside others is charged on top of its size: its future, its response
-/// and its ticket. Without this, tiny requests would take many times the memory that the limits allow.
+/// The memory that a pipelined request is charged on top of its size, for its future, its response and its
+/// ticket. Without this, tiny requests would take many times the memory that the limits allow.
 pub(crate) const OVERHEAD_BYTES: usize = 2 << 10;
 
 /// Slots that an empty queue keeps, so that one burst does not make an idle connection large.
@@ -33,14 +32,14 @@ pub(crate) fn requests_max(limits: &LimitsConfig, free_bytes: usize) -> usize {
     limits.produce_in_flight_max.min(if is_short { FEW_REQUESTS } else { u32::MAX }) as usize
 }
 
-/// What a request comes to.
+/// An encoded response, and what the connection does after sending it.
 #[derive(Debug, Default)]
 pub(crate) struct Response {
     /// The response, length and header included. Nothing for a produce request with acks=0.
     pub pieces: Vec<Bytes>,
-    /// The connection ends behind it, for this reason.
+    /// If set, the connection closes after this response, for this reason.
     pub close: Option<String>,
-    /// Memory that others may wait for, held until all of it is written.
+    /// The reservation of response memory, held until the whole response is written.
     pub memory: Held,
     /// A quota pauses the connection after it, until this time (KIP-219).
     pub paused_until: Option<Instant>,
@@ -48,15 +47,15 @@ pub(crate) struct Response {
     pub fetch_memory: Vec<Held>,
 }
 
-/// A request being answered.
+/// A request whose response is pending.
 pub(crate) struct InFlight {
-    /// The answer to come.
+    /// Handles the request when it is polled.
     pub response: BoxFuture<'static, Response>,
-    /// What it is.
+    /// Whether the request can be pipelined or cancelled.
     pub kind: Kind,
     /// Bytes of the request, or of its batches if they grew when they were compressed again.
     pub bytes: usize,
-    /// The permit to keep those in memory.
+    /// The request's memory permit.
     #[expect(dead_code, reason = "held until the request ends")]
     pub permit: Option<OwnedSemaphorePermit>,
 }
@@ -69,47 +68,48 @@ pub(crate) struct Submitting {
     pub needs_turn: bool,
 }
 
-/// A request that has begun.
+/// A request that has started.
 pub(crate) enum Started {
     Submitting(Submitting),
     InFlight(InFlight),
 }
 
-/// How a request goes together with others.
+/// Whether a request can be pipelined, and what a disconnect does to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Under way together with others of its kind, and finished also if the client has gone.
+    /// Pipelined with other Produce requests. It finishes even if the client disconnects.
     Produce,
-    /// Changes something, or may: finished also if the client has gone.
+    /// May change state, so it finishes even if the client disconnects.
     Change,
     /// Dropped if the client disconnects.
     Cancellable,
 }
 
-/// What the next request of a connection is to those being answered.
+/// Whether a connection's next request can start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Turn {
-    /// There are none.
+    /// No request is in flight.
     First,
-    /// It may be under way together with them, if it is of their kind.
+    /// Only Produce requests are in flight, and another one may join them.
     Pipelined,
-    /// It has to wait for them.
+    /// The next request must wait for those in flight.
     Blocked,
 }
 
-/// Requests being answered.
+/// A connection's requests in flight, oldest first.
 #[derive(Default)]
 pub(crate) struct Queue {
     in_flight: VecDeque<InFlight>,
-    /// It comes after those.
+    /// The newest request, while it still submits batches.
     submitting: Option<Submitting>,
     bytes: usize,
 }
 
 impl Queue {
-    /// Whose turn it is.
+    /// Whether the next request can start.
     pub(crate) fn turn(&self) -> Turn {
-        // Nothing begins behind a request of another kind, so only the last can be one.
+        // Only the last request can be of another kind than `Produce`, because such a request blocks later
+        // ones.
         match self.in_flight.back() {
             _ if self.submitting.is_some() => Turn::Blocked,
             None => Turn::First,
@@ -140,8 +140,8 @@ impl Queue {
         }
     }
 
-    /// The answers that are there, as one, so that they leave in one write; waits for the first, for ever if
-    /// there is none. The answer is empty if only the turn has changed. May be dropped at any time.
+    /// Waits for the oldest response, and merges the ready ones that follow it, so that they share one write.
+    /// The result is empty if only a submission has advanced. Never resolves on an empty queue. Cancel safe.
     pub(crate) async fn next(&mut self) -> Response {
         poll_fn(|context| {
             let mut merged: Option<Response> = None;
@@ -182,7 +182,7 @@ impl Queue {
         .await
     }
 
-    /// The client has gone: finishes what must be finished.
+    /// After a disconnect, drops the cancellable requests and finishes the others.
     pub(crate) async fn abandon(mut self) {
         self.in_flight.retain(|one| one.kind != Kind::Cancellable);
         while self.turn() != Turn::First {
@@ -191,7 +191,7 @@ impl Queue {
     }
 }
 
-/// A future that has its value.
+/// A future that resolves to `response` at once.
 pub(crate) fn ready(response: Response) -> BoxFuture<'static, Response> {
     let mut response = Some(response);
     Box::pin(poll_fn(move |_| Poll::Ready(response.take().unwrap_or_default())))

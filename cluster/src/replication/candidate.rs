@@ -32,7 +32,7 @@ pub(super) struct Candidate {
     /// None until the replica is open.
     pub own: Option<Position>,
     probes: BTreeMap<Address, Probe>,
-    /// When it first asked.
+    /// When the candidate first probed the other replicas.
     since: Option<Duration>,
     resignation: Pending,
 }

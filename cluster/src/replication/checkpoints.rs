@@ -18,7 +18,7 @@ use thalweg::{
 use crate::image::PartitionKey;
 use crate::replication::ReplicationConfig;
 
-/// More than one record takes in a batch.
+/// An upper bound on the size of one record in a batch.
 const RECORD_BYTES: usize = 128;
 /// Each record delays the next write by this much, which bounds the cost of many busy partitions.
 const PAUSE_PER_RECORD: Duration = Duration::from_micros(200);
@@ -108,7 +108,7 @@ impl Checkpoints {
         self.table.remove(&key);
     }
 
-    /// Takes what the engine has done.
+    /// Handles the engine's completed reads and writes.
     pub(super) fn poll(&mut self, waker: &mut Context<'_>) {
         match &mut self.phase {
             Phase::Idle => {}

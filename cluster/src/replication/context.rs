@@ -77,7 +77,7 @@ impl Window {
         self.bytes.max(self.queued.iter().map(|frame| frame.bytes).sum())
     }
 
-    /// Whether a message from this time may still be in a large frame, or behind one.
+    /// Whether a message that was sent at `sent_at` may still be queued, in a large frame or after one.
     pub(super) fn delays(&self, sent_at: Duration) -> bool {
         self.queued.first().is_some_and(|frame| frame.since <= sent_at)
     }
@@ -125,7 +125,7 @@ pub(super) struct Context {
     pub outbox: Outbox,
     pub requests: Vec<Request>,
     pub windows: BTreeMap<NodeId, Window>,
-    /// What it has taken from leaders and not flushed yet.
+    /// Bytes received from leaders and not flushed yet.
     pub unflushed_bytes: u64,
     pub pending: FuturesUnordered<BoxFuture<'static, (PartitionKey, LeaderEpoch, Completion)>>,
 }
@@ -219,7 +219,7 @@ impl Context {
         })
     }
 
-    /// Whether large batches have taken even the room that was kept for reads.
+    /// Whether a peer's window is full even without the reads in flight, as large batches can make it.
     pub(super) fn is_full(&self, node: NodeId) -> bool {
         self.windows.get(&node).is_some_and(|window| window.used_bytes() >= self.window_bytes_max())
     }

@@ -10,7 +10,7 @@ use crate::replication::context::{Completion, Context};
 use crate::replication::frame::{Address, Body, Handshake, Message};
 use crate::replication::position::Shape;
 
-/// A replicator takes this many windows from all its leaders together while its disk is behind.
+/// While its disk lags, a replicator buffers at most this many windows of batches from all leaders together.
 const WINDOWS_UNFLUSHED_MAX: u64 = 8;
 
 /// How the replica has to be prepared before the follower continues.
@@ -23,7 +23,7 @@ pub(super) enum Need {
 /// A replica that is a prefix of the leader's log.
 struct Copy {
     replica: Replica,
-    /// After the writes that are submitted.
+    /// The log end offset once all submitted writes have finished.
     end: Offset,
     flushed: Offset,
     high_watermark: Offset,
@@ -37,9 +37,9 @@ struct Copy {
 enum Restore {
     Due,
     Running,
-    /// It is repeated after the next handshake.
+    /// The call is repeated after the next handshake.
     Failed,
-    /// It began when the log was flushed up to here.
+    /// The call succeeded. It began when the log was flushed up to this offset.
     Done(Offset),
 }
 
@@ -90,7 +90,9 @@ impl Follower {
         }
     }
 
-    /// `may_be_outdated`: no leader may have kept its tombstones for this replica.
+    /// Handles a message from the leader. `may_be_outdated` says that this replica may be an old copy, which
+    /// has missed tombstones that the leader has since compacted away. It is then rebuilt if compaction has
+    /// removed any of the records that it lacks.
     pub(super) fn receive(
         &mut self,
         context: &mut Context,
@@ -121,7 +123,7 @@ impl Follower {
     }
 
     fn take_handshake(&mut self, from: Address, handshake: Handshake) {
-        // An older one may describe a log that ends before what this follower has acknowledged.
+        // An older handshake may describe a log that ends before what this follower has acknowledged.
         if handshake.number <= self.handshake {
             return;
         }
@@ -241,8 +243,8 @@ impl Follower {
         self.generation > 0
     }
 
-    /// Whether it has all that the leader had when it learned of this process, and so all that an earlier
-    /// process has acknowledged.
+    /// Whether the replica is flushed up to where the leader's log ended when this process began to follow
+    /// it. It then has every record that this node acknowledged before its restart.
     pub(super) fn has_caught_up(&self) -> bool {
         self.copy.as_ref().is_some_and(|copy| copy.flushed >= self.catch_up_to)
     }
@@ -317,7 +319,8 @@ impl Follower {
         }
     }
 
-    /// This takes the place of an acknowledgement, so the leader's handshakes repeat it.
+    /// Asks the leader to verify its copy before a rebuild. The request is sent instead of an
+    /// acknowledgement, so each repeated handshake retries it.
     fn ask_to_rebuild(&self, context: &mut Context) {
         if context.is_in_sync(self.key) {
             context.disqualify_self(self.key);

@@ -90,12 +90,12 @@ pub(super) enum Body {
     Refuse,
     /// The follower will delete its replica if the leader can read all of its own.
     Verify,
-    /// Whether it could.
+    /// The response to `Verify`: whether the leader could read its whole log.
     Verified(bool),
 }
 
 impl Body {
-    /// What it takes of a peer's window.
+    /// The bytes that the message counts against its peer's window.
     pub(super) fn batch_bytes(&self) -> u64 {
         if let Body::Batch(batch) = self { batch.bytes().len() as u64 } else { 0 }
     }

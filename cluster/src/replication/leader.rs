@@ -217,7 +217,8 @@ impl Leader {
             && !self.is_refused
         {
             self.source.high_watermark = committed;
-            // Before the producers hear of it, so that a read after an acknowledgement finds the record.
+            // Update the engine before notifying producers, so that a read after an acknowledgement finds the
+            // record.
             drop(self.source.replica.set_high_watermark(committed));
             context.node.checkpoints().set(
                 self.source.key,
@@ -228,8 +229,8 @@ impl Leader {
         }
     }
 
-    /// Tells the producers. The streams must have advanced, or a follower that has caught up still seems
-    /// late.
+    /// Publishes the leader's status to producers. Advance the streams first, or a follower that has caught
+    /// up still seems to lag.
     fn publish(&self, context: &Context, assignment: &Assignment) {
         let is_live = |node: &&NodeId| **node == context.own.node || self.is_in_time(context, **node);
         let has_enough_replicas = assignment.isr.iter().filter(is_live).count() >= assignment.isr_len_min();

@@ -33,7 +33,8 @@ impl Shape {
         end.min(start_of(0))
     }
 
-    /// Before this, one of the two logs has nothing to compare, and its epochs may be missing or too long.
+    /// The later of the two log starts. Below it the logs cannot be compared: one has no records there, and
+    /// its epoch table is unreliable.
     pub(super) fn floor(&self, other: &Shape) -> Offset {
         self.log_start.max(other.log_start)
     }
@@ -48,7 +49,7 @@ impl Shape {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Position {
     pub shape: Shape,
-    /// A lower bound.
+    /// A lower bound on the high watermark.
     pub committed: Offset,
     /// The last epoch in which the replica is known to have matched its leader.
     pub epoch: LeaderEpoch,

@@ -174,7 +174,7 @@ impl Replicator {
         }
     }
 
-    /// Whether this node's replica is known to be no old copy.
+    /// Whether this node's replica is known not to be an outdated copy, such as one from a restored disk.
     pub(crate) fn is_proven(&self, key: PartitionKey) -> bool {
         self.slots.get(&key).is_some_and(|slot| slot.proof == Proof::Complete)
     }
@@ -285,7 +285,7 @@ impl Replicator {
         }
     }
 
-    /// Gives up the message that waits for a partition's metadata, for the replicator of another shard.
+    /// Removes the message that waits for a partition's metadata, to pass it to another shard's replicator.
     pub(crate) fn take_early(&mut self, key: PartitionKey) -> Option<Frame> {
         let (from, message) = self.early.remove(&key)?;
         Some(Frame::new(from, self.context.own, vec![message]))

@@ -31,7 +31,7 @@ pub(super) enum Role {
 /// What this process knows about the past of its replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// It may be an old copy, for which no leader has kept tombstones.
+    /// The replica may be an old copy, which has missed tombstones that its leader has since compacted away.
     Missing,
     /// It was empty, so it has no key that was deleted since. It may still lack what it has acknowledged.
     StartedEmpty,
@@ -57,7 +57,7 @@ pub(super) struct Slot {
     pub proof: Proof,
     /// Whether the replica is being prepared or deleted, possibly for an earlier role.
     is_preparing: bool,
-    /// When that last failed.
+    /// When preparing or deleting the replica last failed.
     failed_at: Option<Duration>,
     /// The replica's name, for when its partition is no longer in the metadata.
     pub name: Option<String>,

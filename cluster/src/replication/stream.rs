@@ -18,7 +18,7 @@ pub(super) struct Source {
     pub epochs: Vec<(LeaderEpoch, Offset)>,
     /// As of the start of the epoch, or of the last verification.
     pub log_start: Offset,
-    /// Of the writes that have started.
+    /// The log end offset, including the writes in flight.
     pub log_end: Offset,
     pub high_watermark: Offset,
 }
@@ -114,7 +114,7 @@ impl Stream {
             return;
         }
         if self.phase == Phase::Opening {
-            // It may have less than before, if it was rebuilt.
+            // A follower that was rebuilt may have fewer records than it acknowledged before.
             (self.phase, self.flushed, self.next) = (Phase::Open, None, flushed);
         }
         if Some(flushed) > self.flushed {

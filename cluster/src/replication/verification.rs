@@ -22,7 +22,7 @@ pub(super) async fn read_on(replica: &Replica, next: Offset, bytes_max: u32) -> 
 pub(super) struct Verification {
     /// The followers that wait for the result. A read is in flight while there are any.
     waiting: BTreeSet<Address>,
-    /// It stays at a read that has failed, so that the next attempt fails early.
+    /// The next offset to read. A failed read does not advance it, so that the next attempt fails early.
     next: Offset,
     end: Offset,
 }
@@ -52,7 +52,8 @@ impl Verification {
         });
     }
 
-    /// Takes where a read has ended, or none if it has failed. After the last, returns who has waited.
+    /// Handles the end offset of a read, or none if it has failed. After the last read, returns the followers
+    /// that wait for the result.
     pub(super) fn finish_read(
         &mut self,
         context: &mut Context,

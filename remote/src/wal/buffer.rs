@@ -57,8 +57,9 @@ impl Buffer {
         before != Some(waiting.due_at)
     }
 
-    /// A producer with few requests in flight appends only after a commit, and would otherwise wait for the
-    /// timeout and the upload in turns. Flushes stay a timeout apart, which bounds the requests.
+    /// When to flush an append made `now`. Soon after a commit, the timeout counts from the last flush: a
+    /// producer with few requests in flight would otherwise wait for the timeout and the upload in turns.
+    /// Flushes stay a timeout apart, which bounds the request rate.
     fn due_at(&self, now: Instant, timeout: Duration) -> Instant {
         match self.flushed_at.zip(self.committed_at).filter(|(_, committed_at)| now < *committed_at + timeout)
         {
@@ -79,7 +80,8 @@ impl Buffer {
         (self.bytes, self.full_since) = (self.bytes - bytes, None);
     }
 
-    /// Until when an append that finds no room should wait. No later append could add to the next object.
+    /// The deadline of an append that finds the buffer full. It also makes the next flush due now, because no
+    /// more appends can join it.
     pub(super) fn wait_until(&mut self, now: Instant) -> Instant {
         self.hurry(now);
         *self.full_since.get_or_insert(now) + STALL_MAX

@@ -14,7 +14,7 @@ use super::format::{CLAIMS, Claimed, StreamId, decode_claim, encode_claim};
 use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
 use crate::tier::Owner;
 
-/// No partition has this name. An exclusive owner claims it, for all of them.
+/// The name that an exclusive owner claims, which stands for all partitions. No real partition has it.
 const ALL: &str = "";
 /// A stream with this many claims is replaced, to keep the listing short.
 const CLAIMS_PER_STREAM_MAX: u32 = 64;
@@ -24,7 +24,7 @@ pub(super) struct Claims {
     own: StreamId,
     /// Claims that it has made for that stream.
     made: u32,
-    /// That of an exclusive owner's claim.
+    /// The epoch of an exclusive owner's claim.
     generation: Option<LeaderEpoch>,
     /// By object name, as of the last listing.
     known: BTreeMap<String, (StreamId, Claimed)>,

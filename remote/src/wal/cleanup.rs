@@ -37,8 +37,8 @@ pub(super) async fn merge_on_request(wal: Arc<Shared>) {
     }
 }
 
-/// Deletes the merged objects of the own stream. Only a stored floor counts: it tells a successor that the
-/// gap is no place for a fence.
+/// Deletes the merged objects of this process's stream, below the floor that a stored object records. Without
+/// that record, a successor would mistake the gap for the end of the stream.
 pub(super) async fn delete_below_floor(wal: Arc<Shared>) {
     let mut floors = wal.floor.subscribe();
     let (mut stream, mut deleted) = (floors.borrow().0, 0);
@@ -94,7 +94,8 @@ async fn delete_streams(wal: &Shared) -> Result<bool, WalError> {
     }
     let (mut outcome, mut has_ended) = (Ok(()), false);
     for other in others {
-        // One node is enough for a stream that no node has had to read.
+        // A node deletes the streams that it has written or fenced. The node that maintains the store deletes
+        // the rest.
         let is_duty = wal.fenced_streams.contains(other.id) || other.id.writer == own.writer;
         has_ended |= is_duty || other.current.is_empty();
         if is_duty || wal.roles.maintains() {

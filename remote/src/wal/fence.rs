@@ -85,8 +85,9 @@ pub(super) async fn list(store: &dyn ObjectStore, id: StreamId) -> Result<[BTree
     Ok(found)
 }
 
-/// Fences a stream, and returns the objects that count. A listing must follow the fence: the writer may
-/// have passed that place and deleted its object there, and then its last object says so.
+/// Fences a stream, and returns the sequence numbers of the objects to replay. It lists the stream again
+/// after creating a fence, because the writer may already have used that number and deleted the object. The
+/// header of the writer's last object shows that.
 async fn find_end(store: &dyn ObjectStore, id: StreamId) -> Result<Range<u64>, StoreError> {
     let window = &Mutex::new(1);
     let step = || async move {

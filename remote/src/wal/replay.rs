@@ -68,7 +68,7 @@ pub(super) async fn replay(
                 tracing::warn!(partition = partition.name(), %error, "serving a lost segment from the disk");
                 true
             }
-            // Even so, the replica may have the only copy of some records.
+            // Fail rather than reset the replica: it may have the only copy of some records.
             Err(error) => return Err(error.into()),
         },
     };
@@ -85,7 +85,7 @@ pub(super) async fn replay(
         "{}: merged to {merged} and stored to {end}, but committed to {committed}",
         partition.name()
     );
-    // A replica is told of no more than its high watermark.
+    // Attach after raising the high watermark, which caps the remote range that the replica is given.
     wal.tier.attach(replica.partition()).await;
     partition.set_sent(committed);
     partition.commit(committed);

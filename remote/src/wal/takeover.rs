@@ -14,7 +14,7 @@ use super::handle::{Ownership, Shared};
 use super::partition::Attached;
 use super::replay::replay;
 
-/// A partition, and who waits for the end of its log.
+/// A partition to take over, and the channel for its log end offset.
 pub(super) type Request = (Arc<Attached>, oneshot::Sender<Result<Offset, WalError>>);
 
 pub(super) async fn run(wal: Arc<Shared>, mut requests: mpsc::UnboundedReceiver<Request>) {
@@ -37,8 +37,9 @@ pub(super) async fn run(wal: Arc<Shared>, mut requests: mpsc::UnboundedReceiver<
     }
 }
 
-/// Claims the partitions and ends those that lose. Returns what the earlier writers of the others have
-/// committed.
+/// Claims the partitions, and ends with [`WalError::Fenced`] those whose claim loses to another process.
+/// Fences the streams that earlier writers used for the remaining partitions, and returns their committed
+/// batches.
 async fn fence_predecessors(wal: &Shared, batch: &[Request]) -> Result<Vec<Arc<Contents>>, WalError> {
     let partitions = || batch.iter().map(|(partition, _)| partition).filter(|it| it.ended().is_none());
     let (mut claims, mut streams) = (wal.claims.lock().await, BTreeSet::new());
@@ -57,7 +58,8 @@ async fn fence_predecessors(wal: &Shared, batch: &[Request]) -> Result<Vec<Arc<C
     drop(claims);
     wal.check_root().await?;
     let contents = wal.fenced_streams.fence_all(&*wal.store, streams).await?;
-    // After the streams: what has been deleted from them is in the manifest.
+    // Refresh the manifest after reading the streams, so that it covers every object that was merged and
+    // deleted meanwhile.
     wal.tier.refresh().await?;
     Ok(contents)
 }

@@ -20,7 +20,7 @@ pub(super) struct Run {
 
 #[derive(Default)]
 pub(super) struct Object {
-    /// None for one of an earlier stream, which is deleted as a whole.
+    /// None for an object of an earlier stream, because that stream is deleted as a whole.
     pub sequence: Option<u64>,
     pub bytes: u64,
     pub runs: Vec<Run>,

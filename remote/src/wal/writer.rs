@@ -32,14 +32,14 @@ const UPLOADS_MAX: usize = 16;
 struct Flight {
     object: Object,
     floor: u64,
-    /// Its part of the buffer.
+    /// The bytes of the buffer that its commit releases.
     reserved: u64,
 }
 
 pub(super) struct Writer {
     wal: Arc<Shared>,
     stream: StreamId,
-    /// The sequence number of the first flight.
+    /// The sequence number of the oldest object that is not committed.
     confirmed: u64,
     flights: VecDeque<Flight>,
     uploads: JoinSet<(u64, usize, (PutOutcome, Duration))>,
@@ -168,7 +168,7 @@ impl Writer {
         let mut read = join_all(partitions.into_values().map(|it| read_unsent(&self.wal, it))).await;
         read.retain(|(_, batches)| !batches.is_empty());
         if self.record_floor_at.take().is_none() && read.is_empty() {
-            // An earlier object has taken these records along.
+            // An earlier object already includes these records.
             return self.release(reserved);
         }
         let floor = self.unmerged.first_sequence().unwrap_or(self.confirmed);
@@ -201,7 +201,7 @@ impl Writer {
         claims.next_stream();
         self.stream = claims.own();
         let partitions = Vec::from_iter(wal.attached().values().filter(|it| it.ended().is_none()).cloned());
-        // A later epoch of the same partition comes later.
+        // The partitions are in the order of their attachment, so the map keeps the latest epoch of each.
         let claimed = BTreeMap::from_iter(partitions.iter().map(|it| (it.name().to_owned(), it.epoch)));
         while let Err(error) = claims.claim(&*wal.store, claimed.clone()).await {
             wal.warn("claim its partitions", &error);

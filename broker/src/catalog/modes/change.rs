@@ -31,7 +31,7 @@ const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 const COPIES_MAX: usize = 32;
 /// A partition is sealed when a round of copying has found no more than this.
 const LAST_ROUND_BYTES: usize = 8 << 20;
-/// Producers wait so long for the last round. It is then tried again later.
+/// The longest that the last round of copying blocks producers. After a timeout, the round is retried later.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -93,7 +93,7 @@ impl Catalog {
 }
 
 impl Attempt {
-    /// The mode that the partition should have and has not, while this broker leads it.
+    /// The mode to move the partition to. None if it is in that mode, or this broker does not lead it.
     fn wanted(&self) -> Option<StorageMode> {
         let (registry, key) = (&self.catalog.registry, self.partition.key);
         let topic = registry.topic_by_id(Uuid::from_u128(key.topic))?;
@@ -160,7 +160,7 @@ impl Attempt {
         }
         let end = copy.end();
         drop(copy);
-        // Every node of a cluster then starts alike, from the store.
+        // In a cluster, drop the local copy, so that this node starts from the store as the others do.
         if self.partition.epoch.is_some() {
             storage.drop_local_copy(name, mode).await?;
         }

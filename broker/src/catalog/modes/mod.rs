@@ -44,7 +44,7 @@ const MERGE_TIMEOUT: Duration = Duration::from_secs(3);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Leader(LeaderEpoch),
-    /// Nobody leads it. The local copy stays, because it may have records that the store lacks.
+    /// The partition has no leader. The local copy stays, because it may have records that the store lacks.
     Waiting,
     /// Another node leads it.
     Standby,
@@ -69,7 +69,7 @@ struct Partitions {
     background: JoinSet<()>,
     /// The modes that this broker has begun to start.
     started: HashSet<StorageMode>,
-    /// Whether it has begun to start those that were in use earlier.
+    /// Whether this broker has begun to start the modes that were in use earlier.
     has_started_used: bool,
 }
 

@@ -44,7 +44,7 @@ impl Supervisor {
         let (storage, mut has_warned) = (&self.storage, false);
         let mut recorded = None;
         loop {
-            // Taken early, so that a failover finds it uploaded.
+            // Note the metadata log's end before leading, so that a failover finds the log uploaded that far.
             if recorded.is_none() {
                 recorded = self.metadata_end().await;
             }

@@ -90,7 +90,7 @@ pub(crate) enum Permission {
 pub(crate) struct Entry {
     /// The resource type.
     pub kind: ResourceKind,
-    /// How `name` is meant.
+    /// Whether `name` is a literal or a prefix.
     pub matching: Matching,
     /// Name or prefix.
     pub name: String,
@@ -134,9 +134,9 @@ pub(crate) enum EntryError {
 
 /// A field of an ACL that has a code in Kafka's requests.
 pub(crate) trait Coded: Copy + PartialEq + Sized + 'static {
-    /// What it is, for errors.
+    /// The field's name, for error messages.
     const WHAT: &'static str;
-    /// All with their numbers.
+    /// Every value with its code.
     const CODES: &'static [(Self, i8)];
 
     fn code(self) -> i8 {

@@ -10,9 +10,9 @@ use crate::session::Identity;
 
 /// The maximum number of ACLs.
 pub(crate) const ENTRIES_MAX: usize = 100_000;
-/// Everybody.
+/// The principal that matches all users.
 const EVERYBODY: &str = "User:*";
-/// All names.
+/// The resource name that matches all resources.
 const ALL_NAMES: &str = "*";
 
 /// The ACLs, shared between connections.
