@@ -1,14 +1,14 @@
 //! A store that fails in all the ways that stores do, as a seed says.
 
+use std::any::Any;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use thalweg_remote::store::{
-    Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture,
+    Failure, Hook, Hooked, Memory, ObjectStore, Operation, Request, StoreError, StoreFuture,
 };
 
 /// How long a new object may be invisible.
@@ -64,15 +64,17 @@ pub(crate) struct Faulty {
 }
 
 impl Faulty {
-    pub(crate) fn new(seed: u64) -> Arc<Faulty> {
-        Arc::new(Faulty {
-            truth: Memory::default(),
+    pub(crate) fn new(seed: u64) -> Arc<Hooked<Faulty>> {
+        let truth = Memory::default();
+        let faulty = Faulty {
+            truth: truth.clone(),
             attests: false.into(),
             percent: 0.into(),
             random: Mutex::new(fastrand::Rng::with_seed(seed)),
             planned: Mutex::default(),
             made: Mutex::default(),
-        })
+        };
+        Hooked::new(Arc::new(truth), faulty)
     }
 
     /// From now on so many requests of a hundred fail.
@@ -111,38 +113,6 @@ impl Faulty {
         self.random.lock().unwrap().u64(..below.max(1))
     }
 
-    /// Does what was asked, or not: `work` has not begun.
-    async fn meet<T>(
-        &self,
-        fate: Fate,
-        operation: Operation,
-        name: &str,
-        work: impl Future<Output = Result<T, StoreError>>,
-    ) -> Result<T, StoreError> {
-        let failed = |failure| StoreError {
-            store: "faulty:".to_owned(),
-            operation,
-            name: name.to_owned(),
-            failure,
-            reason: "a fault that a test wants".to_owned(),
-        };
-        match fate {
-            Fate::Slow => tokio::time::sleep(Duration::from_millis(self.random(20))).await,
-            Fate::Refused(failure) => return Err(failed(failure)),
-            Fate::Hangs => std::future::pending().await,
-            Fate::Panics => panic!("a mistake that a test wants"),
-            Fate::AnswerLost => {
-                work.await?;
-                return Err(failed(Failure::Unreachable));
-            }
-            Fate::Unseen if self.made.lock().unwrap().get(name).is_some_and(|at| at.elapsed() < UNSEEN) => {
-                return Err(failed(Failure::NotFound));
-            }
-            _ => {}
-        }
-        work.await
-    }
-
     fn spoil(&self, fate: Fate, bytes: Bytes) -> Bytes {
         let at = self.random(bytes.len() as u64) as usize;
         match fate {
@@ -157,15 +127,27 @@ impl Faulty {
     }
 }
 
-impl ObjectStore for Faulty {
-    fn url(&self) -> &str {
-        "faulty:"
+impl Hook for Faulty {
+    fn url(&self) -> Option<&str> {
+        Some("faulty:")
     }
 
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        Box::pin(async move {
-            let fate = self.fate(Operation::Create, name);
-            if fate == Fate::Later {
+    fn attests(&self) -> bool {
+        self.attests.load(Ordering::Relaxed)
+    }
+
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        let (name, fate) = (request.name, self.fate(request.operation, request.name));
+        match (fate, request.body.clone()) {
+            (Fate::Slow, _) => tokio::time::sleep(Duration::from_millis(self.random(20))).await,
+            (Fate::Refused(failure), _) => return Err(request.error(failure)),
+            (Fate::Hangs, _) => std::future::pending().await,
+            (Fate::Panics, _) => panic!("a mistake that a test wants"),
+            (Fate::Later, Some(bytes)) => {
                 let (truth, name, pause) = (self.truth.clone(), name.to_owned(), self.random(100));
                 tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(pause)).await;
@@ -173,76 +155,23 @@ impl ObjectStore for Faulty {
                 });
                 return std::future::pending().await;
             }
-            let work = async {
-                let created = self.truth.create(name, bytes).await?;
-                self.made.lock().unwrap().insert(name.to_owned(), Instant::now());
-                Ok(created)
-            };
-            self.meet(fate, Operation::Create, name, work).await
-        })
-    }
-
-    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
-        let fate = self.fate(Operation::Create, "trial/");
-        Box::pin(self.meet(fate, Operation::Create, "trial/", self.truth.enforces_conditional_create()))
-    }
-
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        Box::pin(async move {
-            let fate = self.fate(Operation::Get, name);
-            let got = self.meet(fate, Operation::Get, name, self.truth.get(name)).await?;
-            Ok(self.spoil(fate, got))
-        })
-    }
-
-    fn attest<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<(u64, u32)>> {
-        Box::pin(async move {
-            if !self.attests.load(Ordering::Relaxed) {
-                return Ok(None);
+            (Fate::Unseen, _)
+                if self.made.lock().unwrap().get(name).is_some_and(|at| at.elapsed() < UNSEEN) =>
+            {
+                return Err(request.error(Failure::NotFound));
             }
-            let fate = self.fate(Operation::Info, name);
-            let found = self.spoil(fate, self.meet(fate, Operation::Info, name, self.truth.get(name)).await?);
-            Ok(Some((found.len() as u64, crc32c::crc32c(&found))))
-        })
-    }
-
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        Box::pin(async move {
-            let work = self.truth.get_range(name, range);
-            let fate = self.fate(Operation::GetRange, name);
-            let got = self.meet(fate, Operation::GetRange, name, work).await?;
-            Ok(self.spoil(fate, got))
-        })
-    }
-
-    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        Box::pin(async move {
-            let fate = self.fate(Operation::Info, name);
-            match self.meet(fate, Operation::Info, name, self.truth.info(name)).await {
-                Err(error) if error.failure == Failure::NotFound => Ok(None),
-                found => found,
-            }
-        })
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
-        Box::pin(async move {
-            let work = self.truth.list(prefix, after, max);
-            self.meet(self.fate(Operation::List, prefix), Operation::List, prefix, work).await
-        })
-    }
-
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        Box::pin(async move {
-            let fate = self.fate(Operation::Multipart, name);
-            self.meet(fate, Operation::Multipart, name, self.truth.multipart(name, step)).await
-        })
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
-            let fate = self.fate(Operation::Delete, name);
-            self.meet(fate, Operation::Delete, name, self.truth.delete(name)).await
-        })
+            _ => {}
+        }
+        let mut response = send.await?;
+        if request.body.is_some() {
+            self.made.lock().unwrap().insert(name.to_owned(), Instant::now());
+        }
+        if fate == Fate::AnswerLost {
+            return Err(request.error(Failure::Unreachable));
+        }
+        if let Some(bytes) = (&mut response as &mut dyn Any).downcast_mut::<Bytes>() {
+            *bytes = self.spoil(fate, bytes.clone());
+        }
+        Ok(response)
     }
 }

@@ -1,15 +1,15 @@
 //! A store that is away for hours, by a clock that only the test moves.
 
+use std::any::Any;
 use std::future::{pending, poll_fn};
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
-use bytes::Bytes;
 use thalweg::{Config, OwnedShard, ReadFrom};
 use thalweg_io::sim::{SimDisk, SimOptions};
-use thalweg_remote::store::{Created, Memory, Multipart, ObjectInfo, RetryConfig, StoreFuture};
+use thalweg_remote::store::{Hook, Hooked, Memory, Request, RetryConfig, StoreError, StoreFuture};
 use thalweg_remote::tier::TierConfig;
 use tokio::time::Instant;
 
@@ -31,47 +31,12 @@ const REST: Duration = Duration::from_millis(100);
 /// A store that gives no answer while it is away.
 #[derive(Default)]
 struct Silent {
-    store: Memory,
     away: AtomicBool,
 }
 
-impl Silent {
-    fn ask<'a, T: Send + 'a>(&self, answer: StoreFuture<'a, T>) -> StoreFuture<'a, T> {
-        if self.away.load(Ordering::Relaxed) { Box::pin(pending()) } else { answer }
-    }
-}
-
-impl ObjectStore for Silent {
-    fn url(&self) -> &str {
-        "silent:"
-    }
-
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        self.ask(self.store.create(name, bytes))
-    }
-
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        self.ask(self.store.get(name))
-    }
-
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        self.ask(self.store.get_range(name, range))
-    }
-
-    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        self.ask(self.store.info(name))
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
-        self.ask(self.store.list(prefix, after, max))
-    }
-
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        self.ask(self.store.multipart(name, step))
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        self.ask(self.store.delete(name))
+impl Hook for Silent {
+    async fn handle<T: Any + Send>(&self, _: Request<'_>, send: StoreFuture<'_, T>) -> Result<T, StoreError> {
+        if self.away.load(Ordering::Relaxed) { pending().await } else { send.await }
     }
 }
 
@@ -144,7 +109,7 @@ async fn two_hours_without_the_store_slow_producers_down_and_lose_nothing() {
     let config = PartitionConfig { retention, tiered: true, ..PartitionConfig::default() };
     let creating = log.start_create("p", config);
     let p = world.until_done(creating).await.unwrap();
-    let store = Arc::new(Silent::default());
+    let store = Arc::new(Hooked::<Silent>::default());
     let patient = Arc::new(RetryingStore::new(store.clone(), RetryConfig::default()).unwrap());
     let config = TierConfig {
         backlog_bytes_max: BACKLOG_BYTES_MAX,

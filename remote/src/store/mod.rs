@@ -6,6 +6,7 @@
 mod conditional;
 mod error;
 mod fs;
+mod hooked;
 mod listing;
 mod memory;
 mod multipart;
@@ -30,6 +31,8 @@ use bytes::Bytes;
 pub use self::conditional::{PutOutcome, put_if_absent};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
+#[doc(hidden)]
+pub use self::hooked::{Hook, Hooked, Request};
 pub use self::listing::Page;
 pub(crate) use self::listing::{CONCURRENT_REQUESTS, delete_all, for_each_listed};
 pub use self::memory::Memory;

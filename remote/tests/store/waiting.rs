@@ -1,14 +1,13 @@
 //! Patience, by a clock that jumps ahead whenever everybody waits.
 
+use std::any::Any;
 use std::collections::VecDeque;
-use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use thalweg_remote::store::{
-    Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture,
+    Created, Failure, Hook, Hooked, ObjectStore, Operation, Request, StoreError, StoreFuture,
 };
 use thalweg_remote::store::{RetryConfig, RetryingStore};
 use tokio::time::{Instant, sleep};
@@ -24,76 +23,34 @@ enum Mood {
 /// A store in memory that has its moods, one for each request, and then none.
 #[derive(Default)]
 struct Moody {
-    store: Memory,
     moods: Mutex<VecDeque<Mood>>,
     under_way: AtomicU32,
     most_under_way: AtomicU32,
 }
 
-impl Moody {
-    fn ask<'a, T: Send + 'a>(
-        &'a self,
-        operation: Operation,
-        name: &'a str,
-        answer: StoreFuture<'a, T>,
-    ) -> StoreFuture<'a, T> {
-        Box::pin(async move {
-            let fail = |failure| {
-                let reason = "a mood".to_owned();
-                Err(StoreError {
-                    store: "moody".to_owned(),
-                    operation,
-                    name: name.to_owned(),
-                    failure,
-                    reason,
-                })
-            };
-            self.most_under_way
-                .fetch_max(self.under_way.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-            let mood = self.moods.lock().unwrap().pop_front();
-            sleep(Duration::from_millis(10)).await;
-            let answered = match mood {
-                Some(Mood::Hang) => std::future::pending().await,
-                Some(Mood::Fail(failure)) => fail(failure),
-                Some(Mood::LoseAnswer) => answer.await.and_then(|_| fail(Failure::Unreachable)),
-                None => answer.await,
-            };
-            self.under_way.fetch_sub(1, Ordering::SeqCst);
-            answered
-        })
+impl Hook for Moody {
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        self.most_under_way.fetch_max(self.under_way.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
+        let mood = self.moods.lock().unwrap().pop_front();
+        sleep(Duration::from_millis(10)).await;
+        let response = match mood {
+            Some(Mood::Hang) => std::future::pending().await,
+            Some(Mood::Fail(failure)) => Err(request.error(failure)),
+            Some(Mood::LoseAnswer) => send.await.and(Err(request.error(Failure::Unreachable))),
+            None => send.await,
+        };
+        self.under_way.fetch_sub(1, Ordering::SeqCst);
+        response
     }
 }
 
-impl ObjectStore for Moody {
-    fn url(&self) -> &str {
-        "moody"
-    }
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        self.ask(Operation::Create, name, self.store.create(name, bytes))
-    }
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        self.ask(Operation::Get, name, self.store.get(name))
-    }
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        self.ask(Operation::GetRange, name, self.store.get_range(name, range))
-    }
-    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        self.ask(Operation::Info, name, self.store.info(name))
-    }
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
-        self.ask(Operation::List, prefix, self.store.list(prefix, after, max))
-    }
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        self.ask(Operation::Multipart, name, self.store.multipart(name, step))
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        self.ask(Operation::Delete, name, self.store.delete(name))
-    }
-}
-
-fn patient(moods: &[Mood], config: RetryConfig) -> (Arc<Moody>, Arc<RetryingStore>) {
-    let moody = Arc::new(Moody { moods: Mutex::new(moods.iter().copied().collect()), ..Moody::default() });
+fn patient(moods: &[Mood], config: RetryConfig) -> (Arc<Hooked<Moody>>, Arc<RetryingStore>) {
+    let moody = Arc::new(Hooked::<Moody>::default());
+    moody.moods.lock().unwrap().extend(moods);
     (moody.clone(), Arc::new(RetryingStore::new(moody, config).unwrap()))
 }
 

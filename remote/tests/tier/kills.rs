@@ -2,18 +2,17 @@
 //!
 //! It is this program, once more, in a process of its own.
 
+use std::any::Any;
 use std::io::Read;
-use std::ops::Range;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use rustix::process::{Signal, getpid, kill_process};
 use thalweg::Retention;
-use thalweg_remote::store::{Created, Folder, Multipart, ObjectInfo, ObjectStore, StoreFuture};
+use thalweg_remote::store::{Folder, Hook, Hooked, Operation, Request, StoreError, StoreFuture};
 
 use crate::tier::single;
 use crate::tier::truth::rounds;
@@ -37,9 +36,8 @@ pub(crate) fn folder() -> Option<std::path::PathBuf> {
     std::env::var_os(FOLDER).map(Into::into)
 }
 
-/// A store whose user dies just before or just behind one of his requests that change something.
+/// Kills the process just before or just after a request that changes the store.
 struct Deadly {
-    store: Folder,
     half_requests: AtomicU64,
 }
 
@@ -51,65 +49,29 @@ impl Deadly {
     }
 }
 
-impl ObjectStore for Deadly {
-    fn url(&self) -> &str {
-        self.store.url()
-    }
-
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        Box::pin(async move {
-            self.live_on();
-            let created = self.store.create(name, bytes).await;
-            self.live_on();
-            created
-        })
-    }
-
-    /// Otherwise most kills would come during the trial.
-    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
-        Box::pin(async { Ok(true) })
-    }
-
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        self.store.get(name)
-    }
-
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        self.store.get_range(name, range)
-    }
-
-    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        self.store.info(name)
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
-        self.store.list(prefix, after, max)
-    }
-
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        Box::pin(async move {
-            self.live_on();
-            let answer = self.store.multipart(name, step).await;
-            self.live_on();
-            answer
-        })
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        Box::pin(async move {
-            self.live_on();
-            let deleted = self.store.delete(name).await;
-            self.live_on();
-            deleted
-        })
+impl Hook for Deadly {
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        let writes =
+            matches!(request.operation, Operation::Create | Operation::Multipart | Operation::Delete);
+        if !writes || request.is_trial() {
+            return send.await;
+        }
+        self.live_on();
+        let response = send.await;
+        self.live_on();
+        response
     }
 }
 
 /// The closed log of a process that [`start`] started.
 fn doomed(folder: &Path) -> World {
     let half_requests = std::env::var(REQUESTS).unwrap().parse::<u64>().unwrap().into();
-    let store = Deadly { store: Folder::open(&folder.join("store")).unwrap(), half_requests };
-    World::closed(folder, Arc::new(store))
+    let store = Arc::new(Folder::open(&folder.join("store")).unwrap());
+    World::closed(folder, Hooked::new(store, Deadly { half_requests }))
 }
 
 /// The child process: makes single objects until it is done or its store kills it.

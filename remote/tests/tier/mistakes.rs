@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use thalweg::Offset;
-use thalweg_remote::store::Operation;
+use thalweg_remote::store::{Hooked, Operation};
 use thalweg_remote::tier::TierError;
 
 use crate::faulty::{Fate, Faulty};
 use crate::tier::world::{World, wait};
 
 /// A log that uploads only when it is asked to.
-pub(crate) fn obedient(faulty: &Arc<Faulty>) -> World {
+pub(crate) fn obedient(faulty: &Arc<Hooked<Faulty>>) -> World {
     let mut world = World::on(faulty.clone());
     world.close();
     world.config.upload_bytes_min = u64::MAX;

@@ -1,6 +1,5 @@
 //! The store is away for long, or slower than those who append.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use thalweg::Offset;
@@ -20,7 +19,7 @@ const FIRST: u64 = 3000;
 
 #[test]
 fn a_log_outlives_its_store_and_then_catches_up() {
-    let store = Arc::new(Away::default());
+    let store = Away::at("away:");
     let mut world = World::on(store.clone());
     world.close();
     let records = 8000 * rounds();
@@ -59,7 +58,7 @@ fn a_log_outlives_its_store_and_then_catches_up() {
 
 #[test]
 fn records_that_wait_for_long_press_too() {
-    let store = Arc::new(Away::default());
+    let store = Away::at("away:");
     let mut world = World::on(store.clone());
     world.close();
     world.config.backlog_age_max_ms = 200;

@@ -169,7 +169,7 @@ fn a_log_comes_back_from_its_history_alone() {
 
 #[test]
 fn the_log_opens_without_the_store() {
-    let store = Arc::new(Away::default());
+    let store = Away::at("away:");
     let mut world = World::on(store.clone());
     world.create("a", 300 << 10);
     world.fill("a", 0, 3000);
@@ -214,12 +214,12 @@ fn an_older_copy_of_the_directory_is_refused_before_it_appends() {
 
 #[test]
 fn a_store_that_is_away_is_not_taken_for_the_one_that_had_the_history() {
-    let store = Arc::new(Away::default());
+    let store = Away::at("away:");
     let mut world = World::on(store.clone());
     world.create("a", 1 << 30);
     world.fill("a", 0, 100);
     world.flush();
-    let other = Arc::new(Away::at("elsewhere:"));
+    let other = Away::at("elsewhere:");
     for away in [true, false] {
         world.close();
         other.go(away);
@@ -230,7 +230,7 @@ fn a_store_that_is_away_is_not_taken_for_the_one_that_had_the_history() {
         assert_eq!(is_retryable, away, "{refused}");
     }
     // The place is the same, and what it had is gone: found out when it is there again.
-    let emptied = Arc::new(Away::default());
+    let emptied = Away::at("away:");
     emptied.go(true);
     world.close();
     world.store = emptied.clone();
@@ -264,7 +264,7 @@ fn a_new_history_that_does_not_begin_leaves_the_old_one() {
 fn a_full_disk_gets_room_though_the_copy_of_the_catalog_finds_none() {
     let mut world = World::new();
     world.leave();
-    let copy = Arc::new(Away::default());
+    let copy = Away::at("away:");
     // One step takes all of it.
     let config = TierConfig { object_bytes_max: 4 << 20, ..asked() };
     let tier = Tier::start(world.log(), world.store.clone(), copy.clone(), config, false).unwrap();

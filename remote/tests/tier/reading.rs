@@ -1,14 +1,13 @@
 //! Records come back from the store as from the disk.
 
-use std::ops::Range;
+use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use thalweg::{Config, FetchOptions, Offset, Partition, PartitionConfig, ReadFrom, Record};
-use thalweg_remote::store::{Created, Memory, Multipart, ObjectInfo, ObjectStore, StoreFuture};
+use thalweg_remote::store::{Hook, Hooked, Operation, Request, StoreError, StoreFuture};
 use thalweg_remote::tier::TierConfig;
 use tokio::time::timeout;
 
@@ -55,45 +54,23 @@ fn a_time_is_found_in_the_store_and_on_disk() {
 }
 
 /// Counts what is read.
+#[derive(Default)]
 struct Counting {
-    store: Memory,
     reads: AtomicU64,
     bytes: AtomicU64,
 }
 
-impl ObjectStore for Counting {
-    fn url(&self) -> &str {
-        self.store.url()
-    }
-
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        self.store.create(name, bytes)
-    }
-
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        self.store.get(name)
-    }
-
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        self.reads.fetch_add(1, Ordering::Relaxed);
-        self.bytes.fetch_add(range.end - range.start, Ordering::Relaxed);
-        self.store.get_range(name, range)
-    }
-
-    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        self.store.info(name)
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
-        self.store.list(prefix, after, max)
-    }
-
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        self.store.multipart(name, step)
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        self.store.delete(name)
+impl Hook for Counting {
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        if request.operation == Operation::GetRange {
+            self.reads.fetch_add(1, Ordering::Relaxed);
+            self.bytes.fetch_add(request.limit, Ordering::Relaxed);
+        }
+        send.await
     }
 }
 
@@ -113,8 +90,7 @@ fn one_cold_record_costs_no_more_among_batches_of_a_megabyte() {
 }
 
 fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config), forget: fn(&Partition)) {
-    let counting = Counting { store: Memory::default(), reads: 0.into(), bytes: 0.into() };
-    let store = Arc::new(counting);
+    let store = Arc::new(Hooked::<Counting>::default());
     let dir = new_folder();
     let mut world = World::closed(dir.path(), store.clone());
     world.adjust = adjust;
@@ -138,7 +114,7 @@ fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config), forget: 
 
 #[test]
 fn one_cold_record_costs_no_more_in_an_object_of_512_mib() {
-    let store = Arc::new(Counting { store: Memory::default(), reads: 0.into(), bytes: 0.into() });
+    let store = Arc::new(Hooked::<Counting>::default());
     let mut world = World::on(store.clone());
     world.config = TierConfig { object_bytes_max: 16 << 20, check_interval_ms: u64::MAX, ..asked() };
     world.reopen();
@@ -195,7 +171,7 @@ fn check_one_cold_record(store: &Counting, a: &Partition) {
 
 #[test]
 fn a_reader_of_more_than_the_cache_holds_gets_little_from_the_store_twice() {
-    let store = Arc::new(Counting { store: Memory::default(), reads: 0.into(), bytes: 0.into() });
+    let store = Arc::new(Hooked::<Counting>::default());
     let mut world = World::on(store.clone());
     world.config = TierConfig { object_bytes_max: 8 << 20, cache_bytes: 8 << 20, ..asked() };
     world.reopen();

@@ -74,7 +74,7 @@ fn a_history_on_minio_is_whole() {
 fn a_history_on_moto_is_whole() {
     let Some((_moto, store)) = elsewhere::moto() else { return };
     // The wrapper skips the trial of conditional create, which moto can fail.
-    put_through_everything(0, Arc::new(super::away::Away::over("moto:", store.clone())), &store, || {});
+    put_through_everything(0, super::away::Away::over("moto:", store.clone()), &store, || {});
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg_remote::store::{Failure, Operation};
+use thalweg_remote::store::{Failure, Hooked, Operation};
 use tokio::time::timeout;
 
 use crate::faulty::{Fate, Faulty};
@@ -15,7 +15,7 @@ const FATES: usize = 10;
 
 /// A log with so many records on its disk only, which sends two objects at once to a store that does `fate`
 /// to them.
-fn with_backlog(records: u64, object_bytes_max: u64, fate: Fate) -> (World, Arc<Faulty>) {
+fn with_backlog(records: u64, object_bytes_max: u64, fate: Fate) -> (World, Arc<Hooked<Faulty>>) {
     let faulty = Faulty::new(0);
     let mut world = obedient(&faulty);
     world.create("a", 1 << 30);
@@ -50,7 +50,7 @@ fn what_was_read_ahead_is_not_tried_on_a_store_that_has_failed_and_goes_later() 
     let (world, faulty) = with_backlog(RECORDS, 256 << 10, Fate::Refused(Failure::Refused));
     let mut left = FATES;
     while let Err(error) = wait(world.tier().flush()) {
-        assert!(error.to_string().contains("a fault that a test wants"), "{error}");
+        assert!(error.to_string().contains("an injected fault"), "{error}");
         let tried = left - faulty.still_planned();
         assert!((1..=2).contains(&tried), "{tried} were tried");
         left -= tried;

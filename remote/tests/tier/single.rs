@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use thalweg::{Offset, ReadFrom};
-use thalweg_remote::store::{Failure, ObjectStore, Operation};
+use thalweg_remote::store::{Failure, Hooked, ObjectStore, Operation};
 use thalweg_remote::tier::{TierConfig, delete_unused, find_unused, verify};
 
 use crate::faulty::{Fate, Faulty};
@@ -59,7 +59,7 @@ pub(crate) fn by_way_of(way: Arc<dyn ObjectStore>, truth: Arc<dyn ObjectStore>) 
 }
 
 /// A log that has sent the three parts of "a", and was opened again; the name of that object.
-fn cut_off() -> (World, Arc<Faulty>, String) {
+fn cut_off() -> (World, Arc<Hooked<Faulty>>, String) {
     let store = Faulty::new(0);
     let mut world = filled(World::on(store.clone()));
     store.plan(&[(Operation::Multipart, "", Fate::Well); 4]);

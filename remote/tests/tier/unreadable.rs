@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use thalweg::segment::{TRAILER_BYTES, Trailer};
 use thalweg::{FetchError, Offset, ReadFrom};
@@ -33,7 +32,7 @@ fn find(world: &World, wanted: &[u8]) -> Option<(PathBuf, u64)> {
 
 #[test]
 fn who_wants_everything_uploaded_is_told_what_can_not_be_read() {
-    let store = Arc::new(Away::default());
+    let store = Away::at("away:");
     let world = World::on(store.clone());
     store.go(true);
     world.create("a", 1 << 30);
@@ -77,7 +76,7 @@ fn damage_on_disk_is_found_where_nobody_reads() {
 
 #[test]
 fn a_fetch_distinguishes_a_corrupt_object_from_an_outage() {
-    let store = Arc::new(Away::default());
+    let store = Away::at("away:");
     let world = World::on(store.clone());
     let partition = world.create("a", 1 << 30);
     for round in 0..2 {

@@ -1,17 +1,15 @@
 //! One process's connection to the store: slow, faulty, and sometimes paused.
 
+use std::any::Any;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::store::{
-    Created, Failure, Memory, Multipart, ObjectInfo, ObjectStore, Operation, StoreError, StoreFuture,
-};
+use crate::store::{Failure, Hook, Memory, ObjectStore, Operation, Request, StoreError, StoreFuture};
 
 pub(super) fn ms(range: Range<u64>) -> Duration {
     Duration::from_millis(fastrand::u64(range))
@@ -32,77 +30,43 @@ impl Link {
     fn is_faulty(&self) -> bool {
         fastrand::u32(..100) < self.fault_percent.load(Ordering::Relaxed)
     }
-
-    async fn send<T>(
-        &self,
-        operation: Operation,
-        name: &str,
-        request: StoreFuture<'_, T>,
-    ) -> Result<T, StoreError> {
-        let (store, name, reason) = ("link:".to_owned(), name.to_owned(), "a simulated fault".to_owned());
-        let failed = |failure| Err(StoreError { store, operation, name, failure, reason });
-        self.travel().await;
-        let fault = if self.is_faulty() { fastrand::u32(..6) } else { u32::MAX };
-        match fault {
-            0 => return failed(Failure::Other),
-            1 => return failed(Failure::Throttled),
-            2 => std::future::pending().await,
-            3 => sleep(ms(100..900)).await,
-            4 if matches!(operation, Operation::Get | Operation::GetRange) => {
-                return failed(Failure::NotFound);
-            }
-            _ => {}
-        }
-        let response = request.await;
-        self.travel().await;
-        if fault == 5 { failed(Failure::Unreachable) } else { response }
-    }
 }
 
-impl ObjectStore for Link {
-    fn url(&self) -> &str {
-        "link:"
-    }
-
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        if fastrand::u32(..4) == 0 && self.is_faulty() {
+impl Hook for Link {
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        if request.is_trial() {
+            return send.await;
+        }
+        if let Some(bytes) = request.body.clone()
+            && fastrand::u32(..4) == 0
+            && self.is_faulty()
+        {
             // It arrives long after its sender has given up, or has died.
-            let (bucket, name) = (self.bucket.clone(), name.to_owned());
+            let (bucket, name) = (self.bucket.clone(), request.name.to_owned());
             tokio::spawn(async move {
                 sleep(ms(100..8000)).await;
                 bucket.create(&name, bytes).await
             });
-            return Box::pin(std::future::pending());
+            return std::future::pending().await;
         }
-        Box::pin(self.send(Operation::Create, name, self.bucket.create(name, bytes)))
-    }
-
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        Box::pin(self.send(Operation::Multipart, name, self.bucket.multipart(name, step)))
-    }
-
-    /// The trial would take more requests than most processes make.
-    fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
-        Box::pin(async { Ok(true) })
-    }
-
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        Box::pin(self.send(Operation::Get, name, self.bucket.get(name)))
-    }
-
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        Box::pin(self.send(Operation::GetRange, name, self.bucket.get_range(name, range)))
-    }
-
-    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        Box::pin(self.send(Operation::Info, name, self.bucket.info(name)))
-    }
-
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
-        Box::pin(self.send(Operation::List, prefix, self.bucket.list(prefix, after, max)))
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        Box::pin(self.send(Operation::Delete, name, self.bucket.delete(name)))
+        self.travel().await;
+        let fault = if self.is_faulty() { fastrand::u32(..6) } else { u32::MAX };
+        match fault {
+            0 => return Err(request.error(Failure::Other)),
+            1 => return Err(request.error(Failure::Throttled)),
+            2 => std::future::pending().await,
+            3 => sleep(ms(100..900)).await,
+            4 if matches!(request.operation, Operation::Get | Operation::GetRange) => {
+                return Err(request.error(Failure::NotFound));
+            }
+            _ => {}
+        }
+        let response = send.await;
+        self.travel().await;
+        if fault == 5 { Err(request.error(Failure::Unreachable)) } else { response }
     }
 }

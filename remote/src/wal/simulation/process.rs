@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::link::{Link, ms};
-use crate::store::{Memory, RetryConfig, RetryingStore};
+use crate::store::{Hooked, Memory, RetryConfig, RetryingStore};
 use crate::tier::{Roles, Tier, TierConfig};
 use crate::wal::{BatchingWithRing, Ownership, Wal, WalError, WalLimits, WalPartition};
 
@@ -78,7 +78,7 @@ impl Roles for AllRoles {
 pub(super) struct Node {
     world: World,
     log: Log,
-    pub link: Arc<Link>,
+    pub link: Arc<Hooked<Link>>,
     wal: OnceCell<Wal>,
 }
 
@@ -143,7 +143,8 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn new(world: &World, disk: &Disk) -> Process {
         let (bucket, fault_percent) = (world.bucket.clone(), world.fault_percent.clone());
-        let link = Arc::new(Link { bucket, fault_percent, is_paused: watch::Sender::new(false) });
+        let store = Arc::new(bucket.clone());
+        let link = Hooked::new(store, Link { bucket, fault_percent, is_paused: watch::Sender::new(false) });
         let node = Node { world: world.clone(), log: disk.log.clone(), link, wal: OnceCell::new() };
         Process { node: Rc::new(node), leading: BTreeMap::new() }
     }

@@ -1,11 +1,9 @@
 //! The line of steps, with owners who lose it.
 
-use std::ops::Range;
-
-use bytes::Bytes;
+use std::any::Any;
 
 use super::*;
-use crate::store::{Created, Memory, Multipart, ObjectInfo, StoreFuture};
+use crate::store::{Hook, Hooked, Memory, ObjectInfo, Request, StoreError, StoreFuture};
 use crate::tier::manifest::edit::tests::{object, partition, run};
 use crate::tier::manifest::file_set::epoch_start;
 use crate::tier::manifest::versions::VERSIONS;
@@ -90,59 +88,33 @@ enum Race {
     Commits(Box<tokio::sync::Mutex<ManifestLog>>, usize),
 }
 
-impl ObjectStore for Raced {
-    fn list<'a>(&'a self, prefix: &'a str, after: &'a str, max: usize) -> StoreFuture<'a, Vec<ObjectInfo>> {
-        Box::pin(async move {
-            let found = self.0.list(prefix, after, max).await?;
-            if let (Race::Deletes, 1, Some(step)) = (&self.1, max, found.first()) {
-                self.0.delete(&step.name).await?;
+impl Hook for Raced {
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        if let (Race::Commits(owner, count), Some(_)) = (&self.1, &request.body) {
+            let mut owner = owner.lock().await;
+            let added = owner.catalog().read().objects.len();
+            if added < *count {
+                grow(&mut owner, added as u64, added as u64 + 1).await.unwrap();
             }
-            Ok(found)
-        })
-    }
-
-    fn url(&self) -> &str {
-        self.0.url()
-    }
-
-    fn create<'a>(&'a self, name: &'a str, bytes: Bytes) -> StoreFuture<'a, Created> {
-        Box::pin(async move {
-            if let Race::Commits(owner, count) = &self.1 {
-                let mut owner = owner.lock().await;
-                let added = owner.catalog().read().objects.len();
-                if added < *count {
-                    grow(&mut owner, added as u64, added as u64 + 1).await.unwrap();
-                }
-            }
-            self.0.create(name, bytes).await
-        })
-    }
-
-    fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {
-        self.0.get(name)
-    }
-
-    fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
-        self.0.get_range(name, range)
-    }
-
-    fn info<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Option<ObjectInfo>> {
-        self.0.info(name)
-    }
-
-    fn multipart<'a>(&'a self, name: &'a str, step: Multipart<'a>) -> StoreFuture<'a, String> {
-        self.0.multipart(name, step)
-    }
-
-    fn delete<'a>(&'a self, name: &'a str) -> StoreFuture<'a, ()> {
-        self.0.delete(name)
+        }
+        let response = send.await?;
+        let listed = (&response as &dyn Any).downcast_ref::<Vec<ObjectInfo>>();
+        if let (Race::Deletes, 1, Some([version])) = (&self.1, request.limit, listed.map(Vec::as_slice)) {
+            self.0.delete(&version.name).await?;
+        }
+        Ok(response)
     }
 }
 
 #[tokio::test]
 async fn who_lost_is_told_so_while_the_winner_clears_his_steps_away() {
     let (store, copy) = stores();
-    let mut first = open(&(Arc::new(Raced(store.clone(), Race::Deletes)) as _), &copy, 1).await;
+    let raced = Raced(store.clone(), Race::Deletes);
+    let mut first = open(&(Hooked::new(store.clone(), raced) as _), &copy, 1).await;
     first.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();
     let mut second = open(&store, &stores().1, 2).await;
     grow(&mut second, 0, 3 * DELTAS_MAX).await.unwrap();
@@ -158,7 +130,7 @@ async fn a_successor_takes_over_from_an_owner_that_keeps_committing() {
     first.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();
     let raced = Raced(store.clone(), Race::Commits(Box::new(first.into()), 30));
     let (_, copy) = stores();
-    let second = open(&(Arc::new(raced) as _), &copy, 2).await;
+    let second = open(&(Hooked::new(store.clone(), raced) as _), &copy, 2).await;
     let catalog = second.catalog().read().clone();
     assert_eq!((catalog.owner, catalog.objects.len()), (2, 30));
     assert_eq!(load(&*store).await.unwrap(), catalog);
