@@ -253,6 +253,18 @@ impl Shared {
         self.lock().compactions.get(&partition).copied()
     }
 
+    /// Forgets the settings of all partitions but the `existing` ones. It lists those last, so that a
+    /// partition that is created meanwhile keeps its settings.
+    pub(crate) fn forget_deleted(&self, existing: impl FnOnce() -> BTreeSet<PartitionId>) {
+        let mut configured = BTreeSet::from_iter(self.lock().retentions.keys().copied());
+        configured.extend(self.lock().compactions.keys());
+        for id in configured.difference(&existing()) {
+            let mut counters = self.lock();
+            counters.retentions.remove(id);
+            counters.compactions.remove(id);
+        }
+    }
+
     pub(crate) fn merged(&self, objects: usize) {
         self.lock().status.merged_objects += objects as u64;
     }
@@ -322,5 +334,27 @@ impl Shared {
             pressure,
             ..counted.status.clone()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_settings_of_deleted_partitions_are_forgotten() {
+        let (shared, [kept, deleted, new]) = (Shared::new(None), [0, 1, 2].map(PartitionId));
+        let configure = |id| {
+            shared.retain(id, Retention::default());
+            shared.set_compaction(id, Some(KeyCompaction::default()));
+        };
+        configure(kept);
+        configure(deleted);
+        shared.forget_deleted(|| {
+            configure(new);
+            BTreeSet::from([kept])
+        });
+        assert_eq!([kept, deleted, new].map(|id| shared.retention(id).is_some()), [true, false, true]);
+        assert_eq!([kept, deleted, new].map(|id| shared.compaction(id).is_some()), [true, false, true]);
     }
 }

@@ -39,6 +39,8 @@ pub(super) struct Writer {
     latest: Latest,
     /// Bytes since the last rewrite. None if the next write has to be one.
     stored_bytes: Option<usize>,
+    /// The number of replicas in the last rewrite.
+    rewritten: usize,
 }
 
 impl Snapshots {
@@ -48,7 +50,7 @@ impl Snapshots {
         if let Err(error) = read(log, &mut latest).await {
             tracing::error!(%error, "cannot read all producer snapshots; rebuilding them from the records");
         }
-        let writer = Writer { log: log.clone(), latest: latest.clone(), stored_bytes: None };
+        let writer = Writer { log: log.clone(), latest: latest.clone(), stored_bytes: None, rewritten: 0 };
         (Snapshots { writer: Mutex::new(writer), wanted: Notify::new() }, latest)
     }
 
@@ -69,10 +71,13 @@ impl Writer {
         self.latest.extend(changes.iter().map(|change| (change.0.id(), change.clone())));
         let live_bytes: usize = self.latest.values().map(|(_, snapshot)| size(snapshot)).sum();
         let grown = self.stored_bytes.map(|bytes| changes.iter().fold(bytes, |sum, it| sum + size(&it.1)));
-        let grown = grown.filter(|bytes| *bytes <= GROWTH_MAX * live_bytes);
+        // Deleted replicas count as live until a rewrite, so short-lived ones never cause one by their bytes.
+        let has_doubled = self.latest.len() > 2 * self.rewritten;
+        let grown = grown.filter(|bytes| *bytes <= GROWTH_MAX * live_bytes && !has_doubled);
         if grown.is_none() {
             self.latest.retain(|id, (it, _)| self.log.partition(it.name()).is_ok_and(|it| it.id() == *id));
             changes = self.latest.values().cloned().collect();
+            self.rewritten = changes.len();
         }
         let partition = match self.log.partition(PARTITION) {
             Ok(partition) => partition,
@@ -168,4 +173,29 @@ fn assemble(
     let replica = log.partition(str::from_utf8(key).ok()?).ok().filter(|found| found.id().0 == id)?;
     let is_whole = bytes.len() as u64 == len && crc32c::crc32c(bytes) == crc;
     is_whole.then(|| (replica, StateSnapshot::new(Offset(end), std::mem::take(bytes).into())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixture::open_engine;
+
+    #[tokio::test]
+    async fn snapshots_of_deleted_replicas_leave_the_memory_and_the_disk() {
+        let (_dir, engine) = open_engine();
+        let (snapshots, _) = Snapshots::open(&engine).await;
+        let mut writer = snapshots.writer().await;
+        for number in 0..12 {
+            let replica = engine.create(&format!("topics/t{number}/0"), PartitionConfig::default()).unwrap();
+            let snapshot = crate::producers::Producers::default().encode();
+            writer.write(vec![(replica.clone(), snapshot)]).await.unwrap();
+            if number > 0 {
+                engine.delete(replica.name()).unwrap();
+            }
+        }
+        let stored = engine.partition(PARTITION).unwrap().watermarks().await.unwrap();
+        assert!(writer.latest.len() <= 4);
+        assert!(stored.log_end().0 - stored.log_start().0 <= 4);
+        assert_eq!(Snapshots::open(&engine).await.1.len(), 1, "the first replica keeps its snapshot");
+    }
 }

@@ -132,6 +132,10 @@ impl Maintainer {
     async fn pass(&mut self, is_requested: bool) -> Result<(), TierError> {
         let (cx, mut failures) = (&*self.cx.clone(), Failures::default());
         self.disk_scrub.step(cx).await;
+        cx.shared.forget_deleted(|| {
+            let local = cx.log.partitions().into_iter().map(|partition| partition.id());
+            local.chain(cx.catalog().partitions.values().map(|stored| stored.meta.id)).collect()
+        });
         if cx.catalog().number == 0 {
             return Ok(());
         }
