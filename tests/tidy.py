@@ -277,7 +277,7 @@ def anchors(tree: Tree) -> Iterator[tuple[str, int, str]]:
             yield path, line, f"{target} has no heading for `#{match.group(2)}`: correct or remove the link"
 
 def quoted_messages(tree: Tree) -> Iterator[tuple[str, int, str]]:
-    """The messages in the first column of the troubleshooting tables are in the source. `...` is a variable part."""
+    """The messages that begin the rows of the troubleshooting page are in the source; `...` is any text."""
     source = "".join(text for path, text in tree.of(".rs") if "/src/" in path and "tests" not in path)
     lines = (line for line in re.sub(r"\\\n *", "", source).split("\n") if '"' in line)
     strings = "\n".join(line for line in lines if not line.lstrip().startswith("//"))
