@@ -50,7 +50,7 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
         report.figure(&format!("{id}.p99.after"), &format!("{what}: p99 after a backup"), Unit::Us, &after);
         let (id, what) = (format!("{id}.p99"), format!("{what}: p99 with a backup"));
         report.figure(&format!("{id}.backup"), &what, Unit::Us, &together);
-        report.goal(
+        report.row(
             &id,
             &format!("{what} / alone"),
             Unit::Ratio,

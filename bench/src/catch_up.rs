@@ -114,11 +114,11 @@ fn report_reader(bench: &Bench<'_>, alone: &[f64], by_rate: &[Vec<Trial>; 2]) {
     }
     let [low, high] = INGEST_MB_PER_S;
     let (id, what) = (format!("catch_up.{low}"), format!("cold reader during {low} MB/s of appends / alone"));
-    report.goal(&id, &what, Unit::RateRatio, Target::AtLeast(0.25), &over(&speeds[0], alone));
+    report.row(&id, &what, Unit::RateRatio, Target::AtLeast(0.25), &over(&speeds[0], alone));
     // Divided by the offered rate, so that slowing the writer down does not improve the result.
     let gains: Vec<_> = speeds[1].iter().map(|speed| speed / (f64::from(high) * 1e6)).collect();
     let what = format!("cold reader during {high} MB/s of appends / that rate");
-    report.goal(&format!("catch_up.{high}"), &what, Unit::RateRatio, Target::AtLeast(2.0), &gains);
+    report.row(&format!("catch_up.{high}"), &what, Unit::RateRatio, Target::AtLeast(2.0), &gains);
 }
 
 fn report_writer(bench: &Bench<'_>, mb_per_s: u32, trials: &[Trial]) {
@@ -135,7 +135,7 @@ fn report_writer(bench: &Bench<'_>, mb_per_s: u32, trials: &[Trial]) {
         report.figure(&format!("{id}.alone"), &format!("{what} alone"), Unit::Us, &alone);
         let what = format!("{what} with a cold reader");
         report.figure(&format!("{id}.reader"), &what, Unit::Us, &together);
-        report.goal(&id, &format!("{what} / alone"), Unit::Ratio, target, &over(&together, &alone));
+        report.row(&id, &format!("{what} / alone"), Unit::Ratio, target, &over(&together, &alone));
     }
 }
 
@@ -169,13 +169,7 @@ fn many_partitions(bench: &Bench<'_>, plan: Plan) -> Result<()> {
         &of_one,
     );
     let what = format!("{what} / 1 partition");
-    report.goal(
-        "catch_up.partitions",
-        &what,
-        Unit::RateRatio,
-        Target::AtLeast(0.3),
-        &over(&of_many, &of_one),
-    );
+    report.row("catch_up.partitions", &what, Unit::RateRatio, Target::AtLeast(0.3), &over(&of_many, &of_one));
     bench.clear(NAME)
 }
 

@@ -120,7 +120,7 @@ fn shared_reader(bench: &Bench<'_>) -> Result<()> {
     }
     shard.close()?;
     let (mut report, what) = (bench.report.borrow_mut(), "from ack to a spinning reader in another process");
-    report.goal("embed.shared.p50", &format!("{what}: p50"), Unit::Us, Target::AtMost(2.0), &p50);
+    report.row("embed.shared.p50", &format!("{what}: p50"), Unit::Us, Target::AtMost(2.0), &p50);
     report.figure("embed.shared.p99", &format!("{what}: p99"), Unit::Us, &p99);
     report.figure("embed.shared.syscalls", "that reader's system calls per record", Unit::Count, &calls);
     bench.clear(NAME)
@@ -199,7 +199,7 @@ fn deadlines(bench: &Bench<'_>) -> Result<()> {
     let [met, refuse, rate] = ["share of accepted appends in time", "a refusal, p99", "accepted / capacity"]
         .map(|it| format!("{what}: {it}"));
     report.row("embed.deadline.met", &met, Unit::RateRatio, Target::AtLeast(0.99), &in_time);
-    report.goal("embed.deadline.refusal", &refuse, Unit::Us, Target::AtMost(50.0), &refusal);
+    report.row("embed.deadline.refusal", &refuse, Unit::Us, Target::AtMost(50.0), &refusal);
     report.figure("embed.deadline.accepted", &rate, Unit::RateRatio, &kept_up);
     bench.clear(NAME)
 }

@@ -102,7 +102,7 @@ fn one_load(
     curve("beside", "during a cold scan", beside_all);
     let mut report = bench.report.borrow_mut();
     let what = format!("{words}: p99 during a cold scan / alone");
-    report.goal(&format!("{id}.p99"), &what, Unit::Ratio, COMMIT_P99, &ratios);
+    report.row(&format!("{id}.p99"), &what, Unit::Ratio, COMMIT_P99, &ratios);
     let what = format!("cold scan during appends, {words}");
     report.figure(&format!("{id}.scan"), &what, Unit::BytesPerS, &speeds);
     Ok(())

@@ -1,6 +1,7 @@
-//! What a run found: rows with targets, plain figures, latency curves and throughput sweeps.
+//! The results of a run: rows with targets, plain figures, latency curves and throughput sweeps.
 //!
 //! The same tree is printed as a table, written as JSON, drawn as HTML and compared with another.
+//! Targets are the project's goals for its own hardware, so only the JSON has them and their verdicts.
 
 use serde::{Deserialize, Serialize};
 
@@ -69,16 +70,10 @@ impl Report {
         });
     }
 
-    /// Adds a row that passes within 20 % of its target. Its label says so if it needs that tolerance.
-    pub(crate) fn goal(&mut self, id: &str, what: &str, unit: Unit, target: Target, rounds: &[f64]) {
-        self.row(id, what, unit, target, rounds);
-        if let Some(row) = self.rows.last_mut()
-            && row.verdict == Verdict::FallsShort
-            && target.relaxed().judge(row.value) == Verdict::Pass
-        {
-            row.verdict = Verdict::Pass;
-            row.what += " (within 20 % of the target)";
-        }
+    /// The rows without their targets, and then the figures.
+    pub(crate) fn results(&self) -> impl Iterator<Item = Figure> {
+        let plain = |Row { id, what, unit, value, rounds, .. }| Figure { id, what, unit, value, rounds };
+        self.rows.iter().cloned().map(plain).chain(self.figures.iter().cloned())
     }
 }
 
@@ -128,15 +123,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// The target with a tolerance of 20 %.
-    fn relaxed(self) -> Target {
-        match self {
-            Target::AtMost(bound) => Target::AtMost(bound * 1.2),
-            Target::AtLeast(bound) => Target::AtLeast(bound * 0.8),
-        }
-    }
-
-    /// Whether `value` reaches it; not a number never does.
+    /// Whether `value` reaches the target. NaN never does.
     #[must_use]
     pub fn judge(self, value: f64) -> Verdict {
         let reached = match self {
@@ -151,9 +138,9 @@ impl Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It was.
+    /// The median reaches the target.
     Pass,
-    /// It was not.
+    /// The median misses the target, or nothing was measured.
     FallsShort,
 }
 
@@ -162,7 +149,7 @@ pub enum Verdict {
 pub struct Row {
     /// Name across runs, such as `append.turn.p50`.
     pub id: String,
-    /// The same for people.
+    /// The label in reports.
     pub what: String,
     /// What it counts.
     pub unit: Unit,
@@ -183,7 +170,7 @@ pub struct Row {
 pub struct Figure {
     /// Name across runs, such as `append.turn.cpu_ns`.
     pub id: String,
-    /// The same for people.
+    /// The label in reports.
     pub what: String,
     /// What it counts.
     pub unit: Unit,
@@ -210,7 +197,7 @@ pub enum Loop {
 pub struct Curve {
     /// Name across runs, such as `append.turn`; also the name of its `.hgrm` file.
     pub id: String,
-    /// The same for people.
+    /// The label in reports.
     pub what: String,
     /// Curves of one chart have the same group.
     pub group: String,
@@ -255,7 +242,7 @@ pub struct Line {
     pub points: Vec<(f64, f64)>,
 }
 
-/// The middle of `values`; not a number if there are none.
+/// The median of `values`, or NaN if there are none.
 #[must_use]
 pub fn median(values: &[f64]) -> f64 {
     thalweg::probe::stats::median(values)
@@ -278,24 +265,6 @@ mod tests {
         assert_eq!(Target::AtLeast(0.9).judge(0.9), Verdict::Pass);
         assert_eq!(Target::AtLeast(0.9).judge(0.89), Verdict::FallsShort);
         assert_eq!(Target::AtMost(1.0).judge(median(&[])), Verdict::FallsShort);
-    }
-
-    #[test]
-    fn a_goal_passes_within_a_fifth_of_its_target_and_says_so() {
-        let mut report = Report::new(Machine::below(&std::env::temp_dir()), Effort::QUICK);
-        let (at_most, at_least) = (Target::AtMost(10.0), Target::AtLeast(10.0));
-        for (target, value, verdict, is_marked) in [
-            (at_most, 10.0, Verdict::Pass, false),
-            (at_most, 11.9, Verdict::Pass, true),
-            (at_most, 12.1, Verdict::FallsShort, false),
-            (at_least, 8.1, Verdict::Pass, true),
-            (at_least, 7.9, Verdict::FallsShort, false),
-            (at_least, f64::NAN, Verdict::FallsShort, false),
-        ] {
-            report.goal("id", "what", Unit::Ratio, target, &[value]);
-            let row = report.rows.pop().unwrap();
-            assert_eq!((row.target, row.verdict, row.what.contains("within")), (target, verdict, is_marked));
-        }
     }
 
     #[test]

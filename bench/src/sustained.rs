@@ -101,7 +101,7 @@ pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
         rates.insert(case.id, outcome.per_s());
     }
     let (what, ratio) = ("throughput of 100 partitions / 1 partition", rates["100"] / rates["one"]);
-    bench.report.borrow_mut().goal(
+    bench.report.borrow_mut().row(
         "sustained.100.of_one",
         what,
         Unit::RateRatio,
@@ -200,7 +200,7 @@ fn report(report: &mut Report, case: &Case, outcome: &Outcome) {
         let id = format!("sustained.{}.{id}", case.id);
         let what = format!("{}, {:.0} s: {what}", case.what, time.as_secs_f64());
         match target {
-            Some(target) => report.goal(&id, &what, unit, target, value.as_slice()),
+            Some(target) => report.row(&id, &what, unit, target, value.as_slice()),
             None => report.figure(&id, &what, unit, value.as_slice()),
         }
     };

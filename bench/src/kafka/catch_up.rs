@@ -46,7 +46,7 @@ pub(crate) fn catch_up(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     let what = format!("Kafka consumer from the start, with a {INGEST_MB_PER_S} MB/s producer");
     report.figure("catch_up.kafka.speed", &what, Unit::BytesPerS, &together);
     let what = format!("{what} / alone");
-    report.goal("catch_up.kafka", &what, Unit::RateRatio, Target::AtLeast(0.6), &over(&together, &alone));
+    report.row("catch_up.kafka", &what, Unit::RateRatio, Target::AtLeast(0.6), &over(&together, &alone));
     bench.clear(NAME)
 }
 

@@ -141,7 +141,7 @@ pub(super) fn report(bench: &Bench<'_>, preset: &Preset, case: &Case, rows: Vec<
             let id = format!("{}.{key}", id_of(row));
             let what = format!("{}, {}: {label}", case.what, row.about.versioned());
             match target {
-                Some(target) => report.goal(&id, &what, unit, target, &values),
+                Some(target) => report.row(&id, &what, unit, target, &values),
                 None => report.figure(&id, &what, unit, &values),
             }
         }

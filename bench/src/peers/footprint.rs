@@ -30,7 +30,7 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
     let mut goal = |id: &str, what: &str, mib_max, bytes: Option<u64>| {
         let (id, what) = (format!("waiting.small.{id}"), format!("a log of {RECORDS} records: {what}"));
         let mib = bytes.map(|bytes| bytes as f64 / MIB);
-        report.goal(&id, &what, Unit::Count, Target::AtMost(mib_max), mib.as_slice());
+        report.row(&id, &what, Unit::Count, Target::AtMost(mib_max), mib.as_slice());
     };
     goal("memory", "resident MiB", 16.0, Some(found.resident_bytes));
     goal("read", "MiB read when it is reopened after a clean close", 2.0, found.read_bytes);

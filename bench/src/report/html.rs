@@ -1,18 +1,16 @@
-//! A report as one page: no script, no font and no style from elsewhere, readable on paper and on a
-//! telephone, in light and dark.
+//! A report as one self-contained HTML page without scripts, for desktops, phones and print.
 
 use super::axis::Axis;
-use super::bars::{TARGET_AT, bar, sparkline, verdict_class};
 use super::conditions::{build, conditions, samples};
 use super::plot::{Chart, Drawn, Look};
-use super::table::{loop_word, verdict_words};
+use super::sparkline::sparkline;
+use super::table::loop_word;
 use super::text::escape;
 use super::units;
-use crate::result::{Curve, Report, Row, Sweep, Target, Unit, Verdict};
+use crate::result::{Curve, Figure, Report, Sweep};
 
-/// Everything the page looks like.
 const STYLE: &str = include_str!("page.css");
-/// A curve whose id ends so is what the others are measured against.
+/// The suffix of a baseline's id.
 const FLOOR: &str = "floor";
 /// Quantiles with a marker, and their names.
 const MARKED: [(f64, &str); 5] =
@@ -21,9 +19,9 @@ const MARKED: [(f64, &str); 5] =
 /// The page of a report. It is well-formed XML too.
 #[must_use]
 pub fn html(report: &Report) -> String {
-    let parts = [head(report), targets(&report.rows), latencies(&report.curves), sweeps(&report.sweeps)];
+    let parts = [head(report), latencies(&report.curves), sweeps(&report.sweeps)];
     format!(
-        r##"<!DOCTYPE html>
+        r#"<!DOCTYPE html>
 <html lang="en">
 <head>
 <meta charset="utf-8"/>
@@ -33,15 +31,11 @@ pub fn html(report: &Report) -> String {
 {STYLE}</style>
 </head>
 <body>
-<svg width="0" height="0" class="defs" aria-hidden="true"><defs>
-<pattern id="hatch" width="7" height="7" patternUnits="userSpaceOnUse" patternTransform="rotate(45)">
-<rect width="2.5" height="7" class="hatch"/></pattern>
-</defs></svg>
 <main>
 {}{}</main>
 </body>
 </html>
-"##,
+"#,
         parts.concat(),
         figures(report)
     )
@@ -67,87 +61,13 @@ fn head(report: &Report) -> String {
     )
 }
 
-/// What a reader should know who reads no further; escaped.
 fn summary(report: &Report) -> String {
-    let short: Vec<&Row> = report.rows.iter().filter(|row| row.verdict == Verdict::FallsShort).collect();
-    let reached = report.rows.len() - short.len();
-    let mut out = match (report.rows.len(), short.len()) {
-        (0, _) => "This run had no targets.".into(),
-        (1, 0) => "<strong>The one target was reached.</strong>".into(),
-        (all, 0) => format!("<strong>All {all} targets were reached.</strong>"),
-        (all, _) => {
-            let one = |row: &&Row| {
-                let (value, want) =
-                    (units::measured(row.unit, row.value, row.target), units::target(row.unit, row.target));
-                escape(&format!("{} ({value}, target {want})", row.what))
-            };
-            let missed = short.iter().map(one).collect::<Vec<_>>().join("; ");
-            let verb = if short.len() == 1 { "falls" } else { "fall" };
-            let were = if reached == 1 { "was" } else { "were" };
-            format!(
-                "<strong>{reached} of {all} targets {were} reached;</strong> {} {verb} short: {missed}.",
-                short.len()
-            )
-        }
-    };
-    out += " Each result is the median of its trials; ratios are computed within a trial.";
+    let mut out =
+        String::from("Each result is the median of its trials; ratios are computed within a trial.");
     if report.effort.quick {
         out += " <strong>This was a quick run: good for an overview, too noisy to quote.</strong>";
     }
     out
-}
-
-fn targets(rows: &[Row]) -> String {
-    if rows.is_empty() {
-        return String::new();
-    }
-    let kinds = [
-        (true, "At most the target: the bar ends left of the line"),
-        (false, "At least the target: the bar reaches the line"),
-    ];
-    let mut out = String::from(
-        r#"<section>
-<h2>Targets</h2>
-<p class="note">Each bar shows a result relative to its target, so one vertical line marks all targets.
-The thin line shows the range of the trials.</p>
-"#,
-    );
-    for (at_most, said) in kinds {
-        let of_kind = rows.iter().filter(|row| matches!(row.target, Target::AtMost(_)) == at_most);
-        let items: String = of_kind.map(target).collect();
-        if !items.is_empty() {
-            out += &format!(
-                r#"<h3>{said}</h3>
-<ul class="targets">
-<li class="heads" aria-hidden="true"><span></span>
-<span class="track"><span style="left:{TARGET_AT}%">target</span></span>
-<span>measured</span><span>target</span><span></span></li>
-{items}</ul>
-"#
-            );
-        }
-    }
-    out + "</section>\n"
-}
-
-fn target(row: &Row) -> String {
-    let mark = match row.verdict {
-        Verdict::Pass => r#"<path d="M3 8.5l3.2 3.2L13 4.6"/>"#,
-        Verdict::FallsShort => r#"<path d="M4 4l8 8M12 4l-8 8"/>"#,
-    };
-    let (class, words) = (verdict_class(row.verdict), verdict_words(row.verdict));
-    let value = units::measured(row.unit, row.value, row.target);
-    let want = units::target(row.unit, row.target);
-    format!(
-        r#"<li><span class="what">{}</span><span class="track">{}</span>
-<span class="value">{}</span><span class="want">{}</span>
-<span class="verdict {class}"><svg width="16" height="16" aria-hidden="true">{mark}</svg>{words}</span></li>
-"#,
-        escape(&row.what),
-        bar(row),
-        escape(&value),
-        escape(&want)
-    )
 }
 
 /// Groups of curves in the order of their first.
@@ -210,7 +130,7 @@ fn group(name: &str, curves: &[&Curve]) -> String {
     )
 }
 
-/// A look for each line: the floor's for what is one, the next colour for what is not.
+/// Gives baselines their own style, and each other line the next colour.
 fn looks(floors: impl Iterator<Item = bool>) -> Vec<Look> {
     let mut nth = 0;
     let mut look = |floor| {
@@ -319,10 +239,7 @@ fn sweep_chart(sweep: &Sweep) -> Option<Chart> {
 }
 
 fn figures(report: &Report) -> String {
-    let rows = report.rows.iter().map(|row| figure(&row.id, &row.what, row.unit, row.value, &row.rounds));
-    let others = report.figures.iter();
-    let others = others.map(|one| figure(&one.id, &one.what, one.unit, one.value, &one.rounds));
-    let all: String = rows.chain(others).collect();
+    let all: String = report.results().map(|result| figure(&result)).collect();
     if all.is_empty() {
         return all;
     }
@@ -342,14 +259,14 @@ variations are not exaggerated.</p>
     )
 }
 
-fn figure(id: &str, what: &str, unit: Unit, value: f64, rounds: &[f64]) -> String {
+fn figure(Figure { id, what, unit, value, rounds }: &Figure) -> String {
     format!(
         "<tr><th scope=\"row\">{}<code>{}</code></th><td>{}</td><td>{}</td><td>{}</td></tr>\n",
         escape(what),
         escape(id),
-        units::text(unit, value),
-        sparkline(value, rounds),
-        units::spread(unit, rounds)
+        units::text(*unit, *value),
+        sparkline(*value, rounds),
+        units::spread(*unit, rounds)
     )
 }
 
@@ -375,26 +292,24 @@ mod tests {
     }
 
     #[test]
-    fn the_page_is_whole_in_itself_and_well_formed() {
+    fn the_page_is_self_contained_and_well_formed() {
         for report in [sample::report(), sample::awkward(), Report::new(Default::default(), sample::EFFORT)] {
             let page = html(&report);
             check_well_formed(&page);
             for elsewhere in ["http:", "https:", "src=", "@import", "<link", "<script", "NaN", "Infinity"] {
                 assert!(!page.contains(elsewhere), "{elsewhere}");
             }
-            // Only a pattern of the page's own.
-            assert!(page.matches("url(").count() == page.matches("url(#hatch)").count());
+            assert!(!page.contains("url("));
         }
     }
 
     #[test]
-    fn the_page_says_what_was_reached_and_what_was_not() {
+    fn the_page_shows_every_result_without_a_grade() {
         let page = html(&sample::report());
-        for want in
-            ["6 of 8 targets were reached", "2 fall short", "falls short", "99.99", "appends in flight"]
-        {
+        for want in ["append.wait.p50", "1.60x", "idle.cpu", "99.99", "appends in flight"] {
             assert!(page.contains(want), "{want}");
         }
+        assert!(!page.contains("target") && !page.contains("falls short"));
         assert_eq!(page.matches("<figure>").count(), 3);
         assert!(page.contains("class=\"floor\""));
     }

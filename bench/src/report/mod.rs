@@ -4,7 +4,6 @@
 //! [`read`], which touch files.
 
 mod axis;
-mod bars;
 mod change;
 mod compare;
 mod conditions;
@@ -15,6 +14,7 @@ mod json;
 mod plot;
 mod ratios;
 mod save;
+mod sparkline;
 mod table;
 mod text;
 mod units;

@@ -4,18 +4,15 @@ use super::conditions::{build, conditions, samples};
 use super::grid::{Column, WIDTH_MAX, grid};
 use super::text::{pack, wrap};
 use super::units;
-use crate::result::{Curve, Figure, Loop, Report, Row, Verdict};
+use crate::result::{Curve, Figure, Loop, Report};
 
-/// Everything a run found, as text: conditions, targets, figures, latencies. Sweeps are left to the
-/// page.
+/// The conditions, results and latencies of a run. Only the HTML page has the sweeps.
 #[must_use]
 pub fn table(report: &Report) -> String {
     let mut parts = vec![head(report)];
-    if !report.rows.is_empty() {
-        parts.push(targets(&report.rows));
-    }
-    if !report.figures.is_empty() {
-        parts.push(figures(&report.figures));
+    let results = Vec::from_iter(report.results());
+    if !results.is_empty() {
+        parts.push(figures(&results));
     }
     if !report.curves.is_empty() {
         parts.push(curves(&report.curves));
@@ -31,14 +28,6 @@ pub(crate) fn loop_word(load: Loop) -> &'static str {
     }
 }
 
-/// Whether a target was reached, in words.
-pub(crate) fn verdict_words(verdict: Verdict) -> &'static str {
-    match verdict {
-        Verdict::Pass => "pass",
-        Verdict::FallsShort => "falls short",
-    }
-}
-
 fn head(report: &Report) -> String {
     let all = conditions(report).into_iter();
     let all: Vec<String> = all.map(|condition| format!("{} {}", condition.name, condition.text)).collect();
@@ -50,30 +39,8 @@ fn head(report: &Report) -> String {
     lines.join("\n") + "\n"
 }
 
-fn targets(rows: &[Row]) -> String {
-    let columns = [
-        Column("targets", false),
-        Column("target", true),
-        Column("measured", true),
-        Column("range of trials", true),
-        Column("", false),
-    ];
-    let cells = |row: &Row| {
-        vec![
-            row.what.clone(),
-            units::target(row.unit, row.target),
-            units::measured(row.unit, row.value, row.target),
-            units::spread(row.unit, &row.rounds),
-            verdict_words(row.verdict).to_owned(),
-        ]
-    };
-    let passed = rows.iter().filter(|row| row.verdict == Verdict::Pass).count();
-    let table = grid(&columns, &rows.iter().map(cells).collect::<Vec<_>>());
-    format!("{table}{passed} of {} targets reached\n", rows.len())
-}
-
 fn figures(figures: &[Figure]) -> String {
-    let columns = [Column("other results", false), Column("median", true), Column("range of trials", true)];
+    let columns = [Column("results", false), Column("median", true), Column("range of trials", true)];
     let cells = |figure: &Figure| {
         let spread = units::spread(figure.unit, &figure.rounds);
         vec![figure.what.clone(), units::text(figure.unit, figure.value), spread]
@@ -111,13 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_says_conditions_targets_figures_and_latencies_in_lines_that_fit() {
+    fn the_table_fits_its_width_and_shows_results_without_a_grade() {
         let report = sample::report();
         let text = table(&report);
         for want in ["kernel 6.", "file system ext4", "write cache write back", "fua no", "scheduler none"] {
             assert!(text.contains(want), "{want}\n{text}");
         }
-        for want in ["≤ 1.05x", "falls short", "6 of 8 targets reached", "p99.9", "closed", "open"] {
+        assert!(!text.contains("target") && !text.contains("falls short"), "{text}");
+        for want in ["1.60x", "an idle shard", "p99.9", "closed", "open"] {
             assert!(text.contains(want), "{want}\n{text}");
         }
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH_MAX), "{text}");

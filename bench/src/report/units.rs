@@ -1,41 +1,19 @@
-//! Figures as people read them: three digits that mean something, and the unit.
+//! Formats figures with three significant digits and a unit.
 
-use crate::result::{Target, Unit, Verdict};
+use crate::result::Unit;
 
 /// Stands where there is no value.
 pub(crate) const NO_VALUE: &str = "—";
-/// Digits of a figure, unless more are needed to tell it from its target.
+/// Significant digits of a figure.
 const DIGITS: usize = 3;
 
 /// A figure with its unit: `1.04x`, `31.2 µs`, `912,340 records/s`, `1.30 GB/s`.
 pub(crate) fn text(unit: Unit, value: f64) -> String {
-    let (number, suffix) = parts(unit, value, DIGITS);
+    let (number, suffix) = parts(unit, value);
     number + suffix
 }
 
-/// What a figure should be, with its unit.
-pub(crate) fn target(unit: Unit, target: Target) -> String {
-    match target {
-        Target::AtMost(bound) => format!("≤ {}", text(unit, bound)),
-        Target::AtLeast(bound) => format!("≥ {}", text(unit, bound)),
-    }
-}
-
-/// A figure beside its target: with more digits where three would show the two as the same though
-/// the figure falls short.
-pub(crate) fn measured(unit: Unit, value: f64, target: Target) -> String {
-    let (Target::AtMost(bound) | Target::AtLeast(bound)) = target;
-    let written = |value, digits| {
-        let (number, suffix) = parts(unit, value, digits);
-        number + suffix
-    };
-    let told_apart = |digits: &usize| written(value, *digits) != written(bound, *digits);
-    let passes = target.judge(value) == Verdict::Pass;
-    let digits = if passes { DIGITS } else { (DIGITS..9).find(told_apart).unwrap_or(DIGITS) };
-    written(value, digits)
-}
-
-/// The least and the most of `rounds`, the unit said once where it is the same.
+/// The range of `rounds`. A unit that both ends share appears once.
 pub(crate) fn spread(unit: Unit, rounds: &[f64]) -> String {
     let finite = || rounds.iter().copied().filter(|value| value.is_finite());
     match finite().count() {
@@ -44,7 +22,7 @@ pub(crate) fn spread(unit: Unit, rounds: &[f64]) -> String {
         _ => {}
     }
     let (least, most) = (finite().fold(f64::INFINITY, f64::min), finite().fold(f64::NEG_INFINITY, f64::max));
-    let ((from, small), (to, large)) = (parts(unit, least, DIGITS), parts(unit, most, DIGITS));
+    let ((from, small), (to, large)) = (parts(unit, least), parts(unit, most));
     if small == large { format!("{from}..{to}{large}") } else { format!("{from}{small}..{to}{large}") }
 }
 
@@ -53,7 +31,7 @@ pub(crate) fn time(ns: f64) -> String {
     text(Unit::Ns, ns)
 }
 
-/// A whole number with its thousands apart: `912,340`.
+/// A whole number with thousands separators: `912,340`.
 pub(crate) fn grouped(value: f64) -> String {
     let digits = format!("{:.0}", value.abs());
     let mut out = String::from(if value <= -0.5 { "-" } else { "" });
@@ -78,53 +56,51 @@ pub(crate) fn short(value: f64) -> String {
 
 /// At most three digits, without zeros at the end.
 fn trimmed(value: f64) -> String {
-    let text = significant(value, DIGITS);
+    let text = significant(value);
     if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.').into() } else { text }
 }
 
-/// Number and unit of a figure, to so many digits.
-fn parts(unit: Unit, value: f64, digits: usize) -> (String, &'static str) {
+/// Number and unit of a figure.
+fn parts(unit: Unit, value: f64) -> (String, &'static str) {
     if !value.is_finite() {
         return (NO_VALUE.into(), "");
     }
     let size = value.abs();
     match unit {
         Unit::Ratio | Unit::RateRatio if (0.1..100.0).contains(&size) => {
-            (format!("{value:.*}", digits - 1), "x")
+            (format!("{value:.*}", DIGITS - 1), "x")
         }
-        Unit::Ratio | Unit::RateRatio => (significant(value, digits), "x"),
-        Unit::Ns => scaled(value, digits, &[(1e9, " s"), (1e6, " ms"), (1e3, " µs"), (1.0, " ns")]),
-        Unit::Us => parts(Unit::Ns, value * 1e3, digits),
-        Unit::S => parts(Unit::Ns, value * 1e9, digits),
+        Unit::Ratio | Unit::RateRatio => (significant(value), "x"),
+        Unit::Ns => scaled(value, &[(1e9, " s"), (1e6, " ms"), (1e3, " µs"), (1.0, " ns")]),
+        Unit::Us => parts(Unit::Ns, value * 1e3),
+        Unit::S => parts(Unit::Ns, value * 1e9),
         Unit::RecordsPerS if size >= 100.0 => (whole(value), " records/s"),
-        Unit::RecordsPerS => (significant(value, digits), " records/s"),
-        Unit::BytesPerS => {
-            scaled(value, digits, &[(1e9, " GB/s"), (1e6, " MB/s"), (1e3, " kB/s"), (1.0, " B/s")])
-        }
+        Unit::RecordsPerS => (significant(value), " records/s"),
+        Unit::BytesPerS => scaled(value, &[(1e9, " GB/s"), (1e6, " MB/s"), (1e3, " kB/s"), (1.0, " B/s")]),
         Unit::Count if value.fract() == 0.0 => (whole(value), ""),
-        Unit::Count => (significant(value, digits), ""),
-        Unit::CorePercent => (significant(value, digits), " % core"),
+        Unit::Count => (significant(value), ""),
+        Unit::CorePercent => (significant(value), " % core"),
     }
 }
 
 /// `value` in the largest unit that leaves a digit before the point.
-fn scaled(value: f64, digits: usize, steps: &[(f64, &'static str)]) -> (String, &'static str) {
+fn scaled(value: f64, steps: &[(f64, &'static str)]) -> (String, &'static str) {
     // 999.96 has three digits in the next unit: 1.00, not 1000.
-    let fits = |step: f64| value.abs() / step >= 1.0 - 0.5 * 10f64.powi(-(digits as i32));
+    let fits = |step: f64| value.abs() / step >= 1.0 - 0.5 * 10f64.powi(-(DIGITS as i32));
     let (step, suffix) =
         steps.iter().copied().find(|(step, _)| fits(*step)).unwrap_or(steps[steps.len() - 1]);
-    (significant(value / step, digits), suffix)
+    (significant(value / step), suffix)
 }
 
-/// So many digits that count; thousands apart.
-fn significant(value: f64, digits: usize) -> String {
+/// Rounds to [`DIGITS`] significant digits, but keeps all digits before the point.
+fn significant(value: f64) -> String {
     if value == 0.0 {
         return "0".into();
     }
-    let exponent = format!("{value:.*e}", digits - 1);
+    let exponent = format!("{value:.*e}", DIGITS - 1);
     let exponent: i32 = exponent.split('e').nth(1).and_then(|text| text.parse().ok()).unwrap_or(0);
-    match digits as i32 - 1 - exponent {
-        _ if exponent < -6 => format!("{value:.*e}", digits - 1),
+    match DIGITS as i32 - 1 - exponent {
+        _ if exponent < -6 => format!("{value:.*e}", DIGITS - 1),
         decimals if decimals > 0 => format!("{value:.*}", decimals as usize),
         _ => whole(value),
     }
@@ -168,13 +144,6 @@ mod tests {
                 assert!(text(unit, value).chars().count() <= 20, "{}", text(unit, value));
             }
         }
-    }
-
-    #[test]
-    fn a_figure_that_falls_short_never_looks_like_its_target() {
-        assert_eq!(measured(Unit::Ratio, 1.0501, Target::AtMost(1.05)), "1.0501x");
-        assert_eq!(measured(Unit::Ratio, 1.0499, Target::AtMost(1.05)), "1.05x");
-        assert_eq!(measured(Unit::Ratio, 0.89, Target::AtLeast(0.9)), "0.89x");
     }
 
     #[test]

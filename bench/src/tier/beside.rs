@@ -332,7 +332,7 @@ impl Appends {
                 seen.latency,
             );
             let what = format!("{appends}: p99 during {other} / alone, in-memory store");
-            bench.report.borrow_mut().goal(
+            bench.report.borrow_mut().row(
                 &format!("{id}.{name}.p99"),
                 &what,
                 Unit::Ratio,

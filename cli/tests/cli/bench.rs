@@ -11,7 +11,7 @@ fn a_run_leaves_its_reports_and_nothing_else_and_can_be_compared() {
     let ran = home.run("bench tail --quick --rounds 1 --on device --report one");
     ran.succeeds();
     for words in
-        ["A quick run", "from ack to a spinning reader", "targets reached", "report: one/report.html"]
+        ["A quick run", "from ack to a spinning reader", "range of trials", "report: one/report.html"]
     {
         assert!(ran.text().contains(words), "{words:?} is not in {}", ran.text());
     }

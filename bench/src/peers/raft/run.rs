@@ -88,7 +88,7 @@ fn reopening(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Resu
             all().filter(|(setup, _)| !is_own(setup)).min_by(|a, b| median(&a.1).total_cmp(&median(&b.1)));
         if let (Some((_, own)), Some((peer, best))) = (all().find(|(setup, _)| is_own(setup)), best) {
             let what = format!("{what}: {figure} / best peer ({})", peer.kind.about().name);
-            report.goal(
+            report.row(
                 &format!("{id}.{name}.of_peer"),
                 &what,
                 Unit::Ratio,
@@ -115,7 +115,7 @@ fn saving(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Result<
         {
             let what = format!("{what}: throughput / best peer ({})", best.about.name);
             let rates = over(&own.each(rate), &best.each(rate));
-            report.goal(&format!("{id}.of_peer"), &what, Unit::RateRatio, Target::AtLeast(least), &rates);
+            report.row(&format!("{id}.of_peer"), &what, Unit::RateRatio, Target::AtLeast(least), &rates);
         }
     }
     Ok(())
