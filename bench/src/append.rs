@@ -7,15 +7,13 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use thalweg::{Engine, OwnedShard, Partition, PartitionConfig, Retention};
 
-use crate::bench::{Bench, Counted, Place, counted, quiet, run_at};
+use crate::Result;
+use crate::bench::{Bench, Place, counted, quiet, run_at};
 use crate::clock;
 use crate::floor::{Floor, FloorKind};
 use crate::load::{self, RECORD_BYTES, Waiting};
 use crate::meter::{Device, Syscalls, shard_cpu_ns};
 use crate::result::{Line, Loop, Sweep, Target, Unit};
-use thalweg_io::allocations;
-
-use crate::Result;
 
 /// Bytes of a group of one record, before padding: header, batch, record.
 pub(crate) const LONE_GROUP_BYTES: usize = RECORD_BYTES + 256;
@@ -26,7 +24,7 @@ pub(crate) const KEPT_BYTES: u64 = 256 << 20;
 /// The longest warm-up of a quick run.
 const WARM_UP_QUICK: Duration = Duration::from_millis(600);
 
-/// Runs it all.
+/// Runs the benchmark.
 ///
 /// # Errors
 /// The engine's or the host's.
@@ -314,16 +312,16 @@ fn open_loop(bench: &Bench<'_>) -> Result<()> {
     bench.clear("open")
 }
 
-/// Processor, kernel, heap and device costs of a record at 64 in flight.
+/// The CPU time, system calls and device writes of a record at 64 in flight.
 fn costs(bench: &Bench<'_>) -> Result<()> {
     let mut syscalls = Syscalls::start(); // first: it counts for the threads that start from here on
-    // A shard that looks for its work uses a core whatever there is to do: here it sleeps.
+    // Polling is off, because a shard that polls uses a whole core under any load.
     let engine = bench.engine("costs", |config| config.threads.poll_us = 0)?;
     let partition = engine.create("log", kept())?;
     warm_up(bench, &partition)?;
     bench.settle(&engine)?;
     run_at(Place::Caller);
-    let (mut cpu, mut heap, mut device, mut calls) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut cpu, mut device, mut calls) = (Vec::new(), Vec::new(), Vec::new());
     for _ in bench.rounds("cost per record") {
         quiet(&engine)?; // so that each round pays for its own work in the background
         let written = Device::start(&bench.dir);
@@ -338,15 +336,15 @@ fn costs(bench: &Bench<'_>) -> Result<()> {
         if let Some(bytes) = written.and_then(|device| device.written_bytes()) {
             device.push(bytes as f64 / (records * RECORD_BYTES as f64));
         }
-        heap.extend(heap_allocations(&engine, &partition)?);
     }
     engine.close()?;
     bench.clear("costs")?;
     let mut report = bench.report.borrow_mut();
     let what = "shard CPU per record, 64 in flight, including kernel and background work";
     report.row("append.64.cpu", what, Unit::Ns, Target::AtMost(350.0), &cpu);
-    let what = "heap allocations per record, 64 in flight";
-    report.row("append.64.heap", what, Unit::Count, Target::AtMost(0.0), &heap);
+    // Scripts may look this id up. Counting needs a global allocator, which the broker must not run on.
+    let what = "heap allocations per record: see `cargo bench --bench allocations`";
+    report.figure("append.64.heap", what, Unit::Count, &[]);
     let what = "bytes written / payload, 1 partition that retains 256 MiB";
     report.row("append.64.device", what, Unit::Ratio, Target::AtMost(1.2), &device);
     let what = "system calls per record, caller and shard together, without polling, 64 in flight";
@@ -354,7 +352,7 @@ fn costs(bench: &Bench<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What an engine that nobody asks anything uses of a core, percent.
+/// The CPU use of an idle engine, in percent of a core.
 fn idle(bench: &Bench<'_>) -> Result<()> {
     let engine = bench.engine("idle", |_| {})?;
     let partition = engine.create("log", kept())?;
@@ -371,31 +369,4 @@ fn idle(bench: &Bench<'_>) -> Result<()> {
     let what = "CPU use of an idle engine";
     bench.report.borrow_mut().row("idle", what, Unit::CorePercent, Target::AtMost(0.5), &parts);
     Ok(())
-}
-
-/// Windows in which heap allocations are counted, and the time of each: a fraction of what fills a
-/// WAL file, so that most windows hold nothing but appends.
-const WINDOWS: usize = 8;
-const WINDOW: Duration = Duration::from_millis(25);
-
-/// Heap allocations a record, over windows in which nothing was sealed: what the append path itself
-/// makes, on all threads.
-fn heap_allocations(engine: &Engine, partition: &Partition) -> Result<Option<f64>> {
-    let mut rates = Vec::new();
-    let background =
-        || counted(engine).map(|Counted { files_sealed, files_recycled, .. }| (files_sealed, files_recycled));
-    for _ in 0..WINDOWS {
-        let before = background()?;
-        let mut tickets = load::Flying::new(64);
-        tickets.send(partition, WINDOW / 5)?;
-        let Some(counting) = allocations::start() else { return Ok(None) };
-        let records = tickets.send(partition, WINDOW)?;
-        let count = counting.count();
-        drop(counting);
-        tickets.finish()?;
-        if background()? == before {
-            rates.push(count as f64 / records as f64);
-        }
-    }
-    Ok((!rates.is_empty()).then(|| crate::result::median(&rates)))
 }

@@ -44,7 +44,6 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
-use thalweg_io::allocations::OnDemand;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| match thalweg_bench::machine::COMMIT {
     "" => env!("CARGO_PKG_VERSION").to_owned(),
@@ -172,10 +171,6 @@ enum Command {
     #[command(hide = true)]
     Man(shell::ManArgs),
 }
-
-/// Plain `malloc`. Only `bench` swaps counting functions in, for the moments in which it measures.
-#[global_allocator]
-static ALLOCATOR: OnDemand = OnDemand::ALLOCATOR;
 
 fn main() -> ExitCode {
     let Cli { global, command } = arguments::parse();
