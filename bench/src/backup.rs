@@ -3,18 +3,18 @@
 use std::path::Path;
 use std::slice;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use thalweg::{BackupError, Log, PartitionConfig, Retention};
 
 use crate::append::us;
-use crate::bench::{Bench, Place, run_at};
+use crate::bench::Bench;
 use crate::catch_up::{BACKLOG_BYTES, BACKLOG_BYTES_QUICK, FILL_RECORDS, INGEST_MB_PER_S};
 use crate::load::{self, RECORD_BYTES};
 use crate::meter::space_limit;
 use crate::result::{Target, Unit, over};
 use crate::suite::Folder;
-use crate::{Result, clock};
+use crate::{Result, clock, scan};
 
 const NAME: &str = "backup";
 /// Another file system, so that nothing is linked. It is fast, so only the scheduler slows the backup.
@@ -28,6 +28,7 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     load::fill(&engine.create("backlog", PartitionConfig::default())?, bytes, RECORD_BYTES, FILL_RECORDS)?;
     let retention = Retention { bytes_max: Some(bytes), ..Retention::default() };
     let ingest = engine.create("ingest", PartitionConfig { retention, ..PartitionConfig::default() })?;
+    let (log, path) = (&*engine, target.path().join(NAME));
     for mb_per_s in INGEST_MB_PER_S {
         let per_s = f64::from(mb_per_s) * 1e6 / RECORD_BYTES as f64;
         let p99 =
@@ -38,7 +39,7 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
         for _ in bench.rounds(&what) {
             bench.settle(&engine)?;
             alone.push(p99()?);
-            let (latency, speed) = beside_backups(&engine, &target.path().join(NAME), p99)?;
+            let (latency, speed) = scan::repeat_during(|is_done| back_up(log, &path, is_done), p99)?;
             together.push(latency);
             speeds.push(speed);
             // The log now removes the files that it has kept for the backup.
@@ -62,39 +63,22 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     bench.clear(NAME)
 }
 
-/// Returns the result of `work`, and the bytes per second that backups have copied meanwhile.
-fn beside_backups<T>(log: &Log, path: &Path, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
-    let (is_done, begin) = (AtomicBool::new(false), Instant::now());
-    std::thread::scope(|scope| {
-        let copying = scope.spawn(|| back_up_until(log, path, &is_done));
-        let (result, seconds) = (work(), begin.elapsed().as_secs_f64());
-        is_done.store(true, Ordering::Relaxed);
-        let bytes = copying.join().map_err(|_| "the backups' thread panicked")??;
-        Ok((result?, bytes as f64 / seconds))
-    })
-}
-
-/// Takes one full backup after another. Returns the bytes copied.
-fn back_up_until(log: &Log, path: &Path, is_done: &AtomicBool) -> Result<u64> {
-    run_at(Place::Anywhere);
+/// Takes a full backup, unless `is_done` is set first, and removes it. Returns the bytes copied.
+fn back_up(log: &Log, path: &Path, is_done: &AtomicBool) -> Result<u64> {
     log.deprioritize_current_thread();
-    let mut bytes = 0;
-    while !is_done.load(Ordering::Relaxed) {
-        let backup = log.backup(path);
-        while !backup.is_ready() && !is_done.load(Ordering::Relaxed) {
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        let progress = backup.progress();
-        backup.cancel();
-        match backup.wait() {
-            Ok(_) => std::fs::remove_dir_all(path)?,
-            Err(BackupError::Cancelled) => {}
-            Err(error) => return Err(error.into()),
-        }
-        if progress.linked_bytes > 0 {
-            return Err(format!("the log must be on another file system than {TARGET}").into());
-        }
-        bytes += progress.copied_bytes;
+    let backup = log.backup(path);
+    while !backup.is_ready() && !is_done.load(Ordering::Relaxed) {
+        std::thread::sleep(Duration::from_millis(5));
     }
-    Ok(bytes)
+    let progress = backup.progress();
+    backup.cancel();
+    match backup.wait() {
+        Ok(_) => std::fs::remove_dir_all(path)?,
+        Err(BackupError::Cancelled) => {}
+        Err(error) => return Err(error.into()),
+    }
+    if progress.linked_bytes > 0 {
+        return Err(format!("the log must be on another file system than {TARGET}").into());
+    }
+    Ok(progress.copied_bytes)
 }

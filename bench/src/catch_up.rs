@@ -1,17 +1,17 @@
 //! Readers that catch up from disk during appends, and what they cost those appends.
 
 use std::slice;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use thalweg::{Engine, Partition, PartitionConfig, ReadFrom, Retention};
+use thalweg::{Engine, PartitionConfig, Retention};
 
 use crate::append::us;
 use crate::bench::{Bench, quiet};
-use crate::load::{self, Loaded, RECORD_BYTES};
+use crate::load::{self, Loaded, RECORD_BYTES, Waiting};
 use crate::meter::space_limit;
-use crate::mixed::{COMMIT_P99, beside_scan};
+use crate::mixed::COMMIT_P99;
 use crate::result::{Target, Unit, over};
-use crate::{Result, clock, kafka, partitions, sustained};
+use crate::{Result, clock, kafka, partitions, scan, sustained};
 
 const NAME: &str = "catch-up";
 /// Bytes that a reader has to catch up on, and the same in a quick run.
@@ -78,21 +78,13 @@ fn during_appends(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     for trial in 1..=plan.trials {
         (bench.progress)(&format!("a cold reader during appends: trial {trial} of {}", plan.trials));
         bench.settle(&engine)?;
-        let ((), bytes) = beside_scan(&backlog, || {
-            std::thread::sleep(plan.alone);
-            Ok(())
-        })?;
-        read_alone.push(bytes as f64 / plan.alone.as_secs_f64());
+        read_alone.push(scan::alone(&backlog, plan.alone)?);
         for (mb_per_s, trials) in INGEST_MB_PER_S.into_iter().zip(&mut by_rate) {
             let per_s = f64::from(mb_per_s) * 1e6 / RECORD_BYTES as f64;
             let append = |time| clock::open(slice::from_ref(&ingest), per_s, time);
             let alone = append(plan.alone)?;
-            let (together, bytes) = beside_scan(&backlog, || append(plan.together))?;
-            trials.push(Trial {
-                read_bytes_per_s: bytes as f64 / together.time.as_secs_f64(),
-                alone,
-                together,
-            });
+            let (together, read_bytes_per_s) = scan::during(&backlog, || append(plan.together))?;
+            trials.push(Trial { read_bytes_per_s, alone, together });
         }
     }
     engine.close()?;
@@ -147,16 +139,20 @@ fn many_partitions(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     let many = partitions::create(&engine, PARTITIONS, PartitionConfig::default())?;
     let one = vec![engine.create("one", PartitionConfig::default())?];
     for partitions in [many, one] {
-        sustained::flat_out(&partitions, &[load::record()], |sent, _| sent < records, |_, _| {})?;
+        let record = load::record();
+        let append = |nth: usize| partitions[nth % partitions.len()].append(record.clone());
+        let next = |nth, _| (nth < records as usize).then(|| append(nth));
+        load::pipeline(sustained::IN_FLIGHT, Waiting::Park, next, |_, _| {})?;
     }
     let engine = reopen(bench, engine)?;
     let open = |nth| engine.partition(&partitions::partition_name(nth));
     let many = (0..PARTITIONS).map(open).collect::<std::result::Result<Vec<_>, _>>()?;
     let one = [engine.partition("one")?];
     let (mut of_many, mut of_one) = (Vec::new(), Vec::new());
+    let payload = (records * RECORD_BYTES as u64) as f64;
     for _ in 0..plan.trials {
-        of_one.push(read_all(&one, records)?);
-        of_many.push(read_all(&many, records)?);
+        of_one.push(payload / scan::once(&one, records)?.0.as_secs_f64());
+        of_many.push(payload / scan::once(&many, records)?.0.as_secs_f64());
     }
     engine.close()?;
     let mut report = bench.report.borrow_mut();
@@ -171,20 +167,4 @@ fn many_partitions(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     let what = format!("{what} / 1 partition");
     report.row("catch_up.partitions", &what, Unit::RateRatio, Target::AtLeast(0.3), &over(&of_many, &of_one));
     bench.clear(NAME)
-}
-
-/// Reads each partition to its end, expecting `records` in all. Returns payload bytes per second.
-fn read_all(partitions: &[Partition], records: u64) -> Result<f64> {
-    let (begin, mut found) = (Instant::now(), 0);
-    for partition in partitions {
-        let mut end = 0;
-        for batch in partition.read(ReadFrom::Earliest).to_end() {
-            end = batch?.end_offset().0;
-        }
-        found += end;
-    }
-    if found != records {
-        return Err(format!("read {found} records, expected {records}").into());
-    }
-    Ok((records * RECORD_BYTES as u64) as f64 / begin.elapsed().as_secs_f64())
 }

@@ -1,21 +1,20 @@
-//! Appends by the clock: an open loop.
+//! Appends at a fixed rate: an open loop.
 //!
-//! It sends by a schedule whatever the answers do, and counts from the moment an append was due: a stall is
-//! paid for by every append that was due meanwhile.
+//! Latency counts from the moment an append was due, so a stall counts against every append that it delays.
 //!
-//! The thread sleeps until something is due or answered. One that looks all the time takes a whole core, and
-//! a host that counts its guests' time may then stop the machine for 20 ms of every 100.
+//! The thread sleeps until an append is due or acknowledged. Spinning would take a whole core, and a host
+//! with a CPU quota may then pause the machine for 20 ms of every 100.
 
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Wake, Waker};
-use std::thread::{self, Thread};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use rustix::thread::set_current_timer_slack;
 use thalweg::{AppendResult, Partition, Ticket};
+use thalweg_io::parker::Parker;
 
 use crate::Result;
 use crate::load::{Loaded, histogram, note, record};
@@ -24,23 +23,24 @@ use crate::load::{Loaded, histogram, note, record};
 /// an append was due.
 ///
 /// # Errors
-/// The first append's that fails.
+/// An append fails.
 pub fn open(partitions: &[Partition], per_s: f64, time: Duration) -> Result<Loaded> {
     let total = (per_s * time.as_secs_f64()) as u64;
     open_while(partitions, per_s, |sent, _| sent < total)
 }
 
-/// The same for as long as `go_on` says, which hears how many were sent and when the next one is due.
+/// Like [`open`], while `go_on(appends sent, when the next is due)` holds.
 ///
 /// # Errors
-/// The first append's that fails.
+/// An append fails.
 pub fn open_while(
     partitions: &[Partition],
     per_s: f64,
     go_on: impl Fn(u64, Instant) -> bool,
 ) -> Result<Loaded> {
     set_current_timer_slack(NonZeroU64::new(1))?; // it would sleep 50 µs longer than asked for
-    let waker = Waker::from(Arc::new(Unpark(thread::current())));
+    let parker = Arc::new(Parker::default());
+    let waker = Waker::from(parker.clone());
     let mut context = Context::from_waker(&waker);
     let (record, mut latency) = (record(), histogram());
     let mut flying: VecDeque<(Instant, Ticket<AppendResult>)> = VecDeque::new();
@@ -66,20 +66,11 @@ pub fn open_while(
         }
         match (over, flying.is_empty()) {
             (true, true) => break,
-            (true, false) => thread::park(),
-            (false, _) => thread::park_timeout(due.saturating_duration_since(Instant::now())),
+            (true, false) => parker.park(None),
+            (false, _) => parker.park(Some(due.saturating_duration_since(Instant::now()))),
         }
     }
     Ok(Loaded { records: sent, time: begin.elapsed(), latency })
-}
-
-/// Wakes a thread that has parked.
-struct Unpark(Thread);
-
-impl Wake for Unpark {
-    fn wake(self: Arc<Self>) {
-        self.0.unpark();
-    }
 }
 
 #[cfg(test)]
@@ -100,7 +91,7 @@ mod tests {
         let (first_due, stalled) = (OnceCell::new(), Cell::new(false));
         let go_on = |sent, due| {
             if sent == 20 && !stalled.replace(true) {
-                thread::sleep(Duration::from_millis(120));
+                std::thread::sleep(Duration::from_millis(120));
             }
             due < *first_due.get_or_init(|| due) + Duration::from_millis(200)
         };

@@ -28,6 +28,7 @@ pub mod read;
 pub mod recover;
 pub mod report;
 pub mod result;
+mod scan;
 pub mod soak;
 pub mod strategies;
 pub mod suite;

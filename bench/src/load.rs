@@ -1,7 +1,7 @@
 //! Closed loops, where throughput is measured; latency is measured [by the clock](crate::clock).
 //!
-//! A closed loop sends the next append when an earlier one is answered: a stall stops the load with
-//! it, so its latencies flatter whoever stalls.
+//! A closed loop sends the next append when an earlier one is acknowledged. A stall also pauses the load,
+//! so the latencies understate it.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -26,7 +26,7 @@ pub fn note(histogram: &mut Histogram<u64>, latency: Duration) {
     let _ = histogram.record(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX).max(1));
 }
 
-/// What a load came to.
+/// The result of a load.
 pub struct Loaded {
     /// Records acknowledged.
     pub records: u64,
@@ -47,7 +47,7 @@ impl Loaded {
 /// How a producer waits for an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Waiting {
-    /// Looks for it, giving the core to whoever else wants it.
+    /// Polls, and yields the core to other threads.
     Spin,
     /// Sleeps until it is woken.
     Park,
@@ -71,24 +71,16 @@ pub fn record() -> Record {
 /// One append at a time.
 ///
 /// # Errors
-/// The append's.
+/// An append fails.
 pub fn one_by_one(partition: &Partition, waiting: Waiting, time: Duration) -> Result<Loaded> {
-    let (record, mut latency) = (record(), histogram());
-    let begin = Instant::now();
-    let mut last = begin;
-    while last.duration_since(begin) < time {
-        waiting.wait(partition.append(record.clone()))?;
-        let now = Instant::now();
-        note(&mut latency, now.duration_since(last));
-        last = now;
-    }
-    Ok(Loaded { records: latency.len(), time: begin.elapsed(), latency })
+    let record = record();
+    pipeline_for(time, 1, waiting, |_| partition.append(record.clone()))
 }
 
 /// Keeps `in_flight` appends of one record in flight, to `partitions` in turn.
 ///
 /// # Errors
-/// The first append's that fails.
+/// An append fails.
 pub fn closed(
     partitions: &[Partition],
     in_flight: usize,
@@ -101,7 +93,7 @@ pub fn closed(
 /// The same with appends of `batch`.
 ///
 /// # Errors
-/// The first append's that fails.
+/// An append fails.
 pub fn closed_with(
     batch: &Batch,
     partitions: &[Partition],
@@ -109,37 +101,58 @@ pub fn closed_with(
     waiting: Waiting,
     time: Duration,
 ) -> Result<Loaded> {
-    let mut latency = histogram();
-    let mut flying: VecDeque<(Instant, Ticket<AppendResult>)> = VecDeque::with_capacity(in_flight);
-    let mut next = 0;
-    let begin = Instant::now();
-    let mut now = begin;
-    while now.duration_since(begin) < time || !flying.is_empty() {
-        let sending = now.duration_since(begin) < time;
-        while sending && flying.len() < in_flight {
-            flying.push_back((now, partitions[next].append(batch.clone())));
-            next = (next + 1) % partitions.len();
+    let append = |nth: usize| partitions[nth % partitions.len()].append(batch.clone());
+    let loaded = pipeline_for(time, in_flight, waiting, append)?;
+    Ok(Loaded { records: loaded.records * u64::from(batch.count()), ..loaded })
+}
+
+/// Runs a [`pipeline`] for `time`, and counts each append as one record.
+pub(crate) fn pipeline_for(
+    time: Duration,
+    in_flight: usize,
+    waiting: Waiting,
+    append: impl Fn(usize) -> Ticket<AppendResult>,
+) -> Result<Loaded> {
+    let (mut latency, begin) = (histogram(), Instant::now());
+    let next = |nth, now| (nth == 0 || now - begin < time).then(|| append(nth));
+    let records = pipeline(in_flight, waiting, next, |sent_at, now| note(&mut latency, now - sent_at))?;
+    Ok(Loaded { records, time: begin.elapsed(), latency })
+}
+
+/// Keeps `in_flight` appends in flight until `next(appends sent, now)` starts no more. Calls
+/// `acked(sent_at, now)` for each acknowledgement, and returns their number.
+pub(crate) fn pipeline(
+    in_flight: usize,
+    waiting: Waiting,
+    next: impl Fn(usize, Instant) -> Option<Ticket<AppendResult>>,
+    mut acked: impl FnMut(Instant, Instant),
+) -> Result<u64> {
+    let (mut tickets, mut sent, mut now) = (VecDeque::with_capacity(in_flight), 0, Instant::now());
+    loop {
+        while tickets.len() < in_flight
+            && let Some(ticket) = next(sent, now)
+        {
+            tickets.push_back((now, ticket));
+            sent += 1;
         }
-        let Some((since, ticket)) = flying.pop_front() else { break };
+        let Some((sent_at, ticket)) = tickets.pop_front() else { return Ok(sent as u64) };
         waiting.wait(ticket)?;
+        // The clock is read once for each commit group.
         now = Instant::now();
-        note(&mut latency, now.duration_since(since));
-        // All that came with it: one look at the clock for a group.
-        while flying.front().is_some_and(|(_, ticket)| ticket.is_ready()) {
-            let Some((since, ticket)) = flying.pop_front() else { break };
+        acked(sent_at, now);
+        while tickets.front().is_some_and(|(_, ticket)| ticket.is_ready()) {
+            let Some((sent_at, ticket)) = tickets.pop_front() else { break };
             waiting.wait(ticket)?;
-            note(&mut latency, now.duration_since(since));
+            acked(sent_at, now);
         }
     }
-    let records = latency.len() * u64::from(batch.count());
-    Ok(Loaded { records, time: begin.elapsed(), latency })
 }
 
 /// Keeps `in_flight` appends in flight on a shard of the calling thread, which turns and sleeps as the
 /// shard says.
 ///
 /// # Errors
-/// The first append's that fails.
+/// An append fails.
 pub fn turned(
     shard: &mut OwnedShard,
     partition: &Partition,
@@ -170,30 +183,21 @@ pub fn turned(
     Ok(Loaded { records: latency.len(), time: begin.elapsed(), latency })
 }
 
-/// Appends `bytes` of records of `record_bytes`, `batch_records` an append, so many appends in flight
-/// that the disk is what it waits for.
+/// Appends `bytes` at full speed, in batches of `batch_records` records of `record_bytes`.
 ///
 /// # Errors
-/// The first append's that fails.
+/// An append fails.
 pub fn fill(partition: &Partition, bytes: u64, record_bytes: usize, batch_records: usize) -> Result<()> {
     let batch = Batch::from(vec![Record::new(vec![b'x'; record_bytes]); batch_records]);
-    let mut flying: VecDeque<Ticket<AppendResult>> = VecDeque::with_capacity(FILL_IN_FLIGHT);
-    for _ in 0..bytes.div_ceil((record_bytes * batch_records) as u64) {
-        if flying.len() == FILL_IN_FLIGHT
-            && let Some(ticket) = flying.pop_front()
-        {
-            ticket.wait()?;
-        }
-        flying.push_back(partition.append(batch.clone()));
-    }
-    Ok(flying.into_iter().try_for_each(|ticket| ticket.wait().map(drop))?)
+    let appends = bytes.div_ceil((record_bytes * batch_records) as u64) as usize;
+    let next = |nth, _| (nth < appends).then(|| partition.append(batch.clone()));
+    pipeline(FILL_IN_FLIGHT, Waiting::Park, next, |_, _| {}).map(drop)
 }
 
 /// Appends in flight while a log is filled.
 const FILL_IN_FLIGHT: usize = 64;
 
-/// Appends in flight that are kept between two calls, so that a part of a run can be looked at by
-/// itself.
+/// Keeps appends in flight between calls, so that a part of a run can be measured alone.
 pub struct Flying {
     record: Record,
     tickets: VecDeque<Ticket<AppendResult>>,
@@ -201,7 +205,7 @@ pub struct Flying {
 }
 
 impl Flying {
-    /// None yet; at most `in_flight`.
+    /// Makes room for `in_flight` appends.
     #[must_use]
     pub fn new(in_flight: usize) -> Flying {
         Flying { record: record(), tickets: VecDeque::with_capacity(in_flight), in_flight }
@@ -210,7 +214,7 @@ impl Flying {
     /// Appends for `time`; returns how many were acknowledged.
     ///
     /// # Errors
-    /// The first append's that fails.
+    /// An append fails.
     pub fn send(&mut self, partition: &Partition, time: Duration) -> Result<u64> {
         let (begin, mut answered) = (Instant::now(), 0);
         while begin.elapsed() < time {
@@ -228,7 +232,7 @@ impl Flying {
     /// Waits for all of them.
     ///
     /// # Errors
-    /// The first append's that fails.
+    /// An append fails.
     pub fn finish(&mut self) -> Result<()> {
         self.tickets.drain(..).try_for_each(|ticket| ticket.spin().map(drop))?;
         Ok(())

@@ -2,19 +2,17 @@
 //!
 //! The scan reads another partition of the same engine from disk, from its start, over and over.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use thalweg::{Engine, FetchError, Partition, PartitionConfig, ReadFrom};
+use thalweg::{Engine, Partition, PartitionConfig};
 
 use crate::Result;
 use crate::append::{kept, warm_up};
 use crate::bench::{Bench, Place, run_at};
-use crate::clock;
 use crate::load::{self, Loaded, Waiting};
 use crate::result::{Loop, Target, Unit};
+use crate::{clock, scan};
 
 /// Bytes that the scan reads before it begins anew: far more than the tail cache.
 const COLD_BYTES: u64 = 512 << 20;
@@ -23,7 +21,7 @@ const COLD_BYTES_QUICK: u64 = 128 << 20;
 const CACHE_BYTES: u64 = 16 << 20;
 /// Records of an append that fills it.
 const FILL_RECORDS: usize = 64;
-/// A latency measurement lasts so many times longer than others: it is about one in a hundred.
+/// A p99 needs many samples, so its trials last this many times longer than others.
 const LONGER: u32 = 4;
 
 /// The p99 of commits during background reads or uploads, relative to commits alone.
@@ -32,9 +30,9 @@ pub(crate) const COMMIT_P99: Target = Target::AtMost(3.0);
 /// How the producers send.
 #[derive(Clone, Copy)]
 enum Load {
-    /// So many appends a second, by the clock.
+    /// A fixed rate of appends per second.
     Open(f64),
-    /// So many in flight.
+    /// A fixed number of appends in flight.
     Closed(usize),
 }
 
@@ -44,7 +42,7 @@ const LOADS: [(&str, &str, Load); 2] = [
     ("mixed.closed", "16 in flight", Load::Closed(16)),
 ];
 
-/// Runs it all.
+/// Runs the benchmark.
 ///
 /// # Errors
 /// The engine's or the host's.
@@ -58,12 +56,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     warm_up(bench, &hot)?;
     bench.settle(&engine)?;
     run_at(Place::Caller);
-    let time = bench.time();
-    let scan_alone = beside_scan(&cold, || {
-        thread::sleep(time);
-        Ok(())
-    })?;
-    let speed = scan_alone.1 as f64 / time.as_secs_f64();
+    let speed = scan::alone(&cold, bench.time())?;
     bench.report.borrow_mut().figure("mixed.scan.alone", "cold scan alone", Unit::BytesPerS, &[speed]);
     for (id, words, load) in LOADS {
         one_load(bench, (id, words), &engine, (&hot, &cold), load)?;
@@ -87,9 +80,9 @@ fn one_load(
         bench.settle(engine)?;
         let alone = send(hot, load, time)?;
         bench.settle(engine)?;
-        let (beside, scanned) = beside_scan(cold, || send(hot, load, time))?;
+        let (beside, speed) = scan::during(cold, || send(hot, load, time))?;
         ratios.push(p99(&beside) / p99(&alone));
-        speeds.push(scanned as f64 / beside.time.as_secs_f64());
+        speeds.push(speed);
         alone_all.add(alone.latency)?;
         beside_all.add(beside.latency)?;
     }
@@ -112,37 +105,5 @@ fn send(hot: &Partition, load: Load, time: Duration) -> Result<Loaded> {
     match load {
         Load::Open(per_s) => clock::open(std::slice::from_ref(hot), per_s, time),
         Load::Closed(in_flight) => load::closed(std::slice::from_ref(hot), in_flight, Waiting::Park, time),
-    }
-}
-
-/// Does `work` beside a scan of `cold`; returns the bytes that were scanned meanwhile.
-pub(crate) fn beside_scan<T>(cold: &Partition, work: impl FnOnce() -> Result<T>) -> Result<(T, u64)> {
-    let (ended, scanned) = (AtomicBool::new(false), AtomicU64::new(0));
-    thread::scope(|scope| {
-        let scanning = scope.spawn(|| {
-            run_at(Place::Anywhere);
-            scan(cold, &ended, &scanned)
-        });
-        let done = work();
-        let bytes = scanned.load(Ordering::Relaxed);
-        ended.store(true, Ordering::Relaxed);
-        scanning.join().map_err(|_| "the scan panicked")??;
-        Ok((done?, bytes))
-    })
-}
-
-/// Reads the partition to its end, again and again.
-fn scan(
-    partition: &Partition,
-    ended: &AtomicBool,
-    scanned: &AtomicU64,
-) -> std::result::Result<(), FetchError> {
-    loop {
-        for batch in partition.read(ReadFrom::Earliest).to_end() {
-            scanned.fetch_add(batch?.bytes().len() as u64, Ordering::Relaxed);
-            if ended.load(Ordering::Relaxed) {
-                return Ok(());
-            }
-        }
     }
 }

@@ -8,13 +8,14 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use thalweg::{Config, Engine, PartitionConfig, ReadFrom};
+use thalweg::{Config, Engine, PartitionConfig};
 use thalweg_io::{AlignedBuf, BLOCK, CommitStrategy, FileId, OpenMode, Reactor, UringBackend};
 
 use crate::Result;
 use crate::bench::Bench;
-use crate::load;
+use crate::catch_up::{BACKLOG_BYTES, BACKLOG_BYTES_QUICK};
 use crate::result::{Target, Unit};
+use crate::{load, scan};
 
 /// Bytes of one request to the device.
 const REQUEST_BYTES: usize = 1 << 20;
@@ -22,13 +23,13 @@ const REQUEST_BYTES: usize = 1 << 20;
 const CACHE_BYTES: u64 = 8 << 20;
 const NAME: &str = "cold";
 
-/// Runs it all.
+/// Runs the benchmark.
 ///
 /// # Errors
 /// The engine's and the host's.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("reading one partition from its start");
-    let bytes = if bench.effort.quick { 256 << 20 } else { 1 << 30 };
+    let bytes = bench.if_quick(BACKLOG_BYTES_QUICK, BACKLOG_BYTES);
     let options = Options { rounds: bench.effort.rounds, bytes, ..Options::default() };
     let config = Config { shards: None, ..bench.config(NAME) };
     let measured = measure(&config, &bench.config_with_little_cache(NAME, CACHE_BYTES), &options)?;
@@ -116,21 +117,11 @@ fn fill(config: &Config, options: &Options) -> Result<()> {
 /// Reads the whole partition. Returns the time it took and the bytes of its batches.
 fn read_log(config: &Config, options: &Options) -> Result<(Duration, u64)> {
     let engine = Engine::open(config.clone())?;
-    let partition = engine.partition(NAME)?;
-    let start = Instant::now();
-    let (mut bytes, mut end) = (0, 0);
-    for batch in partition.read(ReadFrom::Earliest).to_end() {
-        let batch = batch?;
-        bytes += batch.bytes().len() as u64;
-        end = batch.end_offset().0;
-    }
-    let took = start.elapsed();
+    let records =
+        options.bytes.div_ceil(options.record_bytes as u64).next_multiple_of(options.batch_records as u64);
+    let read = scan::once(&[engine.partition(NAME)?], records)?;
     engine.close()?;
-    let wanted = options.bytes / options.record_bytes as u64;
-    if end < wanted {
-        return Err(format!("only {end} of {wanted} records were read").into());
-    }
-    Ok((took, bytes))
+    Ok(read)
 }
 
 /// Reads every file of the first shard, in order of their names, with `depth` requests in flight.
@@ -161,7 +152,7 @@ pub fn read_device(dir: &Path, depth: usize) -> Result<(Duration, u64)> {
             let buf =
                 if left < buf.len() as u64 { AlignedBuf::zeroed(left as usize / BLOCK * BLOCK) } else { buf };
             let mut read = Box::pin(reactor.read(file, at, buf));
-            // Sent now, asked for later.
+            // The first poll submits the read.
             reactor.block_on(std::future::poll_fn(|context| {
                 let _ = read.as_mut().poll(context);
                 std::task::Poll::Ready(())
@@ -176,7 +167,7 @@ pub fn read_device(dir: &Path, depth: usize) -> Result<(Duration, u64)> {
     Ok((start.elapsed(), bytes))
 }
 
-/// A buffer whose pages are there.
+/// A buffer whose pages are already faulted in.
 fn touched() -> AlignedBuf {
     let mut buf = AlignedBuf::zeroed(REQUEST_BYTES);
     buf.fill(1);

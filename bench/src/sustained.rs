@@ -1,15 +1,15 @@
 //! Appends at full speed for many seconds, so that sealing, merging, compaction and retention must keep up.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use thalweg::{Partition, PartitionConfig, Record, Retention};
+use thalweg::{PartitionConfig, Record, Retention};
 
 use crate::bench::{Bench, quiet};
-use crate::load::RECORD_BYTES;
+use crate::load::{RECORD_BYTES, Waiting, pipeline};
 use crate::meter::{Traffic, space_limit, used_bytes};
 use crate::result::{Report, Target, Unit};
 use crate::{Result, partitions};
@@ -111,34 +111,6 @@ pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Keeps appends in flight while `go_on(sent, now)`, sending `records` to `partitions`, both in turn. Calls
-/// `acked(sent_at, now)` for each acknowledgement.
-pub(crate) fn flat_out(
-    partitions: &[Partition],
-    records: &[Record],
-    go_on: impl Fn(u64, Instant) -> bool,
-    mut acked: impl FnMut(Instant, Instant),
-) -> Result<u64> {
-    let (mut in_flight, mut sent) = (VecDeque::with_capacity(IN_FLIGHT), 0);
-    let mut now = Instant::now();
-    loop {
-        while in_flight.len() < IN_FLIGHT && go_on(sent as u64, now) {
-            let record = records[sent % records.len()].clone();
-            in_flight.push_back((now, partitions[sent % partitions.len()].append(record)));
-            sent += 1;
-        }
-        let Some((sent_at, ticket)) = in_flight.pop_front() else { return Ok(sent as u64) };
-        ticket.wait()?;
-        now = Instant::now();
-        acked(sent_at, now);
-        while in_flight.front().is_some_and(|(_, ticket)| ticket.is_ready()) {
-            let Some((sent_at, ticket)) = in_flight.pop_front() else { break };
-            ticket.wait()?;
-            acked(sent_at, now);
-        }
-    }
-}
-
 fn measure(bench: &Bench<'_>, case: &Case, duration: Duration) -> Result<Outcome> {
     let (dir, limit) = (bench.dir.join(NAME), space_limit(&bench.dir)?);
     let engine = bench.engine(NAME, |_| {})?;
@@ -151,8 +123,10 @@ fn measure(bench: &Bench<'_>, case: &Case, duration: Duration) -> Result<Outcome
     let end = begin + duration;
     let (records, time, disk) = thread::scope(|scope| {
         let sampler = scope.spawn(|| sample_disk(&dir, limit, &stop));
-        let go_on = |_, now| now < end && !stop.load(Ordering::Relaxed);
-        let records = flat_out(&partitions, &case.records, go_on, |sent_at, now| {
+        let record = |nth: usize| case.records[nth % case.records.len()].clone();
+        let append = |nth: usize| partitions[nth % partitions.len()].append(record(nth));
+        let next = |nth, now| (now < end && !stop.load(Ordering::Relaxed)).then(|| append(nth));
+        let records = pipeline(IN_FLIGHT, Waiting::Park, next, |sent_at, now| {
             longest = longest.max(now - sent_at);
             if let Some(count) = counts.get_mut(intervals(now - begin)) {
                 *count += 1;

@@ -1,4 +1,7 @@
 //! Producers that keep requests in flight, and one thread that serves them all.
+//!
+//! They pipeline frames that are encoded once, so that the client adds almost nothing to the broker's cost.
+//! The producer of `bench produce` is a full client instead: it authenticates, follows leaders and retries.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};

@@ -1,6 +1,5 @@
 //! The ways to call Thalweg, and the device as their baseline.
 
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -12,7 +11,7 @@ use super::{About, Result, Subject, subject, tailing, tasks};
 use crate::append::{KEPT_BYTES, kept};
 use crate::bench::{Bench, await_regrouping};
 use crate::floor::{Floor, FloorKind};
-use crate::load::{Loaded, histogram, note};
+use crate::load::{Loaded, Waiting, pipeline_for};
 
 const SPREAD_PARTITIONS: usize = 1000;
 
@@ -95,18 +94,7 @@ fn tailed(log: &Partition, load: impl FnOnce() -> Result<Loaded>) -> Result<Load
 }
 
 fn pipelined(log: &Partition, load: &Load) -> Result<Loaded> {
-    let append = |nth: usize| (Instant::now(), log.append(batch(&[load.record(nth)])));
-    let (mut latency, start) = (histogram(), Instant::now());
-    let mut in_flight = VecDeque::from_iter((0..load.shape.callers).map(append));
-    while let Some((sent, ticket)) = in_flight.pop_front() {
-        ticket.wait()?;
-        let now = Instant::now();
-        note(&mut latency, now - sent);
-        if now < start + load.time {
-            in_flight.push_back(append(latency.len() as usize));
-        }
-    }
-    Ok(Loaded { records: latency.len(), time: start.elapsed(), latency })
+    pipeline_for(load.time, load.shape.callers, Waiting::Park, |nth| log.append(batch(&[load.record(nth)])))
 }
 
 fn turn(config: Config) -> Result<Box<dyn Subject>> {
