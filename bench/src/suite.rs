@@ -228,9 +228,9 @@ impl Task {
             }
             Task::Benchmark(benchmark) => benchmark.run(bench),
             Task::CatchUp => catch_up::run(bench, duration),
-            Task::Sustained => sustained::run(bench, duration),
-            Task::Waiting => peers::waiting(bench, selection),
-            Task::Raft => peers::raft::run(bench),
+            Task::Sustained => sustained::run(bench, duration, loads.sustained_trials.unwrap_or(1)),
+            Task::Waiting => peers::waiting(bench, selection, loads.trial_time),
+            Task::Raft => peers::raft::run(bench, loads.trial_time.unwrap_or(bench.time_beside_peers())),
             Task::Embed => embed::run(bench),
             Task::Backup => backup::run(bench),
             Task::Aging => aging::run(bench),
@@ -253,6 +253,10 @@ impl Effort {
 pub struct Loads {
     /// Of each load of [`Task::CatchUp`], [`Task::Sustained`], [`Task::SideBySide`] and [`Task::Threads`].
     pub duration: Duration,
+    /// The length of a trial of [`Task::Waiting`] and [`Task::Raft`]. A full run defaults to at least 5 s.
+    pub trial_time: Option<Duration>,
+    /// The number of trials of [`Task::Sustained`]. The default is one, because they are long.
+    pub sustained_trials: Option<usize>,
     /// For the comparisons with other engines.
     pub selection: Selection,
 }

@@ -11,7 +11,7 @@ use thalweg::{PartitionConfig, Record, Retention};
 use crate::bench::{Bench, quiet};
 use crate::load::{RECORD_BYTES, Waiting, pipeline};
 use crate::meter::{Traffic, space_limit, used_bytes};
-use crate::result::{Report, Target, Unit};
+use crate::result::{Report, Target, Unit, median, over};
 use crate::{Result, partitions};
 
 const NAME: &str = "sustained";
@@ -67,7 +67,7 @@ fn cases() -> [Case; 6] {
     ]
 }
 
-/// What one load came to.
+/// One trial of a load.
 struct Outcome {
     /// Shorter than asked for if the log reached its space limit.
     time: Duration,
@@ -75,7 +75,6 @@ struct Outcome {
     longest: Duration,
     /// The longest that a commit group waited for maintenance.
     stall: Duration,
-    interval: Duration,
     /// Records acknowledged in each whole interval.
     counts: Vec<u64>,
     /// Including the background work just after the last append.
@@ -90,25 +89,27 @@ impl Outcome {
     }
 }
 
-/// Runs each load once, for `duration`, on a new engine.
-pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
+/// Runs each load `trials` times for `duration`, each time on a new engine.
+pub(crate) fn run(bench: &Bench<'_>, duration: Duration, trials: usize) -> Result<()> {
     let mut rates = BTreeMap::new();
     for case in cases() {
-        (bench.progress)(&format!("sustained appends: {}", case.what));
-        let outcome = measure(bench, &case, duration)?;
-        bench.clear(NAME)?;
-        report(&mut bench.report.borrow_mut(), &case, &outcome);
-        rates.insert(case.id, outcome.per_s());
+        let mut outcomes = Vec::new();
+        for trial in 1..=trials {
+            (bench.progress)(&format!("sustained appends, {}: trial {trial} of {trials}", case.what));
+            outcomes.push(measure(bench, &case, duration)?);
+            bench.clear(NAME)?;
+        }
+        report(&mut bench.report.borrow_mut(), &case, interval(duration), &outcomes);
+        rates.insert(case.id, Vec::from_iter(outcomes.iter().map(Outcome::per_s)));
     }
-    let (what, ratio) = ("throughput of 100 partitions / 1 partition", rates["100"] / rates["one"]);
-    bench.report.borrow_mut().row(
-        "sustained.100.of_one",
-        what,
-        Unit::RateRatio,
-        Target::AtLeast(0.85),
-        &[ratio],
-    );
+    let (what, ratios) = ("throughput of 100 partitions / 1 partition", over(&rates["100"], &rates["one"]));
+    let mut report = bench.report.borrow_mut();
+    report.row("sustained.100.of_one", what, Unit::RateRatio, Target::AtLeast(0.85), &ratios);
     Ok(())
+}
+
+fn interval(duration: Duration) -> Duration {
+    (duration / INTERVALS_MIN).min(Duration::from_secs(1))
 }
 
 fn measure(bench: &Bench<'_>, case: &Case, duration: Duration) -> Result<Outcome> {
@@ -116,7 +117,7 @@ fn measure(bench: &Bench<'_>, case: &Case, duration: Duration) -> Result<Outcome
     let engine = bench.engine(NAME, |_| {})?;
     let partitions = partitions::create(&engine, case.partitions, case.config)?;
     quiet(&engine)?;
-    let interval = (duration / INTERVALS_MIN).min(Duration::from_secs(1));
+    let interval = interval(duration);
     let intervals = |time: Duration| time.div_duration_f64(interval) as usize;
     let (mut counts, mut longest) = (vec![0; intervals(duration)], Duration::ZERO);
     let (stop, before, begin) = (AtomicBool::new(false), Traffic::total(), Instant::now());
@@ -142,7 +143,7 @@ fn measure(bench: &Bench<'_>, case: &Case, duration: Duration) -> Result<Outcome
     let stats = (0..engine.shards()).filter_map(|shard| engine.stats(shard).wait());
     let stall = Duration::from_nanos(stats.map(|stats| stats.append_stall_ns_max).max().unwrap_or(0));
     engine.close()?;
-    Ok(Outcome { time, records, longest, stall, interval, counts, traffic, disk })
+    Ok(Outcome { time, records, longest, stall, counts, traffic, disk })
 }
 
 /// Samples the size of `dir` until `stop` is set, and sets it when the size reaches `limit`.
@@ -168,39 +169,41 @@ fn growth(samples: &[u64]) -> f64 {
     peak(last) / peak(&earlier[earlier.len() - third..])
 }
 
-fn report(report: &mut Report, case: &Case, outcome: &Outcome) {
-    let Outcome { time, records, longest, stall, interval, counts, traffic, disk } = outcome;
-    let mut add = |id: &str, what: &str, unit, target: Option<Target>, value: Option<f64>| {
+fn report(report: &mut Report, case: &Case, interval: Duration, outcomes: &[Outcome]) {
+    let seconds = median(&Vec::from_iter(outcomes.iter().map(|it| it.time.as_secs_f64())));
+    let mut add = |id: &str, what: &str, unit, target, value: &dyn Fn(&Outcome) -> Option<f64>| {
         let id = format!("sustained.{}.{id}", case.id);
-        let what = format!("{}, {:.0} s: {what}", case.what, time.as_secs_f64());
+        let what = format!("{}, {seconds:.0} s: {what}", case.what);
+        let values = Vec::from_iter(outcomes.iter().filter_map(value));
         match target {
-            Some(target) => report.row(&id, &what, unit, target, value.as_slice()),
-            None => report.figure(&id, &what, unit, value.as_slice()),
+            Some(target) => report.row(&id, &what, unit, target, &values),
+            None => report.figure(&id, &what, unit, &values),
         }
     };
-    let (per_s, payload) = (outcome.per_s(), *records as f64 * case.value_bytes as f64);
+    let payload = |it: &Outcome| it.records as f64 * case.value_bytes as f64;
     let steady = |target| matches!(case.goal, Goal::Steady).then_some(target);
-    add("rate", "throughput", Unit::RecordsPerS, None, Some(per_s));
-    add("longest", "longest append", Unit::S, None, Some(longest.as_secs_f64()));
+    add("rate", "throughput", Unit::RecordsPerS, None, &|it| Some(it.per_s()));
+    add("longest", "longest append", Unit::S, None, &|it| Some(it.longest.as_secs_f64()));
     let what = "longest wait for maintenance";
-    add("stall", what, Unit::S, steady(Target::AtMost(0.05)), Some(stall.as_secs_f64()));
-    let worst = counts.iter().min().map(|count| *count as f64 / interval.as_secs_f64() / per_s);
+    add("stall", what, Unit::S, steady(Target::AtMost(0.05)), &|it| Some(it.stall.as_secs_f64()));
+    let worst = |it: &Outcome| Some(*it.counts.iter().min()? as f64 / interval.as_secs_f64() / it.per_s());
     let what = format!("throughput in the worst {} s / mean", interval.as_secs_f64());
-    add("worst", &what, Unit::RateRatio, steady(Target::AtLeast(0.7)), worst);
-    let read = traffic.map(|traffic| traffic.read_bytes as f64 / payload);
-    add("read", "bytes read back / payload", Unit::Ratio, steady(Target::AtMost(0.2)), read);
-    let written = traffic.map(|traffic| traffic.written_bytes as f64 / payload);
-    let target = if let Goal::Written(bound) = case.goal {
-        Some(Target::AtMost(bound))
-    } else {
-        steady(Target::AtMost(1.2))
+    add("worst", &what, Unit::RateRatio, steady(Target::AtLeast(0.7)), &worst);
+    let read = |it: &Outcome| Some(it.traffic?.read_bytes as f64 / payload(it));
+    add("read", "bytes read back / payload", Unit::Ratio, steady(Target::AtMost(0.2)), &read);
+    let written = |it: &Outcome| Some(it.traffic?.written_bytes as f64 / payload(it));
+    let target = match case.goal {
+        Goal::Written(bound) => Some(Target::AtMost(bound)),
+        _ => steady(Target::AtMost(1.2)),
     };
-    add("written", "bytes written / payload", Unit::Ratio, target, written);
+    add("written", "bytes written / payload", Unit::Ratio, target, &written);
     if let Goal::DiskMib(bound) = case.goal {
         let mib = |bytes: Option<&u64>| bytes.map(|bytes| *bytes as f64 / MIB);
-        add("disk", "MiB on disk at the end", Unit::Count, Some(Target::AtMost(bound)), mib(disk.last()));
-        add("disk.peak", "MiB on disk at the peak", Unit::Count, None, mib(disk.iter().max()));
-        add("disk.growth", "peak disk use, last third / middle third", Unit::Ratio, None, Some(growth(disk)));
+        let target = Some(Target::AtMost(bound));
+        add("disk", "MiB on disk at the end", Unit::Count, target, &|it| mib(it.disk.last()));
+        add("disk.peak", "MiB on disk at the peak", Unit::Count, None, &|it| mib(it.disk.iter().max()));
+        let what = "peak disk use, last third / middle third";
+        add("disk.growth", what, Unit::Ratio, None, &|it| Some(growth(&it.disk)));
     }
 }
 

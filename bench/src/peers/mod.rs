@@ -60,9 +60,9 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
 }
 
 /// Runs the preset `waiting`, and measures a small log.
-pub(crate) fn waiting(bench: &Bench<'_>, selection: &Selection) -> Result<()> {
+pub(crate) fn waiting(bench: &Bench<'_>, selection: &Selection, time: Option<Duration>) -> Result<()> {
     // A trial has many measurements, so those of a quick run are shorter than usual.
-    let time = bench.time_beside_peers() / bench.if_quick(3, 1);
+    let time = time.unwrap_or(bench.time_beside_peers() / bench.if_quick(3, 1));
     compare(bench, &Preset::waiting(bench.effort.quick), selection, time)?;
     footprint::run(bench)
 }

@@ -60,7 +60,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     seconds: Option<f64>,
     /// How long each load of `catch-up`, `sustained`, `side-by-side` and `threads` lasts: seconds, or a
-    /// duration such as 2min [default: 10; 60 with --all; 2 for `threads`; 1 with --quick]
+    /// duration such as 2min [default: 10; 60 with --all; 2 for `threads`; 1 with --quick]. Without --all,
+    /// also a trial of `waiting` and `raft` [default: 5]
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     duration: Option<f64>,
     /// For `peers`, `waiting`, `side-by-side` and `threads`: run only these loads, such as burst,raft
@@ -89,7 +90,7 @@ enum BenchCommand {
     /// Measure the throughput and latency of producing to running brokers
     Produce(Box<produce::ProduceArgs>),
     /// Start three brokers on this machine, and measure replication, metadata changes and failover
-    Cluster(cluster::ClusterArgs),
+    Cluster(figures::TrialArgs),
     /// Start a broker, and measure local, hybrid and diskless topics on an object store
     Modes(modes::ModesArgs),
     /// Internal: fill a WAL as specified on stdin and wait to be killed, for the `recover` benchmark
@@ -160,7 +161,7 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
     bar.finish_and_clear();
     interrupt.end_if_set();
     let ran = found.map_err(|error| anyhow!(error)).context("the benchmark could not start")?;
-    // What was found before an error is worth its time all the same.
+    // The results from before an error are still shown.
     let shown = show(global, args, &ran);
     ran.ended.map_err(|error| anyhow!(error)).context("the benchmark ended early")?;
     shown.map(|()| ExitCode::SUCCESS)
@@ -215,6 +216,10 @@ fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
     }
     let mut loads = suite::Loads::default();
     loads.duration = load_duration(args)?;
+    if !args.all {
+        loads.trial_time = args.duration.and(Some(loads.duration));
+        loads.sustained_trials = args.rounds;
+    }
     loads.selection.loads.clone_from(&args.loads);
     loads.selection.threads.clone_from(&args.threads);
     loads.selection.record_bytes = args.record_bytes;
@@ -233,14 +238,14 @@ fn load_duration(args: &BenchArgs) -> anyhow::Result<Duration> {
     if !(0.1..=3600.0).contains(&seconds) {
         bail!("--duration={seconds}: must be 0.1 to 3600 seconds");
     }
-    let timed = [Task::CatchUp, Task::Sustained, Task::SideBySide, Task::Threads];
+    let timed = [Task::CatchUp, Task::Sustained, Task::SideBySide, Task::Threads, Task::Waiting, Task::Raft];
     if args.duration.is_some() && !args.all && !args.what.iter().any(|task| timed.contains(task)) {
         bail!("--duration applies only to `{}`; others take --seconds", timed.map(Task::name).join("`, `"));
     }
     Ok(Duration::from_secs_f64(seconds))
 }
 
-/// What is measured, each once, if it can be and its report can be written.
+/// Checks the paths and the store, and returns the benchmarks without duplicates.
 fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Task>> {
     if !args.on.is_dir() {
         bail!("--on={}: there is no such directory", args.on.display());

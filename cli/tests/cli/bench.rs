@@ -57,7 +57,7 @@ fn threads_sweeps_each_kind_of_caller_and_plots_the_throughput() {
 }
 
 #[test]
-fn what_can_not_be_measured_is_refused() {
+fn invalid_arguments_are_refused() {
     let home = Home::new();
     home.run("bench threads --threads 2,65").fails(2, &["--threads=65", "1 to 64"]);
     home.run("bench threads --record-bytes 0").fails(2, &["--record-bytes=0", "1 to 524288"]);
@@ -67,6 +67,8 @@ fn what_can_not_be_measured_is_refused() {
     home.run("bench sustained --duration 0").fails(2, &["--duration=0", "0.1 to 3600"]);
     home.run("bench tail --duration 5").fails(2, &["--duration applies only", "--seconds"]);
     home.run("bench side-by-side --seconds 3").fails(2, &["length of a trial", "--duration"]);
+    home.run("bench cluster --rounds 0").fails(2, &["--rounds", "1 to 1000"]);
+    home.run("bench modes --duration 0").fails(2, &["--duration=0", "0.4 to 3600"]);
     home.run("bench").fails(2, &["Usage"]);
     home.run("bench everything").fails(2, &["everything", "possible values: append, read, tail"]);
     home.run("bench tail --store memory:").fails(2, &["--store", "only to the `tier`"]);
@@ -100,7 +102,7 @@ fn a_run_that_is_interrupted_leaves_nothing() {
 }
 
 #[test]
-fn who_fills_a_wal_to_be_killed_ends_with_the_one_who_would() {
+fn the_child_that_fills_a_wal_exits_with_its_parent() {
     let home = Home::new();
     let ran = home
         .feed("bench fill-wal wal", b"{\"config\":{\"wal\":{\"file_bytes\":4194304}},\"until\":\"File\"}\n");

@@ -1,6 +1,7 @@
 //! The trials for each number of groups, and their results.
 
 use std::fs::File;
+use std::time::Duration;
 
 use super::compacted;
 use super::reopen::{self, Reopened};
@@ -26,13 +27,13 @@ const LOADS: [(Count, f64); 2] = [((1, "1 writer"), 1.0), ((64, "64 writers"), 1
 const ENTRIES: u64 = 100_000;
 const ENTRIES_QUICK: u64 = 1000;
 
-pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
+pub(crate) fn run(bench: &Bench<'_>, time: Duration) -> Result<()> {
     for groups in GROUPS.into_iter().take(bench.if_quick(2, GROUPS.len())) {
         std::fs::create_dir(bench.dir.join(NAME))?;
         let setups: Vec<_> = Kind::ALL.iter().map(|kind| Setup::new(bench, *kind, groups.0)).collect();
         // Reopening comes first, because the timed loads leave more entries in a faster engine.
         reopening(bench, &setups, groups)?;
-        saving(bench, &setups, groups)?;
+        saving(bench, &setups, groups, time)?;
         bench.clear(NAME)?;
     }
     compacted::run(bench)
@@ -102,10 +103,10 @@ fn reopening(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Resu
     Ok(())
 }
 
-fn saving(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count) -> Result<()> {
+fn saving(bench: &Bench<'_>, setups: &[Setup], (groups, what): Count, time: Duration) -> Result<()> {
     let mut subjects = setups.iter().map(Setup::writers).collect::<Result<Vec<_>>>()?;
     for ((writers, by), least) in LOADS {
-        let load = Load::new(Shape::threads(writers), bench.time_beside_peers());
+        let load = Load::new(Shape::threads(writers), time);
         let rows = trials(bench, by, &mut subjects, &load)?;
         let (id, what) = (format!("raft.{groups}.{writers}"), format!("{what}, {by}"));
         let mut report = bench.report.borrow_mut();

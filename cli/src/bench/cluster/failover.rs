@@ -112,7 +112,7 @@ pub(super) async fn measure_idle(
         create_topic(&mut client, name, scale.many).await?;
         retry(async || check_available(&mut client, name, None).await).await?;
     }
-    tokio::time::sleep(scale.time / 3).await;
+    tokio::time::sleep(scale.settle).await;
     let cpu_times = || (1..=3).map(|node| cpu_time(cluster.pid(node))).collect::<anyhow::Result<Vec<_>>>();
     let (before, start) = (cpu_times()?, Instant::now());
     tokio::time::sleep(scale.time / 3).await;

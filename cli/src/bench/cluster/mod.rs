@@ -15,34 +15,28 @@ use std::time::Duration;
 use thalweg_cluster::node::Member;
 
 use crate::Global;
-use crate::bench::figures::{self, Report};
+use crate::bench::figures::{self, Report, TrialArgs};
 use crate::bench::producer::Load;
 use crate::broker::Connector;
 use crate::cluster::local::{LocalCluster, LocalNode};
-
-#[derive(Debug, clap::Args)]
-pub(super) struct ClusterArgs {
-    /// Run small, short trials: too noisy to quote
-    #[arg(long)]
-    quick: bool,
-    /// Measure on the device of this directory; the benchmark removes its files afterwards
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    on: PathBuf,
-}
 
 /// How large the trials are.
 #[derive(Clone, Copy)]
 struct Scale {
     /// Of a throughput trial. Other trials take a sixth of it.
     time: Duration,
+    /// The wait for a slow node to be demoted, and for new partitions to become idle.
+    settle: Duration,
     /// Topics, and the partitions of a wide topic. Ten times as many are idle.
     many: usize,
-    /// Of each kind of failover.
+    /// Failovers of each kind. They are divided among the trials.
     rounds: usize,
 }
 
-const FULL: Scale = Scale { time: Duration::from_secs(30), many: 1000, rounds: 5 };
-const QUICK: Scale = Scale { time: Duration::from_millis(600), many: 20, rounds: 1 };
+const FULL: Scale =
+    Scale { time: Duration::from_secs(30), settle: Duration::from_secs(10), many: 1000, rounds: 5 };
+const QUICK: Scale =
+    Scale { time: Duration::from_millis(600), settle: Duration::from_millis(200), many: 20, rounds: 1 };
 
 /// Brokers on free ports, which are not running yet.
 fn brokers(global: &Global, folder: PathBuf, count: usize) -> anyhow::Result<LocalCluster> {
@@ -75,7 +69,7 @@ async fn measure(global: &Global, folder: &Path, scale: Scale, report: &mut Repo
     let (_, alone_ms) = produce(&mut single, 1, one).await?;
     report.add("single broker, 1 in flight, p50", alone_ms, "ms")?;
     drop(single);
-    slow_disk::measure(global, folder, full, report).await?;
+    slow_disk::measure(global, folder, full, scale.settle, report).await?;
 
     let cluster = &mut brokers(global, folder.join("cluster"), 3)?;
     cluster.assemble().await?;
@@ -93,7 +87,9 @@ async fn measure(global: &Global, folder: &Path, scale: Scale, report: &mut Repo
     metadata::measure(cluster, scale, report).await
 }
 
-pub(super) fn run(global: &Global, args: &ClusterArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn run(global: &Global, args: &TrialArgs) -> anyhow::Result<ExitCode> {
     let scale = if args.quick { QUICK } else { FULL };
-    figures::run(global, &args.on, async |folder, report| measure(global, folder, scale, report).await)
+    let (time, rounds) = (args.duration_or(scale.time)?, scale.rounds.div_ceil(args.rounds));
+    let scale = Scale { time, rounds, ..scale };
+    figures::run(global, args, async |folder, report| measure(global, folder, scale, report).await)
 }

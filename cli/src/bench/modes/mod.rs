@@ -6,7 +6,7 @@ mod reading;
 mod served;
 mod store;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,18 +20,14 @@ use self::served::Served;
 use self::store::Delayed;
 use crate::Global;
 use crate::bench::cluster::requests;
-use crate::bench::figures::{self, Report};
+use crate::bench::figures::{self, Report, TrialArgs};
 use crate::bench::producer::Load;
 use crate::broker::Connector;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ModesArgs {
-    /// Run small, short trials: too noisy to quote
-    #[arg(long)]
-    quick: bool,
-    /// Measure on the device of this directory; the benchmark removes its files afterwards
-    #[arg(long, value_name = "DIR", default_value = ".")]
-    on: PathBuf,
+    #[command(flatten)]
+    trials: TrialArgs,
     /// An empty object store, which gets several GB and is emptied afterwards [default: a local directory]
     #[arg(long, value_name = "URL")]
     store: Option<String>,
@@ -42,12 +38,14 @@ pub(super) struct ModesArgs {
 struct Scale {
     /// Of a latency trial. A throughput trial takes a third of it.
     time: Duration,
+    /// The wait for merges before a cold read.
+    settle: Duration,
     /// The partitions of a wide topic.
     many: usize,
 }
 
-const FULL: Scale = Scale { time: Duration::from_secs(9), many: 1000 };
-const QUICK: Scale = Scale { time: Duration::from_millis(400), many: 20 };
+const FULL: Scale = Scale { time: Duration::from_secs(9), settle: reading::MERGED_AFTER, many: 1000 };
+const QUICK: Scale = Scale { time: Duration::from_millis(400), settle: Duration::from_millis(800), many: 20 };
 
 const RECORD_BYTES: usize = 1024;
 /// Producers that each wait for one record.
@@ -189,7 +187,9 @@ async fn measure(
 }
 
 pub(super) fn run(global: &Global, args: &ModesArgs) -> anyhow::Result<ExitCode> {
-    figures::run(global, &args.on, async |folder, report| {
+    let scale = if args.trials.quick { QUICK } else { FULL };
+    let scale = Scale { time: args.trials.duration_or(scale.time)?, ..scale };
+    figures::run(global, &args.trials, async |folder, report| {
         // Connections belong to the runtime that makes them, and the broker's ends first.
         let open = || match &args.store {
             Some(url) => anyhow::Ok(thalweg_remote::store::open(url, &StoreOptions::default())?),
@@ -200,7 +200,7 @@ pub(super) fn run(global: &Global, args: &ModesArgs) -> anyhow::Result<ExitCode>
             own.list("", "", 1).await?.is_empty(),
             "--store must be empty, because it is emptied afterwards"
         );
-        let measured = measure(open()?, folder, if args.quick { QUICK } else { FULL }, report).await;
+        let measured = measure(open()?, folder, scale, report).await;
         for object in own.list("", "", usize::MAX).await? {
             own.delete(&object.name).await?;
         }

@@ -17,7 +17,7 @@ use crate::bench::producer::Load;
 use crate::broker::Checked;
 
 /// Longer than records wait to be merged into segments.
-const MERGED_AFTER: Duration = Duration::from_secs(12);
+pub(super) const MERGED_AFTER: Duration = Duration::from_secs(12);
 const SAMPLES: u64 = 20;
 /// What is added to each GET: S3's time to the first byte.
 const GET_MS: u64 = 30;
@@ -105,7 +105,7 @@ async fn fill_cold(bench: &Bench, topic: &str, partitions: usize, load: Load) ->
     let settings = [("remote.storage.read.cache.size", 0), ("remote.storage.batch.timeout.ms", 5)];
     bench.create(topic, Diskless, partitions, &settings).await?;
     let records = bench.produce(topic, Load { time: bench.scale.time / 3, ..load }).await?.records;
-    tokio::time::sleep(MERGED_AFTER.min(2 * bench.scale.time)).await;
+    tokio::time::sleep(bench.scale.settle).await;
     bench.store.set_get_delay(GET_MS);
     Ok(records)
 }
