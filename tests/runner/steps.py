@@ -175,7 +175,8 @@ class Steps:
 
     def benchmarks(self) -> Iterator[Step]:
         """This only shows that they run: the figures of a debug build mean nothing."""
-        yield from (self.bench("--all", "--rounds=1"), self.bench("cluster"), self.bench("modes"))
+        yield self.bench("--all", "--rounds=1", "--seconds=0.05", "--duration=0.2")
+        yield from (self.bench("cluster"), self.bench("modes"))
         yield self.bench("aging", "--rounds=1")
         yield Step("function benchmarks", self.cargo("test", "--bench=functions"), ["bench"])
 
