@@ -9,6 +9,7 @@ use thalweg_io::glommio::runtime::{LocalExecutorBuilder, Placement, timer};
 use thalweg_io::{GlommioBackend, boot};
 
 use super::Directory;
+use super::executor::ExecutorBackend;
 use crate::Host;
 
 /// A shard that shares an executor's thread and rings.
@@ -54,6 +55,7 @@ impl Host for Glommio {
         boot::create_data_dir(&root).map_err(io)?;
         let backend = GlommioBackend::open(&root).await.map_err(io)?;
         let settled = backend.settled();
+        let backend = ExecutorBackend::Glommio(Box::new(backend));
         self.shard = Some(OwnedShard::open_within(backend, self.config.clone()).await?);
         self.settled = Some(Box::pin(settled));
         Ok(())

@@ -6,6 +6,7 @@ use tempfile::TempDir;
 use thalweg::Config;
 use thalweg::config::CommitSetting;
 
+mod executor;
 #[cfg(feature = "glommio")]
 pub(crate) mod glommio;
 pub(crate) mod owned;

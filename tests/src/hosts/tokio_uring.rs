@@ -7,6 +7,7 @@ use thalweg::{Config, Log, OpenError, OwnedShard, RecoveryReport};
 use thalweg_io::{CommitStrategy, TokioUringBackend, boot};
 
 use super::Directory;
+use super::executor::ExecutorBackend;
 use crate::Host;
 
 /// A shard that shares a runtime's thread.
@@ -36,6 +37,7 @@ impl Host for TokioUring {
         let io = |source| OpenError::Io { path: root.clone(), source };
         boot::create_data_dir(&root).map_err(io)?;
         let backend = TokioUringBackend::open(&root, CommitStrategy::Dsync).map_err(io)?;
+        let backend = ExecutorBackend::TokioUring(Box::new(backend));
         self.shard = Some(OwnedShard::open_within(backend, self.config.clone()).await?);
         Ok(())
     }
