@@ -49,7 +49,7 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
         }
         assert!(simulated::verify(&disk).unwrap().is_clean(), "operation {ops}");
         if is_complete {
-            return assert_eq!((model["a"].acked.len(), model["b"].acked.len()), (6, 3));
+            return assert_eq!((model["a"].truth.known.len(), model["b"].truth.known.len()), (6, 3));
         }
     }
 }

@@ -13,13 +13,13 @@ use crate::afterwards::keeps_working;
 use crate::recovery::damage::Image;
 use thalweg_tests::{Wrong, simulated};
 
-use crate::recovery::world::{Contents, Life, Model, config, read_all};
+use crate::recovery::world::{Contents, Life, Model, config, ids, read_all};
 
 /// Offset and value of what was acknowledged, by partition.
 type Acked = BTreeMap<String, BTreeMap<u64, u64>>;
 
 fn acked(model: &Model) -> Acked {
-    model.iter().map(|(name, promise)| (name.clone(), promise.acked.clone())).collect()
+    model.iter().map(|(name, promise)| (name.clone(), ids(&promise.truth.known).collect())).collect()
 }
 
 /// A log in groups of one append each, in one WAL file: `appends` names the partitions. It ends with
@@ -276,7 +276,7 @@ fn check_left(image: &Image, damage: impl FnOnce(&SimDisk)) {
     drop(shard);
     assert!(acked.len() == image.model.len() || done.missing_bytes > 0, "{done:?}");
     for (name, promise) in &image.model {
-        let start = promise.trimmed.0;
+        let start = promise.truth.log_start;
         acked.entry(name.clone()).and_modify(|acked| acked.retain(|offset, _| *offset >= start));
     }
     check_repaired(&disk, &image.config, &acked, &done);

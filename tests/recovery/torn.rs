@@ -17,10 +17,7 @@ use crate::recovery::world::{Known, Life, Model, SURVIVALS, check, config};
 #[track_caller]
 fn only_the_last_group(lost: u64, outcome: &Outcome, what: &str) -> bool {
     let Outcome::Broken(why) = outcome else { return false };
-    assert!(
-        why.contains(&format!("acknowledged at {lost}")) || why.contains(&format!("{lost} was")),
-        "{what}: {why}"
-    );
+    assert!(why.contains(&format!("b@{lost} is gone")), "{what}: {why}");
     true
 }
 
@@ -30,7 +27,7 @@ fn unmarked() -> (Image, u64, PathBuf, GroupHeader) {
     let (path, groups) = image.wal().pop().unwrap();
     let last = *groups.last().unwrap();
     assert!(!last.is_marker());
-    let lost = *image.model["b"].acked.last_key_value().unwrap().0;
+    let lost = *image.model["b"].truth.known.last_key_value().unwrap().0;
     (image, lost, path, last)
 }
 
@@ -258,7 +255,7 @@ fn a_recycled_file_never_shows_what_it_held_before() {
             let mut shard = simulated::open(&disk, &config).unwrap_or_else(|error| panic!("{what}: {error}"));
             check(&mut shard, &mut model).unwrap_or_else(|error| panic!("{what}: {error}"));
             let promise = &model["a"];
-            assert_eq!((promise.created, promise.acked.is_empty()), (Known::Yes, false), "{what}");
+            assert_eq!((promise.created, promise.truth.known.is_empty()), (Known::Yes, false), "{what}");
             sample_keeps_working(shard, &disk, &config);
         }
     }

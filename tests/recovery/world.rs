@@ -1,13 +1,13 @@
 //! A shard on a simulated disk, and a model of what it has promised.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
-use std::task::{Context, Poll, Waker};
+use std::collections::BTreeMap;
 
 use thalweg::{AppendResult, Config, ControlError, Log, OpenError, OwnedShard, Partition, PartitionId};
 use thalweg::{Offset, PartitionConfig, ReadFrom, Record, Ticket};
 use thalweg_io::sim::{SimDisk, SimOptions};
-use thalweg_tests::{Wrong, simulated};
+use thalweg_tests::{Found, Row, Sent, Truth, Wrong, in_order, simulated};
+
+use crate::sim::waiting::poll;
 
 /// Turns after which something that should have happened did not.
 const TURNS_MAX: u32 = 400_000;
@@ -54,12 +54,7 @@ pub(crate) enum Known {
 pub(crate) struct Promise {
     pub(crate) created: Known,
     pub(crate) deleted: Known,
-    /// Values sent and not known to be lost, in the order sent.
-    pub(crate) sent: BTreeMap<u64, Vec<u8>>,
-    /// Offset to value.
-    pub(crate) acked: BTreeMap<u64, u64>,
-    /// The log start offset is at least the first and at most the second.
-    pub(crate) trimmed: (u64, u64),
+    pub(crate) truth: Truth,
 }
 
 /// What was promised, by partition name.
@@ -82,9 +77,19 @@ pub(crate) fn value(id: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
+/// The number that [`value`] made a record's value from.
+fn id_of(record: &Record) -> Option<u64> {
+    record.value.as_deref()?.first_chunk().copied().map(u64::from_le_bytes)
+}
+
+/// The offset and the value's number of each record.
+pub(crate) fn ids(records: &Found) -> impl Iterator<Item = (u64, u64)> {
+    records.iter().map(|(offset, record)| (*offset, id_of(record).expect("a checked value")))
+}
+
 /// An answer that is awaited.
 enum Awaited {
-    Append { name: String, ids: Vec<u64>, ticket: Ticket<AppendResult> },
+    Append { name: String, records: Vec<Record>, ticket: Ticket<AppendResult> },
     Create { name: String, creating: thalweg::Creating },
     Trim { name: String, to: u64, ticket: Ticket<Result<PartitionId, ControlError>> },
     Delete { name: String, ticket: Ticket<Result<PartitionId, ControlError>> },
@@ -97,13 +102,6 @@ pub(crate) struct Life<'a> {
     pub(crate) model: &'a mut Model,
     awaited: Vec<Awaited>,
     next_id: &'a mut u64,
-}
-
-fn poll<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {
-    match std::pin::Pin::new(future).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(value) => Some(value),
-        Poll::Pending => None,
-    }
 }
 
 impl<'a> Life<'a> {
@@ -141,29 +139,23 @@ impl<'a> Life<'a> {
     pub(crate) fn append(&mut self, name: &str, count: usize, len: usize) {
         let Some(partition) = self.find(name) else { return };
         let promise = self.model.get_mut(name).expect("a partition that was created");
-        let mut ids = Vec::new();
-        let mut records = Vec::new();
-        for _ in 0..count {
-            let id = *self.next_id;
-            *self.next_id += 1;
-            let bytes = value(id, len);
-            promise.sent.insert(id, bytes.clone());
-            records.push(Record::new(bytes).with_key(format!("k{}", id % 7)));
-            ids.push(id);
-        }
-        let ticket = partition.append(records);
-        self.awaited.push(Awaited::Append { name: name.to_owned(), ids, ticket });
+        let record = |id| Record::new(value(id, len)).with_key(format!("k{}", id % 7));
+        let records: Vec<_> = (*self.next_id..).take(count).map(record).collect();
+        *self.next_id += count as u64;
+        promise.truth.sent.push(Sent { records: records.clone(), joint: None, at: None });
+        let ticket = partition.append(records.clone());
+        self.awaited.push(Awaited::Append { name: name.to_owned(), records, ticket });
     }
 
     /// Starts to trim so many of the acknowledged records.
     pub(crate) fn trim(&mut self, name: &str, to: u64) {
         let Some(partition) = self.find(name) else { return };
-        let promise = self.model.get_mut(name).expect("a partition that was created");
-        let end = promise.acked.last_key_value().map_or(0, |(offset, _)| offset + 1);
-        if to <= promise.trimmed.1 || to > end {
+        let end = self.acked_end(name);
+        let truth = &mut self.model.get_mut(name).expect("a partition that was created").truth;
+        if to <= *truth.trims.last().unwrap_or(&truth.log_start) || to > end {
             return;
         }
-        promise.trimmed.1 = to;
+        truth.trims.push(to);
         let ticket = partition.trim(Offset(to));
         self.awaited.push(Awaited::Trim { name: name.to_owned(), to, ticket });
     }
@@ -179,15 +171,14 @@ impl<'a> Life<'a> {
     pub(crate) fn collect(&mut self) -> bool {
         let model = &mut *self.model;
         self.awaited.retain_mut(|awaited| match awaited {
-            Awaited::Append { name, ids, ticket } => {
+            Awaited::Append { name, records, ticket } => {
                 let Some(answer) = poll(ticket) else { return true };
                 if let Ok(at) = answer {
                     let promise = model.get_mut(name).expect("a known partition");
-                    assert_eq!(at.count as usize, ids.len());
-                    for (index, id) in ids.iter().enumerate() {
-                        let before = promise.acked.insert(at.base_offset.0 + index as u64, *id);
-                        assert_eq!(before, None, "{name}: an offset was given twice");
-                    }
+                    assert_eq!(at.count as usize, records.len());
+                    promise.truth.sent.retain(|sent| sent.records != *records);
+                    assert!(at.base_offset.0 >= promise.truth.log_start, "{name}: an offset was given twice");
+                    assert_eq!(promise.truth.acknowledge(at.base_offset.0, records), Ok(()), "{name}");
                 }
                 false
             }
@@ -202,7 +193,7 @@ impl<'a> Life<'a> {
                 let Some(answer) = poll(ticket) else { return true };
                 if answer.is_ok() {
                     let promise = model.get_mut(name).expect("a known partition");
-                    promise.trimmed.0 = promise.trimmed.0.max(*to);
+                    promise.truth.log_start = promise.truth.log_start.max(*to);
                 }
                 false
             }
@@ -255,7 +246,7 @@ impl<'a> Life<'a> {
 
     /// The offset after the last acknowledged record.
     pub(crate) fn acked_end(&self, name: &str) -> u64 {
-        let acked = self.model.get(name).and_then(|promise| promise.acked.last_key_value());
+        let acked = self.model.get(name).and_then(|promise| promise.truth.known.last_key_value());
         acked.map_or(0, |(offset, _)| offset + 1)
     }
 
@@ -273,12 +264,16 @@ impl<'a> Life<'a> {
 
 /// Reads every partition, oldest record first.
 pub(crate) fn read_all(shard: &mut OwnedShard) -> Result<Contents, Wrong> {
-    let mut contents = Contents::new();
+    Ok(read_records(shard)?.into_iter().map(|(name, found)| (name, ids(&found).collect())).collect())
+}
+
+fn read_records(shard: &mut OwnedShard) -> Result<BTreeMap<String, Found>, Wrong> {
+    let mut contents = BTreeMap::new();
     for partition in shard.log().partitions() {
         let mut reader = partition.read(ReadFrom::Earliest).to_end();
         let describe = partition.describe();
         let info = shard.block_on(describe).ok_or("a listed partition is not there")?;
-        let mut found: Vec<(u64, u64)> = Vec::new();
+        let mut rows = Vec::new();
         while let Some(batch) = shard.block_on(reader.next_batch()) {
             let batch = batch.map_err(|error| Wrong::Unreadable(error.to_string()))?;
             for record in batch.records() {
@@ -286,20 +281,19 @@ pub(crate) fn read_all(shard: &mut OwnedShard) -> Result<Contents, Wrong> {
                 if record.offset < info.log_start {
                     continue;
                 }
-                let bytes = record.value().ok_or("a value is missing")?;
-                let id = u64::from_le_bytes(bytes[..8].try_into().map_err(|_| "a value is short")?);
-                if bytes != value(id, bytes.len()) {
-                    let (name, offset) = (partition.name(), record.offset);
-                    return Err(format!("{name}: offset {offset} holds wrong bytes").into());
+                let (offset, record) = (record.offset.0, record.to_owned());
+                let bytes = record.value.as_deref().unwrap_or_default();
+                if id_of(&record).is_none_or(|id| bytes != value(id, bytes.len())) {
+                    return Err(format!("{}: offset {offset} holds wrong bytes", partition.name()).into());
                 }
-                found.push((record.offset.0, id));
+                rows.push(Row { offset, record });
             }
         }
-        let end = found.last().map_or(info.log_start.0, |(offset, _)| offset + 1);
+        let end = rows.last().map_or(info.log_start.0, |row| row.offset + 1);
         if end > info.flushed.0 || info.flushed != info.log_end {
             return Err(format!("{}: read up to {end}, {info:?}", partition.name()).into());
         }
-        contents.insert(partition.name().to_owned(), found);
+        contents.insert(partition.name().to_owned(), in_order(partition.name(), rows)?);
     }
     Ok(contents)
 }
@@ -307,7 +301,7 @@ pub(crate) fn read_all(shard: &mut OwnedShard) -> Result<Contents, Wrong> {
 /// Compares what is there with what was promised. What was not acknowledged and is there has been
 /// seen now: the model promises it from here on, and that what is not there never comes back.
 pub(crate) fn check(shard: &mut OwnedShard, model: &mut Model) -> Result<(), Wrong> {
-    let contents = read_all(shard)?;
+    let contents = read_records(shard)?;
     if let Some(name) = contents.keys().find(|name| !model.contains_key(*name)) {
         return Err(format!("{name} was never created").into());
     }
@@ -323,56 +317,21 @@ pub(crate) fn check(shard: &mut OwnedShard, model: &mut Model) -> Result<(), Wro
             return Err(format!("{name} is back").into());
         }
         (promise.created, promise.deleted) = (Known::Yes, Known::No);
-        check_partition(name, promise, found)?;
         let describe = shard.log().partition(name).map_err(|error| error.to_string())?.describe();
         let info = shard.block_on(describe).ok_or("a listed partition is not there")?;
-        let start = info.log_start.0;
-        if start < promise.trimmed.0 || start > promise.trimmed.1 {
-            return Err(format!("{name}: starts at {start}, trimmed {:?}", promise.trimmed).into());
+        let (truth, start) = (&mut promise.truth, info.log_start.0);
+        truth.check_start(name, start)?;
+        if !found.keys().copied().eq(start..info.flushed.0) || !ids(found).is_sorted_by(|a, b| a.1 < b.1) {
+            return Err(format!(
+                "{name}: a gap or a wrong order in {:?}, {info:?}",
+                Vec::from_iter(ids(found))
+            )
+            .into());
         }
-        promise.trimmed = (start, start);
-        if found.first().is_some_and(|(offset, _)| *offset != start) {
-            return Err(format!("{name}: starts at {start}, first record {:?}", found.first()).into());
-        }
-        if let Some((offset, _)) = promise.acked.iter().next_back()
-            && *offset >= info.flushed.0
-        {
-            return Err(format!("{name}: ends at {}, {offset} was acknowledged", info.flushed).into());
-        }
-        if found.last().map_or(start, |(offset, _)| offset + 1) != info.flushed.0 {
-            return Err(format!("{name}: ends with {:?}, {info:?}", found.last()).into());
-        }
-        promise.acked = found.iter().copied().collect();
-        let seen: BTreeSet<u64> = found.iter().map(|(_, id)| *id).collect();
-        promise.sent.retain(|id, _| seen.contains(id));
+        let placed = truth.place(name, start, found)?;
+        truth.check_kept(name, start..u64::MAX, start, found)?;
+        truth.settle(start, &placed)?;
     }
     model.retain(|_, promise| promise.deleted != Known::Yes);
-    Ok(())
-}
-
-fn check_partition(name: &str, promise: &Promise, found: &[(u64, u64)]) -> Result<(), String> {
-    for pair in found.windows(2) {
-        if pair[1].0 != pair[0].0 + 1 || pair[1].1 <= pair[0].1 {
-            return Err(format!("{name}: {:?} follows {:?}", pair[1], pair[0]));
-        }
-    }
-    for (offset, id) in found {
-        if !promise.sent.contains_key(id) {
-            return Err(format!("{name}: value {id} at {offset} was never sent, or was lost before"));
-        }
-        if promise.acked.get(offset).is_some_and(|acked| acked != id) {
-            return Err(format!(
-                "{name}: {id} at {offset}, acknowledged was {:?}",
-                promise.acked.get(offset)
-            ));
-        }
-    }
-    let there: BTreeMap<u64, u64> = found.iter().copied().collect();
-    let first = found.first().map_or(promise.trimmed.1, |(offset, _)| *offset);
-    for (offset, id) in promise.acked.range(first.max(promise.trimmed.0)..) {
-        if there.get(offset) != Some(id) {
-            return Err(format!("{name}: {id} was acknowledged at {offset} and is not there"));
-        }
-    }
     Ok(())
 }

@@ -39,7 +39,7 @@ pub(crate) mod run;
 mod shrink;
 mod steps;
 mod swarm;
-mod waiting;
+pub(crate) mod waiting;
 mod world;
 
 use swarm::{Kind, Swarm};
