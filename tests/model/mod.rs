@@ -1,100 +1,116 @@
-//! Random lives of a log against a simple model of what it promised.
+//! The simulator's workload and oracle where its own seeds do not go: on real files, on a disk that lies,
+//! with other merge thresholds, and in two races.
 //!
 //! `THALWEG_MODEL_SEEDS=from..to` runs other seeds; a failure prints its seed and its last steps.
 
-mod rough;
-mod run;
-
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg_io::sim::{Effect, FaultRule, OpKind};
-use thalweg_tests::{Owned, Sim, block_on};
+use thalweg::{Ack, AppendOptions};
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
+use thalweg_tests::Host;
 
-use rough::{settings, settings_of_one_file};
-use run::Story;
+use crate::sim::events::Events;
+use crate::sim::run::seeds;
+use crate::sim::swarm::{Kind, Swarm};
+use crate::sim::world::{End, World};
 
-/// Seeds of the test command.
-fn seeds(count: u64) -> std::ops::Range<u64> {
-    let given = std::env::var("THALWEG_MODEL_SEEDS").ok();
-    let parsed = given.as_deref().and_then(|range| {
-        let (from, to) = range.split_once("..")?;
-        Some(from.parse().ok()?..to.parse().ok()?)
-    });
-    parsed.unwrap_or(0..count)
-}
+const STEPS: u32 = 120;
+/// Every run has these, and its seed chooses among `OPTIONAL`. None of them needs the simulated disk.
+const ALWAYS: [Kind; 6] =
+    [Kind::Kills, Kind::Compaction, Kind::Retention, Kind::Trims, Kind::Catalog, Kind::Joints];
+const OPTIONAL: [Kind; 6] =
+    [Kind::SmallCache, Kind::SmallWal, Kind::JointSealing, Kind::Accepted, Kind::Readers, Kind::Linger];
+const POWER_CUTS: [Kind; 2] = [Kind::Cuts, Kind::Nested];
 
-fn tell(seed: u64, story: impl FnOnce(&mut Vec<String>)) {
-    let mut steps = Vec::new();
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(|| story(&mut steps))) {
-        let last = steps.len().saturating_sub(40);
-        eprintln!("seed {seed} failed; its last steps:\n  {}", steps[last..].join("\n  "));
-        resume_unwind(panic);
+/// Runs `test` in a world without I/O errors, and returns whether it passed.
+fn passes(seed: u64, kinds: &[Kind], test: &dyn Fn(&mut World<'_>)) -> bool {
+    let mut swarm = Swarm::draw(seed).shorter(STEPS);
+    swarm.on.retain(|kind| OPTIONAL.contains(kind));
+    swarm.on.extend(ALWAYS.iter().chain(kinds));
+    let mut events = Events::default();
+    let outcome = catch_unwind(AssertUnwindSafe(|| {
+        let mut world = World::new(&swarm, &mut events);
+        world.host.disk.set_options(SimOptions::random());
+        let segment = &mut world.host.config().segment;
+        segment.run_bytes_min = [0, 2 << 10, 1 << 20][seed as usize / 2 % 3];
+        segment.promote_partitions_max = (seed % 5) as u32;
+        test(&mut world);
+    }));
+    if outcome.is_err() {
+        eprintln!("seed {seed} failed; its last steps:\n{}", Vec::from_iter(events.last()).join("\n"));
     }
+    outcome.is_ok()
 }
 
 #[test]
 fn what_was_acknowledged_is_kept_on_a_disk_that_loses_what_it_may() {
-    for seed in seeds(2000) {
-        tell(seed, |steps| {
-            let host = Sim::new(settings(seed), seed);
-            block_on(Story::new(host, seed, steps).tell(120));
-        });
-    }
-}
-
-/// Seeds that found something: a deletion on its way while its records were sealed, and a close
-/// with appends waiting for a WAL file that nobody was going to prepare.
-#[test]
-fn seeds_that_once_failed() {
-    for seed in [315, 448, 459, 1527, 2296] {
-        tell(seed, |steps| {
-            let host = Sim::new(settings_of_one_file(seed), seed);
-            block_on(Story::new(host, seed, steps).tell(120));
-        });
-    }
-}
-
-/// A story that can't tell a disk that lies from one that does not is worth nothing.
-#[test]
-fn a_disk_that_lies_is_found_out() {
-    let told = |effect: &Effect| {
-        let lies = |seed| {
-            let host = Sim::new(settings(seed), seed);
-            host.disk.plan(FaultRule::new(OpKind::Write, effect.clone()).on(".log").always());
-            catch_unwind(AssertUnwindSafe(|| block_on(Story::new(host, seed, &mut Vec::new()).tell(120))))
-                .is_err()
-        };
-        (0..10).filter(|seed| lies(*seed)).count()
-    };
-    assert_eq!(told(&Effect::Lie), 10, "a durable write that is not");
-    assert_eq!(told(&Effect::Drop), 10, "a write that never happens");
-}
-
-#[test]
-fn the_same_seed_tells_the_same_story() {
-    let hash = |seed| {
-        let host = Sim::new(settings(seed), seed);
-        let disk = host.disk.clone();
-        block_on(Story::new(host, seed, &mut Vec::new()).tell(60));
-        disk.trace_hash()
-    };
-    for seed in 0..5 {
-        assert_eq!(hash(seed), hash(seed), "seed {seed}");
+    for seed in seeds("THALWEG_MODEL_SEEDS", 2000) {
+        assert!(passes(seed, &POWER_CUTS, &|world| world.run_steps(&|_| ())));
     }
 }
 
 #[test]
 fn what_was_acknowledged_is_kept_on_a_real_file_system() {
     for seed in 0..6 {
-        let (backend, commit) = match seed % 3 {
-            0 => (BackendSetting::Blocking, CommitSetting::Dsync),
-            1 => (BackendSetting::Blocking, CommitSetting::WriteThenSync),
-            _ => (BackendSetting::Auto, CommitSetting::Dsync),
-        };
-        tell(seed, |steps| {
-            let host = Owned::new(settings(seed), backend, commit);
-            block_on(Story::new(host, seed, steps).tell(120));
-        });
+        assert!(passes(seed, &[], &|world| {
+            let config = world.host.config();
+            (config.threads.backend, config.commit.strategy) = match seed % 3 {
+                0 => (BackendSetting::Blocking, CommitSetting::Dsync),
+                1 => (BackendSetting::Blocking, CommitSetting::WriteThenSync),
+                _ => (BackendSetting::Auto, CommitSetting::Dsync),
+            };
+            world.host.use_real_files();
+            world.beginning_ms = thalweg_io::wall_ms();
+            world.run_steps(&|_| ());
+        }));
     }
+}
+
+/// Tests the oracle: it must notice a durable write that is not durable, and a write that never happens.
+#[test]
+fn a_disk_that_lies_is_found_out() {
+    for effect in [Effect::Lie, Effect::Drop] {
+        // Each restart clears the faults.
+        let lie = |world: &World<'_>| {
+            world.host.disk.clear_faults();
+            world.host.disk.plan(FaultRule::new(OpKind::Write, effect.clone()).on(".log").always());
+        };
+        for seed in 0..10 {
+            assert!(!passes(seed, &POWER_CUTS, &|world| world.run_steps(&lie)), "{effect:?}, seed {seed}");
+        }
+    }
+}
+
+/// Queues several WAL files of appends, and calls `race` a little later in each run.
+fn during_a_backlog(race: &dyn Fn(&mut World<'_>)) {
+    for seed in 0..20 {
+        assert!(passes(seed, &[Kind::SmallWal], &|world| {
+            world.host.config().limits.queue_bytes_max = 1 << 20;
+            world.start();
+            for name in ["p0", "p1", "p2"].repeat(30) {
+                let records = vec![world.record(5000)];
+                world.append_records(
+                    name,
+                    AppendOptions { ack: Ack::Flushed, expected_offset: None },
+                    records,
+                );
+            }
+            world.pause(seed / 2);
+            race(world);
+        }));
+    }
+}
+
+#[test]
+fn a_partition_can_be_deleted_while_its_records_are_sealed() {
+    during_a_backlog(&|world| {
+        world.delete("p0".to_owned());
+        world.restart(End::Cut);
+    });
+}
+
+#[test]
+fn a_close_answers_the_appends_that_wait_for_a_wal_file() {
+    during_a_backlog(&|world| world.restart(End::Close));
 }

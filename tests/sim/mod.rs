@@ -26,7 +26,7 @@ mod backups;
 mod copy;
 mod counted;
 mod damage;
-mod events;
+pub(crate) mod events;
 mod faults;
 mod holdups;
 mod oracle;
@@ -38,9 +38,9 @@ mod replicas;
 pub(crate) mod run;
 mod shrink;
 mod steps;
-mod swarm;
+pub(crate) mod swarm;
 pub(crate) mod waiting;
-mod world;
+pub(crate) mod world;
 
 use swarm::{Kind, Swarm};
 

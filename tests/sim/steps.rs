@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use thalweg::{Ack, AppendOptions, Batch, Header, Offset, PartitionConfig, Record, Retention};
+use thalweg_tests::Host;
 
 use crate::sim::promises;
 use crate::sim::swarm::Kind;
@@ -12,8 +13,6 @@ use crate::sim::world::World;
 const PARTITIONS_MAX: usize = 6;
 /// Most calls that wait at a time.
 const WAITING_MAX: usize = 40;
-/// When the wall clock of the disk begins, ms since the Unix epoch.
-const BEGINNING_MS: i64 = 1_700_000_000_000;
 
 impl World<'_> {
     pub(crate) fn step(&mut self) {
@@ -46,7 +45,7 @@ impl World<'_> {
                 self.answer_all();
             }
             90..94 => self.plan_faults(),
-            94..96 if !self.host.disk.is_off() && !self.ended() => {
+            94..96 if !self.host.is_real() && !self.host.disk.is_off() && !self.ended() => {
                 self.events.note("a power cut now, on a copy".to_owned());
                 promises::durable::survives_the_worst(self);
             }
@@ -107,7 +106,7 @@ impl World<'_> {
             record.headers.push(Header { name: "".into(), value: None });
         }
         if self.random.chance(0.5) {
-            record.timestamp_ms = Some(BEGINNING_MS + self.random.below(100_000) as i64 - 50_000);
+            record.timestamp_ms = Some(self.beginning_ms + self.random.below(100_000) as i64 - 50_000);
         }
         record
     }
@@ -188,10 +187,7 @@ impl World<'_> {
                 if self.oracle.there.len() < 2 {
                     return;
                 }
-                self.events.note(format!("delete {name}"));
-                let ticket = self.log().start_delete(&name).expect("it is there");
-                self.oracle.deleting(&name);
-                self.ask(Asked::Delete { name, ticket });
+                self.delete(name);
             }
             1 => {
                 let Some(name) = self.pick_partition() else { return };
@@ -203,6 +199,13 @@ impl World<'_> {
             }
             _ => self.create(),
         }
+    }
+
+    pub(crate) fn delete(&mut self, name: String) {
+        self.events.note(format!("delete {name}"));
+        let ticket = self.log().start_delete(&name).expect("it is there");
+        self.oracle.deleting(&name);
+        self.ask(Asked::Delete { name, ticket });
     }
 
     fn partition_config(&mut self) -> PartitionConfig {

@@ -25,6 +25,9 @@ const OPENINGS_MAX: u32 = 12;
 /// How long a full disk keeps parts of appends over several shards waiting, ms.
 const ROOM_AFTER_MS: u32 = 3000;
 
+/// When the wall clock of the disk begins, ms since the Unix epoch.
+const BEGINNING_MS: i64 = 1_700_000_000_000;
+
 /// How a life ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
@@ -47,6 +50,8 @@ pub(crate) struct World<'a> {
     pub(crate) lost_before: u64,
     /// Whether the disk has little room at present.
     pub(crate) full: bool,
+    /// Records get timestamps around this time.
+    pub(crate) beginning_ms: i64,
     /// Numbers given out: values, names, joint appends.
     pub(crate) values: u64,
     pub(crate) names: u64,
@@ -70,18 +75,25 @@ impl<'a> World<'a> {
             counted: Counted { seeds: 1, ..Counted::default() },
             lost_before: 0,
             full: false,
+            beginning_ms: BEGINNING_MS,
             values: 0,
             names: 0,
             joints: 0,
         }
     }
 
-    /// The whole story: safety under faults, then liveness without.
-    pub(crate) fn live(mut self) -> Counted {
+    /// Opens the log and creates its first partitions.
+    pub(crate) fn start(&mut self) {
         self.open_again();
         (0..3).for_each(|_| self.create());
         self.answer_all();
+    }
+
+    /// The safety phase: random steps and a last restart.
+    pub(crate) fn run_steps(&mut self, before_step: &dyn Fn(&Self)) {
+        self.start();
         for _ in 0..self.swarm.steps {
+            before_step(self);
             self.step();
             self.observe();
             if self.ended() || self.host.disk.is_off() {
@@ -91,6 +103,11 @@ impl<'a> World<'a> {
         }
         let end = self.pick_end();
         self.restart(end);
+    }
+
+    /// The whole story: safety under faults, then liveness without.
+    pub(crate) fn live(mut self) -> Counted {
+        self.run_steps(&|_| ());
         promises::lively::all_goes_on(&mut self);
         let hash = self.host.disk.trace_hash();
         self.events.word(hash);
@@ -190,7 +207,7 @@ impl<'a> World<'a> {
         self.drop_watchers();
         self.seen = promises::counters::Seen::default();
         self.counted.restarts += 1;
-        if self.random.chance(0.25) {
+        if self.random.chance(0.25) && !self.host.is_real() {
             promises::idempotent::opens_alike(self);
         }
         self.open_again();

@@ -32,6 +32,16 @@ impl Owned {
     }
 }
 
+/// Turns a shard for `ms` of real time.
+pub(super) fn turn_for(shard: &mut OwnedShard, ms: u64) {
+    let end = Instant::now() + Duration::from_millis(ms);
+    while Instant::now() < end {
+        if !shard.turn() {
+            std::thread::sleep(Duration::from_micros(200));
+        }
+    }
+}
+
 impl Host for Owned {
     fn config(&mut self) -> &mut Config {
         &mut self.config
@@ -55,13 +65,7 @@ impl Host for Owned {
     }
 
     async fn pause(&mut self, ms: u64) {
-        let end = Instant::now() + Duration::from_millis(ms);
-        let shard = self.shard();
-        while Instant::now() < end {
-            if !shard.turn() {
-                std::thread::sleep(Duration::from_micros(200));
-            }
-        }
+        turn_for(self.shard(), ms);
     }
 
     async fn close(&mut self) {

@@ -5,6 +5,8 @@ use std::future::Future;
 use thalweg::{Config, Log, MaintenanceConfig, OpenError, OwnedShard, RecoveryReport};
 use thalweg_io::sim::{SimDisk, SimOptions};
 
+use super::Directory;
+use super::owned::turn_for;
 use crate::{Host, simulated};
 
 /// How long a shard that waits for nothing is left alone at first, µs of virtual time.
@@ -18,6 +20,7 @@ pub struct Sim {
     pub maintenance: MaintenanceConfig,
     config: Config,
     shard: Option<OwnedShard>,
+    directory: Option<Directory>,
 }
 
 impl Sim {
@@ -25,7 +28,13 @@ impl Sim {
     #[must_use]
     pub fn new(config: Config, seed: u64) -> Sim {
         let disk = SimDisk::with_options(seed, SimOptions::random());
-        Sim { disk, maintenance: MaintenanceConfig::default(), config, shard: None }
+        Sim { disk, maintenance: MaintenanceConfig::default(), config, shard: None, directory: None }
+    }
+
+    /// Opens one shard on real files and in real time from now on, to run a simulator's workload there. The
+    /// simulated disk stays empty, and its faults have no effect.
+    pub fn use_real_files(&mut self) {
+        self.config.data_dir = self.directory.insert(Directory::new()).path();
     }
 
     /// The open shard.
@@ -54,7 +63,10 @@ impl Host for Sim {
     }
 
     async fn try_open(&mut self) -> Result<(), OpenError> {
-        self.shard = Some(simulated::open(&self.disk, &self.config)?);
+        self.shard = Some(match self.directory {
+            Some(_) => OwnedShard::open(self.config.clone())?,
+            None => simulated::open(&self.disk, &self.config)?,
+        });
         self.log().configure_maintenance(self.maintenance).expect("valid settings");
         Ok(())
     }
@@ -72,6 +84,9 @@ impl Host for Sim {
     }
 
     async fn pause(&mut self, ms: u64) {
+        if self.is_real() {
+            return turn_for(self.shard(), ms);
+        }
         let disk = self.disk.clone();
         let end = disk.now().plus_us(ms * 1000);
         let shard = self.shard();
@@ -103,11 +118,14 @@ impl Host for Sim {
     }
 
     fn files(&self) -> Vec<(String, u64)> {
+        if let Some(directory) = &self.directory {
+            return directory.files();
+        }
         let files = self.disk.files().into_iter();
         files.map(|(path, len)| (path.to_string_lossy().into_owned(), len)).collect()
     }
 
     fn is_real(&self) -> bool {
-        false
+        self.directory.is_some()
     }
 }
