@@ -1,0 +1,61 @@
+"""Shows that the checks of the soak test can fail. soak.py runs these tests first."""
+
+import unittest
+
+from soak_audit import ABORTED, ACKNOWLEDGED, IN_DOUBT, OPEN, Audit
+from soak_trend import GROWS, LEVEL, MISSING, TOLERANCES, WARM_UP_MINUTES, thirds, verdict
+
+
+class Trend(unittest.TestCase):
+    def check(self, wanted, memory, minutes=120):
+        points = [(it / 4, memory(it / 4)) for it in range(4 * minutes)]
+        parts = thirds(points, WARM_UP_MINUTES, 120)
+        self.assertEqual(verdict(parts, *TOLERANCES["anonymous memory (MB)"]), wanted)
+
+    def test_a_leak_fails_even_if_it_is_late_or_under_a_sawtooth(self):
+        self.check(GROWS, lambda minute: 80 + minute / 10)
+        self.check(GROWS, lambda minute: max(80, minute))
+        self.check(GROWS, lambda minute: 80 + minute / 5 + 5 * (minute % 8))
+
+    def test_a_sawtooth_passes(self):
+        for period in range(2, 31):
+            self.check(LEVEL, lambda minute, period=period: 80 + 50 * (minute % period) / period)
+
+    def test_a_warm_up_a_step_and_a_spike_pass(self):
+        self.check(LEVEL, lambda minute: 3 * min(minute, 30))
+        self.check(LEVEL, lambda minute: 80 if minute < 60 else 120)
+        self.check(LEVEL, lambda minute: 80 if minute < 115 else 500)
+
+    def test_a_series_that_ends_early_fails(self):
+        self.check(MISSING, lambda _: 80, minutes=80)
+
+
+class Records(unittest.TestCase):
+    def audit(self, states, **reads):
+        self.failures = []
+        audit = Audit(reads, lambda what, _: self.failures.append(what))
+        self.writes = [audit.begin(number, list(reads), state) for number, state in enumerate(states)]
+        for partition, numbers in reads.items():
+            for number in numbers:
+                audit.read(partition, number)
+        return audit
+
+    def test_a_correct_history_passes_and_is_forgotten(self):
+        audit = self.audit([ACKNOWLEDGED, ABORTED, IN_DOUBT, IN_DOUBT], a=[0, 3], b=[0, 3])
+        self.assertEqual(self.failures, [])
+        self.assertFalse(any(audit.unread.values()))
+
+    def test_each_anomaly_is_reported(self):
+        for word, states, numbers in [("lost", [ACKNOWLEDGED] * 2, [1]), ("repeated", [ACKNOWLEDGED], [0, 0]),
+                                      ("reordered", [IN_DOUBT] * 2, [1, 0]), ("uncommitted", [OPEN], [0]),
+                                      ("uncommitted", [ABORTED], [0])]:
+            self.audit(states, a=numbers)
+            self.assertIn(word, str(self.failures))
+        self.audit([IN_DOUBT] * 2, a=[0, 1], b=[1])
+        self.assertIn("in part", str(self.failures))
+
+    def test_a_loss_is_found_before_the_acknowledgement_and_at_the_end(self):
+        audit = self.audit([IN_DOUBT, ACKNOWLEDGED, ACKNOWLEDGED], a=[1])
+        audit.update(self.writes[0], ACKNOWLEDGED)
+        self.assertIn("lost", str(self.failures))
+        self.assertEqual((audit.overdue(0), audit.overdue(3600)), (["a"], []))
