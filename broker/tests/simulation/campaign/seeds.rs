@@ -1,5 +1,6 @@
 //! The campaign's tests. Libraries keep counters in statics, so a seed repeats only in a new process.
 
+use std::io::Write;
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -112,23 +113,42 @@ fn run_seed(seed: u64, variable: Option<(&str, &str)>) -> Result<String, String>
     })
 }
 
+/// Runs `THALWEG_BROKER_SEEDS` seeds, or as many as start within `THALWEG_BROKER_SECONDS` if that is set.
 #[test]
 fn clients_lose_nothing_under_faults() {
-    let budget = Duration::from_secs(number_from_env("THALWEG_BROKER_SECONDS").unwrap_or(180));
     let first = number_from_env("THALWEG_BROKER_SEED").unwrap_or(1);
-    let (start, next, failures) = (Instant::now(), AtomicU64::new(first), AtomicU64::new(0));
-    let work = || {
-        while start.elapsed() < budget {
-            let result = run_seed(next.fetch_add(1, Ordering::Relaxed), None);
-            failures.fetch_add(result.is_err().into(), Ordering::Relaxed);
-            println!("{}", result.unwrap_or_else(|failure| failure));
-        }
+    let (start, next) = (Instant::now(), AtomicU64::new(first));
+    let is_due = |seed: &u64| match number_from_env("THALWEG_BROKER_SECONDS") {
+        Some(seconds) => start.elapsed() < Duration::from_secs(seconds),
+        None => seed - first < number_from_env("THALWEG_BROKER_SEEDS").unwrap_or(30),
     };
-    let jobs = number_from_env("THALWEG_BROKER_JOBS").unwrap_or(1);
-    std::thread::scope(|scope| (0..jobs).for_each(|_| drop(scope.spawn(work))));
-    let (seeds, failures) = (next.into_inner() - first, failures.into_inner());
-    println!("{seeds} seeds, {failures} failed");
-    assert!(seeds > 0 && failures == 0);
+    let work = || {
+        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(is_due);
+        Vec::from_iter(seeds.map(|seed| {
+            let result = run_seed(seed, None);
+            println!("{}", result.as_ref().unwrap_or_else(|failure| failure));
+            (seed, result.is_ok())
+        }))
+    };
+    let results = std::thread::scope(|scope| {
+        let jobs = (0..number_from_env("THALWEG_BROKER_JOBS").unwrap_or(1)).map(|_| scope.spawn(work));
+        Vec::from_iter(Vec::from_iter(jobs).into_iter().flat_map(|job| job.join().unwrap()))
+    });
+    let failed = Vec::from_iter(results.iter().filter(|(_, has_passed)| !has_passed).map(|(seed, _)| seed));
+    assert!(!results.is_empty() && failed.is_empty(), "of {} seeds, these fail: {failed:?}", results.len());
+    add_to_scoreboard(&Vec::from_iter(results.iter().map(|(seed, _)| Plan::new(*seed))));
+}
+
+fn add_to_scoreboard(plans: &[Plan]) {
+    let clusters = plans.iter().filter(|plan| plan.kind == Kind::Cluster).count();
+    let (seeds, faults) = (plans.len(), plans.iter().map(|plan| plan.faults.len()).sum::<usize>());
+    let counted = format!(r#"{{"seeds": {seeds}, "cluster_seeds": {clusters}, "faults": {faults}}}"#);
+    println!("{counted}");
+    if let Some(path) = std::env::var_os("THALWEG_SCOREBOARD") {
+        let line = format!(r#"{{"method": "whole brokers", "counted": {counted}}}"#);
+        let mut file = std::fs::File::options().append(true).create(true).open(path).unwrap();
+        file.write_all((line + "\n").as_bytes()).unwrap();
+    }
 }
 
 /// The summary has a checksum of every byte on the network, and of its time.
