@@ -182,7 +182,7 @@ fn three_idle_nodes_cost_under_ten_dollars_a_month() {
 fn a_planned_change_of_leader_pauses_diskless_writes_briefly() {
     simulate(Setup::cluster(3).with_store(), async |sim| {
         sim.create_topic("t", 12, &[DISKLESS]).await;
-        store::set_steady_cloud_latency();
+        store::set_cloud_latency();
         let write = async |partition| {
             let (client, mut waits) = (sim.new_client(), Vec::new());
             for _ in 0..40 {

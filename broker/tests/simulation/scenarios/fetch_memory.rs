@@ -55,12 +55,15 @@ async fn stall(sim: &Sim, node: i32) -> impl Sized + use<> {
     connection
 }
 
-async fn empty_caches(sim: &Sim, node: i32) {
+/// Returns the bytes that the start has read from the bucket, which are in the cache again.
+async fn empty_caches(sim: &Sim, node: i32) -> usize {
     pass(20_000).await;
     sim.stop(node).await;
+    let before = store::range_bytes();
     sim.start(node).await;
     sim.healthy().await;
     pass(10_000).await;
+    store::range_bytes() - before
 }
 
 fn bytes_read(sim: &Sim, node: i32) -> usize {
@@ -83,7 +86,7 @@ fn each_batch_is_read_once_wherever_it_is() {
                 sim.produce("t", index, &["small"]).await;
                 sim.produce("t", index, &[MEDIUM]).await;
             }
-            empty_caches(&sim, 1).await;
+            let cached = empty_caches(&sim, 1).await;
             let (before, mut count) = (bytes_read(&sim, 1), 0);
             let mut session = consumer(&sim, 1, &[0, 1, 2, 3, 4, 5].map(|index| ("t", index)));
             until("all is read", async || {
@@ -91,9 +94,8 @@ fn each_batch_is_read_once_wherever_it_is() {
                 count == 12
             })
             .await;
-            let read = bytes_read(&sim, 1) - before;
-            // The start may have brought some into a cache.
-            assert!((1..=6).contains(&(read / MEDIUM_BYTES)), "{read} B were read with {settings:?}");
+            let read = cached + bytes_read(&sim, 1) - before;
+            assert_eq!(read / MEDIUM_BYTES, 6, "{read} B were read with {settings:?}");
             assert_eq!(sim.fetch_memory_bytes(1), 0);
         });
     }

@@ -28,7 +28,6 @@ thread_local! {
     static FAULT_PERCENT: Cell<u32> = Cell::default();
     static DELAYS_MS: RefCell<Vec<(Operation, &'static str, u64)>> = RefCell::default();
     static REQUESTS: RefCell<Vec<Operation>> = RefCell::default();
-    static IS_STEADY: Cell<bool> = Cell::default();
     static RANGE_BYTES: Cell<usize> = Cell::default();
     static HAS_CLOUD_LATENCY: Cell<bool> = Cell::default();
     /// The creates that were sent: each name, its bytes, and whether it was free.
@@ -119,12 +118,6 @@ pub(crate) fn set_cloud_latency() {
     HAS_CLOUD_LATENCY.set(true);
 }
 
-/// The same means without the long tail, for a test that bounds a chain of requests.
-pub(crate) fn set_steady_cloud_latency() {
-    set_cloud_latency();
-    IS_STEADY.set(true);
-}
-
 fn cloud_delay_ms(operation: Operation) -> u64 {
     let mean_ms = match operation {
         Operation::Create => 100,
@@ -132,9 +125,6 @@ fn cloud_delay_ms(operation: Operation) -> u64 {
         _ => 30,
     };
     let added_ms = mean_ms - (LATENCY_MS.start + LATENCY_MS.end - 1);
-    if IS_STEADY.get() {
-        return added_ms;
-    }
     (added_ms as f64 * (1.0 - (1.0 - fastrand::f64()).ln()) / 2.0).round() as u64
 }
 
