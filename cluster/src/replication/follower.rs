@@ -62,6 +62,8 @@ pub(super) struct Follower {
     /// Whether the leader has verified its copy for the rebuild that is needed.
     is_leader_verified: bool,
     leader_high_watermark: Offset,
+    /// See [`Body::TombstonesFrom`].
+    leader_tombstones_from: Option<Offset>,
     /// None until the first handshake is complete, and after a failure.
     copy: Option<Copy>,
     generation: u64,
@@ -82,6 +84,7 @@ impl Follower {
             catch_up_to: Offset(0),
             is_leader_verified: false,
             leader_high_watermark,
+            leader_tombstones_from: None,
             copy: None,
             generation,
             need: None,
@@ -92,7 +95,7 @@ impl Follower {
 
     /// Handles a message from the leader. `may_be_outdated` says that this replica may be an old copy, which
     /// has missed tombstones that the leader has since compacted away. It is then rebuilt if compaction has
-    /// removed any of the records that it lacks.
+    /// removed any of the records that it lacks, unless the leader has kept all tombstones among them.
     pub(super) fn receive(
         &mut self,
         context: &mut Context,
@@ -111,11 +114,13 @@ impl Follower {
             }
             // The missing records may include the tombstone of a key that this replica still has.
             body if may_be_outdated
-                && self.continues_compacted(&body)
+                && self.may_skip_tombstone(&body)
                 && !planted(Planted::MissedTombstonesIgnored) =>
             {
-                self.rebuild(None)
+                tracing::info!(partition = %self.key, "the replica may have missed a tombstone");
+                self.rebuild(None);
             }
+            Body::TombstonesFrom(offset) => self.leader_tombstones_from = Some(offset),
             Body::Handshake(handshake) => self.take_handshake(from, handshake),
             Body::Commit(offset) => self.leader_high_watermark = self.leader_high_watermark.max(offset),
             body => self.append(context, body),
@@ -140,16 +145,10 @@ impl Follower {
         }
     }
 
-    /// Whether a message continues the log with offsets from which compaction has removed records.
-    fn continues_compacted(&self, body: &Body) -> bool {
-        let offsets = match body {
-            Body::Gap { start, end, .. } => *start..*end,
-            Body::Batch(batch) if batch.header().record_count < batch.header().offset_span => {
-                batch.base_offset()..batch.end_offset()
-            }
-            _ => return false,
-        };
-        self.copy.as_ref().is_some_and(|copy| offsets.contains(&copy.end))
+    /// Whether a message continues the log with offsets from which compaction may have removed a tombstone.
+    fn may_skip_tombstone(&self, body: &Body) -> bool {
+        let (Some(copy), Some(offsets)) = (&self.copy, body.compacted_offsets()) else { return false };
+        offsets.contains(&copy.end) && self.leader_tombstones_from.is_none_or(|from| copy.end < from)
     }
 
     /// Stops following until the replica has been replaced.

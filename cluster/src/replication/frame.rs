@@ -1,6 +1,7 @@
 //! The messages between leaders and followers.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -92,9 +93,22 @@ pub(super) enum Body {
     Verify,
     /// The response to `Verify`: whether the leader could read its whole log.
     Verified(bool),
+    /// The leader keeps every tombstone from this offset until the follower is in sync (feature level 3).
+    TombstonesFrom(Offset),
 }
 
 impl Body {
+    /// The offsets that the message covers, if compaction has removed any of their records.
+    pub(super) fn compacted_offsets(&self) -> Option<Range<Offset>> {
+        match self {
+            Body::Gap { start, end, .. } => Some(*start..*end),
+            Body::Batch(batch) if batch.header().record_count < batch.header().offset_span => {
+                Some(batch.base_offset()..batch.end_offset())
+            }
+            _ => None,
+        }
+    }
+
     /// The bytes that the message counts against its peer's window.
     pub(super) fn batch_bytes(&self) -> u64 {
         if let Body::Batch(batch) = self { batch.bytes().len() as u64 } else { 0 }

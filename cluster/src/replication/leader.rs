@@ -12,6 +12,7 @@ use crate::replication::context::{Completion, Context, Pending};
 use crate::replication::frame::{Address, Body};
 use crate::replication::leadership::{Leadership, Status};
 use crate::replication::stream::{Source, Stream};
+use crate::replication::tombstones::Tombstones;
 use crate::replication::verification::Verification;
 
 pub(super) struct Leader {
@@ -71,12 +72,24 @@ impl Leader {
         chosen.for_each(|(_, stream)| stream.close(context));
     }
 
-    pub(super) fn receive(&mut self, context: &mut Context, from: Address, body: &Body) {
+    pub(super) fn receive(
+        &mut self,
+        context: &mut Context,
+        from: Address,
+        body: &Body,
+        tombstones: &Tombstones,
+    ) {
         let Some(stream) = self.streams.get_mut(&from.node).filter(|stream| stream.follower == from) else {
             return;
         };
         match *body {
             Body::Ack { handshake, flushed } => {
+                // Not sent with the handshake: a follower drops other messages until it knows the epoch.
+                if stream.is_opening()
+                    && let Some(offset) = tombstones.kept_for(context, self.source.key, from.node)
+                {
+                    stream.send(context, &self.source, Body::TombstonesFrom(offset));
+                }
                 stream.acknowledged(context, handshake, flushed.min(self.source.log_end))
             }
             Body::Refuse => self.is_refused = true,

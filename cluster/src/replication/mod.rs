@@ -12,7 +12,7 @@
 //! | `checkpoints`, `registration` | A node with fewer checkpoints than it has reported leaves every ISR. |
 //! | `candidate` | After a crash or an unclean election, a replica compares logs before it leads. |
 //! | `setup`, `leader` | A follower keeps its committed records, and a leader without them leaves the ISR. |
-//! | `follower` | A replica that may have missed a tombstone is copied again. |
+//! | `follower`, `tombstones` | A replica that may have missed a tombstone is copied again. |
 //! | `verification` | A replica is deleted for that only after its leader has read all of its own. |
 //! | `reassignment` | A reassignment deletes replicas only after one that stays has read all of its own. |
 
@@ -33,6 +33,7 @@ mod replicator;
 mod setup;
 mod slot;
 mod stream;
+mod tombstones;
 mod verification;
 
 use std::time::Duration;

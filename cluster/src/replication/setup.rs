@@ -31,6 +31,9 @@ pub(super) enum Prepared {
 pub trait Replicas: Send + Sync + 'static {
     /// The name and the settings of a partition's replica in the engine. It is asked only about partitions
     /// that exist.
+    ///
+    /// A `tombstone_age_ms` of [`u64::MAX`] promises that the replica has removed no tombstone since the ISR
+    /// was last full. A follower that has crashed then need not copy a compacted partition again.
     fn locate(&self, key: PartitionKey) -> (String, PartitionConfig);
 
     /// Is called whenever a replica is opened for a new role. Returns the offset up to which the partition is

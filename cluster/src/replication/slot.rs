@@ -16,6 +16,7 @@ use crate::replication::is_corrupt;
 use crate::replication::leader::Leader;
 use crate::replication::reassignment::Scan;
 use crate::replication::setup::{Local, Prepared, Trust, delete};
+use crate::replication::tombstones::Tombstones;
 
 pub(super) enum Role {
     Candidate(Candidate),
@@ -63,12 +64,24 @@ pub(super) struct Slot {
     pub name: Option<String>,
     repair: Option<Repair>,
     scan: Scan,
+    tombstones: Tombstones,
 }
 
 impl Slot {
     pub(super) fn new(key: PartitionKey, proof: Proof) -> Slot {
         let (epoch, role, scan) = (LeaderEpoch(0), Role::Deleted, Scan::Idle);
-        Slot { key, epoch, role, proof, is_preparing: false, failed_at: None, name: None, repair: None, scan }
+        Slot {
+            key,
+            epoch,
+            role,
+            proof,
+            is_preparing: false,
+            failed_at: None,
+            name: None,
+            repair: None,
+            scan,
+            tombstones: Tombstones::default(),
+        }
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -77,6 +90,7 @@ impl Slot {
 
     /// Takes the role that the metadata gives this node.
     pub(super) fn follow_metadata(&mut self, context: &mut Context) {
+        self.tombstones.follow_metadata(context, self.key);
         let own = context.own.node;
         let assigned = context.image.partitions.get(&self.key);
         let assigned = assigned.filter(|it| it.replicas.contains(&own) && !it.is_external);
@@ -117,7 +131,7 @@ impl Slot {
     /// Takes a message of the current epoch.
     pub(super) fn receive(&mut self, context: &mut Context, from: Address, body: Body) {
         match (&mut self.role, body) {
-            (Role::Leader(leader), body) => leader.receive(context, from, &body),
+            (Role::Leader(leader), body) => leader.receive(context, from, &body, &self.tombstones),
             (Role::Candidate(candidate), Body::Position(position)) => candidate.answered(from, position),
             (Role::Follower(follower), Body::Verified(false))
                 if matches!(self.repair, Some(Repair::Verifying)) =>
@@ -126,6 +140,9 @@ impl Slot {
                 (follower.need, self.repair) = (None, Some(Repair::Abandoned(context.now)));
             }
             (Role::Follower(follower), body) => {
+                if let Some(offsets) = body.compacted_offsets() {
+                    self.tombstones.may_lack_before(offsets.end);
+                }
                 // At feature level 1 not even a clean restart is proven, and no leader verifies its copy.
                 let is_checked = context.has_proofs() || context.is_moving(self.key, context.own.node);
                 follower.receive(context, from, body, self.proof == Proof::Missing && is_checked);
@@ -189,6 +206,9 @@ impl Slot {
     }
 
     fn prepared(&mut self, context: &mut Context, prepared: Prepared) {
+        if let Prepared::Ready(_, info) = &prepared {
+            self.tombstones.opened(info);
+        }
         match (prepared, &mut self.role) {
             (Prepared::Ready(replica, info), Role::Elected) => {
                 context.node.checkpoints().set(self.key, &replica, self.epoch, info.high_watermark);

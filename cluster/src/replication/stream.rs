@@ -81,6 +81,10 @@ impl Stream {
         self.phase == Phase::Open && self.behind.is_none()
     }
 
+    pub(super) fn is_opening(&self) -> bool {
+        self.phase == Phase::Opening
+    }
+
     /// Gives up on what is in flight. The next handshake finds out where to continue.
     pub(super) fn close(&mut self, context: &mut Context) {
         self.release(context, Offset(u64::MAX));

@@ -1,6 +1,8 @@
 //! One simulated machine: a disk, and the engine and replicator that run on it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
@@ -36,6 +38,7 @@ pub(crate) struct Host {
     pub stalled_until: u64,
     pub uninformed_until: u64,
     pub compare_timeout: Duration,
+    tombstone_age_ms: Arc<AtomicU64>,
     snapshot: Option<SimDisk>,
     /// Whether it has ever gone back to its snapshot.
     pub is_restored: bool,
@@ -65,6 +68,7 @@ impl Host {
             stalled_until: 0,
             uninformed_until: 0,
             compare_timeout: Duration::from_millis(500),
+            tombstone_age_ms: Arc::default(),
             snapshot: None,
             is_restored: false,
         }
@@ -84,12 +88,13 @@ impl Host {
         config.checkpoint_interval = Duration::from_millis(10 + random.below(100));
         (config.report_interval, config.compare_timeout) = (Duration::from_millis(300), self.compare_timeout);
         let registration = Registration::new(self.directory, random.draw(), None);
-        let locate = |key: PartitionKey| {
+        let tombstone_age_ms = self.tombstone_age_ms.clone();
+        let locate = move |key: PartitionKey| {
             (
                 key.to_string(),
                 PartitionConfig {
                     compact: key.topic == COMPACTED,
-                    tombstone_age_ms: 0,
+                    tombstone_age_ms: tombstone_age_ms.load(Ordering::Relaxed),
                     segment_age_max_ms: (key.topic == SEALED).then_some(10),
                     ..PartitionConfig::default()
                 },
@@ -114,6 +119,15 @@ impl Host {
             shard.block_on(replicator.close());
             self.disk.kill();
         }
+    }
+
+    /// Stops tombstones from expiring, as a broker does while a replica is out of sync.
+    pub(crate) fn keep_tombstones(&mut self, key: PartitionKey) {
+        self.tombstone_age_ms.store(u64::MAX, Ordering::Relaxed);
+        let config =
+            PartitionConfig { compact: true, tombstone_age_ms: u64::MAX, ..PartitionConfig::default() };
+        let (replica, _) = self.replica(key).unwrap();
+        self.running.as_mut().unwrap().shard.block_on(replica.partition().configure(config)).unwrap();
     }
 
     pub(crate) fn take_snapshot(&mut self) {

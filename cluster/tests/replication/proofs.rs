@@ -64,6 +64,16 @@ impl Script {
         self.until(|it| it.world.history.acks == acks);
     }
 
+    /// Writes until compaction has removed from the leader all that is committed now.
+    fn overwrite_all(&mut self) {
+        let (key, leader) = (self.key, self.assignment().leader.unwrap());
+        let end = self.world.history.committed_end(key);
+        self.until(|it| {
+            it.write(5);
+            it.host(leader).read(key, u64::MAX).unwrap().1.range(..end).next().is_none()
+        });
+    }
+
     fn fail(&mut self, node: NodeId) {
         self.host(node).stop(true);
         self.world.decide(Request::Fence(node));
@@ -339,20 +349,36 @@ fn a_replica_that_has_missed_a_tombstone_is_copied_again() {
     [false, true].into_iter().for_each(miss_a_tombstone);
 }
 
+#[test]
+fn a_crashed_replica_is_copied_again_only_if_it_ends_before_the_tombstones_that_were_kept() {
+    for (node, is_restored) in [(0, false), (2, false), (2, true)] {
+        let mut script = Script::new(COMPACTED, &[0, 1, 2], 2);
+        let (key, before) = (script.key, script.replica_id(node));
+        script.host(node).take_snapshot();
+        script.write(5);
+        script.fail(node);
+        let leader = script.assignment().leader.unwrap();
+        script.host(leader).keep_tombstones(key);
+        script.write(5);
+        script.overwrite_all();
+        if is_restored {
+            script.host(node).restore();
+        }
+        script.world.recover();
+        assert_eq!(script.replica_id(node) != before, is_restored, "node {node}");
+    }
+}
+
 /// Node 1 copies a long gap and then leads. The log of node 2, which was shut down, ends inside that gap.
 pub(crate) fn return_inside_a_gap() {
     let mut script = Script::new(COMPACTED, &[0, 1, 2], 1);
-    let (key, before) = (script.key, script.replica_id(2));
+    let before = script.replica_id(2);
     for node in [1, 2] {
         script.host(node).close();
         script.fail(node);
         script.write(5);
     }
-    let end = script.world.history.committed_end(key);
-    script.until(|it| {
-        it.write(5);
-        it.host(0).read(key, u64::MAX).unwrap().1.range(..end).next().is_none()
-    });
+    script.overwrite_all();
     script.start(1);
     script.until(|it| it.assignment().isr.contains(&1));
     script.fail(0);
