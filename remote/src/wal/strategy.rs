@@ -11,8 +11,7 @@ pub trait BufferStrategy: Debug + Send + Sync + 'static {
     /// A flush starts when this many bytes wait.
     fn batch_bytes(&self) -> u64;
 
-    /// A flush also starts when a record has waited this long, or up to a quarter longer if the previous
-    /// upload is about to finish.
+    /// A flush also starts when a record has waited this long.
     fn timeout(&self) -> Duration;
 
     /// Flushes that may be in flight; at least 1.
