@@ -78,10 +78,21 @@ pub(super) fn recover_quorum(
     }
     let question = format!("Make {dir} the only voter? Metadata that it lacks is set aside on all nodes.");
     consent.require(&question, "the quorum was not rebuilt")?;
-    let members =
-        Vec::from_iter(thalweg_broker::cluster::recover_quorum_with_topics(&config, topics)?.into_keys());
-    remark(format_args!(
-        "the quorum is rebuilt: start this node, and once it serves, the others of {members:?}"
-    ));
+    let members = thalweg_broker::cluster::recover_quorum_with_topics(&config, topics)?;
+    remark(format_args!("the quorum is rebuilt: {}", next_steps(config.node_id, members.into_keys())));
     Ok(())
+}
+
+fn next_steps(rebuilt: i32, members: impl Iterator<Item = i32>) -> String {
+    let others = members.filter(|id| *id != rebuilt).map(|id| format!("node {id}"));
+    match Vec::from_iter(others).join(", ") {
+        others if others.is_empty() => "start this node".to_owned(),
+        others => format!("start this node, and once it serves, start or remove {others}"),
+    }
+}
+
+#[test]
+fn the_steps_after_a_rebuild_name_only_the_other_nodes() {
+    assert_eq!(next_steps(2, 1..=3), "start this node, and once it serves, start or remove node 1, node 3");
+    assert_eq!(next_steps(2, 2..=2), "start this node");
 }
