@@ -78,6 +78,8 @@ pub(super) async fn start(
     let ports = Ports::bind(&options).await?;
     let joining = Box::pin(join(options, cluster, applicant, &ports));
     let (engine, node, host) = ports.refusing_clients(joining).await?;
+    // The status now shows this node as up, so new connections wait in the listeners' backlogs.
+    host.broker.security.initialize(|error| ClusterError::Unconfirmed(error.to_string())).await?;
     Ok(Running::new(host.broker.clone(), engine, ports, Some((node, host))))
 }
 
@@ -107,7 +109,6 @@ async fn join(
     let task = AdmissionTask { admission, broker: broker.clone(), applicant, listeners, store };
     node.spawn(async move { match task.run().await {} });
     node.join(Arc::new(host.clone())).await?;
-    broker.security.initialize(|error| ClusterError::Unconfirmed(error.to_string())).await?;
     Ok((engine, node, host))
 }
 

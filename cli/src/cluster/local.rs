@@ -126,10 +126,6 @@ impl LocalCluster {
         for (id, node) in &self.nodes {
             status = Some(members::join(&mut cluster, *id, node.member.clone()).await?);
         }
-        // Node 1 can report another as up while that still closes clients' connections.
-        for node in Vec::from_iter(self.nodes.keys().copied()) {
-            self.connect(node).await?;
-        }
         status.context("a cluster needs a node")
     }
 }

@@ -96,22 +96,17 @@ impl Moving {
 pub(super) async fn join(cluster: &mut Cluster, id: i32, member: Member) -> anyhow::Result<ClusterStatus> {
     operate(cluster, ClusterOperation::AddNode(id, member)).await?;
     let pending = |status: &ClusterStatus| {
-        let node = status.nodes.iter().find(|node| node.id == id)?;
+        let Some(node) = status.nodes.iter().find(|node| node.id == id) else {
+            return Some(format!("waiting for node {id}"));
+        };
         let reason = node.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
         let is_early = status.nodes.len() <= 3 && !(node.is_voter && node.internal_replicas > 0);
-        (node.state != NodeState::Up || is_early)
+        // A broker of 0.1.1 shows a joining node as up, but without a digest.
+        (node.state != NodeState::Up || node.metadata_digest.is_none() || is_early)
             .then(|| format!("waiting for node {id}{reason}"))
             .or(moves(status))
     };
-    let registered = wait(cluster, PATIENCE, pending).await?;
-    // The node accepts clients only once it has applied its own registration.
-    let end = registered.nodes.iter().filter_map(|node| node.metadata_offset).max();
-    let catching_up = |status: &ClusterStatus| {
-        let applied = status.nodes.iter().find(|node| node.id == id)?.metadata_offset;
-        (applied < end)
-            .then(|| format!("node {id} is reading the metadata, at offset {}", applied.unwrap_or(0)))
-    };
-    wait(cluster, PATIENCE, catching_up).await
+    wait(cluster, PATIENCE, pending).await
 }
 
 pub(super) fn add(global: &Global, args: &AddArgs) -> anyhow::Result<()> {

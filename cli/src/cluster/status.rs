@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use thalweg_cluster::node::{ClusterStatus, NodeStatus};
+use thalweg_cluster::node::{ClusterStatus, NodeState, NodeStatus};
 
 use crate::Global;
 use crate::output::{Out, table};
@@ -44,7 +44,10 @@ pub(super) fn show(global: &Global, status: &ClusterStatus) -> anyhow::Result<()
             out.line(format_args!("node {}: {problem}", node.id))?;
         }
     }
-    if *offline > 0 {
+    // An election needs a majority of the voters.
+    let voters = || status.nodes.iter().filter(|node| node.is_voter);
+    let serving = voters().filter(|node| matches!(node.state, NodeState::Up | NodeState::Draining));
+    if *offline > 0 && 2 * serving.count() > voters().count() {
         out.line(
             "offline partitions need an in-sync replica to return, or `thalweg cluster elect --unclean`",
         )?;

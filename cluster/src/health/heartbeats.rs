@@ -114,7 +114,7 @@ impl Health {
         self.with_vitals(heartbeat)
     }
 
-    pub(super) fn heartbeat(&self, caller: NodeId) -> Heartbeat {
+    pub(crate) fn heartbeat(&self, caller: NodeId) -> Heartbeat {
         let Local { id, registration, log, quorum, .. } = &*self.local;
         let is_fenced_in_quorum = !quorum.state().image.is_alive(*id);
         let metadata = self.local.applied.metadata();

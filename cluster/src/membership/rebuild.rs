@@ -52,6 +52,13 @@ pub(super) struct Rebuilds {
     verifying: Mutex<()>,
 }
 
+impl Membership {
+    /// Whether the node may serve clients.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.rebuilds.has_joined.load(Ordering::Relaxed)
+    }
+}
+
 /// Resolves when the node may begin to serve clients, which is never if it is superseded.
 pub(super) async fn confirm_join(node: &Membership) {
     let (own, rebuilds) = (&node.local.dialer.cluster, &node.rebuilds);
@@ -67,8 +74,8 @@ pub(super) async fn confirm_join(node: &Membership) {
 
 /// Fails if this node refuses a rebuilt quorum.
 pub(super) fn check_replaceable(node: &Membership) -> Result<(), Rejection> {
-    let Rebuilds { has_joined, has_refused, .. } = &node.rebuilds;
-    let is_serving = has_joined.load(Ordering::Relaxed) && node.health.lost_majority().is_none();
+    let has_refused = &node.rebuilds.has_refused;
+    let is_serving = node.has_joined() && node.health.lost_majority().is_none();
     if is_serving && !has_refused.swap(true, Ordering::Relaxed) {
         tracing::warn!("refused a quorum that `cluster recover-quorum` has rebuilt: this one has a majority");
     }

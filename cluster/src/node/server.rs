@@ -183,6 +183,10 @@ impl Node {
                 let (term, index) = self.local().quorum.last_entry();
                 Reply::LastRaftEntry { term, index }
             }
+            // Every release can decode this response. Those before 0.1.2 take it for a missing report.
+            Call::Report if !self.0.membership.has_joined() => {
+                Reply::Heartbeat(self.0.health.heartbeat(self.id()))
+            }
             Call::Report => {
                 let lag = self.lag().await;
                 let metadata = self.metadata();

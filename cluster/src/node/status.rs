@@ -1,4 +1,7 @@
 //! The state of the cluster, for operators.
+//!
+//! The metadata records a failure late, and never without a controller. So the status also goes by which
+//! members respond to this node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,7 +12,7 @@ use tokio::time::timeout;
 
 use crate::health::Liveness;
 use crate::ids::Member;
-use crate::image::{NodeId, PartitionKey};
+use crate::image::{self, NodeId, PartitionKey};
 use crate::messages::{Call, Reply};
 use crate::metadata_log::Event;
 use crate::node::Node;
@@ -22,7 +25,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum NodeState {
-    /// It was added and has not registered yet.
+    /// It was added or restarted, and does not accept clients yet.
     Joining,
     /// It serves.
     Up,
@@ -33,6 +36,19 @@ pub enum NodeState {
 }
 
 impl NodeState {
+    fn of(known: Option<&image::Node>, liveness: Liveness) -> NodeState {
+        let Some(known) = known else { return NodeState::Joining };
+        match liveness {
+            Liveness::Dead | Liveness::Unknown => NodeState::Down,
+            _ if known.is_fenced => NodeState::Down,
+            Liveness::Alive(beat, _) if beat.incarnation != known.registration.incarnation => {
+                NodeState::Joining
+            }
+            Liveness::Alive(..) if known.is_draining => NodeState::Draining,
+            Liveness::Alive(..) => NodeState::Up,
+        }
+    }
+
     /// The state in a word.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -69,7 +85,7 @@ pub struct NodeStatus {
     pub lag_records: u64,
     /// How far it has applied the metadata log, if it has reported.
     pub metadata_offset: Option<u64>,
-    /// The checksum of its metadata at that offset.
+    /// The checksum of its metadata at that offset, if it has joined.
     pub metadata_digest: Option<u32>,
     /// Why the node that was asked can't connect to it.
     pub error: Option<String>,
@@ -99,9 +115,9 @@ pub struct ClusterStatus {
     pub leaving: Vec<NodeId>,
     /// The partitions of all topics.
     pub partitions: u64,
-    /// Partitions with a replica that is not in sync. This and the next two include the broker's own.
+    /// Partitions with a replica that is down or not in sync. This and the next two include the broker's own.
     pub under_replicated: u64,
-    /// Partitions without a leader.
+    /// Partitions without a running leader. Without a majority of the voters, all are offline.
     pub offline: u64,
     /// Partitions that are being reassigned.
     pub moving: u64,
@@ -124,11 +140,8 @@ impl Node {
     #[must_use]
     pub fn local_status(&self) -> ClusterStatus {
         let (state, voters) = (self.local().quorum.state(), self.local().quorum.voters());
-        let is_dead: BTreeMap<_, _> = state
-            .members
-            .keys()
-            .map(|id| (*id, matches!(self.0.health.liveness(*id), Liveness::Dead)))
-            .collect();
+        let liveness = BTreeMap::from_iter(state.members.keys().map(|id| (*id, self.0.health.liveness(*id))));
+        let lost_majority = self.0.health.lost_majority();
         let mut status = ClusterStatus {
             cluster_id: self.cluster_id().to_owned(),
             controller: state.controller(),
@@ -138,16 +151,22 @@ impl Node {
             ..ClusterStatus::default()
         };
         let metadata = self.metadata();
+        let is_silent = |id: &NodeId| matches!(liveness.get(id), Some(Liveness::Dead));
+        // A controller replaces a failed leader. One that it keeps may be cut off only from this node.
+        let is_lost =
+            |leader: &NodeId| lost_majority.is_some() || (state.controller().is_none() && is_silent(leader));
         let mut counts: BTreeMap<NodeId, [u64; 3]> = BTreeMap::new();
         for (key, assignment) in &metadata.image.partitions {
             let is_internal = key.topic < PartitionKey::INTERNAL_TOPICS;
             status.partitions += u64::from(!is_internal);
-            status.under_replicated += u64::from(assignment.is_under_replicated());
-            status.offline += u64::from(assignment.leader.is_none());
+            let leader = assignment.leader.filter(|id| !is_lost(id));
+            status.under_replicated +=
+                u64::from(assignment.is_under_replicated() || assignment.isr.iter().any(is_silent));
+            status.offline += u64::from(leader.is_none());
             status.moving += u64::from(assignment.target.is_some());
             for node in &assignment.replicas {
                 let [leaders, replicas, internal] = counts.entry(*node).or_default();
-                *leaders += u64::from(!is_internal && assignment.leader == Some(*node));
+                *leaders += u64::from(!is_internal && leader == Some(*node));
                 *(if is_internal { internal } else { replicas }) += 1;
             }
         }
@@ -158,14 +177,11 @@ impl Node {
                     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
             }
             let [leaders, replicas, internal_replicas] = counts.get(id).copied().unwrap_or_default();
+            let mut problems = [self.0.health.problems(*id), notes(&metadata, *id)].concat();
+            problems.extend(lost_majority.clone().filter(|_| *id == self.id()));
             status.nodes.push(NodeStatus {
                 id: *id,
-                state: match known {
-                    None => NodeState::Joining,
-                    Some(node) if node.is_fenced || is_dead[id] => NodeState::Down,
-                    Some(node) if node.is_draining => NodeState::Draining,
-                    Some(_) => NodeState::Up,
-                },
+                state: NodeState::of(known, liveness[id]),
                 addresses,
                 rack: known.and_then(|node| node.registration.rack.clone()),
                 is_voter: voters.contains(id),
@@ -177,7 +193,7 @@ impl Node {
                 metadata_digest: None,
                 error: self.0.health.peers.trouble(*id),
                 feature_level_max: self.0.health.supported_feature_level(*id),
-                problems: [self.0.health.problems(*id), notes(&metadata, *id)].concat(),
+                problems,
                 is_demoted: state.image.demotion(*id).is_some(),
             });
         }
@@ -196,13 +212,20 @@ impl Node {
         let replies =
             join_all(asked.iter().map(|id| timeout(REPORT_TIMEOUT, self.call(*id, Call::Report)))).await;
         for (id, reply) in asked.into_iter().zip(replies) {
-            let Ok(Reply::Report(report)) = reply else { continue };
-            for node in &mut status.nodes {
-                node.lag_records += report.lag.get(&node.id).unwrap_or(&0);
-                if node.id == id {
+            let Some(node) = status.nodes.iter_mut().find(|node| node.id == id) else { continue };
+            match reply {
+                Ok(Reply::Report(report)) => {
                     (node.metadata_offset, node.metadata_digest) =
                         (Some(report.applied.0), Some(report.digest));
+                    for follower in &mut status.nodes {
+                        follower.lag_records += report.lag.get(&follower.id).unwrap_or(&0);
+                    }
                 }
+                // Only a node that has not joined responds with this.
+                Ok(Reply::Heartbeat(beat)) => {
+                    (node.state, node.metadata_offset) = (NodeState::Joining, Some(beat.applied.0));
+                }
+                _ => {}
             }
         }
         status

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use thalweg_broker::cluster::{ClusterOperation, recover_quorum};
+use thalweg_cluster::node::NodeState::{Down, Up};
 use thalweg_cluster::node::is_node;
 use thalweg_io::small_file;
 
@@ -302,6 +303,35 @@ fn a_cluster_that_was_set_up_by_commands_takes_new_addresses_and_seeds() {
         replace_machine(&sim, 1);
         sim.launch(1);
         check(&sim).await;
+    });
+}
+
+#[test]
+fn the_status_follows_the_loss_and_the_rebuild_of_a_quorum() {
+    simulate(seeded(3), async |sim| {
+        write(&sim).await;
+        [2, 3].into_iter().for_each(|node| sim.kill(node));
+        pass(5000).await;
+        let status = sim.status(1).await.unwrap();
+        let all = status.partitions + status.nodes[0].internal_replicas;
+        assert_eq!((status.offline, status.under_replicated), (all, all));
+        assert!(status.nodes[0].problems.iter().any(|it| it.contains("no majority")), "{status:?}");
+
+        sim.kill(1);
+        sim.offline(1, async |it| recover_quorum(&it.broker)).await.unwrap();
+        sim.start(1).await;
+        let states = async || Vec::from_iter(sim.status(1).await.unwrap().nodes.iter().map(|it| it.state));
+        assert_eq!(states().await, [Up, Down, Down]);
+
+        sim.wipe(2);
+        sim.launch(2);
+        // `until` backs off, and would miss the moment between the node's registration and its join.
+        let began = Instant::now();
+        while states().await[1] != Up {
+            assert!(began.elapsed() < Duration::from_secs(60), "node 2 does not join");
+            pass(1).await;
+        }
+        assert_eq!(sim.state(2), State::Serving);
     });
 }
 
