@@ -47,7 +47,8 @@ impl Tombstones {
 
     /// The offset from which a leader can promise to keep every tombstone until `follower` has caught up.
     pub(super) fn kept_for(&self, context: &Context, key: PartitionKey, follower: NodeId) -> Option<Offset> {
-        if context.feature_level < FEATURE_LEVEL_3 || context.image.partitions[&key].isr.contains(&follower) {
+        let is_in_sync = context.image.partitions.get(&key)?.isr.contains(&follower);
+        if context.feature_level < FEATURE_LEVEL_3 || is_in_sync {
             return None;
         }
         let (_, config) = context.replicas.locate(key);
