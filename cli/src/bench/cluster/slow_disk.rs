@@ -36,11 +36,13 @@ pub(super) async fn measure(
     let p99_ms = async || {
         anyhow::Ok(load.run(&connector, TOPIC).await?.loaded.latency.value_at_quantile(0.99) as f64 / 1e6)
     };
-    report.add("three healthy disks, p99", p99_ms().await?, "ms")?;
+    let healthy_ms = p99_ms().await?;
+    report.add("three healthy disks, p99", healthy_ms, "ms")?;
     kill_process(cluster.pid(controller), Signal::USR1)?;
     Load { time: settle, ..load }.run(&connector, TOPIC).await?;
     let slow_ms = p99_ms().await?;
     report.add(&format!("one of three disks takes 50 ms per write, p99 after {settle:?}"), slow_ms, "ms")?;
+    report.add("  against healthy disks", slow_ms / healthy_ms, "x")?;
     cluster.kill(controller)?;
     for partition in 0..PARTITIONS {
         produce_until_acknowledged(cluster.address(other), TOPIC, partition).await?;
