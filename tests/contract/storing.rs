@@ -11,10 +11,8 @@ const VALUE: usize = 2000;
 /// The value at an offset, different everywhere.
 pub(crate) fn value(partition: &str, offset: u64) -> String {
     let mut value = format!("{partition}@{offset};");
-    while value.len() < VALUE {
-        let letter = char::from(b'a' + ((offset as usize * 31 + value.len()) % 26) as u8);
-        value.push(letter);
-    }
+    let letters = "abcdefghijklmnopqrstuvwxyz".repeat(VALUE / 26 + 2);
+    value += &letters[offset as usize * 31 % 26..][value.len()..VALUE];
     value
 }
 

@@ -142,16 +142,8 @@ impl History {
 /// A value of at least 12 bytes that says which record it is and how long, and can't be mistaken for another.
 fn value(id: u64, len: usize) -> Vec<u8> {
     let len = len.max(12);
-    let mut bytes = id.to_le_bytes().to_vec();
-    bytes.extend_from_slice(&(len as u32).to_le_bytes());
-    let mut state = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    while bytes.len() < len {
-        state ^= state << 13;
-        state ^= state >> 7;
-        state ^= state << 17;
-        bytes.extend_from_slice(&state.to_le_bytes());
-    }
-    bytes.truncate(len);
+    let mut bytes = crate::recovery::world::value(id, len);
+    bytes[8..12].copy_from_slice(&(len as u32).to_le_bytes());
     bytes
 }
 

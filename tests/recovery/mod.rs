@@ -14,4 +14,4 @@ mod repair;
 mod replicas;
 mod seeds;
 mod torn;
-mod world;
+pub(crate) mod world;

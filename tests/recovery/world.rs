@@ -67,12 +67,14 @@ pub(crate) type Contents = BTreeMap<String, Vec<(u64, u64)>>;
 pub(crate) fn value(id: u64, len: usize) -> Vec<u8> {
     let mut bytes = id.to_le_bytes().to_vec();
     let mut state = id.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-    while bytes.len() < len.max(8) {
+    // A prime number of words is repeated, so that neighbouring sectors differ.
+    for _ in 1..17 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;
         bytes.extend_from_slice(&state.to_le_bytes());
     }
+    bytes = bytes.repeat(len / bytes.len() + 1);
     bytes.truncate(len.max(8));
     bytes
 }

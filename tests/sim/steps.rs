@@ -87,8 +87,8 @@ impl World<'_> {
     /// A value that there is only once.
     pub(crate) fn value(&mut self, len: usize) -> Bytes {
         self.values += 1;
-        let mut value = self.values.to_le_bytes().to_vec();
-        value.resize(len.max(8), self.values as u8);
+        let mut value = vec![self.values as u8; len.max(8)];
+        value[..8].copy_from_slice(&self.values.to_le_bytes());
         value.into()
     }
 

@@ -28,8 +28,8 @@ impl Written {
     }
 
     fn value(&self, offset: u64) -> Option<Vec<u8>> {
-        let mut value = [self.id.to_le_bytes(), offset.to_le_bytes()].concat();
-        value.resize(self.len?.max(value.len()), self.id as u8);
+        let mut value = vec![self.id as u8; self.len?.max(16)];
+        value[..16].copy_from_slice([self.id.to_le_bytes(), offset.to_le_bytes()].as_flattened());
         Some(value)
     }
 
