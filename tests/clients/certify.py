@@ -5,8 +5,8 @@
     tests/clients/certify.py --thalweg target/release/thalweg --cluster
     tests/clients/certify.py --thalweg target/release/thalweg --storage-mode diskless
 
---full adds two clients, the hybrid and diskless modes on a single broker, and every client for every feature
-on a cluster, and prints the matrix. Ends with 1 if anything went wrong. The clients are
+--full adds two clients, the hybrid and diskless modes on a single broker, and every client for every feature,
+and prints the matrix. Ends with 1 if anything went wrong. The clients are
 installed by `tests/clients/install`, in the versions that stand there.
 """
 
@@ -72,7 +72,8 @@ def storage_settings(asked, folder, mode):
         yield []
         return
     # Retention applies to segments in the store, and by default looks for them only once a minute.
-    common = ["tier.upload_age_max_ms=2000", "tier.check_interval_ms=1000"]
+    # Each look sends requests to the store, which keeps an unoptimised broker with many topics busy.
+    common = ["tier.upload_age_max_ms=2000", f"tier.check_interval_ms={1000 if asked.full else 10_000}"]
     if mode != "mixed":
         common.append(f"topic_defaults.storage_mode={mode}")
     with minio(asked.stores, folder, "the matrix on MinIO") as bucket:

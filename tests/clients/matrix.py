@@ -32,6 +32,8 @@ KILLING = [resume_after_kill, resume_after_failover]
 #: These wait for a session or a transaction to time out, so each runs beside the client's other features.
 WAITING = ["group: rebalance, lost member", "consumer protocol: rebalance, lost member",
            "transaction: timeout"]
+#: The clients' order on a cluster. In this one, each supports the features that it runs alone.
+TURNS = [2, 4, 6, 1, 3, 5]
 USER, PASSWORD = "certify", "not a secret"
 
 
@@ -39,13 +41,18 @@ def led_by(leader):
     return sorted(NODES, key=lambda node: node != leader)
 
 
-def is_sampled(client, name):
-    """Whether a cluster gets this run without --full. The first client has every feature, and runs them all.
+def is_sampled(client, name, is_cluster):
+    """Whether this run takes place without --full. All clients go through the faults.
 
-    The others take turns in pairs, but all of them go through the faults.
+    The first client has every feature. On a single broker it runs them all, and each other client runs half.
+    On a cluster the others take turns, and the first adds the features that need a coordinator.
     """
-    is_turn = (client - 1) // 2 == list(CLUSTER_FEATURES).index(name) % 3
-    return client == 0 or is_turn or CLUSTER_FEATURES[name] in KILLING
+    feature = list(CLUSTER_FEATURES).index(name)
+    if CLUSTER_FEATURES[name] in KILLING:
+        return True
+    if client == 0:
+        return not is_cluster or name.startswith(("transaction:", "group:", "consumer protocol:"))
+    return client == TURNS[feature % len(TURNS)] if is_cluster else (client + feature) % 2 == 0
 
 
 class SaslCluster(Cluster):
@@ -65,11 +72,11 @@ class SaslCluster(Cluster):
             self.own[node] += [f"listeners.1.address={address}", "listeners.1.authentication=true"]
 
     def mode_of(self, topic):
-        """In a mixed cluster, each client meets every mode, and so does each feature."""
+        """In the whole matrix of a mixed cluster, each client meets every mode, and so does each feature."""
         if self.storage_mode != "mixed":
             return self.storage_mode
         client, feature = map(int, re.match(r"c(\d+)-t(\d+)", topic).groups())
-        # The three clients that `is_sampled` picks for a feature get different modes.
+        # The clients that `is_sampled` picks for a feature get different modes.
         return MODES[((client and 1 + client % 2) + feature // 3) % len(MODES)]
 
     def views(self, look, *arguments):
@@ -270,12 +277,12 @@ def variant_of(client, asked, mode):
 
 def select(known, asked, mode, is_wanted=True):
     """The features to run, by client. It lists the others as left out, also for clients without a command."""
-    selected = {}
+    selected, is_whole = {}, asked.full or asked.only or asked.feature
     for number, (client, command) in enumerate(known.items()):
         for name in CLUSTER_FEATURES if asked.cluster else FEATURES:
             if asked.only not in client or asked.feature not in name:
                 continue
-            if is_wanted and command and (asked.full or not asked.cluster or is_sampled(number, name)):
+            if is_wanted and command and (is_whole or is_sampled(number, name, asked.cluster)):
                 selected.setdefault(client, []).append(name)
             else:
                 record(name, variant_of(client, asked, mode), "left out")
