@@ -20,7 +20,7 @@ from runner import Suite, count, options, report, run_suites, workspace
 TOPIC, METHOD = "kills", "single broker"
 #: Brokers at a time, which share the kills: most of a start is waiting for the disk.
 TOGETHER = 6
-TOGETHER_BY_DEFAULT = 2
+TOGETHER_BY_DEFAULT = 1
 #: A broker is killed when it has acknowledged so many records at most.
 LIFE_RECORDS = 600
 #: Small files, so that many are sealed and used again.
@@ -101,10 +101,10 @@ def records_and_commits_survive_kills(broker):
 
 def main():
     arguments = options(__doc__)
-    arguments.add_argument("--kills", type=int, help="how often they are killed: 12, or 200 with --full")
+    arguments.add_argument("--kills", type=int, help="how often they are killed: 6, or 200 with --full")
     arguments.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the moments")
     asked = arguments.parse_args()
-    kills, brokers = (200, TOGETHER) if asked.full else (12, TOGETHER_BY_DEFAULT)
+    kills, brokers = (200, TOGETHER) if asked.full else (6, TOGETHER_BY_DEFAULT)
     report(f"seed {asked.seed}")
     suites = [Suite([records_and_commits_survive_kills],
                     partial(set_up, len(range(index, asked.kills or kills, brokers)), f"{asked.seed} {index}"),

@@ -42,7 +42,9 @@ def leaders(rig, topic, node=None):
 
 def followers_get_no_records(rig):
     """The bytes between the nodes include Raft and heartbeats."""
-    numbers, sent = range(16_000), {}
+    rig.prefer_directory()
+    three_nodes_with_a_counted_network(rig)
+    numbers, sent = range(16_000 if rig.is_full else 6000), {}
     for mode in "local", *REMOTE_MODES:
         topic = f"counted-{mode}"
         rig.create(topic, f"storage.mode={mode}", on=NODES)
@@ -225,7 +227,7 @@ SUITES = [
     Suite([a_batch_behind_a_refused_one_is_retried, a_batch_behind_one_lost_with_its_epoch_is_retried],
           three_nodes),
     Suite([a_killed_leader_loses_nothing], three_nodes, full=True),
-    Suite([followers_get_no_records], three_nodes_with_a_counted_network),
+    Suite([followers_get_no_records]),
     Suite([a_paused_leader_commits_nothing_after_its_successor], three_nodes_with_a_counted_network,
           full=True),
     Suite([leaders_move_under_load, deleted_records_and_topics_stay_deleted], three_nodes, "cluster",

@@ -175,6 +175,6 @@ SUITES = [
     Suite([store_faults_lose_and_duplicate_nothing], with_a_disk, "single"),
     Suite([store_faults_lose_and_duplicate_nothing], stateless, "stateless", full=True),
     Suite([a_hanging_store_pushes_back_on_producers], partial(flooding, "diskless", ALL), "diskless"),
-    Suite([a_hanging_store_pushes_back_on_producers], partial(flooding, "hybrid", 1), "hybrid"),
+    Suite([a_hanging_store_pushes_back_on_producers], partial(flooding, "hybrid", 1), "hybrid", full=True),
     Suite([a_default_producer_is_not_limited_to_a_few_requests_per_upload]),
 ]

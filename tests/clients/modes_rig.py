@@ -31,14 +31,26 @@ class Rig(Operated):
         if bucket:
             self.objects_folder = self.folder.parent / "store/bucket" / self.folder.name
             self.store = f"s3://bucket/{self.folder.name}?endpoint=http://127.0.0.1:{self.proxy.port}"
+            self.common.append(f"store.url={self.store}")
         else:
-            self.objects_folder = self.folder / "store"
-            self.objects_folder.mkdir()
-            self.store = f"file://{self.objects_folder}"
-        self.common.append(f"store.url={self.store}")
+            self.use_directory()
         self.admin_addresses = {node: free_address() for node in self.own}
         for node, address in self.admin_addresses.items():
             self.own[node] += ["admin.enabled=true", f"admin.address={address}"]
+
+    def use_directory(self):
+        self.objects_folder = self.folder / "store"
+        self.objects_folder.mkdir()
+        self.store = f"file://{self.objects_folder}"
+        self.common.append(f"store.url={self.store}")
+
+    def prefer_directory(self):
+        """Leaves MinIO to --full, because S3 costs much more CPU time. Call it before a broker starts."""
+        if self.proxy and not self.is_full:
+            self.proxy.close()
+            self.proxy = None
+            self.common.remove(f"store.url={self.store}")
+            self.use_directory()
 
     def __exit__(self, *_):
         for load in self.loads:

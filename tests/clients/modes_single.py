@@ -7,7 +7,7 @@ import kafka
 from batches import OFFSET_OUT_OF_RANGE, batch, fetch, produce
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from modes_rig import REMOTE_MODES, advance, check
+from modes_rig import REMOTE_MODES, Rig, advance, check
 from nodes import TIMEOUT_SECONDS, until
 from operated import CLIENT, value
 from runner import Suite, needs, report
@@ -274,11 +274,11 @@ def wal_objects_are_deleted_after_they_are_merged_and_not_before(rig):
 
 SUITES = [
     Suite([recover_finds_every_record_that_the_store_has_acknowledged], full=True),
-    Suite([a_single_broker_becomes_a_cluster_with_its_topics]),
+    Suite([a_single_broker_becomes_a_cluster_with_its_topics], Rig.prefer_directory),
     Suite([a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill]),
-    Suite([deleted_records_and_topics_stay_deleted], variant="single"),
+    Suite([deleted_records_and_topics_stay_deleted], Rig.prefer_directory, "single"),
     Suite([wal_objects_are_deleted_after_they_are_merged_and_not_before]),
     Suite([diskless_records_never_reach_the_disk]),
-    Suite([invalid_settings_are_refused_with_the_reason]),
+    Suite([invalid_settings_are_refused_with_the_reason], Rig.prefer_directory),
     Suite([the_command_line_sets_and_shows_the_mode]),
 ]

@@ -57,8 +57,13 @@ def a_spread_producer_stores_each_record_once_across_a_kill(rig):
     assert found == [rounds] * PARTITIONS, found
 
 
+def single(rig):
+    rig.prefer_directory()
+    rig.single()
+
+
 TESTS = [a_spread_producer_stores_each_record_once_across_a_kill]
 SUITES = [
-    Suite(TESTS, lambda rig: rig.single(), "single"),
+    Suite(TESTS, single, "single"),
     Suite(TESTS, lambda rig: rig.form(), "cluster", full=True),
 ]

@@ -35,7 +35,7 @@ def a_stateless_broker_is_killed_and_has_everything_elsewhere(rig):
     ids = producer_ids(rig.address(), 1)
     [producer] = ids
     for number in range(3):
-        advance([load], 1000)
+        advance([load], 1000 if rig.is_full else 300)
         records = batch([value(number)], producer, number)
         assert produce(rig.address(), "quiet", records) == (0, number)
         rig.create(f"new-{number}")

@@ -75,6 +75,8 @@ class Cluster:
     def __init__(self, thalweg, folder, settings=()):
         self.thalweg, self.folder, self.running = thalweg, Path(folder), {}
         self.disks = self.folder
+        #: Whether its tests run with --full.
+        self.is_full = False
         #: For the nodes of a cluster that run another version.
         self.binaries = {}
         #: For clients, for replication and for Raft: where each node listens, and where the others connect.

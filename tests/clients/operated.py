@@ -127,13 +127,13 @@ class Operated(Cluster):
             status = self.status()
             return status and status["controller"] in self.running and all(
                 (it["state"] == "up") == (it["id"] in self.running) for it in status["nodes"])
-        until(f"only nodes {sorted(self.running)} to be up", is_settled)
 
         def has_applied(node):
             with contextlib.suppress(ConnectionError, struct.error):
                 return set(wire.metadata(self.addresses[node][0], "any")[0]) == set(self.running)
-        # The status shows a silent node as down before the controller has fenced it.
-        until("every node to know of it", lambda: all(map(has_applied, self.running)))
+        # The status shows a silent node as down before the controller has fenced it, and costs a process.
+        until(f"only nodes {sorted(self.running)} to be up, and each to know it",
+              lambda: all(map(has_applied, self.running)) and is_settled())
 
     @contextlib.contextmanager
     def without(self, node):

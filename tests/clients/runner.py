@@ -110,6 +110,7 @@ def run_suites(asked, folder, suites, make, together=4):
         while left:
             own = tempfile.mkdtemp(prefix=f"{left[0].__name__[:30]}-", dir=folder)
             with make(asked.thalweg, own) as deployment:
+                deployment.is_full = asked.full
                 try:
                     if suite.set_up:
                         suite.set_up(deployment)

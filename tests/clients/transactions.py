@@ -54,12 +54,18 @@ FULL = [
 BANK_KILLS_MAX = 125
 
 
+def set_up(tests, kind, kills, rig):
+    if tests is not STORAGE:
+        rig.prefer_directory()
+    rig.deploy(kind, kills)
+
+
 def suites(kills):
     for tier in DEFAULT, FULL:
         for kind, tests in tier:
             for number, share in enumerate(shares(kills, BANK_KILLS_MAX) if bank in tests else [kills], 1):
                 variant = kind if share == kills else f"{kind} {number}"
-                yield Suite(tests, partial(Deployment.deploy, kind=kind, kills=share), variant, tier is FULL)
+                yield Suite(tests, partial(set_up, tests, kind, share), variant, tier is FULL)
 
 
 if __name__ == "__main__":

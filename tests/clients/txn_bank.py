@@ -27,7 +27,10 @@ from txn_teller import entries
 from txn_wire import GROUP, coordinator, leader, list_offset
 
 TRANSFERS, TELLERS = "transfers", "tellers"
-PARTITIONS, ACCOUNTS, TRANSFERS_PER_SECOND = 3, 20, 16
+PARTITIONS, ACCOUNTS = 3, 20
+TRANSFERS_PER_SECOND = 16
+#: Enough where each fault waits for a transaction: the transfers reach both tellers at the same moment.
+TRANSFERS_PER_SECOND_MIN = 4
 #: The feeder waits while so many transfers are not booked, so that slow tellers can catch up at the end.
 BACKLOG_MAX = 400
 #: The faults make both expire. A teller for which one expires early aborts or is replaced, and goes on.
@@ -102,7 +105,8 @@ class Desk:
 
 
 class Bank:
-    def __init__(self, rig):
+    def __init__(self, rig, rate=TRANSFERS_PER_SECOND):
+        self.rate = rate
         self.rig, self.log, self.ending = rig, rig.folder / "tellers.log", threading.Event()
         modes = list(itertools.islice(itertools.cycle(rig.modes), 3))
         self.ledgers = [f"ledger-{number}-{mode}" for number, mode in enumerate(modes)]
@@ -129,7 +133,7 @@ class Bank:
     def feed(self):
         producer = Producer({**CLIENT, **SOCKETS, "bootstrap.servers": self.rig.every_address(),
                              "enable.idempotence": True})
-        while self.is_feeding and not self.ending.wait(4 / TRANSFERS_PER_SECOND):
+        while self.is_feeding and not self.ending.wait(4 / self.rate):
             producer.poll(0)
             if self.sent - sum(map(len, self.audited.values())) // 3 >= BACKLOG_MAX:
                 continue
@@ -196,6 +200,8 @@ class Bank:
         return parse(ledgers)
 
     def check(self):
+        # The tellers abort at random, so a short run may have no abort yet. One may also have no records.
+        until("aborted transactions", lambda: list(self.steps.values()).count("aborted") >= 3)
         booked = self.finish()
         check_transactions(booked, self.steps)
         check_balances(booked, self.sent)
@@ -356,7 +362,8 @@ def cycle(kind):
 
 
 def transfers_are_booked_once_through_kills_and_pauses(rig):
-    with contextlib.closing(Bank(rig)) as bank, open(rig.folder / "faults.log", "w", buffering=1) as log:
+    bank = Bank(rig, TRANSFERS_PER_SECOND if rig.is_full else TRANSFERS_PER_SECOND_MIN)
+    with contextlib.closing(bank), open(rig.folder / "faults.log", "w", buffering=1) as log:
         faults = Faults(bank)
         bank.advance()
         while faults.kills() < rig.kills:
