@@ -11,7 +11,7 @@ THALWEG_YEAR_DAYS        10      20      365     days of each
 THALWEG_RAFT_SEEDS       5       30      +1000   simulated Raft clusters
 THALWEG_ISR_SEEDS        5       30      +1000   simulated clusters that replicate partitions
 THALWEG_WAL_SEEDS        12      12      100     simulated object WALs
-THALWEG_BROKER_SEEDS     2       6       100     simulated deployments of whole brokers
+THALWEG_BROKER_SEEDS     2       5       100     simulated deployments of whole brokers
 THALWEG_BROKER_JOBS      1       1       2       of those at once
 THALWEG_LARGE_MIB        3       3       64      MiB of the large records in simulated brokers
 THALWEG_SIM_SAME         5       10      +200    worlds that are run twice and compared

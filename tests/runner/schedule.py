@@ -71,8 +71,8 @@ class Schedule:
             step.report.unlink(missing_ok=True)
         # `timeout` passes our signal on to the step's whole process group.
         command = ["timeout", "--verbose", "--kill-after=30", str(self.seconds_max), *step.command]
-        # Only the Rust tests read the counts, and every `thalweg` command would check each for a typo.
-        unused = {} if step.report else counts.variables("full", 0)
+        # Only the Rust tests read these, and every `thalweg` command would check each for a typo.
+        unused = [] if step.report else [*counts.variables("full", 0), "THALWEG_STORES", "THALWEG_NO_SKIPS"]
         env = {name: value for name, value in os.environ.items() if name not in unused}
         with log.open("wb") as output:
             # Linux shares the CPU between sessions, so a step with many threads does not starve the others.

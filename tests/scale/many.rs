@@ -35,7 +35,7 @@ fn config() -> Config {
     config.wal.file_bytes = 8 << 20;
     config.cache.bytes = 8 << 20;
     config.segment.seal_age_max_ms = 500;
-    config.segment.check_interval_ms = 50;
+    config.segment.check_interval_ms = 500;
     config
 }
 

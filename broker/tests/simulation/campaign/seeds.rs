@@ -116,7 +116,8 @@ fn run_seed(seed: u64, variable: Option<(&str, &str)>) -> Result<String, String>
 /// Runs `THALWEG_BROKER_SEEDS` seeds, or as many as start within `THALWEG_BROKER_SECONDS` if that is set.
 #[test]
 fn clients_lose_nothing_under_faults() {
-    let first = number_from_env("THALWEG_BROKER_SEED").unwrap_or(1);
+    // The five seeds from this default on have every kind and size of deployment.
+    let first = number_from_env("THALWEG_BROKER_SEED").unwrap_or(7);
     let (start, next) = (Instant::now(), AtomicU64::new(first));
     let is_due = |seed: &u64| match number_from_env("THALWEG_BROKER_SECONDS") {
         Some(seconds) => start.elapsed() < Duration::from_secs(seconds),
@@ -170,10 +171,15 @@ fn seeds_with(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
 
 /// The checker must find each, not one of the product's assertions. In a full run, the seed must also pass
 /// without the bug. `THALWEG_BUG_ONLY` names one bug to search for.
+///
+/// A brief run leaves out the bugs of clusters: their runs are long, and a new search takes many minutes.
 #[test]
 fn planted_bugs_are_found() {
     let is_brief = number_from_env("THALWEG_PLANTED_FINDS") == Some(1);
-    let is_wanted = |bug: &&Bug| std::env::var("THALWEG_BUG_ONLY").ok().is_none_or(|name| name == bug.name);
+    let is_wanted = |bug: &&Bug| match std::env::var("THALWEG_BUG_ONLY") {
+        Ok(name) => name == bug.name,
+        Err(_) => !is_brief || Plan::new(bug.seed).kind != Kind::Cluster,
+    };
     for Bug { name, can_show, seed, .. } in BUGS.iter().filter(is_wanted) {
         let seeds = std::iter::once(*seed).chain(seeds_with(can_show).filter(|other| other != seed));
         let found = seeds.take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
