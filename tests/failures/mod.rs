@@ -39,7 +39,7 @@ fn keeps_working(host: &mut Sim) {
 }
 
 fn value(offset: u64) -> String {
-    format!("{offset:0>1000}")
+    format!("{}{offset:020}", "0".repeat(980))
 }
 
 /// Appends one record at a time until one is refused. Returns the offset it would have had.

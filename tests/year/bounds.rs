@@ -1,6 +1,7 @@
 //! The bounds on space, files, writes and removed records, measured on the disk itself.
 
 use std::collections::BTreeMap;
+use std::io::BufRead;
 use std::path::PathBuf;
 
 use thalweg::ShardStats;
@@ -82,7 +83,8 @@ impl Watch {
     }
 }
 
-fn tags(bytes: &[u8]) -> impl Iterator<Item = usize> {
-    let starts = (0..bytes.len()).filter(|at| bytes[*at] == TAG[0]);
-    starts.filter_map(|at| Some(u64::from_le_bytes(*bytes[at..].strip_prefix(TAG)?.first_chunk()?) as usize))
+fn tags(mut bytes: &[u8]) -> impl Iterator<Item = usize> {
+    // The standard library's search is fast even in an unoptimized build.
+    let rests = std::iter::from_fn(move || (bytes.skip_until(TAG[0]).ok()? > 0).then_some(bytes));
+    rests.filter_map(|rest| Some(u64::from_le_bytes(*rest.strip_prefix(&TAG[1..])?.first_chunk()?) as usize))
 }

@@ -19,8 +19,9 @@ pub(super) struct Written {
 
 impl Written {
     pub(super) fn record(&self, number: usize) -> Record {
-        let mut value = [&TAG[..], &(number as u64).to_le_bytes()].concat();
-        value.resize(self.bytes, number as u8 & 0x7F);
+        let filling = vec![number as u8 & 0x7F; self.bytes];
+        let mut value = [&TAG[..], &(number as u64).to_le_bytes(), &filling].concat();
+        value.truncate(self.bytes);
         let record = Record::new(value).at_ms(self.timestamp_ms);
         if let Some(key) = self.key { record.with_key(key.to_string()) } else { record }
     }

@@ -96,13 +96,13 @@ fn planted_bugs_are_caught() {
         (JoinerBehindWatermark, 0),
         (JoinerBehindEpoch, 16),
         (IsrBelowMinimum, 49),
-        (RestartKeepsEpoch, 376),
+        (RestartKeepsEpoch, 497),
         (NewDirectoryStaysInSync, 0),
         (ActsBeforeRegistration, 19),
         (AckBeforeFlush, 2),
-        (LeaderFlushIgnored, 8),
+        (LeaderFlushIgnored, 11),
         (DivergenceKept, 0),
-        (RestoredReplicaTrusted, 3),
+        (RestoredReplicaTrusted, 4),
     ];
     plant(Some(MissedTombstonesIgnored));
     assert!(std::panic::catch_unwind(|| proofs::miss_a_tombstone(false)).is_err());

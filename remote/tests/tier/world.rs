@@ -52,9 +52,8 @@ pub(crate) fn asked() -> TierConfig {
 /// The value at an offset, different everywhere.
 pub(crate) fn value(name: &str, offset: u64) -> String {
     let mut value = format!("{name}@{offset};");
-    while value.len() < 1000 {
-        value.push(char::from(b'a' + ((offset as usize * 31 + value.len()) % 26) as u8));
-    }
+    let letters = "abcdefghijklmnopqrstuvwxyz".repeat(40);
+    value += &letters[offset as usize * 31 % 26..][value.len()..1000];
     value
 }
 
