@@ -79,6 +79,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     } else if cluster.is_enabled() || is_node(&options.config.engine.data_dir) {
         options.deployment = Deployment::Cluster(Box::new(cluster));
     }
+    thalweg_io::heap::limit_free_memory();
     let runtime = thalweg_broker::server::runtime(options.config.client_threads)?;
     runtime.block_on(async {
         // The handlers come first, so that a signal during recovery still gives a clean shutdown.

@@ -33,6 +33,8 @@ pub mod extents;
 pub mod fork;
 #[cfg(feature = "glommio")]
 pub mod glommio;
+#[doc(hidden)]
+pub mod heap;
 mod in_memory;
 mod lazy_map;
 pub mod lock;
