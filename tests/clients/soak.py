@@ -20,6 +20,7 @@ from bucket import KEYS, Bucket, program
 from nodes import TIMEOUT_SECONDS, Cluster, free_address
 from runner import count
 from soak_load import MODES, Churn, Clients, Steady
+from soak_trend import FENCES, QUARANTINE
 
 #: With these, caches fill and state expires during the warm-up.
 SETTINGS = ["engine.cache.bytes=16MiB", "engine.limits.batch_bytes_max=2MiB", "tier.cache_bytes=4MiB",
@@ -37,6 +38,10 @@ STALL_SECONDS = TIMEOUT_SECONDS + 60
 LOGGED_FAILURES_MAX = 20
 SCOREBOARD = ["minutes", "kills", "records_acknowledged", "backups"]
 MB = 1e6
+FENCE = (Path(__file__).parents[2] / "remote/golden/wal-fence").read_bytes()
+#: A failover and the return of the leaders end two streams on each node, and a stream keeps two fences. The
+#: limit doubles that, for retries and for the churn. Each of a node's three engines may set two files aside.
+LEFT_PER_KILL_MAX = {FENCES: 24, QUARANTINE: 6}
 
 
 class Results:
@@ -94,11 +99,18 @@ class Job(threading.Thread):
 
 
 def files(folder):
-    """The name and size of each file, while others are created and deleted."""
+    """The path and size of each file, while others are created and deleted."""
     for parent, _, names in os.walk(folder):
         for name in names:
             with suppress(FileNotFoundError):
-                yield name, os.stat(f"{parent}/{name}").st_size
+                yield (path := f"{parent}/{name}"), os.stat(path).st_size
+
+
+def is_fence(path, size):
+    """MinIO stores a small object inside its metadata file."""
+    with suppress(FileNotFoundError):
+        return "/wal/stream/" in path and size < 1000 and FENCE in Path(path).read_bytes()
+    return False
 
 
 class Deployment(Cluster):
@@ -148,6 +160,9 @@ class Deployment(Cluster):
                 self.results.fail(f"{self.label(node)} has exited", process.returncode)
                 self.starters[node]()
 
+    def quarantined(self, node):
+        return sum("/quarantine/" in path for path, _ in files(self.data(node)))
+
     def measure_node(self, node, pid):
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
         yield "anonymous memory (MB)", int(status["RssAnon"].split()[0]) * 1024 / MB
@@ -155,7 +170,7 @@ class Deployment(Cluster):
         yield "threads", int(status["Threads"])
         yield "descriptors", len(os.listdir(f"/proc/{pid}/fd"))
         sizes = [size for _, size in files(self.data(node))]
-        yield "files", len(sizes)
+        yield "files", len(sizes) - (self.quarantined(node) if self.is_cluster and node in VICTIMS else 0)
         yield "disk (MB)", sum(sizes) / MB
         with closing(http.client.HTTPConnection(self.admins[node], timeout=SAMPLE_SECONDS)) as admin:
             admin.request("GET", "/metrics")
@@ -170,9 +185,12 @@ class Deployment(Cluster):
                     yield measure, self.label(node), value
         # MinIO keeps one file of this name for each object.
         stored = list(files(self.objects))
-        yield "bucket objects", self.name, sum(name == "xl.meta" for name, _ in stored)
+        fences = sum(itertools.starmap(is_fence, stored)) if self.is_cluster else 0
+        yield "bucket objects", self.name, sum(path.endswith("/xl.meta") for path, _ in stored) - fences
         yield "bucket (MB)", self.name, sum(size for _, size in stored) / MB
         if self.is_cluster:
+            yield "bucket objects", FENCES, fences
+            yield "files", QUARANTINE, sum(map(self.quarantined, VICTIMS))
             yield "backups (MB)", self.name, sum(size for _, size in files(self.backups)) / MB
 
 
@@ -237,6 +255,10 @@ def conclude(out, results):
     samples = soak_trend.read(out / "soak.csv")
     for series in soak_trend.judge(samples):
         results.fail("a series does not level off", series)
+    for measure, subject in ("bucket objects", FENCES), ("files", QUARANTINE):
+        _, left = samples[measure][subject][-1]
+        if left > LEFT_PER_KILL_MAX[subject] * (results.counted["kills"] + 1):
+            results.fail("the kills have left too much", f"{subject}: {left:.0f}")
     logging.info("counted: %s\nretried: %s", dict(results.counted), dict(results.retries))
     soak_trend.plot(samples, out / "soak.svg")
     if results.failures:

@@ -21,6 +21,8 @@ TOLERANCES = {"anonymous memory (MB)": (0.05, 4), "resident memory (MB)": (0.05,
               "metric series": (0.1, 20), "bucket objects": (0.1, 150), "bucket (MB)": (0.1, 20),
               "p99 of cluster (ms)": (1, 50), "p99 of single (ms)": (1, 50)}
 LEVEL, GROWS, MISSING = "level", "GROWS", "NO SAMPLES"
+#: Each kill adds to these subjects by design, so soak.py limits them per kill instead.
+PER_KILL = FENCES, QUARANTINE = "fences", "quarantine"
 PLOTTED_POINTS = 60
 
 
@@ -60,7 +62,7 @@ def judge(measures):
     for measure, subjects in measures.items():
         for subject, points in sorted(subjects.items()) or [("all", [])]:
             parts = thirds(points, WARM_UP_MINUTES if is_judged else 0, end)
-            found = verdict(parts, *TOLERANCES[measure]) if is_judged else "-"
+            found = verdict(parts, *TOLERANCES[measure]) if is_judged and subject not in PER_KILL else "-"
             medians = " | ".join(f"{median(part):,.0f}" if part else "-" for part in parts)
             peak = max((value for _, value in points), default=0)
             print(f"| {measure} | {subject} | {medians} | {peak:,.0f} | {found} |")
@@ -94,12 +96,12 @@ def plot(measures, path):
             groups = [points[at:at + step] for at in range(0, len(points), step)]
             minutes, values = ([median(it[column] for it in group) for group in groups] for column in (0, 1))
             color = lines[subject].get_color() if subject in lines else f"C{len(lines)}"
-            lines[subject], = axes.plot(minutes, values, color=color, linewidth=1.2)
+            style = "--" if subject in PER_KILL else "-"
+            lines[subject], = axes.plot(minutes, values, style, color=color, linewidth=1.2)
         axes.set(title=measure, ylim=(0, 1.1 * axes.get_ylim()[1]))
         axes.locator_params(nbins=4)
     figure.supxlabel("minutes")
-    figure.legend(lines.values(), lines, loc="outside upper center", ncols=len(lines), frameon=False,
-                  columnspacing=1)
+    figure.legend(lines.values(), lines, loc="outside upper center", ncols=6, frameon=False)
     figure.savefig(path, metadata={"Date": None})
 
 
