@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use rustix::net::sockopt;
 use thalweg_io::sim::Process;
 use thalweg_raft::openraft::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -104,6 +106,16 @@ impl TcpStream {
             TcpStream::Simulated(_) => Ok(()),
         }
     }
+
+    /// Makes the kernel fail the connection if the peer takes no data, or answers no keepalive, for this
+    /// long. Otherwise a writer notices a silent loss after about 15 minutes, and a reader never does.
+    pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {
+        let TcpStream::Real(stream) = self else { return Ok(()) };
+        sockopt::set_tcp_user_timeout(stream, timeout.as_millis() as u32)?;
+        sockopt::set_tcp_keepidle(stream, timeout / 3)?;
+        sockopt::set_tcp_keepintvl(stream, timeout / 3)?;
+        Ok(sockopt::set_socket_keepalive(stream, true)?)
+    }
 }
 
 /// Passes a method on to the stream inside.
@@ -136,4 +148,14 @@ impl AsyncWrite for TcpStream {
     fn is_write_vectored(&self) -> bool {
         true
     }
+}
+
+#[tokio::test]
+async fn a_write_to_a_peer_that_takes_nothing_times_out() {
+    let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
+    let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let _unread = listener.accept().await.unwrap();
+    stream.set_timeout(Duration::from_secs(1)).unwrap();
+    let error = tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await.unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::TimedOut);
 }

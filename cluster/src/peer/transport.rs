@@ -27,6 +27,8 @@ const DISCOVERED_BYTES_MAX: usize = 512 << 10;
 const SEED_NAME: &str = "seed.thalweg";
 const TLS_HINT: &str = "while some nodes have no cluster.tls, the others need cluster.tls.optional";
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Heartbeats detect a failed peer. This detects the loss of one connection, as when a firewall forgets it.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,6 +108,11 @@ pub(crate) struct Dialer {
     pub process: Option<Process>,
 }
 
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    stream.set_timeout(CONNECTION_TIMEOUT)
+}
+
 async fn send_json(stream: &mut Box<dyn Stream>, value: &impl Serialize) -> io::Result<()> {
     wire::send(stream, [&[0; HEADER_BYTES][..], &serde_json::to_vec(value)?].concat()).await
 }
@@ -183,7 +190,7 @@ impl Transport {
         let addresses = resolve(address).await?;
         let open = || async {
             let stream = TcpStream::connect(&addresses[..]).await?;
-            stream.set_nodelay(true).map(|()| stream)
+            configure(&stream).map(|()| stream)
         };
         if let Some(tls) = &self.tls {
             let name =
@@ -232,7 +239,7 @@ impl Transport {
         respond: impl FnOnce(Announcement) -> Result<Discovered, Rejection>,
     ) -> io::Result<Option<(Box<dyn Stream>, Greeting)>> {
         within(GREETING_TIMEOUT, async {
-            stream.set_nodelay(true)?;
+            configure(&stream)?;
             let (mut stream, certificate) = self.handshake(stream).await?;
             let greeting = match read_opening(&mut stream).await? {
                 Opening::Greeting(greeting) => greeting,
