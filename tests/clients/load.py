@@ -5,8 +5,10 @@ Their threads are daemons, so that a test that fails can end.
 
 import collections
 import random
+import sys
 import threading
 import time
+import traceback
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from operated import CLIENT
@@ -146,7 +148,10 @@ class Group:
         """Waits until the group has read everything: up to these offsets."""
         self.ends = ends
         for thread in self.threads:
-            thread.join()
+            thread.join(2 * PATIENCE_SECONDS)
+            if thread.is_alive():
+                stack = "".join(traceback.format_stack(sys._current_frames()[thread.ident]))
+                raise AssertionError(f"a member of the group hangs in\n{stack}")
         self.skipped += sum(end - read for end, read in zip(ends, self.read))
 
 
