@@ -9,6 +9,7 @@ import argparse
 import json
 import re
 import sys
+import tomllib
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,7 +17,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).with_name("runner")))
 from parts import BANKS, BINARY_PARTS, FULL_RESULTS, PARTS, PASSED  # noqa: E402
 
-DOCUMENT = Path(__file__).parents[1] / "docs/reliability.md"
+ROOT = Path(__file__).parents[1]
+DOCUMENT = ROOT / "docs/reliability.md"
+VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+NO_RESULT = "**No passing full run**"
 MARKS = ("<!-- the scoreboard begins -->\n", "<!-- the scoreboard ends -->\n")
 FIGURE = re.compile(r"{(.*?)}")
 #: The tests of these parts count nothing on a host without root, or without the Kafka clients.
@@ -106,28 +110,42 @@ def check(file: Path, parts: list[str]) -> None:
         sys.exit(f"these counts are missing or zero: {', '.join(wrong)}")
 
 
-def table(results: Path, soak: Path) -> str:
-    if failed := [part for part in PARTS if not (results / part / PASSED).exists()]:
-        sys.exit(f"these parts have failed, or have no results in {results}: {', '.join(failed)}")
-    text = "| What was done | How often | What was checked |\n|---|---|---|\n"
+def line(row: Row, files: list[Path]) -> str:
+    for file in files:
+        if figures := uncounted(row, read(file)):
+            sys.exit(f"these counts are missing or zero in {file}: {', '.join(figures)}")
+    how_often = row.how_often
+    for figure, count in read(*files).items():
+        how_often = how_often.replace(f"{{{figure}}}", f"{count:,}")
+    return f"| {row.done} | {how_often} | {row.checked} |\n"
+
+
+def table(results: Path, soak: Path, before: str = "") -> str:
+    """Parts may run on several machines, so a row without results stays as it was, within one release."""
+    started = [part for part in PARTS if (results / part).exists()]
+    if failed := [part for part in started if not (results / part / PASSED).exists()]:
+        sys.exit(f"these parts in {results} have failed: {', '.join(failed)}")
+    text = f"| What was done to {VERSION} | How often | What was checked |\n|---|---|---|\n"
+    kept = before.splitlines(keepends=True) if before.startswith(text) else []
     for row in ROWS:
         files = [results / part / "scoreboard" for part in row.parts] or [soak]
-        for file in files:
-            if figures := uncounted(row, read(file)):
-                sys.exit(f"these counts are missing or zero in {file}: {', '.join(figures)}")
-        how_often = row.how_often
-        for figure, count in read(*files).items():
-            how_often = how_often.replace(f"{{{figure}}}", f"{count:,}")
-        text += f"| {row.done} | {how_often} | {row.checked} |\n"
+        if all(file.exists() for file in files):
+            text += line(row, files)
+        else:
+            start = f"| {row.done} |"
+            text += next((it for it in kept if it.startswith(start)), f"{start} {NO_RESULT} | |\n")
     return text
 
 
-def write(rows: str) -> None:
+def write(soak: Path) -> None:
     before, begin, rest = DOCUMENT.read_text().partition(MARKS[0])
-    _, end, after = rest.partition(MARKS[1])
+    rows, end, after = rest.partition(MARKS[1])
     if not end:
         sys.exit(f"{DOCUMENT}: the marks of the scoreboard are missing")
+    rows = table(FULL_RESULTS, soak, rows)
     DOCUMENT.write_text(before + begin + rows + end + after)
+    if NO_RESULT in rows:
+        sys.exit(f"the scoreboard is written, but {rows.count(NO_RESULT)} of its rows have no result")
 
 
 def main() -> None:
@@ -141,7 +159,7 @@ def main() -> None:
     if asked.check:
         check(asked.check, [asked.part] if asked.part else PARTS)
     else:
-        write(table(FULL_RESULTS, asked.write))
+        write(asked.write)
 
 
 if __name__ == "__main__":

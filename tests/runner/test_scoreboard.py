@@ -38,6 +38,14 @@ class Scoreboard(unittest.TestCase):
         (self.folder / "packages" / PASSED).unlink()
         self.assertRaisesRegex(SystemExit, "failed.*packages", scoreboard.table, self.folder, self.file)
 
+    def test_a_row_without_results_is_kept_only_within_a_release(self):
+        before = scoreboard.table(self.folder, self.file)
+        self.file.unlink()
+        self.assertEqual(scoreboard.table(self.folder, self.file, before), before)
+        table = scoreboard.table(self.folder, self.file, before.replace(scoreboard.VERSION, "0.1.0"))
+        self.assertEqual(table.count(scoreboard.NO_RESULT), 1)
+        self.assertNotIn("500 minutes", table)
+
     def test_a_missing_or_zero_count_is_refused(self):
         for file in self.file, self.folder / "bank-single/scoreboard":
             for text in "", lines(0):
