@@ -10,6 +10,8 @@ import random
 import shutil
 import signal
 import struct
+import sys
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import wire
@@ -17,7 +19,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from disk import Disk
 from network import Network
-from nodes import TIMEOUT_SECONDS, until
+from nodes import TIMEOUT_SECONDS, spawn, until
 from operated import CLIENT, Operated
 from runner import Suite, count, options, report, run_suites, shares, workspace
 
@@ -234,6 +236,14 @@ def every_replica_has_each_record_once_and_in_order(cluster):
     count("cluster", faults=cluster.faults, records=len(cluster.load.acked))
 
 
+def run_in_processes(suites):
+    """In one interpreter, the proxies of many clusters delay each message so long that no election ends."""
+    def run(suite):
+        return spawn([sys.executable, *sys.argv, f"--only=[{suite.variant}]"]).wait()
+    with ThreadPoolExecutor(TOGETHER) as threads:
+        sys.exit(any(list(threads.map(run, suites))))
+
+
 def main():
     arguments = options(__doc__)
     arguments.add_argument("--rounds", type=int, help="faults in turn on further clusters: 500 with --full")
@@ -250,6 +260,8 @@ def main():
         Suite([*PAUSES, last], Faults.set_up, "pauses", full=True),
         Suite([*NETWORK_FAULTS, last], Faults.set_up_with_proxies, "network", full=True),
     ]
+    if rounds > ROUNDS_MAX and not asked.only:
+        run_in_processes(suites)
     with workspace() as folder:
         topics = MANY_TOPICS_FULL if asked.full else MANY_TOPICS
         run_suites(asked, folder, suites, partial(Faults, topics), TOGETHER)

@@ -3,15 +3,31 @@
 import contextlib
 import os
 import socket
+import struct
 import threading
 import time
 from functools import cache, partial
 from pathlib import Path
 
+NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
+
 
 def split(address):
     host, port = address.rsplit(":", 1)
     return host, int(port)
+
+
+def peer_inode(connection):
+    """The inode of the other end of a loopback connection. Reading /proc/net/tcp is far too slow for this."""
+    ports, host = (connection.getpeername()[1], connection.getsockname()[1]), socket.inet_aton("127.0.0.1")
+    # The layouts are those of sock_diag(7) and netlink(7).
+    request = struct.pack(">BBxxiHH16s16s4xq", socket.AF_INET, socket.IPPROTO_TCP, -1, *ports, host, host, -1)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("=IHH8x", 16 + len(request), SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST) + request)
+        kind, inode = struct.unpack_from("=4xH78xI", kernel.recv(4096))
+    if kind != SOCK_DIAG_BY_FAMILY or not inode:
+        raise ConnectionError("the caller has gone")
+    return inode
 
 
 class Network:
@@ -36,15 +52,13 @@ class Network:
 
     def is_from(self, connection, node):
         """Whether this node's process has the other end. TLS hides who it says it is."""
-        ends = [f"0100007F:{end[1]:04X}" for end in (connection.getpeername(), connection.getsockname())]
-        rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines() if ends[0] in line]
-        sockets = {f"socket:[{row[9]}]" for row in rows if row[1:3] == ends}
-        for descriptor in Path(f"/proc/{self.cluster.running[node].pid}/fd").iterdir():
+        caller = f"socket:[{peer_inode(connection)}]"
+        if not (process := self.cluster.running.get(node)):
+            return False
+        for descriptor in Path(f"/proc/{process.pid}/fd").iterdir():
             with contextlib.suppress(OSError):
-                if os.readlink(descriptor) in sockets:
+                if os.readlink(descriptor) == caller:
                     return True
-        if sockets <= {"socket:[0]"}:
-            raise ConnectionError("the caller has gone")
         return False
 
     def serve(self, incoming, node, address):
@@ -72,7 +86,7 @@ class Network:
             while data:
                 data = source.recv(1 << 16)
                 while is_blocked():
-                    time.sleep(0.2)
+                    time.sleep(0.5)
                 with self.lock:
                     self.bytes += len(data)
                 sink.sendall(data)
