@@ -132,6 +132,7 @@ def table(results: Path, soak: Path, before: str = "") -> str:
         if all(file.exists() for file in files):
             text += line(row, files)
         else:
+            print(f"no results here for: {row.done}")
             start = f"| {row.done} |"
             text += next((it for it in kept if it.startswith(start)), f"{start} {NO_RESULT} | |\n")
     return text

@@ -156,6 +156,7 @@ async fn a_write_to_a_peer_that_takes_nothing_times_out() {
     let mut stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
     let _unread = listener.accept().await.unwrap();
     stream.set_timeout(Duration::from_secs(1)).unwrap();
-    let error = tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await.unwrap_err();
+    let writing = async { tokio::io::copy(&mut tokio::io::repeat(0), &mut stream).await };
+    let error = tokio::time::timeout(Duration::from_secs(300), writing).await.unwrap().unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::TimedOut);
 }

@@ -18,7 +18,7 @@ def split(address):
 
 
 def peer_inode(connection):
-    """The inode of the other end of a loopback connection. Reading /proc/net/tcp is far too slow for this."""
+    """The inode of the other end of a loopback connection, from tcp_diag: /proc/net/tcp is far too slow."""
     ports, host = (connection.getpeername()[1], connection.getsockname()[1]), socket.inet_aton("127.0.0.1")
     # The layouts are those of sock_diag(7) and netlink(7).
     request = struct.pack(">BBxxiHH16s16s4xq", socket.AF_INET, socket.IPPROTO_TCP, -1, *ports, host, host, -1)

@@ -40,7 +40,7 @@ SCOREBOARD = ["minutes", "kills", "records_acknowledged", "backups"]
 MB = 1e6
 FENCE = (Path(__file__).parents[2] / "remote/golden/wal-fence").read_bytes()
 #: A failover and the return of the leaders end two streams on each node, and a stream keeps two fences. The
-#: limit doubles that, for retries and for the churn. Each of a node's three engines may set two files aside.
+#: limit doubles that, for retries and for the churn. A kill during a merge sets a few segments aside.
 LEFT_PER_KILL_MAX = {FENCES: 24, QUARANTINE: 6}
 
 
@@ -296,6 +296,8 @@ def main():
     arguments, results = parse(), Results()
     if not unittest.main("test_soak", argv=sys.argv[:1], exit=False).result.wasSuccessful():
         sys.exit("the soak test's own checks are broken")
+    # The scoreboard then refuses a run that fails, instead of keeping the result of an earlier one.
+    count("soak", minutes=0)
     soak_trend.install_matplotlib()
     (arguments.out / "data/backups").mkdir(parents=True)
     handlers = [logging.StreamHandler(sys.stdout), logging.FileHandler(arguments.out / "soak.log")]
