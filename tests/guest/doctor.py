@@ -187,7 +187,11 @@ def tests():
 
 def start(home, thalweg):
     """A guest with the binary and what the tests need beside it."""
-    programs = [thalweg, *map(program_of_host, ["blkdiscard", "prlimit", "setpriv", "sysctl"])]
+    # A program keeps its name in the guest, and --thalweg may have any.
+    link = home / "thalweg"
+    link.unlink(missing_ok=True)
+    link.symlink_to(Path(thalweg).resolve())
+    programs = [link, *map(program_of_host, ["blkdiscard", "prlimit", "setpriv", "sysctl"])]
     programs += [installed(home, name) for name in ("adjtimex", "runc", "systemd-tmpfiles", "udevadm")]
     profile = json.loads((TUNING / "seccomp.json").read_text())
     return Guest(home, programs, {
