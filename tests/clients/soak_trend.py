@@ -103,6 +103,8 @@ def plot(measures, path):
     figure.supxlabel("minutes")
     figure.legend(lines.values(), lines, loc="outside upper center", ncols=6, frameon=False)
     figure.savefig(path, metadata={"Date": None})
+    # The plot goes into the documentation, where tidy.py refuses trailing blanks.
+    path.write_text(path.read_text().replace(" \n", "\n"))
 
 
 if __name__ == "__main__":
