@@ -147,6 +147,10 @@ def write(soak: Path) -> None:
     DOCUMENT.write_text(before + begin + rows + end + after)
     if NO_RESULT in rows:
         sys.exit(f"the scoreboard is written, but {rows.count(NO_RESULT)} of its rows have no result")
+    if missing := [part for part in PARTS if not (FULL_RESULTS / part / PASSED).exists()]:
+        sys.exit(f"the scoreboard is written, but these parts have no results here: {', '.join(missing)}")
+    if not soak.exists():
+        sys.exit(f"the scoreboard is written, but {soak} does not exist")
 
 
 def main() -> None:

@@ -170,7 +170,7 @@ class Deployment(Cluster):
         yield "threads", int(status["Threads"])
         yield "descriptors", len(os.listdir(f"/proc/{pid}/fd"))
         sizes = [size for _, size in files(self.data(node))]
-        yield "files", len(sizes) - (self.quarantined(node) if self.is_cluster and node in VICTIMS else 0)
+        yield "files", len(sizes)
         yield "disk (MB)", sum(sizes) / MB
         with closing(http.client.HTTPConnection(self.admins[node], timeout=SAMPLE_SECONDS)) as admin:
             admin.request("GET", "/metrics")
@@ -185,11 +185,10 @@ class Deployment(Cluster):
                     yield measure, self.label(node), value
         # MinIO keeps one file of this name for each object.
         stored = list(files(self.objects))
-        fences = sum(itertools.starmap(is_fence, stored)) if self.is_cluster else 0
-        yield "bucket objects", self.name, sum(path.endswith("/xl.meta") for path, _ in stored) - fences
+        yield "bucket objects", self.name, sum(path.endswith("/xl.meta") for path, _ in stored)
         yield "bucket (MB)", self.name, sum(size for _, size in stored) / MB
         if self.is_cluster:
-            yield "bucket objects", FENCES, fences
+            yield "bucket objects", FENCES, sum(itertools.starmap(is_fence, stored))
             yield "files", QUARANTINE, sum(map(self.quarantined, VICTIMS))
             yield "backups (MB)", self.name, sum(size for _, size in files(self.backups)) / MB
 

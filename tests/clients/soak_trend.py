@@ -21,7 +21,7 @@ TOLERANCES = {"anonymous memory (MB)": (0.05, 4), "resident memory (MB)": (0.05,
               "metric series": (0.1, 20), "bucket objects": (0.1, 150), "bucket (MB)": (0.1, 20),
               "p99 of cluster (ms)": (1, 50), "p99 of single (ms)": (1, 50)}
 LEVEL, GROWS, MISSING = "level", "GROWS", "NO SAMPLES"
-#: Each kill adds to these subjects by design, so soak.py limits them per kill instead.
+#: These are parts of other series, which are judged. soak.py also limits them per kill.
 PER_KILL = FENCES, QUARANTINE = "fences", "quarantine"
 PLOTTED_POINTS = 60
 
