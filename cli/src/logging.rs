@@ -22,11 +22,17 @@ const VARIABLE: &str = "THALWEG_LOG";
 const DEFAULT: &str =
     "warn,openraft=error,thalweg_broker::server::disconnects=info,thalweg_remote::tier::status=info";
 
+/// This module warns when io_uring cannot register something, as under an ordinary user's default limits.
+const NO_TUNING_ADVICE: &str = ",thalweg_io::uring::registered=error";
+
 /// Logs warnings and errors, or what `THALWEG_LOG` asks for.
-pub(crate) fn start() {
+pub(crate) fn start(wants_tuning_advice: bool) {
     use tracing_subscriber::layer::SubscriberExt;
     use tracing_subscriber::util::SubscriberInitExt;
-    let directives = directives(&std::env::var(VARIABLE).unwrap_or_default());
+    let mut directives = directives(&std::env::var(VARIABLE).unwrap_or_default());
+    if directives == DEFAULT && !wants_tuning_advice {
+        directives += NO_TUNING_ADVICE;
+    }
     let filter =
         EnvFilter::builder().with_default_directive(LevelFilter::WARN.into()).parse_lossy(directives);
     tracing_subscriber::registry().with(layer(io::stderr, io::stderr().is_terminal())).with(filter).init();

@@ -174,7 +174,7 @@ enum Command {
 
 fn main() -> ExitCode {
     let Cli { global, command } = arguments::parse();
-    logging::start();
+    logging::start(wants_tuning_advice(&command));
     config::warn_of_mistyped_variables();
     let failure = if could_not_run_is_2(&command) { 2 } else { 1 };
     let done = match command {
@@ -210,6 +210,11 @@ fn main() -> ExitCode {
             ExitCode::from(failure)
         }
     }
+}
+
+/// These commands serve or measure, so a limit that only costs speed is worth a warning.
+fn wants_tuning_advice(command: &Command) -> bool {
+    matches!(command, Command::Serve(_) | Command::Bench(_) | Command::Soak(_) | Command::Probe(_))
 }
 
 /// These commands exit with 1 for corruption or a regression, so their own failure needs another code.

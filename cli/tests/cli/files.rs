@@ -3,6 +3,9 @@
 use std::fmt::Write as _;
 use std::process::Stdio;
 
+use rustix::process::geteuid;
+use rustix::thread::{CapabilitySet, capability_is_in_bounding_set, remove_capability_from_bounding_set};
+
 use crate::home::{Home, wait_for};
 
 /// Imports `content` and exports it again.
@@ -84,6 +87,17 @@ fn more_than_several_wal_files_comes_back() {
     let content: Vec<u8> =
         (0..20_000u32).flat_map(|n| [n.to_string().as_bytes(), &line, b"\n"].concat()).collect();
     check(&content, 20_000);
+}
+
+#[test]
+fn an_import_does_not_ask_an_ordinary_user_for_more_locked_memory() {
+    if geteuid().is_root() && capability_is_in_bounding_set(CapabilitySet::IPC_LOCK).unwrap() {
+        remove_capability_from_bounding_set(CapabilitySet::IPC_LOCK).unwrap();
+    }
+    let home = Home::new();
+    home.write("in", lines(10_000));
+    let ran = home.run_within("ulimit -l 1024", "log import p in");
+    assert!(ran.succeeds().starts_with("imported 10000") && !ran.stderr.contains("tail cache"), "{ran:?}");
 }
 
 #[test]
