@@ -99,13 +99,18 @@ impl Keys {
 fn nearest(keys: Vec<String>, wrong: &str, letters_per_mistake: usize) -> Option<String> {
     let plain = |key: &str| key.to_lowercase().replace(['.', '_', '-'], "");
     let wrong = plain(wrong);
+    let mistakes_max = wrong.len() / letters_per_mistake;
+    // Every command checks its environment with this, and most keys fail by their length alone.
+    let mistakes = |ending: String| match ending.chars().count().abs_diff(wrong.chars().count()) {
+        difference if difference > mistakes_max => usize::MAX,
+        _ => strsim::damerau_levenshtein(&ending, &wrong),
+    };
     let distance = |key: &str| {
         let endings = std::iter::successors(Some(key), |key| key.split_once('.').map(|(_, rest)| rest));
-        let distances = endings.map(|ending| strsim::damerau_levenshtein(&plain(ending), &wrong));
-        distances.zip(0..).min().unwrap_or((usize::MAX, 0))
+        endings.map(plain).map(mistakes).zip(0..).min().unwrap_or((usize::MAX, 0))
     };
     let nearest = keys.into_iter().min_by_key(|key| distance(key))?;
-    (distance(&nearest).0 <= wrong.len() / letters_per_mistake).then(|| renamed::current(&nearest))
+    (distance(&nearest).0 <= mistakes_max).then(|| renamed::current(&nearest))
 }
 
 fn names(tree: &Value, path: &str, found: &mut Vec<String>) {
