@@ -59,7 +59,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "OwnClockTrusted",
-        seed: 18793,
+        seed: 188737,
         plant: || cluster::plant(Some(cluster::Planted::OwnClockTrusted)),
         can_show: |plan| {
             plan.kind == Kind::Cluster && plan.faults.len() == 4 && plan.count(Fault::WrongClock) > 2
@@ -171,15 +171,10 @@ fn seeds_with(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
 
 /// The checker must find each, not one of the product's assertions. In a full run, the seed must also pass
 /// without the bug. `THALWEG_BUG_ONLY` names one bug to search for.
-///
-/// A brief run leaves out the bugs of clusters: their runs are long, and a new search takes many minutes.
 #[test]
 fn planted_bugs_are_found() {
     let is_brief = number_from_env("THALWEG_PLANTED_FINDS") == Some(1);
-    let is_wanted = |bug: &&Bug| match std::env::var("THALWEG_BUG_ONLY") {
-        Ok(name) => name == bug.name,
-        Err(_) => !is_brief || Plan::new(bug.seed).kind != Kind::Cluster,
-    };
+    let is_wanted = |bug: &&Bug| std::env::var("THALWEG_BUG_ONLY").ok().is_none_or(|name| name == bug.name);
     for Bug { name, can_show, seed, .. } in BUGS.iter().filter(is_wanted) {
         let seeds = std::iter::once(*seed).chain(seeds_with(can_show).filter(|other| other != seed));
         let found = seeds.take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
