@@ -1,5 +1,7 @@
 //! A node's data directory.
 
+use std::io::BufRead;
+
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions, system};
 use thalweg_remote::store::{Memory, ObjectStore};
 
@@ -67,6 +69,13 @@ impl Disk {
 }
 
 pub(super) fn positions(bytes: &[u8], text: &str) -> Vec<usize> {
-    let text = text.as_bytes();
-    (0..bytes.len()).filter(|at| bytes[*at] == text[0] && bytes[*at..].starts_with(text)).collect()
+    let (text, mut rest, mut found) = (text.as_bytes(), bytes, Vec::new());
+    // `skip_until` uses the standard library's memchr, which is optimised even in a test build.
+    while rest.skip_until(text[0]).unwrap() > 0 {
+        let at = bytes.len() - rest.len() - 1;
+        if bytes[at..].starts_with(text) {
+            found.push(at);
+        }
+    }
+    found
 }

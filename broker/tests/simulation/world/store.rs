@@ -13,6 +13,7 @@ use thalweg_remote::store::{
 };
 use tokio::sync::oneshot;
 
+use super::disk::positions;
 use super::network::{STORE, is_connected};
 use super::pass;
 use super::scheduler::schedule;
@@ -94,8 +95,7 @@ pub(crate) fn objects(prefix: &str) -> Vec<String> {
 
 /// The objects that contain `text`.
 pub(crate) fn holding(text: &str) -> Vec<String> {
-    let holds =
-        |name: &String| at_once(bucket().get(name)).windows(text.len()).any(|it| it == text.as_bytes());
+    let holds = |name: &String| !positions(&at_once(bucket().get(name)), text).is_empty();
     objects("").into_iter().filter(holds).collect()
 }
 
@@ -219,6 +219,7 @@ impl Link {
             self.cross(operation, name).await?;
             let delay_ms = fastrand::u64(if is_faulty() { 100..4000 } else { LATENCY_MS })
                 + added_delay_ms(operation, name);
+            tracing::debug!(?operation, name, delay_ms, "store request");
             REQUESTS.with_borrow_mut(|all| all.push(operation));
             let ((respond, mut response), owned) = (oneshot::channel(), name.to_owned());
             let bucket = bucket_at(&self.1);
@@ -272,6 +273,7 @@ impl ObjectStore for Link {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> StoreFuture<'a, Bytes> {
+        tracing::debug!(name, ?range, "ranged GET");
         RANGE_BYTES.set(RANGE_BYTES.get() + (range.end - range.start) as usize);
         self.send(Operation::GetRange, name, async move |bucket, name| bucket.get_range(&name, range).await)
     }
