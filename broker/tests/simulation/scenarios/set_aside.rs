@@ -45,6 +45,8 @@ async fn forget_topics(sim: &Sim) {
         sim.produce(mode, 0, &["forgotten"]).await;
     }
     until("the record is merged", async || is_in_segments("forgotten")).await;
+    // Until the manifest names it, the segment is garbage, and the record is kept in its WAL object.
+    pass(1000).await;
     rebuild(sim, 3, &[]).await.unwrap();
     assert!(sim.metadata(1, "local").await.is_err());
     // The mode's maintenance runs only while it has a topic.
