@@ -214,7 +214,7 @@ class Bank:
         assert set(exits) <= EXITS, f"fatal errors of tellers: {exits}"
         report(f"{self.rig.kind}: {self.sent} transfers in {len(visible)} transactions, {len(hidden)} "
                f"aborted ones, fatal errors {dict(exits)}; open transactions ended at most "
-               f"{self.longest_wait:.1f} s after a fault (timeout {TRANSACTION_SECONDS} s)")
+               f"{self.longest_wait:.1f} s after a fault had ended (timeout {TRANSACTION_SECONDS} s)")
 
 
 def parse(ledgers):
