@@ -45,7 +45,7 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("AnswersSwapped", 800),
     ("BackupShardsCutApart", 803),
     ("BatchUnchecked", 402),
-    ("CallerIgnoresFailedWrite", 229),
+    ("CallerIgnoresFailedWrite", 455),
     ("ClipBeforeDurable", 200),
     ("ClosedNoteSkipped", 70),
     ("ClosedWhileWriting", 22),
