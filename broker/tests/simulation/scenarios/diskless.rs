@@ -155,10 +155,7 @@ fn a_replay_of_many_partitions_reads_each_object_once() {
         .await;
         let gets = store::requests(Operation::GetRange) - before;
         let bytes = store::range_bytes() - bytes_before;
-        // Each of the three objects counts as shared only from its fourth reader on. Before that, the readers
-        // fetch their own runs, and the very first its own index.
-        let (blocks, footers, before_sharing, wal_headers) = (14, 3, 3 * 3 + 1, 2);
-        assert!(gets <= blocks + footers + before_sharing + wal_headers, "{gets} GETs for 12 MB");
+        assert!(gets <= 2 * 12, "{gets} GETs for 12 MB");
         assert!(bytes < 13_500_000, "{bytes} bytes were read for 12 MB");
     });
 }
