@@ -251,8 +251,9 @@ impl Swarm {
         config.segment.check_interval_ms = pick(&[1, 5, 20]);
         config.segment.seal_age_max_ms = pick(&[5, 100, 600_000]);
         config.read.fetch_bytes_max = pick(&[4, 16, 64]) as u32 * 1024;
-        config.read.open_files_max = 4;
         config.read.disk_fetches_max = pick(&[1, 2, 4]) as u32;
+        // With the minimum, a fetch reads only one segment.
+        config.read.open_files_max = pick(&[4, 8]) as u32;
         let least = config.cache_bytes_min();
         let ring = u64::from(config.segment.seal_files_max + 1) * config.wal.file_bytes;
         config.cache.bytes = if self.has(Kind::SmallCache) { least } else { least.max(ring) };

@@ -16,6 +16,7 @@ use crate::read::remote::{fetch_remote, may_be_remote};
 use crate::read::wait::wait_at_end;
 use crate::record::BatchView;
 use crate::record::cut::Bounds;
+use crate::segment::files::MAINTENANCE_FILES;
 use crate::state::cache::TailCache;
 use crate::state::partitions::TailEntry;
 use crate::state::runs::RunRef;
@@ -374,7 +375,8 @@ fn take_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], targe
     // When the shard checks, it is looking for a timestamp or for the file that is corrupt.
     let (Target::Offset(from), false) = (target, request.check) else { return taken };
     // Each run keeps a file open.
-    let count_max = ((config.open_files_max / config.disk_fetches_max) as usize).min(EXTENTS_MAX);
+    let files = config.open_files_max.saturating_sub(MAINTENANCE_FILES);
+    let count_max = ((files / config.disk_fetches_max) as usize).min(EXTENTS_MAX);
     let offsets_from = |from: Offset| first.end_offset.0.saturating_sub(from.0).max(1) as f64;
     let mut bytes = (first.bytes as f64 * offsets_from(from) / offsets_from(first.base_offset)) as u64;
     for run in runs.iter().take(count_max).skip(1) {

@@ -16,6 +16,8 @@ use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
 
 /// Index entries kept with open files before all are let go: 40 B each.
 const INDEX_ENTRIES_MAX: usize = 100_000;
+/// Fetches leave so many open files to retention, rewriting, paging and the scrub, which read one each.
+pub(crate) const MAINTENANCE_FILES: u32 = 4;
 
 /// An open segment; closed when nobody uses it and others are wanted more.
 pub(crate) struct OpenSegment<B: Backend> {
