@@ -12,7 +12,7 @@ const PERIOD: Duration = Duration::from_secs(15);
 const ENTRIES_MAX: usize = 64 << 10;
 /// An object is read for all its partitions if one in so many has a reader,
 const SHARED_ONE_IN: u64 = 8;
-/// and if so many of those have come to it.
+/// and if so many of those have come to it, or to the object before it.
 const SHARED_READERS: usize = 4;
 
 /// The read-ahead of a sequential reader.
@@ -72,9 +72,11 @@ impl Demand {
 
     /// Whether other readers are likely to want the neighbours of a run, in an object with so many runs.
     pub(super) fn is_shared(&self, file: FileNumber, runs: u32) -> bool {
-        let readers = self.current.objects.get(&file).map_or(0, Vec::len);
+        let readers = |file| self.current.objects.get(&file).map_or(0, Vec::len);
+        // A replay reads objects in order, and its partitions reach the next one at different times.
+        let is_next = readers(FileNumber(file.0.wrapping_sub(1))) >= SHARED_READERS;
         runs > 1
-            && readers >= SHARED_READERS.min(runs as usize)
+            && (is_next || readers(file) >= SHARED_READERS.min(runs as usize))
             && self.readers() * SHARED_ONE_IN >= runs.into()
     }
 
@@ -106,6 +108,8 @@ mod tests {
         assert!(demand.is_shared(file, 3) && !demand.is_shared(file, 100), "most readers are elsewhere");
         demand.note(PartitionId(3), file);
         assert!(demand.is_shared(file, 160) && !demand.is_shared(file, 161));
+        demand.note(PartitionId(4), FileNumber(2));
+        assert!(demand.is_shared(FileNumber(2), 160) && !demand.is_shared(FileNumber(3), 160));
         tokio::time::advance(2 * PERIOD).await;
         demand.note(PartitionId(0), file);
         assert!(demand.readers() == 1 && !demand.is_shared(file, 2));
