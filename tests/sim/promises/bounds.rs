@@ -8,6 +8,8 @@ const WAL_FILES_MAX: u64 = 64;
 /// Descriptors beside those of the WAL, of open segments and of reads: the manifest's two generations, a
 /// file being made and the ones read and written by sealing and by merging.
 const DESCRIPTORS_FIXED: u64 = 16;
+/// Segments that maintenance may have open, as documented.
+const MAINTENANCE_FILES: u32 = 4;
 
 pub(crate) fn check(disk: &SimDisk, config: &Config, stats: &[ShardStats]) {
     let most: u64 = stats.iter().map(|stats| shard(disk, config, stats)).sum();
@@ -20,7 +22,8 @@ fn shard(disk: &SimDisk, config: &Config, stats: &ShardStats) -> u64 {
     assert!(stats.wal_files <= WAL_FILES_MAX, "I15: {stats:?}");
     // Those in use by readers are beyond the bound for as long as they are read.
     let open_max = u64::from(config.read.open_files_max) + u64::from(config.read.disk_fetches_max);
-    assert!(stats.open_segment_files <= open_max, "I15: {stats:?}");
+    let kept_max = config.read.open_files_max.max(config.read.disk_fetches_max + MAINTENANCE_FILES);
+    assert!(stats.open_segment_files <= kept_max.into(), "I15: {stats:?}");
     assert!(stats.waiting_fetches <= u64::from(config.read.waiting_max), "I15: {stats:?}");
     let unsealed_max = stats.wal_files * config.wal.file_bytes + extended_bytes(disk, config, stats);
     assert!(stats.unsealed_bytes <= unsealed_max, "I15: {stats:?}");
@@ -30,11 +33,17 @@ fn shard(disk: &SimDisk, config: &Config, stats: &ShardStats) -> u64 {
 /// The bytes by which a shard has extended its WAL files for batches that fit into none (docs/limits.md).
 fn extended_bytes(disk: &SimDisk, config: &Config, stats: &ShardStats) -> u64 {
     let (folder, file_bytes) = (format!("shard-{}", stats.shard), config.wal.file_bytes);
-    if u64::from(config.limits.batch_bytes_max) < file_bytes {
+    let batch_bytes_max = u64::from(config.limits.batch_bytes_max);
+    if batch_bytes_max < file_bytes {
         return 0;
     }
     let long = disk.files().into_iter().filter(|(path, len)| *len > file_bytes && path.starts_with(&folder));
     // A new file has no header until its first group is written.
     let is_wal = |bytes: Vec<u8>| bytes.starts_with(b"TLWWAL") || bytes.starts_with(&[0; 8]);
-    long.filter(|(path, _)| disk.contents(path).is_some_and(is_wal)).map(|(_, len)| len - file_bytes).sum()
+    let extended = long.filter(|(path, _)| disk.contents(path).is_some_and(is_wal));
+    let mut extensions = Vec::from_iter(extended.map(|(_, len)| len - file_bytes));
+    assert!(extensions.iter().all(|bytes| *bytes <= batch_bytes_max), "I15: extended by {extensions:?}");
+    // Sealed and promoted files keep their headers.
+    extensions.sort_unstable();
+    extensions.iter().rev().take(stats.wal_files as usize).sum()
 }
