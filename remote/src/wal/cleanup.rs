@@ -63,13 +63,15 @@ pub(super) async fn delete_below_floor(wal: Arc<Shared>) {
 pub(super) async fn delete_ended_streams(wal: Arc<Shared>) {
     let mut pause = CHECK_EVERY;
     loop {
-        if timeout(pause, wal.wake_cleanup.notified()).await.is_ok() {
+        let is_woken = timeout(pause, wal.wake_cleanup.notified()).await.is_ok();
+        if is_woken {
             // Partitions are taken over in bursts, and merging must not delay the next takeover.
             sleep(CHECK_EVERY / 10).await;
             let _ = wal.tier.flush().await;
         }
         pause = match delete_streams(&wal).await {
-            Ok(false) if wal.ownership == Ownership::Shared => CHECK_IDLE_EVERY,
+            // After a takeover, a delayed claim of the previous leader may still arrive.
+            Ok(false) if wal.ownership == Ownership::Shared && !is_woken => CHECK_IDLE_EVERY,
             Ok(_) => CHECK_EVERY,
             Err(WalError::Fenced) => return,
             Err(error) => {
