@@ -54,9 +54,11 @@ impl Leader {
 
     /// A consumer may be ahead of the high watermark, because that of a new leader lags at first.
     fn check_fetch_offset(&self, offset: i64) -> Result<(), ResponseError> {
+        // This comes first, because another thread lowers the log start as it becomes known.
+        let is_start_known = self.knows_log_start();
         match (self.log_start()..=self.marks.flushed().0 as i64).contains(&offset) {
             true => Ok(()),
-            false if !self.knows_log_start() => Err(ResponseError::NotLeaderOrFollower),
+            false if !is_start_known => Err(ResponseError::NotLeaderOrFollower),
             false => self.check_leadership().and(Err(ResponseError::OffsetOutOfRange)),
         }
     }
