@@ -15,7 +15,7 @@ use crate::contract::storing::{check_filled, fill, seal, value};
 
 /// A history in memory.
 #[derive(Default)]
-struct Shelf {
+pub(crate) struct Shelf {
     batches: Mutex<BTreeMap<(PartitionId, Offset), Vec<u8>>>,
     fails: AtomicBool,
 }
@@ -45,7 +45,7 @@ impl RemoteLog for Shelf {
 
 impl Shelf {
     /// Takes a copy of everything from `from` to the end, and returns the end.
-    async fn copy<H: Host>(&self, host: &mut H, partition: &Partition, from: u64) -> Offset {
+    pub(crate) async fn copy<H: Host>(&self, host: &mut H, partition: &Partition, from: u64) -> Offset {
         let mut reader = partition.read(ReadFrom::Offset(Offset(from))).to_end();
         let mut end = Offset(from);
         while let Some(batch) = host.next(&mut reader).await {

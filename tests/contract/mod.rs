@@ -7,7 +7,7 @@ mod catalog;
 mod compacting;
 mod cutting;
 mod dropping;
-mod elsewhere;
+pub(crate) mod elsewhere;
 mod fetching;
 mod holding;
 mod joint;

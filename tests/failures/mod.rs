@@ -5,6 +5,7 @@ mod background;
 mod compacting;
 mod damage;
 mod errors;
+mod eviction;
 mod leaks;
 mod misplaced;
 mod misreads;

@@ -42,7 +42,7 @@ pub struct Fetched {
     pub batches: Vec<BatchView>,
     /// Where to continue: the offset after the last batch, or after records that compaction removed.
     pub next: Offset,
-    /// The partition's first offset.
+    /// The partition's first offset. If the disk has served the fetch, tiered storage may have earlier ones.
     pub log_start: Offset,
     /// The end of what the level shows.
     pub end: Offset,
@@ -146,7 +146,7 @@ pub(super) fn send(
         is_strict: kind == FetchKind::Strict,
         wait,
         check,
-        past_history: false,
+        searched_to: Offset(0),
         for_history,
         promise: None,
         slot: slot.clone(),

@@ -176,7 +176,7 @@ impl Reader {
             past_watermark: false,
             wait: !self.to_end,
             check: self.careful || self.seeking.is_some() || !matches!(from, ReadFrom::Offset(_)),
-            past_history: false,
+            searched_to: Offset(0),
             for_history: false,
             promise: promise.clone(),
             slot: slot.clone(),

@@ -133,7 +133,7 @@ impl<B: Backend> Committer<B> {
             past_watermark: true,
             wait: false,
             check: true,
-            past_history: true,
+            searched_to: Offset(0),
             for_history: false,
             promise: None,
             slot: slot.clone(),

@@ -186,8 +186,8 @@ pub(crate) struct FetchRequest {
     /// Whether the shard checks what it reads from disk. It costs commits less if the reader does; if
     /// what he finds is wrong he asks again, and the shard finds out what it is.
     pub check: bool,
-    /// Whether it has been looked for among what is no longer on disk.
-    pub past_history: bool,
+    /// Tiered storage has no record of the wanted time before this offset.
+    pub searched_to: Offset,
     /// Whether what it brings is to be kept elsewhere.
     pub for_history: bool,
     /// To be told where the next fetch goes on, before this one has its bytes.
@@ -217,7 +217,7 @@ impl FetchRequest {
         let from = match self.from {
             ReadFrom::Earliest => RemoteFrom::Offset(start),
             ReadFrom::Offset(wanted) if wanted < log_start => RemoteFrom::Offset(wanted),
-            ReadFrom::Timestamp(wanted) if !self.past_history => RemoteFrom::Timestamp(wanted),
+            ReadFrom::Timestamp(wanted) if self.searched_to < log_start => RemoteFrom::Timestamp(wanted),
             _ => return None,
         };
         (start < log_start).then_some(from)

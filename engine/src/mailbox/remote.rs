@@ -140,7 +140,7 @@ impl RemoteFetch {
 
     /// Remote storage has no record of that time, so the shard searches those on disk.
     pub fn pass_on(mut self) {
-        self.request.past_history = true;
+        self.request.searched_to = self.local_start;
         if let Err((request, error)) = self.mailbox.send(Request::Fetch(self.request)) {
             request.refuse(error);
         }

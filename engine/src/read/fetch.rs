@@ -232,6 +232,10 @@ async fn read_plan<B: Backend>(
             }
             Err(error) => error,
         };
+        // Records that have left the disk meanwhile may be in tiered storage, which `lookup` ignores.
+        if core.state().partitions.get(request.partition).is_some_and(|it| it.log_start > bounds.from) {
+            return Ok(None);
+        }
         // The place may have been recycled while we read it. If the records are elsewhere by
         // now, read them there; if they should still be here, they are damaged.
         let found = lookup(&core.config.read, &core.state(), request);
@@ -288,7 +292,12 @@ fn build_response(
     let partition = state.partitions.get(request.partition)?;
     let next = next.min(bounds.end);
     let end = visible_end(partition, request);
-    Some(Found { batches, lent: Vec::new(), unchecked, next, log_start: partition.log_start, end })
+    let log_start = match request.from {
+        ReadFrom::Offset(_) => partition.log_start,
+        // The reader drops earlier records, and must keep those that have only left the disk meanwhile.
+        _ => state.first_offset(request.partition, partition),
+    };
+    Some(Found { batches, lent: Vec::new(), unchecked, next, log_start, end })
 }
 
 impl Plan {
