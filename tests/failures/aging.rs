@@ -3,6 +3,7 @@
 use thalweg::{
     AppendError, CompactionTrigger, Config, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention,
 };
+use thalweg_io::sim::SimRandom;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
 use crate::failures::{check, keeps_working, value};
@@ -267,4 +268,34 @@ fn compaction_writes_at_most_five_bytes_for_each_one_produced() {
             );
         });
     }
+}
+
+/// A broker's groups partitions grow like this for as long as they keep tombstones. Their compactions become
+/// rarer and drift apart, so more small segments wait for a merge.
+#[test]
+fn the_segments_of_partitions_full_of_tombstones_level_off() {
+    const PARTITIONS: u64 = 16;
+    const ROUND_MS: u64 = 100;
+    const TOMBSTONE_ROUNDS: u64 = 500;
+    let mut random = SimRandom::new(0, "partitions");
+    block_on(async {
+        let mut host = open(|it| it.segment.merge_fan_in = Config::default().segment.merge_fan_in).await;
+        let config = PartitionConfig { tombstone_age_ms: TOMBSTONE_ROUNDS * ROUND_MS, ..COMPACTED() };
+        let (mut partitions, mut sums) = (Vec::new(), [0; 8]);
+        for n in 0..PARTITIONS {
+            partitions.push(host.create_with(&format!("p{n}"), config).await.unwrap());
+        }
+        for round in 0..sums.len() as u64 * TOMBSTONE_ROUNDS {
+            for _ in 0..2 {
+                let (p, key) = (&partitions[random.below(PARTITIONS) as usize], format!("group {round}"));
+                host.append(p, Record::new(vec![0; 600]).with_key(key.clone())).await;
+                host.append(p, Record::tombstone(key)).await;
+            }
+            host.pause(ROUND_MS).await;
+            sums[(round / TOMBSTONE_ROUNDS) as usize] += host.stats().await.segments;
+        }
+        let means = sums.map(|sum| sum / TOMBSTONE_ROUNDS);
+        println!("mean segments in each lifetime of a tombstone: {means:?}");
+        assert!(means[3..].iter().all(|mean| *mean <= means[2] * 11 / 10), "{means:?}");
+    });
 }
