@@ -12,38 +12,20 @@ const DESCRIPTORS_FIXED: u64 = 16;
 const MAINTENANCE_FILES: u32 = 4;
 
 pub(crate) fn check(disk: &SimDisk, config: &Config, stats: &[ShardStats]) {
-    let most: u64 = stats.iter().map(|stats| shard(disk, config, stats)).sum();
+    let most: u64 = stats.iter().map(|stats| shard(config, stats)).sum();
     let descriptors = disk.open_files() as u64;
     assert!(descriptors <= most, "I15: {descriptors} files are open, {stats:?}");
 }
 
 /// Returns the most descriptors that the shard may have.
-fn shard(disk: &SimDisk, config: &Config, stats: &ShardStats) -> u64 {
+fn shard(config: &Config, stats: &ShardStats) -> u64 {
     assert!(stats.wal_files <= WAL_FILES_MAX, "I15: {stats:?}");
     // Those in use by readers are beyond the bound for as long as they are read.
     let open_max = u64::from(config.read.open_files_max) + u64::from(config.read.disk_fetches_max);
     let kept_max = config.read.open_files_max.max(config.read.disk_fetches_max + MAINTENANCE_FILES);
     assert!(stats.open_segment_files <= kept_max.into(), "I15: {stats:?}");
     assert!(stats.waiting_fetches <= u64::from(config.read.waiting_max), "I15: {stats:?}");
-    let unsealed_max = stats.wal_files * config.wal.file_bytes + extended_bytes(disk, config, stats);
+    let unsealed_max = stats.wal_files * config.wal.file_bytes;
     assert!(stats.unsealed_bytes <= unsealed_max, "I15: {stats:?}");
     stats.wal_files + open_max + u64::from(config.segment.merge_fan_in) + DESCRIPTORS_FIXED
-}
-
-/// The bytes by which a shard has extended its WAL files for batches that fit into none (docs/limits.md).
-fn extended_bytes(disk: &SimDisk, config: &Config, stats: &ShardStats) -> u64 {
-    let (folder, file_bytes) = (format!("shard-{}", stats.shard), config.wal.file_bytes);
-    let batch_bytes_max = u64::from(config.limits.batch_bytes_max);
-    if batch_bytes_max < file_bytes {
-        return 0;
-    }
-    let long = disk.files().into_iter().filter(|(path, len)| *len > file_bytes && path.starts_with(&folder));
-    // A new file has no header until its first group is written.
-    let is_wal = |bytes: Vec<u8>| bytes.starts_with(b"TLWWAL") || bytes.starts_with(&[0; 8]);
-    let extended = long.filter(|(path, _)| disk.contents(path).is_some_and(is_wal));
-    let mut extensions = Vec::from_iter(extended.map(|(_, len)| len - file_bytes));
-    assert!(extensions.iter().all(|bytes| *bytes <= batch_bytes_max), "I15: extended by {extensions:?}");
-    // Sealed and promoted files keep their headers.
-    extensions.sort_unstable();
-    extensions.iter().rev().take(stats.wal_files as usize).sum()
 }
