@@ -1,10 +1,14 @@
 //! One object for each partition, uploaded in parts.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use thalweg::{Offset, ReadFrom};
-use thalweg_remote::store::{Failure, Hooked, ObjectStore, Operation};
+use thalweg_remote::store::{
+    Failure, Hook, Hooked, ObjectStore, Operation, Request, StoreError, StoreFuture,
+};
 use thalweg_remote::tier::{TierConfig, delete_unused, find_unused, verify};
+use tokio::sync::SetOnce;
 
 use crate::faulty::{Fate, Faulty};
 use crate::tier::keeping::damage;
@@ -147,6 +151,26 @@ fn damage_to_one_partition_keeps_no_other_from_its_object() {
     assert_eq!((runs(), names(&*world.store, "upload/").len()), (2, 0));
 }
 
+/// Holds the upload of large objects until a small one is sent, so that a repair outlasts the uploader's
+/// pause on any machine.
+#[derive(Default)]
+struct SmallFirst(SetOnce<()>);
+
+impl Hook for SmallFirst {
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        match request.body.filter(|_| request.name.starts_with("segment/")) {
+            Some(body) if body.len() < 1 << 20 => _ = self.0.set(()),
+            Some(_) => _ = self.0.wait().await,
+            None => {}
+        }
+        send.await
+    }
+}
+
 #[test]
 fn a_damaged_object_that_is_larger_than_a_request_is_made_anew_from_the_disk() {
     let mut world = World::new();
@@ -159,10 +183,14 @@ fn a_damaged_object_that_is_larger_than_a_request_is_made_anew_from_the_disk() {
     world.check_store(&*world.store);
     damage(&world, 0);
     world.config.upload_bytes_min = 1;
+    world.store = Hooked::new(world.store.clone(), SmallFirst::default());
     world.reopen();
     let b = world.create("b", 1 << 30);
     world.fill("b", 0, 10);
     (0..2).for_each(|_| world.run_maintenance());
+    world.until("the new records are committed", |world| {
+        world.tier().remote_range(b.id()).is_some_and(|it| it.end.0 == 10)
+    });
     let (status, catalog) = (world.tier().status(), world.tier().catalog());
     assert_eq!((status.damaged_objects, status.objects), (1, 2 + 1), "{status:?}");
     let last_object = |id| catalog.of_id(id).unwrap().runs.last().unwrap().file;
