@@ -56,6 +56,13 @@ impl Leader {
         self.marks.log_start().max(self.deleted_to()).0 as i64
     }
 
+    /// The first offset that a fetch accepts. Reads from the store obey the remote manifest, and the engine
+    /// may learn of a trim there a second later.
+    fn earliest(&self) -> i64 {
+        let stored = self.tier.get().and_then(|tier| tier.remote_range(self.log().id()));
+        self.log_start().max(stored.map_or(0, |range| range.start.0 as i64).min(self.local_start()))
+    }
+
     pub(super) fn local_start(&self) -> i64 {
         self.marks.local_start().max(self.deleted_to()).0 as i64
     }
@@ -96,7 +103,7 @@ impl Leader {
         let is_visible = |(offset, _): &(i64, i64)| *offset < self.visible_end(isolation);
         let found = match query {
             OffsetQuery::Latest => Some((self.visible_end(isolation), -1)),
-            OffsetQuery::Earliest => Some((self.log_start(), -1)),
+            OffsetQuery::Earliest => Some((self.earliest(), -1)),
             OffsetQuery::EarliestLocal => Some((self.local_start(), -1)),
             OffsetQuery::LatestTiered => {
                 let range = self.tier.get().and_then(|tier| tier.remote_range(self.log().id()));

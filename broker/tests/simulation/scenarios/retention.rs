@@ -1,5 +1,8 @@
 //! The bucket follows a topic's present retention, whatever it was when the records were uploaded.
 
+use kafka_protocol::ResponseError::OffsetOutOfRange;
+use thalweg_remote::store::Operation;
+
 use crate::client::Isolation::Committed;
 use crate::client::retry;
 use crate::world::{Setup, Sim, network, pass, simulate, store, until};
@@ -58,4 +61,38 @@ fn a_retention_that_is_raised_in_an_outage_holds_before_the_partition_opens() {
             assert_eq!(sim.read("t", 0, Committed).await, ["uploaded"]);
         });
     }
+}
+
+#[test]
+fn the_earliest_offset_is_never_one_that_a_fetch_has_refused() {
+    simulate(with_frequent_passes(Setup::cluster(3)), async |sim| {
+        let diskless = ("storage.mode", "diskless");
+        sim.create_topic("t", 3, &[diskless]).await;
+        for partition in 0..3 {
+            sim.produce("t", partition, &["uploaded"]).await;
+        }
+        pass(2000).await;
+        // Only the bucket has the records afterwards.
+        for node in 1..=3 {
+            sim.restart(node).await;
+        }
+        // This delays the periodic check of the remote manifest, after which the engine learns of a trim.
+        store::set_delay_ms(Operation::Info, 800);
+        set(&sim, "t", "retention.ms", "1000").await;
+        let mut others = (0..50).map(|number| format!("other-{number}"));
+        let mut refused = 0;
+        while refused < 3 {
+            // A node reads the remote manifest when it opens a partition.
+            sim.create_topic(&others.next().expect("the records expire"), 3, &[diskless]).await;
+            refused = 0;
+            for partition in 0..3 {
+                let leader = sim.leader("t", partition).await;
+                if matches!(sim.fetch(leader, ("t", partition), 0, Committed, 0).await, Err(OffsetOutOfRange))
+                {
+                    assert_eq!(sim.start_offset("t", partition).await, 1);
+                    refused += 1;
+                }
+            }
+        }
+    });
 }

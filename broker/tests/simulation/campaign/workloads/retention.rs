@@ -12,7 +12,8 @@ use crate::world::until;
 async fn set(client: &Client, topic: Topic, policy: &str, retention_ms: &str) -> Result<()> {
     tracing::info!("set the policy of {topic:?} to {policy}, and its retention to {retention_ms} ms");
     let edits = [("cleanup.policy", Some(policy)), ("retention.ms", Some(retention_ms))];
-    client.edit(client.any_node(), (TOPIC_RESOURCE, topic.name()), &edits).await
+    let result = client.edit(client.any_node(), (TOPIC_RESOURCE, topic.name()), &edits).await;
+    result.inspect_err(|error| tracing::info!("the retention of {topic:?} may be unchanged: {error:?}"))
 }
 
 fn for_each_log(run: &Run, topic: Topic, note: fn(&mut Log)) {
