@@ -151,21 +151,22 @@ fn damage_to_one_partition_keeps_no_other_from_its_object() {
     assert_eq!((runs(), names(&*world.store, "upload/").len()), (2, 0));
 }
 
-/// Holds the upload of large objects until a small one is sent, so that a repair outlasts the uploader's
-/// pause on any machine.
+/// Holds the upload of large objects until it is opened.
 #[derive(Default)]
-struct SmallFirst(SetOnce<()>);
+struct Gate {
+    reached: SetOnce<()>,
+    opened: SetOnce<()>,
+}
 
-impl Hook for SmallFirst {
+impl Hook for Gate {
     async fn handle<T: Any + Send>(
         &self,
         request: Request<'_>,
         send: StoreFuture<'_, T>,
     ) -> Result<T, StoreError> {
-        match request.body.filter(|_| request.name.starts_with("segment/")) {
-            Some(body) if body.len() < 1 << 20 => _ = self.0.set(()),
-            Some(_) => _ = self.0.wait().await,
-            None => {}
+        if request.body.is_some_and(|body| body.len() > 1 << 20) {
+            _ = self.reached.set(());
+            self.opened.wait().await;
         }
         send.await
     }
@@ -183,13 +184,22 @@ fn a_damaged_object_that_is_larger_than_a_request_is_made_anew_from_the_disk() {
     world.check_store(&*world.store);
     damage(&world, 0);
     world.config.upload_bytes_min = 1;
-    world.store = Hooked::new(world.store.clone(), SmallFirst::default());
+    let gate = Hooked::new(world.store.clone(), Gate::default());
+    world.store = gate.clone();
     world.reopen();
     let b = world.create("b", 1 << 30);
-    world.fill("b", 0, 10);
-    (0..2).for_each(|_| world.run_maintenance());
-    world.until("the new records are committed", |world| {
-        world.tier().remote_range(b.id()).is_some_and(|it| it.end.0 == 10)
+    std::thread::scope(|scope| {
+        scope.spawn(|| (0..2).for_each(|_| world.run_maintenance()));
+        let writer = scope.spawn(|| {
+            world.until("the repair has begun", |_| gate.reached.initialized());
+            world.fill("b", 0, 10);
+            world.until("new records are uploaded during the repair", |world| {
+                world.tier().remote_range(b.id()) == Some(Offset(0)..Offset(10))
+            });
+        });
+        let written = writer.join();
+        gate.opened.set(()).unwrap();
+        written.unwrap();
     });
     let (status, catalog) = (world.tier().status(), world.tier().catalog());
     assert_eq!((status.damaged_objects, status.objects), (1, 2 + 1), "{status:?}");
