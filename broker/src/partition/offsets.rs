@@ -135,7 +135,7 @@ impl Leader {
             }
             let Some(bytes) = self.kafka_batch(&found) else { continue };
             // A record before the log start offset is gone, though its batch is there.
-            let first = find_by_time(&bytes, timestamp_ms, self.log_start() - base_offset, newest_ms);
+            let first = find_by_time(&bytes, timestamp_ms, self.earliest() - base_offset, newest_ms);
             if let Some((delta, time)) = first.map_err(|_| ResponseError::CorruptMessage)? {
                 return Ok(Some((base_offset + i64::from(delta), time)));
             }
