@@ -163,6 +163,8 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
         }
     }
     let parker = PARKER.try_with(Arc::clone).unwrap_or_default();
+    // Read in every call: a thread-local value that a pthread key's destructor uses first is leaked.
+    let process = Process::current();
     let waker = Waker::from(parker.clone());
     let _restore = Restore(BLOCKING_WITH.replace(Some(waker.data())));
     let mut context = Context::from_waker(&waker);
@@ -172,7 +174,7 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
             Poll::Ready(value) => return value,
             Poll::Pending => {
                 burst::flush();
-                Process::current().map_or_else(|| parker.park(None), |process| process.block());
+                process.as_ref().map_or_else(|| parker.park(None), |process| process.block());
             }
         }
     }
