@@ -26,7 +26,8 @@ pub(crate) enum Deployment {
         /// DeleteRecords has come this far. The replica and the store may not be trimmed yet.
         deleted_to: AtomicU64,
         /// After this many refreshes of the remote manifest, the node knows what the object store has.
-        refreshes_min: u64,
+        /// It becomes 0 then.
+        refreshes_min: AtomicU64,
     },
 }
 
@@ -34,7 +35,7 @@ impl Deployment {
     pub(crate) fn cluster(node: &Node, key: PartitionKey, refreshes_min: u64) -> Deployment {
         let deleted_to =
             AtomicU64::new(node.metadata().get(&partition_record_key(LOG_STARTS, key)).unwrap_or(0));
-        Deployment::Cluster { node: node.clone(), key, deleted_to, refreshes_min }
+        Deployment::Cluster { node: node.clone(), key, deleted_to, refreshes_min: refreshes_min.into() }
     }
 
     pub(super) fn is_isolated(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Where a partition starts and ends: ListOffsets and DeleteRecords.
 
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
@@ -56,6 +56,17 @@ impl Leader {
         self.marks.log_start().max(self.deleted_to()).0 as i64
     }
 
+    /// The log start for a fetch response, or -1 while it is not [certain](Self::knows_log_start).
+    pub(super) fn reported_start(&self) -> i64 {
+        if self.knows_log_start() { self.log_start() } else { -1 }
+    }
+
+    /// The log start, or a lower bound while it is not certain. Java's producer would take -1 as a reason to
+    /// retry after `UNKNOWN_PRODUCER_ID`.
+    pub(crate) fn log_start_min(&self) -> i64 {
+        self.reported_start().max(self.deleted_to().0 as i64)
+    }
+
     /// The first offset that a fetch accepts. Reads from the store obey the remote manifest, and the engine
     /// may learn of a trim there a second later.
     fn earliest(&self) -> i64 {
@@ -74,9 +85,18 @@ impl Leader {
     /// Whether the log start is certain. With an old remote manifest, a new leader does not know that the
     /// object store has the records before its disk's, and a consumer that was told so would skip them.
     pub(super) fn knows_log_start(&self) -> bool {
-        let Deployment::Cluster { refreshes_min, .. } = self.deployment else { return true };
-        self.marks.log_start() < self.marks.local_start().max(Offset(1))
-            || self.tier.get().is_none_or(|tier| tier.refreshes() >= refreshes_min)
+        let Deployment::Cluster { refreshes_min, .. } = &self.deployment else { return true };
+        let awaited = refreshes_min.load(Acquire);
+        if awaited == 0 || self.marks.log_start() < self.marks.local_start().max(Offset(1)) {
+            return true;
+        }
+        let Some(tier) = self.tier.get() else { return true };
+        // Asking for the count makes the node list the store, so the result is kept.
+        let is_known = tier.refreshes() >= awaited;
+        if is_known {
+            refreshes_min.store(0, Release);
+        }
+        is_known
     }
 
     /// Waits until the high watermark is no lower than what an earlier leader has reported (KIP-207).
@@ -96,7 +116,10 @@ impl Leader {
         query: OffsetQuery,
         isolation: Isolation,
     ) -> Result<Option<(i64, i64, i32)>, ResponseError> {
-        let has_start = query == OffsetQuery::Latest || self.knows_log_start();
+        // The last stable offset depends on the log start if a transaction is open before the disk's records.
+        let has_start = self.knows_log_start()
+            || query == OffsetQuery::Latest
+                && self.visible_end(isolation) >= self.log_start().min(self.high_watermark());
         if !has_start || (query.needs_end() && !self.has_watermark().await?) {
             return Err(ResponseError::OffsetNotAvailable);
         }
@@ -174,7 +197,7 @@ impl Leader {
         if self.is_sealed() {
             return Err(ResponseError::NotLeaderOrFollower);
         }
-        Ok(self.log_start())
+        Ok(self.log_start_min().max(to.0 as i64))
     }
 
     /// Whether the store lacks a trim, as when an earlier attempt has reached only the replicas.

@@ -143,7 +143,7 @@ impl ReadReplica {
     fn offsets(&self) -> Result<FetchOffsets, ResponseError> {
         let offsets = match self {
             ReadReplica::Leader(leader) => {
-                let (log_start, last_stable) = (leader.log_start(), leader.stable_offset());
+                let (log_start, last_stable) = (leader.reported_start(), leader.stable_offset());
                 let offsets =
                     FetchOffsets { log_start, last_stable, high_watermark: leader.high_watermark() };
                 leader.check_leadership().map(|()| offsets)?

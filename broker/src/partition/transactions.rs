@@ -15,8 +15,9 @@ impl Leader {
     pub(super) fn stable_offset(&self) -> i64 {
         // Read first: a batch below it has then opened its transaction.
         let end = self.high_watermark();
+        let start = self.log_start_min();
         let Ok(mut producers) = self.producers() else { return end };
-        (producers.stable_offset(end as u64) as i64).max(self.log_start().min(end))
+        (producers.stable_offset(end as u64) as i64).max(start.min(end))
     }
 
     /// Whether a batch has to be verified by its transaction's coordinator.

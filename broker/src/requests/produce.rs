@@ -232,7 +232,7 @@ impl Producing {
         policy: Policy,
         budget: &mut usize,
     ) {
-        self.response.at(slot).log_start_offset = partition.log_start();
+        self.response.at(slot).log_start_offset = partition.log_start_min();
         match if self.needs_turn {
             Ok(None)
         } else {

@@ -254,3 +254,24 @@ fn a_change_needs_a_disk_a_store_and_upgraded_nodes() {
         });
     }
 }
+
+#[test]
+fn a_new_leader_does_not_report_the_start_of_its_disk_as_the_log_start() {
+    simulate(quick(Setup::cluster(3)), async |sim| {
+        sim.create_topic("t", 1, &[("storage.mode", "hybrid")]).await;
+        sim.produce("t", 0, &["only in the store"]).await;
+        let (leader, mut starts) = (sim.leader("t", 0).await, Vec::new());
+        let fetching = async {
+            loop {
+                starts.extend(sim.fetch(leader, ("t", 0), 1, Committed, 0).await.map(|it| it.log_start));
+            }
+        };
+        let changing = async {
+            change(&sim, "local").await;
+            pass(1500).await;
+        };
+        tokio::select! { () = changing => {}, () = fetching => {} }
+        starts.dedup();
+        assert_eq!(starts, [0, -1, 0]);
+    });
+}
