@@ -1,4 +1,4 @@
-//! Reads that come back wrong once: from another block, with a wrong bit, or short.
+//! Reads that come back wrong: from another block, with a wrong bit, or short.
 
 use thalweg::OpenError;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
@@ -36,6 +36,30 @@ fn a_misread_while_opening_drops_nothing() {
             }
             keeps_working(&mut host);
         });
+    }
+}
+
+/// Most blocks of a new file are zeros, so two misdirected reads of it usually agree.
+#[test]
+fn two_misreads_in_a_row_while_opening_drop_nothing() {
+    let mut host = Sim::new(small(), 0);
+    block_on(host.open());
+    let p = block_on(host.create("p"));
+    for end in (4..=80).step_by(4) {
+        block_on(fill(&mut host, &p, end - 4, 1));
+        for nth in 0.. {
+            let disk = host.disk.snapshot();
+            let before = disk.faults_fired();
+            disk.plan(FaultRule::new(OpKind::Read, Effect::Misdirect).skip(nth).times(2));
+            let opened = simulated::open(&disk, &small());
+            let mut shard = opened.unwrap_or_else(|error| panic!("end {end}, read {nth}: {error}"));
+            let info = shard.log().partition("p").ok().and_then(|p| shard.block_on(p.describe()));
+            assert_eq!(info.map(|info| info.log_end.0), Some(end), "read {nth}");
+            if disk.faults_fired() == before {
+                assert!(nth > 8, "opening reads {nth} times only");
+                break;
+            }
+        }
     }
 }
 

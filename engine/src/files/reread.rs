@@ -1,5 +1,5 @@
 //! What recovery drops or refuses rests on a read, and a read may come from another place or with a
-//! wrong bit. Such a place is read again, until two answers are the same, or three of answers that differ.
+//! wrong bit. Such a place is read again, until three answers are the same.
 
 use std::io;
 
@@ -7,10 +7,9 @@ use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Reactor};
 
 /// Answers after which a device without enough equal ones counts as one that can't be read.
 pub(crate) const READS_MAX: usize = 8;
-/// Equal answers that settle a place if there is no other answer, and if there is one: a device that has
-/// misread a place may do so again, and zeros from elsewhere are like other zeros from elsewhere.
-const EQUAL_MIN: usize = 2;
-const EQUAL_IN_DOUBT_MIN: usize = 3;
+/// Equal answers that settle a place. Two are too few: most of a new file is zeros, so two misdirected reads
+/// of it usually agree.
+const EQUAL_MIN: usize = 3;
 /// Bytes of one request.
 const REQUEST_BYTES: usize = 1 << 20;
 
@@ -35,9 +34,8 @@ pub(crate) async fn settle<B: Backend>(
         } else {
             others.push((again, 1));
         }
-        let least = if others.is_empty() { EQUAL_MIN } else { EQUAL_IN_DOUBT_MIN };
-        let settled = others.iter().position(|(_, times)| *times >= least);
-        if seen_times < least && settled.is_none() {
+        let settled = others.iter().position(|(_, times)| *times >= EQUAL_MIN);
+        if seen_times < EQUAL_MIN && settled.is_none() {
             continue;
         }
         if !others.is_empty() {

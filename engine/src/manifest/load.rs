@@ -92,7 +92,7 @@ pub(crate) async fn load_stored<B: Backend>(
         let mut bytes = read_whole(reactor, file, len, mode).await.map_err(io)?;
         let mut parsed = parse(&bytes, &path, generation, shard, directory);
         for _ in 0..READS_MAX {
-            // What ends the manifest, or damages it, is read twice.
+            // What ends the manifest, or damages it, is read again.
             let doubtful = match &parsed {
                 Ok(loaded) => loaded.end,
                 Err(ManifestError::Damaged { position, .. }) => *position,

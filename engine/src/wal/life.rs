@@ -108,7 +108,7 @@ pub(super) async fn read_life<B: Backend>(
     identity: &WalIdentity,
     reach: Reach,
 ) -> (Life, Option<String>) {
-    // The file counts by its header, or does not: it is read twice.
+    // A misread header would turn a file with a single group into a spare.
     let read = read_settled(reactor, id, 0, BLOCK.min(len as usize)).await;
     let mut flaw = read.as_ref().err().map(|error| format!("byte 0: {error}"));
     if let Ok(bytes) = read

@@ -299,7 +299,7 @@ impl Walk<'_> {
                     self.expected = self.expected.next();
                     self.groups.push(group);
                 }
-                // What ends the log, or cuts it, is read twice.
+                // What ends the log, or cuts it, is read again.
                 Err(_) if bytes.settle(at).await => {}
                 Err(why) => {
                     self.missing = Some((file.number, at as u64, why.clone()));

@@ -85,7 +85,7 @@ pub(crate) struct FileBytes<B: Backend> {
     held: Vec<u8>,
     start: usize,
     len: usize,
-    /// Bytes that two reads agree on.
+    /// Bytes that repeated reads agree on.
     settled: Range<usize>,
     /// The first byte that can't be read, and why. Blocks that can't be are zeros.
     pub unreadable: Option<(u64, io::Error)>,
