@@ -19,7 +19,7 @@ mod upkeep;
 use thalweg::{AppendResult, Partition, Record, Ticket};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-const EIO: i32 = 5;
+pub(crate) const EIO: i32 = 5;
 
 /// Tries a story on several disks.
 fn on_disks<F: Future<Output = ()>>(story: impl Fn(Sim) -> F) {

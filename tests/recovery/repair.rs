@@ -7,7 +7,7 @@ use thalweg::inspect::{Lost, RepairReport, VerifyReport};
 use thalweg::segment::decode_footer;
 use thalweg::{Batch, Config, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
-use thalweg_io::sim::{SimDisk, SimOptions};
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 
 use crate::afterwards::keeps_working;
 use crate::recovery::damage::Image;
@@ -235,6 +235,40 @@ fn a_segment_that_lost_only_its_index_loses_nothing() {
     for (path, trailer) in image.segments() {
         let (report, _) = check(&image, |disk| disk.flip_bit(&path, (trailer.footer_position + 9) * 8));
         assert!(report.is_lossless(), "{}: {report:?}", path.display());
+    }
+}
+
+#[test]
+fn a_failed_or_wrong_read_during_a_repair_drops_nothing() {
+    let image = sealed();
+    let (segment, trailer) = image.segments().remove(0);
+    image.disk.flip_bit(&segment, (trailer.footer_position + 9) * 8);
+    let (_, expected) = check(&image, |_| {});
+    let (wal, _) = groups(&image);
+    let faults = [
+        (&wal, Effect::Misdirect, 2),
+        (&wal, Effect::Short, 1),
+        (&segment, Effect::Misdirect, 2),
+        (&wal, Effect::Error(crate::failures::EIO), u64::MAX),
+    ];
+    for (path, effect, times) in faults {
+        for nth in 0.. {
+            let disk = image.disk.snapshot();
+            let before = disk.faults_fired();
+            let rule = FaultRule::new(OpKind::Read, effect.clone()).on(path.to_str().unwrap());
+            disk.plan(rule.skip(nth).times(times));
+            let done = simulated::repair(&disk, true);
+            if disk.faults_fired() == before {
+                assert!(nth > 2, "{} is read {nth} times only", path.display());
+                break;
+            }
+            disk.clear_faults();
+            // A file that is unreadable from the first pass on is reported as lost.
+            let may_lose = done.is_ok() && matches!(effect, Effect::Error(_));
+            let done = done.unwrap_or_else(|_| report(&disk, true));
+            let contents = check_repaired(&disk, &image.config, &acked(&image.model), &done);
+            assert!(may_lose || contents == expected, "{effect:?} at read {nth}: {done:?}");
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! What is left of a WAL: its groups in order, whole or in part, and the holes between them.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::rc::Rc;
 
 use thalweg_io::{BLOCK, Backend, Reactor};
@@ -90,6 +91,20 @@ impl Remains {
             Piece::Group(group) => Some(group),
             Piece::Hole(_) => None,
         })
+    }
+
+    /// Fails if a group that `scan` found intact is missing or corrupt here. A repair would drop its records.
+    pub(super) fn check_against(&self, scan: &Scan) -> io::Result<()> {
+        let mut intact = self.groups().filter(|group| group.whole().count() == group.parts.len());
+        for number in scan.groups.iter().map(|group| group.header.number) {
+            if !intact.any(|group| group.header.number == number) {
+                return Err(io::Error::other(format!(
+                    "repeated reads of WAL group {number} gave different results, so nothing was changed; \
+                     check the device's health, then repair again"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Changes of the catalog, in order.

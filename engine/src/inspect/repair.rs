@@ -197,6 +197,8 @@ impl<'a, B: Backend> Work<'a, B> {
         work.find_segments().await;
         work.find_wal(&gone, &identity).await;
         if work.wal_damaged {
+            let checked = work.remains.check_against(&work.scan);
+            checked.map_err(|source| InspectError::Io { path: work.place.dir.clone(), source })?;
             work.find_strays(&strays).await;
         }
         work.gather();

@@ -152,9 +152,16 @@ impl<B: Backend> FileBytes<B> {
         self.start += gone;
     }
 
-    /// All that comes, from the start of the file.
+    /// The whole file. A repair drops what it does not find here, so each piece is read until reads agree.
     pub(crate) async fn into_all(mut self) -> (Vec<u8>, Option<(u64, io::Error)>) {
         self.from(0, usize::MAX).await;
+        let step = REQUEST_BYTES.1 as usize;
+        for (at, piece) in (0..).step_by(step).zip(self.held.chunks_mut(step)) {
+            // After a read error, the blocks that the first pass could read still count.
+            if let Ok(Some(bytes)) = settle(&self.sweep.reactor, self.sweep.file, at, piece).await {
+                piece.copy_from_slice(&bytes);
+            }
+        }
         (self.held, self.unreadable)
     }
 
