@@ -10,6 +10,7 @@ use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 
 use crate::afterwards::keeps_working;
+use crate::failures::EIO;
 use crate::recovery::damage::Image;
 use thalweg_tests::{Wrong, simulated};
 
@@ -249,7 +250,7 @@ fn a_failed_or_wrong_read_during_a_repair_drops_nothing() {
         (&wal, Effect::Misdirect, 2),
         (&wal, Effect::Short, 1),
         (&segment, Effect::Misdirect, 2),
-        (&wal, Effect::Error(crate::failures::EIO), u64::MAX),
+        (&wal, Effect::Error(EIO), u64::MAX),
     ];
     for (path, effect, times) in faults {
         for nth in 0.. {
@@ -270,6 +271,21 @@ fn a_failed_or_wrong_read_during_a_repair_drops_nothing() {
             assert!(may_lose || contents == expected, "{effect:?} at read {nth}: {done:?}");
         }
     }
+}
+
+#[test]
+fn a_repair_keeps_an_intact_segment_after_a_failed_open_or_read() {
+    let image = sealed();
+    let (segment, _) = image.segments().remove(0);
+    let failure = |op| FaultRule::new(op, Effect::Error(EIO)).on(segment.to_str().unwrap());
+    image.disk.plan(failure(OpKind::Open));
+    let error = simulated::repair(&image.disk, true).unwrap_err().to_string();
+    assert!(error.contains("nothing was changed"), "{error}");
+    for nth in 0..3 {
+        image.disk.plan(failure(OpKind::Read).skip(nth));
+        assert_eq!(report(&image.disk, true).repairs, [], "read {nth}");
+    }
+    assert_eq!(image.disk.faults_fired(), 4);
 }
 
 /// Every block of every file of a log with everything in it, flipped, zeroed, and cut off.

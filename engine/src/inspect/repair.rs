@@ -5,6 +5,7 @@
 //! partition had come, its next offset moves past all that the missing bytes can have held.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -115,6 +116,12 @@ pub async fn repair_on<B: Backend>(reactor: &Reactor<B>, apply: bool) -> Result<
     Ok(report)
 }
 
+/// A file that cannot be opened may be intact, so only the operator may give it up.
+fn unopened(path: PathBuf, error: &io::Error) -> InspectError {
+    let remedy = "nothing was changed; make the file readable, or move it away to give up its records";
+    InspectError::Io { path, source: io::Error::new(error.kind(), format!("{error}: {remedy}")) }
+}
+
 /// The repair of one shard.
 pub(super) struct Work<'a, B: Backend> {
     pub reactor: &'a Reactor<B>,
@@ -194,12 +201,12 @@ impl<'a, B: Backend> Work<'a, B> {
             replica_changes: Vec::new(),
             sealed: Vec::new(),
         };
-        work.find_segments().await;
+        work.find_segments().await?;
         work.find_wal(&gone, &identity).await;
         if work.wal_damaged {
             let checked = work.remains.check_against(&work.scan);
             checked.map_err(|source| InspectError::Io { path: work.place.dir.clone(), source })?;
-            work.find_strays(&strays).await;
+            work.find_strays(&strays).await?;
         }
         work.gather();
         Ok(work)
@@ -243,10 +250,11 @@ impl<'a, B: Backend> Work<'a, B> {
         self.replicas = replicas;
     }
 
-    async fn find_segments(&mut self) {
+    async fn find_segments(&mut self) -> Result<(), InspectError> {
         for meta in self.loaded.manifest.segments.values().cloned().collect::<Vec<_>>() {
             let path = file_path(&self.place.dir, meta.file);
             let reason = match self.reactor.open(&path, OpenMode::Read).await {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unopened(path, &error)),
                 Err(error) => {
                     self.missing.push((meta.batch_bytes, None));
                     error.to_string()
@@ -287,6 +295,7 @@ impl<'a, B: Backend> Work<'a, B> {
             self.repairs.push(Repaired { path, what });
             self.damaged_segments.push(meta.file);
         }
+        Ok(())
     }
 
     async fn find_wal(&mut self, gone: &[FileNumber], identity: &WalIdentity) {
@@ -327,10 +336,11 @@ impl<'a, B: Backend> Work<'a, B> {
     }
 
     /// Segments that a manifest which lost an edit does not know.
-    async fn find_strays(&mut self, strays: &[FileNumber]) {
+    async fn find_strays(&mut self, strays: &[FileNumber]) -> Result<(), InspectError> {
         for number in strays {
             let path = file_path(&self.place.dir, *number);
-            let Ok((file, len)) = self.reactor.open(&path, OpenMode::Read).await else { continue };
+            let opened = self.reactor.open(&path, OpenMode::Read).await;
+            let (file, len) = opened.map_err(|error| unopened(path, &error))?;
             let examined = examine(self.reactor, &self.place, None, file, len).await;
             if let Some(footer) = &examined.footer {
                 let (bytes, _) = read_file(self.reactor, file, len).await;
@@ -344,6 +354,7 @@ impl<'a, B: Backend> Work<'a, B> {
             }
             let _ = self.reactor.run(Op::Close { file }).await;
         }
+        Ok(())
     }
 
     fn is_empty(&self) -> bool {

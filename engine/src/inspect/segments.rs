@@ -31,6 +31,22 @@ pub(super) async fn examine<B: Backend>(
     file: FileId,
     len: u64,
 ) -> Examined {
+    let first = examine_once(reactor, place, named, file, len).await;
+    if first.flaws.is_empty() {
+        return first;
+    }
+    // One failed or wrong read must not cost a segment its index.
+    let second = examine_once(reactor, place, named, file, len).await;
+    std::cmp::min_by_key(first, second, |it| (it.footer.is_none(), it.trailer.is_none(), it.flaws.len()))
+}
+
+async fn examine_once<B: Backend>(
+    reactor: &Reactor<B>,
+    place: &ShardPlace,
+    named: Option<(&SegmentMeta, &Manifest)>,
+    file: FileId,
+    len: u64,
+) -> Examined {
     let mut examined = Examined::default();
     let trailer = match read_trailer(reactor, file, len).await {
         Ok(trailer) => trailer,
