@@ -117,6 +117,33 @@ fn compaction_that_is_turned_on_reaches_into_index_files() {
     });
 }
 
+/// A record of an index file has a valid checksum at any place.
+#[test]
+fn misplaced_pages_and_runs_in_an_index_file_hide_no_record() {
+    const RECORD_BYTES: usize = 64;
+    const SEGMENT_COUNT_AT: usize = 32;
+    const PAGE_COUNT_AT: usize = 36;
+    let read = |record_after_segments: usize| async move {
+        let mut host = aged().await;
+        // Nothing but its last page then says where `p` ends.
+        let q = host.partition("q");
+        for offset in SEGMENTS..SEGMENTS + 100 {
+            host.append(&q, value(offset)).await;
+            host.until("sealed", |stats| stats.files_sealed > offset).await;
+        }
+        host.close().await;
+        let count = |bytes: &[u8], at| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap()) as usize;
+        let mut files = index_files(&host).into_iter().map(|path| (host.disk.contents(&path).unwrap(), path));
+        let (bytes, path) = files.rfind(|(bytes, _)| count(bytes, PAGE_COUNT_AT) == 2).unwrap();
+        let at = (1 + count(&bytes, SEGMENT_COUNT_AT) + record_after_segments) * RECORD_BYTES;
+        host.disk.patch(path, at as u64, &bytes[at + RECORD_BYTES..][..RECORD_BYTES]);
+        host.open().await;
+        host.read(&host.partition("p"), ReadFrom::Earliest).await.len() as u64
+    };
+    let (first_page, second_run) = (0, 3);
+    assert_eq!([first_page, second_run].map(|record| block_on(read(record))), [SEGMENTS; 2]);
+}
+
 #[test]
 fn the_footers_replace_index_files_that_are_corrupt_or_gone() {
     for is_open in [true, false] {

@@ -64,7 +64,8 @@ fn runs_of<'a>(page: &RunRef, runs: &'a [RunRef]) -> Result<&'a [RunRef], ReadEr
     let found = runs.get(first..first + page.entry_count as usize).unwrap_or_default();
     let ends = found.first().zip(found.last()).map(|(first, last)| (first.base_offset, last.end_offset));
     let bytes = found.iter().fold(0u64, |sum, run| sum.wrapping_add(run.bytes));
-    match (ends, bytes) == (Some((page.base_offset, page.end_offset)), page.bytes) {
+    let is_ordered = found.is_sorted_by(|before, after| before.end_offset <= after.base_offset);
+    match is_ordered && (ends, bytes) == (Some((page.base_offset, page.end_offset)), page.bytes) {
         true => Ok(found),
         false => Err(ReadError::new(0, format!("the runs from offset {} on are missing", page.base_offset))),
     }

@@ -144,7 +144,14 @@ async fn decode_summary<B: Backend>(
     let bytes = read(reactor, id, 0, header.summary_bytes() as usize).await.ok()?;
     let summary = Some(&bytes[RECORD_BYTES..]).filter(|it| crc32c::crc32c(it) == header.summary_crc)?;
     let (segments, pages) = summary.split_at(header.segments as usize * RECORD_BYTES);
-    let page = |record| read_run(record, RunKind::Page).ok().filter(|(_, page)| page.file == file);
+    // A CRC over records that end with their own CRCs is the same for any valid records, misplaced ones too.
+    let mut next_entry = (bytes.len() / RECORD_BYTES) as u64;
+    let page = |record| {
+        let (id, page) = read_run(record, RunKind::Page).ok()?;
+        let is_next = (page.file, page.first_entry.into()) == (file, next_entry);
+        next_entry += u64::from(page.entry_count);
+        is_next.then_some((id, page))
+    };
     Some(FoundIndex {
         file,
         segments: segments
