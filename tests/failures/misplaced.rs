@@ -1,13 +1,38 @@
 //! A write that the disk has put at the wrong place has a valid checksum.
 
+use thalweg::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
 use thalweg::{FetchError, ReadFrom};
+use thalweg_io::sim::SimDisk;
 use thalweg_tests::files::{groups, logs};
-use thalweg_tests::{HostExt, Sim, block_on, small};
+use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-/// Reads a promoted segment in which one group has replaced the next. Returns the number of records.
-fn read_after_a_misplaced_write() -> Result<usize, FetchError> {
+const SCRUB_PERIOD_MS: u64 = 10_000;
+
+/// One group of the first segment replaces the next.
+fn misplace_group(disk: &SimDisk) {
+    let path = logs(disk).swap_remove(0);
+    let bytes = disk.contents(&path).unwrap();
+    let full = Vec::from_iter(groups(&bytes).into_iter().filter(|group| group.len() > 30_000));
+    disk.patch(&path, full[3].start as u64, &bytes[full[2].clone()]);
+}
+
+/// The second segment's index entries replace those of the first, from the entry `FROM` on.
+fn misplace_index<const FROM: usize>(disk: &SimDisk) {
+    let mut segments = logs(disk).into_iter().filter_map(|path| {
+        let bytes = disk.contents(&path)?;
+        Some((Trailer::read(&bytes[bytes.len() - TRAILER_BYTES..]).ok()?, bytes, path))
+    });
+    let ((to, _, path), (from, bytes, _)) = (segments.next().unwrap(), segments.next().unwrap());
+    let len = from.entry_count.min(to.entry_count) as usize * ENTRY_BYTES;
+    let start = FROM * ENTRY_BYTES;
+    disk.patch(&path, to.footer_position + start as u64, &bytes[from.footer_position as usize..][start..len]);
+}
+
+/// Reads promoted segments `after_ms` after a misplaced write. Returns the number of records.
+fn read_after(misplace: fn(&SimDisk), after_ms: u64) -> Result<usize, FetchError> {
     block_on(async {
         let mut host = Sim::new(small(), 1);
+        host.maintenance.scrub_period_ms = SCRUB_PERIOD_MS;
         host.open().await;
         let p = host.create("p").await;
         for _ in 0..40 {
@@ -15,23 +40,36 @@ fn read_after_a_misplaced_write() -> Result<usize, FetchError> {
         }
         host.until("promoted", |stats| stats.files_promoted >= 2).await;
         host.end_and_open(true).await;
-        let path = logs(&host.disk).swap_remove(0);
-        let bytes = host.disk.contents(&path).unwrap();
-        let full = Vec::from_iter(groups(&bytes).into_iter().filter(|group| group.len() > 30_000));
-        host.disk.patch(&path, full[3].start as u64, &bytes[full[2].clone()]);
+        misplace(&host.disk);
+        host.pause(after_ms).await;
         Ok(host.try_read(&host.partition("p"), ReadFrom::Earliest).await?.len())
     })
 }
 
 #[test]
 fn a_group_at_the_place_of_another_is_reported() {
-    let error = read_after_a_misplaced_write().unwrap_err();
+    let error = read_after(misplace_group, 0).unwrap_err();
     assert!(error.to_string().contains("does not hold the expected batches"), "{error}");
     #[cfg(feature = "planted")]
     {
         thalweg::planted::plant(Some(thalweg::planted::Planted::PlaceUnchecked));
-        let read = read_after_a_misplaced_write();
+        let read = read_after(misplace_group, 0);
         thalweg::planted::plant(None);
         assert!(read.is_ok_and(|count| count < 40), "without the check, a record is skipped");
     }
+}
+
+#[test]
+fn the_index_of_another_segment_is_reported() {
+    let error = read_after(misplace_index::<0>, 0).unwrap_err();
+    assert!(error.to_string().contains("run entries"), "{error}");
+}
+
+#[test]
+fn the_rewrite_after_a_scrub_does_not_hide_a_misplaced_write() {
+    let read =
+        [misplace_group, misplace_index::<5>].map(|misplace| read_after(misplace, 3 * SCRUB_PERIOD_MS));
+    let [Err(group), Err(index)] = &read else { panic!("{read:?}") };
+    assert!(group.to_string().contains("does not hold the expected batches"), "{group}");
+    assert!(index.to_string().contains("run entries"), "{index}");
 }

@@ -14,7 +14,7 @@ use crate::maintain::compact::{Keep, Rule, compact_batch};
 use crate::maintain::layout::Stretch;
 use crate::maintain::scan::KeyScan;
 use crate::planted::{Planted, planted};
-use crate::record::cut::{Bounds, Piece, cut_piece};
+use crate::record::cut::{Bounds, Piece, cut_expected};
 use crate::record::{BatchKind, BatchView, OpaqueFormat};
 use crate::scheduler::Class;
 use crate::segment::{IndexEntry, Pieces, ReadError, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
@@ -245,14 +245,8 @@ pub(super) async fn for_each_batch<B: Backend>(
         // After a failure each partition reads its own batches, because the bad sector may hold none.
         windows.whole = Pieces::read(&reader, open.trailer().footer_position as usize).await.ok();
     }
-    let entries = reader.entries_near(
-        &mut windows.index,
-        WINDOW_BYTES,
-        open.trailer(),
-        run.first_entry,
-        run.entry_count,
-    );
-    let entries = entries.await.map_err(blame)?;
+    let entries = reader.run_entries(&mut windows.index, WINDOW_BYTES, open.trailer(), &run.index()).await;
+    let entries = entries.map_err(blame)?;
     let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
     let bounds = Bounds { partition, from, end };
     for (at, entry) in
@@ -261,7 +255,7 @@ pub(super) async fn for_each_batch<B: Backend>(
         let bytes = windows.bytes(&reader, &entries[at..]).await;
         let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
         let mut batches = Vec::new();
-        cut_piece(&piece, &bounds, &mut batches)
+        cut_expected(&piece, &entry.expected(), &bounds, &mut batches)
             .map_err(|flaw| blame(ReadError::new(flaw.position, flaw.reason)))?;
         for batch in batches {
             if core.is_stopping() {

@@ -89,7 +89,7 @@ pub(super) async fn read_runs<B: Backend>(
         let failure = |error| failure(run.file, error);
         let segment = core.files.open(core.path(run.file), run.file).await.map_err(failure)?;
         let reader = SegmentReader::new(&core.scheduler, request.class(), segment.id(), segment.len());
-        let index = core.files.index(&segment, &reader, run.first_entry, run.entry_count).await;
+        let index = core.files.index(&segment, &reader, &run.index()).await;
         if core.is_read_only {
             check_not_recycled(core, run.file, &segment).await.map_err(failure)?;
         }
@@ -136,11 +136,10 @@ fn places_of(run: &RunRef, index: &[IndexEntry], target: Target) -> impl Iterato
     // A truncation may have shortened the run.
     let index = &index[..index.partition_point(|entry| entry.base_offset < run.end_offset)];
     (target.first_of(index)..index.len()).map(move |at| {
-        let IndexEntry { base_offset: base, end_offset: end, position, bytes, batches, .. } = index[at];
-        let expected = Expected { base, end, batches: batches as usize };
+        let IndexEntry { end_offset: end, position, bytes, .. } = index[at];
         // Behind its last entry the run may have lost records to compaction.
         let next = if at + 1 == index.len() { run.end_offset } else { end };
-        Place { file: run.file, position, len: bytes, expected, next }
+        Place { file: run.file, position, len: bytes, expected: index[at].expected(), next }
     })
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Bounds {
 /// # Errors
 /// [`Flaw`] at the first batch that is damaged, foreign or out of order. Batches before it stay in
 /// `out`.
-pub(crate) fn cut_piece(piece: &Piece, bounds: &Bounds, out: &mut Vec<BatchView>) -> Result<(), Flaw> {
+fn cut_piece(piece: &Piece, bounds: &Bounds, out: &mut Vec<BatchView>) -> Result<(), Flaw> {
     let mut at = 0;
     let mut next = out.last().map_or(Offset(0), BatchView::end_offset);
     while at < piece.bytes.len() {

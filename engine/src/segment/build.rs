@@ -8,7 +8,7 @@ use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
 use crate::record::BatchHeader;
-use crate::record::cut::{Bounds, Expected, Piece, cut_expected};
+use crate::record::cut::{Bounds, Piece, cut_expected};
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::encode::Steps;
 use crate::segment::footer::{Footer, IndexEntry, Run, Trailer};
@@ -356,9 +356,7 @@ pub(crate) async fn check_segment<B: Backend>(
         let bounds = Bounds { partition: run.partition, from: Offset(0), end: Offset(u64::MAX) };
         let bytes = reader.entry_bytes(&mut window, entry, &entries[at + 1..]).await?;
         let piece = Piece { bytes, position: entry.position };
-        let expected =
-            Expected { base: entry.base_offset, end: entry.end_offset, batches: entry.batches as usize };
-        cut_expected(&piece, &expected, &bounds, &mut Vec::new())
+        cut_expected(&piece, &entry.expected(), &bounds, &mut Vec::new())
             .map_err(|flaw| ReadError::new(flaw.position, flaw.reason))?;
     }
     Ok(())

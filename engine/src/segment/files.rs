@@ -12,7 +12,7 @@ use crate::manifest::SegmentMeta;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Trailer};
-use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
+use crate::segment::read::{ReadError, RunIndex, SegmentReader, Window, read_trailer};
 
 /// Index entries kept with open files before all are let go: 40 B each.
 const INDEX_ENTRIES_MAX: usize = 100_000;
@@ -123,16 +123,15 @@ impl<B: Backend> SegmentFiles<B> {
         &self,
         opened: &OpenSegment<B>,
         reader: &SegmentReader<'_, B>,
-        first_entry: u32,
-        entry_count: u32,
+        run: &RunIndex,
     ) -> Result<Rc<[IndexEntry]>, ReadError> {
         if let Some((first, entries)) = &*opened.index.borrow()
-            && (*first, entries.len()) == (first_entry, entry_count as usize)
+            && (*first, entries.len()) == (run.first_entry, run.entry_count as usize)
         {
             return Ok(entries.clone());
         }
         let mut blocks = opened.index_blocks.take();
-        let entries = reader.entries_near(&mut blocks, 0, &opened.trailer, first_entry, entry_count).await?;
+        let entries = reader.run_entries(&mut blocks, 0, &opened.trailer, run).await?;
         if entries.len() * ENTRY_BYTES <= BLOCK {
             opened.index_blocks.set(blocks);
         }
@@ -141,7 +140,7 @@ impl<B: Backend> SegmentFiles<B> {
         if self.open.borrow().values().map(|file| held(file)).sum::<usize>() > INDEX_ENTRIES_MAX {
             self.open.borrow().values().for_each(|file| drop(file.index.take()));
         }
-        opened.index.replace(Some((first_entry, entries.clone())));
+        opened.index.replace(Some((run.first_entry, entries.clone())));
         Ok(entries)
     }
 

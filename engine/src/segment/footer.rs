@@ -10,6 +10,7 @@
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::SegmentKind;
 use crate::planted::{Planted, planted};
+use crate::record::cut::Expected;
 use crate::wire::{Fields, Malformed, check_crc};
 use thalweg_io::BLOCK;
 
@@ -50,6 +51,10 @@ pub struct IndexEntry {
 }
 
 impl IndexEntry {
+    pub(crate) fn expected(&self) -> Expected {
+        Expected { base: self.base_offset, end: self.end_offset, batches: self.batches as usize }
+    }
+
     pub(super) fn push(&self, out: &mut Vec<u8>) {
         let start = out.len();
         out.extend_from_slice(&self.base_offset.0.to_le_bytes());

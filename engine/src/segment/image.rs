@@ -6,7 +6,7 @@ use thalweg_io::{BLOCK, View};
 
 use crate::ids::{Offset, PartitionId};
 use crate::record::BatchView;
-use crate::record::cut::{Bounds, Expected, Piece, cut_expected};
+use crate::record::cut::{Bounds, Piece, cut_expected};
 use crate::segment::build::{IndexBuilder, SegmentIdentity};
 use crate::segment::encode::encode_footer;
 use crate::segment::footer::{Footer, IndexEntry, Trailer};
@@ -97,11 +97,9 @@ pub fn read_entry(
         return Err(ReadError::new(entry.position, reason));
     }
     let piece = Piece { bytes: View::copy_of(bytes), position: entry.position };
-    let expected =
-        Expected { base: entry.base_offset, end: entry.end_offset, batches: entry.batches as usize };
     let bounds = Bounds { partition, from: Offset(0), end: Offset(u64::MAX) };
     let mut batches = Vec::new();
-    let cut = cut_expected(&piece, &expected, &bounds, &mut batches);
+    let cut = cut_expected(&piece, &entry.expected(), &bounds, &mut batches);
     cut.map_err(|flaw| ReadError::new(flaw.position, flaw.reason))?;
     Ok(batches)
 }

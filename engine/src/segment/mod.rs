@@ -16,4 +16,4 @@ pub use footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES,
 pub use image::{SegmentImage, read_entry};
 pub(crate) use pieces::Pieces;
 pub use read::{ReadError, SegmentReader, read_trailer};
-pub(crate) use read::{WINDOW_BYTES, Window};
+pub(crate) use read::{RunIndex, WINDOW_BYTES, Window};

@@ -1,11 +1,14 @@
 //! Reading a segment: trailer, index entries, batches. Everything is checked on the way in.
 
 use std::io;
+use std::ops::Range;
 
 use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Reactor, View};
 
+use crate::ids::Offset;
+use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, Scheduler};
-use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, TRAILER_BYTES, Trailer, decode_footer};
+use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Run, TRAILER_BYTES, Trailer, decode_footer};
 
 /// A segment that can't be read as it should.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -51,6 +54,23 @@ pub async fn read_trailer<B: Backend>(
 
 /// Bytes that are read at a time from places that mostly follow each other.
 pub(crate) const WINDOW_BYTES: usize = 128 << 10;
+
+/// Where a run's index entries are, and what they should describe.
+pub(crate) struct RunIndex {
+    pub first_entry: u32,
+    pub entry_count: u32,
+    pub offsets: Range<Offset>,
+    pub bytes: u64,
+}
+
+impl RunIndex {
+    /// Whether these can be the entries of the run, if it was written with the end offset `end`.
+    fn matches(&self, entries: &[IndexEntry], end: Offset) -> bool {
+        entries.iter().all(|entry| self.offsets.start <= entry.base_offset && entry.end_offset <= end)
+            && entries.is_sorted_by(|before, after| before.end_offset <= after.base_offset)
+            && entries.iter().map(|entry| u64::from(entry.bytes)).sum::<u64>() == self.bytes
+    }
+}
 
 /// Bytes around the place that was read last.
 #[derive(Debug, Default)]
@@ -158,8 +178,36 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         self.entries_near(&mut Window::default(), 0, trailer, first, count).await
     }
 
+    /// The entries of a run. Those from another place have valid checksums too, and the records that they
+    /// omit would pass for compacted.
+    pub(crate) async fn run_entries(
+        &self,
+        window: &mut Window,
+        window_bytes: usize,
+        trailer: &Trailer,
+        run: &RunIndex,
+    ) -> Result<Vec<IndexEntry>, ReadError> {
+        let entries =
+            self.entries_near(window, window_bytes, trailer, run.first_entry, run.entry_count).await?;
+        if run.matches(&entries, run.offsets.end) || planted(Planted::IndexUnchecked) {
+            return Ok(entries);
+        }
+        *window = Window::default();
+        // A truncation may have shortened the run. The footer has its original end.
+        let footer = self.footer(trailer).await?;
+        let entries = &footer.entries[run.first_entry as usize..][..entries.len()];
+        let is_original = |it: &Run| {
+            (it.first_entry, it.base_offset) == (run.first_entry, run.offsets.start)
+                && run.matches(entries, it.end_offset)
+        };
+        match footer.runs.iter().any(is_original) {
+            true => Ok(entries.to_vec()),
+            false => Err(ReadError::new(trailer.footer_position, "the index has the entries of another run")),
+        }
+    }
+
     /// As [`entries`](Self::entries), through a window of at least `window_bytes`.
-    pub(crate) async fn entries_near(
+    async fn entries_near(
         &self,
         window: &mut Window,
         window_bytes: usize,

@@ -4,7 +4,7 @@ use std::ops::{Deref, Range};
 
 use crate::ids::{FileNumber, Offset};
 use crate::manifest::SegmentKind;
-use crate::segment::Run;
+use crate::segment::{Run, RunIndex};
 
 /// What a [`RunRef`] refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,6 +64,11 @@ impl RunRef {
             entry_count: 1,
             kind: RunKind::Sealed,
         }
+    }
+
+    pub(crate) fn index(&self) -> RunIndex {
+        let RunRef { first_entry, entry_count, bytes, .. } = *self;
+        RunIndex { first_entry, entry_count, offsets: self.base_offset..self.end_offset, bytes }
     }
 
     pub(crate) fn is_page(&self) -> bool {
