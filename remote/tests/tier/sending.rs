@@ -48,14 +48,16 @@ fn the_next_object_is_read_while_the_store_has_as_many_as_it_may() {
 fn what_was_read_ahead_is_not_tried_on_a_store_that_has_failed_and_goes_later() {
     const RECORDS: u64 = 3000;
     let (world, faulty) = with_backlog(RECORDS, 256 << 10, Fate::Refused(Failure::Refused));
-    let mut left = FATES;
-    while let Err(error) = wait(world.tier().flush()) {
+    // Both uploads of each flush must fail. If the first one succeeds, the flush retries the second.
+    for _ in 0..FATES / 2 {
+        let left = faulty.still_planned();
+        let error = wait(world.tier().flush()).unwrap_err();
         assert!(error.to_string().contains("an injected fault"), "{error}");
         let tried = left - faulty.still_planned();
         assert!((1..=2).contains(&tried), "{tried} were tried");
-        left -= tried;
     }
-    assert_eq!(left, 0);
+    faulty.clear_plan();
+    wait(world.tier().flush()).unwrap();
     world.check_store(&faulty.truth);
     world.check("a", 0, RECORDS);
 }
