@@ -52,7 +52,14 @@ pub(super) async fn replace(
             );
             return Ok(false);
         }
-        plan.push(Part { partition: id, name: meta.name.as_str().into(), from, to, cut: false });
+        plan.push(Part {
+            partition: id,
+            name: meta.name.as_str().into(),
+            from,
+            to,
+            cut: false,
+            bytes: run.bytes,
+        });
     }
     send_instead(cx, file, plan, &runs).await
 }

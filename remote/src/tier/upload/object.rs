@@ -4,7 +4,7 @@ use thalweg::manifest::SegmentKind;
 use thalweg::segment::{Run, SegmentIdentity, SegmentImage};
 use thalweg::{FetchError, FetchOptions, FileNumber, Log, Partition, PartitionId, ShardId};
 
-use super::plan::{Part, Plan};
+use super::plan::{Part, Plan, buffer_bytes};
 use crate::store::{Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
 use crate::{memory, stretches};
@@ -54,8 +54,8 @@ pub(crate) fn empty_image(bytes: usize) -> SegmentImage {
 }
 
 /// Reads a plan's records from the log.
-pub(crate) async fn build_object(log: &Log, plan: &Plan, capacity: u64) -> BuiltObject {
-    let mut image = empty_image(capacity as usize);
+pub(crate) async fn build_object(log: &Log, plan: &Plan, bytes_max: u64) -> BuiltObject {
+    let mut image = empty_image(buffer_bytes(plan, bytes_max) as usize);
     let mut unfinished = Vec::new();
     for part in plan {
         // The partition may have been deleted and recreated since planning.

@@ -185,7 +185,7 @@ impl<'a> UploadPipeline<'a> {
                 part.cut |=
                     self.cx.shared.roles.as_ref().is_some_and(|it| part.from < it.restated_from(&part.name));
             }
-            let (log, store, capacity) =
+            let (log, store, bytes_max) =
                 (self.cx.log.clone(), self.cx.store.clone(), self.cx.config.object_bytes_max);
             let identity = self.names.next(shard, self.kind);
             self.started.push(plan.iter().map(|part| part.partition).collect());
@@ -197,7 +197,7 @@ impl<'a> UploadPipeline<'a> {
                     if let Ok(slot) = free { Ok(slot) } else { slots.clone().acquire_owned().await }
                 };
                 let (slot, BuiltObject { image, mut unfinished }) =
-                    tokio::join!(slot, build_object(&log, &plan, capacity));
+                    tokio::join!(slot, build_object(&log, &plan, bytes_max));
                 let mut uploaded = None;
                 if slot.is_err() {
                     unfinished.extend(plan.iter().map(|part| (part.partition, None)));

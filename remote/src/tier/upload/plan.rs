@@ -25,6 +25,8 @@ pub(crate) struct Part {
     pub to: Offset,
     /// Whether this continues a part in the previous object, so that `from` may be inside a batch.
     pub cut: bool,
+    /// An estimate of its size.
+    pub bytes: u64,
 }
 
 /// The contents of one object, sorted by partition.
@@ -74,9 +76,10 @@ pub(crate) fn plan(
     let mut shared: BTreeMap<Option<Lifetime>, (usize, u64)> = BTreeMap::new();
     'full: for UploadBacklog { partition, name, from, to, bytes } in untiered {
         let (is_short, lifetime) = (bytes < bytes_max / OWN_ONE_IN, lifetimes.get(&partition).copied());
-        let part = |at, to| Part { partition, name: name.clone(), from: at, to, cut: at > from };
+        let part =
+            |at, to, bytes| Part { partition, name: name.clone(), from: at, to, cut: at > from, bytes };
         if let Some((at, room)) = shared.get_mut(&lifetime).filter(|(_, room)| is_short && bytes <= *room) {
-            plans[*at].0.push(part(from, to));
+            plans[*at].0.push(part(from, to, bytes));
             plans.last_mut().into_iter().for_each(|(_, turn)| *turn = partition);
             *room -= bytes;
             continue;
@@ -90,12 +93,19 @@ pub(crate) fn plan(
             }
             let next = from.plus(scaled(offsets, index, count));
             shared.extend(is_short.then(|| (lifetime, (plans.len(), bytes_max - bytes))));
-            plans.push((vec![part(at, next)], partition));
+            plans.push((vec![part(at, next, bytes / count)], partition));
             at = next;
         }
     }
     plans.iter_mut().for_each(|(plan, _)| plan.sort_unstable_by_key(|part| part.partition));
     plans
+}
+
+/// The buffer size for a plan's object. Large objects all get the same size, so that they can reuse buffers.
+/// A small object must not take one of those, because the pool releases only buffers that stay unused.
+pub(crate) fn buffer_bytes(plan: &Plan, bytes_max: u64) -> u64 {
+    let bytes = plan.iter().map(|part| part.bytes).sum();
+    if bytes < bytes_max / OWN_ONE_IN { bytes } else { bytes_max }
 }
 
 fn scaled(value: u64, part: u64, whole: u64) -> u64 {
@@ -148,6 +158,13 @@ mod tests {
         check(&[untiered(1, 0, 24, 240)], 2, &[&[(1, 0, 8)], &[(1, 8, 16)]]);
         let all = [untiered(1, 0, 1, 5), untiered(2, 0, 3, 30), untiered(3, 0, 1, 5)];
         check(&all, 9, &[&[(1, 0, 1), (3, 0, 1)], &[(2, 0, 3)]]);
+    }
+
+    #[test]
+    fn only_large_objects_take_full_buffers() {
+        let all = [untiered(1, 0, 1, 5), untiered(2, 0, 12, 120), untiered(3, 0, 1, 7)];
+        let plans = plan(all.to_vec(), &lifetimes(&all), PartitionId(0), 100, 9);
+        assert_eq!(Vec::from_iter(plans.iter().map(|(plan, _)| buffer_bytes(plan, 100))), [12, 100, 100]);
     }
 
     #[test]
