@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use thalweg::manifest::SegmentKind;
 use thalweg::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
-use thalweg::segment::{Run, SegmentIdentity, SegmentImage};
+use thalweg::segment::{ENTRY_BYTES, Run, SegmentIdentity, SegmentImage};
 use thalweg::{BatchView, FileNumber, LeaderEpoch, Offset, PartitionId, ShardId};
 use thalweg_remote::store::{Created, Memory, Multipart, ObjectInfo, ObjectStore, StoreFuture};
 use thalweg_remote::tier::edit::{ObjectMeta, TieredRun};
@@ -29,7 +29,7 @@ pub(crate) fn old_object(index: u64) -> (ObjectMeta, TieredRun) {
     let run = Run {
         partition: PartitionId(partition),
         first_entry: 0,
-        entry_count: 1,
+        entry_count: 2,
         compacted: false,
         base_offset: Offset(base),
         end_offset: Offset(base + RUN_RECORDS),
@@ -50,7 +50,8 @@ fn old_index(name: &str) -> Option<u64> {
     (file >> 32 == 1).then(|| file - FIRST_FILE)
 }
 
-/// The beginning of an old object: one short batch that spans the run's offsets, and its index.
+/// The beginning of an old object: one short batch that spans the run's offsets, and its index. A second index
+/// entry, which has no offsets and is never read, accounts for the rest of the run's bytes.
 fn old_bytes(index: u64) -> Bytes {
     let (ObjectMeta { file, created_ms, .. }, TieredRun { run, .. }) = old_object(index);
     let mut bytes = vec![0; BATCH_HEADER_BYTES + 64];
@@ -72,7 +73,15 @@ fn old_bytes(index: u64) -> Bytes {
     image.add(&BatchView::read(&bytes).unwrap());
     image.end_run(run.end_offset);
     let (shard, kind) = (ShardId(0), SegmentKind::Merged);
-    image.finish(SegmentIdentity { file, directory: 0, shard, kind, created_ms, sequence_end: 0 }).0.into()
+    let (mut object, _, trailer) =
+        image.finish(SegmentIdentity { file, directory: 0, shard, kind, created_ms, sequence_end: 0 });
+    let (end, position) = (run.end_offset.0, bytes.len().next_multiple_of(8) as u64);
+    let rest = [end, end, position, run.max_timestamp_ms as u64, RUN_BYTES - position];
+    let rest = rest.map(u64::to_le_bytes).concat();
+    object.truncate(trailer.footer_position as usize + ENTRY_BYTES);
+    object.extend(&rest);
+    object.extend(u64::from(crc32c::crc32c(&rest)).to_le_bytes());
+    object.into()
 }
 
 #[derive(Default)]

@@ -111,6 +111,11 @@ impl ObjectCache {
         }
     }
 
+    /// Drops all that is cached of an object, when its parts contradict each other.
+    pub(super) fn evict(&self, file: FileNumber) {
+        self.entries.retain(|(Key::Index(of, ..) | Key::Bytes(of, _)), _| *of != file);
+    }
+
     pub(super) fn has(&self, file: FileNumber, ranges: &[Range<u64>]) -> bool {
         ranges.iter().all(|range| self.entries.contains_key(&Key::Bytes(file, range.clone())))
     }

@@ -13,7 +13,7 @@ use crate::tier::upload::object::corrupt;
 /// Bytes that are read at a time, unless a single entry of the index has more.
 const WINDOW_BYTES: u64 = 8 << 20;
 /// Reads of a range before it counts as corrupt: the bytes may have been corrupted in transit.
-const READS: u32 = 3;
+pub(super) const READS: u32 = 3;
 
 /// Reads a range, and returns what `check` decodes from it.
 ///
@@ -72,7 +72,8 @@ pub(crate) fn index_range(object: &ObjectMeta, run: &Run) -> Range<u64> {
     start..start + u64::from(run.entry_count) * ENTRY_BYTES as u64
 }
 
-/// The entries of a run, out of the bytes of its object from `start` on.
+/// The entries of a run, out of the bytes of its object from `start` on. They must add up to the run, because
+/// their checksums also hold if a faulty store has returned them from another place.
 ///
 /// # Errors
 /// What is wrong with them.
@@ -82,9 +83,37 @@ pub(crate) fn cut_index(
     object: &ObjectMeta,
     run: &Run,
 ) -> Result<Vec<IndexEntry>, String> {
+    let entries = cut_entries(bytes, start, object, run)?;
+    let matches = bytes_of(&entries) == run.bytes
+        && entries.iter().all(|it| run.base_offset <= it.base_offset && it.end_offset <= run.end_offset)
+        && entries.last().is_none_or(|last| last.max_timestamp_ms == run.max_timestamp_ms);
+    if matches { Ok(entries) } else { Err(mismatch(run)) }
+}
+
+/// As [`cut_index`], for a part of a run. It checks only that the entries are consecutive.
+pub(super) fn cut_entries(
+    bytes: &[u8],
+    start: u64,
+    object: &ObjectMeta,
+    run: &Run,
+) -> Result<Vec<IndexEntry>, String> {
     let index = within(bytes, start, index_range(object, run)).ok_or("the object's index is truncated")?;
     let entries = index.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
-    entries.collect::<Result<_, _>>().map_err(|error| error.to_string())
+    let entries: Vec<_> = entries.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+    if entries.is_sorted_by(are_consecutive) { Ok(entries) } else { Err(mismatch(run)) }
+}
+
+pub(super) fn mismatch(run: &Run) -> String {
+    format!("the object's index does not match the offsets {}..{}", run.base_offset, run.end_offset)
+}
+
+pub(super) fn bytes_of(entries: &[IndexEntry]) -> u64 {
+    entries.iter().map(|entry| u64::from(entry.bytes)).sum()
+}
+
+/// An object stores a run in one piece. Compaction leaves gaps only in the offsets.
+pub(super) fn are_consecutive(a: &IndexEntry, b: &IndexEntry) -> bool {
+    a.end_offset <= b.base_offset && a.position.checked_add(a.bytes.into()) == Some(b.position)
 }
 
 /// Whether two entries, one behind the other, are read together.

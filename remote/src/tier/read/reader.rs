@@ -17,11 +17,13 @@ use tokio::runtime::Handle;
 use super::cache::{Index, Need, ObjectCache, ReadError};
 use super::demand::{Ahead, Demand};
 use super::limit::ReadLimit;
-use super::ranges;
+use super::ranges::{self, bytes_of};
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
 use crate::tier::manifest::catalog::{Object, Placed};
+use crate::tier::manifest::edit::object_name;
 use crate::tier::manifest::index::{self, Located};
+use crate::tier::upload::object::corrupt;
 
 /// The size of a block, and of a piece unless a single index entry has more. A consumer's fetch takes 1 MiB.
 const PIECE_BYTES_MAX: u64 = 960 << 10;
@@ -53,10 +55,6 @@ struct Inner {
     cache: ObjectCache,
     demand: Mutex<Demand>,
     warnings: LogThrottle,
-}
-
-fn bytes_of(entries: &[IndexEntry]) -> u64 {
-    entries.iter().map(|entry| u64::from(entry.bytes)).sum()
 }
 
 /// Whether a fetch begins in this entry or before it. Offsets and times only grow within a run.
@@ -281,18 +279,46 @@ impl Reader {
     /// The part of a run in which a fetch begins, and its index. All fetches find the same parts.
     async fn index_around(
         &self,
-        Located { placed: Placed { file, mut run }, object }: Located,
+        Located { placed, object }: Located,
         from: RemoteFrom,
         need: Need<'_>,
     ) -> Result<(Placed, Index), ReadError> {
-        while u64::from(run.entry_count) * ENTRY_BYTES as u64 > self.index_bytes() {
+        if !self.has_long_index(&placed.run) {
+            return Ok((placed, self.0.cache.index(&placed, self.read_index(&object, &placed, need)).await?));
+        }
+        for _ in 0..ranges::READS {
+            match self.search(&object, placed, from, need).await? {
+                Some(found) => return Ok(found),
+                None => self.0.cache.evict(placed.file),
+            }
+        }
+        Err(corrupt(&*self.0.cache.store, &object_name(placed.file), &ranges::mismatch(&placed.run)).into())
+    }
+
+    fn has_long_index(&self, run: &Run) -> bool {
+        u64::from(run.entry_count) * ENTRY_BYTES as u64 > self.index_bytes()
+    }
+
+    /// Narrows a long index by binary search. `None` if the part contradicts the entries that led to it, which
+    /// shows that the store has returned some from another place.
+    async fn search(
+        &self,
+        object: &Object,
+        Placed { file, mut run }: Placed,
+        from: RemoteFrom,
+        need: Need<'_>,
+    ) -> Result<Option<(Placed, Index)>, ReadError> {
+        let (mut previous, mut last) = (None, None);
+        while self.has_long_index(&run) {
             let half = run.entry_count / 2;
             let first_entry = run.first_entry.saturating_add(half);
             let middle = Run { first_entry: first_entry - 1, entry_count: 1, ..run };
-            let middle = self.index(&object, &Placed { file, run: middle }, need).await?[0][0];
+            let middle = self.index_part(object, &Placed { file, run: middle }, need).await?[0][0];
             run = if reaches(&middle, from) {
+                last = Some(middle);
                 Run { entry_count: half, end_offset: middle.end_offset, ..run }
             } else {
+                previous = Some(middle);
                 Run {
                     first_entry,
                     entry_count: run.entry_count - half,
@@ -302,11 +328,26 @@ impl Reader {
             };
         }
         let part = Placed { file, run };
-        Ok((part, self.index(&object, &part, need).await?))
+        let index = self.index_part(object, &part, need).await?;
+        let matches = previous.is_none_or(|previous| ranges::are_consecutive(&previous, &index[0][0]))
+            && last.is_none_or(|last| index.iter().flatten().next_back() == Some(&last));
+        Ok(matches.then_some((part, index)))
     }
 
-    async fn index(&self, object: &Object, placed: &Placed, need: Need<'_>) -> Result<Index, ReadError> {
-        self.0.cache.index(placed, self.read_index(object, placed, need)).await
+    async fn index_part(&self, object: &Object, part: &Placed, need: Need<'_>) -> Result<Index, ReadError> {
+        let read = async {
+            if !(need.is_wanted)() {
+                return Err(ReadError::Cancelled);
+            }
+            let range = ranges::index_range(&object.meta, &part.run);
+            let check = |bytes: Bytes| ranges::cut_entries(&bytes, range.start, &object.meta, &part.run);
+            Ok(self.to_pieces(&ranges::read(&*self.0.cache.store, part.file, range.clone(), check).await?))
+        };
+        self.0.cache.index(part, read).await
+    }
+
+    fn to_pieces(&self, entries: &[IndexEntry]) -> Index {
+        in_pieces(entries, self.piece_bytes()).map(<[IndexEntry]>::to_vec).collect()
     }
 
     async fn read_index(
@@ -332,7 +373,7 @@ impl Reader {
         } else {
             return Err(ReadError::Cancelled);
         };
-        Ok(in_pieces(&entries, self.piece_bytes()).map(<[IndexEntry]>::to_vec).collect())
+        Ok(self.to_pieces(&entries))
     }
 
     /// Requests what follows a sequential reader's piece, from the piece `first` of its run on. Each piece is
