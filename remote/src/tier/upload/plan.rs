@@ -102,7 +102,7 @@ pub(crate) fn plan(
 }
 
 /// The buffer size for a plan's object. Large objects all get the same size, so that they can reuse buffers.
-/// A small object must not take one of those, because the pool releases only buffers that stay unused.
+/// A small object asks for less, because the pool releases only buffers that stay unused.
 pub(crate) fn buffer_bytes(plan: &Plan, bytes_max: u64) -> u64 {
     let bytes = plan.iter().map(|part| part.bytes).sum();
     if bytes < bytes_max / OWN_ONE_IN { bytes } else { bytes_max }
