@@ -1,4 +1,4 @@
-//! A faulty store returns index entries from another place, with valid checksums.
+//! A faulty store returns bytes from another place, with valid checksums.
 
 use std::any::Any;
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use thalweg::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
 use thalweg::{Offset, ReadFrom, Record};
 use thalweg_remote::store::{Hook, Hooked, ObjectStore, Request, StoreError, StoreFuture};
-use thalweg_remote::tier::TierConfig;
+use thalweg_remote::tier::{TierConfig, read_catalog_root};
 
 use crate::tier::world::{World, asked, wait};
 
@@ -26,14 +26,9 @@ impl Misplacing {
 }
 
 impl Hook for Misplacing {
-    async fn handle<T: Any + Send>(
-        &self,
-        request: Request<'_>,
-        send: StoreFuture<'_, T>,
-    ) -> Result<T, StoreError> {
+    async fn handle<T: Any + Send>(&self, _: Request<'_>, send: StoreFuture<'_, T>) -> Result<T, StoreError> {
         let mut response = send.await?;
-        if request.name.starts_with("segment/")
-            && let Some(bytes) = (&mut response as &mut dyn Any).downcast_mut::<Bytes>()
+        if let Some(bytes) = (&mut response as &mut dyn Any).downcast_mut::<Bytes>()
             && let Some(wrong) = self.wrong.lock().unwrap().take_if(|wrong| wrong.len() == bytes.len())
         {
             *bytes = wrong;
@@ -116,13 +111,37 @@ fn a_search_in_a_long_index_skips_nothing_after_a_wrong_probe_or_part() {
     a.trim(Offset(BATCHES)).wait().unwrap();
     let index = stored_index(&*store);
     let (end, half) = (index.len(), index.len() / 2);
-    for (wrong, from) in
-        [(0..ENTRY_BYTES, 100), (end - ENTRY_BYTES..end, 5000), (half..end, 100), (0..half, 5000)]
-    {
+    // Another object has an entry with the position of the probed one, but with lower offsets.
+    let mut foreign = [&index[..16], &index[half - ENTRY_BYTES..][16..40]].concat();
+    foreign.extend(u64::from(crc32c::crc32c(&foreign)).to_le_bytes());
+    for (wrong, from) in [
+        (foreign.into(), 100),
+        (index.slice(end - ENTRY_BYTES..), 5000),
+        (index.slice(half..), 100),
+        (index.slice(..half + ENTRY_BYTES), 5000),
+    ] {
         world.reopen();
-        store.during(index.slice(wrong), || {
+        store.during(wrong, || {
             let first = world.partition("a").read(ReadFrom::Offset(Offset(from))).to_end().next();
             assert_eq!(first.map(|batch| batch.unwrap().base_offset()), Some(Offset(from)));
         });
     }
+}
+
+#[test]
+fn an_older_manifest_version_does_not_pass_for_the_latest() {
+    let (mut world, store) = open();
+    for from in [0, 10, 20] {
+        upload(&world, from, from + 10);
+    }
+    world.close();
+    let older = wait(async {
+        let versions = store.list("catalog/", "", 1000).await?;
+        let [.., older, latest] = &versions[..] else { panic!("{versions:?}") };
+        assert_eq!(older.bytes, latest.bytes);
+        Ok(store.get(&older.name).await?)
+    });
+    let number = || wait(read_catalog_root(&*store)).unwrap().number;
+    let latest = number();
+    store.during(older.unwrap(), || assert_eq!(number(), latest));
 }

@@ -27,9 +27,12 @@ fn corrupt(store: &dyn ObjectStore, number: u64, reason: impl ToString) -> TierE
 }
 
 impl Stored {
-    /// Fails with [`TierError::Damaged`] unless the bytes are intact, and of a known format.
+    /// Fails with [`TierError::Damaged`] unless the bytes are intact, of a known format, and this version.
     pub(crate) fn check(store: &dyn ObjectStore, number: u64, bytes: Bytes) -> Result<Stored, TierError> {
         let (header, crc) = Header::decode(&bytes).map_err(|error| corrupt(store, number, error))?;
+        if header.number != number {
+            return Err(corrupt(store, number, format!("it contains version {}", header.number)));
+        }
         Ok(Stored { header, crc, bytes })
     }
 

@@ -112,7 +112,7 @@ pub(super) fn bytes_of(entries: &[IndexEntry]) -> u64 {
 }
 
 /// An object stores a run in one piece. Compaction leaves gaps only in the offsets.
-pub(super) fn are_consecutive(a: &IndexEntry, b: &IndexEntry) -> bool {
+fn are_consecutive(a: &IndexEntry, b: &IndexEntry) -> bool {
     a.end_offset <= b.base_offset && a.position.checked_add(a.bytes.into()) == Some(b.position)
 }
 

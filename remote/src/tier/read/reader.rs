@@ -308,28 +308,25 @@ impl Reader {
         from: RemoteFrom,
         need: Need<'_>,
     ) -> Result<Option<(Placed, Index)>, ReadError> {
-        let (mut previous, mut last) = (None, None);
+        let (mut first, mut last) = (None, None);
         while self.has_long_index(&run) {
+            // Both halves include the probed entry.
             let half = run.entry_count / 2;
-            let first_entry = run.first_entry.saturating_add(half);
-            let middle = Run { first_entry: first_entry - 1, entry_count: 1, ..run };
+            let first_entry = run.first_entry.saturating_add(half - 1);
+            let middle = Run { first_entry, entry_count: 1, ..run };
             let middle = self.index_part(object, &Placed { file, run: middle }, need).await?[0][0];
             run = if reaches(&middle, from) {
                 last = Some(middle);
                 Run { entry_count: half, end_offset: middle.end_offset, ..run }
             } else {
-                previous = Some(middle);
-                Run {
-                    first_entry,
-                    entry_count: run.entry_count - half,
-                    base_offset: middle.end_offset,
-                    ..run
-                }
+                first = Some(middle);
+                let entry_count = run.entry_count - half + 1;
+                Run { first_entry, entry_count, base_offset: middle.end_offset, ..run }
             };
         }
         let part = Placed { file, run };
         let index = self.index_part(object, &part, need).await?;
-        let matches = previous.is_none_or(|previous| ranges::are_consecutive(&previous, &index[0][0]))
+        let matches = first.is_none_or(|first| index[0][0] == first)
             && last.is_none_or(|last| index.iter().flatten().next_back() == Some(&last));
         Ok(matches.then_some((part, index)))
     }
