@@ -4,6 +4,7 @@
 //! of one name exactly one succeeds, and readers never see a partial object.
 
 mod conditional;
+pub(crate) mod confirmed;
 mod error;
 mod fs;
 mod hooked;

@@ -16,13 +16,12 @@ use super::format::{
 };
 use super::planted::{Planted, planted};
 use crate::backoff::Backoff;
+use crate::store::confirmed::read_confirmed;
 use crate::store::{CONCURRENT_REQUESTS, Created, Failure, ObjectStore, Operation, StoreError};
 
 /// Listings of one prefix before the attempt fails.
 const ROUNDS_MAX: u32 = 12;
 const BACKOFF: Backoff = Backoff { first_ms: 20, max_ms: 500 };
-/// Reads of an object before it counts as corrupt: the bytes may have been corrupted in transit.
-const READS_MAX: u32 = 3;
 /// The most fences that are created at once.
 const WINDOW_MAX: u64 = 256;
 
@@ -41,15 +40,9 @@ pub(super) async fn download<T>(
     range: Option<Range<u64>>,
     decode: impl Fn(&Bytes) -> Result<T, String>,
 ) -> Result<T, StoreError> {
-    let mut reason = String::new();
-    for _ in 0..READS_MAX {
-        let reading = range.clone().map_or_else(|| store.get(name), |range| store.get_range(name, range));
-        match decode(&reading.await?) {
-            Ok(decoded) => return Ok(decoded),
-            Err(wrong) => reason = wrong,
-        }
-    }
-    Err(error(store, name, Failure::Damaged, reason))
+    read_confirmed(store, name, range, decode)
+        .await?
+        .map_err(|reason| error(store, name, Failure::Damaged, reason))
 }
 
 /// Repeats a step that lists a prefix, until it has a result. An object that is listed but not found was
@@ -122,7 +115,8 @@ async fn fence(store: &dyn ObjectStore, id: StreamId) -> Result<Contents, StoreE
     let step = || async move {
         let reads = stream::iter(find_end(store, id).await?)
             .map(|at| async move { download(store, &id.object(at), None, decode_records).await });
-        let objects: Vec<_> = reads.buffered(CONCURRENT_REQUESTS).try_collect().await?;
+        // Each download makes two requests.
+        let objects: Vec<_> = reads.buffered(CONCURRENT_REQUESTS / 2).try_collect().await?;
         let mut contents = Contents::new();
         for (partition, batches) in objects.into_iter().flatten() {
             contents.entry(partition).or_default().extend(batches);
@@ -169,5 +163,23 @@ impl FencedStreams {
     ) -> Result<Vec<Arc<Contents>>, StoreError> {
         // A stream that cannot be read must not leave the others unfenced.
         join_all(streams.into_iter().map(|id| self.fence(store, id))).await.into_iter().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::confirmed::tests::misplacing;
+    use crate::wal::format::encode_records;
+
+    #[tokio::test]
+    async fn a_takeover_omits_nothing_if_the_store_returns_another_object_once() {
+        let (store, id) = (misplacing(), StreamId { writer: 1, number: 0 });
+        let objects = ["a", "b"].map(|name| encode_records(Progress::default(), &[(name, &[])]));
+        for (sequence, bytes) in (0..).zip(&objects) {
+            store.create(&id.object(sequence), bytes.clone()).await.unwrap();
+        }
+        store.wrong.lock().unwrap().push(objects[1].clone());
+        assert_eq!(Vec::from_iter(fence(&*store, id).await.unwrap().into_keys()), ["a", "b"]);
     }
 }

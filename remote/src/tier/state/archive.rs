@@ -7,6 +7,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use thalweg::{Offset, StateSnapshot};
 
 use super::bundle::{Bundle, Entry, decode, encode};
+use crate::store::confirmed::read_confirmed;
 use crate::store::{CONCURRENT_REQUESTS, Failure, ObjectStore, StoreError};
 
 const PREFIX: &str = "state/";
@@ -103,11 +104,7 @@ impl Archive {
     }
 
     async fn read(&self, object: String) -> Result<Option<(String, Bundle)>, StoreError> {
-        let bundle = match decode(&self.store.get(&object).await?) {
-            // The bytes may have been corrupted in transit.
-            Err(_) => decode(&self.store.get(&object).await?),
-            decoded => decoded,
-        };
+        let bundle = read_confirmed(&*self.store, &object, None, |bytes| decode(bytes)).await?;
         if let Err(error) = &bundle {
             tracing::error!(object, %error, "ignoring snapshots of derived state that cannot be decoded");
             self.lock().undecodable.insert(object.clone());
@@ -170,11 +167,22 @@ impl Archive {
 mod tests {
     use super::*;
     use crate::store::Memory;
+    use crate::store::confirmed::tests::misplacing;
 
     async fn write(archive: &Archive, name: &str, generation: u64, end: u64) {
         let entry =
             Entry { generation, version: 1, snapshot: StateSnapshot::new(Offset(end), "state".into()) };
         archive.write([(name.into(), entry)].into()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_refresh_omits_nothing_if_the_store_returns_another_bundle_once() {
+        let store = misplacing();
+        let [writer, reader] = [(); 2].map(|()| Archive::new(store.clone()));
+        write(&writer, "a", 0, 20).await;
+        store.wrong.lock().unwrap().push(encode(&Bundle::new()));
+        reader.refresh().await.unwrap();
+        assert_eq!(reader.end("a"), Offset(20));
     }
 
     #[tokio::test]
