@@ -50,8 +50,8 @@ fn old_index(name: &str) -> Option<u64> {
     (file >> 32 == 1).then(|| file - FIRST_FILE)
 }
 
-/// The beginning of an old object: one short batch that spans the run's offsets, and its index. A second index
-/// entry, which has no offsets and is never read, accounts for the rest of the run's bytes.
+/// The beginning of an old object: one short batch that spans the run's offsets, and its index. A second
+/// index entry, which has no offsets and is never read, accounts for the rest of the run's bytes.
 fn old_bytes(index: u64) -> Bytes {
     let (ObjectMeta { file, created_ms, .. }, TieredRun { run, .. }) = old_object(index);
     let mut bytes = vec![0; BATCH_HEADER_BYTES + 64];

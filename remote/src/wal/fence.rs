@@ -115,8 +115,8 @@ async fn fence(store: &dyn ObjectStore, id: StreamId) -> Result<Contents, StoreE
     let step = || async move {
         let reads = stream::iter(find_end(store, id).await?)
             .map(|at| async move { download(store, &id.object(at), None, decode_records).await });
-        // Each download makes two requests.
-        let objects: Vec<_> = reads.buffered(CONCURRENT_REQUESTS / 2).try_collect().await?;
+        // With two requests for each, these may take all request slots: producers wait for the takeover.
+        let objects: Vec<_> = reads.buffered(CONCURRENT_REQUESTS).try_collect().await?;
         let mut contents = Contents::new();
         for (partition, batches) in objects.into_iter().flatten() {
             contents.entry(partition).or_default().extend(batches);

@@ -299,8 +299,8 @@ impl Reader {
         u64::from(run.entry_count) * ENTRY_BYTES as u64 > self.index_bytes()
     }
 
-    /// Narrows a long index by binary search. `None` if the part contradicts the entries that led to it, which
-    /// shows that the store has returned some from another place.
+    /// Narrows a long index by binary search. `None` if the part contradicts the entries that led to it,
+    /// which shows that the store has returned some from another place.
     async fn search(
         &self,
         object: &Object,
