@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use thalweg::Offset;
@@ -14,12 +15,20 @@ use super::handle::{Ownership, Shared};
 use super::partition::Attached;
 use super::replay::replay;
 
+/// Partitions that move together arrive one by one. Without this wait, the first is claimed alone, and the
+/// others need a second claim and several more round trips.
+const LINGER: Duration = Duration::from_millis(10);
+
 /// A partition to take over, and the channel for its log end offset.
 pub(super) type Request = (Arc<Attached>, oneshot::Sender<Result<Offset, WalError>>);
 
 pub(super) async fn run(wal: Arc<Shared>, mut requests: mpsc::UnboundedReceiver<Request>) {
     let mut batch = Vec::new();
     while requests.recv_many(&mut batch, usize::MAX).await > 0 {
+        if wal.ownership != Ownership::Exclusive {
+            tokio::time::sleep(LINGER).await;
+            batch.extend(std::iter::from_fn(|| requests.try_recv().ok()));
+        }
         let fenced = fence_predecessors(&wal, &batch).await;
         let (wal, fenced) = (&wal, &fenced);
         let replays = batch.drain(..).map(|(partition, reply)| async move {
