@@ -37,7 +37,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "AnyStoreAdmitted",
-        seed: 2003,
+        seed: 23434,
         plant: || broker::plant(Some(broker::Planted::AnyStoreAdmitted)),
         can_show: |plan| {
             plan.faults.len() == 4
@@ -59,7 +59,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "OwnClockTrusted",
-        seed: 188737,
+        seed: 18793,
         plant: || cluster::plant(Some(cluster::Planted::OwnClockTrusted)),
         can_show: |plan| {
             plan.kind == Kind::Cluster && plan.faults.len() == 4 && plan.count(Fault::WrongClock) > 2
@@ -67,7 +67,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "RecoveryTrustsEarlierCommit",
-        seed: 103,
+        seed: 1412,
         plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
         can_show: |plan| {
             plan.kind == Kind::Single
