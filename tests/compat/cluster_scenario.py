@@ -35,6 +35,8 @@ cluster status
 cluster rebalance
 cluster elect
 meta dump --live
+backup --progress none monday
+cluster discard-set-aside --yes
 cluster remove-node 2
 """
 
@@ -49,12 +51,12 @@ def free_port() -> int:
     raise SystemExit("there are no free ports")
 
 
-def node_flags(sandbox: Sandbox, node: int, port: int) -> str:
+def node_flags(sandbox: Sandbox, node: int, port: int, bucket: str = "cluster-bucket") -> str:
     """The failure timeout is long, so that a slow machine causes no failover."""
     settings = f"""node_id={node} listeners.0.address=127.0.0.1:{port} admin.address=127.0.0.1:{port + ADMIN}
         cluster.wal_address=127.0.0.1:{port + WAL} cluster.raft_address=127.0.0.1:{port + RAFT}
         cluster.enabled=true cluster.rack=a cluster.failure_timeout_ms=10000 engine.threads.pin=false
-        engine.wal.file_bytes=4MiB store.url=file://{sandbox.folder}/cluster-bucket"""
+        engine.wal.file_bytes=4MiB backup_dir=backups store.url=file://{sandbox.folder}/{bucket}"""
     return " --set ".join([f"--data-dir member-{node}", *settings.split()])
 
 
@@ -98,6 +100,9 @@ def cluster_facts(sandbox: Sandbox) -> Iterator[Fact]:
         facts = admin_facts(f"http://127.0.0.1:{first + ADMIN}")
         yield from (fact for fact in facts if not AFTER_FAULTS.fullmatch(fact[0]))
         yield from run_all(sandbox, CLUSTER_COMMANDS)
+    (sandbox.folder / "empty-bucket").mkdir()
+    restore = "cluster restore backups/monday/node-1 backups/monday/node-2 --new-cluster"
+    yield from run_all(sandbox, f"{restore} {node_flags(sandbox, 3, free_port(), 'empty-bucket')}")
 
 
 def first_document(command: str, process: subprocess.Popen[str]) -> Iterator[Fact]:

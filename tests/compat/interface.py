@@ -27,6 +27,7 @@ LIST = Path(__file__).resolve().with_name("interface.txt")
 
 #: Gives a value to each setting that has none by default. `config show` opens none of these places.
 SETTINGS = """
+backup_dir = "backups"
 client_threads = 1
 engine.shards = 1
 store = { url = "file:///bucket", etcd = ["http://127.0.0.1:2379"] }
@@ -34,14 +35,22 @@ store = { url = "file:///bucket", etcd = ["http://127.0.0.1:2379"] }
 super_users = ["User:admin"]
 first_user = { name = "admin", password_file = "password" }
 principal_mapping_rules = "DEFAULT"
-oauth = { jwks_url = "file:///jwks.json", jwks_ca = "ca.pem", issuer = "issuer", audience = ["kafka"] }
+[security.oauth]
+jwks_url = "file:///jwks.json"
+jwks_ca = "ca.pem"
+jwks_token_file = "token"
+issuer = "issuer"
+audience = ["kafka"]
 [cluster]
+name = "production"
+changing = ["security.super_users"]
 rack = "a"
 seeds = ["127.0.0.1:9192", "127.0.0.2:9192"]
 advertised_host = "localhost"
 feature_level_max = 2
 tls = { ca = "ca.pem", certificate = "node.pem", key = "node.key" }
 [[listeners]]
+name = "clients"
 address = "127.0.0.1:9092"
 advertised = "localhost:9092"
 tls = { certificate = "certificate.pem", key = "key.pem", client_roots = "roots.pem" }

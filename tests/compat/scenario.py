@@ -59,7 +59,7 @@ acl add alice --allow read --topic orders
 acl list
 quota set --for-user alice --client-id app --producer-byte-rate 1MB --consumer-byte-rate 2MB
 quota list
-backup nightly
+backup --progress none nightly
 """
 
 CLEANUP_COMMANDS = """

@@ -1,4 +1,5 @@
 """Opens what each release stored in a cluster and in a stateless broker's bucket, both left by kill -9.
+From release c7cf98f on, it also restores an online backup of that cluster.
 
     cluster.py BINARY                  read what the release read; write, restart, write, kill -9, read
     cluster.py BINARY --release NAME   write a new archive, with the binary of that release
@@ -42,6 +43,9 @@ TOPICS = {
 PARTITIONS, RECORDS = 3, 60
 #: The groups, which are named after their protocols.
 GROUPS = ("classic", "consumer")
+BACKUP = "cluster-backup.tar.xz"
+#: The feature level of the next release's cluster.
+FEATURE_LEVEL = 3
 
 
 def new_producer(brokers, name):
@@ -164,9 +168,20 @@ def is_compacted_in_bucket(brokers):
     return len(sizes) == PARTITIONS and sum(sizes) < 2 * RECORDS * 300
 
 
+def feature_level(brokers):
+    return brokers.ask("cluster", "status")[0]["feature_level"]
+
+
+def pack(archive, left_out):
+    flags = ["--owner=0", "--group=0", "--exclude=*.stderr", f"--exclude=./{left_out}"]
+    subprocess.run(["tar", *flags, "-cJf", archive, "."], check=True)
+
+
 def make(brokers, archive):
     brokers.topics = TOPICS[brokers.kind]
     brokers.found()
+    if brokers.kind == "cluster":
+        wait_until("the level has risen", lambda: feature_level(brokers) == FEATURE_LEVEL)
     for name, given in brokers.topics.items():
         flags = settings([*given, "retention.ms=-1"])
         brokers.ask("topic", "create", name, "--partitions", str(PARTITIONS), *flags)
@@ -193,20 +208,30 @@ def make(brokers, archive):
     Path("expected.json").write_text(json.dumps({"records": digests(records), "metadata": metadata(brokers)}))
     unfinished = new_producer(brokers, "unfinished")
     begin(brokers, unfinished, 2000)
+    if brokers.kind == "cluster":
+        [backup] = brokers.ask("backup", "release")
+        assert backup["complete"] and not backup["skipped_nodes"], backup
     assert brokers.metric("thalweg_storage_unmerged_objects") > 0
     brokers.stop(signal.SIGKILL)
-    subprocess.run(["tar", "--owner=0", "--group=0", "--exclude=*.stderr", "-cJf", archive, "."], check=True)
+    pack(archive, left_out="backups")
+    if brokers.kind == "cluster":
+        pack(archive.with_name(BACKUP), left_out="node-?")
 
 
 def check(brokers, archive):
     subprocess.run(["tar", "-xJf", archive], check=True)
     expected = json.loads(Path("expected.json").read_text())
     brokers.topics = {name: TOPICS[brokers.kind][name] for name in expected["records"]}
+    if archive.name == BACKUP:
+        brokers.restore()
     brokers.start()
     # This aborts the transaction that the release left open, unless it has timed out.
     new_producer(brokers, "unfinished")
-    records = read(brokers)
-    compare(expected, {"records": digests(records), "metadata": metadata(brokers)}, "released")
+    records, found = read(brokers), metadata(brokers)
+    if archive.name == BACKUP:
+        assert found["producer"] != expected["metadata"]["producer"], "a restore has reused a producer id"
+        expected["metadata"]["producer"] = found["producer"]
+    compare(expected, {"records": digests(records), "metadata": found}, "released")
     for turn, ending in [(4, signal.SIGTERM), (5, signal.SIGKILL)]:
         brokers.ask("topic", "create", f"new-{turn}")
         records |= write(brokers, turn)
@@ -230,6 +255,8 @@ def main():
         name = f"{kind}.tar.xz"
         archives = [HERE / arguments.release / name] if arguments.release else sorted(HERE.glob(f"*/{name}"))
         assert archives, f"there is no {name}"
+        if kind == "cluster" and not arguments.release:
+            archives += sorted(HERE.glob(f"*/{BACKUP}"))
         for archive in archives:
             assert not (arguments.release and archive.exists()), "the data of a release never changes"
             with tempfile.TemporaryDirectory() as folder, Deployment(arguments.binary, kind) as brokers:

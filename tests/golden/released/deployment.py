@@ -85,7 +85,7 @@ class Deployment:
         if self.kind == "stateless":
             return ["--stateless", *settings(common)]
         own = f"""node_id={node} cluster.enabled=true cluster.failure_timeout_ms=6000
-            engine.wal.file_bytes=4MiB
+            engine.wal.file_bytes=4MiB backup_dir=backups
             cluster.wal_address={address(node, WAL)} cluster.raft_address={address(node, RAFT)}""".split()
         return ["--data-dir", f"node-{node}", *settings(common + own)]
 
@@ -124,6 +124,11 @@ class Deployment:
                 kafka, wal, raft = (address(node, port) for port in (KAFKA, WAL, RAFT))
                 self.ask("cluster", "add-node", str(node), "--kafka", kafka, "--wal", wal, "--raft", raft)
             wait_until(f"node {node} is ready", self.is_ready)
+
+    def restore(self):
+        """Makes a cluster of one node from the parts of a backup."""
+        self.nodes = (1,)
+        self.ask("cluster", "restore", *sorted(Path().glob("backups/*/node-*")), "--yes", *self.flags(1))
 
     def start(self):
         for node in self.nodes:

@@ -1,23 +1,30 @@
 #!/usr/bin/env python3
-"""Opens two logs of each release, with scattered segments: one that was closed, and one that kill -9 has left
-with an extended WAL file.
+"""Opens the logs of each release, which have scattered segments.
+
+    closed    was closed
+    killed    was left by kill -9, with an extended WAL file
+    backup    is an online backup of `killed`, with hard links to its segments; from release c7cf98f on
+    punched   has index files, and holes from a deletion on a full disk; from release c7cf98f on
 
     logs.py BINARY                  read what the release wrote; write, restart, write, kill -9, read
-    logs.py BINARY --release NAME   write a new archive, with the build of that release
+    logs.py BINARY --release NAME   write a new archive, with the build of that release, as root
 
 Run it through bindings/python/tests/with-module.
 """
 
 import argparse
+import contextlib
 import json
 import multiprocessing
 import os
+import shutil
 import signal
 import subprocess
 import tempfile
 from pathlib import Path
 
 import thalweg
+from deployment import wait_until
 
 HERE, ARCHIVE = Path(__file__).resolve().parent, "logs.tar.xz"
 PARTITIONS, FILE_BYTES = [f"p{n}" for n in range(12)], 2 << 20
@@ -33,12 +40,17 @@ def value(name, offset):
 def write(folder, offsets, is_killed):
     """Appends to the partitions in turn, and then one record that no WAL file holds."""
     # By default, a file with so many partitions is promoted only while the device is busy.
-    promotion = {} if offsets.start else {"segment.promote_partitions_max": len(PARTITIONS)}
+    promotion = {} if offsets.start else {"segment.promote_partitions_max": len(PARTITIONS) + 1}
     with thalweg.open(folder, settings=SETTINGS | promotion) as log:
         for offset in offsets:
             for name in PARTITIONS:
                 log.partition(name, create=True).append(value(name, offset), expected_offset=offset)
+            if folder == "punched" and offset % 30 == 15:
+                # Deleting these must free less than the rewrite of a segment needs.
+                log.partition("deleted", create=True).append(b"." * 140_000)
         log.partition("large", create=True).append(value("large", offsets.stop - RECORDS))
+        if is_killed and not offsets.start:
+            log.backup("backup")
         if is_killed:
             os.kill(os.getpid(), signal.SIGKILL)
 
@@ -58,27 +70,75 @@ def read(binary, folder, end):
             assert found == [(n, value(name, n)) for n in range(count)], f"{folder}: {name} differs"
 
 
+def dump(binary, folder):
+    printed = subprocess.check_output([binary, "--json", "dump", "--data-dir", folder])
+    return [*map(json.loads, printed.splitlines())]
+
+
+def has_hole(path):
+    with path.open("rb") as file:
+        return os.lseek(file.fileno(), 0, os.SEEK_HOLE) < path.stat().st_size
+
+
+def segments(binary, folder):
+    numbers = [it["file"] for it in dump(binary, folder) if it["kind"] == "segment"]
+    return [Path(folder, f"shard-0/{number:016x}.log") for number in numbers]
+
+
+@contextlib.contextmanager
+def own_file_system(folder):
+    os.mkdir(folder)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=256m", "tmpfs", folder], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", folder], check=True)
+
+
+def index_and_punch(binary, folder):
+    """The log punches holes only where it has no space to rewrite a segment."""
+    files = segments(binary, folder)
+    assert not any(map(has_hole, files)), "a segment has a hole before the deletion"
+    size = shutil.disk_usage(folder).used + FILE_BYTES // 8
+    subprocess.run(["mount", "-o", f"remount,size={size}", folder], check=True)
+    with thalweg.open(folder, settings=SETTINGS | {"maintenance.index_bytes_max": 0}) as log:
+        log.delete("deleted")
+        wait_until("every segment has a hole", lambda: all(map(has_hole, files)))
+        wait_until("there is an index file", lambda: log.metrics()["index_files"])
+
+
+def check_index_and_holes(binary, folder):
+    assert any(Path(folder).glob("shard-0/INDEX-*")), f"{folder} has no index file"
+    assert {*map(has_hole, segments(binary, folder))} == {True}, f"a segment of {folder} has no hole"
+
+
 def make(binary, archive):
     assert not archive.exists(), "the data of a release never changes"
     for folder in "closed", "killed":
         run_writer(folder, range(RECORDS), folder == "killed")
-        dump = subprocess.check_output([binary, "--json", "dump", "--data-dir", folder])
-        items = [*map(json.loads, dump.splitlines())]
+        items = dump(binary, folder)
         promoted = [it["runs"] for it in items if it.get("segment_kind") == "promoted"]
         assert len(PARTITIONS) in promoted, f"{folder} has no scattered segment"
     wal_files = [Path("killed", it["file"]) for it in items if it["kind"] == "wal_file"]
     assert any(it.stat().st_size > 1.5 * FILE_BYTES for it in wal_files), "no WAL file is extended"
-    subprocess.run(["tar", "--owner=0", "--group=0", "-cJf", archive, "."], check=True)
+    with own_file_system("punched"):
+        run_writer("punched", range(RECORDS), is_killed=False)
+        index_and_punch(binary, "punched")
+        check_index_and_holes(binary, "punched")
+        subprocess.run(["tar", "--owner=0", "--group=0", "--sparse", "-cJf", archive, "."], check=True)
 
 
 def check(binary, archive):
     subprocess.run(["tar", "-xJf", archive], check=True)
-    for folder in "closed", "killed":
+    folders = sorted(os.listdir())
+    if "punched" in folders:
+        check_index_and_holes(binary, "punched")
+    for folder in folders:
         read(binary, folder, RECORDS)
         run_writer(folder, range(RECORDS, RECORDS + 1), is_killed=False)
         run_writer(folder, range(RECORDS + 1, RECORDS + 2), is_killed=True)
         read(binary, folder, RECORDS + 2)
-    print(f"{archive.relative_to(HERE)} opens complete, and takes more records")
+    print(f"{archive.relative_to(HERE)} opens complete, and takes more records: {', '.join(folders)}")
 
 
 def main():
