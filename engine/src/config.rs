@@ -145,7 +145,8 @@ pub struct WalConfig {
     /// to read well, small enough that two of them are zero-filled in a blink.
     pub file_bytes: u64,
     /// Longest that reading the WAL back may take when the engine opens, ms. With the replay speed
-    /// measured when the directory was made it bounds the bytes not yet in segments.
+    /// measured when the directory was made it caps the number of WAL files. It does not cap their
+    /// bytes: a batch that is larger than a file extends that file.
     pub recovery_target_ms: u32,
     /// After this long without a group, µs, a marker makes the last one provably durable.
     ///

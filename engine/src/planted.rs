@@ -61,6 +61,8 @@ bugs! {
     JointPublishedUndecided,
     /// A part does not say that other shards have others.
     JointPartUnmarked,
+    /// The active WAL file takes further groups when it is full.
+    WalFileOverfilled,
 
     // Reading.
 
@@ -89,6 +91,8 @@ bugs! {
     ClosedNoteSkipped,
     /// Closing does not wait for what is on its way.
     ClosedWhileWriting,
+    /// Closing stops maintenance while queued appends still need a WAL file.
+    MaintenanceStoppedEarly,
 
     // In the background.
 
@@ -132,6 +136,12 @@ bugs! {
     MergeLosesBatch,
     /// Merged segments are removed before the manifest has what replaces them.
     MergedRemovedEarly,
+    /// Sealing leaves out a partition whose deletion is not durable yet.
+    SealSkipsDeleting,
+    /// An old WAL file that finds no spare wakes maintenance, which asks for the roll again at once.
+    RollRetriedAtOnce,
+    /// Each new manifest leaves a temporary file behind.
+    TemporaryFileLeaked,
 
     // Opening.
 
@@ -169,6 +179,8 @@ bugs! {
     JointDecidedByOne,
     /// Appends over several shards are numbered from one again.
     JointNumberReused,
+    /// An empty WAL takes the previous group's checksum from its first file, even one from before a cut.
+    PreviousFromStaleFile,
 
     // Replicas.
     /// A truncation is applied in memory and not written to the WAL.

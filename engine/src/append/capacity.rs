@@ -8,6 +8,7 @@ use crate::append::pipeline::Pipeline;
 use crate::config::GROUP_OVERHEAD;
 use crate::ids::WalPosition;
 use crate::mailbox::append::AppendError;
+use crate::planted::{Planted, planted};
 use crate::state::State;
 
 /// Whether the next group has a place in the WAL and in the tail cache.
@@ -112,7 +113,7 @@ impl<B: Backend> Committer<B> {
         // A file that nothing was written to since is not worth a new life.
         let due = active.batch_bytes > 0 || is_retiring;
         // Without a spare that is ready it is asked for again: nobody is woken to ask at once.
-        if due && state.wal.roll(salt, now_ms) {
+        if due && (state.wal.roll(salt, now_ms) || planted(Planted::RollRetriedAtOnce)) {
             self.core.scheduler.backpressure.set_lacks_spare(false);
             self.core.maintain.notify(usize::MAX);
         }

@@ -261,6 +261,9 @@ fn take_entries(
 ) -> Option<()> {
     let mut state = state.borrow_mut();
     let Some(partition) = state.partitions.get_mut(id) else { return Some(()) };
+    if planted(Planted::SealSkipsDeleting) && partition.deleting {
+        return Some(());
+    }
     if partition.is_truncating() && !planted(Planted::SealIgnoresTruncation) {
         return None;
     }

@@ -70,5 +70,10 @@ pub(super) async fn write_snapshot<B: Backend>(
         }
         return Err(error);
     }
+    if planted(Planted::TemporaryFileLeaked)
+        && let Ok((file, _)) = reactor.open(dir.join(format!("{name}.tmp")), OpenMode::CreateNew).await
+    {
+        let _ = reactor.run(Op::Close { file }).await;
+    }
     Ok((file, end, crc))
 }

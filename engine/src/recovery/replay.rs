@@ -130,6 +130,8 @@ impl Found<'_> {
             let number = group.header.number;
             state.wal.next_group = if planted(Planted::GroupNumberReused) { number } else { number.next() };
             state.wal.durable = group.header.number;
+        } else if planted(Planted::PreviousFromStaleFile) {
+            state.wal.previous = self.scan.live().next().map_or(0, |(_, _, header)| header.previous);
         } else {
             // One that was begun before a cut may still be there, and begins elsewhere.
             let next = self.scan.live().filter(|(_, _, header)| header.first_group == state.wal.next_group);

@@ -152,6 +152,9 @@ impl<B: Backend> Shard<B> {
         }
         // What is queued may still need a WAL file, which maintenance prepares.
         if !self.is_quiet() && !planted(Planted::ClosedWhileWriting) {
+            if planted(Planted::MaintenanceStoppedEarly) {
+                self.core.state_mut().closing = true;
+            }
             return false;
         }
         if !self.core.state().closing {

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use thalweg_io::{BLOCK, FileId};
 
 use crate::ids::{FileNumber, GroupNumber, PartitionId, ShardId, WalPosition, WalSequence};
+use crate::planted::{Planted, planted};
 use crate::wal::file_header::FileHeader;
 
 /// A device that writes large groups for one part in this many of the time has no room to copy them too.
@@ -117,7 +118,7 @@ impl WalRing {
     /// Whether a group of up to `len` bytes fits behind the last one. Space for a marker is kept.
     pub(crate) fn fits(&self, len: u64) -> bool {
         let room = |active: &WalFile| active.position + len + BLOCK as u64 <= self.file_bytes;
-        self.active.as_ref().is_some_and(room)
+        self.active.as_ref().is_some_and(|active| room(active) || planted(Planted::WalFileOverfilled))
     }
 
     /// Takes a spare file: the one with the most zeros, else the one that is being filled, as soon as
