@@ -58,6 +58,9 @@ mod tests {
 
     #[test]
     fn a_copy_has_nothing_of_the_one_whose_memory_it_gets() {
+        if crate::isolation::ran_in_child() {
+            return;
+        }
         // New memory for the second would be smaller than that of the first.
         let (long, short) = (vec![1; 70_000], vec![2; 68_000]);
         let first = Copied::of(&long);

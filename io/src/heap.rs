@@ -63,6 +63,9 @@ mod glibc {
 
         #[test]
         fn a_trim_releases_the_pages_between_live_blocks() {
+            if crate::isolation::ran_in_child() {
+                return;
+            }
             let blocks = (0..400).map(|number| (number, vec![1_u8; 100 << 10]));
             let (live, freed): (Vec<_>, Vec<_>) = blocks.partition(|(number, _)| number % 10 == 9);
             let pages =

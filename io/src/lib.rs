@@ -36,6 +36,8 @@ pub mod glommio;
 #[doc(hidden)]
 pub mod heap;
 mod in_memory;
+#[doc(hidden)]
+pub mod isolation;
 mod lazy_map;
 pub mod lock;
 pub mod memory;

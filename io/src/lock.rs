@@ -266,9 +266,14 @@ fn write_holder(file: BorrowedFd<'_>, holder: &Holder) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    // A program that another test starts holds copies of our locks until its `exec`.
+    use crate::isolation::ran_in_child;
 
     #[test]
     fn a_second_owner_is_told_who_the_first_one_is() {
+        if ran_in_child() {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         let first = DirLock::acquire(dir.path(), Duration::ZERO).unwrap();
         let error = DirLock::acquire(dir.path(), Duration::from_millis(60)).unwrap_err();
@@ -283,6 +288,9 @@ mod tests {
 
     #[test]
     fn readers_share_the_lock_keep_writers_out_and_create_nothing() {
+        if ran_in_child() {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         for has_lock_file in [false, true] {
             let readers = [(); 2].map(|()| DirLock::acquire_shared(dir.path(), Duration::ZERO).unwrap());

@@ -156,6 +156,10 @@ mod tests {
 
     #[test]
     fn claims_spread_over_the_cores_and_free_them_again() {
+        // A program that another test starts holds copies of the slots until its `exec`.
+        if crate::isolation::ran_in_child() {
+            return;
+        }
         // No engine and no other test claims these.
         let cores @ [a, b, c] = [0, 1, 2].map(|core| ((std::process::id() as usize) << 16) + core);
         let first = Claim::in_order(&[b], 2);

@@ -76,8 +76,10 @@ mod tests {
 
     #[test]
     fn memory_is_reused_after_its_last_reader() {
+        if thalweg_io::isolation::ran_in_child() {
+            return;
+        }
         let _user = PoolUser::new();
-        // No other test asks for as much.
         let len = 60 << 20;
         let mut bytes = take(len);
         bytes.extend_from_slice(b"first");

@@ -74,6 +74,10 @@ mod tests {
 
     #[test]
     fn a_reader_gets_the_bytes_across_the_wrap_until_they_are_overwritten() {
+        // A program that another test starts holds a copy of the writer's lock until its `exec`.
+        if crate::isolation::ran_in_child() {
+            return;
+        }
         let dir = tempfile::tempdir().unwrap();
         let mut writer = RingWriter::create(dir.path(), "RING", 4096).unwrap();
         let reader = RingReader::open(dir.path(), "RING").unwrap().unwrap();
