@@ -106,7 +106,7 @@ pub async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<Superbl
         Err(error) => return Err(error),
     };
     let len = BLOCK.min(len as usize);
-    let read = read_settled(reactor, file, 0, len).await;
+    let read = read_settled(&reactor.erased(), file, 0, len).await;
     reactor.run(Op::Close { file }).await?;
     let decoded = Superblock::decode(&read?[..len.min(64)]);
     decoded.map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -117,18 +117,18 @@ pub async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<Superbl
 /// # Errors
 /// The host's.
 pub async fn write<B: Backend>(reactor: &Reactor<B>, superblock: &Superblock) -> io::Result<()> {
-    replace(reactor, format!("{SUPERBLOCK_NAME}.tmp").into(), &superblock.encode()).await
+    replace(&reactor.erased(), format!("{SUPERBLOCK_NAME}.tmp").into(), &superblock.encode()).await
 }
 
 /// Raises the directory to format version 2, so that older programs refuse it. Shards may do this at the
 /// same time: each writes the same bytes through a file of its own.
-pub(crate) async fn upgrade<B: Backend>(reactor: &Reactor<B>, shard: ShardId) -> io::Result<()> {
+pub(crate) async fn upgrade(reactor: &Reactor, shard: ShardId) -> io::Result<()> {
     let mut bytes = read(reactor).await?.ok_or(io::ErrorKind::NotFound)?.encode();
     bytes[7] = REPLICA_VERSION;
     replace(reactor, format!("{SUPERBLOCK_NAME}.{shard}.tmp").into(), &bytes).await
 }
 
-async fn replace<B: Backend>(reactor: &Reactor<B>, temporary: PathBuf, bytes: &[u8]) -> io::Result<()> {
+async fn replace(reactor: &Reactor, temporary: PathBuf, bytes: &[u8]) -> io::Result<()> {
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

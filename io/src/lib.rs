@@ -3,7 +3,7 @@
 //! A shard is one thread that owns a set of files. Everything it may ask of its host is one trait,
 //! [`Backend`]: files, directories, a clock, randomness and a way to sleep. Operations take their
 //! buffer by value and give it back with the result, so a buffer is never touched by the kernel
-//! and by us at once. The trait is dispatched statically and ends at the shard's mailbox.
+//! and by us at once. The engine calls it through [`AnyBackend`], and so is compiled only once.
 //!
 //! | backend | what it is |
 //! |---|---|
@@ -18,6 +18,7 @@
 //! Besides the C binding, this is the only crate of the workspace that contains `unsafe`.
 
 pub mod allocations;
+mod any_backend;
 mod arena;
 pub mod backend;
 pub mod blocking;
@@ -78,6 +79,7 @@ pub mod wake;
 pub use crate::glommio::GlommioBackend;
 #[cfg(feature = "tokio-uring")]
 pub use crate::tokio_uring::TokioUringBackend;
+pub use any_backend::AnyBackend;
 pub use backend::{
     BLOCK, Backend, Buffer, CommitStrategy, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode,
     Presence, Reply, Tag,

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
@@ -20,6 +21,7 @@ use std::task::{Context, Poll, Waker};
 use async_executor::LocalExecutor;
 use slab::Slab;
 
+use crate::any_backend::AnyBackend;
 use crate::backend::{
     Backend, Buffer, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode, Reply, Tag,
 };
@@ -33,8 +35,8 @@ enum Slot {
     Abandoned,
 }
 
-struct Inner<B: Backend> {
-    backend: RefCell<B>,
+struct Inner {
+    backend: RefCell<AnyBackend>,
     slots: RefCell<Slab<Slot>>,
     reaped: RefCell<Vec<Completion>>,
     /// By time, and by who asked.
@@ -74,13 +76,17 @@ impl std::task::Wake for Bell {
 }
 
 /// The backend of one shard, its operations in flight and its background tasks. Clones share it.
-pub struct Reactor<B: Backend> {
-    inner: Rc<Inner<B>>,
+///
+/// `B` only gives [`with_backend`](Self::with_backend) its type. Code that takes a plain `Reactor` is compiled
+/// once for all backends.
+pub struct Reactor<B: Backend = AnyBackend> {
+    inner: Rc<Inner>,
+    backend: PhantomData<fn() -> B>,
 }
 
 impl<B: Backend> Clone for Reactor<B> {
     fn clone(&self) -> Self {
-        Reactor { inner: self.inner.clone() }
+        Reactor { inner: self.inner.clone(), backend: PhantomData }
     }
 }
 
@@ -89,7 +95,7 @@ impl<B: Backend> Reactor<B> {
     pub fn new(backend: B) -> Self {
         Reactor {
             inner: Rc::new(Inner {
-                backend: RefCell::new(backend),
+                backend: RefCell::new(AnyBackend::new(backend)),
                 slots: RefCell::new(Slab::new()),
                 reaped: RefCell::new(Vec::new()),
                 timers: RefCell::new(BTreeMap::new()),
@@ -97,12 +103,19 @@ impl<B: Backend> Reactor<B> {
                 tasks: RefCell::new(Some(Rc::new(LocalExecutor::new()))),
                 panic: RefCell::new(None),
             }),
+            backend: PhantomData,
         }
+    }
+
+    /// A clone whose type does not name the backend.
+    #[must_use]
+    pub fn erased(&self) -> Reactor {
+        Reactor { inner: self.inner.clone(), backend: PhantomData }
     }
 
     /// Uses the backend for a moment. Not to be nested.
     pub fn with_backend<T>(&self, f: impl FnOnce(&mut B) -> T) -> T {
-        f(&mut self.inner.backend.borrow_mut())
+        f(self.inner.backend.borrow_mut().downcast_mut())
     }
 
     /// Submits an operation.
@@ -112,7 +125,7 @@ impl<B: Backend> Reactor<B> {
         }
         let key = self.inner.slots.borrow_mut().insert(Slot::Waiting(None));
         self.inner.backend.borrow_mut().submit(op, Tag(key as u64));
-        Pending { inner: self.inner.clone(), key, finished: false }
+        Pending { reactor: self.clone(), key, finished: false }
     }
 
     /// Runs `task` in the background, a step at a time, whenever the shard turns.
@@ -411,8 +424,8 @@ impl<B: Backend> Reactor<B> {
 }
 
 /// An operation in flight. Dropping it lets the operation finish unheard.
-pub struct Pending<B: Backend> {
-    inner: Rc<Inner<B>>,
+pub struct Pending<B: Backend = AnyBackend> {
+    reactor: Reactor<B>,
     key: usize,
     finished: bool,
 }
@@ -420,7 +433,7 @@ pub struct Pending<B: Backend> {
 impl<B: Backend> Pending<B> {
     /// The completion, if there is one yet. Gives it once.
     pub fn try_take(&mut self) -> Option<Completion> {
-        let mut slots = self.inner.slots.borrow_mut();
+        let mut slots = self.reactor.inner.slots.borrow_mut();
         if self.finished || !matches!(slots[self.key], Slot::Done(_)) {
             return None;
         }
@@ -440,7 +453,7 @@ impl<B: Backend> Future for Pending<B> {
             return Poll::Ready(completion);
         }
         assert!(!self.finished, "an operation was polled after its end");
-        if let Slot::Waiting(waker) = &mut self.inner.slots.borrow_mut()[self.key] {
+        if let Slot::Waiting(waker) = &mut self.reactor.inner.slots.borrow_mut()[self.key] {
             *waker = Some(context.waker().clone());
         }
         Poll::Pending
@@ -452,7 +465,7 @@ impl<B: Backend> Drop for Pending<B> {
         if self.finished {
             return;
         }
-        let mut slots = self.inner.slots.borrow_mut();
+        let mut slots = self.reactor.inner.slots.borrow_mut();
         match &mut slots[self.key] {
             slot @ Slot::Waiting(_) => *slot = Slot::Abandoned,
             Slot::Done(_) => drop(slots.remove(self.key)),
@@ -462,7 +475,7 @@ impl<B: Backend> Drop for Pending<B> {
 }
 
 /// A wait for a point in time.
-pub struct Sleep<B: Backend> {
+pub struct Sleep<B: Backend = AnyBackend> {
     reactor: Reactor<B>,
     at: Nanos,
     /// Which of the reactor's timers it is.

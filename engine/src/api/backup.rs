@@ -81,7 +81,7 @@ impl Log {
     ) -> BackupResult {
         let [data, parent] =
             source_and_parent.map(|reactor| crate::backup::Tree { reactor, root: "".into() });
-        let scheduler = crate::scheduler::Scheduler::offline(data.reactor.clone());
+        let scheduler = crate::scheduler::Scheduler::offline(data.reactor.erased());
         self.backup_job(Arc::default()).run(&data, &parent, name.as_ref(), &scheduler, "simulated").await
     }
 

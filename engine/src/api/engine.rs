@@ -158,7 +158,7 @@ impl Engine {
         }
         let superblock = {
             let backend = BlockingBackend::open(&root, CommitStrategy::Dsync).map_err(io)?;
-            let reactor = Reactor::new(backend);
+            let reactor = Reactor::new(backend).erased();
             match writes {
                 true => reactor.block_on(superblock(&reactor, &config))?,
                 false => reactor.block_on(existing_superblock(&reactor, &config))?,

@@ -23,10 +23,11 @@ pub(super) fn run(config: &Arc<Config>, report: &Sender<Result<Opened, OpenError
     }
 }
 
-fn open(config: &Arc<Config>) -> Result<(Shard<MemoryBackend>, Opened), OpenError> {
+fn open(config: &Arc<Config>) -> Result<(Shard, Opened), OpenError> {
     let backend = MemoryBackend::new();
     let reactor =
-        Reactor::new(backend.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?);
+        Reactor::new(backend.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?)
+            .erased();
     let failed = |source| OpenError::Shard { shard: SHARD, source };
     reactor.block_on(async {
         let place = ShardPlace::new(SHARD, superblock(&reactor, config).await?);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use thalweg_io::boot::{self, BackendKind};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::{Backend, Bell, BlockingBackend, DirLock, Nanos, Reactor};
@@ -28,7 +29,7 @@ use crate::shard::turn::Shard;
 /// Longest that closing in an executor waits for a device that does not answer, µs.
 const SETTLING_US_MAX: u64 = 5_000_000;
 
-/// What an owned shard can do, whatever its backend.
+/// What an owned shard can do, whether it is one shard or several.
 pub(super) trait Turn {
     fn turn(&mut self) -> bool;
     fn park_unless(&self, woken: &dyn Fn() -> bool);
@@ -40,7 +41,7 @@ pub(super) trait Turn {
     fn bell(&self) -> Arc<Bell>;
 }
 
-impl<B: Backend> Turn for Shard<B> {
+impl Turn for Shard {
     fn turn(&mut self) -> bool {
         Shard::turn(self)
     }
@@ -70,7 +71,7 @@ impl<B: Backend> Turn for Shard<B> {
     }
 }
 
-pub(super) fn settled<B: Backend>(reactor: Reactor<B>) -> Pin<Box<dyn Future<Output = ()>>> {
+pub(super) fn settled(reactor: Reactor) -> Pin<Box<dyn Future<Output = ()>>> {
     Box::pin(async move {
         if !reactor.settled_within(SETTLING_US_MAX).await {
             let waited_s = SETTLING_US_MAX / 1_000_000;
@@ -151,13 +152,11 @@ impl OwnedShard {
             },
             BackendKind::Blocking => None,
         };
-        let mut opened = match ring {
-            Some(backend) => OwnedShard::start(backend, config, Some(lock), device),
-            None => {
-                let backend = BlockingBackend::open(&root, strategy).map_err(io)?;
-                OwnedShard::start(backend, config, Some(lock), device)
-            }
-        }?;
+        let reactor = match ring {
+            Some(backend) => Reactor::new(backend).erased(),
+            None => Reactor::new(BlockingBackend::open(&root, strategy).map_err(io)?).erased(),
+        };
+        let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?;
         settled.store(&root);
         opened.log.use_profile(&settled.choice);
         opened.commit = Some(settled.choice);
@@ -174,16 +173,15 @@ impl OwnedShard {
         config: Config,
         lock: Option<DirLock>,
     ) -> Result<OwnedShard, OpenError> {
-        OwnedShard::start(backend, config, lock, Device::new())
+        OwnedShard::start(Reactor::new(backend).erased(), config, lock, Device::new())
     }
 
     fn start(
-        backend: impl Backend,
+        reactor: Reactor,
         config: Config,
         lock: Option<DirLock>,
         device: Arc<Device>,
     ) -> Result<OwnedShard, OpenError> {
-        let reactor = Reactor::new(backend);
         reactor.block_on(OwnedShard::open_async(&reactor, config, lock, device))
     }
 
@@ -197,29 +195,31 @@ impl OwnedShard {
         let io = |source| OpenError::Io { path: root.clone(), source };
         let lock = DirLock::acquire(&root, Duration::ZERO)?;
         backend.hold(lock.as_fd()).map_err(io)?;
-        let reactor = Reactor::new(backend);
+        let reactor = Reactor::new(backend).erased();
         let device = boot::device_of(&root).map_err(io)?;
         let device = Device::of_host(device);
         let opened = reactor.drive(OwnedShard::open_async(&reactor, config, Some(lock), device)).await;
         if opened.is_err() {
-            // Whoever mends the cause can open the directory at once.
+            // A caller that fixes the cause can open the directory at once.
             reactor.shutdown();
             settled(reactor).await;
         }
         opened
     }
 
-    async fn open_async<B: Backend>(
-        reactor: &Reactor<B>,
+    fn open_async(
+        reactor: &Reactor,
         config: Config,
         lock: Option<DirLock>,
         device: Arc<Device>,
-    ) -> Result<OwnedShard, OpenError> {
-        OwnedShard::recover(reactor, config, lock, device).await.inspect(|it| it.log.turned_here())
+    ) -> LocalBoxFuture<'_, Result<OwnedShard, OpenError>> {
+        Box::pin(async move {
+            OwnedShard::recover(reactor, config, lock, device).await.inspect(|it| it.log.turned_here())
+        })
     }
 
-    pub(super) async fn recover<B: Backend>(
-        reactor: &Reactor<B>,
+    pub(super) async fn recover(
+        reactor: &Reactor,
         mut config: Config,
         lock: Option<DirLock>,
         device: Arc<Device>,

@@ -16,7 +16,7 @@ pub(super) fn open(
     mut config: Config,
 ) -> Result<(Log, Vec<RecoveryReport>), OpenError> {
     config.threads.poll_us = 0;
-    let reactor = Reactor::new(Process::backend(&disk));
+    let reactor = Reactor::new(Process::backend(&disk)).erased();
     let mut owned = reactor.block_on(OwnedShard::recover(&reactor, config, None, Device::new()))?;
     let (log, reports) = (owned.log().clone(), owned.recoveries().to_vec());
     let step = move || {

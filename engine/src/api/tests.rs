@@ -9,7 +9,7 @@ mod retaining;
 
 use std::sync::Arc;
 
-use thalweg_io::sim::{SimBackend, SimDisk, SimOptions};
+use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_io::{BLOCK, Reactor};
 
 use crate::api::owned::OwnedShard;
@@ -56,11 +56,8 @@ fn crashed() -> SimDisk {
 }
 
 /// Opens the disk, cut where `cut` says, and gives its shard with all that is inside.
-fn open(
-    disk: &SimDisk,
-    cut: impl FnOnce(&Recovering<SimBackend>) -> Option<GroupNumber>,
-) -> (Shard<SimBackend>, Log) {
-    let reactor = Reactor::new(disk.backend());
+fn open(disk: &SimDisk, cut: impl FnOnce(&Recovering) -> Option<GroupNumber>) -> (Shard, Log) {
+    let reactor = Reactor::new(disk.backend()).erased();
     let config = Arc::new(config());
     let superblock = reactor.block_on(crate::recovery::open::superblock(&reactor, &config)).unwrap();
     let place = ShardPlace::new(ShardId(0), superblock);

@@ -4,18 +4,18 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use thalweg_io::{Backend, Bell, Nanos, Reactor};
+use thalweg_io::{Bell, Nanos, Reactor};
 
 use crate::api::owned::{Turn, settled};
 use crate::shard::turn::Shard;
 
 /// The shards of a directory. A part of a joint append reaches each of them, and the disk, by itself.
-pub(crate) struct Together<B: Backend> {
-    pub(crate) reactor: Reactor<B>,
-    pub(crate) shards: Vec<Shard<B>>,
+pub(crate) struct Together {
+    pub(crate) reactor: Reactor,
+    pub(crate) shards: Vec<Shard>,
 }
 
-impl<B: Backend> Together<B> {
+impl Together {
     /// When to look again; at once if there is more to do.
     fn looks_at(&self, woken: &dyn Fn() -> bool) -> Option<Nanos> {
         if self.shards.iter().any(Shard::has_more) || woken() {
@@ -25,7 +25,7 @@ impl<B: Backend> Together<B> {
     }
 }
 
-impl<B: Backend> Turn for Together<B> {
+impl Turn for Together {
     fn turn(&mut self) -> bool {
         self.shards.iter_mut().fold(false, |busy, shard| shard.turn() | busy)
     }

@@ -1,6 +1,6 @@
 //! Reserves space for the next commit group, in a WAL file and in the tail cache.
 
-use thalweg_io::{BLOCK, Backend};
+use thalweg_io::BLOCK;
 
 use crate::append::committer::{Committer, Proof, WalFile};
 use crate::append::oversized::request_bytes_max;
@@ -55,7 +55,7 @@ impl Pipeline {
     }
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Makes sure that the next group, whose first arrival takes `first` bytes and all that waits
     /// `waiting`, has a place in a WAL file and in the tail cache.
     pub(crate) fn reserve_capacity(&mut self, first: u64, waiting: u64, reserve: u64) -> Capacity {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{Backend, Nanos, SharedFile};
+use thalweg_io::{Nanos, SharedFile};
 
 use crate::append::caller::Loan;
 use crate::append::formed::{Formed, InFlight};
@@ -55,9 +55,9 @@ pub(crate) enum Admission {
 /// Turns queued requests into commit groups, writes them and publishes them in order.
 ///
 /// Its four states change independently of each other.
-pub(crate) struct Committer<B: Backend> {
-    pub(super) core: Rc<Core<B>>,
-    pub(crate) in_flight: VecDeque<InFlight<B>>,
+pub(crate) struct Committer {
+    pub(super) core: Rc<Core>,
+    pub(crate) in_flight: VecDeque<InFlight>,
     /// Durable, and waiting for the other parts of atomic appends.
     pub(crate) durable: VecDeque<Formed>,
     /// When the last group became durable.
@@ -86,11 +86,11 @@ pub(crate) struct Committer<B: Backend> {
     pub(super) shared_file: Option<(WalSequence, SharedFile)>,
     /// The write of a simulated caller.
     #[cfg(feature = "planted")]
-    pub(super) simulated_write: Option<thalweg_io::Pending<B>>,
+    pub(super) simulated_write: Option<thalweg_io::Pending>,
 }
 
-impl<B: Backend> Committer<B> {
-    pub(crate) fn new(core: Rc<Core<B>>, proof: Proof) -> Committer<B> {
+impl Committer {
+    pub(crate) fn new(core: Rc<Core>, proof: Proof) -> Committer {
         let handover = Arc::new(Handover::<Loan>::default());
         core.mailbox.callers.commit.get_or_init(|| handover.clone());
         Committer {

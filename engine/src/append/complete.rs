@@ -1,6 +1,6 @@
 //! Step 5: handle the end of a commit group's write: success, failure or timeout.
 
-use thalweg_io::{Backend, Nanos};
+use thalweg_io::Nanos;
 
 use crate::append::committer::Committer;
 use crate::append::formed::{Formed, InFlight, Writer};
@@ -25,7 +25,7 @@ impl Pipeline {
     }
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Takes completed writes, in order, and publishes what they made durable.
     pub(crate) fn reap(&mut self) -> bool {
         let mut busy = false;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use thalweg_io::{Backend, Nanos, Pending};
+use thalweg_io::{Nanos, Pending};
 
 use crate::ids::{GroupNumber, Offset, PartitionId};
 use crate::mailbox::append::{AppendError, Appended};
@@ -110,14 +110,14 @@ impl Formed {
 }
 
 /// The thread that writes a group.
-pub(crate) enum Writer<B: Backend> {
-    Shard(Pending<B>),
+pub(crate) enum Writer {
+    Shard(Pending),
     /// Only the oldest group in flight can be a caller's.
     Caller,
 }
 
 /// A group on its way to the disk.
-pub(crate) struct InFlight<B: Backend> {
-    pub writer: Writer<B>,
+pub(crate) struct InFlight {
+    pub writer: Writer,
     pub formed: Formed,
 }

@@ -11,7 +11,7 @@ use crate::append::formed::{InFlight, Writer};
 use crate::maintain::backlog::update_wal_backlog;
 use crate::read::fetch::serve_deferred;
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Whether the oldest group in flight is a caller's.
     pub(crate) fn waits_for_caller(&self) -> bool {
         matches!(self.in_flight.front(), Some(InFlight { writer: Writer::Caller, .. }))

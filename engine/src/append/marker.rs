@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use thalweg_io::{BLOCK, Backend};
+use thalweg_io::BLOCK;
 
 use crate::append::committer::{Committer, Proof};
 use crate::append::formed::{InFlight, Writer};
@@ -10,7 +10,7 @@ use crate::ids::{GroupNumber, WalPosition};
 use crate::planted::{Planted, planted};
 use crate::state::Core;
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Whether nothing shows yet that the last group was durable.
     pub(crate) fn needs_marker(&self) -> bool {
         self.proof == Proof::Missing && !planted(Planted::IdleMarkerSkipped)
@@ -89,7 +89,7 @@ impl<B: Backend> Committer<B> {
         self.record_end(async |core, last| core.record_close(last).await);
     }
 
-    fn record_end(&self, record: impl AsyncFnOnce(&Rc<Core<B>>, GroupNumber) + 'static) {
+    fn record_end(&self, record: impl AsyncFnOnce(&Rc<Core>, GroupNumber) + 'static) {
         let core = self.core.clone();
         let durable = core.state().wal.durable;
         core.maintenance_tasks.set(core.maintenance_tasks.get() + 1);

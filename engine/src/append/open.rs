@@ -5,7 +5,7 @@
 //! failure of the whole shard can lose it. The records are still laid out once, when the write starts. Only
 //! readers that do not wait for the sync get a copy before that.
 
-use thalweg_io::{BLOCK, Backend, Nanos};
+use thalweg_io::{BLOCK, Nanos};
 
 use crate::append::committer::Committer;
 use crate::append::derive::show_to_derived;
@@ -94,7 +94,7 @@ impl Pipeline {
     }
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Admits appends that would otherwise wait for a write in flight.
     pub(super) fn admit_early(&mut self) -> bool {
         let core = self.core.clone();

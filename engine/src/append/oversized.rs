@@ -6,7 +6,7 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use thalweg_io::{BLOCK, Backend, FileId, Op, Reply};
+use thalweg_io::{BLOCK, FileId, Op, Reply};
 
 use crate::append::capacity::Capacity;
 use crate::append::committer::Committer;
@@ -35,7 +35,7 @@ pub(crate) fn request_bytes_max(file_bytes: u64) -> u64 {
 }
 
 /// Reserves the space first, because a commit that finds the disk full stops the shard.
-async fn extend<B: Backend>(core: &Core<B>, file: FileId, from: u64, to: u64) -> io::Result<()> {
+async fn extend(core: &Core, file: FileId, from: u64, to: u64) -> io::Result<()> {
     let reply = core.reactor.start(Op::Allocate { file, len: to }).await.result?;
     if matches!(reply, Reply::Unreserved) {
         zero_fill(&core.scheduler, file, from, to).await?;
@@ -43,7 +43,7 @@ async fn extend<B: Backend>(core: &Core<B>, file: FileId, from: u64, to: u64) ->
     core.reactor.run(Op::Sync { file }).await
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Makes the active file long enough for a request of `bytes`. Returns none once it is.
     pub(super) fn extend_file(&mut self, state: &mut State, bytes: u64) -> Option<Capacity> {
         // The request takes the file's reserve, so the deletions that free a full disk need another file.

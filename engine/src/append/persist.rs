@@ -1,6 +1,6 @@
 //! Step 4: one write and one sync for the whole group, however many partitions it touches.
 
-use thalweg_io::{BLOCK, Backend, Buffer, ChunkView, FileId, Nanos, Op};
+use thalweg_io::{BLOCK, Buffer, ChunkView, FileId, Nanos, Op};
 
 use crate::append::committer::{Committer, Proof};
 use crate::append::derive::show_to_derived;
@@ -129,7 +129,7 @@ impl Pipeline {
     }
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Steps 3 and 4: lays the group out in the tail cache and sends it to the disk.
     pub(crate) fn write_group(&mut self, mut formed: Formed) {
         planted::tear_atomic(self, &formed);

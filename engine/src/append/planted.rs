@@ -1,6 +1,6 @@
 //! What planted bugs do, where that takes more than leaving something out.
 
-use thalweg_io::{BLOCK, Backend, Durability, Op};
+use thalweg_io::{BLOCK, Durability, Op};
 
 use crate::append::committer::Committer;
 use crate::append::formed::{Formed, InFlight, Writer};
@@ -27,10 +27,7 @@ pub(crate) fn proven(durable: GroupNumber, number: GroupNumber) -> GroupNumber {
 }
 
 /// Acknowledges, drops or retries a group whose write failed. Returns the group if no such bug is planted.
-pub(crate) fn ignore_failed_write<B: Backend>(
-    committer: &mut Committer<B>,
-    formed: Formed,
-) -> Option<Formed> {
+pub(crate) fn ignore_failed_write(committer: &mut Committer, formed: Formed) -> Option<Formed> {
     if planted(Planted::FailedWriteAcked) {
         committer.flushed(formed);
     } else if planted(Planted::ShardGoesOnAfterFailure) {
@@ -45,7 +42,7 @@ pub(crate) fn ignore_failed_write<B: Backend>(
 }
 
 /// Syncs the file, and treats the result as that of the write.
-fn sync_again<B: Backend>(committer: &mut Committer<B>, mut formed: Formed) {
+fn sync_again(committer: &mut Committer, mut formed: Formed) {
     let file = committer.core.state().wal.active.as_ref().map(|active| active.id);
     let Some(file) = file else { return committer.flushed(formed) };
     committer.core.mailbox.release(std::mem::take(&mut formed.budget));
@@ -54,7 +51,7 @@ fn sync_again<B: Backend>(committer: &mut Committer<B>, mut formed: Formed) {
 }
 
 /// Sends the first batch of a joint append as a group of its own.
-pub(crate) fn tear_atomic<B: Backend>(committer: &mut Committer<B>, formed: &Formed) {
+pub(crate) fn tear_atomic(committer: &mut Committer, formed: &Formed) {
     if planted(Planted::JointAppendTorn)
         && !formed.atomics.is_empty()
         && committer.pipeline.assigned.len() > 1
@@ -67,7 +64,7 @@ pub(crate) fn tear_atomic<B: Backend>(committer: &mut Committer<B>, formed: &For
 }
 
 /// Makes room in the tail cache for one more group.
-fn reserve_again<B: Backend>(committer: &Committer<B>, bytes: u64) {
+fn reserve_again(committer: &Committer, bytes: u64) {
     let mut state = committer.core.state_mut();
     let state = &mut *state;
     let Some(active) = &state.wal.active else { return };

@@ -5,8 +5,6 @@ use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use thalweg_io::Backend;
-
 use crate::append::committer::Committer;
 use crate::append::replica::admit_write;
 use crate::append::vote::unapproved;
@@ -85,7 +83,7 @@ pub(super) fn need(config: &Config, state: &State, is_upgraded: bool) -> Option<
     })
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Moves the first queued request towards being ready. Returns none if it is ready, and otherwise whether
     /// anything happened.
     pub(super) fn precheck(&mut self) -> Option<bool> {

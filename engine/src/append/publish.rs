@@ -85,7 +85,7 @@ impl Pipeline {
     }
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Publishes durable groups, in order, up to the first with an undecided joint append.
     ///
     /// Only the first tells the other shards that its part is durable: a crash that cut an earlier

@@ -2,8 +2,6 @@
 
 use std::collections::VecDeque;
 
-use thalweg_io::Backend;
-
 use crate::append::admit::admit;
 use crate::append::committer::{Admission, Committer};
 use crate::append::pipeline::Pipeline;
@@ -36,7 +34,7 @@ impl Pipeline {
     }
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// The report of a lost append that the next arrival was queued after, if there is one.
     pub(super) fn follows_a_loss(&self) -> Option<AppendError> {
         self.pipeline.loss_before(&self.core.state().arrivals.front()?.arrival)

@@ -1,6 +1,5 @@
 //! Copies commit groups to the ring that readers in other processes follow.
 
-use thalweg_io::Backend;
 use thalweg_io::shared::RingWriter;
 
 use crate::append::committer::Committer;
@@ -8,7 +7,7 @@ use crate::append::formed::Formed;
 use crate::state::State;
 use crate::wal::group::{GROUP_HEADER_BYTES, GroupHeader};
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// The ring starts with the next group. Readers take the earlier ones from the files, once those are
     /// durable.
     pub(crate) fn start_sharing(&mut self, mut ring: RingWriter) {

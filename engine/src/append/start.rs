@@ -1,6 +1,6 @@
 //! Decides when the shard starts its next commit group.
 
-use thalweg_io::{Backend, Nanos};
+use thalweg_io::Nanos;
 
 use crate::append::capacity::Capacity;
 use crate::append::committer::{Admission, Committer, NextGroup};
@@ -25,7 +25,7 @@ impl Pipeline {
     }
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Forms and sends the next group, if it is time.
     pub(crate) fn start_group(&mut self) -> bool {
         let core = self.core.clone();
@@ -79,7 +79,7 @@ impl<B: Backend> Committer<B> {
     /// Whether the writes in flight allow another one of so many bytes.
     pub(super) fn may_write(&self, bytes: u64) -> bool {
         // The file's header travels with its first group; nothing may overtake it.
-        let may_follow = |last: &InFlight<B>| !last.formed.opens_file && bytes >= PIPELINE_BYTES_MIN;
+        let may_follow = |last: &InFlight| !last.formed.opens_file && bytes >= PIPELINE_BYTES_MIN;
         self.in_flight.len() < self.core.config.group.in_flight_max as usize
             && self.in_flight.back().is_none_or(may_follow)
     }

@@ -6,8 +6,6 @@
 
 use std::sync::Arc;
 
-use thalweg_io::Backend;
-
 use crate::append::admit::admit;
 use crate::append::committer::Committer;
 use crate::mailbox::atomic::AtomicPart;
@@ -22,7 +20,7 @@ pub(super) fn unapproved(state: &State) -> Option<(&AppendRequest, &AtomicPart)>
     (!part.joint.is_approved()).then_some((request, part))
 }
 
-impl<B: Backend> Committer<B> {
+impl Committer {
     /// Votes once, and drops the part if any shard has refused its own. Returns whether anything happened.
     pub(super) fn vote(&mut self) -> bool {
         let (core, state) = (&self.core, self.core.state());

@@ -22,7 +22,7 @@ use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 pub(super) struct Copier<'a, B: StagingBackend> {
     pub source: &'a Tree<B>,
     pub target: &'a Target<'a, B>,
-    pub scheduler: &'a Scheduler<B>,
+    pub scheduler: &'a Scheduler,
     pub snapshot: &'a Snapshot<'a>,
 }
 

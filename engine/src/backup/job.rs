@@ -60,7 +60,7 @@ impl Job {
         let (source, tree) = (open_tree(root)?, open_tree(&parent)?);
         let device = Device::of_host(boot::device_of(root).map_err(error_at(root))?);
         let policy = self.mailboxes[0].io_policy.clone();
-        let scheduler = Scheduler::new(source.reactor.clone(), device, policy, limits);
+        let scheduler = Scheduler::new(source.reactor.erased(), device, policy, limits);
         // A shared lock keeps writers out, and creates no file in a directory that may not be ours.
         let _target_lock = match DirLock::acquire_shared(path, Duration::ZERO) {
             Err(LockError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => None,
@@ -84,7 +84,7 @@ impl Job {
         source: &Tree<B>,
         tree: &Tree<B>,
         name: &Path,
-        scheduler: &Scheduler<B>,
+        scheduler: &Scheduler,
         origin: &str,
     ) -> Result<BackupProgress, BackupError> {
         let target = &Target::new(tree, scheduler, name);
@@ -92,7 +92,8 @@ impl Job {
         let staged = async {
             let replaces = target.check(self.identity).await?;
             target.remove_previous().await?;
-            let (snapshot, images) = &Snapshot::take(&source.reactor, &self.mailboxes, &self.status).await?;
+            let (snapshot, images) =
+                &Snapshot::take(scheduler.reactor(), &self.mailboxes, &self.status).await?;
             let staged =
                 Copier { source, target, scheduler, snapshot }.stage(images, self.identity, origin).await;
             // If the shard has taken its files back, that is why one is missing.

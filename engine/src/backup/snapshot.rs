@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thalweg_io::{Backend, Reactor};
+use thalweg_io::Reactor;
 
 use crate::backup::{BackupError, Status};
 use crate::mailbox::append::AppendError;
@@ -32,8 +32,8 @@ pub(super) struct Snapshot<'a> {
 }
 
 impl<'a> Snapshot<'a> {
-    pub(super) async fn take<B: Backend>(
-        reactor: &Reactor<B>,
+    pub(super) async fn take(
+        reactor: &Reactor,
         mailboxes: &'a [Arc<Mailbox>],
         status: &'a Status,
     ) -> Result<(Snapshot<'a>, Vec<ShardImage>), BackupError> {
@@ -55,9 +55,9 @@ impl<'a> Snapshot<'a> {
         Ok((snapshot, images))
     }
 
-    async fn ask_all<B: Backend, T>(
+    async fn ask_all<T>(
         &self,
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         request: impl Fn(Arc<Pins>, Arc<Slot<Option<T>>>) -> QueryRequest,
     ) -> Result<Vec<T>, BackupError> {
         let mut responses = Vec::new();

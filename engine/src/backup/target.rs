@@ -41,7 +41,7 @@ fn with_suffix(name: &Path, suffix: &str) -> PathBuf {
 
 pub(super) struct Target<'a, B: StagingBackend> {
     pub tree: &'a Tree<B>,
-    scheduler: &'a Scheduler<B>,
+    scheduler: &'a Scheduler,
     pub name: &'a Path,
     pub staging: PathBuf,
     /// Where the previous backup is for a moment, on a file system that cannot swap two names.
@@ -49,7 +49,7 @@ pub(super) struct Target<'a, B: StagingBackend> {
 }
 
 impl<'a, B: StagingBackend> Target<'a, B> {
-    pub(super) fn new(tree: &'a Tree<B>, scheduler: &'a Scheduler<B>, name: &'a Path) -> Self {
+    pub(super) fn new(tree: &'a Tree<B>, scheduler: &'a Scheduler, name: &'a Path) -> Self {
         let (staging, previous) = (staging_name(name), with_suffix(name, PREVIOUS_SUFFIX));
         Target { tree, scheduler, name, staging, previous }
     }
@@ -93,7 +93,8 @@ impl<'a, B: StagingBackend> Target<'a, B> {
         }
         for place in (0..superblock.shards).map(|shard| ShardPlace::new(ShardId(shard), superblock)) {
             let dir = self.name.join(&place.dir);
-            let loaded = load_stored(&tree.reactor, &dir, place.shard, identity, OpenMode::Read).await;
+            let loaded =
+                load_stored(&tree.reactor.erased(), &dir, place.shard, identity, OpenMode::Read).await;
             let loaded = loaded.map_err(|error| refuse(&error.to_string()))?;
             if loaded.generation != GENERATION || loaded.last_edit > 0 {
                 return Err(refuse("it has been opened for writing, and may have records of its own"));

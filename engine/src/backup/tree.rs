@@ -52,8 +52,9 @@ impl<B: Backend> Tree<B> {
     }
 
     pub(super) async fn last_block(&self, path: &Path) -> Result<Vec<u8>, BackupError> {
+        let reactor = &self.reactor.erased();
         let last = async |file, len: u64| {
-            read(&self.reactor, file, len.saturating_sub(BLOCK as u64), BLOCK).await.map_err(self.error(path))
+            read(reactor, file, len.saturating_sub(BLOCK as u64), BLOCK).await.map_err(self.error(path))
         };
         self.with_file(path, OpenMode::Read, last).await
     }

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Reactor};
+use thalweg_io::{AlignedBuf, BLOCK, FileId, Reactor};
 
 /// Answers after which a device without enough equal ones counts as one that can't be read.
 pub(crate) const READS_MAX: usize = 8;
@@ -18,8 +18,8 @@ const REQUEST_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// The host's, and one that says what to do if [`READS_MAX`] answers settle nothing.
-pub(crate) async fn settle<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn settle(
+    reactor: &Reactor,
     file: FileId,
     position: u64,
     seen: &[u8],
@@ -59,8 +59,8 @@ pub(crate) async fn settle<B: Backend>(
 ///
 /// # Errors
 /// As [`settle`].
-pub(crate) async fn read_settled<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn read_settled(
+    reactor: &Reactor,
     file: FileId,
     position: u64,
     len: usize,
@@ -73,12 +73,7 @@ pub(crate) async fn read_settled<B: Backend>(
 ///
 /// # Errors
 /// The host's.
-pub(crate) async fn read<B: Backend>(
-    reactor: &Reactor<B>,
-    file: FileId,
-    position: u64,
-    len: usize,
-) -> io::Result<Vec<u8>> {
+pub(crate) async fn read(reactor: &Reactor, file: FileId, position: u64, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(len);
     while bytes.len() < len {
         let want = (len - bytes.len()).min(REQUEST_BYTES).next_multiple_of(BLOCK);
@@ -105,7 +100,7 @@ mod tests {
         let disk = SimDisk::new(7);
         disk.put("f", &[7; BLOCK]);
         disk.plan(FaultRule::new(OpKind::Read, Effect::FlipBit).times(misread));
-        let reactor = Reactor::new(disk.backend());
+        let reactor = Reactor::new(disk.backend()).erased();
         reactor.block_on(async {
             let (file, _) = reactor.open("f", OpenMode::Read).await?;
             read_settled(&reactor, file, 0, BLOCK).await
@@ -129,7 +124,7 @@ mod tests {
         for skip in [0, 1] {
             disk.plan(FaultRule::new(OpKind::Read, Effect::Misdirect).skip(skip));
         }
-        let reactor = Reactor::new(disk.backend());
+        let reactor = Reactor::new(disk.backend()).erased();
         reactor.block_on(async {
             let (file, _) = reactor.open("f", OpenMode::Read).await.unwrap();
             assert_eq!(read_settled(&reactor, file, 0, BLOCK).await.unwrap(), [7; BLOCK]);
@@ -141,7 +136,7 @@ mod tests {
     fn what_was_seen_counts_as_an_answer() {
         let disk = SimDisk::new(7);
         disk.put("f", &[7; 2 * BLOCK]);
-        let reactor = Reactor::new(disk.backend());
+        let reactor = Reactor::new(disk.backend()).erased();
         reactor.block_on(async {
             let (file, _) = reactor.open("f", OpenMode::Read).await.unwrap();
             let at = BLOCK as u64;

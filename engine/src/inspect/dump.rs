@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, BLOCK, Op, OpenMode, Reactor};
 
 use crate::inspect::changes::{DumpedChange, DumpedControl, segment_kind};
 use crate::inspect::piece::{DumpedPiece, DumpedReplica};
@@ -180,12 +180,12 @@ pub fn dump_file(
     dump_pieces(data_dir, Some(path), records, &mut common_only(visit))
 }
 
-async fn list<B: Backend>(reactor: &Reactor<B>, dir: &Path) -> Result<Vec<thalweg_io::Entry>, InspectError> {
+async fn list(reactor: &Reactor, dir: &Path) -> Result<Vec<thalweg_io::Entry>, InspectError> {
     reactor.list(dir).await.map_err(|source| InspectError::Io { path: dir.to_owned(), source })
 }
 
-async fn dump_path<B: Backend>(
-    reactor: &Reactor<B>,
+async fn dump_path(
+    reactor: &Reactor,
     path: &Path,
     records: bool,
     visit: &mut dyn FnMut(&Path, &DumpedPiece),
@@ -210,7 +210,7 @@ async fn dump_path<B: Backend>(
     Ok(())
 }
 
-async fn read_file<B: Backend>(reactor: &Reactor<B>, path: &Path) -> std::io::Result<Vec<u8>> {
+async fn read_file(reactor: &Reactor, path: &Path) -> std::io::Result<Vec<u8>> {
     let (file, len) = reactor.open(path, OpenMode::Read).await?;
     let mut bytes = Vec::new();
     let mut failed = None;

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thalweg_io::lock::LockError;
-use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor};
+use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor};
 
 use crate::files::names::file_number;
 use crate::ids::FileNumber;
@@ -101,7 +101,7 @@ enum Access {
 }
 
 /// A locked directory, with a blocking backend on it.
-fn open(data_dir: &Path, access: Access) -> Result<(DirLock, Reactor<BlockingBackend>), InspectError> {
+fn open(data_dir: &Path, access: Access) -> Result<(DirLock, Reactor), InspectError> {
     let io = |source| InspectError::Io { path: data_dir.to_owned(), source };
     let found = SUPERBLOCK_NAME;
     if !data_dir.join(found).exists() {
@@ -115,10 +115,10 @@ fn open(data_dir: &Path, access: Access) -> Result<(DirLock, Reactor<BlockingBac
         Access::Change => DirLock::acquire(data_dir, LOCK_PATIENCE)?,
     };
     let backend = BlockingBackend::open(data_dir, CommitStrategy::Dsync).map_err(io)?;
-    Ok((lock, Reactor::new(backend)))
+    Ok((lock, Reactor::new(backend).erased()))
 }
 
-async fn read_superblock<B: Backend>(reactor: &Reactor<B>) -> Result<Superblock, InspectError> {
+async fn read_superblock(reactor: &Reactor) -> Result<Superblock, InspectError> {
     let path = PathBuf::from(SUPERBLOCK_NAME);
     match superblock::read(reactor).await {
         Ok(Some(found)) => Ok(found),
@@ -145,8 +145,8 @@ fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdentity {
 }
 
 /// A shard's WAL as it lies, and files of its ring that are not there: the others are read.
-async fn read_wal<B: Backend>(
-    reactor: &Reactor<B>,
+async fn read_wal(
+    reactor: &Reactor,
     place: &ShardPlace,
     manifest: &Manifest,
     strays: &[FileNumber],

@@ -4,7 +4,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, BLOCK, Op, OpenMode, Reactor};
 
 use crate::files::names::{file_name, file_path};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
@@ -26,7 +26,7 @@ pub(super) struct Patch {
     pub batches: Vec<Saved>,
 }
 
-impl<B: Backend> Work<'_, B> {
+impl Work<'_> {
     /// Carries the plan out. Joint appends up to `joint` are decided: what there is of them stays.
     pub(super) async fn apply(&mut self, joint: u64) -> Result<(), InspectError> {
         let io = |source| InspectError::Io { path: self.place.dir.clone(), source };
@@ -42,7 +42,7 @@ impl<B: Backend> Work<'_, B> {
         let StoredManifest { loaded, replicas, .. } = &self.loaded;
         let resumed =
             ManifestFile::resume_with(reactor, dir, shard, directory, loaded, replicas, proven).await;
-        let mut file = resumed.map_err(fail)?;
+        let mut file: ManifestFile = resumed.map_err(fail)?;
         // A manifest that lost an edit may not know of a file that is there.
         let first = self.loaded.manifest.next_file.max(self.next_file);
         let rounds = rounds(std::mem::take(&mut self.patches));
@@ -102,7 +102,7 @@ impl<B: Backend> Work<'_, B> {
     }
 
     /// Copies WAL files aside before their bytes may be written over.
-    async fn keep_wal(&self, quarantine: &Quarantine<'_, B>) -> io::Result<()> {
+    async fn keep_wal(&self, quarantine: &Quarantine<'_>) -> io::Result<()> {
         for file in self.scan.files.iter().filter(|file| self.wal_damaged && file.life != Life::Spare) {
             let (from, len) =
                 self.reactor.open(file_path(&self.place.dir, file.number), OpenMode::Read).await?;
@@ -129,8 +129,8 @@ fn rounds(patches: Vec<Patch>) -> Vec<Vec<Patch>> {
     rounds
 }
 
-async fn write_patches<B: Backend>(
-    reactor: &Reactor<B>,
+async fn write_patches(
+    reactor: &Reactor,
     path: PathBuf,
     identity: SegmentIdentity,
     patches: &[Patch],

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
-use thalweg_io::{BLOCK, Backend, Reactor};
+use thalweg_io::{BLOCK, Reactor};
 
 use crate::ids::{FileNumber, GroupNumber, WalSequence};
 use crate::record::{BatchHeader, BatchKind, check_batch};
@@ -62,8 +62,8 @@ pub(super) struct Flaw {
 
 impl Remains {
     /// Reads what is left of a damaged WAL. `gone` are files of the ring that are not there.
-    pub(super) async fn read<B: Backend>(
-        reactor: &Reactor<B>,
+    pub(super) async fn read(
+        reactor: &Reactor,
         scan: &Scan,
         gone: &[FileNumber],
         identity: &WalIdentity,
@@ -76,11 +76,7 @@ impl Remains {
     }
 
     /// Reads the groups of a WAL that is as it should be, up to where it ends.
-    pub(super) async fn read_clean<B: Backend>(
-        reactor: &Reactor<B>,
-        scan: &Scan,
-        identity: &WalIdentity,
-    ) -> Remains {
+    pub(super) async fn read_clean(reactor: &Reactor, scan: &Scan, identity: &WalIdentity) -> Remains {
         let mut walk = Walk::new(identity, scan);
         walk.files(reactor, scan, Some(scan.tail.missing)).await;
         walk.remains
@@ -227,7 +223,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    async fn files<B: Backend>(&mut self, reactor: &Reactor<B>, scan: &Scan, end: Option<GroupNumber>) {
+    async fn files(&mut self, reactor: &Reactor, scan: &Scan, end: Option<GroupNumber>) {
         let live: Vec<_> = scan.live().collect();
         for (index, (_, file, header)) in live.iter().enumerate() {
             // A later life may start at a group that this file has too: the log was cut there.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
@@ -86,7 +87,7 @@ impl RepairReport {
 /// backup.
 pub fn repair(data_dir: &Path, apply: bool) -> Result<RepairReport, InspectError> {
     let (_lock, reactor) = open(data_dir, if apply { Access::Change } else { Access::Look })?;
-    reactor.block_on(repair_on(&reactor, apply))
+    reactor.block_on(repair_boxed(&reactor, apply))
 }
 
 /// As [`repair`], on a backend of the caller's.
@@ -94,6 +95,14 @@ pub fn repair(data_dir: &Path, apply: bool) -> Result<RepairReport, InspectError
 /// # Errors
 /// As [`repair`].
 pub async fn repair_on<B: Backend>(reactor: &Reactor<B>, apply: bool) -> Result<RepairReport, InspectError> {
+    repair_boxed(&reactor.erased(), apply).await
+}
+
+fn repair_boxed(reactor: &Reactor, apply: bool) -> LocalBoxFuture<'_, Result<RepairReport, InspectError>> {
+    Box::pin(repair_shards(reactor, apply))
+}
+
+async fn repair_shards(reactor: &Reactor, apply: bool) -> Result<RepairReport, InspectError> {
     let superblock = read_superblock(reactor).await?;
     let mut report = RepairReport { applied: apply, ..RepairReport::default() };
     let mut works = Vec::new();
@@ -123,8 +132,8 @@ fn unopened(path: PathBuf, error: &io::Error) -> InspectError {
 }
 
 /// The repair of one shard.
-pub(super) struct Work<'a, B: Backend> {
-    pub reactor: &'a Reactor<B>,
+pub(super) struct Work<'a> {
+    pub reactor: &'a Reactor,
     pub place: ShardPlace,
     pub loaded: StoredManifest,
     pub scan: Scan,
@@ -164,12 +173,12 @@ struct Sealed {
     salvaged: Option<(Pool, Vec<Range>)>,
 }
 
-impl<'a, B: Backend> Work<'a, B> {
+impl<'a> Work<'a> {
     async fn find(
-        reactor: &'a Reactor<B>,
+        reactor: &'a Reactor,
         place: ShardPlace,
         loaded: StoredManifest,
-    ) -> Result<Work<'a, B>, InspectError> {
+    ) -> Result<Work<'a>, InspectError> {
         let io = |source| InspectError::Io { path: place.dir.clone(), source };
         let manifest = &loaded.manifest;
         let identity = wal_identity(&place, manifest);

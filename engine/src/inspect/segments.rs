@@ -1,6 +1,6 @@
 //! Reading a segment past its first damage.
 
-use thalweg_io::{BLOCK, Backend, FileId, Reactor};
+use thalweg_io::{BLOCK, FileId, Reactor};
 
 use crate::ids::{Offset, PartitionId};
 use crate::inspect::salvage::Pool;
@@ -24,8 +24,8 @@ pub(super) struct Examined {
 
 /// Reads every run and entry of a segment, past what is damaged. `named` is what the manifest says
 /// of it, with that manifest, if it knows it.
-pub(super) async fn examine<B: Backend>(
-    reactor: &Reactor<B>,
+pub(super) async fn examine(
+    reactor: &Reactor,
     place: &ShardPlace,
     named: Option<(&SegmentMeta, &Manifest)>,
     file: FileId,
@@ -40,8 +40,8 @@ pub(super) async fn examine<B: Backend>(
     std::cmp::min_by_key(first, second, |it| (it.footer.is_none(), it.trailer.is_none(), it.flaws.len()))
 }
 
-async fn examine_once<B: Backend>(
-    reactor: &Reactor<B>,
+async fn examine_once(
+    reactor: &Reactor,
     place: &ShardPlace,
     named: Option<(&SegmentMeta, &Manifest)>,
     file: FileId,

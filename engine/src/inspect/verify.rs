@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
 use thalweg_io::{Backend, Op, OpenMode, Reactor};
 
@@ -73,7 +74,7 @@ impl VerifyReport {
 /// [`InspectError`] if it can't be read; corruption is in the report.
 pub fn verify(data_dir: &Path, progress: &mut dyn FnMut(&Progress)) -> Result<VerifyReport, InspectError> {
     let (_lock, reactor) = open(data_dir, Access::Look)?;
-    reactor.block_on(verify_on(&reactor, progress))
+    reactor.block_on(verify_boxed(&reactor, progress))
 }
 
 /// As [`verify`], on a backend of the caller's.
@@ -82,6 +83,20 @@ pub fn verify(data_dir: &Path, progress: &mut dyn FnMut(&Progress)) -> Result<Ve
 /// As [`verify`].
 pub async fn verify_on<B: Backend>(
     reactor: &Reactor<B>,
+    progress: &mut dyn FnMut(&Progress),
+) -> Result<VerifyReport, InspectError> {
+    verify_boxed(&reactor.erased(), progress).await
+}
+
+fn verify_boxed<'a>(
+    reactor: &'a Reactor,
+    progress: &'a mut dyn FnMut(&Progress),
+) -> LocalBoxFuture<'a, Result<VerifyReport, InspectError>> {
+    Box::pin(verify_shards(reactor, progress))
+}
+
+async fn verify_shards(
+    reactor: &Reactor,
     progress: &mut dyn FnMut(&Progress),
 ) -> Result<VerifyReport, InspectError> {
     let report = VerifyReport::default();
@@ -109,8 +124,8 @@ pub async fn verify_on<B: Backend>(
     Ok(verifier.report)
 }
 
-struct Verifier<'a, B: Backend> {
-    reactor: &'a Reactor<B>,
+struct Verifier<'a> {
+    reactor: &'a Reactor,
     progress: &'a mut dyn FnMut(&Progress),
     report: VerifyReport,
     total: u64,
@@ -118,7 +133,7 @@ struct Verifier<'a, B: Backend> {
     atomics: Vec<(AtomicsOfShard, PathBuf)>,
 }
 
-impl<B: Backend> Verifier<'_, B> {
+impl Verifier<'_> {
     fn damaged(&mut self, path: PathBuf, position: u64, reason: impl ToString) {
         let (reason, copy_needed) = (reason.to_string(), false);
         self.report.damage.push(Damage { path, position, reason, copy_needed });

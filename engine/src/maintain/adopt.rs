@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg_io::{Backend, Reactor};
+use thalweg_io::Reactor;
 
 use crate::ids::{FileNumber, Offset, PartitionId, WalPosition};
 use crate::maintain::walk::STEP_PARTITIONS;
@@ -24,12 +24,7 @@ pub(super) struct Replaced {
 /// Lets partitions refer to the runs of `built`, which the manifest has, and no longer to those
 /// of `replaced`. Each partition changes over at once; what was trimmed or deleted meanwhile is
 /// left out.
-pub(super) async fn adopt<B: Backend>(
-    reactor: &Reactor<B>,
-    state: &StateCell,
-    built: &[Built],
-    replaced: &Replaced,
-) {
+pub(super) async fn adopt(reactor: &Reactor, state: &StateCell, built: &[Built], replaced: &Replaced) {
     let mut runs: Vec<(FileNumber, &Run)> =
         built.iter().flat_map(|built| built.runs.iter().map(|run| (built.meta.file, run))).collect();
     runs.sort_unstable_by_key(|(_, run)| (run.partition, run.base_offset));
@@ -47,8 +42,8 @@ pub(super) async fn adopt<B: Backend>(
 
 /// Drops sealed entries of `touched` partitions that lie before `floor`. They stay while their
 /// bytes are cached: reads there need no disk.
-pub(super) async fn drop_sealed_entries<B: Backend>(
-    reactor: &Reactor<B>,
+pub(super) async fn drop_sealed_entries(
+    reactor: &Reactor,
     state: &StateCell,
     touched: Vec<PartitionId>,
     floor: WalPosition,

@@ -1,7 +1,5 @@
 //! Measures how far maintenance is behind, for [backpressure](crate::scheduler::backpressure).
 
-use thalweg_io::Backend;
-
 use crate::maintain::dirty::{NEW_BYTES_MAX, due_compaction};
 use crate::maintain::space::Space;
 use crate::maintain::walk::walk_partitions;
@@ -14,7 +12,7 @@ const TOLERATED_FILES: u64 = 8;
 const TOLERATED_ONE_IN: u64 = 16;
 
 /// Appends slow down when more waits than two sealing steps take, and almost stop before the ring is full.
-pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, state: &State) {
+pub(crate) fn update_wal_backlog(core: &Core, state: &State) {
     let (wal, step_files) = (&state.wal, state.segments.sizes.seal_files as u64);
     let tolerated = (core.wal_files_max as u64).min(4 * step_files + 4) * wal.file_bytes / 2;
     let backlog = wal.full.len() as u64 * wal.file_bytes
@@ -24,7 +22,7 @@ pub(crate) fn update_wal_backlog<B: Backend>(core: &Core<B>, state: &State) {
 
 /// Counts the bytes of segments that wait to be removed, rewritten or compacted. Work that maintenance can't
 /// do, because it fails or lacks space, is *blocked*: slowing producers would not help it.
-pub(super) async fn update_segment_backlog<B: Backend>(core: &Core<B>) {
+pub(super) async fn update_segment_backlog(core: &Core) {
     let space = Space::measure(core);
     let (mut backlog, mut blocked, mut tolerated) = (0u64, 0u64, 0u64);
     let mut count = |bytes: u64, is_possible: bool| {

@@ -5,7 +5,7 @@ use std::mem::replace;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
-use thalweg_io::{Backend, Reactor, View};
+use thalweg_io::{Reactor, View};
 
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, Offset, PartitionId};
@@ -37,11 +37,7 @@ pub(super) struct InputWindows {
 
 impl InputWindows {
     /// The bytes of the first of `entries`.
-    async fn bytes<B: Backend>(
-        &mut self,
-        reader: &SegmentReader<'_, B>,
-        entries: &[IndexEntry],
-    ) -> Result<View, ReadError> {
+    async fn bytes(&mut self, reader: &SegmentReader<'_>, entries: &[IndexEntry]) -> Result<View, ReadError> {
         let entry = &entries[0];
         let held = self.whole.as_ref().and_then(|it| it.slice(entry.position as usize, entry.bytes as usize));
         match held {
@@ -52,8 +48,8 @@ impl InputWindows {
 }
 
 /// Looks at the keys of a stretch, if it is to be compacted: what is left of it depends on all of them.
-pub(super) async fn compaction_of<B: Backend>(
-    core: &Rc<Core<B>>,
+pub(super) async fn compaction_of(
+    core: &Rc<Core>,
     stretch: &Stretch,
     windows: &mut Windows,
 ) -> Result<Option<Rule>, MaintainError> {
@@ -110,7 +106,7 @@ pub(super) async fn compaction_of<B: Backend>(
 }
 
 /// Without their format nothing is to be gained from opaque batches in this life.
-fn disable_compaction<B: Backend>(core: &Core<B>, stretch: &Stretch) {
+fn disable_compaction(core: &Core, stretch: &Stretch) {
     tombstone_horizon(&core.reactor, &core.state, stretch);
     if let Some(grace) = core.state_mut().compaction.get_mut(&stretch.partition) {
         grace.is_disabled = true;
@@ -118,7 +114,7 @@ fn disable_compaction<B: Backend>(core: &Core<B>, stretch: &Stretch) {
 }
 
 /// Up to where readers had time to see the tombstones of a partition.
-fn tombstone_horizon<B: Backend>(reactor: &Reactor<B>, state: &StateCell, stretch: &Stretch) -> Offset {
+fn tombstone_horizon(reactor: &Reactor, state: &StateCell, stretch: &Stretch) -> Offset {
     let (log_end, now) = (stretch.log_end, reactor.now());
     let mut state = state.borrow_mut();
     if state.partitions.get(stretch.partition).is_none() {
@@ -133,9 +129,9 @@ fn tombstone_horizon<B: Backend>(reactor: &Reactor<B>, state: &StateCell, stretc
 
 /// Copies a stretch from offset `from` on, as one run. Returns where to go on: behind a piece of the
 /// length that the partition wants, or if the keys of a compacted one did not all fit in memory.
-pub(super) async fn copy_stretch<B: Backend>(
-    core: &Rc<Core<B>>,
-    writer: &mut SegmentWriter<'_, B>,
+pub(super) async fn copy_stretch(
+    core: &Rc<Core>,
+    writer: &mut SegmentWriter<'_>,
     stretch: &Stretch,
     from: Offset,
     compaction: Option<&Rule>,
@@ -177,9 +173,9 @@ pub(super) async fn copy_stretch<B: Backend>(
     Ok((end < last.end_offset).then_some(end))
 }
 
-async fn copy_batch<B: Backend>(
-    core: &Core<B>,
-    writer: &mut SegmentWriter<'_, B>,
+async fn copy_batch(
+    core: &Core,
+    writer: &mut SegmentWriter<'_>,
     stretch: &Stretch,
     batch: &BatchView,
     compaction: Option<&Rule>,
@@ -208,13 +204,13 @@ async fn copy_batch<B: Backend>(
 }
 
 /// Lets a commit go first: looking at an opaque batch, which may be compressed, takes a while.
-async fn yield_after<B: Backend>(reactor: &Reactor<B>, batch: &BatchView) {
+async fn yield_after(reactor: &Reactor, batch: &BatchView) {
     if batch.header().kind == BatchKind::Opaque {
         reactor.yield_now().await;
     }
 }
 
-fn report_unreadable<B: Backend>(core: &Core<B>, batch: &BatchView, reason: &str) {
+fn report_unreadable(core: &Core, batch: &BatchView, reason: &str) {
     core.metrics.borrow_mut().background_errors += 1;
     let (partition, offset) = (batch.header().partition, batch.base_offset());
     tracing::warn!(
@@ -224,8 +220,8 @@ fn report_unreadable<B: Backend>(core: &Core<B>, batch: &BatchView, reason: &str
 }
 
 /// Gives the live batches of a run from `from` on, in order, until `visit` has enough.
-pub(super) async fn for_each_batch<B: Backend>(
-    core: &Core<B>,
+pub(super) async fn for_each_batch(
+    core: &Core,
     partition: PartitionId,
     run: &RunRef,
     from: Offset,

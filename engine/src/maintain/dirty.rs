@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use thalweg_io::Backend;
-
 use crate::config::PartitionConfig;
 use crate::config::trigger::Backlog;
 use crate::ids::{FileNumber, Offset, PartitionId};
@@ -105,7 +103,7 @@ pub(super) struct Compaction {
 impl Compaction {
     /// Collects the partitions that are due. They are compacted together, because each would otherwise copy
     /// the others out of the segments that they share.
-    pub(super) async fn collect<B: Backend>(core: &Core<B>, space: Space) -> Compaction {
+    pub(super) async fn collect(core: &Core, space: Space) -> Compaction {
         let mut compaction = Compaction::default();
         if core.state().partitions.has_compacted() {
             let now_ms = core.reactor.wall_ms();

@@ -3,8 +3,6 @@
 
 use std::ops::ControlFlow;
 
-use thalweg_io::Backend;
-
 use crate::ids::{Offset, PartitionId};
 use crate::maintain::copy::{Windows, for_each_batch};
 use crate::maintain::retain::is_expired;
@@ -24,12 +22,7 @@ pub(super) fn overdue_run(partition: &Partition, now_ms: i64, purge_within_ms: u
 }
 
 /// Reads a run up to its first batch that has not expired. Returns the new log start offset, if there is one.
-pub(super) async fn find_unexpired<B: Backend>(
-    core: &Core<B>,
-    id: PartitionId,
-    run: RunRef,
-    now_ms: i64,
-) -> Option<Offset> {
+pub(super) async fn find_unexpired(core: &Core, id: PartitionId, run: RunRef, now_ms: i64) -> Option<Offset> {
     let (retention, log_start, limit, created_ms) = {
         let state = core.state();
         let (partition, segment) = (state.partitions.get(id)?, state.segments.get(run.file)?);

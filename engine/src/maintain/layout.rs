@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use thalweg_io::Backend;
-
 use crate::config::sizes::Sizes;
 use crate::config::{PartitionConfig, Retention};
 use crate::ids::{FileNumber, Offset, PartitionId};
@@ -136,10 +134,7 @@ fn add_stretches(
 }
 
 /// What is live in `inputs`, by partition and then offset.
-pub(super) async fn plan_stretches<B: Backend>(
-    core: &Core<B>,
-    inputs: &BTreeSet<FileNumber>,
-) -> Vec<Stretch> {
+pub(super) async fn plan_stretches(core: &Core, inputs: &BTreeSet<FileNumber>) -> Vec<Stretch> {
     let mut stretches = Vec::new();
     let now_ms = core.reactor.wall_ms();
     walk_partitions(core, |id, partition| {

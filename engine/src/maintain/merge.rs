@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use thalweg_io::Backend;
-
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::MaintainError;
 use crate::maintain::adopt::{Replaced, adopt};
@@ -30,8 +28,8 @@ struct Merged {
 }
 
 /// Writes what is live in `inputs` to new segments and lets those take their place.
-pub(super) async fn merge_segments<B: Backend>(
-    core: &Rc<Core<B>>,
+pub(super) async fn merge_segments(
+    core: &Rc<Core>,
     inputs: &[FileNumber],
     reason: Reason,
 ) -> Result<(), MaintainError> {
@@ -45,8 +43,8 @@ pub(super) async fn merge_segments<B: Backend>(
 }
 
 /// Loads the runs of `inputs`, and lists what is live in them.
-async fn plan<B: Backend>(
-    core: &Core<B>,
+async fn plan(
+    core: &Core,
     inputs: &BTreeSet<FileNumber>,
     reason: Reason,
 ) -> Result<Vec<Stretch>, MaintainError> {
@@ -65,11 +63,7 @@ async fn plan<B: Backend>(
     Ok(stretches)
 }
 
-async fn merge_taken<B: Backend>(
-    core: &Rc<Core<B>>,
-    inputs: &[FileNumber],
-    reason: Reason,
-) -> Result<(), MaintainError> {
+async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> Result<(), MaintainError> {
     let files: BTreeSet<_> = inputs.iter().copied().collect();
     let stretches = plan(core, &files, reason).await?;
     let log_starts = BTreeMap::from_iter(stretches.iter().map(|it| (it.partition, it.log_start)));
@@ -118,7 +112,7 @@ async fn merge_taken<B: Backend>(
 }
 
 /// Removes segments that nothing refers to any more.
-async fn remove_merged<B: Backend>(core: &Core<B>, inputs: &[FileNumber]) {
+async fn remove_merged(core: &Core, inputs: &[FileNumber]) {
     for file in inputs {
         core.state_mut().remove_segment(*file);
         let unread = core.files.forget(*file);
@@ -127,8 +121,8 @@ async fn remove_merged<B: Backend>(core: &Core<B>, inputs: &[FileNumber]) {
 }
 
 /// Writes the stretches, segment after segment: at most two are open at a time.
-async fn write_merged<B: Backend>(
-    core: &Rc<Core<B>>,
+async fn write_merged(
+    core: &Rc<Core>,
     stretches: &[Stretch],
     merged: &mut Merged,
 ) -> Result<(), MaintainError> {
@@ -149,10 +143,7 @@ async fn write_merged<B: Backend>(
 }
 
 /// Ends a segment, all of which is read back: nobody who closes the log waits for that.
-async fn finish_segment<B: Backend>(
-    core: &Core<B>,
-    writer: SegmentWriter<'_, B>,
-) -> Result<Built, MaintainError> {
+async fn finish_segment(core: &Core, writer: SegmentWriter<'_>) -> Result<Built, MaintainError> {
     if core.is_stopping() {
         writer.abandon().await;
         return Err(MaintainError::Closing);
@@ -162,9 +153,9 @@ async fn finish_segment<B: Backend>(
 
 /// Writes stretches to a segment that they share. What is behind a cut in one of them gets segments of
 /// its own.
-async fn write_round<B: Backend>(
-    core: &Rc<Core<B>>,
-    shared: &mut SegmentWriter<'_, B>,
+async fn write_round(
+    core: &Rc<Core>,
+    shared: &mut SegmentWriter<'_>,
     round: &[&Stretch],
     windows: &mut Windows,
     merged: &mut Merged,
@@ -192,10 +183,7 @@ async fn write_round<B: Backend>(
     Ok(())
 }
 
-async fn merge_writer<B: Backend>(
-    core: &Rc<Core<B>>,
-    created_ms: i64,
-) -> Result<SegmentWriter<'_, B>, MaintainError> {
+async fn merge_writer(core: &Rc<Core>, created_ms: i64) -> Result<SegmentWriter<'_>, MaintainError> {
     let number = core.state_mut().take_file_number();
     let identity = SegmentIdentity {
         file: number,

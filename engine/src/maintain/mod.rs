@@ -45,8 +45,6 @@ use std::future::Future as _;
 use std::io;
 use std::rc::Rc;
 
-use thalweg_io::Backend;
-
 use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::page::keep_paged;
@@ -116,7 +114,7 @@ impl MaintainError {
 }
 
 /// Starts the background tasks.
-pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
+pub(crate) fn start_maintenance(core: &Rc<Core>) {
     core.state_mut().derived.prefix = core.config.derived_prefix();
     core.state_mut().clock = core.config.clock();
     core.maintenance_tasks.set(7);
@@ -132,13 +130,13 @@ pub(crate) fn start_maintenance<B: Backend>(core: &Rc<Core<B>>) {
 }
 
 /// Tells the segments' summaries the time, which they note when records are removed.
-fn tick<B: Backend>(core: &Core<B>) {
+fn tick(core: &Core) {
     core.state_mut().segments.tick(core.reactor.wall_ms(), core.mailbox.maintenance().purge_within_ms);
 }
 
 /// The WAL gets no more room: appends are refused when it is full. Only for what keeps it going: a merge
 /// needs more space than they do.
-fn record_disk_full<B: Backend>(core: &Core<B>, what: &str) {
+fn record_disk_full(core: &Core, what: &str) {
     if !std::mem::replace(&mut core.state_mut().out_of_space, true) {
         tracing::warn!(
             shard = core.shard.0,
@@ -149,7 +147,7 @@ fn record_disk_full<B: Backend>(core: &Core<B>, what: &str) {
 }
 
 /// Takes note of a failed step. Returns whether to go on.
-fn record_failure<B: Backend>(core: &Core<B>, job: Job, error: &MaintainError) -> bool {
+fn record_failure(core: &Core, job: Job, error: &MaintainError) -> bool {
     let what = job.name();
     if error.is_fatal() {
         core.halt(&format!("{what}: {error}"));
@@ -180,7 +178,7 @@ pub(crate) fn record_prepare_failure(state: &StateCell, error: &MaintainError) {
 }
 
 /// Waits until maintenance is notified, or for `micros`.
-async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
+async fn wait_for_work(core: &Core, micros: u64) {
     if core.is_stopping() {
         return;
     }
@@ -199,7 +197,7 @@ async fn wait_for_work<B: Backend>(core: &Core<B>, micros: u64) {
 }
 
 /// Keeps spare WAL files ready.
-async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
+async fn keep_spares(core: Rc<Core>) {
     while !core.is_stopping() {
         check_space(&core);
         let step = match wanted_spare(&core) {
@@ -225,7 +223,7 @@ async fn keep_spares<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// Seals full WAL files.
-async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
+async fn keep_sealed(core: Rc<Core>) {
     let memory = SealMemory::default();
     while !core.is_stopping() {
         check_space(&core);
@@ -251,7 +249,7 @@ async fn keep_sealed<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// Enforces retention, and measures the backlog that this and the merge task leave.
-async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
+async fn keep_retention(core: Rc<Core>) {
     while !core.is_stopping() {
         enforce_retention(&core).await;
         update_segment_backlog(&core).await;
@@ -263,7 +261,7 @@ async fn keep_retention<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// Removes dead segments: in a task of its own, because a merge or a long removal must not delay the others.
-async fn keep_removed<B: Backend>(core: Rc<Core<B>>) {
+async fn keep_removed(core: Rc<Core>) {
     while !core.is_stopping() {
         remove_left_over(&core).await;
         remove_unpinned(&core).await;
@@ -284,7 +282,7 @@ async fn keep_removed<B: Backend>(core: Rc<Core<B>>) {
 
 /// A step of keeping the WAL went well, or is tried again a little later. Returns whether to
 /// go on.
-async fn finish_step<B: Backend>(core: &Core<B>, job: Job, step: Result<(), MaintainError>) -> bool {
+async fn finish_step(core: &Core, job: Job, step: Result<(), MaintainError>) -> bool {
     match step {
         Ok(()) => {
             let mut state = core.state_mut();

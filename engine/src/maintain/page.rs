@@ -3,7 +3,7 @@
 use std::io;
 use std::rc::Rc;
 
-use thalweg_io::{Backend, Op};
+use thalweg_io::Op;
 
 use crate::maintain::retain::is_expired;
 use crate::maintain::walk::walk_partitions;
@@ -20,7 +20,7 @@ use crate::state::summary::Backoff;
 /// Segments that could not be indexed are left in memory for this long, ms.
 const RETRY_AFTER_MS: i64 = 10_000;
 
-pub(super) async fn keep_paged<B: Backend>(core: Rc<Core<B>>) {
+pub(super) async fn keep_paged(core: Rc<Core>) {
     let mut store_after = core.reactor.now();
     while !core.is_stopping() {
         // Each step runs even if another fails: loading frees space, and storing needs some.
@@ -43,7 +43,7 @@ pub(super) async fn keep_paged<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// This and the following steps return whether they have done anything.
-async fn remove_unused<B: Backend>(core: &Core<B>) -> Result<bool, MaintainError> {
+async fn remove_unused(core: &Core) -> Result<bool, MaintainError> {
     let Some(index) = core.state_mut().indexes.unused.pop() else { return Ok(false) };
     match core.reactor.run(Op::Remove { path: index_path(&core.dir, index) }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -54,7 +54,7 @@ async fn remove_unused<B: Backend>(core: &Core<B>) -> Result<bool, MaintainError
     }
 }
 
-async fn store<B: Backend>(core: &Rc<Core<B>>) -> Result<bool, MaintainError> {
+async fn store(core: &Rc<Core>) -> Result<bool, MaintainError> {
     let (bytes_max, since_ms) = (core.mailbox.maintenance().index_bytes_max, core.reactor.wall_ms());
     let Some(segments) = choose_segments(&core.state().segments, bytes_max, since_ms) else {
         return Ok(false);
@@ -70,7 +70,7 @@ async fn store<B: Backend>(core: &Rc<Core<B>>) -> Result<bool, MaintainError> {
     stored.map(|()| true)
 }
 
-async fn load_outdated<B: Backend>(core: &Core<B>) -> Result<bool, MaintainError> {
+async fn load_outdated(core: &Core) -> Result<bool, MaintainError> {
     let outdated = Vec::from_iter(core.state().indexes.outdated.iter().copied().take(8));
     let mut loaded = Ok(false);
     // One that cannot be loaded does not hold up the next.
@@ -83,7 +83,7 @@ async fn load_outdated<B: Backend>(core: &Core<B>) -> Result<bool, MaintainError
     Ok(loaded?)
 }
 
-async fn load_wanted<B: Backend>(core: &Core<B>) -> Result<bool, MaintainError> {
+async fn load_wanted(core: &Core) -> Result<bool, MaintainError> {
     if core.state().indexes.by_file.is_empty() {
         return Ok(false);
     }

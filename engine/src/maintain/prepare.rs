@@ -8,7 +8,7 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reply};
+use thalweg_io::{AlignedBuf, Durability, FileId, Op, OpenMode, Reply};
 
 use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
@@ -29,12 +29,7 @@ fn zeros(len: u64) -> AlignedBuf {
 ///
 /// # Errors
 /// The host's.
-pub(crate) async fn zero_fill<B: Backend>(
-    scheduler: &Scheduler<B>,
-    file: FileId,
-    from: u64,
-    to: u64,
-) -> io::Result<()> {
+pub(crate) async fn zero_fill(scheduler: &Scheduler, file: FileId, from: u64, to: u64) -> io::Result<()> {
     let (mut at, mut zeros) = (from, zeros(to - from));
     while at < to {
         let permit =
@@ -53,8 +48,8 @@ pub(crate) async fn zero_fill<B: Backend>(
 ///
 /// # Errors
 /// The host's; nothing is left under `path` then.
-pub(crate) async fn make_file<B: Backend>(
-    scheduler: &Scheduler<B>,
+pub(crate) async fn make_file(
+    scheduler: &Scheduler,
     path: PathBuf,
     len: u64,
     filled: bool,
@@ -108,12 +103,12 @@ pub(super) enum Spare {
 const RECYCLED_SPARES_MAX: usize = 3;
 
 /// Writing a large commit's bytes twice costs more than converting its extent.
-fn has_large_commits<B: Backend>(core: &Core<B>) -> bool {
+fn has_large_commits(core: &Core) -> bool {
     core.scheduler.commit_bytes() >= core.config.large_commit_bytes()
 }
 
 /// Whether the ring should have one more file, and which.
-pub(super) fn wanted_spare<B: Backend>(core: &Core<B>) -> Option<Spare> {
+pub(super) fn wanted_spare(core: &Core) -> Option<Spare> {
     let state = core.state();
     if let Some(spare) = state.wal.spares.iter().find(|spare| state.wal.retiring.contains(&spare.number)) {
         return Some(Spare::Retired(spare.number));
@@ -134,7 +129,7 @@ pub(super) fn wanted_spare<B: Backend>(core: &Core<B>) -> Option<Spare> {
 }
 
 /// Whether a dead promoted segment waits for the ring to have room for it.
-pub(super) fn keeps_dead<B: Backend>(core: &Core<B>) -> bool {
+pub(super) fn keeps_dead(core: &Core) -> bool {
     let state = core.state();
     state.wal.files() < core.wal_files_max
         && state.wal.spares.len() < RECYCLED_SPARES_MAX
@@ -143,7 +138,7 @@ pub(super) fn keeps_dead<B: Backend>(core: &Core<B>) -> bool {
 
 /// Adds a file to the WAL ring. Filled with zeros before it is used if `filled`; else it can be
 /// used at once, and is filled until it is.
-pub(crate) async fn prepare_spare<B: Backend>(core: &Rc<Core<B>>, filled: bool) -> Result<(), MaintainError> {
+pub(crate) async fn prepare_spare(core: &Rc<Core>, filled: bool) -> Result<(), MaintainError> {
     let number: FileNumber = core.state_mut().take_file_number();
     let file_bytes = core.state().wal.file_bytes;
     let (id, filled) = make_file(&core.scheduler, core.path(number), file_bytes, filled).await?;
@@ -170,10 +165,7 @@ pub(crate) async fn prepare_spare<B: Backend>(core: &Rc<Core<B>>, filled: bool) 
 }
 
 /// Fills a spare file with zeros, until the log takes it or commits become large.
-pub(super) async fn fill_spare<B: Backend>(
-    core: &Rc<Core<B>>,
-    spare: SpareFile,
-) -> Result<(), MaintainError> {
+pub(super) async fn fill_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), MaintainError> {
     let number = spare.number;
     core.state_mut().wal.filling = Some(Filling { number, writing: false, wanted: false });
     let written = write_zeros(core, spare).await;
@@ -188,7 +180,7 @@ pub(super) async fn fill_spare<B: Backend>(
 }
 
 /// Recovery may have added files beyond the ring's size; let them go when they are free.
-pub(super) async fn remove_surplus_spare<B: Backend>(core: &Rc<Core<B>>) -> Result<(), MaintainError> {
+pub(super) async fn remove_surplus_spare(core: &Rc<Core>) -> Result<(), MaintainError> {
     let surplus = {
         let wal = &core.state().wal;
         let over = wal.files() > core.wal_files_max && wal.spares.len() > 1;
@@ -199,10 +191,7 @@ pub(super) async fn remove_surplus_spare<B: Backend>(core: &Rc<Core<B>>) -> Resu
 }
 
 /// Takes a spare file that is not being filled out of the ring, and removes it.
-pub(super) async fn remove_spare<B: Backend>(
-    core: &Rc<Core<B>>,
-    number: FileNumber,
-) -> Result<(), MaintainError> {
+pub(super) async fn remove_spare(core: &Rc<Core>, number: FileNumber) -> Result<(), MaintainError> {
     let spare = {
         let spares = &mut core.state_mut().wal.spares;
         spares.iter().position(|spare| spare.number == number).and_then(|at| spares.remove(at))
@@ -219,7 +208,7 @@ pub(super) async fn remove_spare<B: Backend>(
 }
 
 /// Takes a spare file out of the ring that could not be filled: a group would fail there too.
-async fn discard_spare<B: Backend>(core: &Rc<Core<B>>, spare: SpareFile) -> Result<(), MaintainError> {
+async fn discard_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), MaintainError> {
     core.state_mut().wal.spares.retain(|each| each.number != spare.number);
     core.state_mut().wal.retiring.retain(|retiring| *retiring != spare.number);
     // Wake the shard: a commit group may be waiting for a file.
@@ -230,7 +219,7 @@ async fn discard_spare<B: Backend>(core: &Rc<Core<B>>, spare: SpareFile) -> Resu
     Ok(())
 }
 
-async fn write_zeros<B: Backend>(core: &Core<B>, spare: SpareFile) -> io::Result<()> {
+async fn write_zeros(core: &Core, spare: SpareFile) -> io::Result<()> {
     if has_large_commits(core) {
         return Ok(());
     }

@@ -17,10 +17,7 @@ use crate::state::Core;
 
 /// Punches holes in a segment that no other task has taken. It is not tried again until more of it is
 /// removed.
-pub(super) async fn punch_segment<B: Backend>(
-    core: &Rc<Core<B>>,
-    file: FileNumber,
-) -> Result<(), MaintainError> {
+pub(super) async fn punch_segment(core: &Rc<Core>, file: FileNumber) -> Result<(), MaintainError> {
     let meta = {
         let segments = &mut core.state_mut().segments;
         assert!(segments.take(file), "the segment is idle");
@@ -37,7 +34,7 @@ pub(super) async fn punch_segment<B: Backend>(
     punched
 }
 
-async fn punch_taken<B: Backend>(core: &Rc<Core<B>>, meta: &SegmentMeta) -> Result<(), MaintainError> {
+async fn punch_taken(core: &Rc<Core>, meta: &SegmentMeta) -> Result<(), MaintainError> {
     let (file, path) = (meta.file, core.path(meta.file));
     let read = core.files.footer(&core.scheduler, path.clone(), meta).await;
     let (open, footer) = read.map_err(|source| MaintainError::Segment { file, partition: None, source })?;
@@ -66,7 +63,7 @@ async fn punch_taken<B: Backend>(core: &Rc<Core<B>>, meta: &SegmentMeta) -> Resu
 }
 
 /// Returns whether the manifest has them now.
-async fn record_removals<B: Backend>(core: &Rc<Core<B>>) -> Result<bool, MaintainError> {
+async fn record_removals(core: &Rc<Core>) -> Result<bool, MaintainError> {
     match core.commit_manifest(Vec::new()).await.map_err(MaintainError::from) {
         Err(error) if error.is_fatal() => Err(error),
         committed => Ok(committed.is_ok()),

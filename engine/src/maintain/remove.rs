@@ -2,7 +2,7 @@
 
 use std::io;
 
-use thalweg_io::{Backend, FileId, Op, OpenMode};
+use thalweg_io::{FileId, Op, OpenMode};
 
 use crate::ids::FileNumber;
 use crate::maintain::cause_of;
@@ -22,7 +22,7 @@ const STEP_COST_BYTES: usize = 16 << 10;
 /// Removes a segment that has left the manifest for good. An `unread` one is truncated in steps, and a late
 /// reader gets a short read and retries. Otherwise its readers continue, and the kernel frees its blocks when
 /// the last one closes it.
-pub(super) async fn remove_segment<B: Backend>(core: &Core<B>, file: FileNumber, unread: bool) {
+pub(super) async fn remove_segment(core: &Core, file: FileNumber, unread: bool) {
     if defer_if_pinned(&core.state, file, unread) {
         return;
     }
@@ -38,7 +38,7 @@ pub(super) async fn remove_segment<B: Backend>(core: &Core<B>, file: FileNumber,
     let _ = core.reactor.run(Op::Close { file: id }).await;
 }
 
-async fn shrink_file<B: Backend>(core: &Core<B>, file: FileId, mut len: u64) -> io::Result<()> {
+async fn shrink_file(core: &Core, file: FileId, mut len: u64) -> io::Result<()> {
     loop {
         let is_urgent = core.scheduler.backpressure.is_maintenance_urgent();
         let step = if is_urgent { URGENT_STEP_BYTES } else { STEP_BYTES };
@@ -52,7 +52,7 @@ async fn shrink_file<B: Backend>(core: &Core<B>, file: FileId, mut len: u64) -> 
 }
 
 /// Removes a file that is in no manifest and will not be again. Returns whether it is gone.
-pub(super) async fn remove_file<B: Backend>(core: &Core<B>, file: FileNumber) -> bool {
+pub(super) async fn remove_file(core: &Core, file: FileNumber) -> bool {
     if defer_if_pinned(&core.state, file, false) {
         return false;
     }
@@ -78,7 +78,7 @@ fn defer_if_pinned(state: &StateCell, file: FileNumber, unread: bool) -> bool {
 
 /// Removes the files that were kept only for a backup, once it has them. If the log closes or needs their
 /// space, the backup fails instead.
-pub(super) async fn remove_unpinned<B: Backend>(core: &Core<B>) {
+pub(super) async fn remove_unpinned(core: &Core) {
     let deferred = std::mem::take(&mut core.state_mut().backup.deferred);
     let holds_space = deferred.iter().any(|(file, _)| core.state().backup.is_pinned(*file));
     if core.is_stopping() || holds_space && Space::measure(core).is_short {
@@ -90,7 +90,7 @@ pub(super) async fn remove_unpinned<B: Backend>(core: &Core<B>) {
 }
 
 /// Tries those again that could not be removed.
-pub(super) async fn remove_left_over<B: Backend>(core: &Core<B>) {
+pub(super) async fn remove_left_over(core: &Core) {
     let left = std::mem::take(&mut core.state_mut().left_over);
     for file in left {
         if let Err(error) = try_remove(core, file).await {
@@ -109,7 +109,7 @@ fn defer_removal(state: &StateCell, file: FileNumber, error: &io::Error) {
     state.failures.failed(Job::Remove, cause_of(error), error);
 }
 
-async fn try_remove<B: Backend>(core: &Core<B>, file: FileNumber) -> io::Result<()> {
+async fn try_remove(core: &Core, file: FileNumber) -> io::Result<()> {
     match core.reactor.run(Op::Remove { path: core.path(file) }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

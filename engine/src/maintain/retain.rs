@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{Backend, Op, OpenMode, Reactor};
+use thalweg_io::{Op, OpenMode, Reactor};
 
 use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
@@ -83,7 +83,7 @@ fn allowed_start(
 }
 
 /// Trims partitions whose oldest runs may go, and waits until that is done.
-pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
+pub(super) async fn enforce_retention(core: &Core) {
     let now_ms = core.expiry_ms();
     let (mut due, mut overdue) = (Vec::new(), Vec::new());
     let purge_within_ms = core.mailbox.maintenance().purge_within_ms;
@@ -117,7 +117,7 @@ pub(super) async fn enforce_retention<B: Backend>(core: &Core<B>) {
 }
 
 /// Trims partitions, and waits until that is done or refused.
-pub(super) async fn request_trims<B: Backend>(core: &Core<B>, due: &[(PartitionId, Offset)]) {
+pub(super) async fn request_trims(core: &Core, due: &[(PartitionId, Offset)]) {
     for some in due.chunks(TRIMS_MAX) {
         // A log that closes waits for what is queued.
         if core.is_stopping() || core.mailbox.is_closing() {
@@ -132,12 +132,7 @@ pub(super) async fn request_trims<B: Backend>(core: &Core<B>, due: &[(PartitionI
     }
 }
 
-fn request_trim<B: Backend>(
-    reactor: &Reactor<B>,
-    state: &StateCell,
-    partition: PartitionId,
-    log_start: Offset,
-) -> TrimSlot {
+fn request_trim(reactor: &Reactor, state: &StateCell, partition: PartitionId, log_start: Offset) -> TrimSlot {
     let slot = Arc::new(Slot::new());
     let control = Control::Trim { partition, log_start };
     let arrival =
@@ -150,7 +145,7 @@ fn request_trim<B: Backend>(
 
 /// Removes segments that no partition refers to, first from the manifest, then from the disk. Returns
 /// whether it removed any.
-pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result<bool, MaintainError> {
+pub(super) async fn drop_dead_segments(core: &Rc<Core>) -> Result<bool, MaintainError> {
     let mut removed = false;
     let dead =
         Vec::from_iter(core.state().segments.queue(Queue::Dead).map(|it| (it.meta.file, it.meta.kind)));
@@ -177,7 +172,7 @@ pub(super) async fn drop_dead_segments<B: Backend>(core: &Rc<Core<B>>) -> Result
 }
 
 /// Gives a dead promoted segment back to the WAL ring: its blocks are written already.
-pub(super) async fn recycle<B: Backend>(core: &Rc<Core<B>>, number: FileNumber) -> Result<(), MaintainError> {
+pub(super) async fn recycle(core: &Rc<Core>, number: FileNumber) -> Result<(), MaintainError> {
     if !core.state_mut().segments.take_dead(number) {
         return Ok(());
     }

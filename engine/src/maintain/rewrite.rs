@@ -22,7 +22,7 @@ const BACKOFF_MS: (i64, i64) = (1000, 3_600_000);
 /// How often a full disk checks whether a linked backup has been removed, ms.
 const LINKED_RECHECK_MS: i64 = 5000;
 
-pub(super) async fn keep_rewriting<B: Backend>(core: Rc<Core<B>>) {
+pub(super) async fn keep_rewriting(core: Rc<Core>) {
     let (mut last_compaction_ms, mut retry_until_ms) = (core.reactor.wall_ms(), i64::MIN);
     while !core.is_stopping() {
         let Some(job) = choose(&core, last_compaction_ms).await else {
@@ -73,7 +73,7 @@ pub(super) async fn keep_rewriting<B: Backend>(core: Rc<Core<B>>) {
 }
 
 /// The caller must take the job's segments before it yields.
-async fn choose<B: Backend>(core: &Core<B>, last_compaction_ms: i64) -> Option<policy::Job> {
+async fn choose(core: &Core, last_compaction_ms: i64) -> Option<policy::Job> {
     // A debt must not keep a partition that has become quiet from being compacted for ever.
     if core.reactor.wall_ms().abs_diff(last_compaction_ms) >= core.mailbox.maintenance().purge_within_ms / 2 {
         let credit = &mut core.state_mut().segments.compaction_credit;
@@ -88,7 +88,7 @@ async fn choose<B: Backend>(core: &Core<B>, last_compaction_ms: i64) -> Option<p
 }
 
 /// Rewriting a segment that a backup links to frees nothing, so it must not use the reserve.
-fn defer_if_linked<B: Backend>(core: &Core<B>, job: &policy::Job) -> bool {
+fn defer_if_linked(core: &Core, job: &policy::Job) -> bool {
     let policy::Job::Rewrite(inputs, Reason::Reclaim | Reason::Purge) = job else { return false };
     let bytes = inputs.iter().filter_map(|file| Some(core.state().segments.get(*file)?.copy_bytes())).sum();
     // A backup in progress gives its files up when space is short.
@@ -105,7 +105,7 @@ fn defer_if_linked<B: Backend>(core: &Core<B>, job: &policy::Job) -> bool {
 
 /// Delays the segment that is at fault, or else all `inputs`. Returns when the last of them is tried again,
 /// ms.
-fn back_off<B: Backend>(core: &Core<B>, error: &MaintainError, inputs: &[FileNumber]) -> i64 {
+fn back_off(core: &Core, error: &MaintainError, inputs: &[FileNumber]) -> i64 {
     let at_fault = match error {
         MaintainError::Segment { file, .. } if inputs.contains(file) => std::slice::from_ref(file),
         _ => inputs,
@@ -124,7 +124,7 @@ fn back_off<B: Backend>(core: &Core<B>, error: &MaintainError, inputs: &[FileNum
 /// Gives up the local copy of a run that cannot be read. If the scrub has confirmed that and the bucket has
 /// the run, readers get it from there. Otherwise the partition's owner is told, which may have a replica to
 /// copy.
-async fn repair_from_copies<B: Backend>(core: &Core<B>, error: &MaintainError) {
+async fn repair_from_copies(core: &Core, error: &MaintainError) {
     let MaintainError::Segment { file, partition, source } = error else { return };
     let is_confirmed = core.state().segments.get(*file).is_some_and(|segment| segment.is_corrupt);
     // An open also fails for lack of descriptors, which says nothing about the file.

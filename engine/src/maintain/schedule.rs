@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use thalweg_io::{BLOCK, Backend, Op, OpenMode};
+use thalweg_io::{BLOCK, Op, OpenMode};
 
 use crate::files::reread::read;
 use crate::ids::FileNumber;
@@ -71,7 +71,7 @@ impl Schedule {
     }
 }
 
-pub(super) async fn keep_schedule<B: Backend>(core: Rc<Core<B>>) {
+pub(super) async fn keep_schedule(core: Rc<Core>) {
     let (opened_ms, mut stored) = (core.reactor.wall_ms(), load(&core).await);
     let mut schedule = stored.clone().unwrap_or(Schedule {
         scrub_started_ms: opened_ms,
@@ -122,7 +122,7 @@ fn durable_progress(state: &State, schedule: &Schedule, stored: Option<&Schedule
 }
 
 /// None if there is none, or it is unreadable.
-async fn load<B: Backend>(core: &Core<B>) -> Option<Schedule> {
+async fn load(core: &Core) -> Option<Schedule> {
     let (file, _) = core.reactor.open(core.dir.join(SCHEDULE_NAME), OpenMode::Read).await.ok()?;
     let bytes = read(&core.reactor, file, 0, BLOCK).await;
     let _ = core.reactor.run(Op::Close { file }).await;
@@ -131,7 +131,7 @@ async fn load<B: Backend>(core: &Core<B>) -> Option<Schedule> {
 
 /// Has the present WAL files replaced by new ones, unless nothing has happened since `last` time. Returns
 /// whether it has.
-fn retire_wal<B: Backend>(core: &Core<B>, last: &mut Option<u64>) -> bool {
+fn retire_wal(core: &Core, last: &mut Option<u64>) -> bool {
     let activity = Some(core.metrics.borrow().changes());
     // On a full disk, a file that goes may not come back.
     if activity == *last || Space::measure(core).is_short || planted(Planted::WalNeverReplaced) {
@@ -151,7 +151,7 @@ struct ScrubPace(Option<(i64, (u64, i64))>);
 
 impl ScrubPace {
     /// Checks the next segment, or starts the next pass, if it is time. Returns whether it was.
-    async fn step<B: Backend>(&mut self, core: &Core<B>, schedule: &mut Schedule, period_ms: u64) -> bool {
+    async fn step(&mut self, core: &Core, schedule: &mut Schedule, period_ms: u64) -> bool {
         let (now_ms, started_ms) = (core.reactor.wall_ms(), schedule.scrub_started_ms);
         let terms = (period_ms, started_ms);
         if period_ms == 0 || self.0.is_some_and(|(until_ms, known)| known == terms && now_ms < until_ms) {
@@ -182,7 +182,7 @@ impl ScrubPace {
 }
 
 /// Writes the manifest again from memory, which repairs any corruption before the next start needs it.
-async fn refresh_manifest<B: Backend>(core: &Core<B>) {
+async fn refresh_manifest(core: &Core) {
     let pair = &mut *core.manifest.lock().await;
     let Some(file) = &mut pair.file else { return };
     if let Err(error) = file.rewrite(&pair.manifest).await {

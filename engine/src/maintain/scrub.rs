@@ -4,8 +4,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::Backend;
-
 use crate::ids::FileNumber;
 use crate::mailbox::query::{CheckedSegment, DamagedSegment, ReplyGuard};
 use crate::mailbox::slot::Slot;
@@ -17,11 +15,7 @@ use crate::state::{Core, Rewrite, StateCell};
 const READS: u32 = 2;
 
 /// Reads the first segment whose file is `from` or a later one again, and answers with what it found.
-pub(crate) fn scrub_next<B: Backend>(
-    core: &Rc<Core<B>>,
-    from: FileNumber,
-    slot: Arc<Slot<Option<CheckedSegment>>>,
-) {
+pub(crate) fn scrub_next(core: &Rc<Core>, from: FileNumber, slot: Arc<Slot<Option<CheckedSegment>>>) {
     let (task_core, slot) = (core.clone(), ReplyGuard(slot));
     core.reactor.spawn(async move {
         let checked = match next_segment(&task_core.state, from) {
@@ -43,7 +37,7 @@ fn live_segment(state: &StateCell, file: FileNumber) -> Option<SegmentMeta> {
     segment.map(|segment| segment.meta.clone())
 }
 
-pub(super) async fn scrub_segment<B: Backend>(core: &Core<B>, file: FileNumber) -> CheckedSegment {
+pub(super) async fn scrub_segment(core: &Core, file: FileNumber) -> CheckedSegment {
     let Some(meta) = live_segment(&core.state, file) else { return Ok(file) };
     let mut checked = Ok(());
     for _ in 0..READS {
@@ -67,7 +61,7 @@ pub(super) async fn scrub_segment<B: Backend>(core: &Core<B>, file: FileNumber) 
     Err(damaged)
 }
 
-async fn verify_segment<B: Backend>(core: &Core<B>, meta: &SegmentMeta) -> Result<(), ReadError> {
+async fn verify_segment(core: &Core, meta: &SegmentMeta) -> Result<(), ReadError> {
     let (open, footer) = core.files.footer(&core.scheduler, core.path(meta.file), meta).await?;
     let is_removed = |id, end| core.state().is_removed(id, end);
     check_segment(&core.scheduler, open.id(), open.trailer(), &footer, is_removed).await

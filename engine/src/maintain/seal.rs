@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::rc::Rc;
 
-use thalweg_io::{Backend, FileId, Op};
+use thalweg_io::{FileId, Op};
 
 use crate::config::Config;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
@@ -84,7 +84,7 @@ impl Job {
 }
 
 /// Asks for a new WAL file when the oldest record in the active one is old enough.
-pub(super) fn request_roll_by_age<B: Backend>(core: &Core<B>) {
+pub(super) fn request_roll_by_age(core: &Core) {
     let (now_ms, age_max_ms) = (core.reactor.wall_ms(), core.config.segment.seal_age_max_ms);
     let mut state = core.state_mut();
     let Some(active) = &state.wal.active else { return };
@@ -97,8 +97,8 @@ pub(super) fn request_roll_by_age<B: Backend>(core: &Core<B>) {
 }
 
 /// Seals the oldest full files, if it is time; one only if `alone`. Returns whether it was.
-pub(super) async fn seal_due<B: Backend>(
-    core: &Rc<Core<B>>,
+pub(super) async fn seal_due(
+    core: &Rc<Core>,
     alone: bool,
     memory: &SealMemory,
 ) -> Result<bool, MaintainError> {
@@ -164,7 +164,7 @@ pub(super) async fn seal_due<B: Backend>(
 }
 
 /// Decides which of the sealed files leave the ring instead of being recycled.
-fn mark_leaving<B: Backend>(core: &Core<B>, job: &mut Job, promoted: bool) {
+fn mark_leaving(core: &Core, job: &mut Job, promoted: bool) {
     // Sealing may use the reserve, but then returns the space of its files.
     let is_short = !promoted && require_space(core, 0).is_err();
     let state = core.state();
@@ -175,7 +175,7 @@ fn mark_leaving<B: Backend>(core: &Core<B>, job: &mut Job, promoted: bool) {
 }
 
 /// Whether a file that so many partitions share becomes a segment where it lies.
-fn is_promotable<B: Backend>(core: &Core<B>, state: &State, file: &WalFile, partitions: usize) -> bool {
+fn is_promotable(core: &Core, state: &State, file: &WalFile, partitions: usize) -> bool {
     let config = &core.config.segment;
     let few = partitions <= config.promote_partitions_max as usize;
     let is_dense = file.position <= file.batch_bytes + file.batch_bytes / PADDING_ONE_IN;
@@ -186,7 +186,7 @@ fn is_promotable<B: Backend>(core: &Core<B>, state: &State, file: &WalFile, part
 }
 
 /// How many of the full files to seal now, as one; 0 if they wait.
-fn files_due<B: Backend>(core: &Core<B>, alone: bool) -> usize {
+fn files_due(core: &Core, alone: bool) -> usize {
     let (now_ms, age_max_ms) = (core.reactor.wall_ms(), core.config.segment.seal_age_max_ms);
     let state = core.state();
     let wal = &state.wal;
@@ -211,7 +211,7 @@ fn files_due<B: Backend>(core: &Core<B>, alone: bool) -> usize {
 }
 
 /// Takes note of what is in the full files that are due; of fewer, if not all of it is published.
-async fn plan_seal<B: Backend>(core: &Core<B>, alone: bool) -> Option<Job> {
+async fn plan_seal(core: &Core, alone: bool) -> Option<Job> {
     for count in (1..=files_due(core, alone)).rev() {
         let job = plan_files(core, count).await;
         if job.is_some() {
@@ -222,7 +222,7 @@ async fn plan_seal<B: Backend>(core: &Core<B>, alone: bool) -> Option<Job> {
 }
 
 /// Takes note of what is in the oldest `count` full files, if all of it is published.
-async fn plan_files<B: Backend>(core: &Core<B>, count: usize) -> Option<Job> {
+async fn plan_files(core: &Core, count: usize) -> Option<Job> {
     let (mut job, positions, mut ids) = {
         let state = core.state();
         let files: Vec<_> = state.wal.full.iter().take(count).collect();
@@ -294,12 +294,7 @@ fn take_entries(
     Some(())
 }
 
-fn segment_identity<B: Backend>(
-    core: &Core<B>,
-    file: FileNumber,
-    kind: SegmentKind,
-    job: &Job,
-) -> SegmentIdentity {
+fn segment_identity(core: &Core, file: FileNumber, kind: SegmentKind, job: &Job) -> SegmentIdentity {
     SegmentIdentity {
         file,
         directory: core.directory,
@@ -310,11 +305,7 @@ fn segment_identity<B: Backend>(
     }
 }
 
-async fn promote_file<B: Backend>(
-    core: &Rc<Core<B>>,
-    job: &Job,
-    memory: &SealMemory,
-) -> Result<Built, MaintainError> {
+async fn promote_file(core: &Rc<Core>, job: &Job, memory: &SealMemory) -> Result<Built, MaintainError> {
     let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
     let mut index = IndexBuilder::default();
     let mut source = Source::new(core, &job.files);
@@ -342,8 +333,8 @@ async fn promote_file<B: Backend>(
     Ok(promote(&core.scheduler, file.id, file.end, identity, index).await?)
 }
 
-async fn build_segments<B: Backend>(
-    core: &Rc<Core<B>>,
+async fn build_segments(
+    core: &Rc<Core>,
     job: &Job,
     memory: &SealMemory,
 ) -> Result<Vec<Built>, MaintainError> {
@@ -378,16 +369,16 @@ async fn build_segments<B: Backend>(
 }
 
 /// Removes segments that will not be used.
-pub(super) async fn remove_built<B: Backend>(core: &Core<B>, built: &[Built]) {
+pub(super) async fn remove_built(core: &Core, built: &[Built]) {
     for built in built {
         remove_file(core, built.meta.file).await;
     }
 }
 
-async fn build_one<B: Backend>(
-    core: &Rc<Core<B>>,
+async fn build_one(
+    core: &Rc<Core>,
     job: &Job,
-    source: &mut Source<'_, B>,
+    source: &mut Source<'_>,
     partitions: &[&(PartitionId, Vec<TailEntry>)],
     kind: SegmentKind,
 ) -> Result<Built, MaintainError> {
@@ -404,7 +395,7 @@ async fn build_one<B: Backend>(
 }
 
 /// The manifest has the new segments: the files' entries make way for them, and they are free.
-async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built]) {
+async fn adopt_sealed(core: &Rc<Core>, job: &Job, built: &[Built]) {
     adopt(&core.reactor, &core.state, built, &Replaced::default()).await;
     let (touched, floor) = {
         let mut state = core.state_mut();
@@ -427,7 +418,7 @@ async fn adopt_sealed<B: Backend>(core: &Rc<Core<B>>, job: &Job, built: &[Built]
 }
 
 /// Closes a file that has left the WAL, when nobody reads it any more.
-pub(super) fn close_later<B: Backend>(core: &Rc<Core<B>>, id: FileId) {
+pub(super) fn close_later(core: &Rc<Core>, id: FileId) {
     if !core.leases.has(id) {
         return drop(core.reactor.start(Op::Close { file: id }));
     }
@@ -440,9 +431,9 @@ pub(super) fn close_later<B: Backend>(core: &Rc<Core<B>>, id: FileId) {
     });
 }
 
-async fn fill<B: Backend>(
-    writer: &mut SegmentWriter<'_, B>,
-    source: &mut Source<'_, B>,
+async fn fill(
+    writer: &mut SegmentWriter<'_>,
+    source: &mut Source<'_>,
     partitions: &[&(PartitionId, Vec<TailEntry>)],
 ) -> Result<(), MaintainError> {
     for (partition, entries) in partitions {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use thalweg_io::memory::Reserved;
-use thalweg_io::{Backend, Nanos, View};
+use thalweg_io::{Nanos, View};
 
 use crate::ids::{PartitionId, WalSequence};
 use crate::maintain::seal::JobFile;
@@ -19,15 +19,15 @@ use crate::state::partitions::TailEntry;
 const KEPT_FOR_NS: u64 = 30_000_000_000;
 
 /// Gives the batches of some WAL files.
-pub(super) struct Source<'a, B: Backend> {
-    core: &'a Rc<Core<B>>,
+pub(super) struct Source<'a> {
+    core: &'a Rc<Core>,
     files: &'a [JobFile],
     /// What was read of each file.
     loaded: Vec<Option<Pieces>>,
 }
 
-impl<'a, B: Backend> Source<'a, B> {
-    pub(super) fn new(core: &'a Rc<Core<B>>, files: &'a [JobFile]) -> Self {
+impl<'a> Source<'a> {
+    pub(super) fn new(core: &'a Rc<Core>, files: &'a [JobFile]) -> Self {
         Source { core, files, loaded: files.iter().map(|_| None).collect() }
     }
 

@@ -3,8 +3,6 @@
 
 use std::io;
 
-use thalweg_io::Backend;
-
 use crate::mailbox::append::AppendError;
 use crate::planted::{Planted, planted};
 use crate::state::{Core, State};
@@ -17,7 +15,7 @@ const MARGIN_BYTES: u64 = 128 << 10;
 /// The bytes that are kept free on the device: for each shard, enough to rewrite its largest segment, or for
 /// one more WAL file and for sealing the one before it. The bound by what is stored keeps a small disk
 /// usable.
-pub(crate) fn reserve_bytes<B: Backend>(core: &Core<B>, state: &State) -> u64 {
+pub(crate) fn reserve_bytes(core: &Core, state: &State) -> u64 {
     let (segments, sizes) = (&state.segments, &state.segments.sizes);
     // Larger ones hold an oversized batch, or are from an earlier release. Holes free those.
     let largest = segments.largest_bytes.min(sizes.segment_bytes_max + sizes.segment_bytes_max / 8);
@@ -27,7 +25,7 @@ pub(crate) fn reserve_bytes<B: Backend>(core: &Core<B>, state: &State) -> u64 {
 }
 
 /// The free bytes that bulk writes leave beside the reserve.
-pub(crate) fn headroom_bytes<B: Backend>(core: &Core<B>, state: &State) -> u64 {
+pub(crate) fn headroom_bytes(core: &Core, state: &State) -> u64 {
     let most = HEADROOM_FILES * state.wal.file_bytes * u64::from(core.shards);
     core.mailbox.classify.get().map_or(0, |_| most.min(state.segments.totals().kept_bytes / 3))
 }
@@ -43,7 +41,7 @@ pub(super) struct Space {
 }
 
 impl Space {
-    pub(super) fn measure<B: Backend>(core: &Core<B>) -> Space {
+    pub(super) fn measure(core: &Core) -> Space {
         let (state, free_bytes) = (core.state(), core.free_bytes());
         let kept = reserve_bytes(core, &state) + headroom_bytes(core, &state);
         let is_short = state.out_of_space || free_bytes < kept + state.wal.file_bytes;
@@ -61,7 +59,7 @@ impl Space {
 ///
 /// # Errors
 /// That of a full disk.
-pub(super) fn require_space<B: Backend>(core: &Core<B>, bytes: u64) -> io::Result<()> {
+pub(super) fn require_space(core: &Core, bytes: u64) -> io::Result<()> {
     let (free, reserve) = (core.free_bytes(), reserve_bytes(core, &core.state()));
     // Without a reserve, the file system decides.
     if reserve == 0 || free >= reserve.saturating_add(bytes) {
@@ -76,7 +74,7 @@ pub(super) fn require_space<B: Backend>(core: &Core<B>, bytes: u64) -> io::Resul
 ///
 /// # Errors
 /// That of a full disk.
-pub(super) fn require_wal_space<B: Backend>(core: &Core<B>) -> io::Result<()> {
+pub(super) fn require_wal_space(core: &Core) -> io::Result<()> {
     let file_bytes = core.state().wal.file_bytes;
     let Err(error) = require_space(core, file_bytes) else { return Ok(()) };
     let mut state = core.state_mut();
@@ -93,7 +91,7 @@ pub(super) fn require_wal_space<B: Backend>(core: &Core<B>) -> io::Result<()> {
 }
 
 /// Measures the free space, and publishes why appends are refused.
-pub(super) fn check_space<B: Backend>(core: &Core<B>) {
+pub(super) fn check_space(core: &Core) {
     let mut state = core.state_mut();
     let (reserve, headroom) = (reserve_bytes(core, &state), headroom_bytes(core, &state));
     let lacks_headroom = headroom > 0 && core.free_bytes() < reserve + headroom;

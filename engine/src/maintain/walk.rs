@@ -1,7 +1,5 @@
 //! Looking at every partition without holding commits up: some at a time, between turns.
 
-use thalweg_io::Backend;
-
 use crate::ids::PartitionId;
 use crate::state::partitions::Partition;
 use crate::state::{Core, StateCell};
@@ -10,10 +8,7 @@ use crate::state::{Core, StateCell};
 pub(super) const STEP_PARTITIONS: usize = 64;
 
 /// Visits every partition, by id. One made or deleted meanwhile may be seen or not.
-pub(crate) async fn walk_partitions<B: Backend>(
-    core: &Core<B>,
-    mut visit: impl FnMut(PartitionId, &Partition),
-) {
+pub(crate) async fn walk_partitions(core: &Core, mut visit: impl FnMut(PartitionId, &Partition)) {
     let mut next = Some(PartitionId(0));
     while let Some(from) = next {
         next = visit_some(&core.state, from, &mut visit);

@@ -24,7 +24,7 @@ struct Watched {
 }
 
 /// Starts the periodic check, where other programs can touch the backend's files.
-pub(super) fn start_watching<B: Backend>(core: &Rc<Core<B>>) {
+pub(super) fn start_watching(core: &Rc<Core>) {
     if presence_of(&core.reactor, Path::new(""), None).is_none() {
         return;
     }
@@ -42,7 +42,7 @@ pub(super) fn start_watching<B: Backend>(core: &Rc<Core<B>>) {
 }
 
 /// Finds what `close` has to report: files that are gone, or a background job that is failing.
-pub(crate) fn check_before_close<B: Backend>(core: &Core<B>) {
+pub(crate) fn check_before_close(core: &Core) {
     let mut index = 0;
     while check_name(core, index) {
         index += 1;
@@ -52,12 +52,12 @@ pub(crate) fn check_before_close<B: Backend>(core: &Core<B>) {
     }
 }
 
-fn presence_of<B: Backend>(reactor: &Reactor<B>, path: &Path, file: Option<FileId>) -> Option<Presence> {
+fn presence_of(reactor: &Reactor, path: &Path, file: Option<FileId>) -> Option<Presence> {
     reactor.with_backend(|backend| backend.presence(path, file))
 }
 
 /// Checks one name, and halts the shard if it is wrong. Returns whether to go on with the next.
-fn check_name<B: Backend>(core: &Core<B>, index: usize) -> bool {
+fn check_name(core: &Core, index: usize) -> bool {
     let Some(Watched { path, file, len_min }) = watched_at(core, index) else { return false };
     let what = match presence_of(&core.reactor, &path, file) {
         Some(Presence::Missing) => "removed or renamed",
@@ -72,7 +72,7 @@ fn check_name<B: Backend>(core: &Core<B>, index: usize) -> bool {
 }
 
 /// The names in order, outermost first. By index, because the ring may change between two checks.
-fn watched_at<B: Backend>(core: &Core<B>, index: usize) -> Option<Watched> {
+fn watched_at(core: &Core, index: usize) -> Option<Watched> {
     let name = |path: PathBuf| Watched { path, file: None, len_min: 0 };
     let open = |path, file| Watched { path, file: Some(file), len_min: 0 };
     let state = core.state();

@@ -5,10 +5,11 @@
 //! beside the old one, made durable under its own name, and the old one goes.
 
 use std::io;
+use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, AnyBackend, Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::read_settled;
 use crate::ids::ShardId;
@@ -79,10 +80,10 @@ const RESERVE_BYTES: u64 = 64 << 10;
 const EDIT_ROOM_BYTES: u64 = 16 << 10;
 
 /// The open manifest file of a shard.
-pub struct ManifestFile<B: Backend> {
-    reactor: Reactor<B>,
+pub struct ManifestFile<B: Backend = AnyBackend> {
+    reactor: Reactor,
     /// Admits its writes, once the shard is open.
-    scheduler: Option<Rc<Scheduler<B>>>,
+    scheduler: Option<Rc<Scheduler>>,
     dir: PathBuf,
     shard: ShardId,
     directory: u128,
@@ -94,6 +95,7 @@ pub struct ManifestFile<B: Backend> {
     last_crc: u32,
     poisoned: Option<String>,
     replicas: Replicas,
+    backend: PhantomData<fn() -> B>,
 }
 
 impl<B: Backend> ManifestFile<B> {
@@ -109,11 +111,12 @@ impl<B: Backend> ManifestFile<B> {
         manifest: &Manifest,
         generation: u64,
     ) -> Result<Self, ManifestError> {
+        let reactor = &reactor.erased();
         Self::create_with(reactor, dir, shard, directory, manifest, &Replicas::default(), generation).await
     }
 
     async fn create_with(
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         dir: &Path,
         shard: ShardId,
         directory: u128,
@@ -143,11 +146,12 @@ impl<B: Backend> ManifestFile<B> {
             last_crc,
             poisoned: None,
             replicas: replicas.clone(),
+            backend: PhantomData,
         })
     }
 
     /// Writes through the scheduler from now on: there are commits to be kept clear of.
-    pub(crate) fn set_scheduler(&mut self, scheduler: Rc<Scheduler<B>>) {
+    pub(crate) fn set_scheduler(&mut self, scheduler: Rc<Scheduler>) {
         self.scheduler = Some(scheduler);
     }
 
@@ -165,12 +169,13 @@ impl<B: Backend> ManifestFile<B> {
         loaded: &Loaded,
         proven: u64,
     ) -> Result<Self, ManifestError> {
+        let reactor = &reactor.erased();
         Self::resume_with(reactor, dir, shard, directory, loaded, &Replicas::default(), proven).await
     }
 
     /// As [`resume`](Self::resume), for either format version.
     pub(crate) async fn resume_with(
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         dir: &Path,
         shard: ShardId,
         directory: u128,
@@ -198,7 +203,7 @@ impl<B: Backend> ManifestFile<B> {
     /// failed, it may be in the page cache alone, for good: what was read of it is written again. What is
     /// known to be durable is not: a write that fails may leave anything in its place.
     async fn reopen(
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         dir: &Path,
         shard: ShardId,
         directory: u128,
@@ -254,6 +259,7 @@ impl<B: Backend> ManifestFile<B> {
             last_crc: loaded.last_crc,
             poisoned: None,
             replicas: Replicas::default(),
+            backend: PhantomData,
         })
     }
 

@@ -63,6 +63,7 @@ pub async fn load<B: Backend>(
     directory: u128,
     mode: OpenMode,
 ) -> Result<Loaded, ManifestError> {
+    let reactor = &reactor.erased();
     let StoredManifest { loaded, replicas, .. } = load_stored(reactor, dir, shard, directory, mode).await?;
     if replicas != Replicas::default() {
         let reason = "the shard has replicas (format version 2); open it with Engine, or use `inspect`";
@@ -73,8 +74,8 @@ pub async fn load<B: Backend>(
 }
 
 /// As [`load`], of either format version.
-pub(crate) async fn load_stored<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn load_stored(
+    reactor: &Reactor,
     dir: &Path,
     shard: ShardId,
     directory: u128,
@@ -111,12 +112,7 @@ pub(crate) async fn load_stored<B: Backend>(
     loaded
 }
 
-async fn read_whole<B: Backend>(
-    reactor: &Reactor<B>,
-    file: FileId,
-    len: u64,
-    mode: OpenMode,
-) -> io::Result<Vec<u8>> {
+async fn read_whole(reactor: &Reactor, file: FileId, len: u64, mode: OpenMode) -> io::Result<Vec<u8>> {
     if len > MANIFEST_BYTES_MAX {
         return Err(io::Error::other(format!("{len} B is too long for a manifest")));
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::read;
 use crate::ids::ShardId;
@@ -12,8 +12,8 @@ use crate::manifest::file::{ManifestError, manifest_name};
 use crate::manifest::load::{Loaded, load_stored};
 
 /// Applies the edits that were written since `loaded` was read, without their changes to replicas.
-pub(crate) async fn refresh<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn refresh(
+    reactor: &Reactor,
     dir: &Path,
     shard: ShardId,
     directory: u128,
@@ -27,11 +27,7 @@ pub(crate) async fn refresh<B: Backend>(
 }
 
 /// Returns false if another generation has replaced the loaded one.
-async fn follow_generation<B: Backend>(
-    reactor: &Reactor<B>,
-    dir: &Path,
-    loaded: &mut Loaded,
-) -> io::Result<bool> {
+async fn follow_generation(reactor: &Reactor, dir: &Path, loaded: &mut Loaded) -> io::Result<bool> {
     let open = |generation| reactor.open(dir.join(manifest_name(generation)), OpenMode::Read);
     if let Ok((file, _)) = open(loaded.generation.wrapping_add(1)).await {
         return reactor.run(Op::Close { file }).await.map(|()| false);
@@ -41,12 +37,7 @@ async fn follow_generation<B: Backend>(
     reactor.run(Op::Close { file }).await.and(follows)
 }
 
-async fn apply_new_edits<B: Backend>(
-    reactor: &Reactor<B>,
-    file: FileId,
-    len: u64,
-    loaded: &mut Loaded,
-) -> io::Result<bool> {
+async fn apply_new_edits(reactor: &Reactor, file: FileId, len: u64, loaded: &mut Loaded) -> io::Result<bool> {
     if read(reactor, file, loaded.end, BLOCK).await? == [0; BLOCK] {
         return Ok(true);
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::Path;
 
-use thalweg_io::{AlignedBuf, Backend, Durability, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, Durability, FileId, Op, OpenMode, Reactor};
 
 use crate::planted::{Planted, planted};
 use crate::scheduler::Scheduler;
@@ -17,9 +17,9 @@ pub(super) enum Named {
 }
 
 /// Writes `buf`, through the scheduler where there is one.
-pub(super) async fn write<B: Backend>(
-    reactor: &Reactor<B>,
-    scheduler: Option<&Scheduler<B>>,
+pub(super) async fn write(
+    reactor: &Reactor,
+    scheduler: Option<&Scheduler>,
     file: FileId,
     position: u64,
     buf: AlignedBuf,
@@ -35,9 +35,9 @@ pub(super) async fn write<B: Backend>(
 ///
 /// # Errors
 /// The host's, and whether the name may be there.
-pub(super) async fn write_snapshot<B: Backend>(
-    reactor: &Reactor<B>,
-    scheduler: Option<&Scheduler<B>>,
+pub(super) async fn write_snapshot(
+    reactor: &Reactor,
+    scheduler: Option<&Scheduler>,
     dir: &Path,
     name: &str,
     (bytes, crc): (Vec<u8>, u32),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use thalweg_io::{Backend, Op, OpenMode, View};
+use thalweg_io::{Op, OpenMode, View};
 
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::fetch::FetchError;
@@ -36,8 +36,8 @@ impl PageError {
 }
 
 /// Reads `len` bytes of an index file at `position`, or all of the file.
-async fn read_bytes<B: Backend>(
-    core: &Core<B>,
+async fn read_bytes(
+    core: &Core,
     class: Class,
     index: FileNumber,
     part: Option<(u64, usize)>,
@@ -73,8 +73,8 @@ fn runs_of<'a>(page: &RunRef, runs: &'a [RunRef]) -> Result<&'a [RunRef], ReadEr
 
 /// The runs of a page, for a fetch: they do not stay in memory. None if the index file was unreadable, and
 /// the page has been replaced by its runs instead.
-pub(crate) async fn read_page<B: Backend>(
-    core: &Core<B>,
+pub(crate) async fn read_page(
+    core: &Core,
     class: Class,
     partition: PartitionId,
     page: &RunRef,
@@ -95,8 +95,8 @@ pub(crate) async fn read_page<B: Backend>(
 }
 
 /// Replaces a page by its runs, unless it is gone.
-pub(crate) async fn load_page<B: Backend>(
-    core: &Core<B>,
+pub(crate) async fn load_page(
+    core: &Core,
     class: Class,
     partition: PartitionId,
     page: &RunRef,
@@ -125,7 +125,7 @@ fn install(state: &mut State, id: PartitionId, page: &RunRef, runs: &[RunRef]) {
 }
 
 /// Replaces all pages of an index file by their runs, and stops using the file.
-pub(crate) async fn load_index<B: Backend>(core: &Core<B>, index: FileNumber) -> Result<(), PageError> {
+pub(crate) async fn load_index(core: &Core, index: FileNumber) -> Result<(), PageError> {
     let _alone = core.paging.lock().await;
     if !core.state().indexes.by_file.contains_key(&index) {
         return Ok(());
@@ -147,10 +147,7 @@ pub(crate) async fn load_index<B: Backend>(core: &Core<B>, index: FileNumber) ->
     Ok(())
 }
 
-async fn read_indexed_footers<B: Backend>(
-    core: &Core<B>,
-    index: FileNumber,
-) -> Result<RunsByPartition, PageError> {
+async fn read_indexed_footers(core: &Core, index: FileNumber) -> Result<RunsByPartition, PageError> {
     let is_needed = |file| indexed_segments(&core.state(), index).iter().any(|meta| meta.file == file);
     loop {
         let segments = indexed_segments(&core.state(), index);
@@ -169,7 +166,7 @@ fn indexed_segments(state: &State, index: FileNumber) -> Vec<SegmentMeta> {
     segments.filter(|it| it.index == Some(index) && it.live_runs > 0).map(|it| it.meta.clone()).collect()
 }
 
-async fn read_index<B: Backend>(core: &Core<B>, index: FileNumber) -> Result<RunsByPartition, ReadError> {
+async fn read_index(core: &Core, index: FileNumber) -> Result<RunsByPartition, ReadError> {
     let bytes = read_bytes(core, Class::Maintenance, index, None).await?;
     let header = Header::read(&bytes).map_err(|error| ReadError::new(0, error))?;
     let records = bytes.get(header.summary_bytes() as usize..).unwrap_or_default();
@@ -186,8 +183,8 @@ async fn read_index<B: Backend>(core: &Core<B>, index: FileNumber) -> Result<Run
 }
 
 /// All runs of some segments, live or not.
-pub(super) async fn read_footers<B: Backend>(
-    core: &Core<B>,
+pub(super) async fn read_footers(
+    core: &Core,
     segments: &[SegmentMeta],
 ) -> Result<RunsByPartition, PageError> {
     let mut runs = RunsByPartition::new();
@@ -204,11 +201,7 @@ pub(super) async fn read_footers<B: Backend>(
 }
 
 /// Installs the pages of `index` from `runs`. It may be repeated after an error.
-async fn install_all<B: Backend>(
-    core: &Core<B>,
-    index: FileNumber,
-    runs: &RunsByPartition,
-) -> Result<(), ReadError> {
+async fn install_all(core: &Core, index: FileNumber, runs: &RunsByPartition) -> Result<(), ReadError> {
     // Every partition is looked at, because `runs` may lack one, and no page may outlive its file.
     let mut next = Some(PartitionId(0));
     while let Some(from) = next {

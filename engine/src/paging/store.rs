@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::rc::Rc;
 
-use thalweg_io::Backend;
-
 use crate::ids::{FileNumber, PartitionId};
 use crate::manifest::{ManifestError, SegmentMeta};
 use crate::paging::format::{Header, IndexedSegment, RECORD_BYTES, index_path, push_run};
@@ -51,7 +49,7 @@ pub(crate) fn choose_segments(segments: &Segments, bytes_max: u64, now_ms: i64) 
 }
 
 /// Writes an index file for `segments`, which the caller has taken, and replaces their runs by its pages.
-pub(crate) async fn store_index<B: Backend, E>(core: &Rc<Core<B>>, segments: &[SegmentMeta]) -> Result<(), E>
+pub(crate) async fn store_index<E>(core: &Rc<Core>, segments: &[SegmentMeta]) -> Result<(), E>
 where
     E: From<PageError> + From<ManifestError> + From<io::Error>,
 {
@@ -102,8 +100,8 @@ fn add_pages(state: &State, id: PartitionId, runs: &[RunRef], pages: &mut Vec<Pa
 }
 
 /// The bytes of an index file, and the summaries of its pages.
-async fn encode<B: Backend>(
-    core: &Core<B>,
+async fn encode(
+    core: &Core,
     index: FileNumber,
     segments: &[SegmentMeta],
     pages: &[Page],

@@ -4,12 +4,13 @@ use std::io;
 use std::path::Path;
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::{BlockingBackend, CommitStrategy, Device, Reactor, UringBackend, pin, signals};
+use thalweg_io::{CommitStrategy, Device, UringBackend, pin, signals};
 
 use crate::probe::choose::{Choice, DECIDING, Figures, Way, starved};
 use crate::probe::profile::{DeviceProfile, Profiled};
 use crate::probe::rounds::{Budget, Rounds};
-use crate::probe::slice::{Bench, Blocks, Switch};
+use crate::probe::slice::{Bench, Blocks};
+use crate::probe::switch::Switch;
 
 /// Large enough that groups in flight never touch the same blocks.
 pub(super) const FILE_BYTES: u64 = 4 << 20;
@@ -76,30 +77,21 @@ fn measure_here(
     job: &Job<'_>,
     progress: &mut dyn FnMut(f64),
 ) -> io::Result<Vec<Figures>> {
-    match conditions.kind {
-        BackendKind::Uring => {
-            let backend = open_ring(conditions.root, CommitStrategy::Dsync, worker_cores)?;
-            measure_on(backend, conditions, job, progress)
-        }
-        BackendKind::Blocking => {
-            let backend = BlockingBackend::open(conditions.root, CommitStrategy::Dsync)?;
-            measure_on(backend, conditions, job, progress)
-        }
-    }
-}
-
-/// A ring whose workers keep to `worker_cores`, if there are any.
-///
-/// # Errors
-/// The host's.
-pub(super) fn open_ring(
-    root: &Path,
-    strategy: CommitStrategy,
-    worker_cores: &[usize],
-) -> io::Result<UringBackend> {
-    let mut backend = UringBackend::open(root, strategy)?;
-    keep_workers_off(&mut backend, worker_cores);
-    Ok(backend)
+    let switch = Switch::open(conditions.kind, conditions.root, CommitStrategy::Dsync, worker_cores)?;
+    let (file_bytes, budget) = match job {
+        Job::All(budget) => (FILE_BYTES, *budget),
+        Job::Again(_) => (RECHECK_FILE_BYTES, Budget::OPENING),
+    };
+    let waits_for_turns = Device::of(conditions.root)?.waits_for_turns();
+    let bench = Bench::make(switch, file_bytes, Blocks::Written)?;
+    let mut rounds = Rounds::new(bench, budget, progress);
+    rounds.waits_for_turns = waits_for_turns;
+    let figures = match job {
+        Job::All(_) => rounds.measure(conditions.poll_us > 0),
+        Job::Again(ways) => rounds.recheck(ways),
+    };
+    rounds.end();
+    figures
 }
 
 /// Keeps the ring's workers on other cores than its own thread, which they would have to wait for.
@@ -109,29 +101,6 @@ pub(crate) fn keep_workers_off(backend: &mut UringBackend, others: &[usize]) {
     {
         tracing::debug!(%error, "could not move the io_uring workers off the shard's core");
     }
-}
-
-fn measure_on<B: Switch>(
-    backend: B,
-    conditions: Conditions<'_>,
-    job: &Job<'_>,
-    progress: &mut dyn FnMut(f64),
-) -> io::Result<Vec<Figures>> {
-    let reactor = Reactor::new(backend);
-    let (file_bytes, budget) = match job {
-        Job::All(budget) => (FILE_BYTES, *budget),
-        Job::Again(_) => (RECHECK_FILE_BYTES, Budget::OPENING),
-    };
-    let waits_for_turns = Device::of(conditions.root)?.waits_for_turns();
-    let bench = Bench::make(&reactor, file_bytes, Blocks::Written)?;
-    let mut rounds = Rounds::new(&reactor, bench, budget, progress);
-    rounds.waits_for_turns = waits_for_turns;
-    let figures = match job {
-        Job::All(_) => rounds.measure(conditions.poll_us > 0),
-        Job::Again(ways) => rounds.recheck(ways),
-    };
-    rounds.end();
-    figures
 }
 
 /// What is kept of figures and the choice among them.

@@ -16,6 +16,7 @@ mod sampler;
 mod settle;
 mod slice;
 pub mod stats;
+mod switch;
 
 pub use choose::{Choice, DECIDING, Figures, Load, Way, choose, floor, starved};
 pub use doubt::{Doubt, doubt};

@@ -4,9 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::{
-    AlignedBuf, BLOCK, Backend, CommitStrategy, Device, Durability, Op, OpenMode, Reactor, WriteCache,
-};
+use thalweg_io::{AlignedBuf, BLOCK, CommitStrategy, Device, Durability, Op, OpenMode, Reactor, WriteCache};
 
 use crate::probe::choose::Way;
 use crate::wire::{Fields, Malformed, Writer, check_crc};
@@ -271,7 +269,7 @@ fn flag_of(code: u8) -> Result<bool, Malformed> {
 ///
 /// # Errors
 /// The host's, or of kind `InvalidData` if it is damaged.
-pub(super) async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<DeviceProfile>> {
+pub(super) async fn read(reactor: &Reactor) -> io::Result<Option<DeviceProfile>> {
     let (file, _) = match reactor.open(DEVICE_NAME, OpenMode::Read).await {
         Ok(opened) => opened,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -287,7 +285,7 @@ pub(super) async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<
 ///
 /// # Errors
 /// The host's.
-pub(super) async fn write<B: Backend>(reactor: &Reactor<B>, profile: &DeviceProfile) -> io::Result<()> {
+pub(super) async fn write(reactor: &Reactor, profile: &DeviceProfile) -> io::Result<()> {
     let temporary = PathBuf::from(format!("{DEVICE_NAME}.tmp"));
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

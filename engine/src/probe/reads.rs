@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, Backend, FileId, Reactor};
+use thalweg_io::{AlignedBuf, FileId, Reactor};
 
 /// Bytes of one read.
 pub const READ_BYTES: u32 = 64 << 10;
@@ -14,8 +14,8 @@ const IN_FLIGHT: u8 = 4;
 const LOOK_AGAIN_US: u64 = 100;
 
 /// Reads all over a file, which go on whenever the reactor's tasks do.
-pub(super) struct Reads<B: Backend> {
-    reactor: Reactor<B>,
+pub(super) struct Reads {
+    reactor: Reactor,
     shared: Rc<Shared>,
 }
 
@@ -25,9 +25,9 @@ struct Shared {
     read: RefCell<io::Result<u64>>,
 }
 
-impl<B: Backend> Reads<B> {
+impl Reads {
     /// Begins to read `file`, whose length is a multiple of [`READ_BYTES`].
-    pub(super) fn start(reactor: &Reactor<B>, file: FileId, file_bytes: u64) -> Reads<B> {
+    pub(super) fn start(reactor: &Reactor, file: FileId, file_bytes: u64) -> Reads {
         let shared = Rc::new(Shared { ends: Cell::new(false), read: RefCell::new(Ok(0)) });
         for _ in 0..IN_FLIGHT {
             reactor.spawn(read_on(reactor.clone(), file, file_bytes, shared.clone()));
@@ -48,7 +48,7 @@ impl<B: Backend> Reads<B> {
     }
 }
 
-async fn read_on<B: Backend>(reactor: Reactor<B>, file: FileId, file_bytes: u64, shared: Rc<Shared>) {
+async fn read_on(reactor: Reactor, file: FileId, file_bytes: u64, shared: Rc<Shared>) {
     let mut buf = AlignedBuf::zeroed(READ_BYTES as usize);
     while !shared.ends.get() {
         let position = reactor.random() % (file_bytes / u64::from(READ_BYTES)) * u64::from(READ_BYTES);

@@ -125,9 +125,9 @@ pub fn probe(
 ///
 /// # Errors
 /// The host's, or somebody has it open.
-pub(super) fn hold(root: &Path) -> Result<(Reactor<BlockingBackend>, Option<DirLock>), ProbeError> {
+pub(super) fn hold(root: &Path) -> Result<(Reactor, Option<DirLock>), ProbeError> {
     let failed = |source| ProbeError::Io { path: root.to_owned(), source };
-    let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync).map_err(failed)?);
+    let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync).map_err(failed)?).erased();
     // A damaged superblock is one too: somebody's log is here.
     let is_data_dir = !matches!(reactor.block_on(superblock::read(&reactor)), Ok(None));
     let lock = if is_data_dir { Some(DirLock::acquire(root, LOCK_PATIENCE)?) } else { None };

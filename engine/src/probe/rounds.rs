@@ -7,7 +7,7 @@ use thalweg_io::{CommitStrategy, Nanos, Reactor};
 
 use crate::probe::choose::{DECIDING, Figures, Load, Way, choose, starved};
 use crate::probe::doubt::doubt;
-use crate::probe::slice::{Bench, Slice, Switch, percentile};
+use crate::probe::slice::{Bench, Slice, percentile};
 use crate::probe::stats::Estimate;
 
 /// How much time a probe takes, about.
@@ -66,9 +66,9 @@ struct Cell {
 }
 
 /// A probe under way.
-pub(super) struct Rounds<'a, B: Switch> {
-    bench: Bench<B>,
-    reactor: Reactor<B>,
+pub(super) struct Rounds<'a> {
+    bench: Bench,
+    reactor: Reactor,
     cells: Vec<Cell>,
     budget: Budget,
     /// Gets the part that is done, 0 to 1.
@@ -78,15 +78,10 @@ pub(super) struct Rounds<'a, B: Switch> {
     pub(super) waits_for_turns: bool,
 }
 
-impl<'a, B: Switch> Rounds<'a, B> {
-    pub(super) fn new(
-        reactor: &Reactor<B>,
-        bench: Bench<B>,
-        budget: Budget,
-        progress: &'a mut dyn FnMut(f64),
-    ) -> Rounds<'a, B> {
-        let started = reactor.now();
-        let (reactor, cells) = (reactor.clone(), Vec::new());
+impl<'a> Rounds<'a> {
+    pub(super) fn new(bench: Bench, budget: Budget, progress: &'a mut dyn FnMut(f64)) -> Rounds<'a> {
+        let reactor = bench.switch.reactor();
+        let (started, cells) = (reactor.now(), Vec::new());
         Rounds { bench, reactor, cells, budget, progress, started, waits_for_turns: false }
     }
 
@@ -95,8 +90,13 @@ impl<'a, B: Switch> Rounds<'a, B> {
     /// # Errors
     /// The host's.
     pub(super) fn measure(&mut self, polls: bool) -> io::Result<Vec<Figures>> {
-        let mut ways: Vec<Way> =
-            B::STRATEGIES.iter().map(|strategy| Way { strategy: *strategy, polls }).collect();
+        let mut ways: Vec<Way> = self
+            .bench
+            .switch
+            .strategies()
+            .iter()
+            .map(|strategy| Way { strategy: *strategy, polls })
+            .collect();
         let (rounds, total_ns) = (self.budget.rounds, nanos(self.budget.total));
         self.rounds(&mut ways, rounds, total_ns, true)?;
         let starved = starved(&self.figures());
@@ -114,7 +114,7 @@ impl<'a, B: Switch> Rounds<'a, B> {
     /// Goes on with the load that decides until nothing is doubtful about the way that wins, or there is no
     /// more time.
     fn add_rounds(&mut self, ways: &mut Vec<Way>) -> io::Result<()> {
-        let turns = u64::from(self.budget.rounds.max(1)) * B::STRATEGIES.len() as u64;
+        let turns = u64::from(self.budget.rounds.max(1)) * self.bench.switch.strategies().len() as u64;
         let slice_ns = nanos(self.budget.total) / 100 * DECIDING_PERCENT / turns;
         for round in self.budget.rounds.. {
             if self.elapsed_ns() >= nanos(self.budget.total_max) {

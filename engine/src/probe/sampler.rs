@@ -3,16 +3,17 @@
 use std::io;
 use std::time::Duration;
 
+use thalweg_io::DirLock;
 use thalweg_io::boot::{self, BackendKind};
-use thalweg_io::{BlockingBackend, DirLock, Reactor};
 
 use crate::config::Config;
 use crate::probe::choose::{DECIDING, Load, Way};
-use crate::probe::measure::{FILE_BYTES, as_a_shard, open_ring};
+use crate::probe::measure::{FILE_BYTES, as_a_shard};
 use crate::probe::report::{ProbeError, first_core, hold};
 use crate::probe::rounds::nanos;
 use crate::probe::settle::settle;
-use crate::probe::slice::{Bench, Blocks, PROBE_NAME, Slice, Switch, percentile};
+use crate::probe::slice::{Bench, Blocks, PROBE_NAME, Slice, percentile};
+use crate::probe::switch::Switch;
 
 /// Room for fresh blocks. Where commits take 40 µs it is full after a second.
 const FRESH_FILE_BYTES: u64 = 96 << 20;
@@ -99,9 +100,8 @@ impl<'a> Sampler<'a> {
     /// The host's, and that it refused the strategy. No file is left.
     pub fn measure(&self, setup: &Setup, time: Duration) -> Result<Sample, ProbeError> {
         let root = &self.config.data_dir;
-        let slice = as_a_shard(setup.core, |others| match setup.backend {
-            BackendKind::Uring => commit(open_ring(root, setup.way.strategy, others)?, setup, time),
-            BackendKind::Blocking => commit(BlockingBackend::open(root, setup.way.strategy)?, setup, time),
+        let slice = as_a_shard(setup.core, |others| {
+            commit(Switch::open(setup.backend, root, setup.way.strategy, others)?, setup, time)
         });
         slice.map(|slice| Sample::of(&slice)).map_err(|source| self.failed(source))
     }
@@ -118,9 +118,8 @@ impl<'a> Sampler<'a> {
         enough: &mut (dyn FnMut(&[Mixed]) -> bool + Send),
     ) -> Result<Vec<Mixed>, ProbeError> {
         let (root, way) = (&self.config.data_dir, self.usual.way);
-        let rounds = as_a_shard(self.usual.core, |others| match self.usual.backend {
-            BackendKind::Uring => mix(open_ring(root, way.strategy, others)?, way, time, enough),
-            BackendKind::Blocking => mix(BlockingBackend::open(root, way.strategy)?, way, time, enough),
+        let rounds = as_a_shard(self.usual.core, |others| {
+            mix(Switch::open(self.usual.backend, root, way.strategy, others)?, way, time, enough)
         });
         rounds.map_err(|source| self.failed(source))
     }
@@ -142,13 +141,12 @@ impl Sample {
     }
 }
 
-fn commit<B: Switch>(backend: B, setup: &Setup, time: Duration) -> io::Result<Slice> {
-    let reactor = Reactor::new(backend);
+fn commit(switch: Switch, setup: &Setup, time: Duration) -> io::Result<Slice> {
     let file_bytes = match setup.blocks {
         Blocks::Written => FILE_BYTES,
         Blocks::Fresh => FRESH_FILE_BYTES,
     };
-    let mut bench = Bench::make(&reactor, file_bytes, setup.blocks)?;
+    let mut bench = Bench::make(switch, file_bytes, setup.blocks)?;
     let slice = bench.run(setup.way, setup.load, nanos(time), COMMITS_MIN);
     bench.remove();
     slice?.ok_or_else(|| refused(setup.way))
@@ -158,14 +156,13 @@ fn refused(way: Way) -> io::Error {
     io::Error::other(format!("the kernel refuses {} here", way.strategy))
 }
 
-fn mix<B: Switch>(
-    backend: B,
+fn mix(
+    switch: Switch,
     way: Way,
     time: Duration,
     enough: &mut dyn FnMut(&[Mixed]) -> bool,
 ) -> io::Result<Vec<Mixed>> {
-    let reactor = Reactor::new(backend);
-    let mut bench = Bench::make(&reactor, READ_FILE_BYTES, Blocks::Written)?;
+    let mut bench = Bench::make(switch, READ_FILE_BYTES, Blocks::Written)?;
     let mut rounds = Vec::new();
     let ended = loop {
         match mix_once(&mut bench, way, nanos(time)) {
@@ -181,7 +178,7 @@ fn mix<B: Switch>(
 }
 
 /// Both at once comes between the two that it is compared with.
-fn mix_once<B: Switch>(bench: &mut Bench<B>, way: Way, nanos: u64) -> io::Result<Mixed> {
+fn mix_once(bench: &mut Bench, way: Way, nanos: u64) -> io::Result<Mixed> {
     let alone = bench.run(way, DECIDING, nanos, COMMITS_MIN)?.ok_or_else(|| refused(way))?;
     let (beside, read_beside_per_s) = bench.run_beside_reads(way, DECIDING, nanos, COMMITS_MIN)?;
     let beside = beside.ok_or_else(|| refused(way))?;
@@ -239,11 +236,11 @@ mod tests {
     #[test]
     fn fresh_blocks_are_used_once() {
         let dir = tempfile::tempdir().unwrap();
-        let reactor = Reactor::new(BlockingBackend::open(dir.path(), CommitStrategy::Dsync).unwrap());
-        let mut bench = Bench::make(&reactor, 12 << 12, Blocks::Fresh).unwrap();
+        let switch = Switch::open(BackendKind::Blocking, dir.path(), CommitStrategy::Dsync, &[]).unwrap();
+        let mut bench = Bench::make(switch, 12 << 12, Blocks::Fresh).unwrap();
         let way = Way { strategy: CommitStrategy::Dsync, polls: false };
         let count =
-            |bench: &mut Bench<_>| bench.run(way, DECIDING, u64::MAX, 1).unwrap().unwrap().taken_ns.len();
+            |bench: &mut Bench| bench.run(way, DECIDING, u64::MAX, 1).unwrap().unwrap().taken_ns.len();
         // Two of the twelve are the warm-up.
         assert_eq!((count(&mut bench), count(&mut bench)), (10, 0));
         bench.remove();

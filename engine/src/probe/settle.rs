@@ -5,7 +5,7 @@ use std::path::Path;
 
 use thalweg_io::boot::BackendKind;
 use thalweg_io::fork::ProcessMutex;
-use thalweg_io::{Backend, BlockingBackend, CommitStrategy, Device, Reactor, pin};
+use thalweg_io::{BlockingBackend, CommitStrategy, Device, Reactor, pin};
 
 use crate::config::Config;
 use crate::probe::choose::{Choice, Way, choose, has_sound_tail};
@@ -95,13 +95,13 @@ impl Settled {
 
 /// Writes a profile into the data directory `root`.
 pub(super) fn store(root: &Path, profile: &DeviceProfile) -> io::Result<()> {
-    let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync)?);
+    let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync)?).erased();
     reactor.block_on(profile::write(&reactor, profile))
 }
 
 fn find_out(conditions: Conditions<'_>) -> io::Result<Settled> {
     let device = Device::of(conditions.root)?;
-    let reactor = Reactor::new(BlockingBackend::open(conditions.root, CommitStrategy::Dsync)?);
+    let reactor = Reactor::new(BlockingBackend::open(conditions.root, CommitStrategy::Dsync)?).erased();
     let found = reactor.block_on(stored(&reactor));
     let fits = |profile: &&DeviceProfile| profile.fits(&device, conditions.kind, conditions.poll_us);
     let stored = found.as_ref().filter(fits);
@@ -146,7 +146,7 @@ pub(super) fn learn(profile: &DeviceProfile) {
 }
 
 /// The directory's profile. One that can't be read is as good as none.
-pub(super) async fn stored<B: Backend>(reactor: &Reactor<B>) -> Option<DeviceProfile> {
+pub(super) async fn stored(reactor: &Reactor) -> Option<DeviceProfile> {
     profile::read(reactor).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "{DEVICE_NAME} can't be read; the device is measured again");
         None

@@ -5,12 +5,12 @@ use std::io;
 use std::path::PathBuf;
 
 use thalweg_io::{
-    Backend, BlockingBackend, Buffer, ChunkView, CommitStrategy, Durability, FileId, Nanos, Op, OpenMode,
-    Pending, Reactor, Region, UringBackend,
+    Backend, Buffer, ChunkView, Durability, FileId, Nanos, Op, OpenMode, Pending, Reactor, Region,
 };
 
 use crate::probe::choose::{Load, Way};
 use crate::probe::reads::Reads;
+use crate::probe::switch::Switch;
 
 /// Name of the file that is written to. It is removed when the probe ends, and when the next begins.
 pub const PROBE_NAME: &str = "PROBE.tmp";
@@ -25,39 +25,6 @@ const TASK_STEPS: usize = 16;
 /// How long a thread that polls looks before it sleeps, ns: beyond a scheduler tick, so that a commit
 /// that has to wait for one shows. A shard looks no further than `threads.poll_us`.
 const LOOK_NS: u64 = 12_000_000;
-
-/// A backend whose way of committing can be changed while it runs.
-pub(super) trait Switch: Backend {
-    /// The strategies that differ on it.
-    const STRATEGIES: &'static [CommitStrategy];
-    fn switch(&mut self, strategy: CommitStrategy);
-    /// The strategy in use: another one than asked for, if the kernel refused that.
-    fn in_use(&self) -> CommitStrategy;
-}
-
-impl Switch for UringBackend {
-    const STRATEGIES: &'static [CommitStrategy] = &CommitStrategy::ALL;
-
-    fn switch(&mut self, strategy: CommitStrategy) {
-        self.set_strategy(strategy);
-    }
-
-    fn in_use(&self) -> CommitStrategy {
-        self.strategy()
-    }
-}
-
-impl Switch for BlockingBackend {
-    const STRATEGIES: &'static [CommitStrategy] = &[CommitStrategy::Dsync, CommitStrategy::WriteThenSync];
-
-    fn switch(&mut self, strategy: CommitStrategy) {
-        self.set_strategy(strategy);
-    }
-
-    fn in_use(&self) -> CommitStrategy {
-        self.strategy()
-    }
-}
 
 /// What the blocks were before a commit writes them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,8 +50,9 @@ pub(super) fn percentile(ascending: &[u64], per_mille: usize) -> u64 {
 }
 
 /// A file of a data directory's file system to commit to, laid out like a WAL file.
-pub(super) struct Bench<B: Switch> {
-    reactor: Reactor<B>,
+pub(super) struct Bench {
+    pub(super) switch: Switch,
+    reactor: Reactor,
     file: FileId,
     file_bytes: u64,
     blocks: Blocks,
@@ -93,12 +61,13 @@ pub(super) struct Bench<B: Switch> {
     position: u64,
 }
 
-impl<B: Switch> Bench<B> {
+impl Bench {
     /// Makes the file, and fills it unless its blocks are to be fresh.
     ///
     /// # Errors
     /// The host's. No file is left then.
-    pub(super) fn make(reactor: &Reactor<B>, file_bytes: u64, blocks: Blocks) -> io::Result<Bench<B>> {
+    pub(super) fn make(switch: Switch, file_bytes: u64, blocks: Blocks) -> io::Result<Bench> {
+        let reactor = &switch.reactor();
         let region = Region::new(GROUP_BYTES_MAX as usize, 1)?;
         reactor.with_backend(|backend| backend.register(&region));
         let mut writer = region.take().ok_or(io::ErrorKind::OutOfMemory)?;
@@ -113,7 +82,7 @@ impl<B: Switch> Bench<B> {
         if file.is_err() {
             remove_file(reactor);
         }
-        Ok(Bench { reactor: reactor.clone(), file: file?, file_bytes, blocks, group, position: 0 })
+        Ok(Bench { switch, reactor: reactor.clone(), file: file?, file_bytes, blocks, group, position: 0 })
     }
 
     /// Closes and removes the file.
@@ -157,9 +126,9 @@ impl<B: Switch> Bench<B> {
         nanos: u64,
         commits_min: usize,
     ) -> io::Result<Option<Slice>> {
-        self.reactor.with_backend(|backend| backend.switch(way.strategy));
+        self.switch.set(way.strategy);
         let start = self.reactor.now();
-        let mut flights: VecDeque<(Nanos, Pending<B>)> = VecDeque::new();
+        let mut flights: VecDeque<(Nanos, Pending)> = VecDeque::new();
         let mut taken_ns = Vec::new();
         let mut failed = None;
         let mut idle_since: Option<Nanos> = None;
@@ -189,7 +158,7 @@ impl<B: Switch> Bench<B> {
             self.wait(way, &mut idle_since);
         }
         let elapsed = self.reactor.now().since(start);
-        let in_use = self.reactor.with_backend(|backend| backend.in_use());
+        let in_use = self.switch.in_use();
         match failed {
             Some(error) => Err(error),
             None if in_use != way.strategy => Ok(None),
@@ -217,7 +186,7 @@ impl<B: Switch> Bench<B> {
         self.blocks == Blocks::Written || self.position + u64::from(load.bytes) <= self.file_bytes
     }
 
-    fn commit(&mut self, load: Load) -> Pending<B> {
+    fn commit(&mut self, load: Load) -> Pending {
         let len = u64::from(load.bytes);
         if self.position + len > self.file_bytes {
             self.position = 0;
@@ -230,8 +199,8 @@ impl<B: Switch> Bench<B> {
 }
 
 /// A file with room for `file_bytes`, in blocks that are as asked for.
-async fn make_file<B: Backend>(
-    reactor: &Reactor<B>,
+async fn make_file(
+    reactor: &Reactor,
     file_bytes: u64,
     blocks: Blocks,
     group: &ChunkView,
@@ -251,8 +220,8 @@ async fn make_file<B: Backend>(
     }
 }
 
-async fn fill<B: Backend>(
-    reactor: &Reactor<B>,
+async fn fill(
+    reactor: &Reactor,
     file: FileId,
     file_bytes: u64,
     blocks: Blocks,
@@ -272,7 +241,7 @@ async fn fill<B: Backend>(
     reactor.run(Op::Sync { file }).await
 }
 
-fn remove_file<B: Backend>(reactor: &Reactor<B>) {
+fn remove_file(reactor: &Reactor) {
     match reactor.block_on(reactor.run(Op::Remove { path: PROBE_NAME.into() })) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             tracing::warn!(%error, "could not remove {PROBE_NAME}; the next probe removes it");
@@ -292,6 +261,9 @@ fn summary(mut taken_ns: Vec<u64>, elapsed_ns: u64) -> Slice {
 
 #[cfg(test)]
 mod tests {
+    use thalweg_io::CommitStrategy;
+    use thalweg_io::boot::BackendKind;
+
     use super::*;
 
     #[test]
@@ -310,10 +282,10 @@ mod tests {
     #[test]
     fn every_strategy_commits_and_no_file_is_left() {
         let dir = tempfile::tempdir().unwrap();
-        fn check<B: Switch>(backend: B) {
-            let reactor = Reactor::new(backend);
-            let mut bench = Bench::make(&reactor, 1 << 20, Blocks::Written).unwrap();
-            for strategy in B::STRATEGIES {
+        for kind in [BackendKind::Uring, BackendKind::Blocking] {
+            let switch = Switch::open(kind, dir.path(), CommitStrategy::Dsync, &[]).unwrap();
+            let mut bench = Bench::make(switch, 1 << 20, Blocks::Written).unwrap();
+            for strategy in bench.switch.strategies() {
                 for (polls, bytes, in_flight) in [(true, 4096, 1), (false, GROUP_BYTES_MAX, 4)] {
                     let (way, load) = (Way { strategy: *strategy, polls }, Load { bytes, in_flight });
                     let slice = bench.run(way, load, 0, 9).unwrap().unwrap();
@@ -323,16 +295,15 @@ mod tests {
             }
             bench.remove();
         }
-        check(UringBackend::open(dir.path(), CommitStrategy::Dsync).unwrap());
-        check(BlockingBackend::open(dir.path(), CommitStrategy::Dsync).unwrap());
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
     #[test]
     fn nobody_waits_for_reads_that_failed() {
         let dir = tempfile::tempdir().unwrap();
-        let reactor = Reactor::new(BlockingBackend::open(dir.path(), CommitStrategy::Dsync).unwrap());
-        let mut bench = Bench::make(&reactor, 1 << 20, Blocks::Written).unwrap();
+        let switch = Switch::open(BackendKind::Blocking, dir.path(), CommitStrategy::Dsync, &[]).unwrap();
+        let reactor = switch.reactor();
+        let mut bench = Bench::make(switch, 1 << 20, Blocks::Written).unwrap();
         reactor.block_on(reactor.run(Op::Close { file: bench.file })).unwrap();
         let way = Way { strategy: CommitStrategy::Dsync, polls: false };
         let read = bench.run_beside_reads(way, Load { bytes: 4096, in_flight: 0 }, u64::MAX, 0);

@@ -1,7 +1,7 @@
 //! Step 2, from disk: reads what was planned, with concurrent requests if it lies in several places.
 
 use futures_util::future::join_all;
-use thalweg_io::{BLOCK, Backend, Reactor};
+use thalweg_io::{BLOCK, Reactor};
 
 use crate::files::reread;
 use crate::ids::{FileNumber, Offset};
@@ -43,8 +43,8 @@ fn failure(file: FileNumber, ReadError { position, reason }: ReadError) -> Failu
 
 /// Reads entries of the tail from one WAL file. The file may be reused meanwhile, with whole batches of the
 /// same partition in the same places, so each batch is checked against its entry.
-pub(super) async fn read_wal<B: Backend>(
-    core: &Core<B>,
+pub(super) async fn read_wal(
+    core: &Core,
     request: &FetchRequest,
     entries: &[TailEntry],
     bounds: &Bounds,
@@ -72,8 +72,8 @@ pub(super) async fn read_wal<B: Backend>(
 }
 
 /// Reads from consecutive runs, starting at `target` in the first. Only the first can fail the fetch.
-pub(super) async fn read_runs<B: Backend>(
-    core: &Core<B>,
+pub(super) async fn read_runs(
+    core: &Core,
     request: &FetchRequest,
     runs: &[RunRef],
     target: Target,
@@ -109,11 +109,7 @@ pub(super) async fn read_runs<B: Backend>(
 
 /// The index is another segment's if a writer has recycled the file, and the records that it lacks would pass
 /// for compacted. Only promoted segments are recycled, and their WAL header is overwritten before the index.
-async fn check_not_recycled<B: Backend>(
-    core: &Core<B>,
-    file: FileNumber,
-    segment: &OpenSegment<B>,
-) -> Result<(), ReadError> {
+async fn check_not_recycled(core: &Core, file: FileNumber, segment: &OpenSegment) -> Result<(), ReadError> {
     let meta = core.state().segments.get(file).map(|it| (it.meta.kind, it.meta.footer_crc));
     let Some((SegmentKind::Promoted, footer_crc)) = meta else { return Ok(()) };
     let trailer = read_trailer(&core.reactor, segment.id(), segment.len()).await?;
@@ -144,11 +140,11 @@ fn places_of(run: &RunRef, index: &[IndexEntry], target: Target) -> impl Iterato
 }
 
 /// Reads as many of `places` as the fetch takes, from the open `files`, into `read`.
-async fn read_places<B: Backend>(
-    core: &Core<B>,
+async fn read_places(
+    core: &Core,
     request: &FetchRequest,
     places: impl Iterator<Item = Place>,
-    files: &[(FileNumber, SegmentReader<'_, B>)],
+    files: &[(FileNumber, SegmentReader<'_>)],
     bounds: &Bounds,
     mut read: Read,
 ) -> Result<Read, Failure> {
@@ -190,8 +186,8 @@ fn until_failure<T>(results: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failure>
 }
 
 /// Checks what was read and cuts it into batches, a step at a time.
-pub(super) async fn check_pieces<B: Backend>(
-    reactor: &Reactor<B>,
+pub(super) async fn check_pieces(
+    reactor: &Reactor,
     read: &Read,
     target: Option<Target>,
 ) -> Result<Vec<BatchView>, Failure> {

@@ -2,8 +2,6 @@
 
 use std::rc::Rc;
 
-use thalweg_io::Backend;
-
 use crate::config::ReadConfig;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
@@ -48,7 +46,7 @@ enum Lookup {
 
 /// Answers a fetch now, later from disk, or when there is more; not at all if nobody waits for it.
 /// Returns whether it is this shard that answers.
-pub(crate) fn serve_fetch<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest) -> bool {
+pub(crate) fn serve_fetch(core: &Rc<Core>, request: FetchRequest) -> bool {
     if !request.is_wanted() {
         return false;
     }
@@ -87,7 +85,7 @@ fn note_early_reader(state: &mut State, request: &FetchRequest) {
     }
 }
 
-pub(crate) fn serve_deferred<B: Backend>(core: &Rc<Core<B>>) {
+pub(crate) fn serve_deferred(core: &Rc<Core>) {
     let deferred = std::mem::take(&mut core.state_mut().deferred_fetches);
     deferred.into_iter().for_each(|request| _ = serve_fetch(core, request));
 }
@@ -157,7 +155,7 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
     }
 }
 
-fn fetch_from_disk<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest, plan: Plan, bounds: Bounds) {
+fn fetch_from_disk(core: &Rc<Core>, request: FetchRequest, plan: Plan, bounds: Bounds) {
     let mut state = core.state_mut();
     if state.disk_fetches >= core.config.read.disk_fetches_max {
         // Readers may take long, and what is to be kept elsewhere must not fall behind for good.
@@ -188,7 +186,7 @@ fn fetch_from_disk<B: Backend>(core: &Rc<Core<B>>, request: FetchRequest, plan: 
 }
 
 /// Lets queued fetches have the disk, as many as may.
-fn fetch_queued<B: Backend>(core: &Rc<Core<B>>) {
+fn fetch_queued(core: &Rc<Core>) {
     loop {
         let mut state = core.state_mut();
         if state.disk_fetches >= core.config.read.disk_fetches_max {
@@ -201,8 +199,8 @@ fn fetch_queued<B: Backend>(core: &Rc<Core<B>>) {
 }
 
 /// Reads what was planned. Answers `None` if there is nothing left of it.
-async fn read_plan<B: Backend>(
-    core: &Rc<Core<B>>,
+async fn read_plan(
+    core: &Rc<Core>,
     request: &FetchRequest,
     mut plan: Plan,
     bounds: Bounds,
@@ -258,8 +256,8 @@ async fn read_plan<B: Backend>(
 }
 
 /// The runs of a page that a fetch takes. None if the page is gone, and the fetch has to start over.
-async fn plan_page<B: Backend>(
-    core: &Core<B>,
+async fn plan_page(
+    core: &Core,
     request: &FetchRequest,
     page: &RunRef,
     target: Target,

@@ -1,7 +1,5 @@
 //! Forwards a fetch to tiered storage when its first records have left the disk.
 
-use thalweg_io::Backend;
-
 use crate::mailbox::fetch::{FetchError, FetchRequest, ReadFrom};
 use crate::read::locate::visible_end;
 use crate::state::{Core, State};
@@ -15,7 +13,7 @@ pub(super) fn may_be_remote(state: &State, request: &FetchRequest) -> bool {
 }
 
 /// Hands a fetch on if it begins among records that are kept elsewhere. Gives it back if not.
-pub(crate) fn fetch_remote<B: Backend>(core: &Core<B>, request: FetchRequest) -> Option<FetchRequest> {
+pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRequest> {
     let state = core.state();
     let (Some(kept), Some(partition)) =
         (state.remote_ranges.get(&request.partition), state.partitions.get(request.partition))

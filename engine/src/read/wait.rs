@@ -2,8 +2,6 @@
 
 use std::rc::Rc;
 
-use thalweg_io::Backend;
-
 use crate::config::ReadConfig;
 use crate::ids::PartitionId;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found};
@@ -48,7 +46,7 @@ pub(crate) fn wait_at_end(config: &ReadConfig, state: &mut State, request: Fetch
 }
 
 /// Retries the fetches that wait at the end of `partition`.
-pub(crate) fn wake_readers<B: Backend>(core: &Rc<Core<B>>, partition: PartitionId) {
+pub(crate) fn wake_readers(core: &Rc<Core>, partition: PartitionId) {
     wake_from_memory(&core.config.read, &mut core.state_mut(), partition);
     serve_deferred(core);
 }

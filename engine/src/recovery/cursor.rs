@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::io;
 
-use thalweg_io::{BLOCK, Backend, FileId, Nanos, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, FileId, Nanos, Op, OpenMode, Reactor};
 
 use crate::files::names::file_path;
 use crate::files::reread::read;
@@ -88,8 +88,8 @@ pub(super) struct Cursor {
 
 impl Cursor {
     /// A cursor at the start of the WAL.
-    pub(super) async fn open<B: Backend>(
-        reactor: &Reactor<B>,
+    pub(super) async fn open(
+        reactor: &Reactor,
         place: ShardPlace,
         keeps_bytes: bool,
     ) -> Result<Cursor, RecoverError> {
@@ -167,7 +167,7 @@ impl Cursor {
     }
 
     /// Reads some more groups. Returns whether it has stopped before the end of the WAL.
-    pub(super) async fn step<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<bool, Interrupted> {
+    pub(super) async fn step(&mut self, reactor: &Reactor) -> Result<bool, Interrupted> {
         let has_more = self.read_groups(reactor).await? || self.look_ahead(reactor).await?;
         if !has_more || self.file.is_some_and(|file| file.header.sequence > self.newest_at_open) {
             self.end_at_open.get_or_insert(self.next);
@@ -180,10 +180,7 @@ impl Cursor {
 
     /// Fails if recovery may have cut a pending part of a cross-shard append. Such groups stay intact on the
     /// disk: only the header of a later file shows the cut. It does not change which groups count as durable.
-    pub(super) async fn check_not_cut<B: Backend>(
-        &mut self,
-        reactor: &Reactor<B>,
-    ) -> Result<(), Interrupted> {
+    pub(super) async fn check_not_cut(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         if self.parts().is_empty() {
             return Ok(());
         }
@@ -194,7 +191,7 @@ impl Cursor {
     }
 
     /// Fails if a group anywhere in the WAL files proves that the WAL ends at a corrupt group.
-    pub(super) async fn check_end<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<(), Interrupted> {
+    pub(super) async fn check_end(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         if self.was_closed {
             return Ok(());
         }
@@ -230,7 +227,7 @@ impl Cursor {
     }
 
     /// Reads on in the current file. Returns whether it has stopped only because the step is over.
-    async fn read_groups<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<bool, RecoverError> {
+    async fn read_groups(&mut self, reactor: &Reactor) -> Result<bool, RecoverError> {
         let Some(mut file) = self.file else { return Ok(false) };
         self.durable = self.durable.max(GroupNumber(file.header.first_group.0.saturating_sub(1)));
         let identity = wal_identity(&self.place, &self.loaded.manifest);
@@ -268,7 +265,7 @@ impl Cursor {
     }
 
     /// Finds out whether the WAL goes on, after the last intact group of the current file.
-    async fn look_ahead<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<bool, Interrupted> {
+    async fn look_ahead(&mut self, reactor: &Reactor) -> Result<bool, Interrupted> {
         if self.locate(reactor).await? {
             return Ok(true);
         }
@@ -288,7 +285,7 @@ impl Cursor {
     }
 
     /// Reads the next group, which is known to be durable.
-    async fn read_proven<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<(), Interrupted> {
+    async fn read_proven(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         let next = self.next;
         self.read_groups(reactor).await?;
         if self.next > next || self.locate(reactor).await? {
@@ -305,7 +302,7 @@ impl Cursor {
     }
 
     /// Learns where the current file ends, and enters the next one if that is here. Returns whether it is.
-    async fn locate<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<bool, Interrupted> {
+    async fn locate(&mut self, reactor: &Reactor) -> Result<bool, Interrupted> {
         self.refresh_manifest(reactor).await?;
         let headers = self.read_headers(reactor).await?;
         // As in recovery, a later file takes the place of all groups from its first one on.
@@ -328,7 +325,7 @@ impl Cursor {
     }
 
     /// Fails if the last group that was read is no longer there, as after a write that failed.
-    async fn check_last<B: Backend>(&self, reactor: &Reactor<B>) -> Result<(), Interrupted> {
+    async fn check_last(&self, reactor: &Reactor) -> Result<(), Interrupted> {
         let Some(CurrentFile { number, last: Some(last), .. }) = self.file else { return Ok(()) };
         let block = self.read_at(reactor, number, last.position, BLOCK).await?;
         if GroupHeader::read(&block).ok() == Some(last) { Ok(()) } else { Err(Interrupted::Displaced) }
@@ -336,7 +333,7 @@ impl Cursor {
 
     /// A killed writer leaves no proof for its last groups, which it may have acknowledged. Recovery keeps
     /// them if they are intact, so a sync makes them safe to read. That needs no write permission.
-    async fn sync_if_unproven<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<(), Interrupted> {
+    async fn sync_if_unproven(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         let Some((group, file)) = self.first_unproven().zip(self.file) else { return Ok(()) };
         let age_ms = u64::try_from(reactor.wall_ms().saturating_sub(group.found.header.written_ms));
         let waited_ms = reactor.now().since(group.read_at) / 1_000_000;
@@ -358,7 +355,7 @@ impl Cursor {
         Ok(())
     }
 
-    async fn refresh_manifest<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<(), RecoverError> {
+    async fn refresh_manifest(&mut self, reactor: &Reactor) -> Result<(), RecoverError> {
         let ShardPlace { shard, superblock, dir } = &self.place;
         refresh(reactor, dir, *shard, superblock.directory, &mut self.loaded).await?;
         let witnessed = self.file.and_then(|file| {
@@ -368,10 +365,7 @@ impl Cursor {
         check_witnessed(&self.place, &self.loaded, witnessed)
     }
 
-    async fn read_headers<B: Backend>(
-        &self,
-        reactor: &Reactor<B>,
-    ) -> Result<Vec<(FileNumber, FileHeader)>, RecoverError> {
+    async fn read_headers(&self, reactor: &Reactor) -> Result<Vec<(FileNumber, FileHeader)>, RecoverError> {
         let (mut headers, ours) = (Vec::new(), (self.place.superblock.directory, self.place.shard));
         for &number in &self.loaded.manifest.wal_files {
             let header = FileHeader::read(&self.read_at(reactor, number, 0, BLOCK).await?).ok();
@@ -381,9 +375,9 @@ impl Cursor {
     }
 
     /// Returns fewer bytes at the end of the file, and none if the writer has removed it.
-    async fn read_at<B: Backend>(
+    async fn read_at(
         &self,
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         number: FileNumber,
         position: u64,
         len: usize,
@@ -394,9 +388,9 @@ impl Cursor {
         Ok(self.with_file(reactor, number, read).await?.unwrap_or_default())
     }
 
-    async fn with_file<B: Backend, T>(
+    async fn with_file<T>(
         &self,
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         number: FileNumber,
         work: impl AsyncFnOnce(FileId, u64) -> io::Result<T>,
     ) -> Result<Option<T>, RecoverError> {

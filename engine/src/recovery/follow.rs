@@ -7,7 +7,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg_io::{Backend, Reactor};
+use thalweg_io::Reactor;
 
 use crate::ids::{GroupNumber, ShardId};
 use crate::recovery::cursor::{Cursor, Interrupted, ReadGroup};
@@ -37,8 +37,8 @@ pub(crate) struct Follower {
 impl Follower {
     /// A follower that has passed every group that was acknowledged before the call. With `checks_end` it
     /// also reads the unused parts of the WAL files, as recovery does, to tell corruption from the end.
-    pub(crate) async fn open<B: Backend>(
-        reactor: &Reactor<B>,
+    pub(crate) async fn open(
+        reactor: &Reactor,
         place: &ShardPlace,
         checks_end: bool,
     ) -> Result<Follower, RecoverError> {
@@ -55,7 +55,7 @@ impl Follower {
         Ok(follower)
     }
 
-    async fn catch_up<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<(), Interrupted> {
+    async fn catch_up(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         while !self.has_caught_up() {
             if !self.poll(reactor).await?.has_more && !self.has_caught_up() {
                 reactor.sleep_us(PROOF_PAUSE_US).await;
@@ -83,7 +83,7 @@ impl Follower {
         parts.into_iter().flat_map(|part| part.shards).filter(|it| *it != self.own.place.shard).collect()
     }
 
-    pub(crate) async fn poll<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<Polled, Interrupted> {
+    pub(crate) async fn poll(&mut self, reactor: &Reactor) -> Result<Polled, Interrupted> {
         let mut has_more = self.own.step(reactor).await?;
         let (awaited, rewinds) = (self.awaited(), self.rewinds);
         for &shard in &awaited {
@@ -106,7 +106,7 @@ impl Follower {
     }
 
     /// Returns the first group of the shard that is not stable, and releases the others' stable groups.
-    async fn decide<B: Backend>(&mut self, reactor: &Reactor<B>) -> Result<Option<GroupNumber>, Interrupted> {
+    async fn decide(&mut self, reactor: &Reactor) -> Result<Option<GroupNumber>, Interrupted> {
         // Cuts are looked for after all evidence is collected. Otherwise:
         // 1. The writer dies with only this shard's part of append 5 written, and the cursor reads it.
         // 2. The next writer cuts that part, and completes append 6.

@@ -1,6 +1,6 @@
 //! Reads the footer of a segment that the manifest names.
 
-use thalweg_io::{Backend, Op, OpenMode, Reactor};
+use thalweg_io::{Op, OpenMode, Reactor};
 
 use crate::files::names::file_path;
 use crate::manifest::SegmentMeta;
@@ -10,8 +10,8 @@ use crate::scheduler::{Class, Scheduler};
 use crate::segment::{ReadError, SegmentReader, read_trailer};
 
 /// The segment's runs, checked against its manifest entry.
-pub(super) async fn read_footer<B: Backend>(
-    reactor: &Reactor<B>,
+pub(super) async fn read_footer(
+    reactor: &Reactor,
     place: &ShardPlace,
     meta: &SegmentMeta,
 ) -> Result<FoundSegment, RecoverError> {

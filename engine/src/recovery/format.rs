@@ -3,7 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use thalweg_io::{AlignedBuf, Backend, Op, Reactor};
+use thalweg_io::{AlignedBuf, Op, Reactor};
 
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, PartitionId, WalSequence};
@@ -16,7 +16,7 @@ use crate::scheduler::Scheduler;
 pub(crate) const WAL_FILES_FIRST: u64 = 2;
 
 /// Makes the files of a new shard. Returns the speed at which a WAL file reads back, bytes/s.
-pub(crate) async fn format<B: Backend>(reactor: &Reactor<B>, place: &ShardPlace) -> io::Result<u64> {
+pub(crate) async fn format(reactor: &Reactor, place: &ShardPlace) -> io::Result<u64> {
     reactor.run(Op::CreateDir { path: place.dir.clone() }).await?;
     reactor.run(Op::SyncDir { path: PathBuf::new() }).await?;
     let file_bytes = place.superblock.wal_file_bytes;
@@ -52,11 +52,7 @@ pub(crate) async fn format<B: Backend>(reactor: &Reactor<B>, place: &ShardPlace)
 }
 
 /// Bytes per second at which recovery would read and check a WAL file.
-async fn measure_replay<B: Backend>(
-    reactor: &Reactor<B>,
-    file: thalweg_io::FileId,
-    len: u64,
-) -> io::Result<u64> {
+async fn measure_replay(reactor: &Reactor, file: thalweg_io::FileId, len: u64) -> io::Result<u64> {
     let start = reactor.now();
     let mut at = 0;
     let mut buf = AlignedBuf::zeroed(1 << 20);

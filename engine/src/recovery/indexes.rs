@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
 
 use crate::files::names::file_number;
 use crate::files::reread::read;
@@ -42,8 +42,8 @@ impl FoundRuns {
     }
 
     /// Takes footers out of `known` instead of reading them. After an error, it has those that were read.
-    pub(super) async fn read<B: Backend>(
-        reactor: &Reactor<B>,
+    pub(super) async fn read(
+        reactor: &Reactor,
         place: &ShardPlace,
         loaded: &StoredManifest,
         known: &mut Footers,
@@ -85,9 +85,9 @@ impl FoundRuns {
     }
 
     /// Replaying a truncation needs the runs that it clips.
-    pub(super) async fn discard_truncated<B: Backend>(
+    pub(super) async fn discard_truncated(
         &mut self,
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         place: &ShardPlace,
         loaded: &StoredManifest,
         scan: &Scan,
@@ -98,9 +98,9 @@ impl FoundRuns {
     }
 
     /// Reads footers in place of the index files that `is_unusable` names.
-    pub(super) async fn discard<B: Backend>(
+    pub(super) async fn discard(
         &mut self,
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         place: &ShardPlace,
         loaded: &StoredManifest,
         is_unusable: impl Fn(&FoundIndex) -> bool,
@@ -117,19 +117,15 @@ impl FoundRuns {
 }
 
 /// None if it is unreadable, corrupt or another shard's.
-async fn read_summary<B: Backend>(
-    reactor: &Reactor<B>,
-    place: &ShardPlace,
-    file: FileNumber,
-) -> Option<FoundIndex> {
+async fn read_summary(reactor: &Reactor, place: &ShardPlace, file: FileNumber) -> Option<FoundIndex> {
     let (id, len) = reactor.open(index_path(&place.dir, file), OpenMode::Read).await.ok()?;
     let found = decode_summary(reactor, place, file, id, len).await;
     let _ = reactor.run(Op::Close { file: id }).await;
     found
 }
 
-async fn decode_summary<B: Backend>(
-    reactor: &Reactor<B>,
+async fn decode_summary(
+    reactor: &Reactor,
     place: &ShardPlace,
     file: FileNumber,
     id: FileId,

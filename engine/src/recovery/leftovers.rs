@@ -4,7 +4,7 @@
 use std::io;
 use std::path::Path;
 
-use thalweg_io::{BLOCK, Backend, Entry, Op, OpenMode};
+use thalweg_io::{BLOCK, Entry, Op, OpenMode};
 
 use crate::files::names::file_number;
 use crate::files::reread::read;
@@ -25,7 +25,7 @@ pub(crate) fn is_temporary(name: &str) -> bool {
     name.strip_suffix(".tmp").is_some_and(is_ours)
 }
 
-impl<B: Backend> Recovering<B> {
+impl Recovering {
     /// Removes the files that an earlier process left half written.
     pub(super) async fn remove_unfinished(&self, entries: &[Entry]) -> io::Result<()> {
         for entry in entries.iter().filter(|entry| !entry.is_dir && is_temporary(&entry.name)) {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use thalweg_io::{Backend, OpenMode, Reactor};
+use thalweg_io::{OpenMode, Reactor};
 
 use crate::config::Config;
 use crate::files::names::file_path;
@@ -17,13 +17,13 @@ use crate::recovery::replay::FoundSegment;
 use crate::wal::scan::scan_up_to;
 
 /// The shard as it was when `durable` was its last group, or later.
-pub(crate) async fn read_live<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn read_live(
+    reactor: &Reactor,
     place: ShardPlace,
     config: Arc<Config>,
     durable: GroupNumber,
     footers: &mut Footers,
-) -> Result<Recovering<B>, RecoverError> {
+) -> Result<Recovering, RecoverError> {
     let directory = place.superblock.directory;
     let loaded = load_stored(reactor, &place.dir, place.shard, directory, OpenMode::Read).await?;
     let (manifest, identity) = (&loaded.manifest, wal_identity(&place, &loaded.manifest));

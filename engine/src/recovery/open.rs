@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use thalweg_io::lock::LockError;
-use thalweg_io::{Backend, Op, OpenMode, Reactor};
+use thalweg_io::{Op, OpenMode, Reactor};
 
 use crate::config::{Config, ConfigError, WalConfig};
 use crate::files::names::file_number;
@@ -109,10 +109,7 @@ pub enum OpenError {
 const FORMATTING: &str = "FORMATTING";
 
 /// Reads the superblock, if there is one, and checks the settings against it. Changes nothing.
-async fn read_superblock<B: Backend>(
-    reactor: &Reactor<B>,
-    config: &Config,
-) -> Result<Option<Superblock>, OpenError> {
+async fn read_superblock(reactor: &Reactor, config: &Config) -> Result<Option<Superblock>, OpenError> {
     let root = &config.data_dir;
     let named = |source| OpenError::Io { path: root.join(SUPERBLOCK_NAME), source };
     let Some(found) = superblock::read(reactor).await.map_err(named)? else { return Ok(None) };
@@ -130,10 +127,7 @@ async fn read_superblock<B: Backend>(
 }
 
 /// Reads the superblock of a directory that must have one. Changes nothing.
-pub(crate) async fn existing_superblock<B: Backend>(
-    reactor: &Reactor<B>,
-    config: &Config,
-) -> Result<Superblock, OpenError> {
+pub(crate) async fn existing_superblock(reactor: &Reactor, config: &Config) -> Result<Superblock, OpenError> {
     read_superblock(reactor, config).await?.ok_or_else(|| OpenError::Io {
         path: config.data_dir.clone(),
         source: io::Error::new(
@@ -144,10 +138,7 @@ pub(crate) async fn existing_superblock<B: Backend>(
 }
 
 /// Reads the superblock, or makes the directory if it is new.
-pub(crate) async fn superblock<B: Backend>(
-    reactor: &Reactor<B>,
-    config: &Config,
-) -> Result<Superblock, OpenError> {
+pub(crate) async fn superblock(reactor: &Reactor, config: &Config) -> Result<Superblock, OpenError> {
     let root = &config.data_dir;
     let io = |source| OpenError::Io { path: root.clone(), source };
     if let Some(found) = read_superblock(reactor, config).await? {
@@ -182,7 +173,7 @@ fn is_full(error: &io::Error) -> bool {
 }
 
 /// Removes the files of an unfinished making: none of them was ever used.
-async fn remove_files<B: Backend>(reactor: &Reactor<B>, config: &Config) -> io::Result<()> {
+async fn remove_files(reactor: &Reactor, config: &Config) -> io::Result<()> {
     for shard in 0..config.shards.unwrap_or(1) {
         let dir = PathBuf::from(format!("shard-{shard}"));
         let is_ours =
@@ -200,7 +191,7 @@ fn is_shard_name(name: &str) -> bool {
     name.strip_prefix("shard-").is_some_and(|id| id.parse::<u16>().is_ok())
 }
 
-async fn make<B: Backend>(reactor: &Reactor<B>, config: &Config) -> io::Result<Superblock> {
+async fn make(reactor: &Reactor, config: &Config) -> io::Result<Superblock> {
     match reactor.open(FORMATTING, OpenMode::CreateNew).await {
         Ok((file, _)) => reactor.run(Op::Close { file }).await?,
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -228,7 +219,7 @@ async fn make<B: Backend>(reactor: &Reactor<B>, config: &Config) -> io::Result<S
 
 /// Takes the mark away, durably: with it, a directory whose superblock gets lost later would be
 /// made anew, over its records.
-async fn remove_mark<B: Backend>(reactor: &Reactor<B>) -> io::Result<()> {
+async fn remove_mark(reactor: &Reactor) -> io::Result<()> {
     match reactor.run(Op::Remove { path: FORMATTING.into() }).await {
         Ok(()) => reactor.run(Op::SyncDir { path: PathBuf::new() }).await,
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -237,7 +228,7 @@ async fn remove_mark<B: Backend>(reactor: &Reactor<B>) -> io::Result<()> {
 }
 
 /// What an unfinished making left: none of it was ever used.
-async fn remove_manifests<B: Backend>(reactor: &Reactor<B>, dir: &Path) -> io::Result<()> {
+async fn remove_manifests(reactor: &Reactor, dir: &Path) -> io::Result<()> {
     for entry in reactor.list(dir).await? {
         if generation_of(&entry.name).is_some() {
             reactor.run(Op::Remove { path: dir.join(entry.name) }).await?;

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use thalweg_io::{AlignedBuf, Backend, Durability, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, Durability, Op, OpenMode, Reactor};
 
 use crate::files::names::file_number;
 
@@ -15,14 +15,14 @@ const KEPT_FILES_MIN: usize = 5;
 const KEPT_BYTES_MAX: u64 = 64 << 20;
 
 /// The quarantine folder of a shard.
-pub(crate) struct Quarantine<'a, B: Backend> {
-    reactor: &'a Reactor<B>,
+pub(crate) struct Quarantine<'a> {
+    reactor: &'a Reactor,
     shard_dir: &'a Path,
     dir: PathBuf,
 }
 
-impl<'a, B: Backend> Quarantine<'a, B> {
-    pub(crate) fn new(reactor: &'a Reactor<B>, shard_dir: &'a Path) -> Self {
+impl<'a> Quarantine<'a> {
+    pub(crate) fn new(reactor: &'a Reactor, shard_dir: &'a Path) -> Self {
         Quarantine { reactor, shard_dir, dir: shard_dir.join("quarantine") }
     }
 

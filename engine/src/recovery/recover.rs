@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, Op, OpenMode, Reactor, Region};
+use thalweg_io::{AlignedBuf, BLOCK, Op, OpenMode, Reactor, Region};
 
 use crate::config::Config;
 use crate::config::sizes::Sizes;
@@ -120,8 +120,8 @@ pub(super) fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdenti
 }
 
 /// Reads the WAL. After a clean close it skips the unused parts, where only a crash leaves anything.
-async fn scan_wal<B: Backend>(
-    reactor: &Reactor<B>,
+async fn scan_wal(
+    reactor: &Reactor,
     place: &ShardPlace,
     loaded: &StoredManifest,
     mode: OpenMode,
@@ -187,17 +187,17 @@ pub(crate) struct WalTail {
 }
 
 /// A recovered shard that has not started yet.
-pub(crate) struct Recovered<B: Backend> {
-    pub core: Rc<Core<B>>,
+pub(crate) struct Recovered {
+    pub core: Rc<Core>,
     pub report: RecoveryReport,
     /// None if the log is open read-only.
     pub tail: Option<WalTail>,
 }
 
 /// A shard that has read its files and changed nothing yet.
-pub(crate) struct Recovering<B: Backend> {
+pub(crate) struct Recovering {
     pub(super) place: ShardPlace,
-    pub(super) reactor: Reactor<B>,
+    pub(super) reactor: Reactor,
     config: Arc<Config>,
     pub(super) loaded: StoredManifest,
     pub(super) scan: Scan,
@@ -208,10 +208,10 @@ pub(crate) struct Recovering<B: Backend> {
     has_writer: bool,
 }
 
-impl<B: Backend> Recovering<B> {
+impl Recovering {
     /// Reads manifest, segment footers and WAL, and decides about the WAL's tail.
     pub(crate) async fn read(
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         place: ShardPlace,
         config: Arc<Config>,
     ) -> Result<Self, RecoverError> {
@@ -220,7 +220,7 @@ impl<B: Backend> Recovering<B> {
 
     /// As [`read`](Self::read); with [`OpenMode::Read`] the shard will never write.
     pub(crate) async fn read_as(
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         place: ShardPlace,
         config: Arc<Config>,
         mode: OpenMode,
@@ -246,7 +246,7 @@ impl<B: Backend> Recovering<B> {
 
     /// A read-only shard of files that another process is writing. All groups of `scan` are durable.
     pub(super) fn beside_writer(
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         place: ShardPlace,
         config: Arc<Config>,
         loaded: StoredManifest,
@@ -282,7 +282,7 @@ impl<B: Backend> Recovering<B> {
         device: Arc<Device>,
         mailbox: Arc<Mailbox>,
         region: Arc<Region>,
-    ) -> Result<Recovered<B>, RecoverError> {
+    ) -> Result<Recovered, RecoverError> {
         if let Some(cut) = cut {
             self.scan.groups.retain(|group| group.header.number < cut);
             self.decision = Decision::Cut { fresh_file: true };
@@ -340,7 +340,7 @@ impl<B: Backend> Recovering<B> {
         Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation }) })
     }
 
-    async fn resume_manifest(&mut self) -> Result<ManifestFile<B>, ManifestError> {
+    async fn resume_manifest(&mut self) -> Result<ManifestFile, ManifestError> {
         let ShardPlace { shard, superblock, dir } = &self.place;
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
         let StoredManifest { loaded, replicas, .. } = &self.loaded;
@@ -363,7 +363,7 @@ impl<B: Backend> Recovering<B> {
         report: RecoveryReport,
         device: Arc<Device>,
         mailbox: Arc<Mailbox>,
-    ) -> Recovered<B> {
+    ) -> Recovered {
         // A killed writer's last group may not be durable yet, and what was read must not be lost later. A
         // read-only file system may refuse the sync: it has nothing to flush.
         for (_, file, _) in self.scan.live().filter(|_| !self.has_writer) {
@@ -420,8 +420,8 @@ impl<B: Backend> Recovering<B> {
         state: State,
         device: Arc<Device>,
         mailbox: Arc<Mailbox>,
-        mut file: Option<ManifestFile<B>>,
-    ) -> Rc<Core<B>> {
+        mut file: Option<ManifestFile>,
+    ) -> Rc<Core> {
         let has_clean_wal = self.scan.is_clean() && self.decision != Decision::Cut { fresh_file: true };
         let Recovering { place, reactor, config, loaded, .. } = self;
         let wal_files_max = place.wal_files_max(&config);
@@ -464,7 +464,7 @@ impl<B: Backend> Recovering<B> {
 }
 
 /// Gives the shard an active WAL file, making one if no spare is left.
-async fn start_file<B: Backend>(core: &Rc<Core<B>>) -> Result<(), RecoverError> {
+async fn start_file(core: &Rc<Core>) -> Result<(), RecoverError> {
     if core.state().wal.spares.is_empty() {
         let prepared = prepare_spare(core, true).await;
         if let Err(error) = prepared {

@@ -14,7 +14,7 @@ use crate::scheduler::Scheduler;
 use crate::wal::life::Life;
 use crate::wal::ring::WalRing;
 
-impl<B: Backend> Recovering<B> {
+impl Recovering {
     /// Writes zeros wherever the WAL will write and has no blocks.
     pub(super) async fn refill(&self, wal: &WalRing) -> io::Result<()> {
         let scheduler = Scheduler::offline(self.reactor.clone());
@@ -50,7 +50,7 @@ impl<B: Backend> Recovering<B> {
     }
 
     /// Fills the holes of a file from byte `from` on. Returns the bytes written.
-    async fn fill_holes(&self, scheduler: &Scheduler<B>, file: FileId, from: u64) -> io::Result<u64> {
+    async fn fill_holes(&self, scheduler: &Scheduler, file: FileId, from: u64) -> io::Result<u64> {
         let holes = self.reactor.with_backend(|backend| backend.holes(file));
         let mut bytes = 0;
         for hole in holes.into_iter().filter(|hole| hole.end > from) {

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use event_listener::Event;
-use thalweg_io::{BLOCK, Backend, Nanos, Reactor, priority};
+use thalweg_io::{BLOCK, Nanos, Reactor, priority};
 
 use super::backpressure::Backpressure;
 use super::device::{Device, Reservation};
@@ -33,8 +33,8 @@ impl Default for Limits {
 }
 
 /// One shard's scheduler.
-pub(crate) struct Scheduler<B: Backend> {
-    reactor: Reactor<B>,
+pub(crate) struct Scheduler {
+    reactor: Reactor,
     device: Arc<Device>,
     policy: Arc<SharedPolicy>,
     limits: Limits,
@@ -63,8 +63,8 @@ struct Queue {
 }
 
 /// Permission for one request. Drop it when the request has completed.
-pub(crate) struct Permit<'a, B: Backend> {
-    scheduler: &'a Scheduler<B>,
+pub(crate) struct Permit<'a> {
+    scheduler: &'a Scheduler,
     class: Class,
     bytes: usize,
     start: Nanos,
@@ -72,26 +72,26 @@ pub(crate) struct Permit<'a, B: Backend> {
     throttled: bool,
 }
 
-impl<B: Backend> Permit<'_, B> {
+impl Permit<'_> {
     /// The most bytes that the request may have.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 }
 
-impl<B: Backend> Drop for Permit<'_, B> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
         self.scheduler.finish(self.class, self.bytes, self.start, self.throttled);
     }
 }
 
-impl<B: Backend> Scheduler<B> {
+impl Scheduler {
     pub(crate) fn new(
-        reactor: Reactor<B>,
+        reactor: Reactor,
         device: Arc<Device>,
         policy: Arc<SharedPolicy>,
         limits: Limits,
-    ) -> Scheduler<B> {
+    ) -> Scheduler {
         Scheduler {
             reactor,
             reservation: Reservation::new(device.clone()),
@@ -106,11 +106,11 @@ impl<B: Backend> Scheduler<B> {
     }
 
     /// For work on a log that is not open, and so has no commits.
-    pub(crate) fn offline(reactor: Reactor<B>) -> Scheduler<B> {
+    pub(crate) fn offline(reactor: Reactor) -> Scheduler {
         Scheduler::new(reactor, Device::new(), Arc::default(), Limits::default())
     }
 
-    pub(crate) fn reactor(&self) -> &Reactor<B> {
+    pub(crate) fn reactor(&self) -> &Reactor {
         &self.reactor
     }
 
@@ -153,7 +153,7 @@ impl<B: Backend> Scheduler<B> {
     }
 
     /// Waits until a class may make a request: of `want` bytes, or of a smaller multiple of [`BLOCK`].
-    pub(crate) async fn permit(&self, class: Class, want: usize) -> Permit<'_, B> {
+    pub(crate) async fn permit(&self, class: Class, want: usize) -> Permit<'_> {
         // Commits go first, and so do the requests that were waiting for this one's predecessor.
         self.reactor.yield_now().await;
         let (queue, asked) = (&self.queues[class as usize], self.reactor.now());

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use thalweg_io::{AlignedBuf, Backend, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, Op, OpenMode, Reactor};
 
 use crate::planted::{Planted, planted};
 use crate::scheduler::Scheduler;
@@ -15,7 +15,7 @@ use crate::scheduler::Scheduler;
 ///
 /// # Errors
 /// The host's; whether the file has its new name after a power cut is then not known.
-pub(crate) async fn put<B: Backend>(reactor: &Reactor<B>, from: PathBuf, to: PathBuf) -> io::Result<()> {
+pub(crate) async fn put(reactor: &Reactor, from: PathBuf, to: PathBuf) -> io::Result<()> {
     let dir = to.parent().map(PathBuf::from).unwrap_or_default();
     reactor.run(Op::Rename { from, to }).await?;
     let synced = reactor.run(Op::SyncDir { path: dir.clone() }).await;
@@ -25,7 +25,7 @@ pub(crate) async fn put<B: Backend>(reactor: &Reactor<B>, from: PathBuf, to: Pat
     synced
 }
 
-impl<B: Backend> Scheduler<B> {
+impl Scheduler {
     /// As [`put`], while no other name of the shard is on its way.
     ///
     /// # Errors
@@ -71,7 +71,7 @@ mod tests {
     fn a_failed_sync_of_one_name_takes_no_other_with_it() {
         for seed in 0..40 {
             let disk = SimDisk::with_options(seed, SimOptions::strict());
-            let reactor = Reactor::new(disk.backend());
+            let reactor = Reactor::new(disk.backend()).erased();
             let scheduler = Scheduler::offline(reactor.clone());
             let both = async {
                 for name in ["a.tmp", "b.tmp"] {

@@ -2,11 +2,11 @@
 
 use std::io;
 
-use thalweg_io::{AlignedBuf, Backend, Durability, FileId};
+use thalweg_io::{AlignedBuf, Durability, FileId};
 
 use super::{Class, Scheduler};
 
-impl<B: Backend> Scheduler<B> {
+impl Scheduler {
     /// Fills `buf` from `position` in `file`.
     ///
     /// # Errors

@@ -1,8 +1,9 @@
 //! Writing a segment: from batches in order, or from a WAL file where it lies.
 
+use std::marker::PhantomData;
 use std::path::PathBuf;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Op, OpenMode};
+use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Op, OpenMode};
 
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::{SegmentKind, SegmentMeta};
@@ -144,8 +145,8 @@ impl SegmentIdentity {
 }
 
 /// Writes a new segment file.
-pub struct SegmentWriter<'a, B: Backend> {
-    scheduler: &'a Scheduler<B>,
+pub struct SegmentWriter<'a, B: Backend = AnyBackend> {
+    scheduler: &'a Scheduler,
     identity: SegmentIdentity,
     temporary: PathBuf,
     path: PathBuf,
@@ -154,15 +155,16 @@ pub struct SegmentWriter<'a, B: Backend> {
     filled: usize,
     written: u64,
     index: IndexBuilder,
+    backend: PhantomData<fn() -> B>,
 }
 
-impl<'a, B: Backend> SegmentWriter<'a, B> {
+impl<'a> SegmentWriter<'a> {
     /// Starts a segment under a temporary name beside `path`.
     ///
     /// # Errors
     /// The host's.
     pub(crate) async fn create(
-        scheduler: &'a Scheduler<B>,
+        scheduler: &'a Scheduler,
         path: PathBuf,
         identity: SegmentIdentity,
     ) -> std::io::Result<Self> {
@@ -179,6 +181,7 @@ impl<'a, B: Backend> SegmentWriter<'a, B> {
             filled: 0,
             written: 0,
             index: IndexBuilder::default(),
+            backend: PhantomData,
         })
     }
 
@@ -281,7 +284,7 @@ impl<'a, B: Backend> SegmentWriter<'a, B> {
 }
 
 /// A buffer for one request. It grows when maintenance has to hurry.
-fn write_buffer<B: Backend>(scheduler: &Scheduler<B>) -> AlignedBuf {
+fn write_buffer(scheduler: &Scheduler) -> AlignedBuf {
     AlignedBuf::to_fill(scheduler.request_bytes(Class::Maintenance))
 }
 
@@ -298,8 +301,8 @@ fn built(trailer: &Trailer, footer: Footer) -> Built {
 }
 
 /// Writes footer and trailer at `trailer.footer_position`.
-async fn write_footer<B: Backend>(
-    scheduler: &Scheduler<B>,
+async fn write_footer(
+    scheduler: &Scheduler,
     file: FileId,
     footer: &Footer,
     trailer: &mut Trailer,
@@ -313,11 +316,7 @@ async fn write_footer<B: Backend>(
 }
 
 /// Reads a segment's trailer and footer, and checks that they are the ones written.
-async fn check_footer<B: Backend>(
-    scheduler: &Scheduler<B>,
-    file: FileId,
-    trailer: &Trailer,
-) -> Result<(), ReadError> {
+async fn check_footer(scheduler: &Scheduler, file: FileId, trailer: &Trailer) -> Result<(), ReadError> {
     let len = trailer.file_bytes();
     let found = read_trailer(scheduler.reactor(), file, len).await?;
     if found != *trailer {
@@ -341,8 +340,8 @@ async fn check_footer<B: Backend>(
 ///
 /// # Errors
 /// [`ReadError`] at the first thing that is wrong.
-pub(crate) async fn check_segment<B: Backend>(
-    scheduler: &Scheduler<B>,
+pub(crate) async fn check_segment(
+    scheduler: &Scheduler,
     file: FileId,
     trailer: &Trailer,
     footer: &Footer,
@@ -368,8 +367,8 @@ pub(crate) async fn check_segment<B: Backend>(
 ///
 /// # Errors
 /// The host's, or that what was read back is not what was written.
-pub(crate) async fn promote<B: Backend>(
-    scheduler: &Scheduler<B>,
+pub(crate) async fn promote(
+    scheduler: &Scheduler,
     file: FileId,
     end: u64,
     identity: SegmentIdentity,

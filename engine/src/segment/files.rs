@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 
 use rustc_hash::FxHashMap;
-use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
 
 use crate::ids::FileNumber;
 use crate::manifest::SegmentMeta;
@@ -20,8 +20,8 @@ const INDEX_ENTRIES_MAX: usize = 100_000;
 pub(crate) const MAINTENANCE_FILES: u32 = 4;
 
 /// An open segment; closed when nobody uses it and others are wanted more.
-pub(crate) struct OpenSegment<B: Backend> {
-    reactor: Reactor<B>,
+pub(crate) struct OpenSegment {
+    reactor: Reactor,
     id: FileId,
     len: u64,
     trailer: Trailer,
@@ -32,7 +32,7 @@ pub(crate) struct OpenSegment<B: Backend> {
     index_blocks: Cell<Window>,
 }
 
-impl<B: Backend> OpenSegment<B> {
+impl OpenSegment {
     pub(crate) fn id(&self) -> FileId {
         self.id
     }
@@ -46,7 +46,7 @@ impl<B: Backend> OpenSegment<B> {
     }
 }
 
-impl<B: Backend> Drop for OpenSegment<B> {
+impl Drop for OpenSegment {
     fn drop(&mut self) {
         // A reactor that is shut down closes everything itself, when its reads have ended.
         if !self.reactor.is_shut_down() {
@@ -56,17 +56,17 @@ impl<B: Backend> Drop for OpenSegment<B> {
 }
 
 /// The open segments of a shard, the least recently used let go first.
-pub(crate) struct SegmentFiles<B: Backend> {
-    reactor: Reactor<B>,
+pub(crate) struct SegmentFiles {
+    reactor: Reactor,
     open_max: usize,
-    open: RefCell<FxHashMap<FileNumber, Rc<OpenSegment<B>>>>,
+    open: RefCell<FxHashMap<FileNumber, Rc<OpenSegment>>>,
     /// Being opened, once for each who does.
     opening: RefCell<Vec<FileNumber>>,
     clock: Cell<u64>,
 }
 
-impl<B: Backend> SegmentFiles<B> {
-    pub(crate) fn new(reactor: Reactor<B>, open_max: usize) -> SegmentFiles<B> {
+impl SegmentFiles {
+    pub(crate) fn new(reactor: Reactor, open_max: usize) -> SegmentFiles {
         SegmentFiles {
             reactor,
             open_max,
@@ -77,11 +77,7 @@ impl<B: Backend> SegmentFiles<B> {
     }
 
     /// The segment `number`, opened if it is not open yet.
-    pub(crate) async fn open(
-        &self,
-        path: PathBuf,
-        number: FileNumber,
-    ) -> Result<Rc<OpenSegment<B>>, ReadError> {
+    pub(crate) async fn open(&self, path: PathBuf, number: FileNumber) -> Result<Rc<OpenSegment>, ReadError> {
         self.clock.set(self.clock.get() + 1);
         if let Some(open) = self.open.borrow().get(&number) {
             open.used.set(self.clock.get());
@@ -104,10 +100,10 @@ impl<B: Backend> SegmentFiles<B> {
     /// Opens a segment and reads its whole footer, as maintenance. Both are checked against the manifest.
     pub(crate) async fn footer(
         &self,
-        scheduler: &Scheduler<B>,
+        scheduler: &Scheduler,
         path: PathBuf,
         meta: &SegmentMeta,
-    ) -> Result<(Rc<OpenSegment<B>>, Footer), ReadError> {
+    ) -> Result<(Rc<OpenSegment>, Footer), ReadError> {
         let open = self.open(path, meta.file).await?;
         let Trailer { file, footer_crc, .. } = open.trailer;
         if (file, footer_crc, open.len) != (meta.file, meta.footer_crc, meta.file_bytes) {
@@ -121,8 +117,8 @@ impl<B: Backend> SegmentFiles<B> {
     /// The index entries of a run: read once for as long as the run is read from.
     pub(crate) async fn index(
         &self,
-        opened: &OpenSegment<B>,
-        reader: &SegmentReader<'_, B>,
+        opened: &OpenSegment,
+        reader: &SegmentReader<'_>,
         run: &RunIndex,
     ) -> Result<Rc<[IndexEntry]>, ReadError> {
         if let Some((first, entries)) = &*opened.index.borrow()
@@ -136,7 +132,7 @@ impl<B: Backend> SegmentFiles<B> {
             opened.index_blocks.set(blocks);
         }
         let entries: Rc<[IndexEntry]> = entries.into();
-        let held = |file: &OpenSegment<B>| file.index.borrow().as_ref().map_or(0, |(_, held)| held.len());
+        let held = |file: &OpenSegment| file.index.borrow().as_ref().map_or(0, |(_, held)| held.len());
         if self.open.borrow().values().map(|file| held(file)).sum::<usize>() > INDEX_ENTRIES_MAX {
             self.open.borrow().values().for_each(|file| drop(file.index.take()));
         }
@@ -144,7 +140,7 @@ impl<B: Backend> SegmentFiles<B> {
         Ok(entries)
     }
 
-    async fn open_file(&self, path: PathBuf) -> Result<OpenSegment<B>, ReadError> {
+    async fn open_file(&self, path: PathBuf) -> Result<OpenSegment, ReadError> {
         let (id, len) = self.reactor.open(path, OpenMode::Read).await.map_err(|e| ReadError::new(0, e))?;
         let trailer = match read_trailer(&self.reactor, id, len).await {
             Ok(trailer) => trailer,

@@ -1,6 +1,6 @@
 //! The front of a file in memory, for those who need all of it in another order than it lies.
 
-use thalweg_io::{AlignedBuf, Backend, Reactor, View};
+use thalweg_io::{AlignedBuf, Reactor, View};
 
 use crate::segment::read::{ReadError, SegmentReader};
 
@@ -18,10 +18,7 @@ impl Pieces {
     ///
     /// # Errors
     /// [`ReadError`] if the disk refuses or the file is shorter.
-    pub(crate) async fn read<B: Backend>(
-        reader: &SegmentReader<'_, B>,
-        len: usize,
-    ) -> Result<Pieces, ReadError> {
+    pub(crate) async fn read(reader: &SegmentReader<'_>, len: usize) -> Result<Pieces, ReadError> {
         let mut pieces = Vec::with_capacity(len.div_ceil(PIECE_BYTES));
         for at in (0..len).step_by(PIECE_BYTES) {
             pieces.push(reader.bytes(at as u64, PIECE_BYTES.min(len - at)).await?);
@@ -52,7 +49,7 @@ impl Pieces {
     }
 
     /// Lets go of it, some at a time: that takes the kernel as long.
-    pub(crate) async fn release<B: Backend>(mut self, reactor: &Reactor<B>) {
+    pub(crate) async fn release(mut self, reactor: &Reactor) {
         while !self.0.is_empty() {
             self.0.truncate(self.0.len().saturating_sub(STEP_PIECES));
             reactor.yield_now().await;

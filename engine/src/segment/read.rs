@@ -1,9 +1,10 @@
 //! Reading a segment: trailer, index entries, batches. Everything is checked on the way in.
 
 use std::io;
+use std::marker::PhantomData;
 use std::ops::Range;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Reactor, View};
+use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Reactor, View};
 
 use crate::ids::Offset;
 use crate::planted::{Planted, planted};
@@ -87,19 +88,22 @@ impl Window {
 }
 
 /// Reads from one open segment.
-pub struct SegmentReader<'a, B: Backend> {
-    scheduler: &'a Scheduler<B>,
+pub struct SegmentReader<'a, B: Backend = AnyBackend> {
+    scheduler: &'a Scheduler,
     class: Class,
     file: FileId,
     len: u64,
+    backend: PhantomData<fn() -> B>,
+}
+
+impl<'a> SegmentReader<'a> {
+    /// Reads from `file` of `len` bytes, through the scheduler.
+    pub(crate) fn new(scheduler: &'a Scheduler, class: Class, file: FileId, len: u64) -> Self {
+        SegmentReader { scheduler, class, file, len, backend: PhantomData }
+    }
 }
 
 impl<'a, B: Backend> SegmentReader<'a, B> {
-    /// Reads from `file` of `len` bytes, through the scheduler.
-    pub(crate) fn new(scheduler: &'a Scheduler<B>, class: Class, file: FileId, len: u64) -> Self {
-        SegmentReader { scheduler, class, file, len }
-    }
-
     /// Reads `len` bytes at `position`, in requests as large as may be.
     ///
     /// # Errors

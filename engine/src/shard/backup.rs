@@ -3,8 +3,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::Backend;
-
 use crate::append::committer::Committer;
 use crate::ids::GroupNumber;
 use crate::mailbox::backup::{Pins, ShardImage};
@@ -15,9 +13,9 @@ use crate::state::Core;
 const RECHECK_US: u64 = 500;
 
 /// Pins all files, and responds with a group that no recovery of the backup will drop.
-pub(super) fn pin_files<B: Backend>(
-    core: &Rc<Core<B>>,
-    committer: &Committer<B>,
+pub(super) fn pin_files(
+    core: &Rc<Core>,
+    committer: &Committer,
     pins: Arc<Pins>,
     reply: ReplyGuard<GroupNumber>,
 ) {
@@ -39,12 +37,12 @@ pub(super) fn pin_files<B: Backend>(
 }
 
 /// Responds with the shard as it was at the cut.
-pub(super) fn send_image<B: Backend>(core: &Rc<Core<B>>, pins: Arc<Pins>, reply: ReplyGuard<ShardImage>) {
+pub(super) fn send_image(core: &Rc<Core>, pins: Arc<Pins>, reply: ReplyGuard<ShardImage>) {
     let task_core = core.clone();
     core.reactor.spawn(async move { reply.0.fill(take_image(&task_core, &pins).await) });
 }
 
-async fn take_image<B: Backend>(core: &Core<B>, pins: &Pins) -> Option<ShardImage> {
+async fn take_image(core: &Core, pins: &Pins) -> Option<ShardImage> {
     let capture = {
         let pair = core.manifest.lock().await;
         if pins.is_released() {
@@ -59,7 +57,7 @@ async fn take_image<B: Backend>(core: &Core<B>, pins: &Pins) -> Option<ShardImag
 }
 
 /// Waits for the groups before `end`, or until the backup gives up, as it does when the shard stops.
-async fn wait_until_durable<B: Backend>(core: &Core<B>, pins: &Pins, end: GroupNumber) {
+async fn wait_until_durable(core: &Core, pins: &Pins, end: GroupNumber) {
     while core.state().wal.durable.next() < end && !pins.is_released() {
         core.reactor.sleep_us(RECHECK_US).await;
     }

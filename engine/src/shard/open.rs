@@ -2,17 +2,15 @@
 
 use std::io;
 
-use thalweg_io::Backend;
-
 use crate::append::committer::{Committer, Proof};
 use crate::maintain::start_maintenance;
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::{RecoverError, Recovered, RecoveryReport, Truncation, WalTail};
 use crate::shard::turn::{Lifecycle, Shard};
 
-impl<B: Backend> Shard<B> {
+impl Shard {
     /// Records in the WAL what recovery truncated, and starts the background tasks.
-    pub(super) async fn start(recovered: Recovered<B>) -> Result<(Shard<B>, RecoveryReport), RecoverError> {
+    pub(super) async fn start(recovered: Recovered) -> Result<(Shard, RecoveryReport), RecoverError> {
         let Recovered { core, report, tail } = recovered;
         let Some(WalTail { marked, truncation }) = tail else {
             let committer = Committer::new(core.clone(), Proof::Recorded);

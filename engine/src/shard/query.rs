@@ -20,11 +20,7 @@ use crate::state::segments::Queue;
 use crate::state::{Core, StateCell};
 
 /// Answers a question.
-pub(crate) fn serve_query<B: Backend>(
-    core: &Rc<Core<B>>,
-    committer: &mut Committer<B>,
-    request: QueryRequest,
-) {
+pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: QueryRequest) {
     match request {
         QueryRequest::Share(ring) => committer.start_sharing(*ring),
         QueryRequest::Prefault(slot) => {
@@ -62,7 +58,7 @@ pub(crate) fn serve_query<B: Backend>(
     }
 }
 
-fn raise_high_watermark<B: Backend>(core: &Rc<Core<B>>, id: PartitionId, offset: Offset) -> Option<Offset> {
+fn raise_high_watermark(core: &Rc<Core>, id: PartitionId, offset: Offset) -> Option<Offset> {
     let mut state = core.state_mut();
     let partition = state.partitions.get_mut(id)?;
     partition.commit(offset);
@@ -103,7 +99,7 @@ fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
     })
 }
 
-pub(crate) fn stats<B: Backend>(core: &Core<B>) -> ShardStats {
+pub(crate) fn stats(core: &Core) -> ShardStats {
     let state = core.state();
     let totals = state.segments.totals();
     ShardStats {

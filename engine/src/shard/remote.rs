@@ -3,8 +3,6 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::Backend;
-
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::query::ReplyGuard;
 use crate::mailbox::remote::{RemoteRange, UploadBacklog};
@@ -14,11 +12,7 @@ use crate::read::wait::wake_readers;
 use crate::state::Core;
 
 /// Takes note of what is kept elsewhere. Returns the first offset on disk; none if the partition is gone.
-pub(crate) fn set_remote_range<B: Backend>(
-    core: &Rc<Core<B>>,
-    id: PartitionId,
-    kept: RemoteRange,
-) -> Option<Offset> {
+pub(crate) fn set_remote_range(core: &Rc<Core>, id: PartitionId, kept: RemoteRange) -> Option<Offset> {
     let mut state = core.state_mut();
     let partition = state.partitions.get_mut(id)?;
     // What was uploaded was below the high watermark before the log was opened.
@@ -34,10 +28,7 @@ pub(crate) fn set_remote_range<B: Backend>(
 }
 
 /// Answers with what tiered partitions have on disk only, some of them at a time.
-pub(crate) fn list_upload_backlog<B: Backend>(
-    core: &Rc<Core<B>>,
-    slot: Arc<Slot<Option<Vec<UploadBacklog>>>>,
-) {
+pub(crate) fn list_upload_backlog(core: &Rc<Core>, slot: Arc<Slot<Option<Vec<UploadBacklog>>>>) {
     let (task_core, slot) = (core.clone(), ReplyGuard(slot));
     core.reactor.spawn(async move {
         let mut all = Vec::new();

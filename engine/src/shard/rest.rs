@@ -1,12 +1,12 @@
 //! What a shard does when a turn found nothing to do: look again, or sleep.
 
-use thalweg_io::{Backend, Nanos};
+use thalweg_io::Nanos;
 
 use crate::append::committer::NextGroup;
 use crate::append::formed::Formed;
 use crate::shard::turn::{Lifecycle, Shard};
 
-impl<B: Backend> Shard<B> {
+impl Shard {
     /// Whether the mailbox holds something that can be taken now.
     fn has_mail(&self) -> bool {
         let mailbox = &self.core.mailbox;

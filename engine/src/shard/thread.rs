@@ -76,7 +76,7 @@ pub(crate) fn run(start: ThreadStart) {
         BackendKind::Uring => match open_ring(root, strategy, &start.lock) {
             Ok(mut backend) => {
                 keep_workers_off(&mut backend, &others);
-                return run_on(backend, start);
+                return run_on(Reactor::new(backend).erased(), start);
             }
             Err(error) if start.config.threads.backend == BackendSetting::Auto => {
                 tracing::warn!(
@@ -90,7 +90,7 @@ pub(crate) fn run(start: ThreadStart) {
         BackendKind::Blocking => {}
     }
     match BlockingBackend::open(root, strategy) {
-        Ok(backend) => run_on(backend, start),
+        Ok(backend) => run_on(Reactor::new(backend).erased(), start),
         Err(error) => drop(start.channels.read.send(Err(failed(error)))),
     }
 }
@@ -103,8 +103,7 @@ pub(crate) fn open_ring(root: &Path, strategy: CommitStrategy, lock: &DirLock) -
     Ok(backend)
 }
 
-fn run_on<B: Backend>(backend: B, start: ThreadStart) {
-    let reactor = Reactor::new(backend);
+fn run_on(reactor: Reactor, start: ThreadStart) {
     let place = ShardPlace::new(start.shard, start.superblock);
     let read = reactor.block_on(Recovering::read_as(&reactor, place, start.config.clone(), start.mode));
     let recovering = match read {
@@ -127,24 +126,24 @@ fn run_on<B: Backend>(backend: B, start: ThreadStart) {
     }
 }
 
-fn finish<B: Backend>(
-    reactor: &Reactor<B>,
-    recovering: Recovering<B>,
+fn finish(
+    reactor: &Reactor,
+    recovering: Recovering,
     cut: Option<GroupNumber>,
     device: Arc<Device>,
     config: &Config,
-) -> Result<(Shard<B>, Opened), RecoverError> {
+) -> Result<(Shard, Opened), RecoverError> {
     reactor.block_on(finish_open(reactor, recovering, cut, device, config))
 }
 
 /// Makes the tail cache and the mailbox, and opens the shard on them.
-pub(crate) async fn finish_open<B: Backend>(
-    reactor: &Reactor<B>,
-    recovering: Recovering<B>,
+pub(crate) async fn finish_open(
+    reactor: &Reactor,
+    recovering: Recovering,
     cut: Option<GroupNumber>,
     device: Arc<Device>,
     config: &Config,
-) -> Result<(Shard<B>, Opened), RecoverError> {
+) -> Result<(Shard, Opened), RecoverError> {
     let chunk_bytes = config.chunk_bytes();
     let chunks = (config.cache.bytes / chunk_bytes) as usize;
     let region = Region::new(chunk_bytes as usize, chunks)
@@ -166,7 +165,7 @@ pub(crate) async fn finish_open<B: Backend>(
 }
 
 /// Turns until the engine is closed.
-pub(crate) fn live<B: Backend>(mut shard: Shard<B>) {
+pub(crate) fn live(mut shard: Shard) {
     let mailbox = shard.mailbox().clone();
     loop {
         // Before the turn, which takes the step that winding down asks a task for: a shard that does

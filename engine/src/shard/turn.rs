@@ -3,7 +3,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{Backend, Nanos};
+use thalweg_io::Nanos;
 
 use crate::append::committer::{Admission, Committer};
 use crate::mailbox::append::AppendError;
@@ -33,13 +33,13 @@ pub(super) enum Lifecycle {
 }
 
 /// A shard, owned by the thread that calls [`turn`](Shard::turn).
-pub(crate) struct Shard<B: Backend> {
-    pub(crate) core: Rc<Core<B>>,
-    pub(super) committer: Committer<B>,
+pub(crate) struct Shard {
+    pub(crate) core: Rc<Core>,
+    pub(super) committer: Committer,
     pub(super) lifecycle: Lifecycle,
 }
 
-impl<B: Backend> Shard<B> {
+impl Shard {
     /// Takes what has arrived, moves everything one step on, hands the kernel what is new. Never
     /// blocks. Returns whether there was anything to do.
     pub(crate) fn turn(&mut self) -> bool {
@@ -204,7 +204,7 @@ impl<B: Backend> Shard<B> {
     }
 }
 
-impl<B: Backend> Drop for Shard<B> {
+impl Drop for Shard {
     fn drop(&mut self) {
         let error = match std::thread::panicking() {
             true => AppendError::Halted { shard: self.core.shard, reason: "its thread panicked".into() },

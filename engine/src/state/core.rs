@@ -24,34 +24,34 @@ use crate::state::{State, StateCell};
 use crate::wal::lease::Leases;
 
 /// The manifest and its file; one task changes them at a time.
-pub(crate) struct ManifestPair<B: Backend> {
+pub(crate) struct ManifestPair {
     pub manifest: Manifest,
     /// None if the log is open read-only.
-    pub file: Option<ManifestFile<B>>,
+    pub file: Option<ManifestFile>,
 }
 
 /// One shard's insides. Background tasks hold it; `Reactor::shutdown` lets go of them.
-pub(crate) struct Core<B: Backend> {
+pub(crate) struct Core {
     pub config: Arc<Config>,
     pub shard: ShardId,
     pub shards: u16,
     pub directory: u128,
     /// The shard's directory, relative to the data directory.
     pub dir: PathBuf,
-    pub reactor: Reactor<B>,
+    pub reactor: Reactor,
     pub mailbox: Arc<Mailbox>,
     pub state: StateCell,
-    pub manifest: Mutex<ManifestPair<B>>,
+    pub manifest: Mutex<ManifestPair>,
     /// The manifest's last durable revision.
     pub revision: Cell<u64>,
-    pub scheduler: Rc<Scheduler<B>>,
+    pub scheduler: Rc<Scheduler>,
     /// Held while an index file is written or loaded whole.
     pub paging: Mutex<()>,
     /// Held from the decision to recycle sealed WAL files until they are spares: too late to pin them.
     pub sealing: Mutex<()>,
     /// Who reads from WAL files.
     pub leases: Leases,
-    pub files: SegmentFiles<B>,
+    pub files: SegmentFiles,
     pub metrics: RefCell<Metrics>,
     /// Rings when maintenance has something to do.
     pub maintain: Event,
@@ -68,7 +68,7 @@ pub(crate) struct Core<B: Backend> {
     pub polling: RefCell<Polling>,
 }
 
-impl<B: Backend> Core<B> {
+impl Core {
     /// The time by which records expire.
     pub(crate) fn expiry_ms(&self) -> i64 {
         self.config.clock().expiry_at(self.reactor.wall_ms())
@@ -101,7 +101,7 @@ impl<B: Backend> Core<B> {
     }
 
     /// Saves the manifest and the WAL's end, if a backup has made its cut since they last changed.
-    pub(crate) fn save_for_backup(&self, pair: &ManifestPair<B>) {
+    pub(crate) fn save_for_backup(&self, pair: &ManifestPair) {
         let state = &mut *self.state_mut();
         if let Some(file) = &pair.file {
             state.backup.save_all(&state.wal, &pair.manifest, file.replicas());

@@ -101,8 +101,8 @@ pub async fn strays<B: Backend>(
 }
 
 /// The life of a file, and for one without a header why it may be more than that.
-pub(super) async fn read_life<B: Backend>(
-    reactor: &Reactor<B>,
+pub(super) async fn read_life(
+    reactor: &Reactor,
     id: FileId,
     len: u64,
     identity: &WalIdentity,
@@ -163,8 +163,8 @@ fn headless(block: &[u8], position: u64, identity: &WalIdentity) -> Option<FileH
 }
 
 /// Where the footer starts of a file that ends as a segment.
-pub(super) async fn read_footer_position<B: Backend>(
-    reactor: &Reactor<B>,
+pub(super) async fn read_footer_position(
+    reactor: &Reactor,
     id: FileId,
     len: u64,
     number: FileNumber,
@@ -181,8 +181,8 @@ pub(super) async fn read_footer_position<B: Backend>(
 }
 
 /// Reads a file. What can't be read is zeros, with the first place and error beside it.
-pub(crate) async fn read_file<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn read_file(
+    reactor: &Reactor,
     id: FileId,
     len: u64,
 ) -> (Vec<u8>, Option<(u64, io::Error)>) {

@@ -94,6 +94,7 @@ pub async fn scan<B: Backend>(
     outside_durable: GroupNumber,
     mode: OpenMode,
 ) -> io::Result<Scan> {
+    let reactor = &reactor.erased();
     let found = find_files(reactor, dir, files, strays, identity, mode, Reach::Everything).await?;
     Ok(walk_files(reactor, found, identity, outside_durable, Reach::Everything, None).await)
 }
@@ -104,8 +105,8 @@ const AFTER_CLOSE_BYTES: usize = 256 << 10;
 
 /// As [`scan`], for a shard that was closed cleanly after group `last`: reads only the used parts of its
 /// files. None if the groups end elsewhere, which takes a whole scan to explain.
-pub(crate) async fn scan_closed<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn scan_closed(
+    reactor: &Reactor,
     dir: &Path,
     files: impl Iterator<Item = FileNumber>,
     identity: &WalIdentity,
@@ -124,8 +125,8 @@ pub(crate) async fn scan_closed<B: Backend>(
 }
 
 /// Reads the groups up to `last`, and ignores what follows, which a writer may be changing.
-pub(crate) async fn scan_up_to<B: Backend>(
-    reactor: &Reactor<B>,
+pub(crate) async fn scan_up_to(
+    reactor: &Reactor,
     dir: &Path,
     files: impl Iterator<Item = FileNumber>,
     identity: &WalIdentity,
@@ -135,8 +136,8 @@ pub(crate) async fn scan_up_to<B: Backend>(
     Ok(walk_files(reactor, found, identity, last, Reach::Groups, Some(last.next())).await)
 }
 
-async fn walk_files<B: Backend>(
-    reactor: &Reactor<B>,
+async fn walk_files(
+    reactor: &Reactor,
     found: Vec<FoundFile>,
     identity: &WalIdentity,
     outside_durable: GroupNumber,
@@ -193,8 +194,8 @@ async fn walk_files<B: Backend>(
 }
 
 /// Opens the files of the ring: live ones in order of use, spare ones behind.
-async fn find_files<B: Backend>(
-    reactor: &Reactor<B>,
+async fn find_files(
+    reactor: &Reactor,
     dir: &Path,
     files: impl Iterator<Item = FileNumber>,
     strays: &[FileNumber],
@@ -246,9 +247,9 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    async fn file<B: Backend>(
+    async fn file(
         &mut self,
-        reactor: &Reactor<B>,
+        reactor: &Reactor,
         index: usize,
         file: &FoundFile,
         header: &FileHeader,
@@ -261,13 +262,13 @@ impl Walk<'_> {
         bytes.stop().await;
     }
 
-    async fn groups_of<B: Backend>(
+    async fn groups_of(
         &mut self,
         index: usize,
         file: &FoundFile,
         header: &FileHeader,
         limit: Option<GroupNumber>,
-        bytes: &mut FileBytes<B>,
+        bytes: &mut FileBytes,
     ) {
         let mut at = BLOCK;
         if self.missing.is_some() {
@@ -323,11 +324,11 @@ impl Walk<'_> {
 
     /// Looks at every block behind a missing group for headers of this life: each says how far the
     /// log was durable when it was written.
-    async fn look_for_proofs<B: Backend>(
+    async fn look_for_proofs(
         &mut self,
         file: &FoundFile,
         header: &FileHeader,
-        bytes: &mut FileBytes<B>,
+        bytes: &mut FileBytes,
         from: usize,
     ) {
         if header.first_group > self.expected {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, Buffer, FileId, Op, Pending, Reactor, Reply};
+use thalweg_io::{AlignedBuf, BLOCK, Buffer, FileId, Op, Pending, Reactor, Reply};
 
 use crate::files::reread::settle;
 
@@ -25,17 +25,17 @@ pub(super) struct Piece {
 }
 
 /// Reads whole blocks of a file, in order.
-pub(super) struct Sweep<B: Backend> {
-    reactor: Reactor<B>,
+pub(super) struct Sweep {
+    reactor: Reactor,
     file: FileId,
     next: u64,
     end: u64,
-    flying: VecDeque<(u64, Pending<B>)>,
+    flying: VecDeque<(u64, Pending)>,
 }
 
-impl<B: Backend> Sweep<B> {
+impl Sweep {
     /// Starts to read from `start` to the last whole block before `end`.
-    pub(super) fn new(reactor: &Reactor<B>, file: FileId, start: u64, end: u64) -> Sweep<B> {
+    pub(super) fn new(reactor: &Reactor, file: FileId, start: u64, end: u64) -> Sweep {
         let end = end / BLOCK as u64 * BLOCK as u64;
         Sweep { reactor: reactor.clone(), file, next: start, end, flying: VecDeque::new() }
     }
@@ -79,8 +79,8 @@ impl<B: Backend> Sweep<B> {
 
 /// The bytes of a file, which come in from its start and are let go of behind the place that is looked
 /// at: what is held stays in the processor's cache.
-pub(crate) struct FileBytes<B: Backend> {
-    sweep: Sweep<B>,
+pub(crate) struct FileBytes {
+    sweep: Sweep,
     /// Bytes `start..start + held.len()` of the file.
     held: Vec<u8>,
     start: usize,
@@ -91,9 +91,9 @@ pub(crate) struct FileBytes<B: Backend> {
     pub unreadable: Option<(u64, io::Error)>,
 }
 
-impl<B: Backend> FileBytes<B> {
+impl FileBytes {
     /// Whole blocks of a file of `len` bytes, to be read when they are asked for.
-    pub(crate) fn new(reactor: &Reactor<B>, file: FileId, len: u64) -> FileBytes<B> {
+    pub(crate) fn new(reactor: &Reactor, file: FileId, len: u64) -> FileBytes {
         let len = len as usize / BLOCK * BLOCK;
         let sweep = Sweep::new(reactor, file, 0, len as u64);
         FileBytes { sweep, held: Vec::new(), start: 0, len, settled: 0..0, unreadable: None }

@@ -45,9 +45,9 @@ pub(super) fn retry<T, E: ToString>(
 }
 
 /// A reactor for the calling thread. A reader keeps none, so that it can move to another thread or process.
-pub(super) fn reactor(root: &Path) -> Result<Reactor<BlockingBackend>, OpenError> {
+pub(super) fn reactor(root: &Path) -> Result<Reactor, OpenError> {
     let backend = BlockingBackend::open(root, CommitStrategy::Dsync);
-    Ok(Reactor::new(backend.map_err(|source| OpenError::Io { path: root.to_owned(), source })?))
+    Ok(Reactor::new(backend.map_err(|source| OpenError::Io { path: root.to_owned(), source })?).erased())
 }
 
 /// The directory of one shard.

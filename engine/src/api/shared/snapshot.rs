@@ -4,7 +4,7 @@ use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::{BlockingBackend, signals};
+use thalweg_io::signals;
 
 use super::directory::reactor;
 use crate::api::engine::make_log;
@@ -55,7 +55,7 @@ fn open(
     place: ShardPlace,
     durable: GroupNumber,
     footers: &mut Footers,
-) -> Result<(Shard<BlockingBackend>, Opened), OpenError> {
+) -> Result<(Shard, Opened), OpenError> {
     let (reactor, shard) = (reactor(&config.data_dir)?, place.shard);
     let opening = async {
         let recovering = read_live(&reactor, place, config.clone(), durable, footers).await?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use thalweg_io::sim::{Effect, FaultRule, OpKind, SimBackend, SimDisk, SimOptions};
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 
 use super::reading::{block_on, open};
 use crate::shard::turn::Shard;
@@ -14,7 +14,7 @@ use crate::{
 /// A shard whose first append is in a write that takes a second.
 struct Writing {
     disk: SimDisk,
-    shard: Shard<SimBackend>,
+    shard: Shard,
     p: Partition,
     first: Ticket<AppendResult>,
 }

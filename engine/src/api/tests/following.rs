@@ -14,7 +14,7 @@ use crate::wal::group::check_batches;
 use crate::{BatchView, FetchOptions, Offset, Partition, superblock};
 
 fn open_follower(disk: &SimDisk, shard: usize) -> Follower {
-    let reactor = Reactor::new(disk.backend());
+    let reactor = Reactor::new(disk.backend()).erased();
     let superblock = reactor.block_on(superblock::read(&reactor)).unwrap().unwrap();
     let place = ShardPlace::new(ShardId(shard as u16), superblock);
     reactor.block_on(Follower::open(&reactor, &place, false)).unwrap()
@@ -50,7 +50,7 @@ impl Observer {
     }
 
     fn poll(&mut self, disk: &SimDisk) {
-        let reactor = Reactor::new(disk.backend());
+        let reactor = Reactor::new(disk.backend()).erased();
         let groups = match reactor.block_on(self.follower.poll(&reactor)) {
             Err(Interrupted::Displaced) => return self.follower = open_follower(disk, self.shard),
             polled => polled.unwrap().groups,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use thalweg_io::Reactor;
-use thalweg_io::sim::{SimBackend, SimDisk, SimOptions, SimRandom};
+use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};
 
 use crate::ids::ShardId;
 use crate::recovery::open::{decide_atomics, next_joint, superblock};
@@ -21,18 +21,18 @@ const PARTITIONS: usize = 6;
 
 /// A log of several shards on one thread.
 pub(super) struct Threadless {
-    pub shards: Vec<Shard<SimBackend>>,
+    pub shards: Vec<Shard>,
     pub log: Log,
 }
 
 impl Threadless {
     pub(super) fn open(disk: &SimDisk) -> Threadless {
         let config = Arc::new(Config { shards: Some(SHARDS), ..super::config() });
-        let reactor = Reactor::new(disk.backend());
+        let reactor = Reactor::new(disk.backend()).erased();
         let superblock = reactor.block_on(superblock(&reactor, &config)).unwrap();
         drop(reactor);
         let read = |shard: u16| {
-            let reactor = Reactor::new(disk.backend());
+            let reactor = Reactor::new(disk.backend()).erased();
             let place = ShardPlace::new(ShardId(shard), superblock);
             let read = reactor.block_on(Recovering::read(&reactor, place, config.clone())).unwrap();
             (reactor, read)

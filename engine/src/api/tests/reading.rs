@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use thalweg_io::Reactor;
-use thalweg_io::sim::{Effect, FaultRule, OpKind, SimBackend, SimDisk, SimOptions};
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 
 use crate::ids::{ShardId, WalPosition};
 use crate::recovery::recover::{Recovering, ShardPlace};
@@ -17,9 +17,9 @@ use crate::{
     RemoteLog,
 };
 
-pub(super) fn open(disk: &SimDisk) -> (Shard<SimBackend>, Log) {
+pub(super) fn open(disk: &SimDisk) -> (Shard, Log) {
     let config = Arc::new(super::config());
-    let reactor = Reactor::new(disk.backend());
+    let reactor = Reactor::new(disk.backend()).erased();
     let superblock = reactor.block_on(crate::recovery::open::superblock(&reactor, &config)).unwrap();
     let place = ShardPlace::new(ShardId(0), superblock);
     let recovering = reactor.block_on(Recovering::read(&reactor, place, config.clone())).unwrap();
@@ -29,7 +29,7 @@ pub(super) fn open(disk: &SimDisk) -> (Shard<SimBackend>, Log) {
 }
 
 /// Turns the shard until `future` resolves.
-pub(super) fn block_on<F: Future>(shard: &mut Shard<SimBackend>, future: F) -> F::Output {
+pub(super) fn block_on<F: Future>(shard: &mut Shard, future: F) -> F::Output {
     let mut future = pin!(future);
     for _ in 0..100_000 {
         if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {

@@ -29,7 +29,7 @@ impl Load {
     }
 
     fn run(self) -> Outcome {
-        let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+        let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend()).erased();
         let scheduler = Scheduler::new(reactor.clone(), Device::new(), Arc::default(), self.limits);
         scheduler.policy.set(self.policy);
         scheduler.backpressure.set_wal_backlog(self.wal_backlog, 100);
@@ -101,7 +101,7 @@ fn maintenance_that_is_behind_is_not_throttled() {
 
 #[test]
 fn requests_that_started_before_the_commits_are_not_charged() {
-    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend()).erased();
     let scheduler = Scheduler::offline(reactor.clone());
     reactor.block_on(async {
         let early = scheduler.permit(Class::Read, REQUEST_BYTES_MAX).await;
@@ -115,7 +115,7 @@ fn requests_that_started_before_the_commits_are_not_charged() {
 
 #[test]
 fn small_requests_overlap_and_large_ones_take_turns() {
-    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend()).erased();
     let scheduler = Scheduler::offline(reactor.clone());
     let overlap = |bytes| {
         scheduler.commit_started(reactor.now(), 100, 4096);
@@ -132,7 +132,7 @@ fn small_requests_overlap_and_large_ones_take_turns() {
 
 #[test]
 fn throttling_ends_a_second_after_the_last_commit() {
-    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend());
+    let reactor = Reactor::new(SimDisk::with_options(1, SimOptions::kind()).backend()).erased();
     let scheduler = Scheduler::offline(reactor.clone());
     assert!(!scheduler.is_throttled(Class::Read));
     scheduler.commit_started(reactor.now(), 100, 4096);
