@@ -3,10 +3,8 @@
 use std::process::{Command, Stdio};
 use std::{env, thread};
 
-const CHILD: &str = "THALWEG_ISOLATED_TEST";
-
-/// Runs the calling test again in a child process, and returns true once it has passed there. In that child
-/// it returns false, so a test begins with `if ran_in_child() { return; }`.
+/// Runs the calling test again in a child process, and returns true once it has passed there. It returns
+/// false in a process that runs no other test, so a test begins with `if ran_in_child() { return; }`.
 ///
 /// # Panics
 /// The test fails in the child, or the caller is not the test's own thread.
@@ -16,14 +14,18 @@ pub fn ran_in_child() -> bool {
     // The harness names each thread after its test.
     let thread = thread::current();
     let name = thread.name().expect("this is the test's thread");
-    if env::var_os(CHILD).is_some_and(|isolated| isolated == name) {
+    let filters = env::args().skip(1).filter(|argument| !argument.starts_with('-'));
+    if env::args().any(|argument| argument == "--exact") && filters.eq([name]) {
         return false;
     }
     let mut child = Command::new(env::current_exe().expect("the test binary exists"));
-    child.args(["--exact", name, "--nocapture"]).env(CHILD, name).stderr(Stdio::inherit());
+    child.args(["--exact", name, "--nocapture"]).stderr(Stdio::inherit());
     let output = child.output().expect("the test binary starts");
     let stdout = String::from_utf8_lossy(&output.stdout);
+    // Without the child's summary, which would count as another result.
+    let is_summary = |line: &&str| line.starts_with("test ") || *line == "running 1 test";
+    stdout.lines().filter(|line| !is_summary(line)).for_each(|line| println!("{line}"));
     // A name that matches no test succeeds too.
-    assert!(output.status.success() && stdout.contains(" 1 passed"), "{name}: {}\n{stdout}", output.status);
+    assert!(output.status.success() && stdout.contains(" 1 passed"), "{name}: {}", output.status);
     true
 }
