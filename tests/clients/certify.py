@@ -27,11 +27,12 @@ from suite import CLUSTER_FEATURES, FEATURES
 HERE = Path(__file__).resolve().parent
 
 
-def clients(home, full):
+def clients(home, full, only=""):
     """Command of each driver, without the broker's address, and the version it has."""
     def is_installed(name, is_there, needs):
         if not is_there:
-            report(f"!! NOT RUN: the client {name} (it is not installed, and needs {needs})")
+            if only in name:
+                report(f"!! NOT RUN: the client {name} (it is not installed, and needs {needs})")
             found[name] = None
         return is_there
 
@@ -133,7 +134,7 @@ def main():
         arguments.error("--write takes the matrix of a single broker: leave --cluster out")
     if asked.storage_mode == "mixed" and not asked.cluster:
         arguments.error("--storage-mode mixed needs --cluster")
-    known = clients(asked.home, asked.full)
+    known = clients(asked.home, asked.full, asked.only)
     if asked.write and not all(known.values()):
         arguments.error("--write takes the whole matrix: install the missing clients")
     modes = [asked.storage_mode] if asked.storage_mode else ["mixed"] if asked.cluster else MODES

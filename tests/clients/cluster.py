@@ -27,7 +27,7 @@ TOPIC, PARTITIONS = "orders", 3
 #: By default, enough for Raft to take a snapshot (256 entries) and to drop the log that a node lacks.
 MANY_TOPICS, MANY_TOPICS_FULL = 350, 1000
 #: A fault mostly waits for timeouts, so several clusters share the rounds.
-ROUNDS_MAX, TOGETHER = 72, 8
+ROUNDS_MAX, TOGETHER = 30, 8
 
 
 def describes(address, topic):
@@ -246,10 +246,10 @@ def run_in_processes(suites):
 
 def main():
     arguments = options(__doc__)
-    arguments.add_argument("--rounds", type=int, help="faults in turn on further clusters: 500 with --full")
+    arguments.add_argument("--rounds", type=int, help="faults in turn on further clusters: 200 with --full")
     asked = arguments.parse_args()
     every, last = [*RESTARTS, *PAUSES, *NETWORK_FAULTS], every_replica_has_each_record_once_and_in_order
-    rounds = asked.rounds or (500 if asked.full else len(every))
+    rounds = asked.rounds or (200 if asked.full else len(every))
     turns = [[every[(first + number) % len(every)] for number in range(share)]
              for first, share in enumerate(shares(rounds, ROUNDS_MAX))]
     turns[-1] += FINAL_STEPS

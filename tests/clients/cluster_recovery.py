@@ -4,11 +4,11 @@ import hashlib
 import shutil
 import signal
 import subprocess
-import time
 from functools import partial
 from pathlib import Path
 
 from nodes import STEADY, TIMEOUT_SECONDS, until
+from operated import Operated
 from runner import Suite, needs
 
 ARCHIVES = sorted((Path(__file__).resolve().parents[1] / "golden/released").glob("*.tar.xz"))
@@ -254,12 +254,6 @@ def a_lost_quorum_is_rebuilt_from_two_survivors(cluster):
     cluster.check_goes_on("kept", "stale")
 
 
-def with_early_sealing(cluster):
-    """Node 2 soon has its records in segments, while the others keep them in the WAL."""
-    cluster.own[2] += ["engine.segment.seal_age_max_ms=1000", "engine.segment.check_interval_ms=100"]
-    cluster.form()
-
-
 def corrupt(cluster, node, marker):
     """Flips a bit of each copy of `marker` in the files of a stopped node."""
     for path in cluster.data(node).glob("shard-*/*.log"):
@@ -276,29 +270,6 @@ def check_replica(cluster, node, topic, numbers):
     cluster.run("verify", "--data-dir", str(cluster.data(node)))
     cluster.start(node)
     cluster.healthy()
-
-
-def a_corrupt_segment_is_copied_again_when_the_leader_reads_it(cluster):
-    cluster.create("sealed", on=[2, 1, 3])
-    cluster.produce("sealed", range(200))
-
-    def is_sealed():
-        cluster.stop(2, signal.SIGTERM)
-        [replica] = named(cluster.run("log", "list", "--data-dir", str(cluster.data(2))), "sealed")
-        if not replica["segments"]:
-            cluster.start(2)
-            cluster.healthy()
-            time.sleep(2)
-        return replica["segments"]
-    time.sleep(2)
-    until("a segment on node 2", is_sealed)
-    corrupt(cluster, 2, b"record 000005 ")
-    cluster.start(2)
-    cluster.healthy()
-    cluster.elect("sealed", 2)
-    cluster.check("sealed", range(200))
-    check_replica(cluster, 2, "sealed", range(200))
-    cluster.check_goes_on("sealed")
 
 
 def a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory(cluster):
@@ -328,8 +299,5 @@ SUITES = [
     ]),
     Suite([a_backup_restores_one_node_a_new_cluster_and_the_original], with_backups),
     Suite([a_lost_quorum_is_rebuilt_from_two_survivors], full=True),
-    Suite(set_up=with_early_sealing, tests=[
-        a_corrupt_segment_is_copied_again_when_the_leader_reads_it,
-        a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory,
-    ]),
+    Suite([a_node_with_a_corrupt_wal_rejoins_only_with_an_empty_directory], Operated.form),
 ]

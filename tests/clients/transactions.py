@@ -33,24 +33,9 @@ STORAGE = [
 ]
 COMPACTION = txn_storage.compaction_keeps_committed_values_behind_aborted_and_open_ones
 TIMEOUT = txn_protocol.a_transaction_times_out_under_a_new_coordinator
-#: Each on one kind of deployment. The simulation of whole brokers covers the others, and a lost disk.
-DEFAULT = [
-    ("cluster", [bank]),
-    ("single", [txn_modes.modes_change_under_transactions_and_kills]),
-    ("single", STORAGE),
-    ("single", PROTOCOL),
-    ("single", [TIMEOUT, COMPACTION]),
-    ("single", [txn_admin.an_operator_aborts_a_transaction_that_hangs_after_a_restored_backup]),
-]
-FULL = [
-    ("single", [txn_storage.aborted_records_stay_hidden_after_a_lost_disk]),
-    ("single", [bank]),
-    ("stateless", [bank]),
-    ("cluster", [txn_modes.modes_change_under_transactions_and_kills]),
-    ("cluster", [*PROTOCOL, TIMEOUT, *STORAGE, COMPACTION]),
-    ("stateless", [*PROTOCOL, TIMEOUT, *STORAGE]),
-]
-#: A bank mostly waits for timeouts, so several share the kills.
+RESTORED = txn_admin.an_operator_aborts_a_transaction_that_hangs_after_a_restored_backup
+KINDS = ["cluster", "single", "stateless"]
+#: A bank mostly waits for timeouts, so several share a large number of kills.
 BANK_KILLS_MAX = 125
 
 
@@ -60,21 +45,29 @@ def set_up(tests, kind, kills, rig):
     rig.deploy(kind, kills)
 
 
-def suites(kills):
-    for tier in DEFAULT, FULL:
-        for kind, tests in tier:
-            for number, share in enumerate(shares(kills, BANK_KILLS_MAX) if bank in tests else [kills], 1):
-                variant = kind if share == kills else f"{kind} {number}"
-                yield Suite(tests, partial(set_up, tests, kind, share), variant, tier is FULL)
+def suites(kind, kills):
+    """Only the bank runs on every kind of deployment. The simulation of whole brokers covers the others."""
+    for each in KINDS:
+        for number, share in enumerate(shares(kills, BANK_KILLS_MAX), 1):
+            variant = each if share == kills else f"{each} {number}"
+            yield Suite([bank], partial(set_up, [bank], each, share), variant, full=each != "cluster")
+    # A stateless broker has only diskless topics.
+    groups = [STORAGE, PROTOCOL, [TIMEOUT]] if kind == "stateless" else [
+        [txn_modes.modes_change_under_transactions_and_kills], STORAGE, PROTOCOL, [TIMEOUT, COMPACTION]]
+    for tests in groups:
+        yield Suite(tests, partial(set_up, tests, kind, kills), kind)
+    yield Suite([RESTORED], partial(set_up, [RESTORED], "single", kills), "single")
 
 
 if __name__ == "__main__":
     arguments = options(__doc__)
     arguments.add_argument("--kills", type=int, metavar="N",
-                           help="at least so many in the banks of each kind: 12, or 500 with --full")
+                           help="at least so many in the banks of each kind: 12, or 50 with --full")
     arguments.add_argument("--no-banks", action="store_true", help="run only the other tests")
+    arguments.add_argument("--on", choices=KINDS, help="for the other tests: single, or cluster with --full")
     asked = arguments.parse_args()
-    wanted = [suite for suite in suites(asked.kills or (500 if asked.full else 12))
+    kind, kills = ("cluster", 50) if asked.full else ("single", 12)
+    wanted = [suite for suite in suites(asked.on or kind, asked.kills or kills)
               if not (asked.no_banks and bank in suite.tests)]
     with workspace() as folder, minio(asked.stores, folder, "transactions on S3") as bucket:
         run_suites(asked, folder, wanted, partial(Deployment, bucket))

@@ -13,7 +13,7 @@ SECONDS_PER_CHANGE = 10
 
 
 def modes_change_under_transactions_and_kills(rig):
-    """`rig.kills` says how often: twice by default, and for ten minutes with --full."""
+    """`rig.kills` says how often: once for every six, and for at most ten minutes."""
     changes, kills = min(60, rig.kills // 6), 0
     with contextlib.closing(Bank(rig)) as bank:
         topics = [TRANSFERS, *bank.ledgers]

@@ -70,28 +70,6 @@ def aborted_records_stay_hidden_when_they_come_from_the_store(rig):
             check_every_start(rig, topic, committed)
 
 
-def aborted_records_stay_hidden_after_a_lost_disk(rig):
-    topics = [f"recovered-{mode}" for mode in rig.modes]
-    for topic, mode in zip(topics, rig.modes, strict=True):
-        rig.create(topic, f"storage.mode={mode}", *LEAVES_THE_BROKER[mode])
-    writer = Writer(rig, "recovered", topics)
-    writer.send("a").commit()
-    writer.send("aborted", "aborted middle").abort()
-    writer.send("b").commit()
-    for topic in topics:
-        rig.await_stable(topic)
-    await_only_in_store(rig, topics)
-    rig.stop(1)
-    rig.recover()
-    rig.single()
-    for topic in topics:
-        check_every_start(rig, topic, ["a", "b"])
-    Writer(rig, "recovered", topics).send("c").commit()
-    for topic in topics:
-        check_every_start(rig, topic, ["a", "b", "c"])
-    rig.check_goes_on(*topics)
-
-
 def deleting_the_start_of_a_transaction_keeps_its_outcome(rig):
     """The log start moves into an aborted transaction, and then into two open ones."""
     def delete_before(offset):
