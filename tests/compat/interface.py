@@ -1,10 +1,10 @@
 #!/usr/bin/env python3
 """Checks that the commands, flags, settings, JSON fields, metrics and routes in interface.txt still work.
 
-    tests/compat/interface.py [--release] BINARY
+    tests/compat/interface.py [--release | --without-etcd] BINARY
 
-The binary needs the feature `etcd`, and the check needs kcat. Additions pass, and so do hidden aliases. With
---release, a passing check adds to the list what the binary has gained.
+The check needs kcat. Additions pass, and so do hidden aliases. With --release, a passing check adds to the
+list what the binary has gained. --without-etcd is for a binary that lacks the feature `etcd`.
 """
 
 import json
@@ -30,7 +30,7 @@ SETTINGS = """
 backup_dir = "backups"
 client_threads = 1
 engine.shards = 1
-store = { url = "file:///bucket", etcd = ["http://127.0.0.1:2379"] }
+store.url = "file:///bucket"
 [security]
 super_users = ["User:admin"]
 first_user = { name = "admin", password_file = "password" }
@@ -55,6 +55,7 @@ address = "127.0.0.1:9092"
 advertised = "localhost:9092"
 tls = { certificate = "certificate.pem", key = "key.pem", client_roots = "roots.pem" }
 """
+ETCD_SETTING = 'store.etcd = ["http://127.0.0.1:2379"]'
 
 
 def assignments(value: Any, key: str = "") -> Iterator[str]:
@@ -78,9 +79,9 @@ def toml_assignments(shown: str) -> Iterator[str]:
             yield f"{table}{setting[1]}={setting[2]}"
 
 
-def settings(sandbox: Sandbox, listed: set[Fact]) -> Iterator[Fact]:
+def settings(sandbox: Sandbox, listed: set[Fact], has_etcd: bool) -> Iterator[Fact]:
     """The settings that the binary shows, and the listed ones that it still accepts."""
-    (sandbox.folder / "settings.toml").write_text(SETTINGS)
+    (sandbox.folder / "settings.toml").write_text(ETCD_SETTING * has_etcd + SETTINGS)
     show = "config show --config settings.toml"
     shown = sandbox.json(show)[0]
     sample = {**shown, "sources": {"node_id": shown["sources"]["node_id"]}}  # its names repeat the settings
@@ -120,14 +121,15 @@ def is_met(subject: str, fact: str, found: set[Fact]) -> bool:
 
 
 def main() -> int:
-    binaries = [argument for argument in sys.argv[1:] if argument != "--release"]
-    if len(binaries) != 1:
+    binaries = [argument for argument in sys.argv[1:] if argument not in ("--release", "--without-etcd")]
+    if len(binaries) != 1 or len(sys.argv) > 3:
         sys.exit(__doc__)
-    listed = listing.read(LIST)
+    has_etcd = "--without-etcd" not in sys.argv
+    listed = {(subject, fact) for subject, fact in listing.read(LIST) if has_etcd or "etcd" not in fact}
     with tempfile.TemporaryDirectory() as folder:
         sandbox = Sandbox(Path(binaries[0]).resolve(), Path(folder))
-        found = {*commands.observe(sandbox, listed), *settings(sandbox, listed), *scenario.observe(sandbox)}
-        found |= {*cluster_scenario.observe(sandbox), *documented_metrics()}
+        found = {*commands.observe(sandbox, listed), *settings(sandbox, listed, has_etcd)}
+        found |= {*scenario.observe(sandbox), *cluster_scenario.observe(sandbox), *documented_metrics()}
     breaks = [f"{subject}: {fact}" for subject, fact in sorted(listed) if not is_met(subject, fact, found)]
     code = listing.report("interface", listed, breaks)
     if code == 0 and "--release" in sys.argv:

@@ -4,8 +4,8 @@
     tests/compat/rust_api.py [--release] CARGO_ARGUMENTS...
 
 The cargo arguments select the test build (see tests/selection). Additions pass. An item may move if its old
-path remains as a `pub use` or a type alias, also to another crate of the workspace. With --release, a passing
-check rewrites the list.
+path remains as a `pub use` or a type alias, also to another crate of the workspace. The items behind the
+feature `etcd` are checked only with that feature. With --release, a passing check rewrites the list.
 """
 
 import json
@@ -309,8 +309,13 @@ def compare(listed: set[Fact], crates: list[Json], features: set[Fact]) -> list[
 
 
 def main() -> int:
-    crates = document([argument for argument in sys.argv[1:] if argument != "--release"])
+    arguments = [argument for argument in sys.argv[1:] if argument != "--release"]
     listed, features = listing.read(LIST), set(feature_facts())
+    if not any("etcd" in argument for argument in arguments):
+        if "--release" in sys.argv:
+            sys.exit("--release needs the feature thalweg-cli/etcd")
+        listed = {fact for fact in listed if not any("::Etcd" in text for text in fact)}
+    crates = document(arguments)
     code = listing.report("Rust API", listed, compare(listed, crates, features))
     if code == 0 and "--release" in sys.argv:
         listing.write(LIST, {*Api(crates, set()).facts(), *features})

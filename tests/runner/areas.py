@@ -1,6 +1,5 @@
 """The areas of `./tests/run AREA`, and the Rust tests of each. steps.py names the areas of other steps."""
 
-import shutil
 from dataclasses import dataclass
 
 
@@ -14,9 +13,9 @@ class Area:
     #: What its Rust tests start. Each reports itself as not run if its tool is missing.
     uses: str = ""
 
-    def selection(self) -> list[str]:
+    def selection(self, with_etcd: bool) -> list[str]:
         """Cargo's arguments for the packages, with the features of the whole test build."""
-        features = ["--features=thalweg-cli/etcd"] if shutil.which("protoc") else []
+        features = ["--features=thalweg-cli/etcd"] if with_etcd else []
         if self is WHOLE:
             return ["--workspace", *features]
         packages = ["thalweg-cli", "thalweg-test-features", *self.packages.split()]

@@ -1,4 +1,4 @@
-"""Spreads the cases of tests/contract over its hosts, as nextest filters. The full tier runs every pair."""
+"""Spreads the cases of tests/contract over its hosts, as nextest filters. Area `engine` runs every pair."""
 
 import re
 from itertools import cycle
@@ -18,5 +18,5 @@ def spread(hosts: list[str]) -> str:
     return f"(not test(/^contract::({'|'.join(hosts)})::/) | test(/^contract::({pairs})$/))"
 
 
-DEFAULT = spread([host for host in HOSTS if host not in MAIN_HOSTS])
+IN_CI = spread([host for host in HOSTS if host not in MAIN_HOSTS])
 ON_XFS = spread([host for host in HOSTS if host != "sim"])

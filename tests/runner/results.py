@@ -25,6 +25,8 @@ VARIANT = re.compile(r" \[[^\[]*\]$")
 FAILURE = re.compile(r"^test .* \.\.\. (?:FAILED|failed).*(?:\n(?!test ).*)*", re.M)
 #: Steps that are no test, and count only if they fail.
 PREPARATIONS = ("build", "install", "check the counts")
+#: The step that runs the quick tier in CI.
+QUICK_STEP = "./tests/run"
 SLOWEST_SHOWN, CAUSES_SHOWN, CAUSE_LINES = 8, 6, 20
 
 
@@ -103,6 +105,17 @@ class Results:
         if code != 0 and len(self.failures) == failures_before:
             self.add((step, ""), f"exit code {code}", Verdict.FAILED)
 
+    def merge_quick_tier(self) -> None:
+        """nextest reports the tests of the quick tier as left out. Gives them the verdicts of that step."""
+        cases = {run: case for case, runs in self.cases.items() for run in runs if case[0] == QUICK_STEP}
+        merged = set()
+        for runs in self.cases.values():
+            for run in [run for run in runs if runs[run] == Verdict.LEFT_OUT and run in cases]:
+                runs[run] = self.cases[cases[run]][run]
+                merged.add(cases[run])
+        for case in merged:
+            del self.cases[case]
+
     def runs(self, verdict: Verdict) -> list[tuple[str, str]]:
         """The suite and the name of each run with this verdict."""
         cases = self.cases.items()
@@ -123,6 +136,7 @@ def summarize(folder: Path, is_part: bool = False) -> int:
             number, code, seconds, step = line.split(" ", 3)
             results.add_step(step, steps.with_name(number), int(code))
             times.append((int(seconds), step))
+    results.merge_quick_tier()
     for took, step in sorted(times, reverse=True)[:SLOWEST_SHOWN]:
         print(f"{took:5} s  {step}")
     left_out, listing = results.runs(Verdict.LEFT_OUT), folder / "left-out"

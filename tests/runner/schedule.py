@@ -18,18 +18,17 @@ HEAVY_MAX = max(1, len(os.sched_getaffinity(0)) // 2)
 class Step:
     name: str
     command: Sequence[str | Path]
-    #: The areas that include it. Every step is in the whole run.
+    #: The areas that include it.
     areas: Sequence[str] = ()
-    #: The smallest tier that runs it.
-    tier: str = "default"
-    #: What it cannot run without: a tool of tests/tools, or "thalweg", "arrow", "clients" or "stores".
+    #: What it cannot run without: a tool of tests/tools, or a key of `PREPARED` in main.py.
     needs: Sequence[str] = ()
     #: The JUnit report that it writes.
     report: Path | None = None
     #: Whether it fills two cores by itself. Two such steps at once only make each other poll for longer.
     is_heavy: bool = False
-    #: The part of the full tier that runs it.
-    part: str = "workspace"
+    #: The part of the full tier that runs it, if any.
+    part: str | None = "workspace"
+    in_ci: bool = False
 
 
 class Schedule:
@@ -72,7 +71,7 @@ class Schedule:
         # `timeout` passes our signal on to the step's whole process group.
         command = ["timeout", "--verbose", "--kill-after=30", str(self.seconds_max), *step.command]
         # Only the Rust tests read these, and every `thalweg` command would check each for a typo.
-        unused = [] if step.report else [*counts.variables("full", 0), "THALWEG_STORES", "THALWEG_NO_SKIPS"]
+        unused = [] if step.report else [*counts.variables(0), "THALWEG_STORES", "THALWEG_NO_SKIPS"]
         env = {name: value for name, value in os.environ.items() if name not in unused}
         with log.open("wb") as output:
             # Linux shares the CPU between sessions, so a step with many threads does not starve the others.

@@ -1,4 +1,4 @@
-"""Every step of ./tests/run."""
+"""Every step of the areas, of CI and of the full tier."""
 
 import os
 import shlex
@@ -7,9 +7,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+import ci
 import contract
 from areas import AREAS, WHOLE, Area
-from parts import BANKS, BINARY_PARTS, BROKER_SEEDS, RUST_PARTS, TARGET, rust_tests
+from parts import BINARY_PARTS, RUST_PARTS, TARGET, rust_tests
+from results import QUICK_STEP
 from schedule import Step
 
 THALWEG = TARGET / "debug/thalweg"
@@ -38,30 +40,50 @@ CLIENT_SUITES = [
     ("container manifests", "deploy", "operations", "manifests.py", "bwrap", "curl", "kcat", "openssl"),
     ("alerts and the dashboard", "deploy", "operations", "monitoring.py", "prometheus", "promtool"),
 ]
-#: Rust tests that cannot skip themselves without a tool: their description, nextest filter and areas.
-TESTS_WITH_TOOLS = {
-    "protoc": ("the tests of etcd", "none()", ["remote", "cli"]),  # they are not compiled
-    "pkg-config": ("the C programs", "binary(programs)", ["bindings"]),
-    "openssl": ("the manual's examples with TLS", "test(/^manual::(cluster|security)_examples$/)", ["cli"]),
-}
+#: CI has these in place of all the above.
+CLIENT_SUITES_IN_CI = [
+    ("transactions [one bank]", f"transactions.py --only={BANK}"),
+    ("Kafka clients [librdkafka, cluster]", "certify.py --only=confluent-kafka --cluster"),
+    ("Kafka clients [librdkafka]", "certify.py --only=confluent-kafka"),
+]
+#: `cargo test --no-run` would leave out the benchmarks, which CI has to lint.
+EVERY_TARGET = ["--lib", "--bins", "--tests", "--examples", "--bench=*"]
 BENCHMARKS = AREAS["bench"]
 OPTIONAL_FEATURES = "--features=thalweg-cli/peers,thalweg-cli/librdkafka"
 
 
 class Steps:
-    def __init__(self, tier: str, area: Area, scratch: Path, part: str | None = None,
+    def __init__(self, what: str, scratch: Path, part: str | None = None,
                  binary: Path | None = None, previous: Path | None = None) -> None:
-        self.tier, self.area, self.scratch, self.part, self.previous = tier, area, scratch, part, previous
-        self.full = ["--full"] if tier == "full" else []
+        """`what` is "ci", "full" or the name of an area."""
+        self.what, self.scratch, self.part, self.previous = what, scratch, part, previous
+        self.tier, self.area = "area" if what in AREAS else what, AREAS.get(what, WHOLE)
+        self.full = ["--full"] if what == "full" else []
         self.is_prebuilt = binary is not None and part in BINARY_PARTS
         #: The binary that real clients test.
         self.binary = binary or (TARGET / "release/thalweg" if self.full else THALWEG)
 
+    def includes(self, step: Step) -> bool:
+        if self.full:
+            return step.part == self.part
+        return step.in_ci if self.tier == "ci" else self.what in step.areas
+
+    def selected(self) -> list[Step]:
+        return list(filter(self.includes, [*self.beside_the_build(), *self.side_by_side(), *self.last()]))
+
+    def has_etcd(self) -> bool:
+        return self.tier != "ci" and bool(shutil.which("protoc"))
+
+    def selection(self, area: Area | None = None) -> list[str]:
+        return (area or self.area).selection(self.has_etcd())
+
     def cargo(self, command: str, *arguments: str) -> list[str]:
-        return ["cargo", *command.split(), *self.area.selection(), *arguments]
+        return ["cargo", command, *self.selection(), *arguments]
 
     def builds(self, with_binary: bool) -> list[Step]:
         """The build that precedes all steps, if they need one."""
+        if self.tier == "ci":
+            return [Step("build", self.cargo("build", "--locked", *EVERY_TARGET))]
         if self.part in BINARY_PARTS and not self.is_prebuilt:
             return [Step("build", ["cargo", "build", "--release", "--locked"])]
         if self.part not in (None, "features", *RUST_PARTS):
@@ -69,7 +91,7 @@ class Steps:
         area, features = (BENCHMARKS, [OPTIONAL_FEATURES]) if self.part == "features" else (self.area, [])
         if area is WHOLE:
             return [Step("build", self.cargo("test", "--no-run"))]
-        selection = [*area.selection(), *features]
+        selection = [*self.selection(area), *features]
         # `--examples` also gives the binary the features of the test build.
         commands = [["cargo", "build", *selection, "--examples", *["--bin=thalweg"] * with_binary]]
         if area.targets:
@@ -82,27 +104,39 @@ class Steps:
             return Step(name, ["flock", TARGET / f"{home}.lock", script, TARGET / home, *arguments])
 
         more = ["--java" if self.is_prebuilt else "--full"] if self.part == "clients" else []
+        more += ["--python"] if self.tier == "ci" else []
         return {
             "arrow": step("install Arrow libraries", "bindings/python/tests/install", "arrow"),
             "clients": step("install clients", "tests/clients/install", "clients", *more),
+            "minio": step("install MinIO", "tests/stores/install", "stores", "minio"),
             "stores": step("install object stores", "tests/stores/install", "stores"),
         }
+
+    def beside_the_build(self) -> Iterator[Step]:
+        """These need no build, and use the cores that it leaves idle."""
+        yield Step("lint [sources]", ["tests/lint", "sources"], needs=["venv"], part="lint", in_ci=True)
+        tidy = ["python3", "tests/tidy.py"]
+        if not Path(".git").exists():
+            tidy = ["echo", "!! NOT RUN: tidy (this is not a git checkout)"]
+        yield Step("tidy", tidy, list(AREAS), part="lint", in_ci=True)
+        for folder in "tests/compat", "tests/runner":
+            command = ["python3", "-B", "-m", "unittest", "discover", "-s", folder]
+            yield Step(f"the scripts in {folder}", command, ["compat"], in_ci=True)
 
     def side_by_side(self) -> Iterator[Step]:
         """The long steps come first, so that none is left to run alone at the end."""
         yield from self.rust_tests()
         yield from self.client_suites()
-        yield from self.benchmarks()
         yield self.contract_on_xfs()
-        yield from self.compatibility()
-        module_tests = [f"{TARGET}/arrow/bin/python3", "bindings/python/tests/run", f"{TARGET}/debug"]
-        yield Step("the Python module", [*WITH_MODULE, *module_tests], ["bindings"], needs=["arrow"])
         yield from self.documentation()
+        yield from self.clippy()
+        yield from self.compatibility()
+        yield from self.python_module()
 
     def last(self) -> Iterator[Step]:
         """These run one at a time, after all others. Only the full tier has them."""
         def step(name: str, part: str, command: Sequence[str | Path], *needs: str) -> Step:
-            return Step(name, command, tier="full", needs=needs, part=part)
+            return Step(name, command, needs=needs, part=part)
 
         guest = 'tests/guest/install "$1" && python3 tests/guest/doctor.py --home "$1" --thalweg "$2"'
         if os.uname().machine != "x86_64" or not shutil.which("apt-get"):
@@ -113,41 +147,41 @@ class Steps:
                    "dpkg-shlibdeps", "ip", "kcat")
         # openraft 0.9 changes the features of serde and tokio, so the engine is compiled again.
         old = "-p thalweg-raft --no-default-features --features openraft-0-9 --test=openraft_0_9".split()
-        yield replace(self.nextest("openraft 0.9", "full", "all()", old), tier="full", part="dependencies")
+        yield replace(self.nextest("openraft 0.9", "full", "all()", old), part="dependencies")
         yield step("all features without the lock file", "dependencies",
                    ["tests/compat/unlocked.py", "--full"])
-        optional = [*BENCHMARKS.selection(), OPTIONAL_FEATURES, BENCHMARKS.targets]
+        optional = [*self.selection(BENCHMARKS), OPTIONAL_FEATURES, BENCHMARKS.targets]
         with_features = [
             self.nextest("Rust tests [optional features]", "full", "package(thalweg-bench)", optional),
             *(self.bench(name, "--rounds=1") for name in ("peers", "waiting", "raft", "kafka")),
             self.bench("side-by-side", "--duration=0.5"),
         ]
-        yield from (replace(each, areas=(), tier="full", part="features") for each in with_features)
+        yield from (replace(each, part="features") for each in with_features)
+        # CI runs it on the workspace's build, whose dependencies have more features.
+        yield step("the quick tier on its own build", "features", ["./tests/run"])
         yield step("packages", "packages", ["tests/packages"], "kcat", "pkg-config", "venv")
 
     def nextest(self, name: str, profile: str, tests: str, selection: Sequence[str] = ()) -> Step:
         # Parts run at the same time, and only its configuration can give nextest another name for the report.
         report, config = f"{self.part or 'junit'}.xml", self.scratch / "nextest.toml"
         config.write_text(NEXTEST_CONFIG.read_text().replace('"junit.xml"', f'"{report}"'))
-        selection = selection or [*self.area.selection(), *self.area.targets.split()]
+        selection = selection or [*self.selection(), *self.area.targets.split()]
         command = ["cargo", "nextest", "run", *selection, f"--config-file={config}", f"--profile={profile}"]
         return Step(name, [*command, "-E", tests], report=Path("target/nextest", profile, report))
 
     def rust_tests(self) -> Iterator[Step]:
-        runnable = ""
-        for tool, (what, tests, areas) in TESTS_WITH_TOOLS.items():
-            if not shutil.which(tool):
-                runnable += f" & not {tests}"
-                yield Step(what, ["echo", f"!! NOT RUN: {what} ({tool} is missing)"], areas, "quick")
         if self.full:
             for part in RUST_PARTS:
-                profile, tests = "seeds" if part == "seeds" else "full", rust_tests(part) + runnable
-                yield replace(self.nextest(f"Rust tests of {part}", profile, tests), part=part)
+                profile = "seeds" if part == "seeds" else "full"
+                yield replace(self.nextest(f"Rust tests of {part}", profile, rust_tests(part)), part=part)
+        elif self.tier == "ci":
+            yield replace(self.nextest("Rust tests", "default", ci.other_tests()), in_ci=True)
+            yield Step(QUICK_STEP, ["env", "THALWEG_WORKSPACE_BUILD=1", "./tests/run"], in_ci=True)
         elif self.area.targets:
-            tests = f"({self.area.tests}) & {contract.DEFAULT} & not {BROKER_SEEDS}{runnable}"
-            yield replace(self.nextest("Rust tests", self.tier, tests), areas=list(AREAS), tier="quick")
-            seeds = self.nextest("seeds of whole brokers", "seeds", BROKER_SEEDS)
-            yield replace(seeds, areas=["broker"], tier="quick")
+            yield replace(self.nextest("Rust tests", "default", self.area.tests), areas=[self.what])
+        if not self.has_etcd():  # these tests are not compiled, so they cannot report that themselves
+            notice = ["echo", "!! NOT RUN: the tests of etcd (protoc is missing)"]
+            yield Step("the tests of etcd", notice, ["remote", "cli"])
 
     def contract_on_xfs(self) -> Step:
         step = self.nextest("the contract [XFS]", "xfs", "all()" if self.full else contract.ON_XFS)
@@ -155,38 +189,60 @@ class Steps:
         return replace(step, command=command, areas=["crash"], needs=["mkfs.xfs"], part="crash")
 
     def client_suites(self) -> Iterator[Step]:
-        def step(name: str, area: str, part: str, script: str, *tools: str) -> Step:
-            command = [PYTHON, *shlex.split(f"tests/clients/{script}"), *self.full]
+        def step(name: str, area: str | None, part: str | None, script: str, *tools: str) -> Step:
+            command = [PYTHON, *f"tests/clients/{script}".split(), *self.full]
             command += [f"--thalweg={self.binary}", f"--home={TARGET}/clients", f"--stores={TARGET}/stores"]
             command += ["--no-banks"] if self.full and part == "transactions" else []
             command += [f"--previous={self.previous}"] if self.previous and part == "upgrade" else []
-            return Step(name, command, [area], needs=["thalweg", "clients", "stores", *tools], part=part)
+            needs = ["thalweg", "clients", "minio", *tools]
+            return Step(name, command, [area] if area else [], needs, part=part)
 
+        for name, script in CLIENT_SUITES_IN_CI:
+            yield replace(step(name, None, None, script), is_heavy=True, in_ci=True)
         yield from (replace(step(*suite), is_heavy=True) for suite in HEAVY_CLIENT_SUITES)
         yield from (step(*suite) for suite in CLIENT_SUITES)
-        yield replace(step("a rolling upgrade", "operations", "upgrade", "upgrade.py"), tier="full")
-        for part, kind in BANKS.items() if self.full else ():
-            script = f"transactions.py --only='{BANK} [{kind}'"
-            yield step(f"transactions [{part}]", "transactions", part, script)
+        yield step("a rolling upgrade", None, "upgrade", "upgrade.py")
+        yield step("transactions [banks]", None, "banks", f"transactions.py --only={BANK}")
 
     def bench(self, name: str, *arguments: str) -> Step:
         command = [str(THALWEG), "bench", name, "--quick", f"--on={self.scratch}", *arguments]
-        return Step(f"thalweg bench {name}", command, ["bench"], needs=["thalweg"])
+        return Step(f"thalweg bench {name}", command, needs=["thalweg"])
 
-    def benchmarks(self) -> Iterator[Step]:
-        """This only shows that they run: the figures of a debug build mean nothing."""
-        yield self.bench("--all", "--rounds=1", "--seconds=0.05", "--duration=0.2")
-        yield from (self.bench("cluster"), self.bench("modes"))
-        yield self.bench("aging", "--rounds=1")
-        yield Step("function benchmarks", self.cargo("test", "--bench=functions"), ["bench"])
+    def documentation(self) -> Iterator[Step]:
+        libraries = ["io", "engine", "raft", "remote", "cluster", "broker", "tuning", "bench"]
+        yield Step("doctests", self.cargo("test", "--doc", "--no-fail-fast"), libraries, in_ci=True)
+        for name in "hello", "engine", "turn", "glommio", "tokio_uring", "diskless":
+            (self.scratch / name).mkdir(exist_ok=True)
+            command = [TARGET / "debug/examples" / name, self.scratch / name]
+            area = "remote" if name == "diskless" else "engine"
+            yield Step(f"the {name} example", command, [area], in_ci=True)
+        script = '"$0/backup" "$1" && "$0/restore" "$1"'
+        folders = TARGET / "debug/examples", self.scratch / "backup"
+        yield Step("the backup and restore examples", ["sh", "-c", script, *folders], ["engine"], in_ci=True)
+        # It comes before clippy, which keeps Cargo's lock for minutes.
+        check = ["tests/compat/rust_api.py", *self.selection(WHOLE)]
+        yield Step("released Rust API", check, ["compat"], self.compatibility_needs(), in_ci=True)
+
+    def clippy(self) -> Iterator[Step]:
+        # Cargo repeats the warnings of a finished build, and with --quiet prints nothing else.
+        warnings = f"! {shlex.join(self.cargo('build', '--quiet', *EVERY_TARGET))} 2>&1 | grep ."
+        yield Step("lint [test build]", ["sh", "-c", warnings], part=None, in_ci=True)
+        yield Step("lint [shipped]", ["tests/lint", "shipped"], part=None, in_ci=True)
+        yield Step("lint [all features]", ["tests/lint", "all-features"], needs=["pkg-config"], part="lint")
+
+    def compatibility_needs(self, *tools: str) -> list[str]:
+        """Only CI may leave out what is behind the feature `etcd`."""
+        return ["thalweg", *tools, *["protoc"] * (self.tier != "ci")]
 
     def compatibility(self) -> Iterator[Step]:
         def step(name: str, *command: str | Path, needs: str = "") -> Step:
-            return Step(name, command, ["compat"], needs=["thalweg", *needs.split()])
+            return Step(name, command, ["compat"], ["thalweg", *needs.split()], in_ci=True)
 
-        yield step("released Rust API", "tests/compat/rust_api.py", *WHOLE.selection(), needs="protoc")
-        yield step("released commands, settings and metrics", "tests/compat/interface.py", THALWEG,
-                   needs="kcat protoc")
+        interface = ["tests/compat/interface.py", str(THALWEG), *["--without-etcd"] * (self.tier == "ci")]
+        yield Step("released commands, settings and metrics", interface, ["compat"],
+                   self.compatibility_needs("kcat"), in_ci=True)
+        yield step("released clusters", PYTHON, "-B", "tests/golden/released/cluster.py", THALWEG,
+                   needs="clients xz")
         for archive in sorted(Path("tests/golden/released").glob("*.tar.xz")):
             release = archive.name.removesuffix(".tar.xz")
             yield step(f"released data [{release}]", "tests/golden/released/check", THALWEG, archive,
@@ -195,24 +251,10 @@ class Steps:
         yield step("released Python API", *WITH_MODULE, "tests/compat/python_api.py")
         yield step("released frames", "tests/compat/frames.py")
         yield step("released logs", *WITH_MODULE, "tests/golden/released/logs.py", THALWEG, needs="xz")
-        yield step("released clusters", PYTHON, "-B", "tests/golden/released/cluster.py", THALWEG,
-                   needs="clients xz")
-        for folder in "tests/compat", "tests/runner":
-            command = ["python3", "-B", "-m", "unittest", "discover", "-s", folder]
-            yield Step(f"the scripts in {folder}", command, ["compat"], "quick")
 
-    def documentation(self) -> Iterator[Step]:
-        libraries = ["io", "engine", "raft", "remote", "cluster", "broker", "tuning", "bench"]
-        yield Step("doctests", self.cargo("test", "--doc", "--no-fail-fast"), libraries, "quick")
-        for name in "hello", "engine", "turn", "glommio", "tokio_uring", "diskless":
-            (self.scratch / name).mkdir(exist_ok=True)
-            command = [TARGET / "debug/examples" / name, self.scratch / name]
-            area = "remote" if name == "diskless" else "engine"
-            yield Step(f"the {name} example", command, [area], "quick")
-        script = '"$0/backup" "$1" && "$0/restore" "$1"'
-        folders = TARGET / "debug/examples", self.scratch / "backup"
-        yield Step("the backup and restore examples", ["sh", "-c", script, *folders], ["engine"], "quick")
-        tidy = ["python3", "tests/tidy.py"]
-        if not Path(".git").exists():
-            tidy = ["echo", "!! NOT RUN: tidy (this is not a git checkout)"]
-        yield Step("tidy", tidy, list(AREAS), "quick")
+    def python_module(self) -> Iterator[Step]:
+        run = ["bindings/python/tests/run", f"{TARGET}/debug"]
+        tests = sorted({path.stem for path in Path(run[0]).parent.glob("test_*.py")} - {"test_arrow"})
+        yield Step("the Python module", [*WITH_MODULE, "python3", *run, *tests], ["bindings"], in_ci=True)
+        with_arrow = [*WITH_MODULE, f"{TARGET}/arrow/bin/python3", *run, "test_arrow"]
+        yield Step("the Python module with Arrow libraries", with_arrow, ["bindings"], ["arrow"])

@@ -13,11 +13,14 @@ import results
 HOST = "doctor --fix on this host (THALWEG_CHANGE_HOST=1 is not set)"
 
 
-def run(log="", code=0, cases=None, no_skips=False):
+def run(log="", code=0, cases=None, no_skips=False, quick=None):
     """Summarizes a run of one step: the output, the exit code and the list of what was left out."""
     with tempfile.TemporaryDirectory() as folder, contextlib.redirect_stdout(io.StringIO()) as output:
         Path(folder, "steps").write_text(f"1 {code} 0 a step\n")
         Path(folder, "1.log").write_text(log)
+        if quick:
+            Path(folder, "steps").write_text(f"1 {code} 0 a step\n2 0 0 {results.QUICK_STEP}\n")
+            Path(folder, "2.log").write_text(quick)
         if cases:
             named = cases.items() if isinstance(cases, dict) else enumerate(cases)
             report = "".join(f'<testcase classname="c::suites" name="{n}">{it}</testcase>' for n, it in named)
@@ -72,6 +75,13 @@ class Summary(unittest.TestCase):
         self.assertEqual(summary(log, no_skips=True), ("1 passed, 0 failed, 0 skipped", 0))
         self.assertEqual(run(log)[2], "a step: a [y]\na step: b\n")
         self.assertEqual(run(cases=['<skipped message="does not match a filter"/>'])[2], "c::suites: 0\n")
+
+    def test_a_case_of_the_quick_tier_counts_once_and_is_not_left_out(self):
+        filtered = '<skipped message="does not match a filter"/>'
+        cases = {"contract::sim::a": filtered, "contract::blocking::a": "", "b": filtered, "c": filtered}
+        log = "test contract::sim::a ... ok\ntest b ... FAILED\n"
+        self.assertEqual(summary(cases=cases, quick=log), ("1 passed, 1 failed, 0 skipped", 1))
+        self.assertEqual(run(cases=cases, quick=log)[2], "c::suites: c\n")
 
     def test_the_cause_of_each_failure_is_repeated(self):
         shown = run("test a ... ok\ntest b ... FAILED\nthe cause\ntest c ... ok", 1)[0]

@@ -1,0 +1,33 @@
+"""The Rust tests of `./tests/run ci`, as nextest filters. steps.py marks its other steps."""
+
+import re
+from pathlib import Path
+
+import contract
+
+#: Clippy compiles the workspace's crates in place of rustc, so one pass gives the lints and the binaries.
+#: A lint does not stop the build: a later step fails on the warnings that Cargo has recorded.
+ENVIRONMENT = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CLIPPY_ARGS": "--cap-lints=warn"}
+#: What its Rust tests start.
+USES = "kcat minio mkfs.ext4 openssl pkg-config strace xz"
+#: Only their area and the full tier run these.
+LEFT_OUT = [
+    "test(planted)",
+    "test(/^scale::|^scenarios::weeks::/)",
+    "test(/^campaign::/)",  # apart from the seeds of the quick tier, it tests the simulator
+    "test(/^crash::.*(_xfs_|live_power_cut)/)",  # both need XFS
+    "binary_id(thalweg-remote::suites) & test(/^(store|tier)::remote::.*(azurite|google)/)",
+]
+
+
+def quick_tests() -> str:
+    """The tests that `./tests/run` selects."""
+    words = re.findall(r"^[^#\s]+", (Path(__file__).parents[1] / "quick-filters").read_text(), re.M)
+    wanted = " | ".join(f"test({word})" for word in words if not word.startswith("--skip="))
+    skips = [f"not test({word.removeprefix('--skip=')})" for word in words if word.startswith("--skip=")]
+    binaries = "(package(thalweg-tests) | package(thalweg-broker)) & kind(test)"
+    return " & ".join([binaries, f"({wanted})", *skips])
+
+
+def other_tests() -> str:
+    return " & not ".join([contract.IN_CI, *(f"({tests})" for tests in [quick_tests(), *LEFT_OUT])])
