@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use thalweg::{
-    AppendError, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo, ReadFrom, ShardStats,
-    SharedReader, block_on,
+    AppendError, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo, ReadFrom, SharedReader,
+    block_on,
 };
 
 use crate::read_only::{Access, ReadOnlyLog};
@@ -63,16 +63,10 @@ impl LogHandle {
         }
     }
 
-    /// A read-only log runs no shard, so its metrics stay at 0.
     pub async fn metrics(&self, shard: usize) -> Result<Vec<(String, Value)>, Failure> {
         match self {
             LogHandle::Writer(log) => operations::metrics(log, shard).await,
-            LogHandle::ReadOnly(log) if shard < log.shards => {
-                log.check_open().and_then(|()| settings::flatten(&ShardStats::default()))
-            }
-            LogHandle::ReadOnly(_) => {
-                Err(Failure::new(Status::Invalid, format!("there is no shard {shard}")))
-            }
+            LogHandle::ReadOnly(log) => settings::flatten(&log.stats(shard)?),
         }
     }
 }

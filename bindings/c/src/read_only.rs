@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use thalweg::{
-    AppendError, AttachError, Engine, OpenError, Partition, PartitionId, PartitionInfo, ReadFrom,
+    AppendError, AttachError, Engine, OpenError, Partition, PartitionId, PartitionInfo, ReadFrom, ShardStats,
     SharedReader, superblock,
 };
 use thalweg_io::fork::ProcessLocal;
@@ -14,7 +14,7 @@ use thalweg_io::{BlockingBackend, CommitStrategy, Reactor};
 
 use crate::log::{THALWEG_READ_ONLY, THALWEG_SMALL};
 use crate::operations;
-use crate::status::Failure;
+use crate::status::{Failure, Status};
 
 #[non_exhaustive]
 pub struct ReadOnlyLog {
@@ -90,6 +90,11 @@ impl ReadOnlyLog {
         let partitions = SharedReader::partitions(self.directory()?)?;
         self.state()?.ids = ids_of(&partitions);
         Ok(partitions)
+    }
+
+    pub(crate) fn stats(&self, shard: usize) -> Result<ShardStats, Failure> {
+        let missing = || format!("there is no shard {shard}; the log has {}", self.shards);
+        SharedReader::stats(self.directory()?, shard)?.ok_or_else(|| Failure::new(Status::Invalid, missing()))
     }
 
     pub(crate) fn id_of(&self, name: &str) -> Result<PartitionId, Failure> {

@@ -91,6 +91,26 @@ class Readers(Case):
         for call in tail.next, events.read, events.describe, log.partitions:
             self.assertRaises(thalweg.ClosedError, call)
 
+    def test_a_read_only_log_has_the_sizes_of_each_shard(self):
+        def sizes(log):
+            names = "shard", "partitions", "segments", "segment_bytes", "wal_files", "unsealed_bytes"
+            return [{name: metrics[name] for name in names} for metrics in map(log.metrics, range(2))]
+
+        with thalweg.open(self.data, small=True, settings={"shards": 2}) as writer:
+            events = writer.partition("events", create=True)
+            while not any(shard["segments"] for shard in sizes(writer)):
+                events.append(bytes(100_000))
+            events.append(b"unsealed")
+        log = thalweg.open(self.data, read_only=True)
+        self.assertEqual([shard["shard"] for shard in sizes(log)], [0, 1])
+        [used] = [shard for shard in sizes(log) if shard["partitions"]]
+        self.assertEqual(used["partitions"], 1)
+        self.assertGreater(used["segment_bytes"], 100_000 * used["segments"])
+        self.assertTrue(used["segments"] and used["wal_files"] and used["unsealed_bytes"], used)
+        self.assertRaisesRegex(thalweg.InvalidError, "no shard 2", log.metrics, 2)
+        self.open().log.partition("other", create=True)
+        self.assertEqual(sum(shard["partitions"] for shard in sizes(log)), 2)
+
     def test_a_read_only_handle_does_not_move_to_a_new_partition_of_its_name(self):
         writer, log = self.open().log, thalweg.open(self.data, read_only=True)
         old = log.partition("events")

@@ -13,6 +13,7 @@ use crate::api::fetching::Fetched;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 use crate::mailbox::query::PartitionInfo;
+use crate::metrics::ShardStats;
 use crate::record::BatchView;
 
 /// A blocking reader polls a ring with pauses that double up to this.
@@ -80,6 +81,20 @@ impl SharedReader {
         }
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
+    }
+
+    /// The sizes of a shard of the log in `data_dir`, from a snapshot of its files; none if there is no such
+    /// shard. It takes no lock. Counters and latencies are those of the snapshot, not of a running writer.
+    ///
+    /// # Errors
+    /// [`AttachError`].
+    pub fn stats(data_dir: impl AsRef<Path>, shard: usize) -> Result<Option<ShardStats>, AttachError> {
+        let Some(mut directory) = ShardDirectory::all(data_dir.as_ref())?.nth(shard).transpose()? else {
+            return Ok(None);
+        };
+        let (snapshot, _) = directory.snapshot(directory.usable_ring().map(Arc::new))?;
+        // A snapshot's log has this shard alone.
+        Ok(snapshot.log.stats(0).wait())
     }
 
     fn find(root: &Path, name: &str, from: ReadFrom, is_for_one_writer: bool) -> Result<Self, AttachError> {
