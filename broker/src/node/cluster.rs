@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use thalweg::{Engine, Log};
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::{Admission, NodeError, RunningNode, Startup};
@@ -61,10 +62,14 @@ pub(super) fn with_cluster_defaults(mut defaults: Settings) -> Settings {
     defaults
 }
 
-pub(super) async fn start(
+pub(super) fn start(
     options: BrokerOptions,
-    mut cluster: ClusterConfig,
-) -> Result<Running, ClusterError> {
+    cluster: ClusterConfig,
+) -> BoxFuture<'static, Result<Running, ClusterError>> {
+    Box::pin(start_node(options, cluster))
+}
+
+async fn start_node(options: BrokerOptions, mut cluster: ClusterConfig) -> Result<Running, ClusterError> {
     let config = options.config.clone();
     cluster.validate()?;
     if let Some(member) = config.store.etcd.first() {

@@ -103,9 +103,9 @@ impl Running {
     /// [`ClusterError::Broker`], and for a node also [`ClusterError::Node`].
     pub async fn launch(options: BrokerOptions) -> Result<Running, ClusterError> {
         match options.deployment.clone() {
-            Deployment::Single => Ok(Box::pin(single::start(options, None)).await?),
-            Deployment::Stateless => Ok(Box::pin(stateless::start(options)).await?),
-            Deployment::Cluster(config) => Box::pin(cluster::start(options, *config)).await,
+            Deployment::Single => Ok(single::start(options, None).await?),
+            Deployment::Stateless => Ok(stateless::start(options).await?),
+            Deployment::Cluster(config) => cluster::start(options, *config).await,
         }
     }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::{OptionFuture, join, join_all};
+use futures_util::future::{BoxFuture, OptionFuture, join, join_all};
 use thalweg::Engine;
 use thalweg_cluster::node::{Node, RunningNode};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admin::Admin;
@@ -157,6 +157,23 @@ impl Running {
     /// [`BrokerError::Close`] if the engine had stopped by itself. [`BrokerError::Config`] if another
     /// stateless broker has taken over the store, and [`BrokerError::History`] if another data directory has.
     pub async fn serve(self, stop: impl Future<Output = ()>) -> Result<(), BrokerError> {
+        // Only the wait for `stop` is generic, and so compiled in the caller's crate.
+        let (stopping, stopped) = oneshot::channel();
+        let mut serving = self.serve_boxed(stopped);
+        tokio::select! {
+            biased;
+            ended = &mut serving => return ended,
+            () = stop => drop(stopping),
+        }
+        serving.await
+    }
+
+    fn serve_boxed(self, stop: oneshot::Receiver<()>) -> BoxFuture<'static, Result<(), BrokerError>> {
+        Box::pin(self.serve_until(stop))
+    }
+
+    /// Stops when the sender of `stop` is dropped.
+    async fn serve_until(self, stop: oneshot::Receiver<()>) -> Result<(), BrokerError> {
         let Running { broker, engine, listeners, mut admin, node, host } = self;
         let (stopping, stopped) = watch::channel(false);
         let (mut tasks, mut background) = spawn_tasks(&broker, host, listeners, &Stop(stopped));
@@ -165,7 +182,7 @@ impl Running {
         }
         let failed = OptionFuture::from(node.as_ref().map(|node| node.node().failed()));
         let (has_failed, cause) = tokio::select! {
-            () = stop => (false, None),
+            _ = stop => (false, None),
             Some(_) = failed => (true, None),
             error = health::halted(&broker.log) => (true, Some(error.into())),
             // Without it, nothing would time out or be checked any more.
@@ -218,8 +235,7 @@ async fn taken_over(broker: &Broker) -> BrokerError {
     }
 }
 
-/// Starts the listeners and the background task. It is neither generic nor async, so the request
-/// path is compiled once, in this crate, and not in every crate that calls [`Running::serve`].
+/// Starts the listeners and the background task.
 fn spawn_tasks(
     broker: &Arc<Broker>,
     host: Option<BrokerHost>,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use thalweg_cluster::node::is_node;
 use thalweg_remote::store::ObjectStore;
 
@@ -21,7 +22,14 @@ use crate::tiering::{History, HistoryError, MetadataUploads, check_start, open_r
 use crate::topology::Single;
 
 /// A `store` takes the place of `store.url`.
-pub(super) async fn start(
+pub(super) fn start(
+    options: BrokerOptions,
+    store: Option<Arc<dyn ObjectStore>>,
+) -> BoxFuture<'static, Result<Running, BrokerError>> {
+    Box::pin(start_broker(options, store))
+}
+
+async fn start_broker(
     options: BrokerOptions,
     store: Option<Arc<dyn ObjectStore>>,
 ) -> Result<Running, BrokerError> {

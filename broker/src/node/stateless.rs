@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use thalweg::Clock;
 use thalweg_remote::modes::{Storage, StorageMode, Table, WalError};
 use thalweg_remote::store::{ObjectStore, RetryingStore};
@@ -34,7 +35,11 @@ async fn check_store(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> Resu
     Ok(())
 }
 
-pub(super) async fn start(mut options: BrokerOptions) -> Result<Running, BrokerError> {
+pub(super) fn start(options: BrokerOptions) -> BoxFuture<'static, Result<Running, BrokerError>> {
+    Box::pin(start_broker(options))
+}
+
+async fn start_broker(mut options: BrokerOptions) -> Result<Running, BrokerError> {
     let (config, defaults) = (options.config.clone(), &mut options.topic_defaults);
     let store = open_raw_store(&config)?;
     let store = store.ok_or_else(|| refused(&config, "must be set for a stateless broker"))?;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use thalweg::Log;
 use thalweg_remote::threads::Threads;
 use tokio::runtime::Handle;
@@ -109,6 +110,28 @@ impl RunningNode {
         log: &Log,
         data_dir: &Path,
         listeners: Vec<(String, u16)>,
+        startup: Startup,
+    ) -> Result<RunningNode, NodeError> {
+        RunningNode::start_boxed(id, config, log, data_dir, listeners, startup).await
+    }
+
+    fn start_boxed<'a>(
+        id: NodeId,
+        config: ClusterConfig,
+        log: &'a Log,
+        data_dir: &'a Path,
+        listeners: Vec<(String, u16)>,
+        startup: Startup,
+    ) -> BoxFuture<'a, Result<RunningNode, NodeError>> {
+        Box::pin(RunningNode::start(id, config, log, data_dir, listeners, startup))
+    }
+
+    async fn start(
+        id: NodeId,
+        config: ClusterConfig,
+        log: &Log,
+        data_dir: &Path,
+        listeners: Vec<(String, u16)>,
         Startup { found, waiting }: Startup,
     ) -> Result<RunningNode, NodeError> {
         config.validate()?;
@@ -167,6 +190,14 @@ impl RunningNode {
     /// # Errors
     /// [`NodeError`].
     pub async fn join(&mut self, host: Arc<dyn Host>) -> Result<(), NodeError> {
+        self.spawn_member_tasks(host);
+        let membership = self.node.0.membership.clone();
+        membership.joined(&self.waiting).await?;
+        self.spawn(warn_of_lost_majority(membership));
+        Ok(())
+    }
+
+    fn spawn_member_tasks(&mut self, host: Arc<dyn Host>) {
         let node = self.node.clone();
         let Parts { health, metadata_log, membership, .. } = &*node.0;
         if let Some(events) = self.events.take() {
@@ -182,9 +213,6 @@ impl RunningNode {
         if let Some(own) = self.announcement.take() {
             self.spawn(announce(membership.clone(), own));
         }
-        membership.joined(&self.waiting).await?;
-        self.spawn(warn_of_lost_majority(membership.clone()));
-        Ok(())
     }
 
     /// The first half of a controlled shutdown: other nodes take over this one's partitions and roles.

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use futures_util::future::BoxFuture;
 use thalweg::{Config, Engine, LeaderEpoch, Log, Offset, PartitionConfig};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
@@ -423,7 +424,11 @@ impl Inner {
         Ok(())
     }
 
-    async fn start(&self, mode: StorageMode) -> Result<Started, WalError> {
+    fn start(&self, mode: StorageMode) -> BoxFuture<'_, Result<Started, WalError>> {
+        Box::pin(self.open_wal(mode))
+    }
+
+    async fn open_wal(&self, mode: StorageMode) -> Result<Started, WalError> {
         let (config, registry) = (&self.config, &self.modes[index(mode)].registry);
         let roles = config.roles.clone().unwrap_or_else(|| registry.clone());
         let root = config.disk_tier.as_ref().map(|tier| tier.owner());

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use thalweg::Log;
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::{Builder, Handle};
@@ -183,7 +184,17 @@ impl Tier {
         Ok(Tier { _reservation: Some(reservation), ..tier })
     }
 
-    async fn begin(
+    fn begin(
+        log: Log,
+        store: Arc<dyn ObjectStore>,
+        copy: Option<Arc<dyn ObjectStore>>,
+        config: TierConfig,
+        ownership: Ownership,
+    ) -> BoxFuture<'static, Result<Tier, StartError>> {
+        Box::pin(Tier::start_tasks(log, store, copy, config, ownership))
+    }
+
+    async fn start_tasks(
         log: Log,
         store: Arc<dyn ObjectStore>,
         copy: Option<Arc<dyn ObjectStore>>,
