@@ -4,7 +4,9 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use serde::Serialize;
-use thalweg_remote::tier::{Tier, TierConfig, TierError, TierStatus, delete_unused, find_unused};
+use thalweg_remote::tier::{
+    Tier, TierConfig, TierError, TierStatus, delete_unused, find_unused, read_catalog,
+};
 
 use super::owner;
 use super::store::{FromArgs, catalog, explain, runtime};
@@ -51,7 +53,8 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
         });
     };
     runtime.block_on(watched(&tier, tier.flush(), &mut look)).map_err(explain)?;
-    let before = tier.catalog();
+    // A lost index page is reported below, after the rest has been merged.
+    let before = runtime.block_on(read_catalog(&*store));
     let merging = async {
         if args.single_object { tier.make_single_objects().await } else { tier.compact_objects().await }
     };
@@ -60,9 +63,10 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
         Err(TierError::Store(error)) if error.is_loss() => Err(TierError::Store(error)),
         merged => Ok(merged.map_err(explain)?),
     };
-    let (after, status) = (tier.catalog(), tier.status());
+    let (after, status) = (runtime.block_on(read_catalog(&*store)), tier.status());
     drop(tier);
     progress.finish(|| format!("{} objects merged", status.merged_objects));
+    let (before, after) = (before.map_err(explain)?, after.map_err(explain)?);
     let mut replaced = runtime.block_on(find_unused(&*store, &after)).map_err(explain)?;
     replaced
         .retain(|each| before.objects.contains_key(&each.file) && !after.objects.contains_key(&each.file));

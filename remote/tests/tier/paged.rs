@@ -5,8 +5,8 @@ use std::sync::Arc;
 use thalweg::{Offset, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_remote::store::{Failure, Memory, ObjectStore, Operation};
 use thalweg_remote::tier::{
-    KeyCompaction, TierConfig, delete_unused, find_unused, read_catalog_root, recover, verify,
-    verify_partition,
+    KeyCompaction, Tier, TierConfig, delete_unused, find_unused, read_catalog, read_catalog_root, recover,
+    verify, verify_partition,
 };
 
 use crate::faulty::{Fate, Faulty};
@@ -142,6 +142,28 @@ fn garbage_is_found_by_listing_only_its_gap_and_is_deleted_after_a_restart() {
     faulty.plan(&[(Operation::List, "segment/", Fate::Panics)]);
     world.check_store(&faulty.truth);
     world.check("a", 2000, END);
+}
+
+#[test]
+fn the_catalog_has_the_paged_runs_within_the_callers_runtime() {
+    let mut world = paged(Arc::new(Memory::default()), &["a"]);
+    world.leave();
+    let runs = wait(read_catalog(&*world.store)).unwrap().partitions[&0].runs.clone();
+    let starting = Tier::start_within(world.log(), world.store.clone(), world.copy(), tiny(), false);
+    let catalog = wait(async { Ok(starting.await.unwrap().catalog()) }).unwrap();
+    assert_eq!(catalog.partitions[&0].runs, runs);
+}
+
+#[test]
+fn the_catalog_has_no_gap_for_an_unreadable_page() {
+    let world = paged(Arc::new(Memory::default()), &["a"]);
+    replace(&*world.store, &names(&*world.store, "index/").pop_last().unwrap(), |bytes| bytes[100] ^= 1);
+    let mut end = Offset(0);
+    for placed in &world.tier().catalog().partitions[&0].runs {
+        assert_eq!(placed.run.base_offset, end);
+        end = placed.run.end_offset;
+    }
+    assert_eq!(end, Offset(END));
 }
 
 #[test]

@@ -1,13 +1,16 @@
 //! What a [`Tier`] tells about the partitions in its store.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::ops::Range;
 
 use thalweg::segment::Run;
 use thalweg::{LeaderEpoch, Offset, Partition, PartitionId, RemoteFrom, StateSnapshot};
+use thalweg_io::sim::Process;
 
 use super::Tier;
 use crate::store::StoreError;
+use crate::threads::{Threads, block_on};
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::edit::object_name;
@@ -16,23 +19,32 @@ use crate::tier::read::ranges;
 
 impl Tier {
     /// A copy of the remote manifest's current state, with every run. It blocks while it reads the index
-    /// pages, and leaves their runs out if that fails or if the log runs [within](Self::start_within) the
-    /// caller's runtime. [`read_catalog`](crate::tier::read_catalog) has neither limit.
+    /// pages. If that fails, it logs an error, and each page stands for its runs as in
+    /// [`read_catalog_root`](crate::tier::read_catalog_root).
+    #[deprecated(note = "use `tier::read_catalog`, which does not block and returns the store's errors")]
     #[must_use]
     pub fn catalog(&self) -> Catalog {
-        let (store, mut root) = (self.store.clone(), self.catalog.read().clone());
+        let root = self.catalog.read().clone();
         if root.pages.is_empty() {
             return root;
-        } else if self._threads.is_some() && thalweg_io::sim::Process::current().is_none() {
-            let mut whole = root.clone();
-            let expanding = async move { expand(&*store, &mut whole).await.map(|()| whole) };
-            if let Some(Ok(whole)) = crate::threads::block_on(self.on_own_threads(expanding)) {
-                return whole;
-            }
         }
-        let Catalog { partitions, pages, .. } = &mut root;
-        partitions.values_mut().for_each(|kept| kept.runs.retain(|it| !pages.contains_key(&it.file)));
-        root
+        self.expand_blocking(root.clone()).unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read the index pages, so the catalog has only their summaries");
+            root
+        })
+    }
+
+    fn expand_blocking(&self, mut catalog: Catalog) -> Result<Catalog, Box<dyn Error>> {
+        self.check_process()?;
+        if Process::current().is_some() {
+            return Err("a simulated process has no other thread to read them on".into());
+        }
+        // After `start_within`, the tier's runtime may be the one that this call blocks.
+        let own = self._threads.is_none().then(|| Threads::single("thalweg-catalog")).transpose()?;
+        let runtime = own.as_ref().map_or(&self.runtime, |(runtime, _)| runtime);
+        let store = self.store.clone();
+        let expanding = runtime.spawn(async move { expand(&*store, &mut catalog).await.map(|()| catalog) });
+        Ok(block_on(expanding)??)
     }
 
     /// The bytes of a partition's batches in the store.
