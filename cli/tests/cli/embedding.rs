@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, Stdio};
 
-use thalweg::{Config, Engine, PartitionConfig};
+use thalweg::{Config, Engine, LeaderEpoch, Offset, PartitionConfig};
 
 use crate::home::{Home, Ran, signal, wait_for, wait_until};
 
@@ -36,6 +36,34 @@ fn a_tail_follows_writers_that_come_and_go() {
     assert_eq!(Vec::from_iter(lines), ["4", "5"]);
     assert_eq!(wait_for(&mut tail), Some(0));
     wait_until("the killed writer's memory is freed", || !home.path("data/SHARED-0").exists());
+}
+
+#[test]
+fn a_tail_follows_a_replica_between_its_writers() {
+    let home = Home::new();
+    home.feed("log append p --create", b"0\n1\n").quiet();
+    let open_replica = || {
+        let mut config = Config::new(home.path("data"));
+        (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
+        (config.wal.file_bytes, config.cache.bytes) = (4 << 20, 16 << 20);
+        let engine = Engine::open(config).unwrap();
+        let replica = engine.partition("p").unwrap().to_replica().wait().unwrap();
+        (engine, replica)
+    };
+    open_replica().0.close().unwrap();
+    let mut tail = home.spawn("log tail p -f -n 1", Stdio::null());
+    let mut lines = BufReader::new(tail.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "1");
+
+    let (engine, _) = open_replica();
+    engine.partition("p").unwrap().append("2").wait().unwrap();
+    engine.close().unwrap();
+    assert_eq!(lines.next().unwrap(), "2");
+
+    let (engine, replica) = open_replica();
+    replica.truncate(LeaderEpoch(0), Offset(2)).wait().unwrap();
+    engine.close().unwrap();
+    Ran::from(tail.wait_with_output().unwrap()).fails(1, &["truncated to offset 2"]);
 }
 
 #[test]
