@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use thalweg::{Engine, OwnedShard, Partition, PartitionConfig, Retention};
+use thalweg_io::allocations;
 
 use crate::Result;
 use crate::bench::{Bench, Place, counted, quiet, run_at};
@@ -13,7 +14,7 @@ use crate::clock;
 use crate::floor::{Floor, FloorKind};
 use crate::load::{self, RECORD_BYTES, Waiting};
 use crate::meter::{Device, Syscalls, shard_cpu_ns};
-use crate::result::{Line, Loop, Sweep, Target, Unit};
+use crate::result::{Line, Loop, Sweep, Target, Unit, median};
 
 /// Bytes of a group of one record, before padding: header, batch, record.
 pub(crate) const LONE_GROUP_BYTES: usize = RECORD_BYTES + 256;
@@ -312,7 +313,7 @@ fn open_loop(bench: &Bench<'_>) -> Result<()> {
     bench.clear("open")
 }
 
-/// The CPU time, system calls and device writes of a record at 64 in flight.
+/// The CPU time, heap allocations, system calls and device writes of a record at 64 in flight.
 fn costs(bench: &Bench<'_>) -> Result<()> {
     let mut syscalls = Syscalls::start(); // first: it counts for the threads that start from here on
     // Polling is off, because a shard that polls uses a whole core under any load.
@@ -321,7 +322,7 @@ fn costs(bench: &Bench<'_>) -> Result<()> {
     warm_up(bench, &partition)?;
     bench.settle(&engine)?;
     run_at(Place::Caller);
-    let (mut cpu, mut device, mut calls) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut cpu, mut heap, mut device, mut calls) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for _ in bench.rounds("cost per record") {
         quiet(&engine)?; // so that each round pays for its own work in the background
         let written = Device::start(&bench.dir);
@@ -336,20 +337,37 @@ fn costs(bench: &Bench<'_>) -> Result<()> {
         if let Some(bytes) = written.and_then(|device| device.written_bytes()) {
             device.push(bytes as f64 / (records * RECORD_BYTES as f64));
         }
+        heap.extend(heap_allocations(&partition)?);
     }
     engine.close()?;
     bench.clear("costs")?;
     let mut report = bench.report.borrow_mut();
     let what = "shard CPU per record, 64 in flight, including kernel and background work";
     report.row("append.64.cpu", what, Unit::Ns, Target::AtMost(350.0), &cpu);
-    // Scripts may look this id up. Counting needs a global allocator, which the broker must not run on.
-    let what = "heap allocations per record: see `cargo bench --bench allocations`";
-    report.figure("append.64.heap", what, Unit::Count, &[]);
+    let what = "heap allocations per record, 64 in flight";
+    report.row("append.64.heap", what, Unit::Count, Target::AtMost(0.0), &heap);
     let what = "bytes written / payload, 1 partition that retains 256 MiB";
     report.row("append.64.device", what, Unit::Ratio, Target::AtMost(1.2), &device);
     let what = "system calls per record, caller and shard together, without polling, 64 in flight";
     report.figure("append.64.syscalls", what, Unit::Count, &calls);
     Ok(())
+}
+
+/// The heap allocations per record on all threads: the median of short windows, because sealing a WAL file
+/// allocates. None unless the program's allocator is [`allocations::Counted`].
+fn heap_allocations(partition: &Partition) -> Result<Option<f64>> {
+    const WINDOWS: usize = 15;
+    const WINDOW: Duration = Duration::from_millis(10);
+    let (mut appends, mut rates) = (load::Flying::new(64), Vec::new());
+    // The warm-up grows the queues.
+    appends.send(partition, WINDOW)?;
+    for _ in 0..WINDOWS {
+        let Some(counting) = allocations::start() else { break };
+        let records = appends.send(partition, WINDOW)?;
+        rates.extend((records > 0).then(|| counting.count() as f64 / records as f64));
+    }
+    appends.finish()?;
+    Ok((!rates.is_empty()).then(|| median(&rates)))
 }
 
 /// The CPU use of an idle engine, in percent of a core.

@@ -44,6 +44,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
+use thalweg_io::allocations::Counted;
 
 static VERSION: LazyLock<String> = LazyLock::new(|| match thalweg_bench::machine::COMMIT {
     "" => env!("CARGO_PKG_VERSION").to_owned(),
@@ -171,6 +172,10 @@ enum Command {
     #[command(hide = true)]
     Man(shell::ManArgs),
 }
+
+/// The system's allocator. It counts only while `bench append` measures the allocations of a record.
+#[global_allocator]
+static ALLOCATOR: Counted = Counted;
 
 fn main() -> ExitCode {
     let Cli { global, command } = arguments::parse();

@@ -24,6 +24,13 @@ fn a_run_leaves_its_reports_and_nothing_else_and_can_be_compared() {
 }
 
 #[test]
+fn append_counts_the_heap_allocations_of_a_record() {
+    let report = Home::new().run("bench append --quick --rounds 1 --seconds 0.02 --json").json().remove(0);
+    let row = report["rows"].as_array().unwrap().iter().find(|row| row["id"] == "append.64.heap").unwrap();
+    assert!(row["value"].is_number() && row["rounds"].as_array().unwrap().len() == 1, "{row}");
+}
+
+#[test]
 fn side_by_side_reports_and_draws_every_load() {
     let home = Home::new();
     let command = "bench side-by-side --quick --rounds 2 --duration 0.1 --report out --json";
