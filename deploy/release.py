@@ -44,7 +44,14 @@ def copy(source: Path, path: Path) -> None:
     path.chmod(0o755 if source.stat().st_mode & 0o100 else 0o644)
 
 
+def commit() -> str:
+    is_modified = run("git", "status", "--porcelain", "--untracked-files=no")
+    return run("git", "rev-parse", "--short=12", "HEAD").strip() + ("+" if is_modified else "")
+
+
 def build(selection: list[str]) -> Path:
+    # `--version` and the benchmarks' reports show it.
+    os.environ["THALWEG_COMMIT"] = commit()
     lines = run("cargo", "build", "--profile=dist", "--message-format=json-render-diagnostics", *selection)
     [binary] = [it["executable"] for it in map(json.loads, lines.splitlines()) if it.get("executable")]
     return Path(binary)

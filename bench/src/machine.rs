@@ -6,8 +6,12 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-/// The commit of this build, followed by `+` if files were modified. Empty for a build without git.
-pub const COMMIT: &str = env!("THALWEG_COMMIT");
+/// The commit of this build, followed by `+` if files were modified. It is empty unless `THALWEG_COMMIT` was
+/// set for the build, as for a release: asking git would rebuild this crate and the CLI after every commit.
+pub const COMMIT: &str = match option_env!("THALWEG_COMMIT") {
+    Some(commit) => commit,
+    None => "",
+};
 
 /// The conditions of a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,9 +40,9 @@ pub struct Machine {
     pub strategy: String,
     /// When appends were acknowledged.
     pub ack: String,
-    /// Version of the package, and its commit where it was built from a checkout.
+    /// Version of the package.
     pub version: String,
-    /// Commit of the checkout; empty if it was built from a package.
+    /// The build's [`COMMIT`], which may be empty.
     pub commit: String,
     /// When the run began, seconds since the Unix epoch.
     pub began_unix_s: u64,

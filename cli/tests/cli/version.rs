@@ -3,15 +3,15 @@
 use std::path::Path;
 
 use serde_json::{Value, json};
-use thalweg_bench::machine::COMMIT;
 
 use crate::home::Home;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 #[test]
-fn the_version_is_shown_with_the_commit_if_there_is_one() {
-    let commit = if COMMIT.is_empty() { String::new() } else { format!(" ({COMMIT})") };
+fn the_version_is_shown_with_the_commit_that_the_build_was_given() {
+    let given = option_env!("THALWEG_COMMIT").filter(|commit| !commit.is_empty());
+    let commit = given.map(|commit| format!(" ({commit})")).unwrap_or_default();
     assert_eq!(Home::new().run("--version").quiet(), format!("thalweg {VERSION}{commit}\n"));
 }
 

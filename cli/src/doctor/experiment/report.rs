@@ -144,10 +144,9 @@ pub(super) fn markdown(
     let date = rfc3339(i64::try_from(machine.began_unix_s)?.saturating_mul(1000)).unwrap_or_default();
     let fua = if machine.fua { "FUA" } else { "no FUA" };
     out.line(format_args!(
-        "Measured by `thalweg doctor experiment --markdown`, version {} {}, on {}: {}, {} cores, \
+        "Measured by `thalweg doctor experiment --markdown`, version {}, on {}: {}, {} cores, \
          kernel {}, {} on {} ({}, {fua}). {}. {READING}",
-        machine.version,
-        machine.commit,
+        format!("{} {}", machine.version, machine.commit).trim_end(),
         date.split('T').next().unwrap_or_default(),
         machine.cpu,
         machine.cores,
