@@ -2,7 +2,7 @@
 name: thalweg
 
 x-node: &node
-  image: thalweg:0.1.2
+  image: thalweg:0.1.3
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s
