@@ -133,6 +133,9 @@ def check(binary, archive):
     folders = sorted(os.listdir())
     if "punched" in folders:
         check_index_and_holes(binary, "punched")
+        # A reader that refused them would read the footers instead, and pass the checks below.
+        with thalweg.open("punched", read_only=True) as log:
+            assert log.metrics()["index_files"], "the index files are ignored"
     for folder in folders:
         read(binary, folder, RECORDS)
         run_writer(folder, range(RECORDS, RECORDS + 1), is_killed=False)
