@@ -40,7 +40,7 @@ AREAS = {
     "cli": Area("", "--bin thalweg --test cli", uses="etcd kcat openssl strace xz"),
     "tuning": Area("thalweg-tuning", "--lib"),
     "bindings": Area("thalweg-c thalweg-python", "--test programs", uses="pkg-config"),
-    "bench": Area("thalweg-bench", "--lib"),
+    "bench": Area("thalweg-bench", "--lib --test cli", "not binary(cli) | test(/^bench::/)"),
     "clients": Area(),
     "transactions": Area(),
     "operations": Area(),

@@ -16,7 +16,8 @@ LEFT_OUT = [
     "test(/^scale::|^scenarios::weeks::/)",
     "test(/^campaign::/)",  # apart from the seeds of the quick tier, it tests the simulator
     "test(/^crash::.*(_xfs_|live_power_cut)/)",  # both need XFS
-    "binary_id(thalweg-remote::suites) & test(/^(store|tier)::remote::.*(azurite|google)/)",
+    "binary(cli) & test(/^(bench|crowd|experiment|probe|soak)::/)",  # they generate load
+    "binary_id(thalweg-remote::suites) & test(/azurite|gcs/)",
 ]
 
 

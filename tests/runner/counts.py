@@ -19,7 +19,7 @@ THALWEG_LARGE_MIB        64      MiB of the large records in simulated brokers
 THALWEG_SIM_SAME         +200    worlds that are run twice and compared
 THALWEG_MODEL_SEEDS      +2000   runs against the model
 THALWEG_POINTS           100000  simulated power cuts
-THALWEG_CUT_EVERY        1       one operation in so many gets a power cut
+THALWEG_CUT_EVERY        1       one case in so many is tried, in sweeps of power cuts and corruption
 THALWEG_PLANTED          all     planted bugs that are searched for
 THALWEG_FUZZ_SECONDS     10      seconds of fuzzing for each decoder
 THALWEG_KILLS            50      cycles of kill -9 on each backend

@@ -198,7 +198,7 @@ class Steps:
             return Step(name, command, [area] if area else [], needs, part=part)
 
         for name, script in CLIENT_SUITES_IN_CI:
-            yield replace(step(name, None, None, script), is_heavy=True, in_ci=True)
+            yield replace(step(name, None, None, script), in_ci=True)
         yield from (replace(step(*suite), is_heavy=True) for suite in HEAVY_CLIENT_SUITES)
         yield from (step(*suite) for suite in CLIENT_SUITES)
         yield step("a rolling upgrade", None, "upgrade", "upgrade.py")
