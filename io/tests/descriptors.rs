@@ -1,13 +1,10 @@
 //! A process that has closed its standard streams gets none of the log's descriptors in their place.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
+use thalweg_io::isolation::ran_in_child;
 use thalweg_io::shared::{RingReader, RingWriter};
 use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, UringBackend, Wake};
-
-const DIRECTORY: &str = "THALWEG_CLOSED_STREAMS_DIRECTORY";
 
 /// Runs `open` with the streams closed, and checks what has their numbers afterwards.
 #[track_caller]
@@ -34,14 +31,11 @@ fn check_files<B: Backend>(backend: B) {
 
 #[test]
 fn closed_streams_are_not_reused() {
-    let Some(root) = std::env::var_os(DIRECTORY) else {
-        let (root, mut child) =
-            (tempfile::tempdir().unwrap(), Command::new(std::env::current_exe().unwrap()));
-        child.args(["--exact", "descriptors::closed_streams_are_not_reused"]).env(DIRECTORY, root.path());
-        let output = child.output().unwrap();
-        return assert!(output.status.success() && root.path().join("LOCK").exists(), "{output:?}");
-    };
-    let root = Path::new(&root);
+    if ran_in_child() {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let root = directory.path();
     check(|| DirLock::acquire(root, Duration::ZERO)).unwrap();
     check(Wake::new).unwrap();
     let _ring = check(|| RingWriter::create(root, "RING", 4096)).unwrap();

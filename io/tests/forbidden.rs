@@ -3,35 +3,22 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::os::fd::AsFd;
-use std::process::Command;
 
 use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
 };
 use thalweg_io::boot::{BackendChoice, BackendKind, choose, create_data_dir};
+use thalweg_io::isolation::ran_in_child;
 use thalweg_io::{
     AlignedBuf, BLOCK, Backend, BlockingBackend, Buffer, CommitStrategy, Durability, Op, OpenMode, Reactor,
     UringBackend,
 };
 
-/// Set in the environment of a child.
-const CHILD: &str = "THALWEG_FORBIDDEN_CHILD";
-
-/// Runs `body` in a child process that runs only the test `name`.
 #[track_caller]
-fn in_child(name: &str, body: impl FnOnce()) {
-    if std::env::var_os(CHILD).is_some() {
-        return body();
+fn in_child(body: impl FnOnce()) {
+    if !ran_in_child() {
+        body();
     }
-    let child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", &format!("forbidden::{name}"), "--nocapture"])
-        .env(CHILD, "1")
-        .output()
-        .unwrap();
-    let [stdout, stderr] = [&child.stdout, &child.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-    eprint!("{stderr}");
-    // A name that matches no test succeeds too.
-    assert!(child.status.success() && stdout.contains(" 1 passed"), "{name}: {}\n{stdout}", child.status);
 }
 
 /// From here on `calls` answer `errno` on this thread, if their rules match.
@@ -68,7 +55,7 @@ fn this_host_runs_a_ring() {
 
 #[test]
 fn without_io_uring_a_shard_works_with_system_calls_and_says_why() {
-    in_child("without_io_uring_a_shard_works_with_system_calls_and_says_why", || {
+    in_child(|| {
         forbid([(libc::SYS_io_uring_setup, vec![])], libc::EPERM);
         let chosen = choose(BackendChoice::Auto).unwrap();
         assert_eq!(chosen.kind, BackendKind::Blocking);
@@ -84,7 +71,7 @@ fn without_io_uring_a_shard_works_with_system_calls_and_says_why() {
 
 #[test]
 fn a_filter_that_hides_only_the_enter_is_found_too() {
-    in_child("a_filter_that_hides_only_the_enter_is_found_too", || {
+    in_child(|| {
         forbid([(libc::SYS_io_uring_enter, vec![])], libc::ENOSYS);
         let chosen = choose(BackendChoice::Auto).unwrap();
         assert_eq!(chosen.kind, BackendKind::Blocking);
@@ -95,7 +82,7 @@ fn a_filter_that_hides_only_the_enter_is_found_too() {
 
 #[test]
 fn a_ring_works_without_registration() {
-    in_child("a_ring_works_without_registration", || {
+    in_child(|| {
         // All but IORING_REGISTER_PROBE.
         let probe = SeccompCondition::new(1, SeccompCmpArgLen::Dword, SeccompCmpOp::Ne, 8).unwrap();
         let rule = SeccompRule::new(vec![probe]).unwrap();
@@ -116,7 +103,7 @@ fn a_ring_works_without_registration() {
 
 #[test]
 fn a_ring_that_is_forbidden_later_fails_its_operations_and_ends() {
-    in_child("a_ring_that_is_forbidden_later_fails_its_operations_and_ends", || {
+    in_child(|| {
         let dir = tempfile::tempdir().unwrap();
         let reactor = commit(UringBackend::open(dir.path(), CommitStrategy::Dsync).unwrap()).unwrap();
         forbid([(libc::SYS_io_uring_enter, vec![])], libc::EPERM);
@@ -135,7 +122,7 @@ fn a_ring_that_is_forbidden_later_fails_its_operations_and_ends() {
 
 #[test]
 fn without_rwf_dsync_a_commit_is_a_write_and_a_sync() {
-    in_child("without_rwf_dsync_a_commit_is_a_write_and_a_sync", || {
+    in_child(|| {
         forbid([(libc::SYS_pwritev2, vec![])], libc::EOPNOTSUPP);
         let dir = tempfile::tempdir().unwrap();
         let backend = BlockingBackend::open(dir.path(), CommitStrategy::Dsync).unwrap();
@@ -147,7 +134,7 @@ fn without_rwf_dsync_a_commit_is_a_write_and_a_sync() {
 
 #[test]
 fn without_rwf_dsync_a_ring_whose_thread_blocks_syncs_on_that_thread() {
-    in_child("without_rwf_dsync_a_ring_whose_thread_blocks_syncs_on_that_thread", || {
+    in_child(|| {
         forbid([(libc::SYS_pwritev2, vec![])], libc::EOPNOTSUPP);
         let dir = tempfile::tempdir().unwrap();
         let reactor = commit(UringBackend::open(dir.path(), CommitStrategy::Blocking).unwrap()).unwrap();
@@ -158,7 +145,7 @@ fn without_rwf_dsync_a_ring_whose_thread_blocks_syncs_on_that_thread() {
 
 #[test]
 fn a_data_directory_that_is_there_opens_where_its_name_can_not_be_synced() {
-    in_child("a_data_directory_that_is_there_opens_where_its_name_can_not_be_synced", || {
+    in_child(|| {
         let dir = tempfile::tempdir().unwrap();
         for errno in [libc::EINVAL, libc::EROFS] {
             forbid([(libc::SYS_fsync, vec![])], errno);
@@ -174,7 +161,7 @@ fn a_data_directory_that_is_there_opens_where_its_name_can_not_be_synced() {
 
 #[test]
 fn without_fallocate_a_file_still_grows() {
-    in_child("without_fallocate_a_file_still_grows", || {
+    in_child(|| {
         forbid([(libc::SYS_fallocate, vec![])], libc::EOPNOTSUPP);
         let dir = tempfile::tempdir().unwrap();
         let reactor = Reactor::new(BlockingBackend::open(dir.path(), CommitStrategy::Dsync).unwrap());

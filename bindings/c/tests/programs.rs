@@ -2,6 +2,7 @@
 
 mod host;
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -18,11 +19,16 @@ fn output(command: &mut Command) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn run(program: &str, is_static: bool) -> String {
-    run_under("address,undefined", program, is_static)
+#[track_caller]
+fn check(program: &str, is_static: bool, expected: &str) {
+    check_under("address,undefined", program, is_static, expected);
 }
 
-fn run_under(sanitizers: &str, program: &str, is_static: bool) -> String {
+#[track_caller]
+fn check_under(sanitizers: &str, program: &str, is_static: bool, expected: &str) {
+    if Command::new("pkg-config").arg("--version").output().is_err() {
+        return writeln!(std::io::stderr(), "!! NOT RUN: the C programs (pkg-config is missing)").unwrap();
+    }
     let prefix = tempfile::tempdir().unwrap();
     let (prefix, test) = (prefix.path(), std::env::current_exe().unwrap());
     output(Command::new(source("install")).arg(prefix).arg(test.parent().unwrap()));
@@ -40,19 +46,20 @@ fn run_under(sanitizers: &str, program: &str, is_static: bool) -> String {
     compiler.args(strict.split(' ')).arg(source(program)).args(flags.split_whitespace());
     output(compiler.arg("-o").arg(&binary));
     let mut program = Command::new(binary);
-    output(program.current_dir(prefix).arg(prefix.join("data")).env("LD_LIBRARY_PATH", prefix.join("lib")))
+    program.current_dir(prefix).arg(prefix.join("data")).env("LD_LIBRARY_PATH", prefix.join("lib"));
+    assert_eq!(output(&mut program), expected);
 }
 
 #[test]
 fn the_example_runs_with_either_library() {
     for is_static in [false, true] {
-        assert_eq!(run("examples/orders.c", is_static), "read 1000 records\n1000: paid\n");
+        check("examples/orders.c", is_static, "read 1000 records\n1000: paid\n");
     }
 }
 
 #[test]
 fn bad_input_gets_a_status_and_a_message() {
-    assert_eq!(run("tests/errors.c", false), "");
+    check("tests/errors.c", false, "");
 }
 
 #[test]
@@ -60,26 +67,26 @@ fn the_guide_opens_with_a_program_that_runs() {
     let read = |name| std::fs::read_to_string(source(name)).unwrap();
     let (guide, program) = (read("../../docs/c-api.md"), read("examples/hello.c"));
     assert_eq!(guide.split("```").nth(1), Some(&*format!("c\n{program}")));
-    assert_eq!(run("examples/hello.c", false), "0: hello\n");
+    check("examples/hello.c", false, "0: hello\n");
 }
 
 #[test]
 fn the_guides_program_restores_a_backup() {
     let read = |name| std::fs::read_to_string(source(name)).unwrap();
     assert!(read("../../docs/c-api.md").contains(&format!("```c\n{}```", read("examples/backup.c"))));
-    assert_eq!(run("examples/backup.c", false), "the restored log continues at offset 1\n");
+    check("examples/backup.c", false, "the restored log continues at offset 1\n");
 }
 
 #[test]
 fn a_service_gets_warnings_readers_and_backups_and_appends_while_it_exits() {
-    assert_eq!(run("tests/service.c", false), "thread\ndestructor\nmain\natexit\n");
+    check("tests/service.c", false, "thread\ndestructor\nmain\natexit\n");
 }
 
 #[test]
 fn a_program_looks_after_its_log() {
     // It forks only without the address sanitizer.
     for sanitizers in ["address", "undefined"] {
-        assert_eq!(run_under(sanitizers, "tests/upkeep.c", false), "");
+        check_under(sanitizers, "tests/upkeep.c", false, "");
     }
 }
 

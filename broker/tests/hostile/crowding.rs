@@ -13,6 +13,7 @@ use kafka_protocol::messages::{
     OffsetDeleteRequest, SyncGroupRequest, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use thalweg_io::isolation::ran_in_child;
 
 use crate::client::{Raw, TOPIC, frame};
 use crate::clock::Clock;
@@ -161,6 +162,9 @@ async fn who_waits_for_other_members_holds_up_no_requests() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_answers_that_nobody_takes_are_bounded() {
     const STALLED: usize = 60;
+    if ran_in_child() {
+        return;
+    }
     let world = World::start(|config| {
         config.groups.initial_rebalance_delay_ms = 0;
         // A quarter of it is for answers without records: two of these.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::RequestKind;
 use thalweg_broker::protocol::{Request, decode};
+use thalweg_io::isolation::ran_in_child;
 use tokio::io::AsyncReadExt;
 use tokio::time::timeout;
 
@@ -38,6 +39,9 @@ fn may_be_silent(request: &Request) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damaged_requests_of_every_version_are_answered_or_end_the_connection() {
+    if ran_in_child() {
+        return;
+    }
     let before = panic::take_hook();
     panic::set_hook(Box::new(move |info| {
         PANICS.fetch_add(1, Ordering::Relaxed);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Buf;
 use kafka_protocol::messages::ProduceResponse;
 use kafka_protocol::protocol::Decodable;
+use thalweg_io::isolation::ran_in_child;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
@@ -16,6 +17,9 @@ use crate::hostile::world::{World, resident_bytes};
 async fn who_takes_no_answers_is_not_read_from() {
     /// More than the kernel keeps on the way.
     const SENT_MAX: usize = 256 << 20;
+    if ran_in_child() {
+        return;
+    }
     let world = World::start(|_| {}).await;
     let before = resident_bytes();
     let mut raw = Raw::connect(world.open).await;
@@ -71,6 +75,9 @@ async fn fetched_records_that_nobody_takes_are_bounded_and_given_up() {
     const STALLED: usize = 60;
     /// More than the tail cache holds: what is still there takes no memory of its own.
     const RECORDS: i64 = 60;
+    if ran_in_child() {
+        return;
+    }
     let clock = Clock::stop();
     let world = World::start(|config| {
         config.limits.answers_bytes_max = 32 << 20;

@@ -11,14 +11,11 @@ use kafka_protocol::protocol::StrBytes;
 use tempfile::TempDir;
 use thalweg_broker::broker::Running;
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
-use tokio::sync::{Mutex, MutexGuard, oneshot};
+use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::client::{FETCH, PATIENCE, PRODUCE, Raw, TOPIC, fetch, produce};
-
-/// One broker at a time, so that the memory of the process is that of one test.
-static ONE: Mutex<()> = Mutex::const_new(());
 
 /// The topic of the client that behaves.
 const OWN_TOPIC: &str = "well-behaved";
@@ -33,13 +30,11 @@ pub(crate) struct World {
     stop: oneshot::Sender<()>,
     serving: JoinHandle<()>,
     _dir: TempDir,
-    _one: MutexGuard<'static, ()>,
 }
 
 impl World {
     /// Starts a broker; `change` sets what the test is about.
     pub(crate) async fn start(change: impl FnOnce(&mut BrokerConfig)) -> World {
-        let one = ONE.lock().await;
         let dir = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
         config.admin.enabled = false;
@@ -73,7 +68,7 @@ impl World {
         }
         let rounds = Arc::new(AtomicU64::new(0));
         let behaved = tokio::spawn(behave(client, rounds.clone()));
-        World { open, guarded, rounds, behaved, stop, serving, _dir: dir, _one: one }
+        World { open, guarded, rounds, behaved, stop, serving, _dir: dir }
     }
 
     /// Sees that the client that behaves is still served, then ends all of it.
@@ -122,8 +117,9 @@ async fn behave(mut client: Raw, rounds: Arc<AtomicU64>) {
     }
 }
 
-/// Bytes of memory that the process has in use.
+/// Bytes of memory that the process has in use. A test that calls it needs a process of its own.
 pub(crate) fn resident_bytes() -> u64 {
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap();
-    statm.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4096
+    let status = std::fs::read_to_string("/proc/self/status").unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB")).unwrap();
+    kib.trim().parse::<u64>().unwrap() << 10
 }

@@ -8,6 +8,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use thalweg_io::isolation::ran_in_child;
 
 use crate::home::{Home, PATIENCE};
 use crate::port::Port;
@@ -72,12 +73,16 @@ fn cost(broker: &Served, stream: &mut TcpStream) -> Duration {
 
 /// Bytes of memory that the broker has in use.
 fn resident_bytes(broker: &Served) -> u64 {
-    let statm = fs::read_to_string(format!("/proc/{}/statm", broker.process.id())).unwrap();
-    statm.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4096
+    let status = fs::read_to_string(format!("/proc/{}/status", broker.process.id())).unwrap();
+    let kib = status.lines().find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB")).unwrap();
+    kib.trim().parse::<u64>().unwrap() << 10
 }
 
 #[test]
 fn ten_thousand_idle_connections_hold_nobody_up() {
+    if ran_in_child() {
+        return;
+    }
     if let Err(why) = raise_limit() {
         return say(&format!("!! NOT RUN: ten thousand idle connections ({why})"));
     }

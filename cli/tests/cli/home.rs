@@ -197,3 +197,9 @@ pub(crate) fn signal(child: &Child, name: &str) {
     let status = Command::new("kill").args(["-s", name, &child.id().to_string()]).status().unwrap();
     assert!(status.success());
 }
+
+/// Reports that `what` was not tested, and why.
+pub(crate) fn not_run(what: &str, why: &str) {
+    // Not `eprintln!`: the test harness discards what the print macros of a passing test write.
+    let _ = writeln!(std::io::stderr(), "!! NOT RUN: {what} ({why})");
+}

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::home::{Home, Ran};
+use crate::home::{Home, Ran, not_run};
 
 const NOBODY: u32 = 65_534;
 
@@ -95,7 +95,7 @@ fn reading_commands_show_a_replica_up_to_its_end() {
 #[test]
 fn what_root_writes_belongs_to_the_owner_of_the_directory() {
     if !is_root() {
-        return eprintln!("!! NOT RUN: root in another user's data directory (needs root)");
+        return not_run("root in another user's data directory", "needs root");
     }
     let home = Home::new();
     set_mode(&home.path("."), 0o777);

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use thalweg::{Config, Engine};
 
-use crate::home::{Home, PATIENCE, Ran, signal, wait_for, wait_until};
+use crate::home::{Home, PATIENCE, Ran, not_run, signal, wait_for, wait_until};
 use crate::served::Served;
 
 /// Relative to the broker's directory, so that the URL that the archive has stored holds in any place.
@@ -25,7 +25,7 @@ fn home() -> Home {
 
 fn lacks_kcat() -> bool {
     let version = Command::new("kcat").arg("-V").output();
-    version.inspect_err(|_| eprintln!("!! NOT RUN: a recovered broker (kcat is missing)")).is_err()
+    version.inspect_err(|_| not_run("a recovered broker", "kcat is missing")).is_err()
 }
 
 fn kcat(broker: &Served, arguments: &[&str]) -> String {

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use tempfile::TempDir;
+use thalweg_io::isolation::ran_in_child;
 use thalweg_remote::store::{
     Failure, ObjectStore, OpenError, StoreError, StoreOptions, open_with_environment,
 };
@@ -273,6 +274,10 @@ async fn a_source_that_fails_gives_its_reason_and_no_other_identity_is_used() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn google_and_azure_requests_carry_the_configured_identity() {
+    // The script could not start while another test's child has a copy of its open file.
+    if ran_in_child() {
+        return;
+    }
     let machine = Machine::new().await;
     let (plain, seen) = mock(|_| (404, "")).await;
     let (store, ca) = machine.with_tls(&plain).await;

@@ -1,5 +1,7 @@
 //! The engine leaves its host alone: signals, cores, `mlockall` and `fork`. These tests of the Rust API are
 //! here because a host needs `unsafe` for all of that.
+//!
+//! Each runs in a process of its own, because a fork would copy the locks that other tests hold.
 
 use std::io::{Read, Write, pipe};
 use std::os::unix::process::ExitStatusExt;
@@ -8,6 +10,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use thalweg_io::isolation::ran_in_child;
 
 use thalweg::config::{BackendSetting, CommitSetting};
 use thalweg::{
@@ -74,6 +77,9 @@ fn attach(dir: &Path) -> SharedReader {
 
 #[test]
 fn the_host_receives_a_signal_that_it_blocks_after_opening() {
+    if ran_in_child() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let host = fork(|| {
         let (engine, _) = open(config(dir.path()));
@@ -94,6 +100,9 @@ fn the_host_receives_a_signal_that_it_blocks_after_opening() {
 
 #[test]
 fn processes_take_different_cores_and_a_dead_one_frees_its_own() {
+    if ran_in_child() {
+        return;
+    }
     // No engine and no other test claims these.
     let cores = [0, 1, 2].map(|core| ((std::process::id() as usize) << 16) + core);
     let _first = Claim::least_used(&cores, 1);
@@ -115,6 +124,9 @@ fn status(name: &str, radix: u32) -> u64 {
 #[test]
 fn mlockall_before_or_after_opening_locks_only_what_is_used() {
     const CAP_IPC_LOCK: u64 = 1 << 14;
+    if ran_in_child() {
+        return;
+    }
     if status("CapEff:", 16) & CAP_IPC_LOCK == 0 {
         return writeln!(std::io::stderr(), "!! NOT RUN: mlockall (it needs CAP_IPC_LOCK)").unwrap();
     }
@@ -152,6 +164,9 @@ fn every_call_fails(engine: Engine, events: &Partition) {
 
 #[test]
 fn a_child_of_a_busy_parent_gets_errors_and_writes_nothing() {
+    if ran_in_child() {
+        return;
+    }
     let (dir, is_done) = (tempfile::tempdir().unwrap(), AtomicBool::new(false));
     let (engine, events) = open(config(dir.path()));
     let idle = engine.create("idle", Default::default()).unwrap();
@@ -182,6 +197,9 @@ fn a_child_of_a_busy_parent_gets_errors_and_writes_nothing() {
 
 #[test]
 fn a_child_spares_its_parents_shard_and_can_read_it_and_open_another_log() {
+    if ran_in_child() {
+        return;
+    }
     let [dir, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut shard = OwnedShard::open(config(dir.path())).unwrap();
     let events = shard.block_on(shard.log().start_create("events", Default::default())).unwrap();
@@ -211,6 +229,9 @@ fn assert_forked<T>(result: Result<T, impl ToString>) {
 
 #[test]
 fn a_child_gets_errors_from_an_object_log() {
+    if ran_in_child() {
+        return;
+    }
     let diskless = PartitionOptions::new(StorageMode::Diskless);
     let log = ObjectLog::open(Arc::new(Memory::default()), Default::default()).unwrap();
     let events = log.partition("events", diskless).wait().unwrap();
@@ -234,6 +255,9 @@ fn a_child_gets_errors_from_an_object_log() {
 
 #[test]
 fn a_child_gets_errors_from_tiered_storage_and_the_metadata_store() {
+    if ran_in_child() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let (engine, _) = open(config(dir.path()));
     let [store, copy] = [(); 2].map(|()| Arc::new(Memory::default()));
@@ -255,6 +279,9 @@ fn a_child_gets_errors_from_tiered_storage_and_the_metadata_store() {
 
 #[test]
 fn a_child_keeps_no_lock_after_its_parent_has_closed_the_log_or_was_killed() {
+    if ran_in_child() {
+        return;
+    }
     let dir = tempfile::tempdir().unwrap();
     let [(mut started, mut start), (mut stopped, mut stop)] = [(); 2].map(|()| pipe().unwrap());
     let parent = fork(|| {

@@ -6,6 +6,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 use std::time::{Duration, Instant};
 
+use thalweg_io::isolation::ran_in_child;
 use thalweg_io::sim::{Process, system};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
@@ -23,6 +24,8 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 thread_local! {
     static SKIPPED_NS: Cell<u64> = const { Cell::new(0) };
     static HAS_PANICKED: Cell<bool> = const { Cell::new(false) };
+    /// The child makes all runs of the test, so only the first run starts it.
+    static RAN_IN_CHILD: bool = ran_in_child();
 }
 
 pub(crate) fn number_from_env(name: &str) -> Option<u64> {
@@ -35,8 +38,13 @@ pub(crate) fn simulate(setup: Setup, scenario: impl AsyncFnOnce(Sim) + Send + 's
 }
 
 /// Runs `test` on the clients' machine. A panic in any task of any program fails it.
+///
+/// Libraries keep counters in statics, so a run repeats only if its test has a process of its own.
 pub(crate) fn run(seed: u64, test: impl AsyncFnOnce() + Send + 'static) {
     static HOOKS: Once = Once::new();
+    if RAN_IN_CHILD.with(|ran| *ran) {
+        return;
+    }
     HOOKS.call_once(install_hooks);
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(move || {
         system::start(seed);

@@ -9,9 +9,12 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use shell::Shell;
 use thalweg_broker::protocol::APIS;
+
+use crate::home::not_run;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -40,6 +43,9 @@ fn matches(want: &[&str], got: &[&str]) -> bool {
 
 fn run_examples(name: &str) {
     let page = page(&format!("docs/{name}"));
+    if page.contains("\n$ openssl ") && Command::new("openssl").arg("version").output().is_err() {
+        return not_run(&format!("the examples of {name}"), "openssl is missing");
+    }
     let mut shell = Shell::new();
     for block in blocks(&page, "toml") {
         if let Some(file) = block.lines().next().and_then(|line| line.strip_prefix("# ")) {
