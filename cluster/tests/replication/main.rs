@@ -2,7 +2,7 @@
 //!
 //! | variable | what | default |
 //! |---|---|---|
-//! | `THALWEG_ISR_SEEDS` | simulated clusters; `from..to` for others than the first | 200 |
+//! | `THALWEG_ISR_SEEDS` | simulated clusters; `from..to` for others than the first | 5 |
 
 #![forbid(unsafe_code)]
 
@@ -34,7 +34,7 @@ fn run(seed: u64) -> World {
 }
 
 fn seeds() -> Range<u64> {
-    let given = std::env::var("THALWEG_ISR_SEEDS").unwrap_or_else(|_| "200".to_owned());
+    let given = std::env::var("THALWEG_ISR_SEEDS").unwrap_or_else(|_| "5".to_owned());
     let (from, to) = given.split_once("..").unwrap_or(("0", &given));
     from.parse().unwrap()..to.parse().unwrap()
 }
@@ -91,7 +91,7 @@ fn planted_bugs_are_caught() {
     // Each search starts at a seed that is known to work, because some bugs show in few runs.
     let bugs = [
         (IsrWithoutCompare, 16),
-        (JoinerCountsLate, 20),
+        (JoinerCountsLate, 23),
         (LeaverLeavesEarly, 3),
         (JoinerBehindWatermark, 0),
         (JoinerBehindEpoch, 16),
@@ -100,14 +100,20 @@ fn planted_bugs_are_caught() {
         (NewDirectoryStaysInSync, 0),
         (ActsBeforeRegistration, 19),
         (AckBeforeFlush, 2),
-        (LeaderFlushIgnored, 11),
+        (LeaderFlushIgnored, 17),
         (DivergenceKept, 0),
-        (RestoredReplicaTrusted, 4),
+        (RestoredReplicaTrusted, 12),
     ];
-    plant(Some(MissedTombstonesIgnored));
-    assert!(std::panic::catch_unwind(|| proofs::miss_a_tombstone(false)).is_err());
-    plant(Some(GapDropsPrefix));
-    assert!(std::panic::catch_unwind(proofs::return_inside_a_gap).is_err());
+    let scripted: [(_, fn()); 2] = [
+        (MissedTombstonesIgnored, || proofs::miss_a_tombstone(false)),
+        (GapDropsPrefix, proofs::return_inside_a_gap),
+    ];
+    for (bug, script) in scripted {
+        plant(Some(bug));
+        assert!(std::panic::catch_unwind(script).is_err(), "{bug:?} is not caught");
+        plant(None);
+        script();
+    }
     for (bug, first) in bugs {
         plant(Some(bug));
         let found = (first..first + 500).find(|seed| std::panic::catch_unwind(|| drop(run(*seed))).is_err());

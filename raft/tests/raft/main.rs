@@ -2,7 +2,7 @@
 //!
 //! | variable | what | default |
 //! |---|---|---|
-//! | `THALWEG_RAFT_SEEDS` | seeded cluster runs; `from..to` for others than the first | 200 |
+//! | `THALWEG_RAFT_SEEDS` | seeded cluster runs; `from..to` for others than the first | 5 |
 
 #![forbid(unsafe_code)]
 

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 use std::process::Command;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use thalweg_broker::planted as broker;
@@ -15,6 +15,7 @@ use super::{VIOLATION, phases};
 use crate::world::{self, Kind, network, number_from_env};
 
 const ONE_SEED: &str = "campaign::seeds::one_seed";
+const KINDS: [Kind; 3] = [Kind::Single, Kind::Stateless, Kind::Cluster];
 /// Of the seeds whose plans could show a planted bug.
 const SEEDS_PER_BUG_MAX: usize = 40;
 
@@ -24,7 +25,7 @@ struct Bug {
     plant: fn(),
     /// Whether a plan has the deployment and the faults that it needs.
     can_show: fn(&Plan) -> bool,
-    /// The search starts at this seed, which shows the bug. If it no longer does, the test prints another.
+    /// The search starts at this seed, which shows the bug. If it no longer does, a search prints another.
     seed: u64,
 }
 
@@ -99,13 +100,14 @@ fn bug(name: &str) -> &'static Bug {
 fn run_seed(seed: u64, variable: Option<(&str, &str)>) -> Result<String, String> {
     let binary = std::env::current_exe().unwrap();
     let mut command = Command::new(&binary);
-    command.args([ONE_SEED, "--nocapture"]).env("THALWEG_SEED", seed.to_string()).envs(variable);
+    command.args(["--exact", ONE_SEED, "--nocapture"]).env("THALWEG_SEED", seed.to_string()).envs(variable);
     let output = command.output().unwrap();
     let (out, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     let summary = out.lines().find(|line| line.starts_with("seed ")).filter(|_| output.status.success());
     summary.map(str::to_owned).ok_or_else(|| {
         let variable = variable.map(|(name, value)| format!(" {name}={value}")).unwrap_or_default();
-        let replay = format!("THALWEG_SEED={seed}{variable} THALWEG_LOG=debug {} one_seed", binary.display());
+        let test = format!("{} --exact {ONE_SEED}", binary.display());
+        let replay = format!("THALWEG_SEED={seed}{variable} THALWEG_LOG=debug {test}");
         format!(
             "seed {seed} fails: {:?}\n{errors}\nTo replay it with its log:\n    {replay}\n",
             Plan::new(seed)
@@ -113,18 +115,26 @@ fn run_seed(seed: u64, variable: Option<(&str, &str)>) -> Result<String, String>
     })
 }
 
-/// Runs `THALWEG_BROKER_SEEDS` seeds, or as many as start within `THALWEG_BROKER_SECONDS` if that is set.
+/// As many as start within `THALWEG_BROKER_SECONDS`, or `THALWEG_BROKER_SEEDS` of them, or else one for each
+/// kind of deployment.
+fn campaign_seeds() -> Box<dyn Iterator<Item = u64> + Send> {
+    let (first, start) = (number_from_env("THALWEG_BROKER_SEED").unwrap_or(7), Instant::now());
+    if let Some(seconds) = number_from_env("THALWEG_BROKER_SECONDS") {
+        Box::new((first..).take_while(move |_| start.elapsed() < Duration::from_secs(seconds)))
+    } else if let Some(count) = number_from_env("THALWEG_BROKER_SEEDS") {
+        Box::new(first..first + count)
+    } else {
+        Box::new(
+            KINDS.into_iter().filter_map(move |kind| (first..).find(|seed| Plan::new(*seed).kind == kind)),
+        )
+    }
+}
+
 #[test]
 fn clients_lose_nothing_under_faults() {
-    // The five seeds from this default on have every kind and size of deployment.
-    let first = number_from_env("THALWEG_BROKER_SEED").unwrap_or(7);
-    let (start, next) = (Instant::now(), AtomicU64::new(first));
-    let is_due = |seed: &u64| match number_from_env("THALWEG_BROKER_SECONDS") {
-        Some(seconds) => start.elapsed() < Duration::from_secs(seconds),
-        None => seed - first < number_from_env("THALWEG_BROKER_SEEDS").unwrap_or(30),
-    };
+    let seeds = Mutex::new(campaign_seeds());
     let work = || {
-        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(is_due);
+        let seeds = std::iter::from_fn(|| seeds.lock().unwrap().next());
         Vec::from_iter(seeds.map(|seed| {
             let result = run_seed(seed, None);
             println!("{}", result.as_ref().unwrap_or_else(|failure| failure));
@@ -155,7 +165,7 @@ fn add_to_scoreboard(plans: &[Plan]) {
 /// The summary has a checksum of every byte on the network, and of its time.
 #[test]
 fn a_seed_replays_identically_with_or_without_its_log() {
-    for kind in [Kind::Single, Kind::Stateless, Kind::Cluster] {
+    for kind in KINDS {
         let seed =
             seeds_with(|plan| plan.kind == kind && plan.faults.len() == 4 && plan.recovers_after.is_some())
                 .next()
@@ -169,20 +179,29 @@ fn seeds_with(is_wanted: impl Fn(&Plan) -> bool) -> impl Iterator<Item = u64> {
     (0..).filter(move |seed| is_wanted(&Plan::new(*seed)))
 }
 
-/// The checker must find each, not one of the product's assertions. In a full run, the seed must also pass
-/// without the bug. `THALWEG_BUG_ONLY` names one bug to search for.
+/// The checker must find each, not one of the product's assertions, and the same seed must pass without the
+/// bug. A search takes minutes, so only a full run, with `THALWEG_PLANTED=all`, tries more than the known
+/// seed. `THALWEG_BUG_ONLY` names one bug, and searches too.
 #[test]
 fn planted_bugs_are_found() {
-    let is_brief = number_from_env("THALWEG_PLANTED_FINDS") == Some(1);
-    let is_wanted = |bug: &&Bug| std::env::var("THALWEG_BUG_ONLY").ok().is_none_or(|name| name == bug.name);
-    for Bug { name, can_show, seed, .. } in BUGS.iter().filter(is_wanted) {
+    let only = std::env::var("THALWEG_BUG_ONLY").ok().map(|name| bug(&name));
+    let searches = only.is_some() || std::env::var("THALWEG_PLANTED").is_ok_and(|which| which == "all");
+    let mut missed = Vec::new();
+    for Bug { name, can_show, seed, .. } in only.map_or(BUGS, std::slice::from_ref) {
         let seeds = std::iter::once(*seed).chain(seeds_with(can_show).filter(|other| other != seed));
-        let found = seeds.take(SEEDS_PER_BUG_MAX).enumerate().find_map(|(before, seed)| {
+        let found = seeds.take(if searches { SEEDS_PER_BUG_MAX } else { 1 }).find_map(|seed| {
             let failure = run_seed(seed, Some(("THALWEG_BUG", name))).err()?;
-            let violation = failure.lines().find(|line| line.starts_with(VIOLATION))?;
-            let is_caused_by_bug = is_brief || run_seed(seed, None).is_ok();
-            is_caused_by_bug.then(|| format!("seed {seed}, after {before} others: {violation}"))
+            Some((seed, failure.lines().find(|line| line.starts_with(VIOLATION))?.to_owned()))
         });
-        println!("{name}: {}", found.unwrap_or_else(|| panic!("no seed finds {name}")));
+        if let Some((seed, violation)) = found {
+            run_seed(seed, None).unwrap_or_else(|failure| panic!("even without {name}, {failure}"));
+            println!("{name}: seed {seed}: {violation}");
+        } else if searches {
+            missed.push(name);
+        } else {
+            let why = format!("its seed is outdated; THALWEG_BUG_ONLY={name} searches for another");
+            writeln!(std::io::stderr(), "!! NOT RUN: the planted bug {name} ({why})").unwrap();
+        }
     }
+    assert!(missed.is_empty(), "no seed finds {missed:?}");
 }

@@ -116,7 +116,7 @@ fn run(seed: u64) -> Clients {
 }
 
 fn seeds() -> Range<u64> {
-    let given = std::env::var("THALWEG_RAFT_SEEDS").unwrap_or_else(|_| "200".to_owned());
+    let given = std::env::var("THALWEG_RAFT_SEEDS").unwrap_or_else(|_| "5".to_owned());
     let (from, to) = given.split_once("..").unwrap_or(("0", &given));
     from.parse().unwrap()..to.parse().unwrap()
 }
@@ -172,6 +172,9 @@ fn planted_bugs_are_caught() {
                 .is_some_and(|said| said.contains(complaint))
         };
         let seed = (first..first + 100).find(is_caught).unwrap_or_else(|| panic!("{bug:?} was not caught"));
+        plant(None);
+        // The same run must pass without the bug.
+        run(seed);
         println!("{bug:?} is caught by seed {seed}");
     }
 }

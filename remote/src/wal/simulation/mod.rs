@@ -130,6 +130,8 @@ fn planted_bugs_lose_records() {
     ] {
         let is_loss = |why: &String| why.contains("has lost") || why.contains("are missing");
         let found = (first..100).find_map(|seed| Some((seed, run(seed, Some(bug)).err().filter(is_loss)?)));
-        println!("{bug:?}: {:?}", found.unwrap_or_else(|| panic!("{bug:?} was not found")));
+        let (seed, loss) = found.unwrap_or_else(|| panic!("{bug:?} was not found"));
+        run(seed, None).unwrap_or_else(|why| panic!("seed {seed} fails without {bug:?} too: {why}"));
+        println!("{bug:?} is found by seed {seed}: {loss}");
     }
 }

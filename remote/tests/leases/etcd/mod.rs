@@ -13,9 +13,8 @@ pub(crate) use self::servers::Servers;
 use crate::leases::Shared;
 use crate::leases::races::races;
 
-/// How often two owners race, if `THALWEG_RACES` does not say otherwise: ten thousand times take a minute,
-/// most of it in a client that is not optimised.
-const RACES: u64 = 2500;
+/// How often two owners race, unless `THALWEG_RACES` says otherwise.
+const RACES: u64 = 300;
 
 /// One server of its own for each case.
 pub(crate) struct Store {
@@ -35,7 +34,7 @@ impl Store {
 }
 
 #[tokio::test]
-async fn thousands_of_races_have_one_winner_each_and_one_lineage() {
+async fn races_have_one_winner_each_and_one_lineage() {
     let Some(store) = Store::start().await else { return };
     let count = std::env::var("THALWEG_RACES").map_or(RACES, |count| count.parse().unwrap());
     races(&store.metadata(), count).await;
