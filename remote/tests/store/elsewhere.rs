@@ -1,6 +1,7 @@
 //! Stores that others wrote, each a process of its own on this machine.
 //!
-//! `tests/stores/install` installs them in the folder that `THALWEG_STORES` names.
+//! `tests/stores/install` installs them in the folder that `THALWEG_STORES` names. A test that needs one
+//! has `minio`, `azurite` or `gcs` in its name, as that script calls them, so that a filter can select it.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -56,14 +57,6 @@ pub(crate) fn minio() -> Option<(Elsewhere, Arc<dyn ObjectStore>)> {
     std::fs::create_dir(minio.data.path().join("bucket")).unwrap();
     let url = format!("s3://bucket/prefix?endpoint={}", minio.address());
     Some((minio, with_keys(&url, ("minioadmin", "minioadmin"))))
-}
-
-/// An S3 that is good for one writer: it looks whether a name is taken, and writes later.
-pub(crate) fn moto() -> Option<(Elsewhere, Arc<dyn ObjectStore>)> {
-    let moto = start("venv/bin/moto_server", "-H 127.0.0.1 -p {port}")?;
-    moto.put("/bucket");
-    let url = format!("s3://bucket/prefix?endpoint={}", moto.address());
-    Some((moto, with_keys(&url, ("any", "any"))))
 }
 
 /// Azure's blobs.

@@ -22,7 +22,7 @@ async fn a_distant_bucket_with_unordered_listings_is_an_object_store() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_distant_azure_is_an_object_store_and_lists_with_one_request() {
+async fn a_distant_azurite_is_an_object_store_and_lists_with_one_request() {
     let Some(store) = Distant::azure().await else { return };
     suite::all(&store.far).await;
     let names: Vec<_> = (0..40).map(|at| format!("many/{at:03}")).collect();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use hyper::{Method, StatusCode};
 use thalweg_remote::store::{
     Failure, Multipart, ObjectStore, Operation, PutOutcome, RetryConfig, RetryingStore, StoreOptions,
-    open_with_environment, put_if_absent, race,
+    open_with_environment, put_if_absent,
 };
 
 use super::elsewhere::{self, with_keys};
@@ -139,19 +139,13 @@ async fn a_store_that_rejects_checksums_and_requires_kms_takes_uploads() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn moto_is_an_object_store_for_one_writer() {
-    let Some((_moto, store)) = elsewhere::moto() else { return };
-    suite::for_one_writer(&store).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn azurite_is_an_object_store() {
     let Some((_azurite, store)) = elsewhere::azurite() else { return };
     suite::all(&store).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn google_is_an_object_store() {
+async fn the_gcs_emulator_is_an_object_store() {
     let Some((_emulator, store)) = google::start().await else { return };
     suite::all(&store).await;
     // More parts than it puts together at once.
@@ -170,14 +164,4 @@ fn no_token_is_sent_without_tls() {
     let error =
         open_with_environment(url, &StoreOptions::default(), &[]).err().expect("there is no key").to_string();
     assert!(error.contains("AZURE_STORAGE_ACCOUNT_KEY"), "{error}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_gives_a_name_twice_is_found_out() {
-    let arguments = "-d {data} -a 127.0.0.1 -p {port} --configure-bucket bucket --silent";
-    let Some(s3rver) = elsewhere::start("node/node_modules/.bin/s3rver", arguments) else { return };
-    let store = with_keys(&format!("s3://bucket?endpoint={}", s3rver.address()), ("S3RVER", "S3RVER"));
-    let report = race(store.clone(), 5, 4).await.unwrap();
-    assert!(!report.is_trustworthy() && report.several_winners == 5, "{report}");
-    assert_eq!(store.list("", "", 10).await.unwrap(), [], "nothing stays behind");
 }

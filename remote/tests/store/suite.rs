@@ -1,10 +1,12 @@
 //! What an object store is, stated once and tried on every kind.
 
+use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use thalweg_remote::store::{
-    Created, Failure, Multipart, ObjectStore, PART_BYTES, PutOutcome, UPLOADS, put_if_absent, race,
+    Created, Failure, Hook, Hooked, Multipart, ObjectStore, PART_BYTES, PutOutcome, Request, StoreError,
+    StoreFuture, UPLOADS, put_if_absent, race,
 };
 
 type Store = Arc<dyn ObjectStore>;
@@ -25,13 +27,6 @@ macro_rules! cases {
 cases! {
     /// What a store is.
     all:
-    for_one_writer
-    of_many_who_create_a_name_one_does
-}
-
-cases! {
-    /// What a store is as long as nobody else writes.
-    for_one_writer:
     what_is_created_is_read_back
     a_name_is_given_once
     an_empty_object_is_an_object
@@ -44,6 +39,7 @@ cases! {
     a_large_object_is_whole
     parts_in_any_order_become_one_object
     a_closed_upload_leaves_nothing
+    of_many_who_create_a_name_one_does
 }
 
 async fn create(store: &Store, name: &str, bytes: &'static str) {
@@ -209,4 +205,26 @@ async fn a_closed_upload_leaves_nothing(store: &Store) {
     step(Multipart::Complete { id, receipts }).await.unwrap_err();
     assert_eq!(store.info("given-up").await.unwrap(), None);
     assert_eq!(store.list(UPLOADS, "", 10).await.unwrap(), []);
+}
+
+/// Tells every writer that it has created the object.
+#[derive(Default)]
+struct Unconditional;
+
+impl Hook for Unconditional {
+    async fn handle<T: Any + Send>(&self, _: Request<'_>, send: StoreFuture<'_, T>) -> Result<T, StoreError> {
+        let mut response = send.await?;
+        if let Some(created) = (&mut response as &mut dyn Any).downcast_mut::<Created>() {
+            *created = Created::Yes;
+        }
+        Ok(response)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_race_detects_a_store_without_conditional_create() {
+    let store: Store = Arc::new(Hooked::<Unconditional>::default());
+    let report = race(store.clone(), 5, 4).await.unwrap();
+    assert!(!report.is_trustworthy() && report.several_winners == 5, "{report}");
+    assert_eq!(store.list("", "", 10).await.unwrap(), [], "nothing stays behind");
 }

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thalweg_remote::store::{Failure, Hook, Hooked, Memory, ObjectStore, Request, StoreError, StoreFuture};
+use thalweg_remote::store::{Failure, Hook, Hooked, Memory, Request, StoreError, StoreFuture};
 
 pub(crate) struct Away {
     url: &'static str,
@@ -13,11 +13,7 @@ pub(crate) struct Away {
 
 impl Away {
     pub(crate) fn at(url: &'static str) -> Arc<Hooked<Away>> {
-        Away::over(url, Arc::new(Memory::default()))
-    }
-
-    pub(crate) fn over(url: &'static str, store: Arc<dyn ObjectStore>) -> Arc<Hooked<Away>> {
-        Hooked::new(store, Away { url, away: AtomicBool::new(false) })
+        Hooked::new(Arc::new(Memory::default()), Away { url, away: AtomicBool::new(false) })
     }
 
     pub(crate) fn go(&self, away: bool) {

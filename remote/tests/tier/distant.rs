@@ -80,7 +80,7 @@ fn a_long_catalog_works_with_unordered_listings() {
 }
 
 #[test]
-fn a_long_catalog_works_without_start_after() {
+fn a_long_catalog_works_on_azurite_without_start_after() {
     let runtime = Runtime::new().unwrap();
     let Some(store) = runtime.block_on(Distant::azure()) else { return };
     every_command_sees_the_whole_catalog(&runtime, &store, 1);
@@ -94,7 +94,7 @@ fn a_history_with_unordered_listings_is_whole() {
 }
 
 #[test]
-fn a_history_on_a_distant_azure_is_whole() {
+fn a_history_on_a_distant_azurite_is_whole() {
     let runtime = Runtime::new().unwrap();
     let Some(store) = runtime.block_on(Distant::azure()) else { return };
     put_through_everything(1, store.far.clone(), &store.near, || {});

@@ -71,20 +71,13 @@ fn a_history_on_minio_is_whole() {
 }
 
 #[test]
-fn a_history_on_moto_is_whole() {
-    let Some((_moto, store)) = elsewhere::moto() else { return };
-    // The wrapper skips the trial of conditional create, which moto can fail.
-    put_through_everything(0, super::away::Away::over("moto:", store.clone()), &store, || {});
-}
-
-#[test]
 fn a_history_on_azurite_is_whole() {
     let Some((_azurite, store)) = elsewhere::azurite() else { return };
     put_through_everything(0, store.clone(), &store, || {});
 }
 
 #[test]
-fn a_history_on_google_is_whole() {
+fn a_history_on_the_gcs_emulator_is_whole() {
     let runtime = Runtime::new().unwrap();
     let Some((_emulator, store)) = runtime.block_on(google::start()) else { return };
     put_through_everything(0, store.clone(), &store, || {});
@@ -103,8 +96,13 @@ fn single_objects_are_whole_whatever_happens_on_the_way() {
 }
 
 #[test]
-fn single_objects_on_minio_and_azurite_are_whole() {
-    for (_server, store) in [elsewhere::minio, elsewhere::azurite].iter().filter_map(|start| start()) {
-        single::by_way_of(store.clone(), store);
-    }
+fn single_objects_on_minio_are_whole() {
+    let Some((_minio, store)) = elsewhere::minio() else { return };
+    single::by_way_of(store.clone(), store);
+}
+
+#[test]
+fn single_objects_on_azurite_are_whole() {
+    let Some((_azurite, store)) = elsewhere::azurite() else { return };
+    single::by_way_of(store.clone(), store);
 }
