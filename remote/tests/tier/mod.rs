@@ -7,6 +7,7 @@ mod distant;
 mod faults;
 mod keeping;
 mod kills;
+mod manifest;
 mod misplaced;
 mod mistakes;
 mod outage;

@@ -10,7 +10,7 @@ use thalweg_remote::store::{Folder, Memory, ObjectStore};
 use thalweg_remote::tier::{StartError, Tier, TierError};
 
 use crate::tier::kills;
-use crate::tier::truth::{check_objects, load, names, rounds};
+use crate::tier::truth::{check_catalog, check_objects, load, names, rounds};
 use crate::tier::world::{World, new_folder, small, wait};
 
 /// Steps that two owners take in the everyday run.
@@ -76,9 +76,9 @@ fn two_owners_who_insist_make_one_line_of_steps() {
         let both = [(); 2].map(|()| scope.spawn(|| insist(&store, &steps, &losers)));
         both.map(|owner| owner.join().unwrap())
     });
-    let catalog = load(&*store);
-    assert!(catalog.number >= STEPS && lost.iter().all(|lost| *lost > 0), "{} {lost:?}", catalog.number);
-    check_objects(&*store, &catalog);
+    let manifest = load(&*store);
+    assert!(manifest.version >= STEPS && lost.iter().all(|lost| *lost > 0), "{} {lost:?}", manifest.version);
+    check_objects(&*store, &manifest);
 }
 
 /// The child process: appends and uploads until a new owner fences it.
@@ -132,7 +132,7 @@ fn an_owner_who_slept_through_a_takeover_stops_and_deletes_nothing() {
         assert!(said.any(|line| line == "fenced"), "it is told");
         assert!(owner.wait().unwrap().success());
         assert!(names(&*store, "segment/").is_superset(&there), "it deleted something");
-        assert!(load(&*store) == catalog);
+        check_catalog(&catalog, &load(&*store));
         world.fill("b", 1000, 1100);
         world.flush();
         world.check("b", steps, 1100);

@@ -29,9 +29,9 @@ fn records_of_very_different_sizes_fit_into_objects() {
     let tickets: Vec<_> = (0..200).map(|_| append(1000, 1)).collect();
     tickets.into_iter().for_each(|ticket| assert!(ticket.wait().is_ok()));
     world.flush();
-    let catalog = load(&*world.store);
-    assert_eq!(catalog.of_id(a.id()).unwrap().end(), Offset(201_250));
-    assert!(catalog.objects.values().all(|object| object.meta.bytes < 60 << 20));
+    let manifest = load(&*world.store);
+    assert_eq!(manifest.partitions[&0].end(), 201_250);
+    assert!(manifest.files.values().all(|object| object.bytes < 60 << 20));
 }
 
 #[test]
@@ -55,8 +55,7 @@ fn a_batch_larger_than_objects_are_has_one_of_its_own() {
         a.append(vec![Record::new(vec![byte; size])]).wait().unwrap();
     }
     world.flush();
-    let catalog = load(&*world.store);
-    let objects = catalog.objects.values().map(|object| object.meta.bytes as usize);
+    let objects = load(&*world.store).files.into_values().map(|object| object.bytes as usize);
     assert!(objects.max().unwrap() < LARGE + (1 << 20), "nothing else is in it");
     a.trim(Offset(3)).wait().unwrap(); // from disk only
     let read = a.read(ReadFrom::Offset(Offset(0))).to_end().records();
