@@ -106,6 +106,11 @@ def files(folder):
                 yield (path := f"{parent}/{name}"), os.stat(path).st_size
 
 
+def is_segment(path: str) -> bool:
+    """The WAL files count too, because they have the same names."""
+    return path.endswith(".log") and Path(path).parent.name.startswith("shard-")
+
+
 def is_fence(path, size):
     """MinIO stores a small object inside its metadata file."""
     with suppress(FileNotFoundError):
@@ -169,9 +174,11 @@ class Deployment(Cluster):
         yield "resident memory (MB)", int(status["VmRSS"].split()[0]) * 1024 / MB
         yield "threads", int(status["Threads"])
         yield "descriptors", len(os.listdir(f"/proc/{pid}/fd"))
-        sizes = [size for _, size in files(self.data(node))]
-        yield "files", len(sizes)
-        yield "disk (MB)", sum(sizes) / MB
+        sizes = dict(files(self.data(node)))
+        segments = sum(map(is_segment, sizes))
+        yield "segments", segments
+        yield "files", len(sizes) - segments
+        yield "disk (MB)", sum(sizes.values()) / MB
         with closing(http.client.HTTPConnection(self.admins[node], timeout=SAMPLE_SECONDS)) as admin:
             admin.request("GET", "/metrics")
             if (response := admin.getresponse()).status == http.HTTPStatus.OK:
@@ -185,7 +192,10 @@ class Deployment(Cluster):
                     yield measure, self.label(node), value
         # MinIO keeps one file of this name for each object.
         stored = list(files(self.objects))
-        yield "bucket objects", self.name, sum(path.endswith("/xl.meta") for path, _ in stored)
+        objects = [path.removeprefix(str(self.objects)) for path, _ in stored if path.endswith("/xl.meta")]
+        segments = sum("/segment/" in path for path in objects)
+        yield f"segment objects of {self.name}", self.name, segments
+        yield "bucket objects", self.name, len(objects) - segments
         yield "bucket (MB)", self.name, sum(size for _, size in stored) / MB
         if self.is_cluster:
             yield "bucket objects", FENCES, sum(itertools.starmap(is_fence, stored))
@@ -285,7 +295,7 @@ def parse():
     if arguments.rate > 15:
         parser.error("above --rate 15, retention by size removes records that a replay expects")
     if not program(arguments.stores).is_file():
-        parser.error(f"MinIO is missing: run tests/stores/install {arguments.stores}")
+        parser.error(f"MinIO is missing: run tests/stores/install {arguments.stores} minio")
     if arguments.out.exists():
         parser.error(f"{arguments.out} exists already")
     return arguments

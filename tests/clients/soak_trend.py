@@ -15,10 +15,21 @@ from statistics import median
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", Path(__file__).resolve().parents[2] / "target")).resolve()
 MATPLOTLIB = "3.10.3"
 WARM_UP_MINUTES, JUDGED_MINUTES_MIN = 30, 55
+#: With the default `merge_fan_in` of 16, so many segments of one lifetime, or runs of one partition, may wait
+#: for a merge in each size tier. Retention removes them within the warm-up, except from compacted partitions.
+WAITING = 16 - 1
+#: Compacted partitions have two lifetimes, dirty and compacted. Their segments are small below 128 KiB, which
+#: makes two size tiers of a factor of four, because 8 KiB is the smallest size. A node has one shard.
+SEGMENTS_WAITING = 2 * 2 * WAITING
+#: Each run may keep an object. A cluster has the metadata log and 16 partitions of groups. Two hours have at
+#: most 720 uploads, 10 s apart, which fill two size tiers and leave at most two runs in the third.
+OBJECTS_WAITING = (1 + 16) * (2 * WAITING + 2)
 #: A measure may rise by this share or by this amount, whichever is more.
 TOLERANCES = {"anonymous memory (MB)": (0.05, 4), "resident memory (MB)": (0.05, 4), "descriptors": (0.1, 8),
               "threads": (0.1, 2), "files": (0.1, 10), "disk (MB)": (0.1, 20), "backups (MB)": (0.1, 60),
               "metric series": (0.1, 20), "bucket objects": (0.1, 150), "bucket (MB)": (0.1, 20),
+              "segments": (0.1, SEGMENTS_WAITING), "segment objects of cluster": (0.1, OBJECTS_WAITING),
+              "segment objects of single": (0.1, 150),
               "p99 of cluster (ms)": (1, 50), "p99 of single (ms)": (1, 50)}
 LEVEL, GROWS, MISSING = "level", "GROWS", "NO SAMPLES"
 #: These are parts of other series, which are judged. soak.py also limits them per kill.
@@ -88,8 +99,8 @@ def plot(measures, path):
 
     rcParams.update({"svg.fonttype": "none", "svg.hashsalt": "soak", "font.size": 9, "axes.spines.top": False,
                      "font.sans-serif": ["DejaVu Sans"], "axes.spines.right": False})
-    figure, lines = Figure(figsize=(9, 8), layout="constrained"), {}
-    panels = figure.subplots(4, 3, sharex=True).flat
+    figure, lines = Figure(figsize=(9, 10), layout="constrained"), {}
+    panels = figure.subplots(5, 3, sharex=True).flat
     for axes, (measure, subjects) in zip(panels, measures.items(), strict=True):
         for subject, points in sorted(subjects.items()):
             step = max(1, round(len(points) / PLOTTED_POINTS))

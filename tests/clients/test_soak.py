@@ -7,10 +7,10 @@ from soak_trend import GROWS, LEVEL, MISSING, TOLERANCES, WARM_UP_MINUTES, third
 
 
 class Trend(unittest.TestCase):
-    def check(self, wanted, memory, minutes=120):
-        points = [(it / 4, memory(it / 4)) for it in range(4 * minutes)]
+    def check(self, wanted, value, minutes=120, measure="anonymous memory (MB)"):
+        points = [(it / 4, value(it / 4)) for it in range(4 * minutes)]
         parts = thirds(points, WARM_UP_MINUTES, 120)
-        self.assertEqual(verdict(parts, *TOLERANCES["anonymous memory (MB)"]), wanted)
+        self.assertEqual(verdict(parts, *TOLERANCES[measure]), wanted)
 
     def test_a_leak_fails_even_if_it_is_late_or_under_a_sawtooth(self):
         self.check(GROWS, lambda minute: 80 + minute / 10)
@@ -25,6 +25,14 @@ class Trend(unittest.TestCase):
         self.check(LEVEL, lambda minute: 3 * min(minute, 30))
         self.check(LEVEL, lambda minute: 80 if minute < 60 else 120)
         self.check(LEVEL, lambda minute: 80 if minute < 115 else 500)
+
+    def test_only_segments_may_rise_by_those_that_wait_for_a_merge(self):
+        # The medians of the first and last third are an hour apart.
+        for measure, hourly, wanted in [("segments", 59, LEVEL), ("segments", 61, GROWS), ("files", 20, GROWS),
+                                        ("segment objects of cluster", 540, LEVEL),
+                                        ("segment objects of cluster", 550, GROWS),
+                                        ("bucket objects", 160, GROWS)]:
+            self.check(wanted, lambda minute, hourly=hourly: 50 + hourly * minute / 60, measure=measure)
 
     def test_a_series_that_ends_early_fails(self):
         self.check(MISSING, lambda _: 80, minutes=80)

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use thalweg_remote::tier::read_catalog_root;
+use thalweg_remote::tier::{TierConfig, read_catalog_root};
 
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, retry};
@@ -11,6 +11,10 @@ use crate::world::{Kind, Setup, Sim, pass, simulate, store, until};
 const DAY: Duration = Duration::from_secs(86_400);
 const RECORD_BYTES: usize = 12_000;
 const RECORDS_PER_TURN: usize = 4;
+/// The smallest object has a block for its batches, and one for its index. No record of a topic fits into it.
+const PADDED_BYTES: u64 = 8192;
+/// Those of the metadata log's runs: single uploads, and `merge_fan_in` of them joined.
+const SIZE_TIERS: usize = 2;
 
 struct Topic {
     name: &'static str,
@@ -90,6 +94,18 @@ async fn upgrade(sim: &Sim) {
     sim.restart(sim.leader("kept", 0).await).await;
 }
 
+/// Whether the bucket has at most 1.3 times the retained bytes, besides the padded objects of the metadata
+/// log, which wait until `merge_fan_in` of them are in one size tier.
+fn is_small(sim: &Sim, retained: usize) -> bool {
+    let waiting_max = SIZE_TIERS * (TierConfig::default().merge_fan_in as usize - 1);
+    // The migration rewrites nothing, so the objects that wait at that time stay.
+    let migrated_max = if sim.kind() == Kind::Cluster { waiting_max } else { 0 };
+    let sizes = store::sizes("segment/").into_iter();
+    let (padded, others): (Vec<u64>, _) = sizes.partition(|it| *it <= PADDED_BYTES);
+    let bytes = others.iter().sum::<u64>() + store::bytes("index/");
+    padded.len() <= waiting_max + migrated_max && 10 * bytes <= 13 * retained as u64
+}
+
 async fn live_for_weeks(sim: Sim) {
     let diskless = ("storage.mode", "diskless");
     let tiered = if sim.kind() == Kind::Stateless { diskless } else { ("remote.storage.enable", "true") };
@@ -121,9 +137,8 @@ async fn live_for_weeks(sim: Sim) {
         }
         // Until its upgrade, a cluster leaves the objects of interrupted uploads in the bucket.
         if turn >= if sim.kind() == Kind::Cluster { 13 } else { 10 } {
-            let ratio = || (store::bytes("segment/") + store::bytes("index/")) as f64 / retained as f64;
-            until("the bucket has little more than is retained", async || ratio() <= 1.3).await;
-            worst = worst.max(ratio());
+            until("the bucket has little more than is retained", async || is_small(&sim, retained)).await;
+            worst = worst.max((store::bytes("segment/") + store::bytes("index/")) as f64 / retained as f64);
         }
         sim.skip_hours(12).await;
         topics.iter_mut().for_each(|it| it.may_start_at = it.may_start_at.max(it.older(1.0)));
@@ -146,7 +161,7 @@ fn with_small_objects(setup: Setup) -> Setup {
     setup.with_store().with(|it| {
         let tier = &mut it.broker.tier;
         (tier.object_bytes_max, tier.upload_age_max_ms) = (128 << 10, 1000);
-        (tier.check_interval_ms, tier.linger_ms, tier.merge_fan_in) = (500, 500, 8);
+        (tier.check_interval_ms, tier.linger_ms) = (500, 500);
     })
 }
 

@@ -128,13 +128,15 @@ fn cloud_delay_ms(operation: Operation) -> u64 {
     (added_ms as f64 * (1.0 - (1.0 - fastrand::f64()).ln()) / 2.0).round() as u64
 }
 
-/// The bytes of the objects with `text` in their names.
+/// The sizes of the objects with `text` in their names.
+pub(crate) fn sizes(text: &str) -> Vec<u64> {
+    let all = at_once(bucket().list("", "", usize::MAX));
+    all.iter().filter(|it| it.name.contains(text)).map(|it| it.bytes).collect()
+}
+
+/// Their sum.
 pub(crate) fn bytes(text: &str) -> u64 {
-    at_once(bucket().list("", "", usize::MAX))
-        .iter()
-        .filter(|it| it.name.contains(text))
-        .map(|it| it.bytes)
-        .sum()
+    sizes(text).iter().sum()
 }
 
 /// The creates so far with `text` in their names: the bytes of each, and whether it succeeded.
