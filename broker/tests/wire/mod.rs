@@ -1,6 +1,7 @@
 //! What clients send and get, byte for byte: of the codec alone, and of a running broker.
 
 mod answered;
+mod backups;
 mod configs;
 mod differences;
 mod epochs;

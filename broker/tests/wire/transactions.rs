@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
 
 use crate::client::{FETCH, PRODUCE, Raw, batch, fetch, produce};
 use crate::clock::Clock;
+use crate::wire::backups::back_up;
 use crate::wire::records::{append, sending};
 use crate::wire::world::{World, until};
 
@@ -106,6 +107,35 @@ async fn an_open_transaction_holds_back_later_records_also_after_a_restart() {
     assert_eq!(producer.end(&mut client, true).await, 0);
     await_stable(&mut client, 4).await;
     assert_eq!(read(&mut client, 0, 1 << 20).await, (4, true, vec![]));
+    world.end().await;
+}
+
+#[tokio::test]
+async fn a_transaction_that_was_open_during_a_backup_is_open_after_the_restore() {
+    let _clock = Clock::stop();
+    let mut world = World::start().await;
+    let mut client = world.client().await;
+    let mut producer = Producer::start(&mut client, "a", 600_000).await;
+    assert_eq!(producer.write(&mut client, 12).await, (0, 0));
+    assert_eq!(producer.end(&mut client, true).await, 0);
+    assert_eq!(producer.write(&mut client, 12).await, (0, 2));
+    back_up(&mut client).await;
+    assert_eq!(producer.clone().end(&mut client, true).await, 0);
+    await_stable(&mut client, 4).await;
+
+    world = world.restore().await;
+    client = world.client().await;
+    assert_eq!(read(&mut client, 0, 1 << 20).await, (2, true, vec![]));
+    assert_eq!(producer.end(&mut client, false).await, 0);
+    assert_eq!(producer.write(&mut client, 12).await, (0, 4));
+    assert_eq!(producer.end(&mut client, true).await, 0);
+    await_stable(&mut client, 6).await;
+    world = world.restart().await;
+    client = world.client().await;
+    for (offset, aborted) in [(0, vec![]), (2, vec![producer.id]), (4, vec![])] {
+        let (_, has_records, found) = read(&mut client, offset, 1).await;
+        assert_eq!((has_records, found), (true, aborted), "offset {offset}");
+    }
     world.end().await;
 }
 

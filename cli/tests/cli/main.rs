@@ -27,6 +27,7 @@ mod read_only;
 mod records;
 mod recover;
 mod renamed;
+mod repair_indexed;
 mod secrets;
 mod served;
 mod settings;

@@ -12,7 +12,8 @@ use thalweg_remote::tier::{RecoverError, StartError, Tier, TierConfig, TierError
 use crate::faulty::{Fate, Faulty};
 use crate::tier::away::Away;
 use crate::tier::mistakes::obedient;
-use crate::tier::world::{World, asked, new_folder, wait};
+use crate::tier::truth::names;
+use crate::tier::world::{World, asked, new_folder, small, wait};
 
 #[test]
 fn another_directory_is_refused_and_the_old_owner_stops_once_it_is_taken_over() {
@@ -294,4 +295,27 @@ fn copy_folder(from: &Path, to: &Path) {
             fs::copy(entry.path(), to).unwrap();
         }
     }
+}
+
+#[test]
+fn a_restored_log_is_refused_even_with_the_originals_copy_of_the_manifest() {
+    let (mut original, dir) = (World::new(), new_folder());
+    original.create("a", 1 << 30);
+    original.fill("a", 0, 100);
+    original.flush();
+    let mut restored = World::closed(dir.path(), original.store.clone());
+    original.log().backup(restored.folder()).wait().unwrap();
+    original.close();
+    let before = names(&*original.store, "");
+    restored.open_log();
+    for takes_over in [false, true] {
+        let started =
+            Tier::start(restored.log(), original.store.clone(), original.copy(), small(), takes_over);
+        let error = started.err().expect("it is refused").to_string();
+        assert!(error.contains("comes from a backup"), "{error}");
+    }
+    assert_eq!(names(&*original.store, ""), before);
+    original.open();
+    original.check("a", 0, 100);
+    original.keeps_working();
 }

@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use futures_util::future::join_all;
-use thalweg_remote::store::Operation;
+use thalweg_remote::store::{ObjectStore, Operation};
 
 use crate::client::{Producer, retry};
 use crate::world::{Setup, Sim, number_from_env, pass, simulate, store, until};
@@ -144,6 +144,28 @@ fn a_trickle_expires_on_time_although_its_runs_are_joined() {
             let age = times[sim.start_offset("t", 0).await as usize].elapsed();
             assert!(age.as_millis() < 12_500, "a record is served after {age:?}");
         }
+    });
+}
+
+#[test]
+fn an_upload_that_arrives_after_the_sweep_is_deleted() {
+    // The whole bucket is listed only every 30 passes, which is after the end of this test.
+    let setup = Setup::single().with_store().with(|it| {
+        let tier = &mut it.broker.tier;
+        (tier.upload_age_max_ms, tier.check_interval_ms, tier.linger_ms) = (100, 20_000, 1000);
+    });
+    simulate(setup, async |sim| {
+        sim.create_topic("t", 1, &[TIERED, FOR_EVER, ("local.retention.ms", "1")]).await;
+        sim.produce("t", 0, &["committed"]).await;
+        until("the record is uploaded", async || !store::holding("committed").is_empty()).await;
+        let epoch = store::objects("segment/").pop().unwrap()[.."segment/".len() + 8].to_owned();
+        sim.restart(1).await;
+        // The sweep finds the first upload of the killed process, and settles the rest of its epoch.
+        for name in ["00001000", "00001001"].map(|counter| format!("{epoch}{counter}.log")) {
+            store::bucket().create(&name, "never used".into()).await.unwrap();
+            until(&format!("{name} is deleted"), async || store::objects(&name).is_empty()).await;
+        }
+        assert!(!store::holding("committed").is_empty());
     });
 }
 

@@ -1,0 +1,80 @@
+//! Backups of a single broker. `transactions.rs` restores one, and `cli/tests/cli/backup.rs` has the command.
+
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
+use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
+use thalweg_broker::backup::{BackupStatus, RESOURCE_TYPE};
+use thalweg_broker::topics::Settings;
+use thalweg_io::isolation::ran_in_child;
+use thalweg_io::slow_disk::set_write_delay_ms;
+
+use crate::client::{FETCH, PRODUCE, Raw, fetch, produce};
+use crate::wire::records::append;
+use crate::wire::world::{World, until};
+
+const NAME: &str = "b";
+
+impl World {
+    /// Replaces the broker with one that starts from its backup.
+    pub(crate) async fn restore(self) -> World {
+        let mut config = self.config.clone();
+        let dir = self.end().await;
+        config.engine.data_dir = dir.path().join("restored");
+        std::fs::rename(dir.path().join("backups").join(NAME), &config.engine.data_dir).unwrap();
+        World::serve(config, Settings::default(), dir).await
+    }
+}
+
+async fn operate(client: &mut Raw, operation: &'static str) {
+    let config = AlterableConfig::default().with_name("operation".into()).with_value(Some(operation.into()));
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(RESOURCE_TYPE)
+        .with_resource_name(NAME.into())
+        .with_configs(vec![config]);
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    let response = client.call(&request, 1).await.responses.remove(0);
+    assert_eq!(response.error_code, 0, "{:?}", response.error_message);
+}
+
+async fn await_result(client: &mut Raw) -> Result<(), String> {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(RESOURCE_TYPE)
+        .with_resource_name(NAME.into())
+        .with_configuration_keys(None);
+    let (request, mut result) = (DescribeConfigsRequest::default().with_resources(vec![resource]), None);
+    until("the backup ends", async || {
+        let json = client.call(&request, 4).await.results.remove(0).configs.remove(0).value.unwrap();
+        result = serde_json::from_str::<BackupStatus>(&json).unwrap().result;
+        result.is_some()
+    })
+    .await;
+    result.unwrap()
+}
+
+pub(crate) async fn back_up(client: &mut Raw) {
+    operate(client, "start").await;
+    await_result(client).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_cancelled_backup_leaves_the_previous_one() {
+    // The delay applies to the whole process.
+    if ran_in_child() {
+        return;
+    }
+    let world = World::start().await;
+    let mut client = world.client().await;
+    assert_eq!(append(&mut client, &produce(b"in the backup"), PRODUCE).await, (0, 0));
+    back_up(&mut client).await;
+    assert_eq!(append(&mut client, &produce(b"later"), PRODUCE).await, (0, 1));
+    set_write_delay_ms(3000);
+    operate(&mut client, "start").await;
+    operate(&mut client, "cancel").await;
+    set_write_delay_ms(0);
+    let error = await_result(&mut client).await.unwrap_err();
+    assert!(error.contains("cancelled"), "{error}");
+    let world = world.restore().await;
+    let found = world.client().await.call(&fetch(0, 1 << 20), FETCH).await;
+    assert_eq!(found.responses[0].partitions[0].high_watermark, 1);
+    world.end().await;
+}
