@@ -140,6 +140,7 @@ impl World<'_> {
             [record] => Batch::One(record.clone()),
             records => Batch::Many(records.to_vec()),
         };
+        self.oversized.note_append(self.host.config(), &partition, &batch);
         let ticket = partition.append_with(batch, options);
         self.oracle.sent(name, &records, None);
         let expected = options.expected_offset.map(|offset| offset.0);
@@ -160,8 +161,9 @@ impl World<'_> {
             }
         }
         let handle = |name: &str| self.log().partition(name).expect("it is there");
-        let batches =
+        let batches: Vec<_> =
             parts.iter().map(|(name, records)| (handle(name), Batch::Many(records.clone()))).collect();
+        self.oversized.note_atomic(self.host.config(), &batches);
         let ticket = self.log().append_atomic(batches);
         self.events.note(format!("joint append {} of {} parts", self.joints, parts.len()));
         for (name, records) in &parts {

@@ -45,6 +45,7 @@ pub(crate) struct World<'a> {
     pub(crate) waiting: Vec<(Nanos, Asked)>,
     pub(crate) watchers: Vec<Watcher>,
     pub(crate) seen: promises::counters::Seen,
+    pub(crate) oversized: promises::bounds::Oversized,
     pub(crate) counted: Counted,
     /// Syncs that had lost something when this life began.
     pub(crate) lost_before: u64,
@@ -72,6 +73,7 @@ impl<'a> World<'a> {
             waiting: Vec::new(),
             watchers: Vec::new(),
             seen: promises::counters::Seen::default(),
+            oversized: promises::bounds::Oversized::default(),
             counted: Counted { seeds: 1, ..Counted::default() },
             lost_before: 0,
             full: false,
@@ -161,7 +163,7 @@ impl<'a> World<'a> {
         }
         if let Some(stats) = self.stats() {
             let config = self.config();
-            promises::bounds::check(&self.host.disk, &config, &stats);
+            promises::bounds::check(&self.host.disk, &config, &stats, &self.oversized);
             self.seen.shards(stats);
         }
         let Some(name) = self.pick_partition() else { return };

@@ -2,7 +2,9 @@
 //! everything can be appended to and read, the background comes to rest, and a close leaves nothing to
 //! recover (I20).
 
+use std::collections::BTreeSet;
 use std::future::Future;
+use std::path::PathBuf;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
@@ -16,6 +18,8 @@ const REST_MS: u64 = 60_000;
 const LOOK_MS: u64 = 100;
 /// Looks of a reader that waits, a ms apart, until it must have heard of everything.
 const LOOKS_MAX: u32 = 1000;
+/// A temporary file has leaked if every look finds it for this long, µs. The looks are 1 ms apart.
+const LEAKED_AFTER_US: u64 = 1_000_000;
 
 /// The liveness phase.
 pub(crate) fn all_goes_on(world: &mut World<'_>) {
@@ -45,6 +49,7 @@ pub(crate) fn all_goes_on(world: &mut World<'_>) {
     waiting.iter_mut().for_each(|waiting| waiting.hears_of_all(world));
     at_rest(world);
     nothing_left_over(world);
+    no_temporary_file_leaks(world);
     world.restart(End::Close);
     world.calm();
     let dropped = world.host.shard().recoveries().iter().find_map(|report| report.dropped.clone());
@@ -117,23 +122,36 @@ fn at_rest(world: &mut World<'_>) {
     panic!("I16: the background never rests: {before:?}");
 }
 
-/// Every file is one that the manifest knows. The draft of a manifest stays if removing it fails too: the
-/// next one is written in its place.
+/// The files with this extension, outside the quarantine.
+fn files(world: &World<'_>, extension: &str) -> BTreeSet<PathBuf> {
+    let paths = world.host.disk.files().into_iter().map(|(path, _)| path);
+    let paths = paths.filter(|path| !path.to_string_lossy().contains("quarantine"));
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+/// Every WAL file and segment is one that the manifest knows.
 fn nothing_left_over(world: &mut World<'_>) {
-    let stats = stats(world);
-    let (drafts, files): (Vec<_>, Vec<_>) = world
-        .host
-        .disk
-        .files()
-        .into_iter()
-        .map(|(path, _)| path.to_string_lossy().into_owned())
-        .filter(|name| !name.contains("quarantine") && (name.ends_with(".log") || name.ends_with(".tmp")))
-        // The scrub stores its progress even at rest.
-        .filter(|name| !name.contains("SCHEDULE"))
-        .partition(|name| name.contains("MANIFEST"));
-    let excused = if world.swarm.has(Kind::WriteErrors) { stats.len() } else { 0 };
-    assert!(drafts.len() <= excused, "I15: {drafts:?} left over, {excused} may be");
-    let known: u64 = stats.iter().map(|stats| stats.wal_files + stats.segments).sum();
-    let files = files.len() as u64;
-    assert!(files <= known, "I15: {files} files, the manifest knows {known}: {:?}", world.host.disk.files());
+    let known: u64 = stats(world).iter().map(|stats| stats.wal_files + stats.segments).sum();
+    let files = files(world, "log");
+    assert!(files.len() as u64 <= known, "I15: the manifest knows {known} files: {files:?}");
+}
+
+/// The scrub rewrites the manifest and the schedule even at rest, so one look at their temporary files
+/// proves no leak.
+fn no_temporary_file_leaks(world: &mut World<'_>) {
+    let (mut leaked, end) = (files(world, "tmp"), world.host.disk.now().plus_us(LEAKED_AFTER_US));
+    while !leaked.is_empty() && world.host.disk.now() < end {
+        world.pause(1);
+        leaked = &leaked & &files(world, "tmp");
+    }
+    if world.swarm.has(Kind::WriteErrors) {
+        // If its removal has failed too, it stays until the next version of that file is written.
+        for shard in 0..world.log().shards() {
+            for name in ["MANIFEST", "SCHEDULE"].map(|name| format!("shard-{shard}/{name}")) {
+                let excused = leaked.iter().find(|path| path.to_string_lossy().contains(&name)).cloned();
+                leaked.retain(|path| Some(path) != excused.as_ref());
+            }
+        }
+    }
+    assert!(leaked.is_empty(), "I15: temporary files have leaked: {leaked:?}");
 }
