@@ -22,6 +22,8 @@ use crate::kills::process::{Owner, Role, owner, within};
 
 /// Longest that a killed owner's last writes may take.
 const LANDING: Duration = Duration::from_secs(120);
+/// An owner that gets to append is killed after it has reported up to this many acknowledgements.
+const ACKS_MAX: u64 = 500;
 /// How long the WAL is watched for a write that comes late.
 const WATCH: Duration = Duration::from_millis(10);
 
@@ -105,20 +107,19 @@ impl<'a> Cycles<'a> {
         Ok(outcome)
     }
 
-    /// One life, one death, and what is left.
+    /// Starts an owner, kills it, and checks what is left. One in four is killed while it opens the log.
     pub(crate) fn cycle(&mut self) -> Result<(), String> {
         self.life += 1;
         let dir = self.directory.path();
         let mut appending = self.start(Role::Append);
-        if self.dice.chance(0.25) {
+        if self.life % 4 == 1 {
             sleep(Duration::from_micros(self.dice.below(30_000)));
             self.seen.kills_while_opening += 1;
         } else {
-            if appending.until("opened").is_none() {
+            if !appending.acknowledges(1 + self.dice.below(ACKS_MAX)) {
                 let (said, status, complaint) = appending.end();
                 return Err(format!("it ended by itself, {status}, {said:?}: {complaint}"));
             }
-            sleep(Duration::from_micros(self.dice.below(120_000)));
             if self.dice.chance(0.2) {
                 self.seen.refused_while_alive += u64::from(refused(&dir, appending.id())?);
             }

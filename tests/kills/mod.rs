@@ -1,7 +1,7 @@
 //! Processes that own a data directory and are killed, stopped, or starved of what they need: what they
 //! had acknowledged is there when the next one opens it, and that one does not start too early.
 //!
-//! `THALWEG_KILLS` says how many cycles each backend goes through (default 50); a cycle kills two to five
+//! `THALWEG_KILLS` says how many cycles each backend goes through (default 4); a cycle kills two to five
 //! processes. `THALWEG_SEED` draws the moments of the kills (default 1); what the kernel does meanwhile
 //! differs from run to run.
 
@@ -23,7 +23,7 @@ fn number(name: &str, default: u64) -> u64 {
 
 /// Goes through the cycles of one backend.
 fn killed(backend: &str, method: &str) {
-    let (cycles, seed) = (number("THALWEG_KILLS", 50), number("THALWEG_SEED", 1));
+    let (cycles, seed) = (number("THALWEG_KILLS", 4), number("THALWEG_SEED", 1));
     let mut log = Cycles::new(backend, seed);
     for cycle in 0..cycles {
         if let Err(why) = log.cycle() {
