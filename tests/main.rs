@@ -13,6 +13,7 @@ mod golden;
 mod kills;
 mod model;
 mod recovery;
+mod sampling;
 mod scale;
 mod sim;
 mod system;

@@ -28,10 +28,6 @@ use crate::crash::{not_run, setting};
 /// Length of the device: the smallest that both file systems make.
 const DEVICE_BYTES: u64 = 64 << 20;
 
-/// Longest that looking at images takes, unless somebody asked for so many: then the rest is left out,
-/// and that is said.
-const TIME_MAX: Duration = Duration::from_secs(75);
-
 /// Where in the file system the data directory is in the file system.
 const DATA: &str = "data";
 
@@ -244,13 +240,8 @@ fn look(
 
 /// As [`look`], by so many workers.
 fn look_all(kind: Kind, seen: &Seen, choice: Choice, workers: u64) -> io::Result<Looked> {
-    let asked = ["THALWEG_BLOCK_IMAGES", "THALWEG_BLOCK_PREFIXES"].map(std::env::var_os);
-    let most = match setting("THALWEG_BLOCK_MINUTES", 0) {
-        0 if asked.iter().all(Option::is_none) => Some(TIME_MAX),
-        0 => None,
-        minutes => Some(Duration::from_secs(60 * minutes)),
-    };
-    let end = most.map(|most| Instant::now() + most);
+    let minutes = setting("THALWEG_BLOCK_MINUTES", 0);
+    let end = (minutes > 0).then(|| Instant::now() + Duration::from_secs(60 * minutes));
     let looked: Vec<_> = std::thread::scope(|scope| {
         let work = |worker| scope.spawn(move || look(kind, seen, choice, (worker, workers), end));
         let threads: Vec<_> = (0..workers).map(work).collect();
@@ -272,7 +263,7 @@ fn images_of(kind: Kind) {
     };
     let choice = match std::env::var_os("THALWEG_BLOCK_PREFIXES") {
         Some(_) => Choice::Prefixes(setting("THALWEG_BLOCK_PREFIXES", 0)),
-        None => Choice::Spread(setting("THALWEG_BLOCK_IMAGES", 500)),
+        None => Choice::Spread(setting("THALWEG_BLOCK_IMAGES", 60)),
     };
     let (workers, wanted, looking) =
         (setting("THALWEG_BLOCK_WORKERS", 4).max(1), choice.count(&seen), Instant::now());

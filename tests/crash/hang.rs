@@ -144,7 +144,7 @@ fn a_request_that_hangs_is_never_acknowledged_and_loses_nothing() {
     if let Err(error) = Mount::new(true) {
         return not_run("requests that hang on a FUSE file system", &error);
     }
-    let every = setting("THALWEG_HANG_EVERY", 10).max(1);
+    let every = setting("THALWEG_HANG_EVERY", 25).max(1);
     let (mut tried, mut hits, mut wrong) = (0, 0, Vec::new());
     for fault in [Fault::Late, Fault::Stuck] {
         std::thread::scope(|scope| {

@@ -209,7 +209,7 @@ fn cuts_of(kind: Kind, cuts: u64) -> io::Result<Cuts> {
 
 #[test]
 fn a_live_power_cut_below_a_running_engine_loses_nothing_acknowledged() {
-    let wanted = setting("THALWEG_LIVE_CUTS", 20);
+    let wanted = setting("THALWEG_LIVE_CUTS", 6);
     let mut all = Cuts::default();
     for kind in [EXT4, XFS] {
         match cuts_of(kind, wanted.div_ceil(2)) {

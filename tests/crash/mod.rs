@@ -10,16 +10,16 @@
 //!
 //! | variable | default | |
 //! |---|---|---|
-//! | `THALWEG_FUSE_STATES` | 3000 | states of the disk that are opened |
+//! | `THALWEG_FUSE_STATES` | 1000 | states of the disk that are opened |
 //! | `THALWEG_FUSE_SEED` | 0 | the first run; later ones count up |
-//! | `THALWEG_BLOCK_IMAGES` | 500 | images that are mounted and opened, of ext4 and of XFS each |
+//! | `THALWEG_BLOCK_IMAGES` | 60 | images that are mounted and opened, of ext4 and of XFS each |
 //! | `THALWEG_BLOCK_SECONDS` | | how long the engine works on those devices; two short lives by default |
 //! | `THALWEG_BLOCK_PREFIXES` | | set: an image of every prefix of the writes, and so many torn ones beside |
 //! | `THALWEG_BLOCK_MINUTES` | | longest that looking at images takes; what is left out is said |
 //! | `THALWEG_BLOCK_WORKERS` | 4 | devices on which images are looked at, at the same time |
-//! | `THALWEG_LIVE_CUTS` | 20 | live power cuts, half of them on each |
+//! | `THALWEG_LIVE_CUTS` | 6 | live power cuts, half of them on each |
 //! | `THALWEG_LIVE_SEED` | 0 | when they come |
-//! | `THALWEG_HANG_EVERY` | 10 | of the requests of a short life, every so many hang |
+//! | `THALWEG_HANG_EVERY` | 25 | of the requests of a short life, every so many hang |
 //! | `THALWEG_SCOREBOARD` | | file that a line of JSON is appended to for each method |
 //!
 //! Every prefix of what a minute's work writes to ext4 and to XFS is

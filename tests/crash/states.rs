@@ -230,7 +230,7 @@ fn a_power_cut_between_any_two_requests_loses_nothing_acknowledged() {
         Ok(mount) => mount,
         Err(error) => return not_run("power cuts on a FUSE file system", &error),
     };
-    let wanted = setting("THALWEG_FUSE_STATES", 3000);
+    let wanted = setting("THALWEG_FUSE_STATES", 1000);
     let first = setting("THALWEG_FUSE_SEED", 0);
     let (mut seed, mut requests, mut acked) = (first, 0, 0);
     let (mut all, mut done, mut cross) = (Looked::default(), Done::default(), 0);

@@ -1,8 +1,8 @@
-//! A small log takes little memory and one thread, and opens without reading its unused space. The tests of
-//! memory measure their process, so they need nextest.
+//! A small log takes little memory and one thread, and opens without reading its unused space.
 
 use thalweg::config::CommitSetting;
 use thalweg::{Config, Engine, PartitionConfig, ReadFrom};
+use thalweg_io::isolation::ran_in_child;
 use thalweg_tests::{Directory, Host, HostExt, Sim, block_on};
 
 const MIB: u64 = 1 << 20;
@@ -26,6 +26,9 @@ fn open_with_records(config: Config, count: usize) -> Engine {
 
 #[test]
 fn the_cache_grows_with_the_log_unless_it_is_prefaulted() {
+    if ran_in_child() {
+        return;
+    }
     let (directory, before) = (Directory::new(), resident_bytes());
     let mut config = Config::new(directory.path());
     config.commit.strategy = CommitSetting::Dsync;
@@ -41,6 +44,9 @@ fn the_cache_grows_with_the_log_unless_it_is_prefaulted() {
 #[test]
 fn a_small_log_takes_a_mebibyte_and_a_thread() {
     const LOGS: u64 = 30;
+    if ran_in_child() {
+        return;
+    }
     let directory = Directory::new();
     let open = |tenant: u64| open_with_records(Config::small(directory.path().join(tenant.to_string())), 1);
     // The first pays for what all of them share.

@@ -11,6 +11,7 @@ mod shared;
 use std::time::Duration;
 
 use thalweg::{AppendError, Config, DeadlineError, Engine, FetchError, Offset, OwnedShard, ReadFrom};
+use thalweg_io::isolation::ran_in_child;
 use thalweg_io::pin;
 use thalweg_tests::Directory;
 
@@ -75,6 +76,9 @@ fn an_append_that_would_be_late_is_given_back_and_takes_no_offset() {
 
 #[test]
 fn engines_of_one_process_spread_over_the_cores_or_take_the_given_ones() {
+    if ran_in_child() {
+        return;
+    }
     let (cores, directories) = (pin::allowed_cores().unwrap(), [(); 3].map(|()| Directory::new()));
     let [first, second, third] = directories.each_ref().map(|directory| {
         let mut config = Config::small(directory.path());

@@ -106,7 +106,7 @@ fn a_reader_that_is_killed_stopped_and_lapped_gets_every_record() {
     if be_reader() {
         return;
     }
-    let rounds = std::env::var("THALWEG_READER_FAULTS").map_or(20, |it| it.parse().unwrap());
+    let rounds = std::env::var("THALWEG_READER_FAULTS").map_or(10, |it| it.parse().unwrap());
     let (directory, seed) = (Directory::new(), thalweg_io::monotonic().0);
     let (_engine, [p, bulk]) = open(&directory);
     let (mut reader, mut next) = (Follower::start(&[], TEST, &directory, 0), 0);

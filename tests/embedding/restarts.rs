@@ -80,8 +80,8 @@ fn a_reader_gets_each_record_once_through_kills() {
     assert_ne!(p.shard(), q.shard());
     engine.close().unwrap();
     let (mut reader, mut read) = (open(&directory), Vec::new());
-    for round in 0..std::env::var("THALWEG_READER_FAULTS").map_or(9, |it| it.parse().unwrap()).min(ROUNDS_MAX)
-    {
+    let rounds: u64 = std::env::var("THALWEG_READER_FAULTS").map_or(10, |it| it.parse().unwrap());
+    for round in 0..rounds.min(ROUNDS_MAX) {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command.args(["--exact", "--nocapture", TEST]).stdout(Stdio::piped());
         let mut writer =

@@ -7,6 +7,7 @@ use thalweg_io::sim::SimRandom;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
 use crate::failures::{check, keeps_working, value};
+use crate::year::bounds::{BATCH_OVERHEAD_BYTES, writable_bytes};
 
 const COMPACTED: fn() -> PartitionConfig = || PartitionConfig { compact: true, ..PartitionConfig::default() };
 
@@ -62,20 +63,25 @@ fn deleting_one_of_three_partitions_frees_a_full_disk() {
             host.disk.set_capacity(12 << 20);
             let end = fill_in_turn(&mut host, &partitions, records).await;
             assert!(host.disk.free_bytes() < 2 << 20, "the reserve is in proportion");
+            let removed = host.describe(&partitions[2]).await.bytes;
+            let taken = if has_reserve { 0 } else { host.disk.free_bytes() };
             if !has_reserve {
-                host.disk.set_capacity((12 << 20) - host.disk.free_bytes());
+                host.disk.set_capacity((12 << 20) - taken);
                 host.end_and_open(false).await;
             }
             host.delete("gone").await.unwrap();
             host.pause(3000).await;
             let p = host.partition("p");
-            for offset in end..end + 600 {
+            let batch_bytes = value(end).len() as u64 + BATCH_OVERHEAD_BYTES;
+            let more = writable_bytes(host.config(), removed, taken) / batch_bytes;
+            assert!(more > 0, "only {removed} B were removed");
+            for offset in end..end + more {
                 host.append(&p, value(offset)).await;
             }
             host.close().await;
             assert!(simulated::verify(&host.disk).unwrap().is_clean(), "holes are no corruption");
             host.open().await;
-            check(&mut host, 0, end + 600).await;
+            check(&mut host, 0, end + more).await;
             keeps_working(&mut host);
         });
     }
@@ -139,19 +145,30 @@ fn a_merged_run_does_not_outlive_its_retention() {
     });
 }
 
+/// The bound follows from `docs/retention.md`, and from the rewrite policy, which merges a record about once.
 #[test]
 fn a_short_segment_age_does_not_copy_an_expiring_run_over_and_over() {
+    const RECORDS: u64 = 1000;
+    const RECORD_BYTES: u64 = 2000 + BATCH_OVERHEAD_BYTES;
+    const SMALL_SEGMENT_OVERHEAD_BYTES: u64 = 8 << 10;
+    const INTERVAL_MS: u64 = 100;
+    const SEGMENT_MS: u64 = 200;
     block_on(async {
         let mut host = open(|_| ()).await;
-        let settings = PartitionConfig { segment_age_max_ms: Some(200), ..retaining_ms(30_000) };
+        let settings = PartitionConfig { segment_age_max_ms: Some(SEGMENT_MS), ..retaining_ms(30_000) };
         let p = host.create_with("p", settings).await.unwrap();
-        for _ in 0..1000 {
+        for _ in 0..RECORDS {
             host.append(&p, vec![7; 2000]).await;
-            host.pause(100).await;
+            host.pause(INTERVAL_MS).await;
         }
-        // Each record expires alone, and the smallest segment has 8 KiB.
+        // A segment spans four times `segment.ms`. Each of its records expires alone, and the purge then
+        // copies the later ones: on average, half of the span.
+        let copied = 4 * SEGMENT_MS / INTERVAL_MS / 2;
+        let expired = host.describe(&p).await.log_start.0;
+        let purging = expired * (copied * RECORD_BYTES + SMALL_SEGMENT_OVERHEAD_BYTES);
+        let merging = RECORDS * (RECORD_BYTES + SMALL_SEGMENT_OVERHEAD_BYTES);
         let rewritten = host.stats().await.rewritten_bytes;
-        assert!(rewritten <= 12 * 1000 * 2000, "{rewritten}");
+        assert!(expired > 0 && rewritten <= purging + merging, "{rewritten} B for {expired} expired records");
     });
 }
 

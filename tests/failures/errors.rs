@@ -6,6 +6,7 @@ use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
 use crate::failures::{EIO, check, fill, keeps_working, on_disks, value};
+use crate::sampling::sample;
 
 #[test]
 fn a_failed_write_stops_the_shard_and_nothing_is_acknowledged_after() {
@@ -373,7 +374,7 @@ fn a_log_that_can_not_be_read_does_not_open_and_is_not_changed() {
 #[test]
 fn a_manifest_that_may_have_changed_names_only_files_that_are_there() {
     for kind in [OpKind::Write, OpKind::Sync, OpKind::SyncDir] {
-        for seed in 0..40 {
+        for seed in sample(40, 0) {
             let mut config = small();
             config.segment.seal_age_max_ms = 50;
             let mut host = Sim::new(config, seed);

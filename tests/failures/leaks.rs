@@ -5,7 +5,7 @@ use thalweg::{PartitionConfig, Record};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
-use crate::failures::{fill, value};
+use crate::failures::{EIO, check, fill, keeps_working, value};
 
 fn files(host: &Sim) -> usize {
     host.files().into_iter().filter(|(name, _)| name.ends_with(".tmp") || name.ends_with(".log")).count()
@@ -29,6 +29,27 @@ fn a_segment_that_can_not_be_finished_leaves_no_file() {
         assert_eq!(files(&host), before);
         host.disk.clear_faults();
         host.until("sealed", |stats| stats.segments > 0).await;
+    });
+}
+
+#[test]
+fn a_temporary_manifest_that_cannot_be_removed_goes_at_the_next_opening() {
+    let temporary = |host: &Sim| host.files().iter().filter(|(name, _)| name.ends_with(".tmp")).count();
+    let mut host = Sim::new(small(), 1);
+    block_on(async {
+        host.open().await;
+        let p = host.create("p").await;
+        let end = fill(&mut host, &p, 0, 5).await;
+        host.close().await;
+        // Opening has no space for a new manifest. The removal before that write works, the one after fails.
+        host.disk.plan(FaultRule::new(OpKind::Write, Effect::Error(28)).on(".tmp"));
+        host.disk.plan(FaultRule::new(OpKind::Remove, Effect::Error(EIO)).on(".tmp").skip(1));
+        host.open().await;
+        assert_eq!((host.disk.faults_fired(), temporary(&host)), (2, 1));
+        host.reopen().await;
+        assert_eq!(temporary(&host), 0);
+        check(&mut host, 0, end).await;
+        keeps_working(&mut host);
     });
 }
 

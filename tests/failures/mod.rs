@@ -11,6 +11,7 @@ mod misplaced;
 mod misreads;
 mod paging;
 mod races;
+pub(crate) mod regressions;
 mod scheduling;
 mod scrub;
 mod space;
@@ -19,11 +20,13 @@ mod upkeep;
 use thalweg::{AppendResult, Partition, Record, Ticket};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
+use crate::sampling::sample;
+
 pub(crate) const EIO: i32 = 5;
 
 /// Tries a story on several disks.
 fn on_disks<F: Future<Output = ()>>(story: impl Fn(Sim) -> F) {
-    for seed in 0..8 {
+    for seed in sample(8, 0) {
         println!("seed {seed}");
         let mut config = small();
         config.segment.seal_age_max_ms = 50;

@@ -91,14 +91,16 @@ fn a_merge_that_does_not_fit_on_the_disk_waits_and_appends_go_on() {
         host.settled().await;
         let used = (1 << 40) - host.disk.free_bytes();
         host.disk.set_capacity(used + (3 << 20));
+        let before = host.stats().await;
         host.drive(p.configure(compacted())).await.unwrap();
         for n in 0..200 {
             host.append(&p, Record::new(vec![b'v'; 1000]).with_key(format!("{n}"))).await;
             host.pause(10).await;
         }
-        // Single segments may be rewritten to free their padding, which removes no key.
-        let first = host.read(&p, ReadFrom::Earliest).await[0].offset;
-        assert_eq!((first, host.stats().await.background_errors), (0, 0));
+        assert_eq!(host.read(&p, ReadFrom::Earliest).await.len(), 4200, "nothing is compacted");
+        // Reclaiming the padding of single segments copies at most six bytes for each one that it frees.
+        let (after, padding) = (host.stats().await, before.segment_bytes - before.live_segment_bytes);
+        assert!(after.rewritten_bytes <= 6 * padding && after.background_errors == 0, "{after:?}");
         host.disk.set_capacity(1 << 40);
         host.pause(1000).await;
         assert!(host.read(&p, ReadFrom::Earliest).await[0].offset > 0, "it is compacted");

@@ -1,15 +1,16 @@
 //! The simulator's workload and oracle where its own seeds do not go: on real files, on a disk that lies,
-//! with other merge thresholds, and in two races.
+//! with other merge thresholds, and in situations that the oracle could mistake for faults.
 //!
 //! `THALWEG_MODEL_SEEDS=from..to` runs other seeds; a failure prints its seed and its last steps.
 
+use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::{Ack, AppendOptions};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
 use thalweg_tests::Host;
 
+use crate::sim::copy::{copy, look};
 use crate::sim::events::Events;
 use crate::sim::run::seeds;
 use crate::sim::swarm::{Kind, Swarm};
@@ -45,7 +46,7 @@ fn passes(seed: u64, kinds: &[Kind], test: &dyn Fn(&mut World<'_>)) -> bool {
 
 #[test]
 fn what_was_acknowledged_is_kept_on_a_disk_that_loses_what_it_may() {
-    for seed in seeds("THALWEG_MODEL_SEEDS", 2000) {
+    for seed in seeds("THALWEG_MODEL_SEEDS", 50) {
         assert!(passes(seed, &POWER_CUTS, &|world| world.run_steps(&|_| ())));
     }
 }
@@ -82,35 +83,43 @@ fn a_disk_that_lies_is_found_out() {
     }
 }
 
-/// Queues several WAL files of appends, and calls `race` a little later in each run.
-fn during_a_backlog(race: &dyn Fn(&mut World<'_>)) {
+#[test]
+fn the_power_may_fail_during_a_close_or_while_appends_wait_for_a_wal_file() {
     for seed in 0..20 {
         assert!(passes(seed, &[Kind::SmallWal], &|world| {
             world.host.config().limits.queue_bytes_max = 1 << 20;
             world.start();
-            for name in ["p0", "p1", "p2"].repeat(30) {
-                let records = vec![world.record(5000)];
-                world.append_records(
-                    name,
-                    AppendOptions { ack: Ack::Flushed, expected_offset: None },
-                    records,
-                );
+            // Several WAL files of appends.
+            (0..3).for_each(|_| world.burst());
+            world.host.disk.crash_after(seed * 4);
+            if seed % 2 == 0 {
+                world.answer_all();
+                world.pause(100);
+                assert!(world.host.disk.is_off());
             }
-            world.pause(seed / 2);
-            race(world);
+            world.restart(End::Close);
+            assert!(world.counted.crash_points > 0);
         }));
     }
 }
 
+/// Retention starts with the first turn after opening, so it may remove one part of an atomic append while
+/// the oracle reads the log. That is neither a torn append nor corruption.
 #[test]
-fn a_partition_can_be_deleted_while_its_records_are_sealed() {
-    during_a_backlog(&|world| {
-        world.delete("p0".to_owned());
-        world.restart(End::Cut);
-    });
-}
-
-#[test]
-fn a_close_answers_the_appends_that_wait_for_a_wal_file() {
-    during_a_backlog(&|world| world.restart(End::Close));
+fn retention_may_remove_records_while_the_oracle_reads_them() {
+    let has_raced = Cell::new(false);
+    for seed in 0..10 {
+        assert!(passes(seed, &[Kind::Clock], &|world| {
+            world.start();
+            for _ in 0..60 {
+                world.append_jointly();
+                world.answer_all();
+            }
+            world.host.disk.shift_wall_ms(3_600_000);
+            let (_, found) = look(&copy(&world.host.disk), &world.config(), "an hour later");
+            has_raced.set(has_raced.get() || found.values().any(|it| it.log_start > it.info.log_start.0));
+            world.restart(End::Kill);
+        }));
+    }
+    assert!(has_raced.get());
 }

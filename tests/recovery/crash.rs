@@ -6,6 +6,7 @@ use thalweg_tests::simulated;
 
 use crate::afterwards::sample_keeps_working;
 use crate::recovery::world::{Life, Model, SURVIVALS, check, config};
+use crate::sampling::sample;
 
 /// A run that formats, seals, promotes, merges, trims, deletes, rolls the manifest over and reopens.
 /// Ends early where the power goes.
@@ -173,13 +174,6 @@ fn recovered_with(config: &Config, disk: &SimDisk, model: &mut Model, what: &str
     sample_keeps_working(shard, disk, config);
 }
 
-/// One in `THALWEG_CUT_EVERY` of `0..count`, or all of them. Each `turn` starts one later, so that the ways
-/// in which unsynced data survives cover all operations between them.
-pub(crate) fn cuts(count: u64, turn: usize) -> impl Iterator<Item = u64> {
-    let every = std::env::var("THALWEG_CUT_EVERY").map_or(1, |every| every.parse().expect("a count"));
-    (0..count).skip(turn % every).step_by(every)
-}
-
 /// Operations of a whole run.
 fn length(options: SimOptions) -> u64 {
     let disk = SimDisk::with_options(1, options);
@@ -206,7 +200,7 @@ fn a_run_without_a_power_cut_keeps_its_promises() {
 fn a_cut_at_every_operation_loses_nothing_acknowledged() {
     for (index, options) in SURVIVALS.iter().enumerate() {
         let ops = length(options());
-        for cut in cuts(ops, index) {
+        for cut in sample(ops, index) {
             let disk = SimDisk::with_options(1, options());
             let mut model = Model::new();
             disk.crash_after(cut);
@@ -247,7 +241,7 @@ fn a_cut_while_a_segment_becomes_a_wal_file_again_loses_nothing_acknowledged() {
         let disk = SimDisk::with_options(1, options());
         assert!(recycling(&disk, &mut Model::new()) > 0, "nothing is recycled");
         let ops = disk.op_count();
-        for cut in 0..ops {
+        for cut in sample(ops, index) {
             let disk = SimDisk::with_options(1, options());
             let mut model = Model::new();
             disk.crash_after(cut);
@@ -265,7 +259,7 @@ fn a_cut_while_files_are_sealed_as_one_loses_nothing_and_leaves_nothing_over() {
         let (files, goes) = sealing(&disk, &mut Model::new());
         assert!(files >= goes + 3, "{files} files sealed in {goes} goes");
         let ops = disk.op_count();
-        for cut in cuts(ops, index) {
+        for cut in sample(ops, index) {
             let disk = SimDisk::with_options(1, options());
             let mut model = Model::new();
             disk.crash_after(cut);

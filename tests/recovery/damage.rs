@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
-use thalweg::manifest::{Change, SegmentKind, decode_edit};
+use thalweg::manifest::{SegmentKind, decode_edit};
 use thalweg::segment::{TRAILER_BYTES, Trailer};
-use thalweg::wal::file_header::{FILE_HEADER_BYTES, FileHeader};
-use thalweg::wal::group::{GROUP_HEADER_BYTES, GroupHeader};
+use thalweg::wal::file_header::FileHeader;
+use thalweg::wal::group::GroupHeader;
 use thalweg::{Config, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
@@ -16,6 +16,7 @@ use thalweg_tests::{Wrong, simulated};
 
 use crate::afterwards::{keeps_working, sample_keeps_working};
 use crate::recovery::world::{Life, Model, check, config, read_all};
+use crate::sampling::sample;
 
 /// A disk, what it promises, and where its structures are.
 pub(crate) struct Image {
@@ -95,12 +96,12 @@ impl Image {
         outcome
     }
 
-    fn paths(&self, part: &str) -> Vec<PathBuf> {
+    pub(crate) fn paths(&self, part: &str) -> Vec<PathBuf> {
         let files = self.disk.files().into_iter().map(|(path, _)| path);
         files.filter(|path| path.to_string_lossy().contains(part)).collect()
     }
 
-    fn bytes(&self, path: &Path) -> Vec<u8> {
+    pub(crate) fn bytes(&self, path: &Path) -> Vec<u8> {
         self.disk.contents(path).unwrap()
     }
 
@@ -135,28 +136,6 @@ impl Image {
 
 fn trailer(bytes: &[u8]) -> Option<Trailer> {
     Trailer::read(bytes.last_chunk::<TRAILER_BYTES>()?).ok()
-}
-
-/// Flips one bit of each of these bytes, another one each time; every bit if the environment says
-/// `THALWEG_EXHAUSTIVE=1`. Returns how many outcomes were refusals, and panics at a broken one.
-#[track_caller]
-fn flip(image: &Image, path: &Path, bytes: impl Iterator<Item = u64>, what: &str) -> [u64; 3] {
-    let all = std::env::var_os("THALWEG_EXHAUSTIVE").is_some();
-    let mut counts = [0; 3];
-    for byte in bytes {
-        let bits = if all { 0..8 } else { byte * 5 % 8..byte * 5 % 8 + 1 };
-        for bit in bits {
-            let bit = byte * 8 + bit;
-            match image.after(|disk| disk.flip_bit(path, bit)) {
-                Outcome::Whole => counts[0] += 1,
-                Outcome::Refused(_) => counts[1] += 1,
-                Outcome::Unreadable(_) => counts[2] += 1,
-                Outcome::Broken(why) => panic!("{what}, {}, bit {bit}: {why}", path.display()),
-            }
-        }
-    }
-    println!("{what}: {} whole, {} refused, {} unreadable", counts[0], counts[1], counts[2]);
-    counts
 }
 
 #[test]
@@ -253,51 +232,6 @@ fn a_repair_lets_the_log_open_again() {
 }
 
 #[test]
-fn a_flipped_bit_of_the_wal_is_noticed() {
-    let image = Image::new(true);
-    for (path, groups) in image.wal() {
-        flip(&image, &path, 0..FILE_HEADER_BYTES as u64, "WAL file header");
-        for group in &groups {
-            let start = group.position;
-            flip(&image, &path, start..start + GROUP_HEADER_BYTES as u64, "group header");
-            flip(&image, &path, start + 96..start + 96 + 64.min(u64::from(group.len) - 96), "batch header");
-            flip(&image, &path, (start + 160..start + u64::from(group.len)).step_by(97), "payload");
-        }
-    }
-}
-
-#[test]
-fn a_flipped_bit_of_a_segment_is_noticed() {
-    let image = Image::new(true);
-    let mut segments = image.segments();
-    segments.dedup_by_key(|(_, trailer)| trailer.kind as u8);
-    for (path, trailer) in segments {
-        let footer = trailer.footer_position;
-        let len = trailer.file_bytes();
-        flip(&image, &path, footer..footer + trailer.footer_bytes(), "entries and runs");
-        flip(&image, &path, len - TRAILER_BYTES as u64..len, "trailer");
-        flip(&image, &path, 0..300, "first batches");
-        flip(&image, &path, (300..footer).step_by(499), "batches");
-    }
-}
-
-#[test]
-fn a_flipped_bit_of_manifest_or_superblock_is_noticed() {
-    let image = Image::new(true);
-    flip(&image, Path::new("SUPERBLOCK"), 0..64, "superblock");
-    for path in image.paths("MANIFEST-") {
-        let bytes = image.bytes(&path);
-        let mut at = 0;
-        while let Some(Ok((frame, edit))) = bytes.get(at..).map(decode_edit) {
-            let adds = edit.changes.iter().filter(|change| matches!(change, Change::WalFileAdded(_)));
-            let what = format!("edit at {at}, {} WAL files added", adds.count());
-            flip(&image, &path, at as u64..at as u64 + u64::from(frame.len), &what);
-            at += (frame.len as usize).next_multiple_of(BLOCK);
-        }
-    }
-}
-
-#[test]
 fn a_missing_file_is_refused() {
     let image = Image::new(true);
     for (path, _) in image.disk.files() {
@@ -330,8 +264,9 @@ fn a_zeroed_block_is_noticed() {
         image.wal().last().map(|(path, groups)| (path.clone(), groups[groups.len() - 1])).unwrap();
     assert!(marker.is_marker());
     for (path, len) in image.disk.files() {
-        for (unit, size) in [(512, 512), (BLOCK, BLOCK), (BLOCK, 2 * BLOCK), (BLOCK, 5 * BLOCK)] {
-            for at in (0..len).step_by(unit) {
+        let shapes = [(512, 512), (BLOCK, BLOCK), (BLOCK, 2 * BLOCK), (BLOCK, 5 * BLOCK)];
+        for (turn, (unit, size)) in shapes.into_iter().enumerate() {
+            for at in sample(len.div_ceil(unit as u64), turn).map(|nth| nth * unit as u64) {
                 let size = (size as u64).min(len - at);
                 // The last group and its marker zeroed together look like neither ever written.
                 let both = path == last_file && at < marker.position && at + size > marker.position;

@@ -2,8 +2,8 @@
 //! read fails and says so. Wrong bytes are never served, and nothing is missing unsaid but the very last
 //! group of a log that ended without a marker. `thalweg verify` says the same.
 //!
-//! One bit in so many; `THALWEG_EXHAUSTIVE=1` flips every one, those of the batches in segments too, and
-//! verifies after each flip.
+//! Every bit of each kind of header is flipped, and one in so many elsewhere. `THALWEG_EXHAUSTIVE=1` flips
+//! every one, those of the batches in segments too, and verifies after each flip.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +13,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use thalweg::manifest::{EDIT_HEADER_BYTES, decode_edit};
 use thalweg::probe::DeviceProfile;
+use thalweg::record::BATCH_HEADER_BYTES;
+use thalweg::segment::{ENTRY_BYTES, RUN_BYTES, TRAILER_BYTES};
+use thalweg::wal::file_header::FILE_HEADER_BYTES;
+use thalweg::wal::group::GROUP_HEADER_BYTES;
 use thalweg::{OwnedShard, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
@@ -22,9 +27,12 @@ use thalweg_tests::{scoreboard, simulated, specimen};
 use crate::afterwards::sample_keeps_working;
 use crate::recovery::damage::Image;
 use crate::recovery::world::{Life, Model, config};
+use crate::sampling;
 
 /// Bytes of WAL of which every bit is flipped.
 const WAL_BYTES: u64 = 64 << 10;
+/// The superblock's fields; the rest of its block is padding.
+const SUPERBLOCK_BYTES: usize = 64;
 /// One flip in so many is also shown to `verify`.
 const VERIFIED: u64 = 16;
 /// One bit in so many is flipped, unless all are: prime to 8.
@@ -35,6 +43,8 @@ const LAST: u64 = 7;
 const BATCHES: u64 = 509;
 /// A flip that takes longer hangs.
 const HANGS: Duration = Duration::from_secs(60);
+
+const MARKED: fn() -> Image = || small_image(true);
 
 /// Offsets and values by partition.
 type Rows = BTreeMap<String, Vec<(u64, Vec<u8>)>>;
@@ -121,8 +131,7 @@ struct Flipped {
 }
 
 impl Flipped {
-    fn new(marked: bool) -> Flipped {
-        let image = small_image(marked);
+    fn new(image: Image) -> Flipped {
         let want = rows(&mut simulated::open(&image.disk.snapshot(), &image.config).unwrap()).unwrap();
         let (path, groups) = image.wal().pop().unwrap();
         let last = groups.last().unwrap();
@@ -154,7 +163,12 @@ impl Flipped {
     }
 
     fn open(&self, disk: &SimDisk, path: &Path, bit: u64) -> Result<Outcome, String> {
-        let Ok(mut shard) = simulated::open(disk, &self.image.config) else { return Ok(Outcome::Refused) };
+        let files = disk.files();
+        let mut shard = match simulated::open(disk, &self.image.config) {
+            Ok(shard) => shard,
+            Err(_) if disk.files() == files => return Ok(Outcome::Refused),
+            Err(error) => return Err(format!("refused ({error}), and changed the files")),
+        };
         let Ok(found) = rows(&mut shard) else { return Ok(Outcome::Unreadable) };
         sample_keeps_working(shard, disk, &self.image.config);
         if found == self.want {
@@ -174,16 +188,16 @@ impl Flipped {
     }
 }
 
-/// Flips every `stride`-th bit of `bytes` in `path`, or every one, on all cores.
+/// Flips every `stride`-th bit of `bytes` in `path`, on all cores. A stride above 1 is also sampled.
 #[track_caller]
-fn flip_all(what: &str, marked: bool, path: &Path, bytes: Range<u64>, stride: u64) -> Counts {
+fn flip_all(what: &str, image: fn() -> Image, path: &Path, bytes: Range<u64>, stride: u64) -> Counts {
     let exhaustive = std::env::var_os("THALWEG_EXHAUSTIVE").is_some();
-    let stride = if exhaustive { 1 } else { stride };
+    let stride = if exhaustive || stride == 1 { 1 } else { stride * sampling::stride() };
     let threads = thread::available_parallelism().map_or(1, |count| count.get() as u64);
     let (bits, began) = (bytes.start * 8..bytes.end * 8, Instant::now());
     let places: Vec<AtomicU64> = (0..threads).map(|_| AtomicU64::new(bits.start)).collect();
     let work = |index: u64| -> Result<Counts, String> {
-        let flipped = Flipped::new(marked);
+        let flipped = Flipped::new(image());
         let mut counts = Counts::new();
         let mut bit = bits.start + index * stride;
         while bit < bits.end {
@@ -253,16 +267,55 @@ fn active(image: &Image) -> (PathBuf, u64) {
     (path, last.position + u64::from(last.len))
 }
 
+/// A header of each kind: its name, file, position and length.
+fn headers(image: &Image) -> Vec<(&'static str, PathBuf, u64, usize)> {
+    let mut headers = vec![("superblock", PathBuf::from("SUPERBLOCK"), 0, SUPERBLOCK_BYTES)];
+    let (path, groups) = image.wal().pop().unwrap();
+    let [.., group, marker] = &groups[..] else { panic!("{groups:?}") };
+    headers.push(("WAL file header", path.clone(), 0, FILE_HEADER_BYTES));
+    headers.push(("group and batch", path.clone(), group.position, GROUP_HEADER_BYTES + BATCH_HEADER_BYTES));
+    headers.push(("marker", path, marker.position, GROUP_HEADER_BYTES));
+    let mut segments = image.segments();
+    segments.sort_by_key(|(_, trailer)| trailer.kind as u8);
+    segments.dedup_by_key(|(_, trailer)| trailer.kind);
+    for (path, trailer) in segments {
+        let (footer, len) = (trailer.footer_position, trailer.file_bytes());
+        // A promoted segment begins with the header of its WAL file.
+        headers.push(("start of a segment", path.clone(), 0, BATCH_HEADER_BYTES));
+        headers.push(("index entry", path.clone(), footer, ENTRY_BYTES));
+        headers.push(("run", path.clone(), footer + trailer.footer_bytes() - RUN_BYTES as u64, RUN_BYTES));
+        headers.push(("trailer", path, len - TRAILER_BYTES as u64, TRAILER_BYTES));
+    }
+    for path in image.paths("MANIFEST-") {
+        let bytes = image.bytes(&path);
+        let mut edits = (0..bytes.len()).step_by(BLOCK).filter(|at| decode_edit(&bytes[*at..]).is_ok());
+        for at in [edits.next(), edits.next_back()].into_iter().flatten() {
+            headers.push(("manifest edit", path.clone(), at as u64, EDIT_HEADER_BYTES));
+        }
+    }
+    headers
+}
+
+#[test]
+fn every_flipped_bit_of_a_header_is_noticed() {
+    let (image, mut counts): (fn() -> Image, _) = (|| Image::new(true), Counts::new());
+    for (what, path, at, len) in headers(&image()) {
+        let of = flip_all(what, image, &path, at..at + len as u64, 1);
+        of.into_iter().for_each(|(outcome, count)| *counts.entry(outcome).or_default() += count);
+    }
+    note("headers", &counts, true);
+}
+
 #[test]
 fn a_flipped_bit_of_a_wal_is_noticed() {
     let (path, end) = active(&small_image(true));
     assert!(end >= WAL_BYTES, "{end} B of WAL");
-    let counts = flip_all("WAL", true, &path, 0..WAL_BYTES, STRIDE);
+    let counts = flip_all("WAL", MARKED, &path, 0..WAL_BYTES, STRIDE);
     note("WAL", &counts, true);
     let (_, groups) = small_image(true).wal().pop().unwrap();
     let tail = groups[groups.len() - 2].position;
     // The marker and the group before it, wherever they lie.
-    let counts = flip_all("end of the WAL", true, &path, tail..end, LAST);
+    let counts = flip_all("end of the WAL", MARKED, &path, tail..end, LAST);
     note("end of the WAL", &counts, true);
 }
 
@@ -274,8 +327,9 @@ fn a_flipped_bit_of_the_last_group_without_a_marker_is_noticed_or_drops_it() {
     assert!(!last.is_marker());
     let end = last.position + u64::from(last.len);
     let before = groups[groups.len() - 2].position;
-    let counts = flip_all("WAL without a marker", false, &path, before..end, LAST);
-    assert!(counts[&Outcome::LastGroupGone] > u64::from(last.len) * 8 / LAST / 2, "{counts:?}");
+    let counts = flip_all("WAL without a marker", || small_image(false), &path, before..end, LAST);
+    let flips_in_last = u64::from(last.len) * 8 / LAST / sampling::stride();
+    assert!(counts[&Outcome::LastGroupGone] > flips_in_last / 2, "{counts:?}");
     note("WAL without a marker", &counts, false);
 }
 
@@ -290,9 +344,9 @@ fn a_flipped_bit_of_a_segments_index_is_noticed() {
         }
         kinds.push(trailer.kind);
         let footer = trailer.footer_position;
-        let of = flip_all("index of a segment", true, &path, footer..trailer.file_bytes(), STRIDE);
+        let of = flip_all("index of a segment", MARKED, &path, footer..trailer.file_bytes(), STRIDE);
         of.into_iter().for_each(|(outcome, count)| *index.entry(outcome).or_default() += count);
-        let of = flip_all("batches of a segment", true, &path, 0..footer, BATCHES);
+        let of = flip_all("batches of a segment", MARKED, &path, 0..footer, BATCHES);
         of.into_iter().for_each(|(outcome, count)| *batches.entry(outcome).or_default() += count);
     }
     assert!(kinds.len() > 1, "{kinds:?}");
@@ -307,7 +361,7 @@ fn a_flipped_bit_of_manifest_and_superblock_is_noticed() {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         let what = name.split('-').next().unwrap().to_lowercase();
         if ["superblock", "manifest"].contains(&&*what) {
-            note(&what, &flip_all(&what, true, &path, 0..len, STRIDE), true);
+            note(&what, &flip_all(&what, MARKED, &path, 0..len, STRIDE), true);
         }
     }
 }

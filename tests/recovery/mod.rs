@@ -12,6 +12,5 @@ mod regrouping;
 mod removed;
 mod repair;
 mod replicas;
-mod seeds;
 mod torn;
 pub(crate) mod world;

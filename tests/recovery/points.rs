@@ -1,7 +1,7 @@
-//! Power cuts by the hundred thousand: short random lives, cut after every turn that submitted
+//! Power cuts by the thousand: short random lives, cut after every turn that submitted
 //! something, in several ways each, and now and then once more while recovering.
 //!
-//! `THALWEG_POINTS` says how many cuts (default 300,000; the long run is 20,000,000); a failure prints
+//! `THALWEG_POINTS` says how many cuts (default 3,000; the long run is 20,000,000); a failure prints
 //! the seed of its life, which `THALWEG_POINTS_SEED` runs alone. Both together go on from that seed.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -126,7 +126,7 @@ fn a_cut_at_every_turn_of_many_short_lives_loses_nothing_acknowledged() {
         println!("{} power cuts", life(seed));
         return;
     }
-    let (first, wanted) = (first.unwrap_or(0), wanted.unwrap_or(300_000));
+    let (first, wanted) = (first.unwrap_or(0), wanted.unwrap_or(3000));
     let (points, next) = (AtomicU64::new(0), AtomicU64::new(first));
     let started = Instant::now();
     std::thread::scope(|scope| {

@@ -11,6 +11,7 @@ use thalweg_tests::simulated;
 use crate::afterwards::{keeps_working, sample_keeps_working};
 use crate::recovery::damage::{Image, Outcome};
 use crate::recovery::world::{Known, Life, Model, SURVIVALS, check, config};
+use crate::sampling::sample;
 
 /// What may become of an image without a marker when its last group is damaged: all of it there,
 /// or all but that group.
@@ -266,7 +267,7 @@ fn a_recycled_file_never_shows_what_it_held_before() {
 fn a_cut_while_recovering_changes_nothing() {
     let mut nested = 0;
     for (index, options) in SURVIVALS.iter().enumerate() {
-        for first in crate::recovery::crash::cuts(15, index).map(|nth| 60 + 43 * nth) {
+        for first in sample(15, index).map(|nth| 60 + 43 * nth) {
             let disk = SimDisk::with_options(7, options());
             let mut model = Model::new();
             disk.crash_after(first);

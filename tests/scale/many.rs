@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use futures_lite::future::poll_once;
 use thalweg::config::{BackendSetting, CommitSetting};
 use thalweg::{BatchView, Config, Offset, Partition, PartitionConfig, ReadFrom, Record};
+use thalweg_io::isolation::ran_in_child;
 use thalweg_tests::{Host, HostExt, Threads, block_on};
 
-use crate::scale::{alone, process, timed};
+use crate::scale::{process, timed};
 
 const PARTITIONS: usize = 100_000;
 /// Well below `limits.queue_requests_max`: tickets that find the queue full are slow.
@@ -113,7 +114,9 @@ async fn check_bounds(host: &mut Threads, when: &str, before: u64) {
 
 #[test]
 fn a_hundred_thousand_partitions_share_one_shard() {
-    let _alone = alone();
+    if ran_in_child() {
+        return;
+    }
     let mut host = Threads::new(config(), 1, BackendSetting::Auto);
     block_on(async {
         host.open().await;

@@ -9,7 +9,7 @@ use thalweg::config::BackendSetting;
 use thalweg::{BatchView, Offset, Partition, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Threads, block_on, small};
 
-use crate::scale::{alone, timed};
+use crate::scale::timed;
 
 const RECORD_BYTES: usize = 4 << 10;
 /// Many times the tail cache of `small()`, 1 MiB.
@@ -100,7 +100,6 @@ fn hold_batches(partition: &Partition, done: &AtomicBool) -> u64 {
 
 #[test]
 fn slow_readers_miss_nothing_and_hold_nobody_up() {
-    let _alone = alone();
     let mut config = small();
     // Each fetch brings one batch: slow readers fetch again and again, from ever farther behind.
     config.read.fetch_bytes_max = 4 << 10;

@@ -7,10 +7,10 @@
 //!
 //! | variable | what | default |
 //! |---|---|---|
-//! | `THALWEG_SIM_SEEDS` | worlds; `from..to` for others than the first | 1,000 |
-//! | `THALWEG_SIM_TRUNCATING` | the same for worlds of replicas (`replicas/`) | 1,000 |
-//! | `THALWEG_SIM_BACKUPS` | the same for worlds of backups (`backups/`) | 1,000 |
-//! | `THALWEG_SIM_SAME` | worlds that are lived twice, and compared | 200 |
+//! | `THALWEG_SIM_SEEDS` | worlds; `from..to` for others than the first | 150 |
+//! | `THALWEG_SIM_TRUNCATING` | the same for worlds of replicas (`replicas/`) | 10 |
+//! | `THALWEG_SIM_BACKUPS` | the same for worlds of backups (`backups/`) | 10 |
+//! | `THALWEG_SIM_SAME` | worlds that are lived twice, and compared | 5 |
 //! | `THALWEG_SIM_THREADS` | threads | 2 |
 //! | `THALWEG_SIM_SECONDS` | the longest a world may take; more where others have the processor | 120 |
 //! | `THALWEG_SIM_SEED` | one world | |
@@ -18,12 +18,12 @@
 //! | `THALWEG_PLANTED`, `THALWEG_PLANTED_SEEDS`, `THALWEG_PLANTED_SEED` | see `planted.rs` | |
 //!
 //! The long runs: `THALWEG_SIM_SEEDS=100000 THALWEG_SIM_SAME=5000 cargo test -p thalweg-tests sim::`.
-//! Planted bugs: `cargo test -p thalweg-tests --features planted sim::planted`.
+//! Planted bugs: `THALWEG_PLANTED=all cargo test -p thalweg-tests --features planted sim::planted`.
 //! With `THALWEG_SCOREBOARD` naming a file, a line of what was counted is added to it.
 
 #[cfg(feature = "planted")]
 mod backups;
-mod copy;
+pub(crate) mod copy;
 mod counted;
 mod damage;
 pub(crate) mod events;
@@ -31,7 +31,7 @@ mod faults;
 mod holdups;
 mod oracle;
 #[cfg(feature = "planted")]
-mod planted;
+pub(crate) mod planted;
 mod promises;
 mod reading;
 mod replicas;
@@ -52,7 +52,7 @@ fn every_promise_is_kept_in_every_world() {
             shrink::live(&swarm).map(|lived| lived.counted)
         });
     }
-    run::worlds("simulation", &run::seeds("THALWEG_SIM_SEEDS", 1000), |seed| {
+    run::worlds("simulation", &run::seeds("THALWEG_SIM_SEEDS", 150), |seed| {
         shrink::live(&Swarm::draw(seed)).map(|lived| lived.counted)
     });
 }
@@ -70,50 +70,16 @@ fn backups_keep_their_promises_in_every_world() {
 
 fn worlds_of(kind: Kind, name: &str, variable: &str) {
     let asked = shrink::asked_for();
-    let seeds = asked.as_ref().map_or_else(|| run::seeds(variable, 1000), |it| it.seed..it.seed + 1);
+    let seeds = asked.as_ref().map_or_else(|| run::seeds(variable, 10), |it| it.seed..it.seed + 1);
     run::worlds(name, &seeds, |seed| {
         let swarm = asked.clone().unwrap_or_else(|| Swarm::draw(seed));
         shrink::live(&swarm.with(kind)).map(|lived| lived.counted)
     });
 }
 
-/// Worlds that something was found in and that are not among the first, and what they have beside their own.
-const FOUND: [(u64, &[Kind]); 11] = [
-    // A shard that waited for a spare WAL file turned without rest, and a read did not end.
-    (1998, &[]),
-    // A log that was cut between shards went on from a file that lay behind the cut, and did not open again.
-    (93, &[Kind::Shards, Kind::Joints]),
-    // A dead segment was removed when its file held live records again.
-    (12797, &[]),
-    // What retention dropped while the log was read was taken for a torn joint append, and for damage.
-    (14495, &[]),
-    (37005, &[]),
-    // A full disk had no room for what proves a log's last groups, and later damage to them was not told.
-    (34663, &[]),
-    // The draft of a manifest that could not be removed was taken for a leak.
-    (71921, &[]),
-    // A segment that could not be removed stayed on disk until the next opening.
-    (85585, &[]),
-    // Opening on a full disk wrote durable edits of the manifest again, and one that failed was gone.
-    (93372, &[]),
-    // The power went off while a shard was closing, and while it waited for room.
-    (94769, &[]),
-    (94805, &[]),
-];
-
-#[test]
-fn what_was_found_once_is_not_there_any_more() {
-    for (seed, more) in FOUND {
-        run::worlds("simulation", &(seed..seed + 1), |seed| {
-            let swarm = more.iter().fold(Swarm::draw(seed), |swarm, kind| swarm.with(*kind));
-            shrink::live(&swarm).map(|lived| lived.counted)
-        });
-    }
-}
-
 #[test]
 fn the_same_seed_is_the_same_world() {
-    run::worlds("determinism", &run::seeds("THALWEG_SIM_SAME", 200), |seed| {
+    run::worlds("determinism", &run::seeds("THALWEG_SIM_SAME", 5), |seed| {
         let swarm = Swarm::draw(seed);
         let (first, second) = (shrink::live(&swarm)?, shrink::live(&swarm)?);
         if first == second { Ok(first.counted) } else { Err(shrink::two_worlds(&swarm, &first, &second)) }

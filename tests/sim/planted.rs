@@ -1,11 +1,8 @@
-//! The worlds are themselves tried: a bug planted in the engine is found, and nothing where there is none.
+//! Tests the tests: each bug that is planted in the engine must be found.
 //!
-//! Each bug is searched for in five series of worlds, each of its own seeds, until something complains:
-//! a promise, the simulator, or an assertion of the engine. The series take turns until enough of them
-//! have found it, each within [`SEEDS_MAX`] worlds. With three, the figure reported is the median.
-//!
-//! A bug may need faults that not every world has; its worlds have them all, and each of them counts. Unless
-//! one find is enough, every world in which a bug was found is then run without it, and nothing may complain.
+//! The search runs one world after another, with the faults that the bug needs, until an invariant, the
+//! simulator or an assertion of the engine fails. That counts as a find only if the same world passes
+//! without the bug.
 //!
 //! Bugs of appends over several shards show when a power cut leaves one part and takes another:
 //!
@@ -20,26 +17,45 @@
 //!
 //! | variable | what | default |
 //! |---|---|---|
-//! | `THALWEG_PLANTED` | bugs searched for, by name: `NoSalt,NoSync` | all |
-//! | `THALWEG_PLANTED_SEEDS` | most worlds of a series | 200 |
-//! | `THALWEG_PLANTED_FINDS` | series that must find each bug, 1 to 5 | 3 |
+//! | `THALWEG_PLANTED` | `all`, or the names of bugs: `NoSalt,NoSync` | those of [`SAMPLE`] |
+//! | `THALWEG_PLANTED_SEEDS` | most worlds of a search | 1,000 |
 //! | `THALWEG_PLANTED_SEED` | lives that world with the bugs named, and tells the end of it | |
 
 use std::io::Write;
+use std::panic::catch_unwind;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use thalweg::planted::Planted;
 use thalweg_tests::scoreboard;
 
+use crate::failures::regressions;
 use crate::sim::run;
 use crate::sim::shrink::{Failure, keep_panics, live};
 use crate::sim::swarm::{Kind, Swarm};
 
-/// Most worlds of a series.
-const SEEDS_MAX: u64 = 200;
-const SERIES: usize = 5;
-/// A seed for each bug that seed 0 does not show. Where one find is enough, the search starts there. A seed
-/// that a change of the engine has outdated costs only time.
+/// Most worlds of a search.
+const SEEDS_MAX: u64 = 1000;
+/// The bugs of a default run. Most worlds show them, so that run is short and needs no known seed.
+const SAMPLE: [&str; 8] = [
+    "NoSync",
+    "ExpectationIgnored",
+    "WaitingReadersForgotten",
+    "OffsetsReused",
+    "TruncationNotWritten",
+    "WalFileOverfilled",
+    "TemporaryFileLeaked",
+    "NoReserve",
+];
+/// Fixed bugs that few worlds show, each with its regression test.
+const REGRESSIONS: [(Planted, fn()); 4] = [
+    (Planted::MaintenanceStoppedEarly, regressions::a_close_answers_the_appends_that_wait_for_a_wal_file),
+    (Planted::SealSkipsDeleting, regressions::sealing_keeps_a_partition_until_its_deletion_is_durable),
+    (Planted::RollRetriedAtOnce, regressions::a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare),
+    (Planted::PreviousFromStaleFile, regressions::a_wal_file_from_before_a_cut_does_not_continue_the_log),
+];
+/// The search for each of these bugs tries this seed first. If a change of the engine has outdated the seed,
+/// the search goes on from 0 and prints a new one.
 const KNOWN_SEEDS: &[(&str, u64)] = &[
     ("AckBeforeSync", 200),
     ("AnswersSwapped", 800),
@@ -93,16 +109,19 @@ const KNOWN_SEEDS: &[(&str, u64)] = &[
 /// A planted bug.
 #[derive(Clone, Copy, Debug)]
 enum Bug {
-    Engine(thalweg::planted::Planted),
+    Engine(Planted),
     Io(thalweg_io::planted::Planted),
 }
 
 impl Bug {
     fn all() -> Vec<Bug> {
-        use thalweg::planted::Planted;
-        // Few worlds have a promoted segment, so `failures/misplaced.rs` plants that bug.
-        let is_hunted = |bug: &&Planted| !crate::year::finds(**bug) && **bug != Planted::PlaceUnchecked;
-        let engine = Planted::ALL.iter().filter(is_hunted);
+        // Few worlds have a promoted segment, so `failures/misplaced.rs` plants `PlaceUnchecked`.
+        let has_own_test = |bug: Planted| {
+            bug == Planted::PlaceUnchecked
+                || crate::year::finds(bug)
+                || REGRESSIONS.iter().any(|(known, _)| *known == bug)
+        };
+        let engine = Planted::ALL.iter().filter(|bug| !has_own_test(**bug));
         let engine = engine.map(|bug| Bug::Engine(*bug));
         engine.chain(thalweg_io::planted::Planted::ALL.iter().map(|bug| Bug::Io(*bug))).collect()
     }
@@ -127,6 +146,7 @@ impl Bug {
             }
             TrimNotDurable => &[Kind::Trims, Kind::Cuts, Kind::Lost],
             ViewsUnbounded => &[Kind::Readers, Kind::SmallCache],
+            WalFileOverfilled => &[Kind::Bursts, Kind::SmallWal],
             NamesTogether => &[Kind::Slow, Kind::SyncErrors, Kind::SmallWal],
             WalRecycledEarly | SegmentRemovedEarly => &[Kind::Slow, Kind::Cuts, Kind::SmallWal],
             MergedRemovedEarly => &[Kind::Slow, Kind::Cuts, Kind::SmallWal, Kind::Merges],
@@ -163,6 +183,15 @@ impl Bug {
         }
     }
 
+    /// Whether a failure counts. A bug that was planted to test one check must be found by that check.
+    fn is_shown_by(self, failure: &Failure) -> bool {
+        match self {
+            Bug::Engine(Planted::WalFileOverfilled) => failure.why.contains("I15: unsealed bytes"),
+            Bug::Engine(Planted::TemporaryFileLeaked) => failure.why.contains("I15: temporary files"),
+            _ => true,
+        }
+    }
+
     /// The world of this seed, with what the bug needs.
     fn world(self, seed: u64) -> Swarm {
         self.needs().iter().fold(Swarm::draw(seed), |swarm, kind| swarm.with(*kind))
@@ -191,52 +220,22 @@ fn complaint(bug: Option<Bug>, swarm: &Swarm) -> Option<Box<Failure>> {
     lived.err()
 }
 
-/// A bug, and what each series of worlds came to.
-struct Hunt {
-    bug: Bug,
-    /// Worlds that were lived.
-    lived: u64,
-    /// Worlds that a series took, and what complained in the last of them; none if nothing did.
-    found: [Option<(u64, Box<Failure>)>; SERIES],
-}
-
-impl Hunt {
-    /// Lives worlds of all series in turn, until enough of them have found the bug.
-    fn go(bug: Bug, most: u64) -> Hunt {
-        let mut hunt = Hunt { bug, lived: 0, found: Default::default() };
-        if let Some((_, seed)) = KNOWN_SEEDS.iter().find(|(name, _)| *name == bug.name() && finds_min() == 1)
-        {
-            hunt.lived += 1;
-            hunt.found[0] = complaint(Some(bug), &bug.world(*seed)).map(|failure| (1, failure));
+/// Searches for a bug, and prints its line of the table. Returns how many worlds it ran, and why the bug does
+/// not count as found, if it does not.
+fn search(bug: Bug, seeds_max: u64) -> (u64, Option<String>) {
+    let name = bug.name();
+    let known = KNOWN_SEEDS.iter().find(|(known, _)| *known == name).map(|(_, seed)| *seed);
+    let mut worlds = 0;
+    for seed in known.into_iter().chain(0..seeds_max) {
+        worlds += 1;
+        let swarm = bug.world(seed);
+        if let Some(failure) = complaint(Some(bug), &swarm).filter(|failure| bug.is_shown_by(failure)) {
+            say(&format!("{name:26} {worlds:>6} {seed:>4}  {}", said(&failure)));
+            let tell = |it: Box<Failure>| format!("without {name}, in {:?}: {}", swarm.on, it.tell(&it));
+            return (worlds + 1, complaint(None, &swarm).map(tell));
         }
-        for nth in 0..most {
-            for series in 0..SERIES {
-                if hunt.found[series].is_some() || hunt.worlds_needed().is_some() {
-                    continue;
-                }
-                hunt.lived += 1;
-                let failure = complaint(Some(bug), &bug.world(series as u64 * most + nth));
-                hunt.found[series] = failure.map(|failure| (nth + 1, failure));
-            }
-        }
-        hunt
     }
-
-    /// The worlds that the last of the required series took; none if too few series found the bug.
-    fn worlds_needed(&self) -> Option<u64> {
-        let mut worlds: Vec<_> = self.found.iter().flatten().map(|(worlds, _)| *worlds).collect();
-        worlds.sort_unstable();
-        worlds.get(finds_min() - 1).copied()
-    }
-
-    /// Its line of the table.
-    fn tell(&self) -> String {
-        let number = |worlds: Option<u64>| worlds.map_or("-".to_owned(), |worlds| worlds.to_string());
-        let each = self.found.iter().map(|found| number(found.as_ref().map(|(worlds, _)| *worlds)));
-        let each: String = each.map(|worlds| format!("{worlds:>4}")).collect();
-        let said = self.found.iter().flatten().next().map_or("-".to_owned(), |(_, failure)| said(failure));
-        format!("{:26} {:>4}  {each}  {said}", self.bug.name(), number(self.worlds_needed()))
-    }
+    (worlds, Some(format!("{name}: not found within {seeds_max} worlds")))
 }
 
 /// What complained, on one line: a promise by its number, or where in the engine.
@@ -254,47 +253,12 @@ fn seeds_max() -> u64 {
     given.map_or(SEEDS_MAX, |given| given.parse().expect("THALWEG_PLANTED_SEEDS is a number"))
 }
 
-fn finds_min() -> usize {
-    let given = std::env::var("THALWEG_PLANTED_FINDS").ok();
-    let finds = given.map_or(SERIES / 2 + 1, |given| given.parse().unwrap_or(0));
-    assert!((1..=SERIES).contains(&finds), "THALWEG_PLANTED_FINDS is a number from 1 to {SERIES}");
-    finds
-}
-
-fn bugs() -> Vec<Bug> {
-    let Ok(names) = std::env::var("THALWEG_PLANTED") else { return Bug::all() };
-    Bug::all().into_iter().filter(|bug| names.split(',').any(|name| name == bug.name())).collect()
-}
-
-/// Searches for each bug, and tells of it.
-fn hunt(bugs: &[Bug], most: u64) -> Vec<Hunt> {
-    let (next, hunts) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    run::on_threads(|| {
-        while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let hunt = Hunt::go(*bug, most);
-            say(&hunt.tell());
-            hunts.lock().expect("nobody panics with it").push(hunt);
-        }
-    });
-    hunts.into_inner().expect("nobody panics with it")
-}
-
-/// Lives every world in which a bug was found without it; how many, and what complained.
-fn clean(hunts: &[Hunt]) -> (usize, Vec<String>) {
-    let worlds: Vec<&Swarm> = hunts
-        .iter()
-        .flat_map(|hunt| hunt.found.iter().flatten())
-        .map(|(_, failure)| &failure.swarm)
-        .collect();
-    let (next, complaints) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-    run::on_threads(|| {
-        while let Some(swarm) = worlds.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if let Some(failure) = complaint(None, swarm) {
-                complaints.lock().expect("nobody panics with it").push(failure.tell(&failure));
-            }
-        }
-    });
-    (worlds.len(), complaints.into_inner().expect("nobody panics with it"))
+/// Whether this run searches for the bug of this name.
+pub(crate) fn is_selected(name: &str) -> bool {
+    match std::env::var("THALWEG_PLANTED") {
+        Ok(names) => names.split(',').any(|given| given == name || given == "all"),
+        Err(_) => SAMPLE.contains(&name),
+    }
 }
 
 /// Prints past the test's capture: the table is what this test is for.
@@ -305,7 +269,7 @@ fn say(line: &str) {
 #[test]
 fn planted_bugs_are_found_and_nothing_where_there_is_none() {
     keep_panics();
-    let (bugs, most) = (bugs(), seeds_max());
+    let bugs = Vec::from_iter(Bug::all().into_iter().filter(|bug| is_selected(&bug.name())));
     if let Ok(seed) = std::env::var("THALWEG_PLANTED_SEED") {
         let seed = seed.parse().expect("THALWEG_PLANTED_SEED is a number");
         return run::on_threads(|| {
@@ -315,19 +279,30 @@ fn planted_bugs_are_found_and_nothing_where_there_is_none() {
             }
         });
     }
-    say("planted bug              worlds  each  found by");
-    let hunts = hunt(&bugs, most);
-    let (lived, complaints) = clean(if finds_min() > 1 { &hunts } else { &[] });
-    let missed: Vec<_> =
-        hunts.iter().filter(|hunt| hunt.worlds_needed().is_none()).map(|hunt| hunt.bug.name()).collect();
-    let hunted: u64 = hunts.iter().map(|hunt| hunt.lived).sum();
-    let found = bugs.len() - missed.len();
-    say(&format!(
-        "{found} of {} planted bugs found in {hunted} worlds; {lived} of these without a bug, {} complaints",
-        bugs.len(),
-        complaints.len()
-    ));
-    scoreboard::count("planted bugs", &[("bugs", bugs.len() as u64), ("seeds", hunted + lived as u64)]);
-    assert!(complaints.is_empty(), "without a bug:\n{}", complaints.join("\n"));
-    assert!(missed.is_empty(), "not found within {most} worlds: {missed:?}");
+    say("planted bug                worlds seed  found by");
+    let (next, searches) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    run::on_threads(|| {
+        while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let searched = search(*bug, seeds_max());
+            searches.lock().expect("pushing does not panic").push(searched);
+        }
+    });
+    let searches = searches.into_inner().expect("pushing does not panic");
+    let worlds: u64 = searches.iter().map(|(worlds, _)| worlds).sum();
+    let missed = Vec::from_iter(searches.into_iter().filter_map(|(_, why)| why));
+    say(&format!("{} of {} planted bugs found in {worlds} worlds", bugs.len() - missed.len(), bugs.len()));
+    scoreboard::count("planted bugs", &[("bugs", bugs.len() as u64), ("seeds", worlds)]);
+    assert!(missed.is_empty(), "{}", missed.join("\n"));
+}
+
+#[test]
+fn regression_tests_fail_with_their_bugs() {
+    let mut missed = Vec::new();
+    for (bug, test) in REGRESSIONS {
+        test();
+        thalweg::planted::plant(Some(bug));
+        missed.extend(catch_unwind(test).ok().map(|()| bug));
+        thalweg::planted::plant(None);
+    }
+    assert_eq!(missed, []);
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io::BufRead;
 use std::path::PathBuf;
 
-use thalweg::ShardStats;
 use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::{Config, ShardStats};
 use thalweg_tests::files::{files, logs};
 use thalweg_tests::{Host, HostExt, Sim};
 
@@ -15,13 +15,23 @@ use crate::year::model::{Model, TAG};
 /// small.
 const LIFETIMES: u64 = 6;
 const TIERS: u64 = 2;
+/// What a batch of one record takes beside its value.
+pub(crate) const BATCH_OVERHEAD_BYTES: u64 = 80;
+
+/// The bytes of batches that a full disk takes again after `removed` bytes were deleted, if another program
+/// has `taken` its free bytes. Writes resume once two WAL files are free beside the reserve, and segments
+/// take at most 1.3 times their batches. Source: `docs/retention.md`.
+pub(crate) fn writable_bytes(config: &Config, removed: u64, taken: u64) -> u64 {
+    removed.saturating_sub(2 * config.wal.file_bytes + taken) * 10 / 13
+}
 
 /// The live bytes, and the length of each segment.
 async fn measure(host: &mut Sim, model: &Model) -> (u64, Vec<u64>) {
     let mut live = 0;
     for (name, topic) in &model.topics {
         let retained = topic.records[topic.log_start as usize..].iter();
-        let appended = retained.map(|number| model.written[*number].bytes as u64 + 80).sum();
+        let appended =
+            retained.map(|number| model.written[*number].bytes as u64 + BATCH_OVERHEAD_BYTES).sum();
         // Only the engine knows what compaction has left.
         live +=
             if topic.config.compact { host.describe(&host.partition(name)).await.bytes } else { appended };

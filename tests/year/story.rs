@@ -4,7 +4,7 @@ use thalweg::{AppendError, Config, Offset, PartitionConfig, Retention};
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::{Host, HostExt, Sim, small};
 
-use crate::year::bounds::{Watch, check_space_and_files};
+use crate::year::bounds::{BATCH_OVERHEAD_BYTES, Watch, check_space_and_files, writable_bytes};
 use crate::year::model::{Model, Topic, Written};
 
 const MINUTE_MS: u64 = 60_000;
@@ -12,6 +12,8 @@ const DAY_MS: u64 = 1440 * MINUTE_MS;
 const STEPS_PER_DAY: u64 = 12;
 /// Partitions without a retention, which come and go.
 const TENANTS: usize = 5;
+/// The time that maintenance gets to free a full disk: six of its check intervals.
+const RECLAIM_MINUTES: u64 = 30;
 const UNLIMITED: u64 = 1 << 40;
 
 struct Story {
@@ -204,7 +206,7 @@ impl Story {
     /// Fills the disk with the tenants' records, and deletes two of the five. Another program may take the
     /// reserve first, which leaves the log as an earlier release did.
     async fn fill_the_disk(&mut self, is_reserve_taken: bool) {
-        let mut capacity = UNLIMITED - self.host.disk.free_bytes() + (4 << 20);
+        let capacity = UNLIMITED - self.host.disk.free_bytes() + (4 << 20);
         self.host.disk.set_capacity(capacity);
         let mut refusals = 0;
         for name in self.tenants.clone().iter().cycle() {
@@ -217,14 +219,24 @@ impl Story {
                 break;
             }
         }
-        if is_reserve_taken {
-            capacity -= self.host.disk.free_bytes();
-            self.host.disk.set_capacity(capacity);
+        let taken = if is_reserve_taken { self.host.disk.free_bytes() } else { 0 };
+        self.host.disk.set_capacity(capacity - taken);
+        let mut removed = 0;
+        for name in &self.tenants[..2] {
+            removed += self.host.describe(&self.host.partition(name)).await.bytes;
         }
         self.delete_oldest_tenants(2).await;
-        self.pause(30 * MINUTE_MS).await;
-        for name in self.tenants.clone().iter().cycle().take(40) {
-            self.append(name, 12_000).await.unwrap_or_else(|error| panic!("full disk: {error}"));
+        self.pause(RECLAIM_MINUTES * MINUTE_MS).await;
+        // Writes have resumed. Later ones may outrun the reclaiming, and are then retried.
+        let mut retries = 0;
+        let appends = writable_bytes(self.host.config(), removed, taken) / (12_000 + BATCH_OVERHEAD_BYTES);
+        for name in self.tenants.clone().iter().cycle().take(appends.max(1) as usize) {
+            while let Err(error) = self.append(name, 12_000).await {
+                assert!(retries > 0 && matches!(error, AppendError::OutOfSpace { .. }), "full disk: {error}");
+                retries -= 1;
+                self.pause(MINUTE_MS).await;
+            }
+            retries = RECLAIM_MINUTES;
         }
         self.host.disk.set_capacity(UNLIMITED);
         self.add_tenants().await;
