@@ -28,10 +28,10 @@ class Trend(unittest.TestCase):
 
     def test_only_segments_may_rise_by_those_that_wait_for_a_merge(self):
         # The medians of the first and last third are an hour apart.
-        for measure, hourly, wanted in [("segments", 59, LEVEL), ("segments", 61, GROWS), ("files", 20, GROWS),
+        for measure, hourly, wanted in [("segments", 59, LEVEL), ("segments", 61, GROWS),
                                         ("segment objects of cluster", 540, LEVEL),
                                         ("segment objects of cluster", 550, GROWS),
-                                        ("bucket objects", 160, GROWS)]:
+                                        ("files", 20, GROWS), ("bucket objects", 160, GROWS)]:
             self.check(wanted, lambda minute, hourly=hourly: 50 + hourly * minute / 60, measure=measure)
 
     def test_a_series_that_ends_early_fails(self):
