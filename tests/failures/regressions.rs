@@ -70,8 +70,8 @@ pub(crate) fn a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare() {
         let mut host = open(|config| config.segment.promote_partitions_max = 1).await;
         let p = host.create("p").await;
         host.settled().await;
-        // The third file is the only spare once another has been promoted. Filling it with zeros stalls.
-        host.disk.plan(FaultRule::new(OpKind::Write, STALL).on("0000000000000002.log"));
+        // The third file is the only spare once another has been promoted. The sync of its zeros stalls.
+        host.disk.plan(FaultRule::new(OpKind::Sync, STALL).on("0000000000000002.log"));
         for _ in 0..80 {
             host.append(&p, vec![7; 3800]).await;
         }
