@@ -4,6 +4,8 @@
 //! future for a task, or something the commit path asks "are you done?" once a turn. Tasks run on
 //! the same thread, between turns, so they need neither `Send` nor locks.
 
+mod futures;
+
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -21,6 +23,7 @@ use std::task::{Context, Poll, Waker};
 use async_executor::LocalExecutor;
 use slab::Slab;
 
+pub use self::futures::{Pending, Sleep};
 use crate::any_backend::AnyBackend;
 use crate::backend::{
     Backend, Buffer, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode, Reply, Tag,
@@ -77,8 +80,8 @@ impl std::task::Wake for Bell {
 
 /// The backend of one shard, its operations in flight and its background tasks. Clones share it.
 ///
-/// `B` only gives [`with_backend`](Self::with_backend) its type. Code that takes a plain `Reactor` is compiled
-/// once for all backends.
+/// `B` only gives [`with_backend`](Self::with_backend) its type. Code that takes a plain `Reactor` is
+/// compiled once for all backends.
 pub struct Reactor<B: Backend = AnyBackend> {
     inner: Rc<Inner>,
     backend: PhantomData<fn() -> B>,
@@ -131,10 +134,13 @@ impl<B: Backend> Reactor<B> {
     /// Runs `task` in the background, a step at a time, whenever the shard turns.
     /// After [`shutdown`](Self::shutdown) the task is dropped at once.
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    fn spawn_boxed(&self, mut task: Pin<Box<dyn Future<Output = ()>>>) {
         let Some(tasks) = self.inner.tasks.borrow().clone() else { return };
         let inner = Rc::downgrade(&self.inner);
         let caught = async move {
-            let mut task = std::pin::pin!(task);
             let mut step =
                 |context: &mut Context<'_>| catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(context)));
             let ended = std::future::poll_fn(|context| match step(context) {
@@ -420,85 +426,5 @@ impl<B: Backend> Reactor<B> {
     /// The host's.
     pub async fn run(&self, op: Op) -> io::Result<()> {
         self.start(op).await.result.map(drop)
-    }
-}
-
-/// An operation in flight. Dropping it lets the operation finish unheard.
-pub struct Pending<B: Backend = AnyBackend> {
-    reactor: Reactor<B>,
-    key: usize,
-    finished: bool,
-}
-
-impl<B: Backend> Pending<B> {
-    /// The completion, if there is one yet. Gives it once.
-    pub fn try_take(&mut self) -> Option<Completion> {
-        let mut slots = self.reactor.inner.slots.borrow_mut();
-        if self.finished || !matches!(slots[self.key], Slot::Done(_)) {
-            return None;
-        }
-        self.finished = true;
-        match slots.remove(self.key) {
-            Slot::Done(completion) => Some(completion),
-            Slot::Waiting(_) | Slot::Abandoned => None,
-        }
-    }
-}
-
-impl<B: Backend> Future for Pending<B> {
-    type Output = Completion;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Completion> {
-        if let Some(completion) = self.try_take() {
-            return Poll::Ready(completion);
-        }
-        assert!(!self.finished, "an operation was polled after its end");
-        if let Slot::Waiting(waker) = &mut self.reactor.inner.slots.borrow_mut()[self.key] {
-            *waker = Some(context.waker().clone());
-        }
-        Poll::Pending
-    }
-}
-
-impl<B: Backend> Drop for Pending<B> {
-    fn drop(&mut self) {
-        if self.finished {
-            return;
-        }
-        let mut slots = self.reactor.inner.slots.borrow_mut();
-        match &mut slots[self.key] {
-            slot @ Slot::Waiting(_) => *slot = Slot::Abandoned,
-            Slot::Done(_) => drop(slots.remove(self.key)),
-            Slot::Abandoned => {}
-        }
-    }
-}
-
-/// A wait for a point in time.
-pub struct Sleep<B: Backend = AnyBackend> {
-    reactor: Reactor<B>,
-    at: Nanos,
-    /// Which of the reactor's timers it is.
-    id: u64,
-}
-
-impl<B: Backend> Future for Sleep<B> {
-    type Output = ();
-
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        if self.reactor.now() >= self.at {
-            return Poll::Ready(());
-        }
-        let waker = context.waker().clone();
-        let before = self.reactor.inner.timers.borrow_mut().insert((self.at, self.id), waker);
-        drop(before);
-        Poll::Pending
-    }
-}
-
-impl<B: Backend> Drop for Sleep<B> {
-    fn drop(&mut self) {
-        let waker = self.reactor.inner.timers.borrow_mut().remove(&(self.at, self.id));
-        drop(waker);
     }
 }
