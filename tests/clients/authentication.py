@@ -193,7 +193,7 @@ def a_cluster_authorizes_tokens_and_certificates_on_every_node(rig):
 
 
 def keys_rotate_and_outlast_an_outage(rig):
-    issuer, algorithms = rig.issuer, ["ES256", "ES384", "PS512"]
+    issuer, algorithms = rig.issuer, ["ES256", "ES384", "RS384", "RS512", "PS256", "PS384", "PS512"]
     # The broker starts although it cannot use the issuer.
     rig.restart_with("security.oauth.jwks_ca=")
     rig.await_log("UnknownIssuer")

@@ -103,7 +103,8 @@ impl Running {
     }
 
     /// Enables SASL/OAUTHBEARER and principal mapping rules. Call it at most once, on the broker's runtime.
-    /// A program that installs a `CryptoProvider` for `jsonwebtoken` must do so first.
+    /// A program that installs a `CryptoProvider` for `jsonwebtoken` must do so first. Without one,
+    /// the broker installs its own, which cannot sign.
     ///
     /// # Errors
     /// [`ConfigError`]. An unreachable issuer is not an error.

@@ -44,7 +44,6 @@ impl Key {
     fn parse(jwk: &Value) -> Option<Key> {
         let text = |name: &str| jwk[name].as_str();
         let bytes = |name: &str| URL_SAFE_NO_PAD.decode(text(name)?.trim_end_matches('=')).ok();
-        // The library panics on an Ed25519 key that is too short.
         let sized = |name: &str, len: usize| bytes(name).filter(|it| it.len() == len);
         let point =
             |len| Some(DecodingKey::from_ec_der(&[vec![4], sized("x", len)?, sized("y", len)?].concat()));

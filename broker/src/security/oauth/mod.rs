@@ -6,6 +6,7 @@ mod jwks;
 mod message;
 mod refresh;
 mod saved;
+mod signatures;
 mod source;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jsonwebtoken::crypto::{CryptoProvider, rust_crypto};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Algorithm, AlgorithmFamily, Validation};
 use serde_json::Value;
@@ -13,6 +12,7 @@ use super::jwks::Key;
 use super::message::ClientFirst;
 use super::refresh::KeyCache;
 use super::saved::{SavedKeys, Storage};
+use super::signatures::install_provider;
 use super::source::fetch_from;
 use crate::clock::now_ms;
 use crate::config::ConfigError;
@@ -41,10 +41,7 @@ impl Validator {
     pub(crate) fn start(config: &OAuthConfig, storage: Storage) -> Result<Option<Validator>, ConfigError> {
         let Some(location) = config.location()? else { return Ok(None) };
         let fetch = fetch_from(location, config)?;
-        // The library would panic in a program that enables both of its backends and has chosen neither.
-        if CryptoProvider::try_get_default().is_none() {
-            let _ = rust_crypto::DEFAULT_PROVIDER.install_default();
-        }
+        install_provider();
         Ok(Some(Validator {
             config: config.clone(),
             keys: KeyCache::start(
