@@ -227,6 +227,10 @@ impl Story {
         }
         self.delete_oldest_tenants(2).await;
         self.pause(RECLAIM_MINUTES * MINUTE_MS).await;
+        // A file with holes keeps its length, so the bound on space needs the reserve.
+        if !is_reserve_taken {
+            check_space_and_files(&mut self.host, &self.model).await;
+        }
         // Writes have resumed. Later ones may outrun the reclaiming, and are then retried.
         let mut retries = 0;
         let appends = writable_bytes(self.host.config(), removed, taken) / (12_000 + BATCH_OVERHEAD_BYTES);
