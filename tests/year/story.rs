@@ -227,20 +227,23 @@ impl Story {
         }
         self.delete_oldest_tenants(2).await;
         self.pause(RECLAIM_MINUTES * MINUTE_MS).await;
+        self.append(&self.tenants[0].clone(), 12_000)
+            .await
+            .unwrap_or_else(|error| panic!("full disk: {error}"));
         // A file with holes keeps its length, so the bound on space needs the reserve.
         if !is_reserve_taken {
             check_space_and_files(&mut self.host, &self.model).await;
         }
-        // Writes have resumed. Later ones may outrun the reclaiming, and are then retried.
-        let mut retries = 0;
+        // Later appends may outrun the reclaiming, and are then retried.
         let appends = writable_bytes(self.host.config(), removed, taken) / (12_000 + BATCH_OVERHEAD_BYTES);
-        for name in self.tenants.clone().iter().cycle().take(appends.max(1) as usize) {
+        for name in self.tenants.clone().iter().cycle().take(appends as usize).skip(1) {
+            let mut minutes = 0;
             while let Err(error) = self.append(name, 12_000).await {
-                assert!(retries > 0 && matches!(error, AppendError::OutOfSpace { .. }), "full disk: {error}");
-                retries -= 1;
+                let is_retriable = matches!(error, AppendError::OutOfSpace { .. });
+                assert!(is_retriable && minutes < RECLAIM_MINUTES, "full disk: {error}");
+                minutes += 1;
                 self.pause(MINUTE_MS).await;
             }
-            retries = RECLAIM_MINUTES;
         }
         self.host.disk.set_capacity(UNLIMITED);
         self.add_tenants().await;
