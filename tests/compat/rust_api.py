@@ -222,8 +222,10 @@ def field_facts(item: Item, prefix: str, render: Renderer) -> Iterator[str]:
 
 
 def type_facts(item: Item, name: str, render: Renderer) -> Iterator[str]:
-    parameters, clause = render.generics(item.inner["generics"])
-    yield f"{'unsafe ' if item.inner.get('is_unsafe') else ''}{item.kind}{parameters}{clause}"
+    # A program can still name a parameter that has gained a default, so such a type has both forms.
+    for with_defaults in True, False:
+        parameters, clause = render.generics(item.inner["generics"], with_defaults)
+        yield f"{'unsafe ' if item.inner.get('is_unsafe') else ''}{item.kind}{parameters}{clause}"
     if item.kind == "trait":
         yield from trait_facts(item, render)
     elif item.kind == "enum":

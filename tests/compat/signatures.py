@@ -85,7 +85,7 @@ class Renderer:
             return ("?" if inner["modifier"] == "maybe" else "") + self.path(inner["trait"])
         return f"use<{', '.join(tagged(each)[1] for each in inner)}>" if kind == "use" else str(inner)
 
-    def generics(self, generics: Json) -> tuple[str, str]:
+    def generics(self, generics: Json, with_defaults: bool = True) -> tuple[str, str]:
         """The parameter list and the where clause. All bounds go into the clause, wherever they stand."""
         names, clauses = [], []
         for parameter in generics["params"]:
@@ -96,7 +96,8 @@ class Renderer:
                 names.append(name)
                 clauses += [f"{name}: {longer}" for longer in inner["outlives"]]
             elif not inner["is_synthetic"]:  # `impl Trait` is printed at its parameter
-                names.append(name + (f" = {self.type(inner['default'])}" if inner["default"] else ""))
+                default = inner["default"] if with_defaults else None
+                names.append(name + (f" = {self.type(default)}" if default else ""))
                 clauses += [f"{name}: {self.bound(bound)}" for bound in inner["bounds"]]
         for kind, inner in map(tagged, generics["where_predicates"]):
             if kind == "bound_predicate":

@@ -54,6 +54,12 @@ class Changes(unittest.TestCase):
         self.assertIn(old, RELEASED)
         return rust_api.compare(self.listed, document(RELEASED.replace(old, new)), set())
 
+    def test_a_type_parameter_may_gain_a_default_but_not_lose_or_change_it(self):
+        plain, byte, word = (document(f"pub struct Cell<T{it}>(T);") for it in ("", " = u8", " = u16"))
+        for old, new, is_break in (plain, byte, False), (byte, plain, True), (byte, word, True):
+            listed = set(rust_api.Api(old, set()).facts())
+            self.assertEqual(bool(rust_api.compare(listed, new, set())), is_break)
+
     def test_additions_moves_and_aliases_pass(self):
         for old, new in [
             ("pub fast: bool", "pub fast: bool, pub slow: bool"),
