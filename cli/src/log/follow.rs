@@ -4,7 +4,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use thalweg::{AttachError, BatchView, Config, LockError, Offset, OpenError, PartitionInfo, ReadFrom};
+use thalweg::{
+    AttachError, BatchView, Config, LockError, Offset, OpenError, Partition, PartitionInfo, ReadFrom,
+};
 use thalweg_io::lock::LOCK_FILE;
 
 use crate::log::origin::warn_if_skipped;
@@ -70,12 +72,16 @@ fn follow_replica(
     mut next: Offset,
     printer: &mut Printer,
 ) -> anyhow::Result<()> {
-    let mut read_after = None;
+    let (mut read_after, mut printed) = (None, None);
     while !printer.is_done() {
         printer.flush()?;
         // Each writer rewrites the lock file as it starts.
         let started = Some(config.data_dir.join(LOCK_FILE).metadata().and_then(|it| it.modified()).ok());
-        let read = if started == read_after { None } else { read_replica(config, partition, next)? };
+        let read = if started == read_after {
+            None
+        } else {
+            read_replica(config, partition, next, printed.as_ref())?
+        };
         let Some((batches, end)) = read else {
             sleep(REPLICA_PAUSE);
             continue;
@@ -87,6 +93,7 @@ fn follow_replica(
             }
         }
         next = batches.last().map_or(end, BatchView::end_offset);
+        printed = batches.last().cloned().or(printed);
         read_after = started.filter(|_| next >= end);
     }
     printer.flush()
@@ -98,6 +105,7 @@ fn read_replica(
     config: &Config,
     partition: &PartitionInfo,
     next: Offset,
+    printed: Option<&BatchView>,
 ) -> anyhow::Result<Option<(Vec<BatchView>, Offset)>> {
     let engine = match open::open_read_only(config.clone()) {
         Err(error) if matches!(error.downcast_ref(), Some(OpenError::Lock(LockError::Held { .. }))) => {
@@ -111,6 +119,9 @@ fn read_replica(
     require_same(partition, &info)?;
     let end = info.flushed;
     ensure!(next <= end, "{name:?} was truncated to offset {}, below records that were printed", end.0);
+    if let Some(printed) = printed {
+        ensure!(!is_replaced(&replica, printed), "{name:?} was truncated, and printed records were replaced");
+    }
     warn_if_skipped(name, info.log_start.0.saturating_sub(next.0));
     let (mut batches, mut bytes) = (Vec::new(), 0);
     for batch in replica.read(ReadFrom::Offset(next.max(info.log_start))).to_end() {
@@ -123,4 +134,15 @@ fn read_replica(
     }
     engine.close()?;
     Ok(Some((batches, end)))
+}
+
+/// Whether another record now has the offset of the last one in `printed`. Retention or compaction may have
+/// removed that record, which replaces nothing.
+fn is_replaced(replica: &Partition, printed: &BatchView) -> bool {
+    let Some(old) = printed.records().flatten().last() else { return false };
+    let Some(Ok(batch)) = replica.read(ReadFrom::Offset(old.offset)).to_end().next() else { return false };
+    let new = batch.records().flatten().find(|new| new.offset == old.offset);
+    new.is_some_and(|new| {
+        (new.timestamp_ms, new.key(), new.value()) != (old.timestamp_ms, old.key(), old.value())
+    })
 }

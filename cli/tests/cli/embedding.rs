@@ -40,6 +40,11 @@ fn a_tail_follows_writers_that_come_and_go() {
 
 #[test]
 fn a_tail_follows_a_replica_between_its_writers() {
+    follow_a_replica_until_it_is_truncated(&[], "truncated to offset 2");
+    follow_a_replica_until_it_is_truncated(&["other", "3"], "printed records were replaced");
+}
+
+fn follow_a_replica_until_it_is_truncated(appended_afterwards: &[&'static str], error: &str) {
     let home = Home::new();
     home.feed("log append p --create", b"0\n1\n").quiet();
     let open_replica = || {
@@ -62,8 +67,11 @@ fn a_tail_follows_a_replica_between_its_writers() {
 
     let (engine, replica) = open_replica();
     replica.truncate(LeaderEpoch(0), Offset(2)).wait().unwrap();
+    for value in appended_afterwards {
+        engine.partition("p").unwrap().append(*value).wait().unwrap();
+    }
     engine.close().unwrap();
-    Ran::from(tail.wait_with_output().unwrap()).fails(1, &["truncated to offset 2"]);
+    Ran::from(tail.wait_with_output().unwrap()).fails(1, &[error]);
 }
 
 #[test]
