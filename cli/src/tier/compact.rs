@@ -53,8 +53,11 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
         });
     };
     runtime.block_on(watched(&tier, tier.flush(), &mut look)).map_err(explain)?;
-    // A lost index page is reported below, after the rest has been merged.
-    let before = runtime.block_on(read_catalog(&*store));
+    let before = match runtime.block_on(read_catalog(&*store)) {
+        // A lost index page is reported below, after the rest has been merged.
+        Err(TierError::Store(error)) if error.is_loss() => Err(TierError::Store(error)),
+        read => Ok(read.map_err(explain)?),
+    };
     let merging = async {
         if args.single_object { tier.make_single_objects().await } else { tier.compact_objects().await }
     };
