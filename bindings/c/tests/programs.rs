@@ -27,7 +27,8 @@ fn check(program: &str, is_static: bool, expected: &str) {
 #[track_caller]
 fn check_under(sanitizers: &str, program: &str, is_static: bool, expected: &str) {
     if Command::new("pkg-config").arg("--version").output().is_err() {
-        return writeln!(std::io::stderr(), "!! NOT RUN: the C programs (pkg-config is missing)").unwrap();
+        let _ = writeln!(std::io::stderr(), "!! NOT RUN: the C programs (pkg-config is missing)");
+        return;
     }
     let prefix = tempfile::tempdir().unwrap();
     let (prefix, test) = (prefix.path(), std::env::current_exe().unwrap());

@@ -209,7 +209,7 @@ impl Fields {
         let (Some(year), Some(month), Some(day)) = (self.year, self.month, self.day) else {
             return Err(EXPECTED.to_owned());
         };
-        let clock = self.clock.unwrap_or(Time::midnight());
+        let clock = self.clock.unwrap_or_default();
         let hour = match (self.afternoon, clock.hour()) {
             (None, hour) => hour,
             (Some(afternoon), hour @ 1..=12) => hour % 12 + if afternoon { 12 } else { 0 },
