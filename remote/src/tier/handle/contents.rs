@@ -21,6 +21,9 @@ impl Tier {
     /// A copy of the remote manifest's current state, with every run. It blocks while it reads the index
     /// pages. If that fails, it logs an error, and each page stands for its runs as in
     /// [`read_catalog_root`](crate::tier::read_catalog_root).
+    ///
+    /// After [`start_within`](Self::start_within) on a single-threaded runtime, the call also blocks the open
+    /// connections to an HTTP store, and waits for each to time out.
     #[deprecated(note = "use `tier::read_catalog`, which does not block and returns the store's errors")]
     #[must_use]
     pub fn catalog(&self) -> Catalog {
