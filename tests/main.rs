@@ -1,4 +1,4 @@
-//! The engine's test suites. They share one binary, so that the engine's generic code is compiled once.
+//! The engine's test suites. They share one binary, so that it is linked only once.
 
 #![forbid(unsafe_code)]
 

@@ -56,7 +56,10 @@ fn counted(seen: &Seen) -> [(&'static str, u64); 6] {
 
 #[test]
 fn what_was_acknowledged_survives_kills_on_uring() {
-    killed("uring", "kill -9, uring");
+    match thalweg_io::boot::try_ring() {
+        Ok(_) => killed("uring", "kill -9, uring"),
+        Err(why) => thalweg_tests::not_run("kill -9 on io_uring", &why),
+    }
 }
 
 #[test]

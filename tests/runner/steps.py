@@ -158,7 +158,7 @@ class Steps:
         ]
         yield from (replace(each, part="features") for each in with_features)
         # CI runs it on the workspace's build, whose dependencies have more features.
-        yield step("the quick tier on its own build", "features", ["./tests/run"])
+        yield step("the quick tier on its own build", "lint", ["./tests/run"])
         yield step("packages", "packages", ["tests/packages"], "kcat", "pkg-config", "venv")
 
     def nextest(self, name: str, profile: str, tests: str, selection: Sequence[str] = ()) -> Step:
@@ -227,7 +227,7 @@ class Steps:
         # Cargo repeats the warnings of a finished build, and with --quiet prints nothing else.
         warnings = f"! {shlex.join(self.cargo('build', '--quiet', *EVERY_TARGET))} 2>&1 | grep ."
         yield Step("lint [test build]", ["sh", "-c", warnings], part=None, in_ci=True)
-        yield Step("lint [shipped]", ["tests/lint", "shipped"], part=None, in_ci=True)
+        yield Step("lint [shipped]", ["tests/lint", "shipped"], part="lint", in_ci=True)
         yield Step("lint [all features]", ["tests/lint", "all-features"], needs=["pkg-config"], part="lint")
 
     def compatibility_needs(self, *tools: str) -> list[str]:

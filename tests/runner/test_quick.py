@@ -30,14 +30,19 @@ class Quick(unittest.TestCase):
         for arguments in [], ["quick"]:
             code, output = self.run_script(*arguments)
             self.assertEqual(code, 0)
-            self.assertRegex(output, r"(?s)\n6 passed, 0 failed\n.*tests/run ci.*tests/run full")
+            self.assertRegex(output, r"(?s)\n6 passed, 0 failed, 0 skipped\n.*tests/run ci.*tests/run full")
 
     def test_a_failure_or_a_crash_fails_it(self):
         failing = "test result: FAILED. 1 passed; 2 failed; 0 ignored\n"
         for shown, summary in (failing + PASSING, "4 passed, 2 failed"), (PASSING, "3 passed, 1 failed"):
             code, output = self.run_script(output=shown, code=101)
             self.assertEqual(code, 101)
-            self.assertIn(f"\n{summary}\n", output)
+            self.assertIn(f"\n{summary}, 0 skipped\n", output)
+
+    def test_a_test_that_cannot_run_counts_as_skipped(self):
+        code, output = self.run_script(output="!! NOT RUN: this (why)\n" + PASSING)
+        self.assertEqual(code, 0)
+        self.assertIn("\n2 passed, 0 failed, 1 skipped\n", output)
 
     def test_a_filter_that_matches_no_test_fails_it(self):
         code, output = self.run_script(filters=FILTERS[:-1])
