@@ -6,6 +6,7 @@ mod exit;
 mod footprint;
 mod processes;
 mod restarts;
+mod rewrites;
 mod shared;
 
 use std::time::Duration;

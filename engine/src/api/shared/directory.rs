@@ -107,10 +107,12 @@ impl ShardDirectory {
         &mut self,
         ring: Option<Arc<RingReader>>,
     ) -> Result<(ProcessLocal<Snapshot>, Tail), AttachError> {
-        let taken = self.find_end(ring).and_then(|(last, tail)| {
-            let take = || Snapshot::take(&self.config, &self.place, last, &mut self.footers);
-            Ok((retry(|error| matches!(error, OpenError::Shard { .. }), take)?, tail))
-        });
+        // Each attempt finds the end again: a manifest that has a later truncation contradicts an old end.
+        let take = || {
+            let (last, tail) = self.find_end(ring.clone())?;
+            Ok((Snapshot::take(&self.config, &self.place, last, &mut self.footers)?, tail))
+        };
+        let taken = retry(|error| matches!(error, OpenError::Shard { .. }), take);
         if self.is_replaced() { Err(AttachError::Replaced(self.root().to_owned())) } else { Ok(taken?) }
     }
 
@@ -124,8 +126,7 @@ impl ShardDirectory {
             ));
         }
         let (reactor, place) = (reactor(self.root())?, &self.place);
-        let follower =
-            retry(|_| true, || reactor.block_on(Follower::open(&reactor, place, !self.is_checked)));
+        let follower = reactor.block_on(Follower::open(&reactor, place, !self.is_checked));
         let follower = follower.map_err(|source| OpenError::Shard { shard: place.shard, source })?;
         self.is_checked = true;
         Ok((follower.stable(), Tail::Wal(Box::new(WalTail::new(follower, place.superblock.wal_file_bytes)))))

@@ -38,6 +38,8 @@ pub struct SharedReader {
     /// The highest offset up to which the partition has been seen to be durable.
     durable_end: Offset,
     level: ReadLevel,
+    /// Where a reader [`to_end`](Self::to_end) ends.
+    end: Offset,
     to_end: bool,
     is_strict: bool,
     skipped: u64,
@@ -110,6 +112,7 @@ impl SharedReader {
                 next: Offset(0),
                 durable_end: files.info.flushed,
                 level: ReadLevel::Flushed,
+                end: files.info.flushed,
                 to_end: false,
                 is_strict: false,
                 skipped: 0,
@@ -131,7 +134,8 @@ impl SharedReader {
         self
     }
 
-    /// Ends where the partition ended when the reader attached, instead of waiting.
+    /// Ends where the partition ended when the reader attached, instead of waiting. If compaction replaces
+    /// records meanwhile, the reader goes on to their successors, so that it misses no key.
     #[must_use]
     pub fn to_end(mut self) -> SharedReader {
         self.to_end = true;
@@ -224,6 +228,9 @@ impl SharedReader {
                 None => self.attachment.files(&self.info.name, Some(self.info.id), self.durable_end)?,
             };
             self.durable_end = self.durable_end.max(files.info.flushed);
+            if files.info.config.compact || self.info.config.compact {
+                self.end = self.end.max(files.info.flushed);
+            }
             let found = read(&mut files).map_err(|error| files.partition.named(error))?;
             self.files = Some(files);
             Ok(found)
@@ -251,7 +258,7 @@ impl SharedReader {
     }
 
     fn is_at_end(&self) -> bool {
-        self.to_end && self.next >= self.info.flushed
+        self.to_end && self.next >= self.end
     }
 
     /// The next batch, or none if there is none yet. It may wait for the disk, but not for an append.
