@@ -1,6 +1,8 @@
 //! An append whose ticket is dropped is stored, or the loss is reported and nothing is stored after it.
 
-use thalweg::{AppendError, AppendOptions, Batch, Offset, PartitionConfig, Record, TryAppendError};
+use thalweg::{
+    AppendError, AppendOptions, Batch, FetchError, Offset, PartitionConfig, Record, TryAppendError,
+};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
@@ -92,6 +94,28 @@ pub(crate) async fn a_failed_condition_is_no_loss(mut host: impl Host) {
     drop(p.append_if(Offset(7), "not at this offset"));
     drop(p.append(Batch::Many(Vec::new())));
     assert_eq!(host.append(&p, "first").await, 0);
+}
+
+pub(crate) async fn flush_fails_until_a_caller_has_read_the_refusal(mut host: impl Host) {
+    host.open().await;
+    let compacted = PartitionConfig { compact: true, ..PartitionConfig::default() };
+    let other = host.create("other").await;
+    for (name, bad) in [("large", too_large()), ("keyless", Record::new("no key"))] {
+        let p = host.create_with(name, compacted).await.unwrap();
+        for (stored, is_dropped) in [(1, false), (2, true)] {
+            drop(p.append(keyed(stored)));
+            let held = Some(p.append(bad.clone())).filter(|_| !is_dropped);
+            for _ in 0..2 {
+                let error = host.drive(p.flush()).await.unwrap_err().source;
+                assert!(matches!(error, FetchError::Ended(AppendError::EarlierAppendLost { .. })), "{error}");
+            }
+            assert_eq!(host.describe(&p).await.flushed, Offset(stored));
+            host.drive(other.flush()).await.unwrap();
+            host.drive(held.unwrap_or_else(|| p.append(keyed("reports")))).await.unwrap_err();
+            assert_eq!(host.drive(p.flush()).await, Ok(Offset(stored)));
+        }
+    }
+    host.close().await;
 }
 
 #[test]

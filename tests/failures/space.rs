@@ -1,7 +1,7 @@
 //! Out of space.
 
 use thalweg::wal::group::GroupHeader;
-use thalweg::{AppendError, Config, Offset, Partition, PartitionConfig, ShardId};
+use thalweg::{Ack, AppendError, Config, Offset, Partition, PartitionConfig, ShardId};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::files::newest;
@@ -59,6 +59,41 @@ fn a_full_disk_refuses_appends_and_serves_reads_until_there_is_room() {
             check(&mut host_here, 0, end + 1).await;
             host_here.reopen().await;
             check(&mut host_here, 0, end + 1).await;
+        }
+    });
+}
+
+#[test]
+fn flush_confirms_only_what_a_filling_disk_has_stored() {
+    on_disks(async |mut host| {
+        host.config().shards = Some(2);
+        for is_atomic in [false, true] {
+            let mut host = Sim::new(host.config().clone(), 1);
+            host.open().await;
+            let (p, other) = (host.create("p").await, host.create("other").await);
+            leave_room(&host, 1 << 20);
+            let (mut sent, mut confirmed) = (0, 0);
+            loop {
+                for _ in 0..8 {
+                    let value = crate::failures::value(sent);
+                    if is_atomic {
+                        let both = vec![(p.clone(), value.into()), (other.clone(), "small".into())];
+                        drop(host.log().append_atomic(both));
+                    } else {
+                        drop(p.prepare(value).ack(Ack::Accepted).submit());
+                    }
+                    sent += 1;
+                }
+                let Ok(end) = host.drive(p.flush()).await else { break };
+                assert_eq!(end.0, sent);
+                confirmed = sent;
+            }
+            assert!(confirmed > 0);
+            // Reads go on.
+            assert_eq!(host.drive(p.last(1)).await.unwrap().len(), 1);
+            host.crash().await;
+            host.open().await;
+            assert!(host.describe(&host.partition("p")).await.flushed.0 >= confirmed);
         }
     });
 }

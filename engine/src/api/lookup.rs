@@ -103,14 +103,26 @@ impl Partition {
         })
     }
 
-    /// Waits until the earlier appends are durable or refused, also those with [`Ack::Accepted`], and
-    /// returns the offset after them. For a replica it returns the high watermark.
+    /// Waits until the earlier appends are durable, also those with [`Ack::Accepted`], and returns the offset
+    /// after them. For a replica it returns the high watermark.
+    ///
+    /// # Errors
+    /// [`FetchError::Ended`] with [`EarlierAppendLost`], while an append was refused and no caller has read
+    /// that from a ticket. If its ticket was dropped, wait for another append: that fails with the same
+    /// error, and then the partition takes appends again.
     ///
     /// [`Ack::Accepted`]: crate::Ack::Accepted
+    /// [`EarlierAppendLost`]: crate::AppendError::EarlierAppendLost
     pub fn flush(&self) -> Lookup<Offset> {
         let this = self.clone();
         Lookup::new(self.clone(), async move {
+            this.link.mailbox.check_process()?;
+            let losses = this.link.mailbox.losses();
+            // Another caller may receive the report of a loss while this waits.
+            let epoch = losses.epoch();
+            let missing_before = losses.missing_since(this.id, epoch);
             let mut unflushed = this.latest().await?;
+            let missing = missing_before.or_else(|| losses.missing_since(this.id, epoch));
             while !unflushed.is_empty() {
                 let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
                 unflushed.start = match this.fetch(unflushed.start, options).await {
@@ -118,7 +130,7 @@ impl Partition {
                     fetched => fetched?.end,
                 };
             }
-            Ok(unflushed.end)
+            missing.map_or(Ok(unflushed.end), |error| Err(error.into()))
         })
     }
 

@@ -52,10 +52,19 @@ impl Committer {
         let first = self.core.state_mut().arrivals.pop_front_if(|queued| !queued.arrival.is_atomic());
         let Some(Queued { arrival, .. }) = first else { return self.reject_queued(error) };
         self.core.state_mut().arrival_bytes -= arrival.bytes_max();
+        self.core.mailbox.release(self.reject(arrival, error));
+        true
+    }
+
+    /// Returns the budget that it held. A reader needs no room, so it gets its response.
+    fn reject(&self, arrival: Arrival, error: &AppendError) -> u64 {
         let mailbox = &self.core.mailbox;
         mailbox.progress.step();
-        mailbox.release(arrival.reject(error.clone(), mailbox.losses()));
-        true
+        let Arrival::Latest(request) = arrival else {
+            return arrival.reject(error.clone(), mailbox.losses());
+        };
+        resolve_latest(&self.core.state(), &request);
+        0
     }
 
     /// There is no room in the WAL, and none in sight: answer what waits, so that nobody hangs.
@@ -80,7 +89,11 @@ impl Committer {
         // part of a joint append may be durable elsewhere already: it waits.
         let (mut controls, mut atomics, mut refused) = (VecDeque::new(), VecDeque::new(), Vec::new());
         while let Some(queued) = state.arrivals.pop_front() {
+            let waits_in = |kept: &VecDeque<Queued>, id| kept.iter().any(|it| it.arrival.appends_to(id));
             match &queued.arrival {
+                // A flush must not pass an append that stays in the queue.
+                Arrival::Latest(it) if waits_in(&atomics, it.partition) => atomics.push_back(queued),
+                Arrival::Latest(it) if waits_in(&controls, it.partition) => controls.push_back(queued),
                 Arrival::Control(_) if !was_control => controls.push_back(queued),
                 arrival if arrival.is_atomic() => atomics.push_back(queued),
                 _ if priority(&state, &queued) > refused_up_to => controls.push_back(queued),
@@ -103,15 +116,8 @@ impl Committer {
         controls.append(&mut atomics);
         state.arrivals = controls;
         drop(state);
-        let (any, mut budget) = (!refused.is_empty(), 0);
-        for arrival in refused {
-            core.mailbox.progress.step();
-            match arrival {
-                Arrival::Latest(request) => resolve_latest(&core.state(), &request),
-                arrival => budget += arrival.reject(error.clone(), core.mailbox.losses()),
-            }
-        }
-        core.mailbox.release(budget);
+        let any = !refused.is_empty();
+        core.mailbox.release(refused.into_iter().map(|arrival| self.reject(arrival, error)).sum());
         if stuck {
             core.halt(&format!("no WAL space for a part of an atomic append: {error}"));
         }

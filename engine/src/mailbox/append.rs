@@ -57,7 +57,7 @@ pub enum AppendError {
     /// The batch has no records.
     #[error("partition {0}: the batch is empty")]
     EmptyBatch(PartitionId),
-    /// `append_if` expected another offset.
+    /// The append [expected](crate::PreparedAppend::at) another offset.
     #[error("partition {partition}: expected to append at offset {expected}, the log ends at {actual}")]
     UnexpectedOffset {
         /// The partition.
@@ -99,9 +99,11 @@ pub enum AppendError {
     Closed,
     /// An append whose ticket was dropped was refused. To leave no gap, this append and all others to the
     /// partition since then were refused too. Appends made after this error was received are accepted again.
+    ///
+    /// [`Partition::flush`](crate::Partition::flush) returns it too, also if the ticket is only unread.
     #[error(
-        "partition {partition}: an append whose ticket was dropped was not stored, nor were those made \
-         since the drop: {cause}"
+        "partition {partition}: an append whose ticket was dropped or not read was not stored, nor were \
+         those made since a drop: {cause}"
     )]
     EarlierAppendLost {
         /// The partition.
@@ -112,7 +114,7 @@ pub enum AppendError {
     /// Too many appends whose tickets were dropped are waiting for room in the shard's queue.
     #[error(
         "shard {shard}: appends whose tickets were dropped hold more than {limit} B while they wait for the \
-         disk; wait for a ticket now and then, or use try_append"
+         disk; wait for a ticket now and then, or use try_submit"
     )]
     Backlog {
         /// The shard.

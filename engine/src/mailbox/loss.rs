@@ -8,6 +8,9 @@
 //!    [`AppendError::EarlierAppendLost`].
 //! 3. The fence is lifted when a caller has received that error. `close` returns it if none has.
 //!
+//! `flush` fails during all of that, and also while a refusal waits in a ticket that its caller still holds.
+//! It does not lift the fence, so neither a retry nor another thread's flush confirms the lost records.
+//!
 //! While nothing is lost an append pays three atomic loads, and takes no lock.
 
 use std::collections::BTreeMap;
@@ -25,6 +28,8 @@ pub(crate) struct Losses {
     epoch: AtomicU64,
     unreported: AtomicUsize,
     by_partition: Mutex<BTreeMap<PartitionId, Loss>>,
+    /// How many refusals are neither received nor dropped yet, and the cause of the latest.
+    unread: Mutex<BTreeMap<PartitionId, (usize, Arc<AppendError>)>>,
 }
 
 struct Loss {
@@ -64,8 +69,10 @@ impl Refusal {
         let harmless = harmless || error.needs_reopen();
         let deleted = |id| error == AppendError::NoSuchPartition(id);
         let partitions = partitions.into_iter().filter(|(_, id)| !harmless && !deleted(*id));
-        let partitions = partitions.map(|(losses, id)| (losses.clone(), id)).collect();
-        let receipt = LostUnlessReceived { cause: Arc::new(error.clone()), by, partitions };
+        let partitions = Vec::from_iter(partitions.map(|(losses, id)| (losses.clone(), id)));
+        let cause = Arc::new(error.clone());
+        partitions.iter().for_each(|(losses, id)| losses.add_unread(*id, &cause));
+        let receipt = LostUnlessReceived { cause, by, partitions };
         Refusal { error, receipts: vec![Box::new(receipt)] }
     }
 
@@ -133,6 +140,34 @@ impl Losses {
         self.lock().iter().find(|(_, loss)| !loss.reported).map(|(partition, loss)| loss.error(*partition))
     }
 
+    /// A refusal that no caller knows of, or a loss that began after `epoch`.
+    pub(crate) fn missing_since(&self, partition: PartitionId, epoch: u64) -> Option<AppendError> {
+        // In this order, because a dropped refusal becomes a loss before it stops counting as unread.
+        let unread = self.lock_unread().get(&partition).map(|(_, cause)| cause.clone());
+        let losses = self.lock();
+        let lost = losses.get(&partition).filter(|loss| !loss.reported || loss.id > epoch);
+        let cause = lost.map(|loss| loss.cause.clone()).or(unread)?;
+        Some(AppendError::EarlierAppendLost { partition, cause })
+    }
+
+    fn lock_unread(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (usize, Arc<AppendError>)>> {
+        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn add_unread(&self, partition: PartitionId, cause: &Arc<AppendError>) {
+        let mut unread = self.lock_unread();
+        let count = unread.get(&partition).map_or(0, |(count, _)| *count);
+        unread.insert(partition, (count + 1, cause.clone()));
+    }
+
+    fn remove_unread(&self, partition: PartitionId) {
+        let mut unread = self.lock_unread();
+        match unread.get_mut(&partition) {
+            Some((count @ 2.., _)) => *count -= 1,
+            _ => _ = unread.remove(&partition),
+        }
+    }
+
     fn record(&self, partition: PartitionId, cause: &Arc<AppendError>, by: RefusedBy) {
         let mut losses = self.lock();
         let id = self.epoch() + 1;
@@ -173,7 +208,7 @@ struct LostUnlessReceived {
 
 impl Receipt for LostUnlessReceived {
     fn received(&mut self) {
-        self.partitions.clear();
+        self.partitions.drain(..).for_each(|(losses, partition)| losses.remove_unread(partition));
     }
 }
 
@@ -181,6 +216,7 @@ impl Drop for LostUnlessReceived {
     fn drop(&mut self) {
         for (losses, partition) in &self.partitions {
             losses.record(*partition, &self.cause, self.by);
+            losses.remove_unread(*partition);
         }
     }
 }

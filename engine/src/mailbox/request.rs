@@ -267,12 +267,18 @@ impl Arrival {
 impl Arrival {
     /// Whether it may use what appends leave at the end of a WAL file: a change of the catalog or a
     /// truncation can make room, and a part of a joint append may be stored on another shard already.
+    /// A reader needs no room.
     pub(crate) fn has_reserve(&self) -> bool {
         match self {
-            Arrival::Control(_) => true,
+            Arrival::Control(_) | Arrival::Latest(_) => true,
             Arrival::Write(request) => request.replicas.iter().all(|ops| ops.batches.is_empty()),
-            _ => self.is_atomic(),
+            Arrival::Append(_) => self.is_atomic(),
         }
+    }
+
+    /// Whether it is an append with a batch for `partition`.
+    pub(crate) fn appends_to(&self, partition: PartitionId) -> bool {
+        matches!(self, Arrival::Append(request) if request.parts.iter().any(|it| it.partition == partition))
     }
 
     /// Whether it is an append that waits only for its offset.
