@@ -20,6 +20,7 @@ mod copy;
 mod mode;
 mod object_cursors;
 mod object_log;
+mod outcomes;
 mod pending;
 mod registry;
 mod storage;

@@ -13,6 +13,7 @@ use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 
 use super::object_cursors::{self, CURSORS, ObjectCursors};
+use super::outcomes::{Failure, Outcomes};
 use super::pending::Spawner;
 use super::{
     ComponentFactory, Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig,
@@ -275,14 +276,19 @@ impl ObjectLog {
     /// Commits all appends, and merges the WAL objects so that the next start is quick. It blocks.
     ///
     /// # Errors
-    /// [`WalError`]: appends that were not acknowledged may be lost.
+    /// [`WalError`]: appends that were not acknowledged may be lost. As with a flush, it may be the error of
+    /// an append that no caller has received.
     pub fn close(self) -> Result<(), WalError> {
         let (inner, storage) = (self.inner.clone(), self.storage.clone());
         let closing = async move {
             let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
             let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
             flushed.into_iter().collect::<Result<(), _>>()?;
-            storage.merge().await
+            storage.merge().await?;
+            for partition in open {
+                partition.outcomes.of_earlier().await.map_err(Failure::receive)?;
+            }
+            Ok(())
         };
         Pending::spawn(&self.runtime, within(self.inner.timeout, closing)).wait()
     }
@@ -333,6 +339,7 @@ impl Inner {
             table: self.table.clone(),
             runtime: Spawner::new(Handle::current()),
             timeout: self.timeout,
+            outcomes: Outcomes::default(),
         };
         self.partitions().insert(name.to_owned(), Known { entry, open: Some(open.clone()) });
         Ok(open)
@@ -346,6 +353,7 @@ pub struct ObjectPartition {
     table: Table,
     runtime: Spawner,
     timeout: Duration,
+    outcomes: Outcomes,
 }
 
 impl std::fmt::Debug for ObjectPartition {
@@ -379,11 +387,12 @@ impl ObjectPartition {
         }
         let (wal, batch) = (&self.components.wal, batch.into());
         // A program's own backend may spawn tasks.
-        let started = crate::threads::in_context(&self.runtime.handle, || self.run(wal.append(batch, until)));
-        started.unwrap_or_else(|error| {
+        let started = crate::threads::in_context(&self.runtime.handle, || wal.append(batch, until));
+        let appending = started.unwrap_or_else(|error| {
             let reason = format!("cannot start a thread to append for one that is exiting: {error}");
-            self.run(async { Err(WalError::Invalid(reason)) })
-        })
+            Box::pin(async { Err(WalError::Invalid(reason)) })
+        });
+        Pending::spawn_tracked(&self.runtime, self.outcomes.track(within(self.timeout, appending)))
     }
 
     /// Resolves when the buffer has room, or when the store has stalled and appends fail at once.
@@ -396,9 +405,19 @@ impl ObjectPartition {
     }
 
     /// Commits the earlier appends without waiting for their batch timeout.
+    ///
+    /// # Errors
+    /// Also the error of an earlier append that no caller has received. If that append's [`Pending`] was
+    /// dropped, only the first flush returns it.
     pub fn flush(&self) -> Pending<()> {
-        let wal = self.components.wal.clone();
-        self.run(async move { wal.flush().await })
+        if self.runtime.origin.is_inherited() {
+            return Pending::forked();
+        }
+        let (wal, timeout, earlier) = (self.components.wal.clone(), self.timeout, self.outcomes.of_earlier());
+        Pending::spawn_tracked(&self.runtime, async move {
+            within(timeout, wal.flush()).await?;
+            earlier.await
+        })
     }
 
     /// Reads committed records, from the engine or from the store.
@@ -433,7 +452,7 @@ impl DurableLog for ObjectPartition {
     }
 
     fn subscription(&self, name: &str) -> Subscription {
-        let ObjectPartition { components, table, runtime, timeout } = self.clone();
+        let ObjectPartition { components, table, runtime, timeout, .. } = self.clone();
         let cursors = Arc::new(ObjectCursors { table, runtime, timeout });
         Subscription::new(cursors, name, components.wal.partition().clone())
     }

@@ -8,6 +8,7 @@ use thalweg_io::fork::{Origin, ProcessLocal};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
+use crate::modes::outcomes::Failure;
 use crate::threads::block_on;
 use crate::wal::WalError;
 
@@ -28,12 +29,20 @@ impl Spawner {
 /// forgets the result.
 #[must_use = "the operation has succeeded only when this resolves without an error"]
 #[derive(Debug)]
-pub struct Pending<T>(Option<ProcessLocal<JoinHandle<Result<T, WalError>>>>);
+pub struct Pending<T>(Option<ProcessLocal<JoinHandle<Result<T, Failure>>>>);
 
 impl<T: Send + 'static> Pending<T> {
     pub(super) fn spawn(
         on: &Spawner,
         work: impl Future<Output = Result<T, WalError>> + Send + 'static,
+    ) -> Self {
+        Pending::spawn_tracked(on, async { Ok(work.await?) })
+    }
+
+    /// As [`spawn`](Self::spawn), for work whose failure must reach some caller.
+    pub(super) fn spawn_tracked(
+        on: &Spawner,
+        work: impl Future<Output = Result<T, Failure>> + Send + 'static,
     ) -> Self {
         if on.origin.is_inherited() {
             return Pending::forked();
@@ -62,6 +71,7 @@ impl<T> Future for Pending<T> {
         let Some(task) = self.0.as_mut().filter(|task| !task.is_inherited()) else {
             return Poll::Ready(Err(WalError::Engine(AppendError::Forked.into())));
         };
-        Pin::new(&mut **task).poll(context).map(|joined| joined.unwrap_or(Err(WalError::Closed)))
+        let joined = Pin::new(&mut **task).poll(context);
+        joined.map(|joined| joined.map_err(|_| WalError::Closed)?.map_err(Failure::receive))
     }
 }

@@ -134,6 +134,27 @@ fn a_hanging_store_fills_the_buffer_and_loses_nothing() {
 }
 
 #[test]
+fn flush_and_close_report_a_refused_append_that_no_caller_has_seen() {
+    let config = config();
+    let too_large = vec![7u8; config.engine.limits.batch_bytes_max as usize];
+    let log = ObjectLog::open(Arc::new(Memory::default()), config).unwrap();
+    let partition = log.partition("p", diskless()).wait().unwrap();
+    let held = partition.append(too_large.clone());
+    let reported = partition.flush().wait().unwrap_err();
+    assert_eq!(held.wait().unwrap_err().to_string(), reported.to_string());
+    partition.flush().wait().unwrap();
+
+    drop(partition.append(too_large.clone()));
+    drop(partition.append("stored"));
+    partition.flush().wait().unwrap_err();
+    partition.flush().wait().unwrap();
+    assert_eq!(values(&partition), ["stored"]);
+
+    drop(partition.append(too_large));
+    log.close().unwrap_err();
+}
+
+#[test]
 fn merged_records_leave_the_wal_and_the_ring() {
     let (bucket, mut config, mut options) = (Memory::default(), config(), diskless());
     (config.limits.unmerged_objects_max, options.buffering.ring_bytes) = (8, 0);
