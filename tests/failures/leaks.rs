@@ -22,7 +22,7 @@ fn a_segment_that_can_not_be_finished_leaves_no_file() {
         let p = host.create("p").await;
         fill(&mut host, &p, 0, 20).await;
         host.disk.plan(FaultRule::new(OpKind::Rename, Effect::Error(28)).on(".tmp").always());
-        host.pause(5000).await;
+        host.pause(6000).await;
         let before = files(&host);
         host.pause(20_000).await;
         assert!(host.stats().await.background_errors > 20);

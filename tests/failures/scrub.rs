@@ -54,6 +54,26 @@ fn a_pass_takes_its_period_and_resumes_after_restarts() {
 }
 
 #[test]
+fn a_program_that_never_runs_for_long_scrubs_too() {
+    for (is_closed, run_ms) in [(true, 500), (false, 6000)] {
+        block_on(async {
+            let (mut host, _) = sealed(PartitionConfig::default()).await;
+            let (last, _) = segments(&host).pop().unwrap();
+            host.disk.flip_bit(last, 8 * 500);
+            host.maintenance = Default::default();
+            let mut found = 0;
+            for _ in 0..6 {
+                host.end_and_open(is_closed).await;
+                host.pause(run_ms).await;
+                found += host.stats().await.corruptions;
+                host.disk.shift_wall_ms(host.maintenance.scrub_period_ms as i64 / 4);
+            }
+            assert!(found > 0);
+        });
+    }
+}
+
+#[test]
 fn a_segment_that_is_not_repaired_is_reported_again_after_a_restart() {
     block_on(async {
         let (mut host, _) = sealed(PartitionConfig::default()).await;

@@ -19,6 +19,8 @@ pub(crate) const SCHEDULE_NAME: &str = "SCHEDULE";
 const MAGIC: [u8; 8] = *b"TLWSCH\x00\x01";
 /// Progress is stored at most this often, ms, and after a sixteenth of the shortest period at the latest.
 const STORE_INTERVAL_MS: u64 = 60_000;
+/// The first time after opening comes sooner, for a program that is always killed within that interval.
+const FIRST_STORE_MS: u64 = 5000;
 /// So many fit in the file's block. The next pass finds the others again.
 const CORRUPT_MAX: usize = 500;
 
@@ -82,7 +84,9 @@ pub(super) async fn keep_schedule(core: Rc<Core>) {
     for file in std::mem::take(&mut schedule.corrupt).into_iter().take_while(|_| !core.is_stopping()) {
         let _ = scrub_segment(&core, file).await;
     }
-    let mut stored_at = core.reactor.now();
+    // Closing may have cut short the check of a segment that is still corrupt.
+    let has_rechecked = !core.is_stopping() || stored.is_none();
+    let (mut stored_at, mut pause_max_ms) = (core.reactor.now(), FIRST_STORE_MS);
     let (mut scrub, mut activity) = (ScrubPace::default(), None);
     while !core.is_stopping() {
         let (config, now_ms) = (core.mailbox.maintenance(), core.reactor.wall_ms());
@@ -95,13 +99,11 @@ pub(super) async fn keep_schedule(core: Rc<Core>) {
         }
         let has_scrubbed = scrub.step(&core, &mut schedule, config.scrub_period_ms).await;
         let periods = [config.purge_within_ms, config.scrub_period_ms].into_iter().filter(|ms| *ms > 0);
-        let interval_ms = periods.fold(STORE_INTERVAL_MS, |shortest, ms| shortest.min(ms / 16));
-        let progress = durable_progress(&core.state(), &schedule, stored.as_ref());
-        if stored.as_ref() != Some(&progress) && core.reactor.now() >= stored_at.plus_us(interval_ms * 1000) {
-            stored_at = core.reactor.now();
-            // On a full disk the work goes on, and a restart repeats some of it.
-            let written = core.scheduler.write_file(core.dir.join(SCHEDULE_NAME), &progress.encode()).await;
-            stored = written.map_or(stored, |()| Some(progress));
+        let interval_ms = periods.fold(pause_max_ms, |shortest, ms| shortest.min(ms / 16));
+        if core.reactor.now() >= stored_at.plus_us(interval_ms * 1000)
+            && store(&core, &schedule, &mut stored).await
+        {
+            (stored_at, pause_max_ms) = (core.reactor.now(), STORE_INTERVAL_MS);
         }
         if has_scrubbed {
             core.reactor.yield_now().await;
@@ -109,7 +111,23 @@ pub(super) async fn keep_schedule(core: Rc<Core>) {
             wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
         }
     }
+    if has_rechecked && core.state().halt_error().is_none() {
+        store(&core, &schedule, &mut stored).await;
+    }
     core.task_ended();
+}
+
+/// Returns whether there was any progress to store.
+async fn store(core: &Core, schedule: &Schedule, stored: &mut Option<Schedule>) -> bool {
+    let progress = durable_progress(&core.state(), schedule, stored.as_ref());
+    if stored.as_ref() == Some(&progress) {
+        return false;
+    }
+    // On a full disk the work goes on, and a restart repeats some of it.
+    if core.scheduler.write_file(core.dir.join(SCHEDULE_NAME), &progress.encode()).await.is_ok() {
+        *stored = Some(progress);
+    }
+    true
 }
 
 /// What a restart may rely on.
