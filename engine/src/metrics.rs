@@ -179,6 +179,8 @@ pub struct ShardStats {
     pub segment_bytes: u64,
     /// Bytes of their batches that are not removed; estimated where a run is removed in part.
     pub live_segment_bytes: u64,
+    /// Space in them that only a linked backup needs: the log has removed those records, or padding.
+    pub linked_waste_bytes: u64,
     /// Files that keep the runs of old segments out of memory.
     pub index_files: u64,
     /// Segment files open at present.

@@ -7,6 +7,7 @@ mod damage;
 mod errors;
 mod eviction;
 mod leaks;
+mod links;
 mod misplaced;
 mod misreads;
 mod paging;

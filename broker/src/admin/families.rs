@@ -171,6 +171,12 @@ fn maintenance(shards: &[ShardStats]) -> Vec<Family> {
             each(|stats| stats.unpurged_segments),
         ),
         gauge(
+            "segments_linked_waste",
+            "Space in the segments that only a linked backup needs.",
+            bytes(),
+            each(|stats| stats.linked_waste_bytes),
+        ),
+        gauge(
             "segments_corrupt",
             "Segments that the scrub has found corrupt, and that are not repaired.",
             None,

@@ -46,8 +46,8 @@ pub(super) async fn update_segment_backlog(core: &Core) {
     let state = core.state();
     let totals = state.segments.totals();
     count(totals.dead_bytes, !state.failures.is_retrying(Job::Retain));
-    count(totals.sparse_bytes.saturating_sub(totals.failing_bytes), !space.is_short);
-    count(totals.failing_bytes, false);
+    count(totals.sparse_bytes.saturating_sub(totals.blocked_bytes), !space.is_short);
+    count(totals.blocked_bytes, false);
     tolerated += totals.kept_bytes / TOLERATED_ONE_IN + TOLERATED_FILES * state.wal.file_bytes;
     core.scheduler.backpressure.set_segment_backlog(backlog, blocked, tolerated);
 }

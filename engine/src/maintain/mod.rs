@@ -21,6 +21,7 @@ mod due;
 mod expire;
 mod keys;
 mod layout;
+mod links;
 mod merge;
 mod page;
 mod pieces;

@@ -15,6 +15,10 @@
 //! Writes are bounded too. Reclaiming copies at most six bytes for each that it frees, unless space is short.
 //! Merging copies a byte about once per size tier. Every rewrite separates records by their
 //! [lifetime](Lifetime), so a neighbour's retention makes it copy a record once.
+//!
+//! Rewriting a segment that a backup [links](super::links) to frees nothing until that backup goes. So the
+//! copies that reclaiming, purging and regrouping make between two backups may take only a quarter of the
+//! free space. Repair, merging and compaction go on, because without them the log would grow or stay corrupt.
 
 use std::collections::BTreeMap;
 
@@ -29,6 +33,8 @@ use crate::state::segments::{Queue, Segments};
 const CANDIDATES_MAX: usize = 256;
 /// Segments may waste one part in this many of their live bytes, and of the free space.
 const WASTE_ONE_IN: u64 = 4;
+/// The copies of linked segments may take one part in this many of the space that would be free without them.
+const COPIES_ONE_IN: u64 = 4;
 /// A segment that is being trimmed will soon be empty. It waits until no record has gone for this many check
 /// intervals,
 const QUIET_CHECKS: u64 = 3;
@@ -61,6 +67,15 @@ pub(super) enum Job {
     Punch(FileNumber),
 }
 
+impl Job {
+    pub(super) fn inputs(&self) -> &[FileNumber] {
+        match self {
+            Job::Rewrite(inputs, _) => inputs,
+            Job::Punch(file) => std::slice::from_ref(file),
+        }
+    }
+}
+
 /// All that the policy decides by.
 pub(super) struct Survey<'a> {
     pub segments: &'a Segments,
@@ -90,13 +105,24 @@ impl<'a> Survey<'a> {
         self.segments.queue(queue).filter(move |segment| segment.is_available(now_ms))
     }
 
-    /// Rewrites the most urgent segment of a queue that is `wanted`. This may use the reserve, because it
-    /// frees at least what it takes.
+    /// Whether a rewrite may copy `bytes` out of linked segments.
+    fn may_duplicate(&self, bytes: u64) -> bool {
+        let copied_bytes = self.segments.totals().unlinked_copy_bytes;
+        let room_bytes = self.space.room_bytes().saturating_add(copied_bytes);
+        bytes == 0 || copied_bytes.saturating_add(bytes) <= room_bytes / COPIES_ONE_IN
+    }
+
+    /// Rewrites the most urgent segment of a queue that is `wanted`. Unless that is linked, this may use the
+    /// reserve, because it frees at least what it takes.
     fn rewrite(&self, queue: Queue, reason: Reason, wanted: impl Fn(&SegmentState) -> bool) -> Option<Job> {
-        let candidates = self.available(queue).take(CANDIDATES_MAX);
-        let fitting = candidates.filter(|it| wanted(it) && it.copy_bytes() <= self.space.free_bytes);
+        let fits = |it: &SegmentState| match it.is_linked && reason != Reason::Repair {
+            true => self.may_duplicate(it.copy_bytes()),
+            false => it.copy_bytes() <= self.space.free_bytes,
+        };
+        let linked = self.segments.linked(queue).filter(|it| it.is_available(self.now_ms));
+        let candidates = self.available(queue).take(CANDIDATES_MAX).chain(linked.take(CANDIDATES_MAX));
         // Finish the segments of one index file before the next is loaded.
-        let segment = fitting.min_by_key(|segment| segment.index.is_some())?;
+        let segment = candidates.filter(|it| wanted(it) && fits(it)).min_by_key(|it| it.index.is_some())?;
         Some(Job::Rewrite(vec![segment.meta.file], reason))
     }
 
@@ -130,9 +156,8 @@ impl<'a> Survey<'a> {
     fn over_budget(&self) -> Option<Job> {
         let (totals, sizes) = (self.segments.totals(), &self.segments.sizes);
         // Waste goes before the disk is full, so that appends are not refused while it does.
-        let room_bytes = self.space.free_bytes.saturating_sub(self.space.reserved_bytes);
-        let waste_max =
-            (totals.kept_bytes / WASTE_ONE_IN + sizes.wal_file_bytes).min(room_bytes / WASTE_ONE_IN);
+        let waste_max = (totals.kept_bytes / WASTE_ONE_IN + sizes.wal_file_bytes)
+            .min(self.space.room_bytes() / WASTE_ONE_IN);
         let is_within = totals.disk_bytes.saturating_sub(totals.kept_bytes) <= waste_max;
         if is_within || sizes.config.live_percent_min == 0 || planted(Planted::WasteIgnored) {
             return None;
@@ -204,12 +229,15 @@ impl<'a> Survey<'a> {
     }
 
     fn regroup(&self) -> Option<Job> {
-        let bytes = |files: &[FileNumber]| {
-            files.iter().filter_map(|file| self.segments.get(*file)).map(SegmentState::copy_bytes).sum()
+        let fits = |files: &&[FileNumber]| {
+            let inputs = files.iter().filter_map(|file| self.segments.get(*file));
+            let linked_bytes = inputs.clone().filter(|it| it.is_linked).map(SegmentState::copy_bytes).sum();
+            self.space.has_room_for(inputs.map(SegmentState::copy_bytes).sum())
+                && self.may_duplicate(linked_bytes)
         };
         // The disk may have room for only one.
         let choices = [&self.regrouping[..], self.regrouping.get(..1)?];
-        let inputs = choices.into_iter().find(|inputs| self.space.has_room_for(bytes(inputs)))?;
+        let inputs = choices.into_iter().find(fits)?;
         Some(Job::Rewrite(inputs.to_vec(), Reason::Regroup))
     }
 }

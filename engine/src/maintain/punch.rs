@@ -43,7 +43,9 @@ async fn punch_taken(core: &Rc<Core>, meta: &SegmentMeta) -> Result<(), Maintain
     if core.state().backup.is_pinned(file) {
         core.state_mut().backup.release();
     }
+    // A backup may have linked it since the policy chose it.
     if core.is_shared(file) {
+        core.state_mut().segments.update(file, |segment| segment.set_linked(true));
         return Ok(());
     }
     // The removals are durable in the WAL. `verify` knows only those in the manifest, which may have no

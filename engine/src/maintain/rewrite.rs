@@ -6,6 +6,7 @@ use thalweg_io::{Backend, Presence};
 
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::dirty::Compaction;
+use crate::maintain::links::Links;
 use crate::maintain::merge::merge_segments;
 use crate::maintain::policy::{self, Reason, Survey, next_job};
 use crate::maintain::punch::punch_segment;
@@ -19,12 +20,12 @@ use crate::state::{Core, State};
 
 /// A segment whose rewrite has failed waits this long, ms, and twice as long after each further failure.
 const BACKOFF_MS: (i64, i64) = (1000, 3_600_000);
-/// How often a full disk checks whether a linked backup has been removed, ms.
-const LINKED_RECHECK_MS: i64 = 5000;
 
 pub(super) async fn keep_rewriting(core: Rc<Core>) {
     let (mut last_compaction_ms, mut retry_until_ms) = (core.reactor.wall_ms(), i64::MIN);
+    let mut links = Links::default();
     while !core.is_stopping() {
+        links.refresh_if_due(&core).await;
         let Some(job) = choose(&core, last_compaction_ms).await else {
             if core.reactor.wall_ms() >= retry_until_ms {
                 // The segments that failed are gone, or need no rewrite any more.
@@ -33,7 +34,7 @@ pub(super) async fn keep_rewriting(core: Rc<Core>) {
             wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
             continue;
         };
-        if defer_if_linked(&core, &job) {
+        if !links.confirm(&core, job.inputs()) {
             core.reactor.yield_now().await;
             continue;
         }
@@ -85,22 +86,6 @@ async fn choose(core: &Core, last_compaction_ms: i64) -> Option<policy::Job> {
     let regrouping = propose_regrouping(&state, core.reactor.now(), now_ms);
     let compaction = compaction.job(&state, now_ms);
     next_job(&Survey { segments: &state.segments, space, now_ms, compaction, regrouping })
-}
-
-/// Rewriting a segment that a backup links to frees nothing, so it must not use the reserve.
-fn defer_if_linked(core: &Core, job: &policy::Job) -> bool {
-    let policy::Job::Rewrite(inputs, Reason::Reclaim | Reason::Purge) = job else { return false };
-    let bytes = inputs.iter().filter_map(|file| Some(core.state().segments.get(*file)?.copy_bytes())).sum();
-    // A backup in progress gives its files up when space is short.
-    let is_linked = |file: &FileNumber| !core.state().backup.is_pinned(*file) && core.is_shared(*file);
-    if Space::measure(core).has_room_for(bytes) || !inputs.iter().any(is_linked) {
-        return false;
-    }
-    let backoff = Some(Backoff { since_ms: core.reactor.wall_ms(), delay_ms: LINKED_RECHECK_MS });
-    for file in inputs {
-        core.state_mut().segments.update(*file, |segment| segment.backoff = backoff);
-    }
-    true
 }
 
 /// Delays the segment that is at fault, or else all `inputs`. Returns when the last of them is tried again,

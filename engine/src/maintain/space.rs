@@ -49,9 +49,13 @@ impl Space {
         Space { free_bytes, reserved_bytes: kept + 2 * state.wal.file_bytes, is_short }
     }
 
-    /// Whether a rewrite that frees nothing may write `bytes`.
+    /// What a rewrite that frees nothing may write.
+    pub(super) fn room_bytes(&self) -> u64 {
+        self.free_bytes.saturating_sub(self.reserved_bytes)
+    }
+
     pub(super) fn has_room_for(&self, bytes: u64) -> bool {
-        bytes <= self.free_bytes.saturating_sub(self.reserved_bytes)
+        bytes <= self.room_bytes()
     }
 }
 

@@ -110,6 +110,7 @@ pub(crate) fn stats(core: &Core) -> ShardStats {
         corrupt_segments: state.segments.queue_len(Queue::Corrupt) as u64,
         segment_bytes: totals.disk_bytes.saturating_add(totals.dead_bytes),
         live_segment_bytes: totals.kept_bytes,
+        linked_waste_bytes: totals.linked_waste_bytes,
         unpurged_segments: state.segments.queue_len(Queue::Purge) as u64,
         index_files: state.indexes.by_file.len() as u64,
         open_segment_files: core.files.len() as u64,

@@ -95,9 +95,14 @@ impl Core {
     /// Whether a backup needs a segment's bytes, or another directory has a hard link to them. The segment
     /// must then not be recycled, truncated or punched.
     pub(crate) fn is_shared(&self, file: FileNumber) -> bool {
-        let is_linked = || self.reactor.with_backend(|backend| backend.has_other_links(&self.path(file)));
         // In this order, because a backup links a file before it unpins it.
-        self.state().backup.is_pinned(file) || is_linked() && !planted(Planted::BackupLinksIgnored)
+        self.state().backup.is_pinned(file) || self.is_linked(file)
+    }
+
+    /// Whether another directory has a hard link to a segment.
+    pub(crate) fn is_linked(&self, file: FileNumber) -> bool {
+        self.reactor.with_backend(|backend| backend.has_other_links(&self.path(file)))
+            && !planted(Planted::BackupLinksIgnored)
     }
 
     /// Saves the manifest and the WAL's end, if a backup has made its cut since they last changed.

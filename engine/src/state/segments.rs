@@ -14,7 +14,8 @@ const SEGMENT_WEIGHT: u64 = 64;
 /// Segments are ranked by their live share in this many steps, so that a removal rarely moves one.
 const LIVE_STEPS: u128 = 20;
 
-/// A kind of work that a segment may need. Each queue is ordered by urgency, and then by file.
+/// A kind of work that a segment may need. Each queue is ordered by urgency, and then by file. Linked
+/// segments come last in the queues for space, so that they hold up no others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Queue {
     Dead,
@@ -23,7 +24,7 @@ pub(crate) enum Queue {
     Wasteful,
     /// Those that hold removed records, by when their purge is due.
     Purge,
-    /// Those whose removed records have not been punched out, by their live share.
+    /// Those whose removed records can still be punched out, by their live share.
     Unpunched,
     /// By age.
     Fragments,
@@ -52,9 +53,16 @@ pub(crate) struct Totals {
     pub kept_bytes: u64,
     /// The batches of segments that wait to be removed.
     pub dead_bytes: u64,
-    /// The removed batches of sparse segments, and the part of them whose rewrite has failed.
+    /// The removed batches of sparse segments, and the part of them whose rewrite has failed, or would free
+    /// nothing.
     pub sparse_bytes: u64,
-    pub failing_bytes: u64,
+    pub blocked_bytes: u64,
+    /// The space of linked segments, and the part of it that only their backups need.
+    pub linked_bytes: u64,
+    pub linked_waste_bytes: u64,
+    /// The space of rewritten segments that are not linked. A backup links all segments, so these are newer,
+    /// and it may hold their inputs.
+    pub unlinked_copy_bytes: u64,
     /// The [weight](SegmentState::weight) of pageable segments.
     pub pageable_weight: u64,
 }
@@ -69,7 +77,7 @@ impl SegmentState {
 /// All segments of a shard.
 pub(crate) struct Segments {
     by_file: BTreeMap<FileNumber, SegmentState>,
-    queues: [BTreeSet<(i64, FileNumber)>; QUEUES.len()],
+    queues: [BTreeSet<(Rank, FileNumber)>; QUEUES.len()],
     totals: Totals,
     pub sizes: Sizes,
     /// The length of the largest segment since the log was opened.
@@ -86,8 +94,10 @@ pub(crate) struct Segments {
     purge_within_ms: u64,
 }
 
+/// A place in a queue: whether it is among the linked segments at the end, and the urgency.
+type Rank = (bool, i64);
 /// What a segment adds to the queues and the totals.
-type Share = ([Option<i64>; QUEUES.len()], Totals);
+type Share = ([Option<Rank>; QUEUES.len()], Totals);
 
 impl Segments {
     pub(crate) fn new(sizes: Sizes) -> Segments {
@@ -120,6 +130,12 @@ impl Segments {
 
     pub(crate) fn queue(&self, queue: Queue) -> impl DoubleEndedIterator<Item = &SegmentState> + Clone {
         self.queues[queue as usize].iter().map(|(_, file)| &self.by_file[file])
+    }
+
+    /// The linked segments at the end of a queue.
+    pub(crate) fn linked(&self, queue: Queue) -> impl Iterator<Item = &SegmentState> {
+        let first = ((true, i64::MIN), FileNumber(0));
+        self.queues[queue as usize].range(first..).map(|(_, file)| &self.by_file[file])
     }
 
     pub(crate) fn queue_len(&self, queue: Queue) -> usize {
@@ -217,14 +233,16 @@ impl Segments {
     }
 
     /// A segment's place in a queue, if it belongs there.
-    fn rank(&self, queue: Queue, segment: &SegmentState) -> Option<i64> {
+    fn rank(&self, queue: Queue, segment: &SegmentState) -> Option<Rank> {
         let sizes = &self.sizes;
         let live_share = || {
             (u128::from(segment.kept_bytes()) * LIVE_STEPS / u128::from(segment.disk_bytes().max(1))) as i64
         };
-        match queue {
+        let urgency = match queue {
             Queue::Dead => segment.is_dead().then_some(0),
-            Queue::Unpunched => segment.removed.filter(|it| !it.is_punched).map(|_| live_share()),
+            Queue::Unpunched => {
+                segment.removed.filter(|it| !it.is_punched && !segment.is_linked).map(|_| live_share())
+            }
             _ if segment.live_runs == 0 => None,
             Queue::Corrupt => segment.is_corrupt.then_some(0),
             Queue::Wasteful => (segment.is_wasteful() || segment.is_sparse(sizes)).then(live_share),
@@ -232,12 +250,15 @@ impl Segments {
             Queue::Fragments => segment.is_fragment(sizes).then_some(segment.created_ms),
             Queue::Scattered => segment.is_scattered(sizes).then_some(segment.created_ms),
             Queue::Pageable => segment.is_pageable().then_some(segment.created_ms),
-        }
+        };
+        Some((segment.is_linked && matches!(queue, Queue::Wasteful | Queue::Purge), urgency?))
     }
 
     fn share(&self, segment: &SegmentState) -> Share {
         let is_sparse = segment.is_sparse(&self.sizes);
         let sparse_bytes = if is_sparse { segment.meta.batch_bytes - segment.live_bytes } else { 0 };
+        let bytes_if = |is_counted: bool, bytes: u64| if is_counted { bytes } else { 0 };
+        let (is_linked, is_copy) = (segment.is_linked, segment.meta.kind == SegmentKind::Merged);
         let totals = match segment.live_runs {
             0 => Totals { dead_bytes: segment.meta.batch_bytes, ..Totals::default() },
             _ => Totals {
@@ -245,7 +266,10 @@ impl Segments {
                 kept_bytes: segment.kept_bytes(),
                 dead_bytes: 0,
                 sparse_bytes,
-                failing_bytes: if segment.backoff.is_some() { sparse_bytes } else { 0 },
+                blocked_bytes: bytes_if(segment.backoff.is_some() || is_linked, sparse_bytes),
+                linked_bytes: bytes_if(is_linked, segment.disk_bytes()),
+                linked_waste_bytes: bytes_if(is_linked, segment.waste_bytes()),
+                unlinked_copy_bytes: bytes_if(is_copy && !is_linked, segment.disk_bytes()),
                 pageable_weight: if segment.is_pageable() { segment.weight() } else { 0 },
             },
         };
@@ -267,7 +291,10 @@ impl Segments {
         exchange(&mut totals.kept_bytes, old.kept_bytes, new.kept_bytes);
         exchange(&mut totals.dead_bytes, old.dead_bytes, new.dead_bytes);
         exchange(&mut totals.sparse_bytes, old.sparse_bytes, new.sparse_bytes);
-        exchange(&mut totals.failing_bytes, old.failing_bytes, new.failing_bytes);
+        exchange(&mut totals.blocked_bytes, old.blocked_bytes, new.blocked_bytes);
+        exchange(&mut totals.linked_bytes, old.linked_bytes, new.linked_bytes);
+        exchange(&mut totals.linked_waste_bytes, old.linked_waste_bytes, new.linked_waste_bytes);
+        exchange(&mut totals.unlinked_copy_bytes, old.unlinked_copy_bytes, new.unlinked_copy_bytes);
         exchange(&mut totals.pageable_weight, old.pageable_weight, new.pageable_weight);
     }
 }

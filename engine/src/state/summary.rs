@@ -77,6 +77,8 @@ pub(crate) struct SegmentState {
     pub is_corrupt: bool,
     /// A merge would not make fewer files or runs of it, because other segments lie between its neighbours.
     pub is_isolated: bool,
+    /// A backup had a hard link to it when maintenance last looked, so removing it frees nothing.
+    pub is_linked: bool,
 }
 
 impl SegmentState {
@@ -102,6 +104,7 @@ impl SegmentState {
             backoff: None,
             is_corrupt: false,
             is_isolated: false,
+            is_linked: false,
         }
     }
 
@@ -115,6 +118,12 @@ impl SegmentState {
         // What made a rewrite fail, or useless, may be gone now.
         (self.backoff, self.is_isolated) = (None, false);
         self.used_ms = self.used_ms.max(last_ms);
+    }
+
+    /// Holes are punched again after a change, because a link may have prevented them.
+    pub(crate) fn set_linked(&mut self, is_linked: bool) {
+        self.is_linked = is_linked;
+        self.removed.iter_mut().for_each(|removed| removed.is_punched = false);
     }
 
     /// Whether it is in use, and every partition that will refer to it does.

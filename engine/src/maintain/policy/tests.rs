@@ -71,6 +71,25 @@ fn a_full_disk_is_freed_from_the_reserve_or_else_by_holes() {
 }
 
 #[test]
+fn copies_of_linked_segments_take_a_quarter_of_the_free_space() {
+    let room =
+        |mib: u64| Space { free_bytes: (200 + mib) * MIB, reserved_bytes: 200 * MIB, is_short: mib == 0 };
+    // More than a decision looks at, and then one that is not linked.
+    let mut segments = segments(&[(96 * MIB, 96 * MIB - 8); CANDIDATES_MAX + 2]);
+    let last = FileNumber(CANDIDATES_MAX as u64 + 1);
+    (0..last.0).for_each(|file| segments.update(FileNumber(file), |it| it.set_linked(true)));
+    assert_eq!(decide(&segments, room(0), 0), Some(Job::Punch(last)));
+    assert_eq!(decide(&segments, room(100), DAY_MS), rewrite([last.0], Reason::Purge));
+
+    segments.update(last, |it| (it.meta.kind, it.removed) = (SegmentKind::Merged, None));
+    assert_eq!(decide(&segments, room(0), DAY_MS), None);
+    assert_eq!(decide(&segments, room(660), DAY_MS), None, "one copy exists already");
+    assert_eq!(decide(&segments, room(680), DAY_MS), rewrite([0], Reason::Purge));
+    segments.update(last, |it| it.set_linked(true));
+    assert_eq!(decide(&segments, room(390), DAY_MS), rewrite([0], Reason::Purge), "after the next backup");
+}
+
+#[test]
 fn small_segments_are_merged_with_others_of_their_size() {
     let of = |sizes: &[(usize, u64)]| {
         let all = sizes.iter().flat_map(|&(count, kib)| vec![(kib << 10, kib << 10); count]);
