@@ -6,6 +6,8 @@
 //! measured with closed loops, latency with open ones or one append at a time ([`load`]).
 
 #![forbid(unsafe_code)]
+// Only the command and the tests call this crate.
+#![doc(hidden)]
 
 pub mod aging;
 pub mod append;

@@ -8,7 +8,7 @@
 use std::error::Error;
 use std::path::PathBuf;
 
-use thalweg::{AppendOptions, Config, Engine, PartitionConfig, ReadFrom, Record};
+use thalweg::{Config, Engine, PartitionConfig, ReadFrom, Record};
 
 fn main() -> Result<(), Box<dyn Error>> {
     let dir = std::env::args_os().nth(1).map_or_else(|| PathBuf::from("example-data"), PathBuf::from);
@@ -38,11 +38,11 @@ fn main() -> Result<(), Box<dyn Error>> {
 
     // The same ticket is a future: await it in tokio, smol, or anything that polls.
     let end = sensors.describe().wait().map_or_else(Default::default, |info| info.log_end);
-    let next = sensors.append_if(end, "only if nobody was faster").wait()?;
+    let next = sensors.prepare("only if nobody was faster").at(end).wait()?;
     println!("appended at {}", next.base_offset);
 
-    // `try_append` never waits: it gives the batch back when the queue is full.
-    if let Ok(ticket) = sensors.try_append("fire and remember", AppendOptions::default()) {
+    // `try_submit` never waits: it gives the batch back when the queue is full.
+    if let Ok(ticket) = sensors.prepare("fire and remember").try_submit() {
         ticket.wait()?;
     }
 

@@ -28,8 +28,19 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
+//! # Append and read
+//! | To | Call |
+//! |---|---|
+//! | append, and get a ticket to await or wait for | [`Partition::append`] |
+//! | append and wait, with the lowest latency | [`Partition::append_blocking`] |
+//! | append with an expected offset, a deadline or an early acknowledgement | [`Partition::prepare`] |
+//! | append to several partitions | [`Log::append_many`], or [`Log::append_atomic`] for all or nothing |
+//! | read in order, and follow | [`Partition::read`] |
+//! | read one record, or the last few | [`Partition::get`], [`Partition::last`] |
+//! | serve a client that tracks its own offset | [`Partition::fetch`] |
+//!
 //! # Three ways to embed
-//! | | who runs the shard | for |
+//! | | Who runs the shard | For |
 //! |---|---|---|
 //! | [`Engine`] | a pinned thread per shard | any program, any async runtime or none |
 //! | [`OwnedShard`] | your loop calls [`turn`](OwnedShard::turn) | the last microsecond: no hand-over |
@@ -42,18 +53,16 @@
 //!   which the record is after any crash or power cut, if the disk keeps what it acknowledged.
 //! - Readers see records in offset order, without gap or duplicate, and by default only records
 //!   that survive a power cut: nothing that was read is ever un-read.
-//! - Corruption is reported and never served. What was acknowledged is never cut off silently: see
-//!   [`wal::decide`] for the one rule by which recovery may drop the end of a log.
+//! - Corruption is reported and never served. Recovery drops a torn write at the end of the log, and
+//!   refuses to open a log that lacks acknowledged records.
 //! - After a failed write or sync nothing is acknowledged: the shard stops and says why.
 //!
 //! # Settings
-//! [`Config`] is all of them, each with its reason; `docs/settings.md` is the table, with the ranges.
-//! What fixes the disk a new directory takes, two WAL files a shard, is `wal.file_bytes`.
+//! [`Config`] has all settings, and `docs/settings.md` lists their defaults and ranges. A new log takes two
+//! files of `wal.file_bytes` for each shard.
 //!
-//! # Finding one's way
-//! The journey of an append is `append/`: admit, assign, group, persist, complete, publish. The journey
-//! of a read is `read/`: locate, fetch, cut, wait. Formats are drawn byte by byte where they are
-//! encoded ([`record`], [`wal`], [`segment`], [`manifest`], [`superblock`]) and in `docs/format.md`.
+//! This reference leaves out older shorthands, the storage formats, and what only Thalweg's own crates call.
+//! They are public all the same, and keep working.
 
 #![forbid(unsafe_code)]
 
@@ -66,6 +75,7 @@ mod ids;
 pub mod inspect;
 mod mailbox;
 mod maintain;
+#[doc(hidden)]
 pub mod manifest;
 mod metrics;
 mod paging;
@@ -74,19 +84,25 @@ mod planted;
 #[cfg(feature = "planted")]
 #[doc(hidden)]
 pub mod planted;
+#[doc(hidden)]
 pub mod probe;
 mod read;
+#[doc(hidden)]
 pub mod record;
 mod recovery;
 mod scheduler;
+#[doc(hidden)]
 pub mod segment;
 mod shard;
 #[cfg(feature = "stages")]
 #[doc(hidden)]
 pub mod stages;
 mod state;
+#[doc(hidden)]
 pub mod superblock;
+#[doc(hidden)]
 pub mod wal;
+#[doc(hidden)]
 pub mod wire;
 
 pub use api::backup::Backup;
@@ -110,12 +126,16 @@ pub use config::trigger::CompactionTrigger;
 pub use config::{Config, ConfigError, MaintenanceConfig, PartitionConfig, Retention};
 pub use ids::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 pub use mailbox::append::{Ack, AppendError, Appended};
+#[doc(hidden)]
 pub use mailbox::burst::{burst, burst_blocking};
 pub use mailbox::feed::FeedItem;
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 pub use mailbox::priority::Priority;
 pub use mailbox::progress::ShardProgress;
-pub use mailbox::query::{CheckedSegment, DamagedSegment, PartitionInfo};
+pub use mailbox::query::PartitionInfo;
+#[doc(hidden)]
+pub use mailbox::query::{CheckedSegment, DamagedSegment};
+#[doc(hidden)]
 pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
 pub use mailbox::request::ControlError;
 #[doc(hidden)]
@@ -125,9 +145,11 @@ pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 #[doc(hidden)]
 pub use maintain::scan::{KeyFilter, KeyScan};
 pub use metrics::{Latency, ShardStats};
+pub use probe::CommitChoice;
+pub use record::{Batch, BatchHeader, BatchKind, BatchView, Header, Record, RecordView};
+#[doc(hidden)]
 pub use record::{
-    Batch, BatchView, DerivedState, Header, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords,
-    OpaqueTransaction, Record, RecordView, StateSnapshot,
+    DerivedState, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction, StateSnapshot,
 };
 pub use recovery::open::OpenError;
 pub use recovery::recover::{RecoverError, RecoveryReport};
@@ -136,20 +158,26 @@ pub use thalweg_io::Clock;
 pub use thalweg_io::lock::LockError;
 
 /// The former name of [`AtomicAppendResult`].
+#[doc(hidden)]
 #[deprecated(note = "use `AtomicAppendResult`")]
 pub type JointResult = AtomicAppendResult;
 /// The former name of [`Watermarks`].
+#[doc(hidden)]
 #[deprecated(note = "use `Watermarks`")]
 pub type Extent = Watermarks;
 /// The former name of [`UploadBacklog`].
+#[doc(hidden)]
 #[deprecated(note = "use `UploadBacklog`")]
 pub type Untiered = UploadBacklog;
 /// The former name of [`RemoteFetch`].
+#[doc(hidden)]
 #[deprecated(note = "use `RemoteFetch`")]
 pub use mailbox::remote::RemoteFetch as HistoryFetch;
 /// The former name of [`RemoteFrom`].
+#[doc(hidden)]
 #[deprecated(note = "use `RemoteFrom`")]
 pub use mailbox::remote::RemoteFrom as HistoryFrom;
 /// The former name of [`RemoteLog`].
+#[doc(hidden)]
 #[deprecated(note = "use `RemoteLog`")]
 pub use mailbox::remote::RemoteLog as History;

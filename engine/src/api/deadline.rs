@@ -9,7 +9,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::burst;
 use crate::record::Batch;
 
-/// Why [`Partition::append_within`] did not take a batch. Nothing was written.
+/// Why [`within`](crate::PreparedAppend::within) has given a batch back. Nothing was written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeadlineError {
@@ -31,18 +31,11 @@ pub enum DeadlineError {
 
 impl Partition {
     /// Appends if the batch is likely to be durable within `deadline`, and otherwise refuses at once.
-    ///
-    /// The estimate comes from `group.linger_us`, the shard's queue, and the device's latency and bandwidth.
-    /// An accepted append is never cancelled, so it can be late if the device stalls without warning. A
-    /// refusal does not stop later appends.
-    ///
-    /// Full commit groups ahead count three times, so under overload the log accepts less than it could.
-    /// After refusals the estimate falls until a commit confirms it, so that the shard notices a recovered
-    /// device, at the price of an occasional late append. Once four commits had about the batch's size, it
-    /// never falls below the fastest of them.
+    /// [`PreparedAppend::within`](crate::PreparedAppend::within) describes the estimate.
     ///
     /// # Errors
     /// [`DeadlineError`].
+    #[doc(hidden)]
     pub fn append_within(
         &self,
         deadline: Duration,

@@ -15,11 +15,13 @@ use crate::record::DerivedState;
 impl Partition {
     /// Shows `state` all later changes of the partition, until the engine closes. Resolves as
     /// [`derived_state`](Self::derived_state) does.
+    #[doc(hidden)]
     pub fn set_derived_state(&self, state: Arc<dyn DerivedState>) -> Ticket<Option<Arc<dyn DerivedState>>> {
         self.query_derived(Some(state))
     }
 
     /// The state that was set; none if the partition was deleted or the engine is closed.
+    #[doc(hidden)]
     pub fn derived_state(&self) -> Ticket<Option<Arc<dyn DerivedState>>> {
         self.query_derived(None)
     }
@@ -31,6 +33,7 @@ impl Partition {
     }
 
     /// As [`Replica::fetch`](crate::Replica::fetch), whether or not the partition is a replica.
+    #[doc(hidden)]
     pub fn fetch_uncommitted(&self, from: Offset, options: FetchOptions) -> Fetching {
         Fetching::new(self.id, self.link.clone(), from, options, FetchKind::PastWatermark)
     }
@@ -39,6 +42,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`ControlError::StateNotSaved`], and those of `trim`.
+    #[doc(hidden)]
     pub async fn save_and_trim(&self, log_start: Offset) -> Result<PartitionId, ControlError> {
         if let Some(state) = self.derived_state().await
             && !state.save(log_start).await

@@ -138,6 +138,7 @@ impl Log {
     }
 
     /// The former name of [`deprioritize_current_thread`](Self::deprioritize_current_thread).
+    #[doc(hidden)]
     #[deprecated(note = "use `deprioritize_current_thread`")]
     pub fn step_back(&self) {
         self.deprioritize_current_thread();
@@ -146,6 +147,7 @@ impl Log {
     /// How many of the calling thread's cores are left when each shard has one; at least 1.
     ///
     /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
+    #[doc(hidden)]
     #[must_use]
     pub fn spare_cores(&self) -> usize {
         let pinned = self.cores();
@@ -174,6 +176,7 @@ impl Log {
     /// Keeps the last of the disk for the writes that matter most. While space is short, the shards call
     /// `classify` with the name of a write's partition and its records; an opaque or copied batch has none.
     /// Only the first call counts, and it is not stored.
+    #[doc(hidden)]
     pub fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority) {
         self.inner.links.iter().for_each(|link| _ = link.mailbox.classify.set(classify));
     }
@@ -244,6 +247,7 @@ impl Log {
 
     /// Whether a derived state [is announced](crate::OpaqueFormat::with_derived_state) for partitions of this
     /// name.
+    #[doc(hidden)]
     #[must_use]
     pub fn has_derived_state(&self, name: &str) -> bool {
         let prefix = self.inner.format.as_ref().and_then(|format| format.derived_prefix);
@@ -418,6 +422,7 @@ impl Log {
     /// The records of a shard's tiered partitions that are not uploaded yet; none if the shard has ended.
     ///
     /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
+    #[doc(hidden)]
     pub fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
         let slot = Arc::new(Slot::new());
@@ -430,6 +435,7 @@ impl Log {
     /// ended.
     ///
     /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
+    #[doc(hidden)]
     pub fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
         let slot = Arc::new(Slot::new());

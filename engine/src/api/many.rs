@@ -18,7 +18,7 @@ fn collect<'a, B: Into<Batch>>(
 }
 
 impl Log {
-    /// Appends to many partitions as one [`burst`]: with one wake-up and one sync for each shard. Returns a
+    /// Appends to many partitions with one wake-up and one sync for each shard. Returns a
     /// ticket for each batch, in order. Unlike those of an [atomic append](Self::append_atomic), the batches
     /// succeed or fail one by one, and their total size has no limit.
     #[must_use = "await or wait for the tickets to learn whether the appends succeeded"]
@@ -32,6 +32,7 @@ impl Log {
 
     /// As [`append_many`](Self::append_many), and waits for the results as
     /// [`Partition::append_blocking`] does.
+    #[doc(hidden)]
     #[must_use = "each append may have failed"]
     pub fn append_many_blocking<'a, B: Into<Batch>>(
         &self,

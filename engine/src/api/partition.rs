@@ -47,7 +47,7 @@ pub(crate) struct ShardLink {
     pub ahead: Arc<AheadBudget>,
 }
 
-/// Why `try_append` did not take a batch.
+/// Why [`try_submit`](crate::PreparedAppend::try_submit) did not take a batch.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TryAppendError {
     /// The shard's queue is full; the batch is given back.
@@ -98,7 +98,7 @@ impl Partition {
     ///
     /// Appends of one thread keep their order. One that finds the queue full waits for space; see [`Ticket`].
     /// One that is refused takes no offset, and later ones may still be stored: where they must not be, use
-    /// [`append_if`](Partition::append_if). If its ticket was dropped, they are not: see
+    /// [`at`](crate::PreparedAppend::at). If its ticket was dropped, they are not: see
     /// [`AppendError::EarlierAppendLost`].
     ///
     /// # Errors
@@ -123,12 +123,14 @@ impl Partition {
     }
 
     /// Appends if the batch gets exactly `expected`: optimistic concurrency between writers.
+    #[doc(hidden)]
     pub fn append_if(&self, expected: Offset, batch: impl Into<Batch>) -> Ticket<AppendResult> {
         let options = AppendOptions { expected_offset: Some(expected), ..AppendOptions::default() };
         self.append_with(batch, options)
     }
 
     /// Appends with every choice spelled out.
+    #[doc(hidden)]
     pub fn append_with(&self, batch: impl Into<Batch>, options: AppendOptions) -> Ticket<AppendResult> {
         let backlog = |made| self.link.mailbox.check_backlog().map(|()| made);
         let made = self.request(batch.into(), options);
@@ -146,6 +148,7 @@ impl Partition {
     ///
     /// # Errors
     /// [`TryAppendError`].
+    #[doc(hidden)]
     pub fn try_append(
         &self,
         batch: impl Into<Batch>,
@@ -212,6 +215,7 @@ impl Partition {
     ///
     /// # Errors
     /// Also [`FetchError::TooLarge`](crate::FetchError::TooLarge), with the limit that a retry needs.
+    #[doc(hidden)]
     pub fn fetch_within(&self, from: Offset, options: FetchOptions) -> Fetching {
         Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Strict)
     }
@@ -230,6 +234,7 @@ impl Partition {
     /// # Errors
     /// [`ControlError::BeyondEnd`] if anything was appended to it; [`ControlError::BeginsTooLate`] above
     /// [`Offset::BEGIN_MAX`].
+    #[doc(hidden)]
     pub fn begin_at(&self, offset: Offset) -> Ticket<Result<PartitionId, ControlError>> {
         if offset > Offset::BEGIN_MAX {
             let (partition, wanted, limit) = (self.id, offset, Offset::BEGIN_MAX);
@@ -243,6 +248,7 @@ impl Partition {
     /// records from disk if the partition is `tiered`, and fetches that begin there go to `history`. Call
     /// it after every open, and whenever the range changes. Resolves to the first offset on disk; none if
     /// the partition was deleted or the engine is closed.
+    #[doc(hidden)]
     pub fn set_remote_range(
         &self,
         range: Range<Offset>,
@@ -255,6 +261,7 @@ impl Partition {
     }
 
     /// The former name of [`set_remote_range`](Self::set_remote_range).
+    #[doc(hidden)]
     #[deprecated(note = "use `set_remote_range`")]
     pub fn kept_elsewhere(
         &self,
@@ -296,6 +303,7 @@ impl Partition {
     }
 
     /// The former name of [`watermarks`](Self::watermarks).
+    #[doc(hidden)]
     #[deprecated(note = "use `watermarks`")]
     pub fn extent(&self) -> Ticket<Option<Watermarks>> {
         self.watermarks()

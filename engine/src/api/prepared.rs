@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::api::deadline::DeadlineError;
-use crate::api::partition::{AppendOptions, AppendResult, Partition};
+use crate::api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
 use crate::api::ticket::Ticket;
 use crate::ids::Offset;
 use crate::mailbox::append::Ack;
@@ -36,7 +36,7 @@ impl Partition {
 }
 
 impl PreparedAppend<'_> {
-    /// Appends only if the batch gets this offset, as [`Partition::append_if`] does.
+    /// Appends only if the batch gets this offset, for optimistic concurrency between writers.
     pub fn at(mut self, expected: Offset) -> Self {
         self.options.expected_offset = Some(expected);
         self
@@ -48,8 +48,16 @@ impl PreparedAppend<'_> {
         self
     }
 
-    /// Returns the batch unless it is likely to be durable within `deadline` from now. See
-    /// [`Partition::append_within`] for the estimate.
+    /// Returns the batch unless it is likely to be durable within `deadline` from now.
+    ///
+    /// The estimate comes from `group.linger_us`, the shard's queue, and the device's latency and bandwidth.
+    /// An accepted append is never cancelled, so it can be late if the device stalls without warning. A
+    /// refusal does not stop later appends.
+    ///
+    /// Full commit groups ahead count three times, so under overload the log accepts less than it could.
+    /// After refusals the estimate falls until a commit confirms it, so that the shard notices a recovered
+    /// device, at the price of an occasional late append. Once four commits had about the batch's size, it
+    /// never falls below the fastest of them.
     ///
     /// # Errors
     /// [`DeadlineError`].
@@ -61,6 +69,14 @@ impl PreparedAppend<'_> {
     /// Sends the append, as [`Partition::append`] does.
     pub fn submit(self) -> Ticket<AppendResult> {
         self.partition.append_with(self.batch, self.options)
+    }
+
+    /// As [`submit`](Self::submit), but gives the batch back if the shard's queue is full.
+    ///
+    /// # Errors
+    /// [`TryAppendError`].
+    pub fn try_submit(self) -> Result<Ticket<AppendResult>, TryAppendError> {
+        self.partition.try_append(self.batch, self.options)
     }
 
     /// Sends the append and waits for the result, as [`Partition::append_blocking`] does.

@@ -16,7 +16,7 @@ use crate::mailbox::{Mailbox, Request, Waiting};
 /// The pending result of a request. Resolves once; dropping it does not cancel the request.
 ///
 /// A request that finds the queue full waits in line, and is queued when its turn comes: requests keep the
-/// order in which they were made. `try_append` refuses instead.
+/// order in which they were made. [`try_submit`](crate::PreparedAppend::try_submit) refuses instead.
 ///
 /// An append whose ticket is dropped is stored all the same. If it is refused, so are later appends to its
 /// partition, with [`AppendError::EarlierAppendLost`], until a caller has received that error; `close`
