@@ -1,5 +1,8 @@
 //! Online backups on real files. `sim/backups/` has the races and the crashes.
 
+mod corruption;
+mod restore;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -195,7 +198,8 @@ fn another_file_system_gets_only_new_segments_and_keeps_its_backup_when_it_is_fu
 
     let restored = Directory::new();
     engine.backup(restored.path()).wait().unwrap();
-    assert_eq!(open(&restored.path()).backup(&target).wait().unwrap().reused_bytes, 0);
+    assert!(open(&restored.path()).backup(&target).wait().unwrap().reused_bytes > 0);
+    check(&target, end - RECORDS..end);
 }
 
 #[test]

@@ -120,7 +120,7 @@ pub use api::replica::{OpeningReplica, Replica};
 pub use api::shared::{AttachError, SharedReader};
 pub use api::ticket::Ticket;
 pub use api::write::ReplicaWrite;
-pub use backup::{BackupError, BackupProgress};
+pub use backup::{BackupError, BackupProgress, RestoreError, restore, restore_with_progress};
 pub use bytes::Bytes;
 pub use config::trigger::CompactionTrigger;
 pub use config::{Config, ConfigError, MaintenanceConfig, PartitionConfig, Retention};

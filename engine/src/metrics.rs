@@ -236,6 +236,8 @@ pub struct ShardStats {
     pub scrubbed_bytes: u64,
     /// Corrupt segments that it has found.
     pub corruptions: u64,
+    /// When the log's last successful backup started, ms since the Unix epoch; 0 if it has had none.
+    pub last_backup_ms: u64,
     /// Steps in the background that failed and were tried again.
     pub background_errors: u64,
     /// From leaving the mailbox to the start of the group.

@@ -76,3 +76,9 @@ pub fn fingerprint(path: &Path) -> io::Result<String> {
     let found = fs::metadata(path)?;
     Ok(format!("{} {}.{:09}\n", found.ino(), found.ctime(), found.ctime_nsec()))
 }
+
+/// A random number other than 0, to tell copies of a directory apart.
+#[must_use]
+pub fn random_id() -> u64 {
+    crate::real_files::random().max(1)
+}

@@ -1,36 +1,84 @@
 //! Starts a backup, and follows it.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
-use thalweg_io::{signals, small_file};
+use thalweg_io::{signals, small_file, staging};
 
 use crate::api::log::Log;
 use crate::api::ticket::Ticket;
-use crate::backup::{BackupError, BackupProgress, Job, MARKER_NAME, Status};
+use crate::backup::{ALWAYS_BYTES_MAX, BackupError, BackupProgress, Job, MARKER_NAME, Marker, Status};
 use crate::config::Config;
 use crate::mailbox::slot::{Slot, block_on};
 use crate::scheduler::Limits;
 
 type BackupResult = Result<BackupProgress, BackupError>;
 
+/// A file in the data directory with the start of its last successful backup, in decimal ms.
+const LAST_BACKUP_NAME: &str = "LAST-BACKUP";
+
 /// What backups need of a log that has locked its data directory.
 pub(super) struct BackupSource {
     root: PathBuf,
     limits: Limits,
     running: Mutex<()>,
+    /// Held while the marker is changed.
+    marking: Mutex<()>,
 }
 
 impl BackupSource {
     pub(super) fn new(config: &Config) -> Arc<BackupSource> {
         let root = std::path::absolute(&config.data_dir).unwrap_or_else(|_| config.data_dir.clone());
         let limits = Limits { bytes_per_s_max: config.segment.background_bytes_per_s, ..Limits::default() };
-        Arc::new(BackupSource { root, limits, running: Mutex::new(()) })
+        Arc::new(BackupSource { root, limits, running: Mutex::new(()), marking: Mutex::new(()) })
+    }
+
+    pub(super) fn load_last_backup(&self, log: &Log) {
+        let stored = small_file::read(&self.root, LAST_BACKUP_NAME).unwrap_or_default();
+        log.show_last_backup(String::from_utf8_lossy(&stored).trim_end().parse().unwrap_or(0));
+    }
+
+    /// None unless the directory was restored.
+    fn marker(&self) -> io::Result<Option<Marker>> {
+        match small_file::read(&self.root, MARKER_NAME) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => Ok(Some(Marker::decode(&read?))),
+        }
+    }
+
+    /// Changes the marker if there is one, and returns it.
+    fn update_marker(&self, change: impl FnOnce(&mut Marker)) -> io::Result<Option<Marker>> {
+        let _one_at_a_time = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(before) = self.marker()? else { return Ok(None) };
+        let mut marker = before.clone();
+        change(&mut marker);
+        if marker != before {
+            small_file::replace(&self.root, MARKER_NAME, &marker.encode())?;
+        }
+        Ok(Some(marker))
+    }
+
+    fn run(&self, log: &Log, job: Job, path: &Path) -> BackupResult {
+        let _one_at_a_time = self.running.lock();
+        let own = self.update_marker(|marker| {
+            if marker.restore_id == 0 {
+                marker.restore_id = staging::random_id();
+            }
+        });
+        let own = own.map_err(|source| BackupError::Io { path: self.root.join(MARKER_NAME), source })?;
+        let job = Job { own: own.unwrap_or_default(), ..job };
+        let started_ms = job.run_blocking(&self.root, path, self.limits)?.max(0).unsigned_abs();
+        log.show_last_backup(started_ms);
+        let line = format!("{started_ms}\n");
+        if let Err(error) = small_file::replace(&self.root, LAST_BACKUP_NAME, line.as_bytes()) {
+            tracing::warn!(%error, "could not store the time of the backup; a restart will forget it");
+        }
+        Ok(job.status.progress())
     }
 }
 
@@ -51,6 +99,10 @@ impl Log {
     /// `path` must be absent, empty, or a backup of this log that was never opened for writing. That backup
     /// is replaced once the new one is complete. Segments are hard-linked on the log's own file system, and
     /// elsewhere copied unless the previous backup has them. A log's backups run one after another.
+    ///
+    /// All that is new is read back and checked, and so is a part of what the previous backup had. Corruption
+    /// is never published: the backup takes the intact copy of a segment, or fails.
+    /// [`restore`](crate::restore) makes a data directory from it.
     pub fn backup(&self, path: impl AsRef<Path>) -> Backup {
         let status = Arc::<Status>::default();
         let started = self.start_backup(path.as_ref(), status.clone());
@@ -71,6 +123,27 @@ impl Log {
         Some(self.inner.backups.get()?.root.as_path()).filter(|root| small_file::exists(root, MARKER_NAME))
     }
 
+    /// Whether the directory was restored, and the component `name` has not
+    /// [dealt with that](Self::set_restore_handled) yet.
+    ///
+    /// # Errors
+    /// The host's.
+    #[doc(hidden)]
+    pub fn has_unhandled_restore(&self, name: &str) -> io::Result<bool> {
+        let marker = self.inner.backups.get().map_or(Ok(None), |source| source.marker())?;
+        Ok(marker.is_some_and(|it| !it.handled_by.contains(&name.escape_debug().to_string())))
+    }
+
+    /// Records that durably. The next restore starts without it.
+    ///
+    /// # Errors
+    /// The host's.
+    #[doc(hidden)]
+    pub fn set_restore_handled(&self, name: &str) -> io::Result<()> {
+        let Some(source) = self.inner.backups.get() else { return Ok(()) };
+        source.update_marker(|marker| marker.handled_by.push(name.escape_debug().to_string())).map(drop)
+    }
+
     /// As [`backup`](Self::backup), on simulated disks. The caller polls both reactors.
     #[cfg(feature = "planted")]
     #[doc(hidden)]
@@ -79,15 +152,54 @@ impl Log {
         source_and_parent: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
         name: &str,
     ) -> BackupResult {
+        self.simulate(source_and_parent, name, ALWAYS_BYTES_MAX).await
+    }
+
+    /// The same for a log that is too large to be read whole by each backup.
+    #[cfg(feature = "planted")]
+    #[doc(hidden)]
+    pub async fn simulate_large_backup(
+        self,
+        source_and_parent: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
+        name: &str,
+    ) -> BackupResult {
+        self.simulate(source_and_parent, name, 0).await
+    }
+
+    #[cfg(feature = "planted")]
+    async fn simulate(
+        self,
+        source_and_parent: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
+        name: &str,
+        recheck_bytes_max: u64,
+    ) -> BackupResult {
         let [data, parent] =
             source_and_parent.map(|reactor| crate::backup::Tree { reactor, root: "".into() });
-        let scheduler = crate::scheduler::Scheduler::offline(data.reactor.erased());
-        self.backup_job(Arc::default()).run(&data, &parent, name.as_ref(), &scheduler, "simulated").await
+        let scheduler = crate::scheduler::Scheduler::offline(parent.reactor.erased());
+        let job = Job { recheck_bytes_max, ..self.backup_job(Arc::default()) };
+        job.run(&data, &parent, name.as_ref(), &scheduler, "simulated").await?;
+        Ok(job.status.progress())
+    }
+
+    /// As [`restore`](crate::restore), from one simulated disk to another. The caller polls both reactors.
+    #[cfg(feature = "planted")]
+    #[doc(hidden)]
+    pub async fn simulate_restore(
+        backup_and_target: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
+    ) -> Result<BackupProgress, crate::backup::RestoreError> {
+        let [backup, target] =
+            backup_and_target.map(|reactor| crate::backup::Tree { reactor, root: "".into() });
+        crate::backup::restore_trees(&backup, &target, &mut |_| std::ops::ControlFlow::Continue(())).await
+    }
+
+    fn show_last_backup(&self, started_ms: u64) {
+        self.links().iter().for_each(|link| link.mailbox.last_backup_ms.store(started_ms, Ordering::Relaxed));
     }
 
     fn backup_job(&self, status: Arc<Status>) -> Job {
         let mailboxes = self.links().iter().map(|link| link.mailbox.clone()).collect();
-        Job { mailboxes, identity: self.identity(), status }
+        let (identity, own) = (self.identity(), Marker::default());
+        Job { mailboxes, identity, own, recheck_bytes_max: ALWAYS_BYTES_MAX, status }
     }
 
     fn start_backup(&self, path: &Path, status: Arc<Status>) -> Result<Ticket<BackupResult>, BackupError> {
@@ -99,9 +211,7 @@ impl Log {
         let ticket = Ticket::sent_in_parts(&job.mailboxes[0], slot.clone(), Vec::new());
         let run = move || {
             log.deprioritize_current_thread();
-            let _one_at_a_time = source.running.lock();
-            let result =
-                catch_unwind(AssertUnwindSafe(|| job.run_blocking(&source.root, &path, source.limits)));
+            let result = catch_unwind(AssertUnwindSafe(|| source.run(&log, job, &path)));
             let panicked = |_| Err(BackupError::Io { path, source: io::Error::other("the backup panicked") });
             slot.fill(result.unwrap_or_else(panicked));
         };

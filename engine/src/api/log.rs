@@ -99,7 +99,7 @@ impl Log {
     /// The log has locked its data directory for writing.
     pub(crate) fn owns_directory(&self, config: &Arc<Config>) {
         self.inner.sharing.get_or_init(|| Sharing::new(config));
-        self.inner.backups.get_or_init(|| BackupSource::new(config));
+        self.inner.backups.get_or_init(|| BackupSource::new(config)).load_last_backup(self);
     }
 
     pub(super) fn sharing(&self) -> Option<&Sharing> {

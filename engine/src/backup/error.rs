@@ -30,6 +30,20 @@ pub enum BackupError {
         /// The operating system's error.
         source: io::Error,
     },
+    /// A file of the log is corrupt and the previous backup has no intact copy of it, or the target's device
+    /// has corrupted the copy.
+    #[error(
+        "{path}, byte {position}: {reason}. The file or its copy is corrupt, so the previous backup was \
+         kept; run `thalweg verify` on the log, and check both devices"
+    )]
+    Corrupt {
+        /// The file.
+        path: PathBuf,
+        /// The byte in it.
+        position: u64,
+        /// What is wrong.
+        reason: String,
+    },
     /// The log has closed or stopped, or it needed the space of files that were not copied yet.
     #[error("the backup was interrupted: {0}")]
     Log(#[from] AppendError),

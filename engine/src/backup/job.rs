@@ -7,12 +7,16 @@ use std::time::Duration;
 
 use thalweg_io::lock::LockError;
 use thalweg_io::staging::{self, StagingBackend};
-use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, Reactor, boot, small_file};
+use thalweg_io::{DirLock, boot, small_file};
 
 use crate::backup::copy::Copier;
+use crate::backup::marker::Marker;
+use crate::backup::recheck::Recheck;
 use crate::backup::snapshot::Snapshot;
+use crate::backup::stage::Stager;
 use crate::backup::target::{Target, is_reserved, staging_name};
-use crate::backup::{BackupError, BackupProgress, Status, Tree};
+use crate::backup::tree::{block_on_both, open_tree};
+use crate::backup::{BackupError, Status, Tree};
 use crate::mailbox::Mailbox;
 use crate::scheduler::{Device, Limits, Scheduler};
 use crate::superblock::SUPERBLOCK_NAME;
@@ -21,6 +25,10 @@ pub(crate) struct Job {
     pub mailboxes: Vec<Arc<Mailbox>>,
     /// That of the data directory.
     pub identity: u128,
+    /// That of the data directory if it was restored, or else the default.
+    pub own: Marker,
+    /// See [`ALWAYS_BYTES_MAX`](super::ALWAYS_BYTES_MAX).
+    pub recheck_bytes_max: u64,
     pub status: Arc<Status>,
 }
 
@@ -28,19 +36,10 @@ fn error_at(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |source| BackupError::Io { path: path.to_owned(), source }
 }
 
-fn open_tree(root: &Path) -> Result<Tree<BlockingBackend>, BackupError> {
-    let backend = BlockingBackend::open(root, CommitStrategy::Dsync).map_err(error_at(root))?;
-    Ok(Tree { reactor: Reactor::new(backend), root: root.to_owned() })
-}
-
 impl Job {
-    /// Backs the data directory `root` up to `path`, on this thread. Both are absolute.
-    pub(crate) fn run_blocking(
-        &self,
-        root: &Path,
-        path: &Path,
-        limits: Limits,
-    ) -> Result<BackupProgress, BackupError> {
+    /// Backs the data directory `root` up to `path`, on this thread. Both are absolute. Returns when it
+    /// started, ms since the Unix epoch.
+    pub(crate) fn run_blocking(&self, root: &Path, path: &Path, limits: Limits) -> Result<i64, BackupError> {
         let (parent, name) = staging::resolve(path).map_err(|error| match error.kind() {
             ErrorKind::InvalidInput => {
                 BackupError::Target { path: path.to_owned(), reason: error.to_string() }
@@ -56,11 +55,11 @@ impl Job {
             let reason = "it is directly inside a data directory".to_owned();
             return Err(BackupError::Target { path: path.to_owned(), reason });
         }
-        let origin = staging::fingerprint(&root.join(SUPERBLOCK_NAME)).map_err(error_at(root))?;
+        let fingerprint = staging::fingerprint(&root.join(SUPERBLOCK_NAME)).map_err(error_at(root))?;
         let (source, tree) = (open_tree(root)?, open_tree(&parent)?);
         let device = Device::of_host(boot::device_of(root).map_err(error_at(root))?);
         let policy = self.mailboxes[0].io_policy.clone();
-        let scheduler = Scheduler::new(source.reactor.erased(), device, policy, limits);
+        let scheduler = Scheduler::new(tree.reactor.erased(), device, policy, limits);
         // A shared lock keeps writers out, and creates no file in a directory that may not be ours.
         let _target_lock = match DirLock::acquire_shared(path, Duration::ZERO) {
             Err(LockError::Io { source, .. }) if source.kind() == ErrorKind::NotFound => None,
@@ -69,41 +68,45 @@ impl Job {
         let staged = parent.join(staging_name(&name));
         staging::create_like(&staged, path).map_err(error_at(&staged))?;
         let _staging_lock = DirLock::acquire(&staged, Duration::ZERO)?;
-        let mut running = std::pin::pin!(self.run(&source, &tree, &name, &scheduler, &origin));
-        source.reactor.block_on(std::future::poll_fn(|context| {
-            let polled = running.as_mut().poll(context);
-            tree.reactor.poll_io();
-            polled
-        }))
+        block_on_both(&tree, &source, self.run(&source, &tree, &name, &scheduler, fingerprint.trim_end()))
     }
 
-    /// Backs `source` up to `name` in `tree`. The caller drives the reactors of both. `origin` tells the
-    /// data directory from its restored copies.
+    /// Backs `source` up to `name` in `tree`. The caller drives the reactors of both, and `scheduler` runs on
+    /// that of `tree`.
     pub(crate) async fn run<B: StagingBackend>(
         &self,
         source: &Tree<B>,
         tree: &Tree<B>,
         name: &Path,
         scheduler: &Scheduler,
-        origin: &str,
-    ) -> Result<BackupProgress, BackupError> {
-        let target = &Target::new(tree, scheduler, name);
+        fingerprint: &str,
+    ) -> Result<i64, BackupError> {
+        let (target, status) = (&Target::new(tree, scheduler, name), &*self.status);
+        let marker = Marker {
+            fingerprint: fingerprint.to_owned(),
+            started_ms: source.reactor.wall_ms(),
+            source: self.own.restore_id,
+            ..Marker::default()
+        };
         target.prepare().await?;
         let staged = async {
-            let replaces = target.check(self.identity).await?;
+            let previous = target.check(self.identity, &self.own).await?;
             target.remove_previous().await?;
-            let (snapshot, images) =
-                &Snapshot::take(scheduler.reactor(), &self.mailboxes, &self.status).await?;
-            let staged =
-                Copier { source, target, scheduler, snapshot }.stage(images, self.identity, origin).await;
+            let (snapshot, images) = &Snapshot::take(scheduler.reactor(), &self.mailboxes, status).await?;
+            let check_wanted = &|| snapshot.check();
+            let copier =
+                Copier { source, target: tree, dir: &target.staging, scheduler, status, check_wanted };
+            let recheck = Recheck::new(previous.as_ref(), &marker, self.recheck_bytes_max);
+            let stager = Stager { copier, previous: name, snapshot, recheck };
+            let staged = stager.stage(images, self.identity, &marker).await;
             // If the shard has taken its files back, that is why one is missing.
-            staged.map(|()| replaces).map_err(|error| snapshot.check().err().unwrap_or(error))
+            staged.map(|()| previous.is_some()).map_err(|error| snapshot.check().err().unwrap_or(error))
         };
         let staged = staged.await;
         if staged.is_err() {
             target.discard(&target.staging).await;
         }
         target.publish(staged?).await?;
-        Ok(self.status.progress())
+        Ok(marker.started_ms)
     }
 }

@@ -27,7 +27,7 @@ const RECHECK_US: u64 = 500;
 /// Keeps the files of all shards pinned until it is dropped.
 pub(super) struct Snapshot<'a> {
     mailboxes: &'a [Arc<Mailbox>],
-    pub status: &'a Status,
+    status: &'a Status,
     pub pins: Vec<Arc<Pins>>,
 }
 
@@ -68,8 +68,10 @@ impl<'a> Snapshot<'a> {
                 reactor.sleep_us(RECHECK_US).await;
                 self.check()?;
             }
-            responses
-                .push(std::future::poll_fn(|context| slot.poll(context)).await.ok_or(AppendError::Closed)?);
+            let response = std::future::poll_fn(|context| slot.poll(context)).await;
+            // A shard that needs the space of its pinned files does not respond either.
+            self.check()?;
+            responses.push(response.ok_or(AppendError::Closed)?);
         }
         Ok(responses)
     }

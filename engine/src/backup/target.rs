@@ -3,22 +3,18 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use thalweg_io::OpenMode;
 use thalweg_io::lock::LOCK_FILE;
 use thalweg_io::staging::StagingBackend;
-use thalweg_io::{BLOCK, Op, OpenMode};
 
+use crate::backup::marker::{MARKER_NAME, Marker};
 use crate::backup::{BackupError, Tree};
 use crate::files::names::file_number;
 use crate::ids::ShardId;
-use crate::manifest::{load_stored, manifest_name};
+use crate::manifest::{BACKUP_GENERATION, load_stored, manifest_name};
 use crate::recovery::recover::ShardPlace;
-use crate::scheduler::{Class, Scheduler};
+use crate::scheduler::Scheduler;
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
-
-/// A file that keeps a backup, and a log that was restored from it, off the original's object store.
-pub(crate) const MARKER_NAME: &str = "BACKUP";
-/// That of a backup's manifests. No log has it: a new one starts at 1, and opening for writing adds 1.
-pub(super) const GENERATION: u64 = 0;
 
 const STAGING_SUFFIX: &str = ".thalweg-partial";
 const PREVIOUS_SUFFIX: &str = ".thalweg-previous";
@@ -64,16 +60,17 @@ impl<'a, B: StagingBackend> Target<'a, B> {
         tree.create_dir(&self.staging).await?;
         // A power cut could otherwise undo a killed process's swap, after the old backup has been emptied.
         tree.sync_dir(Path::new("")).await?;
-        self.clear(&self.staging).await
+        tree.clear(self.scheduler, &self.staging).await
     }
 
     /// Call it after [`check`](Self::check): until then, the previous backup may be the only one.
     pub(super) async fn remove_previous(&self) -> Result<(), BackupError> {
-        self.remove(&self.previous).await
+        self.tree.remove(self.scheduler, &self.previous).await
     }
 
-    /// Refuses anything but an unused backup of the log `identity`. Returns whether there is one.
-    pub(super) async fn check(&self, identity: u128) -> Result<bool, BackupError> {
+    /// Refuses anything but an unused backup of the log `identity`, whose own marker is `own`. Returns
+    /// the marker of that backup, if there is one.
+    pub(super) async fn check(&self, identity: u128, own: &Marker) -> Result<Option<Marker>, BackupError> {
         let tree = self.tree;
         let refuse = |why: &str| BackupError::Target {
             path: tree.root.join(self.name),
@@ -81,7 +78,7 @@ impl<'a, B: StagingBackend> Target<'a, B> {
         };
         let mut entries = tree.list(self.name).await?;
         if entries.is_empty() {
-            return Ok(false);
+            return Ok(None);
         }
         if !entries.iter().any(|entry| entry.name == MARKER_NAME) {
             return Err(refuse("it is neither empty nor a backup"));
@@ -91,21 +88,28 @@ impl<'a, B: StagingBackend> Target<'a, B> {
         if superblock.directory != identity {
             return Err(refuse("it is a backup of another log"));
         }
+        let marker = Marker::decode(&tree.last_block(&self.name.join(MARKER_NAME)).await?);
+        if !own.may_replace(&marker) {
+            return Err(refuse(
+                "another copy of this log has made it since a restore separated the two, so it may have \
+                 records that this one lacks",
+            ));
+        }
         for place in (0..superblock.shards).map(|shard| ShardPlace::new(ShardId(shard), superblock)) {
             let dir = self.name.join(&place.dir);
             let loaded =
                 load_stored(&tree.reactor.erased(), &dir, place.shard, identity, OpenMode::Read).await;
             let loaded = loaded.map_err(|error| refuse(&error.to_string()))?;
-            if loaded.generation != GENERATION || loaded.last_edit > 0 {
+            if loaded.generation != BACKUP_GENERATION || loaded.last_edit > 0 {
                 return Err(refuse("it has been opened for writing, and may have records of its own"));
             }
             entries.retain(|entry| Path::new(&entry.name) != place.dir);
             entries.extend(tree.list(&dir).await?.into_iter().filter(|it| file_number(&it.name).is_none()));
         }
-        let known = [SUPERBLOCK_NAME, MARKER_NAME, LOCK_FILE, &manifest_name(GENERATION)];
+        let known = [SUPERBLOCK_NAME, MARKER_NAME, LOCK_FILE, &manifest_name(BACKUP_GENERATION)];
         match entries.iter().find(|entry| !known.contains(&entry.name.as_str())) {
             Some(other) => Err(refuse(&format!("it has {:?}, which is no part of a backup", other.name))),
-            None => Ok(true),
+            None => Ok(Some(marker)),
         }
     }
 
@@ -133,35 +137,8 @@ impl<'a, B: StagingBackend> Target<'a, B> {
 
     /// Removes an incomplete or replaced backup.
     pub(super) async fn discard(&self, dir: &Path) {
-        if let Err(error) = self.remove(dir).await {
+        if let Err(error) = self.tree.remove(self.scheduler, dir).await {
             tracing::warn!(%error, "could not remove a backup's unused files; the next backup will retry");
         }
-    }
-
-    /// Removes a file or a directory, if it exists. It follows no symbolic link.
-    async fn remove(&self, path: &Path) -> Result<(), BackupError> {
-        let (reactor, permit) = (&self.tree.reactor, self.scheduler.permit(Class::Backup, BLOCK).await);
-        let removed = reactor.run(Op::Remove { path: path.into() }).await;
-        drop(permit);
-        match removed {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            Err(error) if error.kind() == ErrorKind::IsADirectory => {
-                Box::pin(self.clear(path)).await?;
-                Box::pin(self.remove(&path.join(LOCK_FILE))).await?;
-                reactor.with_backend(|backend| backend.remove_dir(path))
-            }
-            removed => removed,
-        }
-        .map_err(self.tree.error(path))
-    }
-
-    /// Removes all but the lock file. The superblock goes first, so that what is left never opens.
-    async fn clear(&self, dir: &Path) -> Result<(), BackupError> {
-        self.remove(&dir.join(SUPERBLOCK_NAME)).await?;
-        self.tree.sync_dir(dir).await?;
-        for entry in self.tree.list(dir).await?.iter().filter(|entry| entry.name != LOCK_FILE) {
-            self.remove(&dir.join(&entry.name)).await?;
-        }
-        Ok(())
     }
 }

@@ -1,20 +1,52 @@
 //! File operations below one directory, with errors that name the file.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, Entry, FileId, Op, OpenMode, Reactor};
+use thalweg_io::lock::LOCK_FILE;
+use thalweg_io::staging::StagingBackend;
+use thalweg_io::{
+    AlignedBuf, BLOCK, Backend, BlockingBackend, CommitStrategy, Durability, Entry, FileId, Op, OpenMode,
+    Reactor,
+};
 
 use crate::backup::BackupError;
 use crate::files::reread::read;
+use crate::scheduler::{Class, Scheduler};
+use crate::segment::ReadError;
+use crate::superblock::SUPERBLOCK_NAME;
 
-/// The data directory, or the directory above the target.
+/// A data directory, or the directory above a backup's target.
 pub(crate) struct Tree<B: Backend> {
     pub reactor: Reactor<B>,
     pub root: PathBuf,
 }
 
+pub(super) fn open_tree(root: &Path) -> Result<Tree<BlockingBackend>, BackupError> {
+    let opened = BlockingBackend::open(root, CommitStrategy::Dsync);
+    let backend = opened.map_err(|source| BackupError::Io { path: root.to_owned(), source })?;
+    Ok(Tree { reactor: Reactor::new(backend), root: root.to_owned() })
+}
+
+/// Runs `work` on this thread. Only the reactor of `target` may have timers.
+pub(super) fn block_on_both<T>(
+    target: &Tree<BlockingBackend>,
+    source: &Tree<BlockingBackend>,
+    work: impl Future<Output = T>,
+) -> T {
+    let mut work = std::pin::pin!(work);
+    target.reactor.block_on(std::future::poll_fn(|context| {
+        let polled = work.as_mut().poll(context);
+        source.reactor.poll_io();
+        polled
+    }))
+}
+
 impl<B: Backend> Tree<B> {
+    pub(super) fn corrupt(&self, path: &Path, ReadError { position, reason }: ReadError) -> BackupError {
+        BackupError::Corrupt { path: self.root.join(path), position, reason }
+    }
+
     pub(super) fn error(&self, path: &Path) -> impl Fn(io::Error) -> BackupError {
         move |source| BackupError::Io { path: self.root.join(path), source }
     }
@@ -59,12 +91,50 @@ impl<B: Backend> Tree<B> {
         self.with_file(path, OpenMode::Read, last).await
     }
 
-    /// Creates a file, padded to whole blocks.
+    /// Creates a file, padded to whole blocks, and reads it back.
     pub(super) async fn write(&self, path: &Path, bytes: &[u8]) -> Result<(), BackupError> {
         let write = async |file, _| {
             let written = self.reactor.write(file, 0, AlignedBuf::padded(bytes), Durability::Volatile).await;
             written.1.map_err(self.error(path))
         };
-        self.with_file(path, OpenMode::CreateNew, write).await
+        self.with_file(path, OpenMode::CreateNew, write).await?;
+        let reactor = &self.reactor.erased();
+        let read_back = async |file, _| read(reactor, file, 0, bytes.len()).await.map_err(self.error(path));
+        let found = self.with_file(path, OpenMode::Read, read_back).await?;
+        match found.iter().zip(bytes).position(|(found, written)| found != written) {
+            Some(at) => {
+                Err(self.corrupt(path, ReadError::new(at as u64, "it differs from what was written")))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl<B: StagingBackend> Tree<B> {
+    /// Removes a file or a directory, if it exists. It follows no symbolic link.
+    pub(super) async fn remove(&self, scheduler: &Scheduler, path: &Path) -> Result<(), BackupError> {
+        let permit = scheduler.permit(Class::Backup, BLOCK).await;
+        let removed = self.reactor.run(Op::Remove { path: path.into() }).await;
+        drop(permit);
+        match removed {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            Err(error) if error.kind() == ErrorKind::IsADirectory => {
+                Box::pin(self.clear(scheduler, path)).await?;
+                Box::pin(self.remove(scheduler, &path.join(LOCK_FILE))).await?;
+                self.reactor.with_backend(|backend| backend.remove_dir(path))
+            }
+            removed => removed,
+        }
+        .map_err(self.error(path))
+    }
+
+    /// Removes all but the lock file. The superblock goes first, so that what is left never opens.
+    pub(super) async fn clear(&self, scheduler: &Scheduler, dir: &Path) -> Result<(), BackupError> {
+        self.remove(scheduler, &dir.join(SUPERBLOCK_NAME)).await?;
+        self.sync_dir(dir).await?;
+        for entry in self.list(dir).await?.iter().filter(|entry| entry.name != LOCK_FILE) {
+            self.remove(scheduler, &dir.join(&entry.name)).await?;
+        }
+        Ok(())
     }
 }

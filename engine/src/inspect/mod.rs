@@ -38,6 +38,7 @@ pub use changes::{DumpedChange, DumpedControl, DumpedSettings};
 pub use dump::{Dumped, DumpedCommit, dump, dump_file, dump_pieces};
 pub use piece::{DumpedPiece, DumpedReplica};
 pub use repair::{Lost, RepairReport, Repaired, repair, repair_on};
+pub(crate) use segments::{Depth, Examiner};
 pub use verify::{Damage, VerifyReport, verify, verify_on};
 
 /// Why a directory could not be looked at.
@@ -145,7 +146,7 @@ fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdentity {
 }
 
 /// A shard's WAL as it lies, and files of its ring that are not there: the others are read.
-async fn read_wal(
+pub(crate) async fn read_wal(
     reactor: &Reactor,
     place: &ShardPlace,
     manifest: &Manifest,

@@ -31,67 +31,96 @@ pub(super) async fn examine(
     file: FileId,
     len: u64,
 ) -> Examined {
-    let first = examine_once(reactor, place, named, file, len).await;
+    let is_removed = &|id, end| named.is_some_and(|(_, manifest)| manifest.is_removed(id, end));
+    let (scheduler, meta) = (&Scheduler::offline(reactor.clone()), named.map(|(meta, _)| meta));
+    let examiner =
+        Examiner { scheduler, class: Class::Maintenance, place, is_removed, depth: Depth::Records };
+    // No more read-ahead than the least: a bad sector should cost few entries.
+    let first = examiner.examine(meta, file, len, false).await;
     if first.flaws.is_empty() {
         return first;
     }
     // One failed or wrong read must not cost a segment its index.
-    let second = examine_once(reactor, place, named, file, len).await;
+    let second = examiner.examine(meta, file, len, false).await;
     std::cmp::min_by_key(first, second, |it| (it.footer.is_none(), it.trailer.is_none(), it.flaws.len()))
 }
 
-async fn examine_once(
-    reactor: &Reactor,
-    place: &ShardPlace,
-    named: Option<(&SegmentMeta, &Manifest)>,
-    file: FileId,
-    len: u64,
-) -> Examined {
-    let mut examined = Examined::default();
-    let trailer = match read_trailer(reactor, file, len).await {
-        Ok(trailer) => trailer,
-        Err(error) => {
-            examined.flaws.push(first_only(error));
-            return examined;
-        }
-    };
-    let ours = (trailer.directory, trailer.shard) == (place.superblock.directory, place.shard);
-    let the_one = named.is_none_or(|(meta, _)| {
-        (trailer.file, trailer.footer_crc, len) == (meta.file, meta.footer_crc, meta.file_bytes)
-    });
-    if !ours || !the_one {
-        let foreign = ReadError::new(len, "the segment does not match its manifest entry");
-        examined.flaws.push(first_only(foreign));
-        return examined;
+/// How much of a segment is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Depth {
+    /// The trailer and the footer, which is all that opening reads.
+    Index,
+    Records,
+}
+
+/// Checks the segments of one shard.
+pub(crate) struct Examiner<'a> {
+    pub scheduler: &'a Scheduler,
+    pub class: Class,
+    pub place: &'a ShardPlace,
+    /// Whether a partition's records before an offset are removed, and so may have been punched out.
+    pub is_removed: &'a dyn Fn(PartitionId, Offset) -> bool,
+    pub depth: Depth,
+}
+
+impl Examiner<'_> {
+    /// The first corruption in a segment. It reads a second time before it reports any.
+    pub(crate) async fn first_flaw(&self, meta: &SegmentMeta, file: FileId, len: u64) -> Option<ReadError> {
+        self.examine(Some(meta), file, len, true).await.flaws.first()?;
+        self.examine(Some(meta), file, len, false).await.flaws.into_iter().next()
     }
-    examined.trailer = Some(trailer);
-    let scheduler = Scheduler::offline(reactor.clone());
-    let reader = SegmentReader::new(&scheduler, Class::Maintenance, file, len);
-    let footer = match reader.footer(&trailer).await {
-        Ok(footer) => footer,
-        Err(error) => {
-            examined.flaws.push(first_only(error));
-            return examined;
-        }
-    };
-    let mut window = Window::default();
-    let (entries, runs) = footer.in_file_order(|_, _| false);
-    for (entry, run) in entries.iter().zip(runs) {
-        let is_removed =
-            named.is_some_and(|(_, manifest)| manifest.is_removed(run.partition, entry.end_offset));
-        // No more read-ahead than the least: a bad sector should cost few entries.
-        match reader.entry_bytes(&mut window, entry, &[]).await {
-            Ok(bytes) if is_removed && overlaps_hole(entry.position, &bytes) => {}
-            Ok(bytes) => {
-                let mut whole = |_: usize, _: &BatchHeader| examined.batches += 1;
-                let flaws = walk_entry(&bytes, run, entry, &mut whole);
-                examined.flaws.extend(flaws);
+
+    async fn examine(
+        &self,
+        meta: Option<&SegmentMeta>,
+        file: FileId,
+        len: u64,
+        reads_ahead: bool,
+    ) -> Examined {
+        let mut examined = Examined::default();
+        let trailer = match read_trailer(self.scheduler.reactor(), file, len).await {
+            Ok(trailer) => trailer,
+            Err(error) => {
+                examined.flaws.push(first_only(error));
+                return examined;
             }
-            Err(error) => examined.flaws.push(error),
+        };
+        let ours = (trailer.directory, trailer.shard) == (self.place.superblock.directory, self.place.shard);
+        let the_one = meta.is_none_or(|meta| {
+            (trailer.file, trailer.footer_crc, len) == (meta.file, meta.footer_crc, meta.file_bytes)
+        });
+        if !ours || !the_one {
+            let foreign = ReadError::new(len, "the segment does not match its manifest entry");
+            examined.flaws.push(first_only(foreign));
+            return examined;
         }
+        examined.trailer = Some(trailer);
+        let reader = SegmentReader::new(self.scheduler, self.class, file, len);
+        let footer = match reader.footer(&trailer).await {
+            Ok(footer) => footer,
+            Err(error) => {
+                examined.flaws.push(first_only(error));
+                return examined;
+            }
+        };
+        let mut window = Window::default();
+        let (entries, runs) = footer.in_file_order(|_, _| self.depth == Depth::Index);
+        for (at, (entry, run)) in entries.iter().zip(runs).enumerate() {
+            let is_removed = (self.is_removed)(run.partition, entry.end_offset);
+            let following = if reads_ahead { &entries[at + 1..] } else { &[] };
+            match reader.entry_bytes(&mut window, entry, following).await {
+                Ok(bytes) if is_removed && overlaps_hole(entry.position, &bytes) => {}
+                Ok(bytes) => {
+                    let mut whole = |_: usize, _: &BatchHeader| examined.batches += 1;
+                    let flaws = walk_entry(&bytes, run, entry, &mut whole);
+                    examined.flaws.extend(flaws);
+                }
+                Err(error) => examined.flaws.push(error),
+            }
+        }
+        examined.footer = Some(footer);
+        examined
     }
-    examined.footer = Some(footer);
-    examined
 }
 
 /// Whether all of the bytes at `position` that lie in one block are zero, as where a hole was punched.

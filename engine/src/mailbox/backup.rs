@@ -1,6 +1,6 @@
 //! What a backup and a shard share. `backup/snapshot.rs` describes the protocol.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
@@ -70,4 +70,8 @@ pub(crate) struct ShardImage {
     pub manifest: Manifest,
     pub replicas: Replicas,
     pub wal: Vec<WalPrefix>,
+    /// The WAL has all groups before this one.
+    pub next_group: GroupNumber,
+    /// The segments that the scrub has found corrupt.
+    pub corrupt: BTreeSet<FileNumber>,
 }

@@ -127,6 +127,8 @@ pub(crate) struct Mailbox {
     maintenance: Mutex<MaintenanceConfig>,
     pub forecast: Forecast,
     pub progress: Progress,
+    /// See [`ShardStats::last_backup_ms`](crate::ShardStats::last_backup_ms).
+    pub last_backup_ms: AtomicU64,
     /// Set if the owner reserves space.
     pub classify: OnceLock<Classify>,
     /// A forked child must touch no lock or queue here: another thread may have been using it.
@@ -168,6 +170,7 @@ impl Mailbox {
             maintenance: Mutex::default(),
             forecast: Forecast::default(),
             progress: Progress::default(),
+            last_backup_ms: AtomicU64::new(0),
             classify: OnceLock::new(),
             origin: Origin::current(),
             driver: OnceLock::new(),

@@ -72,6 +72,9 @@ pub(crate) fn generation_of(name: &str) -> Option<u64> {
     (manifest_name(generation) == name).then_some(generation)
 }
 
+/// That of a backup's manifests. No log has it: a new one starts at 1, and opening for writing adds 1.
+pub(crate) const BACKUP_GENERATION: u64 = 0;
+
 /// Smallest file that is worth rewriting, bytes.
 const REWRITE_BYTES_MIN: u64 = 1 << 20;
 /// Space is reserved ahead in steps of so many bytes; what is not used yet reads as zeros.
@@ -189,11 +192,12 @@ impl<B: Backend> ManifestFile<B> {
         let mut next = match created {
             Err(ManifestError::Io { source, .. }) if is_full(&source) => {
                 let reopened = Self::reopen(reactor, dir, shard, directory, loaded, proven).await?;
+                reopened.remove_older_generations().await?;
                 return Ok(ManifestFile { replicas: replicas.clone(), ..reopened });
             }
             created => created?,
         };
-        next.remove_generations_before(generation).await;
+        next.remove_older_generations().await?;
         // On a full disk the first edit may be the one that makes room.
         let _ = next.reserve(next.end + EDIT_ROOM_BYTES).await;
         Ok(next)
@@ -380,19 +384,29 @@ impl<B: Backend> ManifestFile<B> {
         (self.generation, self.end, self.reserved, self.snapshot_bytes) = (generation, end, end, end);
         self.last_crc = last_crc;
         let _ = self.reactor.run(Op::Close { file: old }).await;
-        self.remove_generations_before(generation).await;
+        if let Err(error) = self.remove_older_generations().await
+            && generation == BACKUP_GENERATION + 1
+        {
+            self.poisoned = Some(error.to_string());
+            return Err(ManifestError::Poisoned(error.to_string()));
+        }
         let _ = self.reserve(self.end + EDIT_ROOM_BYTES).await;
         Ok(())
     }
 
-    /// Removing is tidying: what is left behind is older and never read.
-    async fn remove_generations_before(&self, generation: u64) {
-        let Ok(names) = self.reactor.list(&self.dir).await else { return };
-        for entry in names {
-            if generation_of(&entry.name).is_some_and(|found| found < generation) {
-                let _ = self.reactor.run(Op::Remove { path: self.dir.join(entry.name) }).await;
+    /// An older generation that stays is never read. But a backup's must be gone before the next edit, or the
+    /// directory would look like a backup that was copied over a log.
+    async fn remove_older_generations(&self) -> Result<(), ManifestError> {
+        let io = |source| ManifestError::Io { path: self.dir.clone(), source };
+        for entry in self.reactor.list(&self.dir).await.map_err(io)? {
+            let Some(older) = generation_of(&entry.name).filter(|it| *it < self.generation) else { continue };
+            let removed = self.reactor.run(Op::Remove { path: self.dir.join(entry.name) }).await;
+            if older == BACKUP_GENERATION {
+                removed.map_err(io)?;
+                self.reactor.run(Op::SyncDir { path: self.dir.clone() }).await.map_err(io)?;
             }
         }
+        Ok(())
     }
 }
 

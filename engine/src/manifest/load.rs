@@ -10,7 +10,7 @@ use crate::files::reread::{READS_MAX, read, settle};
 use crate::ids::ShardId;
 use crate::manifest::codec::decode_any_edit;
 use crate::manifest::edit::Change;
-use crate::manifest::file::{ManifestError, generation_of, manifest_name};
+use crate::manifest::file::{BACKUP_GENERATION, ManifestError, generation_of, manifest_name};
 use crate::manifest::replicas::Replicas;
 use crate::manifest::state::Manifest;
 
@@ -86,6 +86,37 @@ pub(crate) async fn load_stored(
     let newest = names.iter().filter_map(|entry| generation_of(&entry.name)).max();
     let generation =
         newest.ok_or_else(|| io(io::Error::new(io::ErrorKind::NotFound, "there is no MANIFEST-* file")))?;
+    let stored = load_generation(reactor, dir, generation, shard, directory, mode).await?;
+    if generation == BACKUP_GENERATION || names.iter().all(|it| it.name != manifest_name(BACKUP_GENERATION)) {
+        return Ok(stored);
+    }
+    // Opening a backup writes its manifest again, and removes the original before any edit.
+    match load_generation(reactor, dir, BACKUP_GENERATION, shard, directory, OpenMode::Read).await {
+        Ok(backup) if stored.last_edit > 0 || backup.manifest != stored.manifest => {
+            let reason = format!(
+                "this manifest of a backup lies beside {}, so the backup was copied over the files of a log, \
+                 and the two are mixed. Restore the backup into an empty directory",
+                manifest_name(generation)
+            );
+            Err(ManifestError::Damaged {
+                path: dir.join(manifest_name(BACKUP_GENERATION)),
+                position: 0,
+                reason,
+            })
+        }
+        Err(ManifestError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(stored),
+        backup => backup.map(|_| stored),
+    }
+}
+
+async fn load_generation(
+    reactor: &Reactor,
+    dir: &Path,
+    generation: u64,
+    shard: ShardId,
+    directory: u128,
+    mode: OpenMode,
+) -> Result<StoredManifest, ManifestError> {
     let path = dir.join(manifest_name(generation));
     let io = |source| ManifestError::Io { path: path.clone(), source };
     let (file, len) = reactor.open(&path, mode).await.map_err(io)?;

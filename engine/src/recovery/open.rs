@@ -81,6 +81,12 @@ pub enum OpenError {
         /// The directory.
         path: PathBuf,
     },
+    /// A [`restore`](crate::restore) into the directory is running or was interrupted.
+    #[error("{path}: a restore into this directory has not finished; run it again")]
+    UnfinishedRestore {
+        /// The directory.
+        path: PathBuf,
+    },
     /// A shard did not open.
     #[error("shard {shard}: {source}")]
     Shard {
@@ -107,6 +113,8 @@ pub enum OpenError {
 
 /// Marks a directory whose making has not finished.
 const FORMATTING: &str = "FORMATTING";
+/// The name of the superblock until a restore has finished.
+pub(crate) const RESTORING_NAME: &str = "SUPERBLOCK.restoring";
 
 /// Reads the superblock, if there is one, and checks the settings against it. Changes nothing.
 async fn read_superblock(reactor: &Reactor, config: &Config) -> Result<Option<Superblock>, OpenError> {
@@ -146,6 +154,9 @@ pub(crate) async fn superblock(reactor: &Reactor, config: &Config) -> Result<Sup
         return Ok(found);
     }
     let names = reactor.list(PathBuf::new()).await.map_err(io)?;
+    if names.iter().any(|entry| entry.name == RESTORING_NAME) {
+        return Err(OpenError::UnfinishedRestore { path: root.clone() });
+    }
     let unfinished = names.iter().any(|entry| entry.name == FORMATTING);
     if !unfinished && names.iter().any(|entry| is_shard_name(&entry.name)) {
         return Err(OpenError::NoSuperblock { path: root.clone() });
@@ -187,7 +198,7 @@ async fn remove_files(reactor: &Reactor, config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-fn is_shard_name(name: &str) -> bool {
+pub(crate) fn is_shard_name(name: &str) -> bool {
     name.strip_prefix("shard-").is_some_and(|id| id.parse::<u16>().is_ok())
 }
 

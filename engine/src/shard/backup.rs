@@ -8,6 +8,7 @@ use crate::ids::GroupNumber;
 use crate::mailbox::backup::{Pins, ShardImage};
 use crate::mailbox::query::ReplyGuard;
 use crate::state::Core;
+use crate::state::segments::Queue;
 
 /// How often a step checks whether the commits that it waits for have ended, µs.
 const RECHECK_US: u64 = 500;
@@ -53,7 +54,9 @@ async fn take_image(core: &Core, pins: &Pins) -> Option<ShardImage> {
     };
     let (wal, (manifest, replicas)) = capture.wal.zip(capture.manifest)?;
     wait_until_durable(core, pins, wal.next_group).await;
-    (!pins.is_released()).then_some(ShardImage { manifest, replicas, wal: wal.files })
+    let corrupt = core.state().segments.queue(Queue::Corrupt).map(|segment| segment.meta.file).collect();
+    let image = ShardImage { manifest, replicas, wal: wal.files, next_group: wal.next_group, corrupt };
+    (!pins.is_released()).then_some(image)
 }
 
 /// Waits for the groups before `end`, or until the backup gives up, as it does when the shard stops.

@@ -123,6 +123,7 @@ pub(crate) fn stats(core: &Core) -> ShardStats {
         reads_throttled_ns: core.scheduler.throttled_ns(Class::Read),
         maintenance_throttled_ns: core.scheduler.throttled_ns(Class::Maintenance),
         uploads_throttled_ns: core.scheduler.throttled_ns(Class::Upload),
+        last_backup_ms: core.mailbox.last_backup_ms.load(std::sync::atomic::Ordering::Relaxed),
         ..core.metrics.borrow().snapshot()
     }
 }

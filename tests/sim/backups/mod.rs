@@ -3,6 +3,7 @@
 //! One target is on the log's disk and gets links; the other is on a second disk. Each backup is checked when
 //! it is about to be replaced, so the log has moved on by then.
 
+mod corruption;
 mod model;
 
 use std::pin::Pin;
@@ -137,8 +138,14 @@ impl<'a> World<'a> {
                 self.turn_until(0, |world| world.in_flight.is_empty());
             }
             rest(self);
+            if self.promised[target].is_some() {
+                (0..2).for_each(|_| self.back_up_after_corruption(target));
+            }
             self.start_backup(target);
             self.turn_until(16, |world| world.running.is_none());
+        }
+        if self.promised[1].is_some() {
+            self.restore_with_faults();
         }
         (0..self.sent.len()).for_each(|index| self.trim_to(index, self.flushed[index]));
         rest(self);

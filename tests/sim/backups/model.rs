@@ -57,9 +57,17 @@ pub(super) fn check(sent: &[Vec<Sent>], contents: &Contents, bounds: &Bounds, wh
 /// Verifies, opens and reads the directory `name`, on a disk of its own. None if it has no superblock.
 pub(super) fn restore(disk: &SimDisk, name: &str, config: &Config) -> Option<Contents> {
     thalweg::superblock::Superblock::decode(&disk.contents(Path::new(name).join("SUPERBLOCK"))?).ok()?;
+    let restored = extract(disk, name, config);
+    let report = simulated::verify(&restored).expect("it is a data directory");
+    assert!(report.is_clean(), "I16: {name}: {:?}", report.damage);
+    Some(look(&restored, config, name).1)
+}
+
+/// Puts the directory `name` on a disk of its own.
+pub(super) fn extract(disk: &SimDisk, name: &str, config: &Config) -> SimDisk {
     let restored = SimDisk::with_options(0, SimOptions::kind());
     let reactor = Reactor::new(restored.backend());
-    for path in (0..config.shards?).map(|shard| PathBuf::from(format!("shard-{shard}"))) {
+    for path in (0..config.shards.unwrap_or(1)).map(|shard| PathBuf::from(format!("shard-{shard}"))) {
         reactor.block_on(reactor.run(Op::CreateDir { path })).expect("the disk is empty");
     }
     for (path, _) in disk.files() {
@@ -67,7 +75,5 @@ pub(super) fn restore(disk: &SimDisk, name: &str, config: &Config) -> Option<Con
             restored.put(inside, &disk.contents(&path).expect("it is listed"));
         }
     }
-    let report = simulated::verify(&restored).expect("it is a data directory");
-    assert!(report.is_clean(), "I16: {name}: {:?}", report.damage);
-    Some(look(&restored, config, name).1)
+    restored
 }
