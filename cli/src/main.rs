@@ -28,6 +28,7 @@ mod quota;
 mod ratio;
 mod recover;
 mod repair;
+mod restore;
 mod serve;
 mod shell;
 mod soak;
@@ -153,6 +154,8 @@ enum Command {
     },
     /// Back up a running broker, or every node of a cluster, on their own hosts
     Backup(backup::BackupArgs),
+    /// Verify a backup, and copy it to an empty data directory; a cluster has `cluster restore`
+    Restore(restore::RestoreArgs),
     /// Rebuild a lost data directory from its tiered storage in an object store
     Recover(recover::RecoverArgs),
     /// Print the contents of the files in a data directory that is not in use
@@ -198,6 +201,7 @@ fn main() -> ExitCode {
         Command::Meta { command } => command.run(&global),
         Command::Tier { command } => command.run(&global),
         Command::Backup(args) => backup::run(&global, &args),
+        Command::Restore(args) => restore::run(&global, &args),
         Command::Recover(args) => recover::run(&global, &args),
         Command::Dump(args) => dump::run(&global, &args),
         Command::Verify(args) => verify::run(&global, &args),

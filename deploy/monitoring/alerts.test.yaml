@@ -310,3 +310,18 @@ tests:
           - exp_labels: { severity: warning, job: thalweg, instance: a }
             exp_annotations: { summary: "a keeps restarting, as when a shard stops. Its log has the cause." }
       - { alertname: ThalwegRestarting, eval_time: 80m, exp_alerts: [] }
+
+  - interval: 1h
+    input_series:
+      - series: thalweg_backup_last_success_timestamp_seconds{job="thalweg", instance="a"}
+        values: 3600+0x50 180000+0x1
+      - series: thalweg_backup_last_success_timestamp_seconds{job="thalweg", instance="b"}
+        values: 0+0x52
+    alert_rule_test:
+      - { alertname: ThalwegBackupOld, eval_time: 49h, exp_alerts: [] }
+      - alertname: ThalwegBackupOld
+        eval_time: 50h
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a }
+            exp_annotations: { summary: "a has had no successful backup for two days." }
+      - { alertname: ThalwegBackupOld, eval_time: 51h, exp_alerts: [] }

@@ -156,3 +156,10 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has found corruption on its disk since it started."
+
+      # It stays silent until the first backup. Adjust the age to your schedule.
+      - alert: ThalwegBackupOld
+        expr: time() - (thalweg_backup_last_success_timestamp_seconds > 0) > 2 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has had no successful backup for two days."

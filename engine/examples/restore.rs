@@ -1,4 +1,4 @@
-//! Verifies the backup of the example `backup`, and puts it in the log's place.
+//! Restores the backup of the example `backup` in the log's place.
 
 #![forbid(unsafe_code)]
 
@@ -8,11 +8,8 @@ use thalweg::{Config, Engine, ReadFrom};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = PathBuf::from(std::env::args_os().nth(1).unwrap_or("example-data".into()));
-    if !thalweg::inspect::verify(&root.join("backup"), &mut |_| {})?.is_clean() {
-        return Err("the backup is corrupt".into());
-    }
-    std::fs::rename(root.join("log"), root.join("log.old"))?;
-    std::fs::rename(root.join("backup"), root.join("log"))?; // copy it instead to keep the backup
+    std::fs::rename(root.join("log"), root.join("log.old"))?; // a restore overwrites nothing
+    thalweg::restore(root.join("backup"), root.join("log"))?;
 
     let engine = Engine::open(Config::new(root.join("log")))?;
     let orders = engine.partition("orders")?;

@@ -38,11 +38,12 @@ int main(void) {
     pay(log); /* not in the backup */
     check(thalweg_close(log));
 
-    /* To restore, put the backup or a copy of it in the log's place. */
-    if (rename("ledger", "ledger-damaged") || rename("ledger-backup", "ledger")) {
+    /* A restore needs an empty place, so that it destroys nothing. */
+    if (rename("ledger", "ledger-damaged")) {
         perror("rename");
         return 1;
     }
+    check(thalweg_restore("ledger-backup", "ledger", show, stderr));
     check(thalweg_open("ledger", THALWEG_SMALL, &log));
     printf("the restored log continues at offset %" PRIu64 "\n", pay(log));
     check(thalweg_close(log));

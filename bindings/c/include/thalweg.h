@@ -195,6 +195,19 @@ ThalwegStatus thalweg_backup(const ThalwegLog *log,
                              ThalwegBackupCallback callback,
                              void *context);
 
+// Copies the backup in `backup` to `directory`, checks every checksum of the copy, and makes it durable.
+// `directory` must be absent or empty. After a crash it does not open until the call is repeated.
+//
+// `callback` may be null, and works as that of `thalweg_backup`. A corrupt backup returns
+// `THALWEG_STATUS_STORAGE`.
+//
+// # Safety
+// `backup` and `directory` are C strings.
+ThalwegStatus thalweg_restore(const char *backup,
+                              const char *directory,
+                              ThalwegBackupCallback callback,
+                              void *context);
+
 // The message of this thread's last error. It is valid until the thread's next call.
 const char *thalweg_error_message(void);
 

@@ -1,8 +1,9 @@
 //! What the C API and the Python module both compose of the engine's calls.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::task::Poll;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::{FutureExt, StreamExt};
 use serde_json::Value;
@@ -12,6 +13,9 @@ use crate::open::Request;
 use crate::settings;
 use crate::status::{Failure, Status};
 use crate::wait::poll_for;
+
+/// How often a backup or a restore reports its progress.
+const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The engine locks the directory, also if it is read-only.
 pub fn open(directory: &Path, flags: u32, settings: &str) -> Result<Engine, Failure> {
@@ -71,14 +75,33 @@ pub fn backup(
     directory: &Path,
     mut report: impl FnMut(BackupProgress) -> bool,
 ) -> Result<BackupProgress, Failure> {
-    const INTERVAL: Duration = Duration::from_millis(50);
     let mut backup = log.backup(directory);
     while report(backup.progress()) {
-        if let Poll::Ready(totals) = poll_for(INTERVAL, INTERVAL, |context| backup.poll_unpin(context))? {
+        if let Poll::Ready(totals) =
+            poll_for(REPORT_INTERVAL, REPORT_INTERVAL, |context| backup.poll_unpin(context))?
+        {
             report(totals);
             return Ok(totals);
         }
     }
     backup.cancel();
     Ok(backup.wait()?)
+}
+
+/// Restores a backup on this thread. If `report` returns false, the restore is cancelled.
+pub fn restore(
+    backup: &Path,
+    directory: &Path,
+    mut report: impl FnMut(BackupProgress) -> bool,
+) -> Result<BackupProgress, Failure> {
+    let mut reported_at: Option<Instant> = None;
+    let totals = thalweg::restore_with_progress(backup, directory, &mut |progress| {
+        if reported_at.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
+            return ControlFlow::Continue(());
+        }
+        reported_at = Some(Instant::now());
+        if report(progress) { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    report(totals);
+    Ok(totals)
 }

@@ -7,6 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thalweg::{
     AppendError, AttachError, BackupError, ControlError, DeadlineError, FetchError, LockError, OpenError,
+    RestoreError,
 };
 
 use crate::last_error;
@@ -176,12 +177,27 @@ impl Coded for BackupError {
             BackupError::Target { .. } | BackupError::Unsupported | BackupError::Cancelled => Status::Invalid,
             BackupError::Lock(LockError::Held { .. }) => Status::Locked,
             BackupError::Log(error) => error.status(),
-            BackupError::Io { source, .. } => match source.kind() {
-                ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Status::Full,
-                _ => Status::Storage,
-            },
+            BackupError::Io { source, .. } => status_of_io(source),
             _ => Status::Storage,
         }
+    }
+}
+
+impl Coded for RestoreError {
+    fn status(&self) -> Status {
+        match self {
+            RestoreError::Refused { .. } | RestoreError::Cancelled => Status::Invalid,
+            RestoreError::Lock(LockError::Held { .. }) => Status::Locked,
+            RestoreError::Io { source, .. } => status_of_io(source),
+            _ => Status::Storage,
+        }
+    }
+}
+
+fn status_of_io(error: &std::io::Error) -> Status {
+    match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Status::Full,
+        _ => Status::Storage,
     }
 }
 

@@ -106,6 +106,11 @@ static void backups(void) {
     while ((status = thalweg_backup(db, "backup", keep_or_cancel, NULL)) == THALWEG_STATUS_OK) {}
     FAILS(status, INVALID, "cancelled");
     IS(thalweg_backup(db, "backup", NULL, NULL), OK);
+    FAILS(thalweg_restore(NULL, "restored", NULL, NULL), INVALID, "backup is null");
+    FAILS(thalweg_restore("backup", "data", NULL, NULL), INVALID, "not empty");
+    FAILS(thalweg_restore("backup", "restored", keep_or_cancel, NULL), INVALID, "cancelled");
+    IS(thalweg_restore("backup", "restored", keep_or_cancel, &last), OK);
+    assert(last.total_bytes && last.total_bytes == last.copied_bytes);
 }
 
 static void work(void *name) {

@@ -8,6 +8,7 @@ use thalweg::BackupProgress;
 use thalweg_c::handles::LogHandle;
 use thalweg_c::open::OpenLog;
 use thalweg_c::operations;
+use thalweg_c::status::Failure;
 
 use crate::operation::Operation;
 use crate::owner::Owner;
@@ -17,6 +18,35 @@ use crate::values::{raise, to_texts};
 /// The fields of `thalweg.BackupProgress`.
 fn to_fields(progress: BackupProgress) -> [u64; 4] {
     [progress.total_bytes, progress.copied_bytes, progress.linked_bytes, progress.reused_bytes]
+}
+
+/// Runs a backup or a restore without the GIL. An exception from `report` or a signal handler cancels it.
+fn with_reports(
+    py: Python<'_>,
+    report: &Py<PyAny>,
+    work: impl FnOnce(&mut dyn FnMut(BackupProgress) -> bool) -> Result<BackupProgress, Failure> + Send,
+) -> PyResult<[u64; 4]> {
+    let mut reported = Ok(());
+    let mut goes_on = |progress| {
+        // An interpreter that is finalizing gets no reports.
+        Python::try_attach(|py| {
+            reported = py.check_signals().and_then(|()| report.call1(py, (to_fields(progress),))).map(drop);
+        });
+        reported.is_ok()
+    };
+    let totals = py.detach(|| work(&mut goes_on));
+    reported?;
+    totals.map(to_fields).map_err(raise)
+}
+
+#[pyfunction]
+pub(crate) fn restore(
+    py: Python<'_>,
+    backup: PathBuf,
+    directory: PathBuf,
+    report: Py<PyAny>,
+) -> PyResult<[u64; 4]> {
+    with_reports(py, &report, |goes_on| operations::restore(&backup, &directory, goes_on))
 }
 
 #[pyclass(frozen)]
@@ -51,20 +81,9 @@ impl Log {
         Ok(Operation::start(async { Ok(ticket.await.map(drop)?) }))
     }
 
-    /// An exception from `report` or from a signal handler cancels the backup.
     fn backup(&self, py: Python<'_>, directory: PathBuf, report: Py<PyAny>) -> PyResult<[u64; 4]> {
-        let (log, mut reported) = (self.handle.writer().map_err(raise)?, Ok(()));
-        let goes_on = |progress| {
-            // An interpreter that is finalizing gets no reports.
-            Python::try_attach(|py| {
-                reported =
-                    py.check_signals().and_then(|()| report.call1(py, (to_fields(progress),))).map(drop);
-            });
-            reported.is_ok()
-        };
-        let totals = py.detach(|| operations::backup(log, &directory, goes_on));
-        reported?;
-        totals.map(to_fields).map_err(raise)
+        let log = self.handle.writer().map_err(raise)?;
+        with_reports(py, &report, |goes_on| operations::backup(log, &directory, goes_on))
     }
 
     fn cores(&self) -> Vec<usize> {

@@ -164,5 +164,14 @@ class Backup(Case):
         self.assertRaises(thalweg.ClosedError, events.log.backup, target)
         self.assertEqual(stored(target), [b"a"])
 
+    def test_a_restore_needs_an_empty_directory_and_can_be_cancelled(self):
+        events, backup, restored = self.open(), self.folder / "backup", self.folder / "restored"
+        events.append("a")
+        events.log.backup(backup)
+        self.assertRaisesRegex(thalweg.InvalidError, "not empty", thalweg.restore, backup, self.data)
+        self.assertRaises(ZeroDivisionError, thalweg.restore, backup, restored, progress=lambda _: 1 / 0)
+        totals = thalweg.restore(backup, restored)
+        self.assertEqual((totals.copied_bytes, stored(restored)), (totals.total_bytes, [b"a"]))
+
     def test_the_guides_program_restores_a_backup(self):
         self.assertRegex(self.python(guide("Back up and restore")), r"100%\n\[b'before', b'restored'\]\n$")

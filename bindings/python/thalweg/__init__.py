@@ -1,6 +1,6 @@
 """A durable log: `open` a data directory, or read one from any process with `open_reader`."""
 
-from ._log import BackupProgress, Log, Partition, PartitionInfo, Subscription, open
+from ._log import BackupProgress, Log, Partition, PartitionInfo, Subscription, open, restore
 from ._native import __version__
 from ._reader import Batch, Reader, attach, open_reader
 from ._records import NewRecord, Record
@@ -41,4 +41,5 @@ __all__ = [
     "attach",
     "open",
     "open_reader",
+    "restore",
 ]

@@ -55,6 +55,28 @@ class BackupProgress(NamedTuple):
         return self.copied_bytes + self.linked_bytes + self.reused_bytes
 
 
+def _reporter(progress: Callable[[BackupProgress], object] | None) -> Callable[[list[int]], None]:
+    def report(fields: list[int]) -> None:
+        if progress is not None and (now := BackupProgress._make(fields)).total_bytes:
+            progress(now)
+
+    return report
+
+
+def restore(
+    backup: str | PathLike[str],
+    directory: str | PathLike[str],
+    *,
+    progress: Callable[[BackupProgress], object] | None = None,
+) -> BackupProgress:
+    """Copies a backup to `directory`, checks every checksum of the copy, and makes it durable.
+
+    `directory` must be absent or empty. After a crash it does not open until the call is repeated. A corrupt
+    backup raises `StorageError`. `progress` works as that of `Log.backup`.
+    """
+    return BackupProgress._make(_native.restore(backup, directory, _reporter(progress)))
+
+
 class Log:
     """An open data directory. Threads may share it."""
 
@@ -95,12 +117,7 @@ class Log:
         one is complete. Once the size is known, `progress` runs on this thread every 50 ms, and at the end.
         An exception from it cancels the backup, and so does Ctrl-C.
         """
-
-        def report(fields: list[int]) -> None:
-            if progress is not None and (now := BackupProgress._make(fields)).total_bytes:
-                progress(now)
-
-        return BackupProgress._make(self._native.backup(directory, report))
+        return BackupProgress._make(self._native.backup(directory, _reporter(progress)))
 
     def cores(self) -> list[int]:
         """The core of each shard; empty if they are not pinned. The setting `cores` chooses them."""

@@ -28,6 +28,9 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     let mut families = engine(&survey.shards);
     families.extend(scheduler(&survey.shards));
     families.extend(maintenance(&survey.shards));
+    let help = "When the last successful backup started, since the Unix epoch; 0 if there has been none.";
+    let last_backup_s = survey.shards.first().map_or(0, |stats| stats.last_backup_ms / 1000);
+    families.push(gauge("backup_last_success_timestamp", help, Some(Unit::Seconds), one(last_backup_s)));
     families.push(health::family(&survey.problems));
     let help = "Partitions that a rebuilt quorum has no use for, and that this node keeps for now.";
     families.push(gauge("set_aside_partitions", help, None, one(survey.set_aside)));

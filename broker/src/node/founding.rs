@@ -20,7 +20,7 @@ use crate::node::cluster::with_cluster_defaults;
 use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, ClusterError, cluster_id, forgotten, open_engine};
 use crate::partition::LeaderEpochs;
-use crate::recovery::{DefaultsChange, coordinator_of, heal_metadata};
+use crate::recovery::{DefaultsChange, coordinator_of, fence_after_restore, heal_metadata};
 use crate::security::secret_if_missing;
 use crate::settings::Settings;
 use crate::tiering;
@@ -47,6 +47,7 @@ pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result
     refuse_node_backup(&engine, config)?;
     check_deletions_are_uploaded(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
+    fence_after_restore(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     let id = found_cluster(&engine, config, defaults, member, BTreeMap::new())?;
     close(engine).map(|()| id)
 }

@@ -15,7 +15,7 @@ use crate::node::health::priority_on_single_broker;
 use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, cluster_id, open_engine};
 use crate::partition::ProducerStates;
-use crate::recovery::heal_metadata;
+use crate::recovery::{fence_after_restore, heal_metadata};
 use crate::security::SecurityError;
 use crate::services::Broker;
 use crate::tiering::{History, HistoryError, MetadataUploads, check_start, open_raw_store};
@@ -44,6 +44,7 @@ async fn start_broker(
         refuse_node_backup(&engine, &config)?;
         engine.reserve_space(priority_on_single_broker);
         heal_metadata(&engine, &config.engine.data_dir)?;
+        fence_after_restore(&engine, &config.engine.data_dir)?;
         Ok((config, engine))
     });
     let (config, engine) = opening.await?;

@@ -1,6 +1,6 @@
-//! Leader epochs of a partition (KIP-320). The epoch rises when the log may have lost its tail, in a recovery
-//! from the object store. A consumer that had read further then learns where the log diverged, instead of
-//! skipping the new records that reuse those offsets.
+//! Leader epochs of a partition (KIP-320). The epoch rises when the log may have lost its tail, in a restore
+//! or a recovery from the object store. A consumer that had read further then learns where the log diverged,
+//! instead of skipping the new records that reuse those offsets.
 
 use serde::{Deserialize, Serialize};
 

@@ -8,6 +8,7 @@
 //! result before the directory can start, so it can be repeated after a crash.
 
 mod bucket;
+mod fencing;
 mod heal;
 mod journals;
 mod new_store;
@@ -19,6 +20,7 @@ mod retention;
 mod scan;
 
 pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
+pub(crate) use fencing::fence_after_restore;
 pub use heal::heal_metadata;
 pub(crate) use journals::coordinator_of;
 pub use new_store::begin_store_of_node;

@@ -144,6 +144,16 @@ impl Record {
         Record { producer, previous: Some(self.producer), state, ..self.clone() }
     }
 
+    /// Gives the id to another `producer`. An open transaction is aborted, and a decision still holds.
+    pub(crate) fn fenced(&self, producer: ProducerEpoch) -> Record {
+        let next = match self.state {
+            State::Ongoing => self.ending(false, Some(producer)),
+            State::Ending { .. } => self.clone(),
+            State::Empty | State::Ended { .. } => Record::new(producer, None, self.timeout_ms),
+        };
+        Record { producer, previous: None, updated_ms: self.updated_ms, ..next }
+    }
+
     /// The marker that is due, if the decision is to commit.
     pub(crate) fn commit_marker(&self) -> Option<ProducerEpoch> {
         if let State::Ending { is_commit: true, marker } = self.state { Some(marker) } else { None }

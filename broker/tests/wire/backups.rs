@@ -2,7 +2,13 @@
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
+use kafka_protocol::messages::offset_for_leader_epoch_request::{
+    OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use kafka_protocol::messages::{
+    DescribeConfigsRequest, IncrementalAlterConfigsRequest, InitProducerIdRequest,
+    OffsetForLeaderEpochRequest,
+};
 use thalweg_broker::backup::{BackupStatus, RESOURCE_TYPE};
 use thalweg_broker::topics::Settings;
 use thalweg_io::isolation::ran_in_child;
@@ -19,7 +25,7 @@ impl World {
     pub(crate) async fn restore(self) -> World {
         let mut config = self.config.clone();
         let dir = self.end().await;
-        config.engine.data_dir = dir.path().join("restored");
+        config.engine.data_dir = tempfile::tempdir_in(dir.path()).unwrap().keep();
         std::fs::rename(dir.path().join("backups").join(NAME), &config.engine.data_dir).unwrap();
         World::serve(config, Settings::default(), dir).await
     }
@@ -54,6 +60,39 @@ async fn await_result(client: &mut Raw) -> Result<(), String> {
 pub(crate) async fn back_up(client: &mut Raw) {
     operate(client, "start").await;
     await_result(client).await.unwrap();
+}
+
+async fn new_producer_id(client: &mut Raw) -> i64 {
+    client.call(&InitProducerIdRequest::default().with_transactional_id(None), 4).await.producer_id.0
+}
+
+/// The error code, and where the epoch before `current` ends.
+async fn previous_epoch_end(client: &mut Raw, current: i32) -> (i16, i64) {
+    let asked =
+        OffsetForLeaderPartition::default().with_current_leader_epoch(current).with_leader_epoch(current - 1);
+    let name = produce(b"").topic_data[0].name.clone();
+    let topics = vec![OffsetForLeaderTopic::default().with_topic(name).with_partitions(vec![asked])];
+    let response = client.call(&OffsetForLeaderEpochRequest::default().with_topics(topics), 4).await;
+    (response.topics[0].partitions[0].error_code, response.topics[0].partitions[0].end_offset)
+}
+
+#[tokio::test]
+async fn each_restore_starts_a_leader_epoch_and_skips_producer_ids() {
+    let mut world = World::start().await;
+    for epoch in 1..=2 {
+        let mut client = world.client().await;
+        let (_, kept) = append(&mut client, &produce(b"in the backup"), PRODUCE).await;
+        back_up(&mut client).await;
+        append(&mut client, &produce(b"lost"), PRODUCE).await;
+        world = world.restart().await;
+        let lost_id = new_producer_id(&mut world.client().await).await;
+        world = world.restore().await.restart().await;
+        client = world.client().await;
+        assert!(new_producer_id(&mut client).await > lost_id);
+        assert_eq!(append(&mut client, &produce(b"new"), PRODUCE).await, (0, kept + 1));
+        assert_eq!(previous_epoch_end(&mut client, epoch).await, (0, kept + 1));
+    }
+    world.end().await;
 }
 
 #[tokio::test]

@@ -111,7 +111,7 @@ async fn an_open_transaction_holds_back_later_records_also_after_a_restart() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_was_open_during_a_backup_is_open_after_the_restore() {
+async fn a_transaction_that_was_open_during_a_backup_is_aborted_by_the_restore() {
     let _clock = Clock::stop();
     let mut world = World::start().await;
     let mut client = world.client().await;
@@ -125,10 +125,16 @@ async fn a_transaction_that_was_open_during_a_backup_is_open_after_the_restore()
 
     world = world.restore().await;
     client = world.client().await;
-    assert_eq!(read(&mut client, 0, 1 << 20).await, (2, true, vec![]));
-    assert_eq!(producer.end(&mut client, false).await, 0);
-    assert_eq!(producer.write(&mut client, 12).await, (0, 4));
-    assert_eq!(producer.end(&mut client, true).await, 0);
+    await_stable(&mut client, 4).await;
+    // It might otherwise commit the part of its transaction that the backup has.
+    assert_eq!(producer.end(&mut client, true).await, 49, "INVALID_PRODUCER_ID_MAPPING");
+    assert_ne!(producer.write(&mut client, 12).await.0, 0);
+    let mut successor = Producer::start(&mut client, "a", 600_000).await;
+    assert_eq!(successor.write(&mut client, 12).await, (0, 4));
+    // Only the first start after the restore fences.
+    world = world.restart().await;
+    client = world.client().await;
+    assert_eq!(successor.end(&mut client, true).await, 0);
     await_stable(&mut client, 6).await;
     world = world.restart().await;
     client = world.client().await;

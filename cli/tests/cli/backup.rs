@@ -1,9 +1,9 @@
-//! `thalweg backup`, against a running broker.
+//! `thalweg backup`, against a running broker, and `thalweg restore`.
 
 use std::fs;
 use std::process::{Command, Stdio};
 
-use crate::home::{Home, signal, wait_for};
+use crate::home::{Home, signal, wait_for, wait_until};
 use crate::port::Port;
 use crate::served::Served;
 
@@ -21,11 +21,13 @@ fn produce(broker: &Served, topic: &str) -> u64 {
     end(broker, topic)
 }
 
-/// Moves the backup `b` to another home with the same settings.
+/// Restores the backup `b` in another home with the same settings.
 fn restore(broker: &Served) -> Home {
     let home = Home::new();
     home.write("config.toml", broker.home.read("config.toml"));
-    fs::rename(broker.home.path("backups/b"), home.path("data")).unwrap();
+    let restore = format!("restore {}", broker.home.path("backups/b").display());
+    assert!(home.run(&restore).succeeds().starts_with("restored "));
+    home.run(&restore).fails(1, &["is not empty"]);
     home
 }
 
@@ -92,6 +94,11 @@ fn a_stateless_broker_refuses_and_a_cluster_keeps_its_latest_backup() {
         node.run(&format!("backup {name}")).succeeds();
     }
     node.run("backup odd").fails(1, &["alternate between two names"]);
+    let (spare, backup) = (Home::new(), node.home.path("b/odd"));
+    spare.run(&format!("restore {}", backup.display())).fails(1, &["cluster restore"]);
+    let part = fs::read_dir(backup).unwrap().next().unwrap().unwrap().path();
+    spare.run(&format!("restore {}", part.display())).succeeds();
+    assert_eq!(spare.read("data/node-backup.json"), fs::read(part.join("node-backup.json")).unwrap());
 }
 
 #[test]
@@ -127,6 +134,8 @@ fn a_copy_leaves_the_originals_store_alone_and_can_have_its_own() {
     is_refused();
     home.write("config.toml", String::from_utf8(home.read("config.toml")).unwrap().replace(&old, &new));
     let restored = Served::in_home(home);
+    // A hybrid record is visible only once it is in the new store.
+    wait_until("the upload", || end(&restored, "hybrid") >= hybrid);
     assert_eq!(topics.map(|(topic, _)| end(&restored, topic)), [tiered, hybrid, 0]);
     topics.iter().for_each(|(topic, _)| _ = produce(&restored, topic));
     assert_eq!(objects(), before);

@@ -15,7 +15,7 @@ use thalweg::Log;
 use thalweg_raft::openraft::upstream::async_runtime::WatchReceiver;
 use thalweg_raft::openraft::upstream::{BasicNode, Config, RaftMetrics, SnapshotPolicy};
 use thalweg_raft::openraft::{self, Network, Raft, Server, TypeConfig};
-use thalweg_raft::{GroupLog, RaftStore, Storage};
+use thalweg_raft::{GroupLog, RaftStore, Storage, StoreConfig};
 use tokio::sync::watch;
 
 use crate::error::NodeError;
@@ -54,7 +54,11 @@ impl Quorum {
     pub(crate) async fn start(engine: Log, dialer: Dialer, timeout: Duration) -> Result<Quorum, NodeError> {
         let (sender, state) = watch::channel(Arc::default());
         let opening = thalweg_remote::threads::spawn_blocking(move || {
-            Storage::open(RaftStore::open(&engine)?.group(0)?, Machine { state: sender, applied: None })
+            // A node has its own rules for starting from a backup, in `membership/backups.rs`.
+            let mut config = StoreConfig::default();
+            config.accepts_restore = true;
+            let store = RaftStore::open_with(&engine, config)?;
+            Storage::open(store.group(0)?, Machine { state: sender, applied: None })
         });
         let storage = opening.await.map_err(failed)?.map_err(failed)?;
         let timeout_ms = timeout.as_millis() as u64;

@@ -27,11 +27,15 @@ pub struct StoreConfig {
     pub name: String,
     /// Memory for recent entries, divided among the open groups, bytes. Default: 32 MiB.
     pub cache_bytes: u64,
+    /// Opens the store although its directory was restored from a backup. The node may then have forgotten a
+    /// vote or an entry, which is safe only if it is its groups' only voter, or all nodes start over from
+    /// that state. It is needed once after each restore. Default: false.
+    pub accepts_restore: bool,
 }
 
 impl Default for StoreConfig {
     fn default() -> StoreConfig {
-        StoreConfig { name: "raft".to_owned(), cache_bytes: 32 << 20 }
+        StoreConfig { name: "raft".to_owned(), cache_bytes: 32 << 20, accepts_restore: false }
     }
 }
 
@@ -85,6 +89,21 @@ fn open_or_create(log: &Log, name: &str, shard: usize) -> OpeningReplica {
     log.partition(name).map_or_else(create, |partition| partition.to_replica())
 }
 
+/// Refuses a store that comes from a backup. One that is created after the restore has forgotten nothing.
+fn check_restore(log: &Log, config: &StoreConfig) -> Result<()> {
+    let name = format!("raft/{}", config.name);
+    if !log.has_unhandled_restore(&name).map_err(Error::Io)? {
+        return Ok(());
+    }
+    if log.partition(&format!("{}/state/0", config.name)).is_ok() && !config.accepts_restore {
+        let reason = "this Raft store was restored from a backup, so its node may have forgotten a vote or \
+                      an entry; replace it with a node that has a new id and an empty directory, or set \
+                      StoreConfig::accepts_restore";
+        return Err(Error::Refused(reason.to_owned()));
+    }
+    log.set_restore_handled(&name).map_err(Error::Io)
+}
+
 impl RaftStore {
     /// Opens the store in `log`, or creates it. This raises the directory to format version 2.
     ///
@@ -92,7 +111,8 @@ impl RaftStore {
     /// read from the engine again. Its earlier handles, groups and snapshot writers are then fenced.
     ///
     /// # Errors
-    /// [`Error::Engine`], [`Error::ChecksumMismatch`], [`Error::CorruptRecord`].
+    /// [`Error::Engine`], [`Error::ChecksumMismatch`], [`Error::CorruptRecord`]; [`Error::Refused`] if the
+    /// store comes from a backup (see [`StoreConfig::accepts_restore`]).
     pub fn open(log: &Log) -> Result<RaftStore> {
         RaftStore::open_with(log, StoreConfig::default())
     }
@@ -112,6 +132,7 @@ impl RaftStore {
             *open.0.shared.is_replaced.write().unwrap_or_else(PoisonError::into_inner) = true;
             stores.remove(&config.name);
         }
+        check_restore(log, &config)?;
         let store = RaftStore::load(log, &config.name, config.cache_bytes)?;
         stores.insert(config.name, Arc::downgrade(&store.0));
         Ok(store)

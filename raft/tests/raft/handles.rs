@@ -9,6 +9,24 @@ use crate::hosts::{config, entries};
 use crate::recovery::{contents, go_on, open, snapshot};
 
 #[test]
+fn a_store_from_a_backup_opens_only_once_the_restore_is_accepted() {
+    let root = tempfile::tempdir().unwrap();
+    let engine = |name| thalweg::Engine::open(config(root.path().join(name))).unwrap();
+    let original = engine("log");
+    RaftStore::open(&original).unwrap().group(1).unwrap().save(Some(HardState::new(1, 1, 0)), &[]).unwrap();
+    original.backup(root.path().join("copy")).wait().unwrap();
+    let (mut accepting, mut new) = (StoreConfig::default(), StoreConfig::default());
+    (accepting.accepts_restore, new.name) = (true, "created later".to_owned());
+    for _ in 0..2 {
+        let copy = engine("copy");
+        assert!(matches!(RaftStore::open(&copy), Err(Error::Refused(why)) if why.contains("restored")));
+        RaftStore::open_with(&copy, new.clone()).unwrap();
+    }
+    RaftStore::open_with(&engine("copy"), accepting).unwrap();
+    RaftStore::open(&engine("copy")).unwrap();
+}
+
+#[test]
 fn a_second_store_spares_the_first() {
     let disk = SimDisk::new(1);
     open(&disk).run(|log| {
