@@ -9,8 +9,8 @@ use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
 use thalweg::superblock::SUPERBLOCK_NAME;
 use thalweg::{
-    AttachError, Config, ControlError, Engine, Offset, OpenError, Partition, PartitionInfo, ReadFrom,
-    SharedReader,
+    AttachError, Config, ControlError, Engine, LogView, Offset, OpenError, Partition, PartitionInfo,
+    ReadFrom, SharedReader,
 };
 
 use crate::Global;
@@ -74,6 +74,26 @@ pub(crate) fn reader(data_dir: &Path, name: &str, from: ReadFrom) -> anyhow::Res
     }
 }
 
+/// Asks a view of the log, which takes no lock.
+pub(crate) fn view<T>(
+    global: &Global,
+    ask: impl FnOnce(LogView) -> Result<T, AttachError>,
+) -> anyhow::Result<T> {
+    let config = config(global)?;
+    let data_dir = &config.data_dir;
+    require_data_dir(data_dir)?;
+    let open_and_ask = || {
+        let view = LogView::open(data_dir)?;
+        view.check_config(&config)?;
+        ask(view)
+    };
+    with_spinner(data_dir, open_and_ask).map_err(|error| match error {
+        AttachError::NoSuchPartition(name) => no_partition(&name),
+        AttachError::Open(error) => explain(error, data_dir),
+        error => error.into(),
+    })
+}
+
 fn with_spinner<T>(data_dir: &Path, open: impl FnOnce() -> T) -> T {
     let (opened_to, opened) = mpsc::channel::<()>();
     let message = format!("opening {}", data_dir.display());
@@ -108,7 +128,8 @@ fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     let hint = match &error {
         OpenError::Lock(thalweg::LockError::Held { .. }) => Some(
             "only one process at a time can open a data directory: stop the other process, or wait for it \
-             to exit; `log read`, `log tail` and `log export` can run beside it, except on a replica",
+             to exit; `log list` and `log describe` can run beside it, and so can `log read`, `log tail` \
+             and `log export`, except on a replica",
         ),
         OpenError::NoSpace { .. } => Some(
             "free some disk space, or create the directory with a smaller wal.file_bytes in the --config \

@@ -46,7 +46,7 @@
 //! | [`OwnedShard`] | your loop calls [`turn`](OwnedShard::turn) | the last microsecond: no hand-over |
 //! | [`OwnedShard::open_within`] | a glommio or tokio-uring runtime | programs that live in one |
 //!
-//! Other processes read a running log with a [`SharedReader`].
+//! Other processes read a running log through a [`LogView`], or one partition with a [`SharedReader`].
 //!
 //! # What is promised
 //! - A ticket that resolves without error under [`Ack::Flushed`] (the default) names an offset at
@@ -117,7 +117,7 @@ pub use api::partition::{AppendOptions, AppendResult, Partition, TryAppendError}
 pub use api::prepared::PreparedAppend;
 pub use api::reader::{Reader, Records, Streaming};
 pub use api::replica::{OpeningReplica, Replica};
-pub use api::shared::{AttachError, SharedReader};
+pub use api::shared::{AttachError, LogView, SharedReader};
 pub use api::ticket::Ticket;
 pub use api::write::ReplicaWrite;
 pub use backup::{BackupError, BackupProgress, RestoreError, restore, restore_with_progress};

@@ -6,8 +6,8 @@ mod exit;
 mod footprint;
 mod processes;
 mod restarts;
-mod rewrites;
 mod shared;
+mod views;
 
 use std::time::Duration;
 

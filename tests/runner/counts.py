@@ -24,6 +24,7 @@ THALWEG_PLANTED          all     planted bugs that are searched for
 THALWEG_FUZZ_SECONDS     10      seconds of fuzzing for each decoder
 THALWEG_KILLS            50      cycles of kill -9 on each backend
 THALWEG_READER_FAULTS    1000    kills of a reader in another process, and of its writer
+THALWEG_VIEW_SEEDS       100     runs of a view beside compaction and truncation
 THALWEG_FUSE_STATES      3000    disk states after a power cut on FUSE
 THALWEG_BLOCK_IMAGES     500     images of ext4, and of XFS
 THALWEG_LIVE_CUTS        20      power cuts under a running engine

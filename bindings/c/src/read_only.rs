@@ -6,11 +6,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use thalweg::{
-    AppendError, AttachError, Engine, OpenError, Partition, PartitionId, PartitionInfo, ReadFrom, ShardStats,
-    SharedReader, superblock,
+    AppendError, AttachError, Engine, LogView, OpenError, Partition, PartitionId, PartitionInfo, ReadFrom,
+    ShardStats, SharedReader,
 };
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::{BlockingBackend, CommitStrategy, Reactor};
 
 use crate::log::{THALWEG_READ_ONLY, THALWEG_SMALL};
 use crate::operations;
@@ -26,7 +25,9 @@ pub struct ReadOnlyLog {
 }
 
 struct State {
-    /// From the last listing. A listing reads the WAL, which is too slow for each lookup of a name.
+    /// Keeps what has been read, for all of the log's readers. None once the log is closed.
+    view: Option<LogView>,
+    /// From the last listing, so that a lookup of a name reads nothing.
     ids: BTreeMap<String, PartitionId>,
     /// Only an engine can read replicas. It is opened for the first one.
     engine: Option<Engine>,
@@ -50,11 +51,9 @@ impl ReadOnlyLog {
     pub(crate) fn open(path: &Path) -> Result<ReadOnlyLog, Failure> {
         let io = |source| OpenError::Io { path: path.to_owned(), source };
         let directory = std::path::absolute(path).map_err(io)?;
-        let ids = ids_of(&SharedReader::partitions(path)?);
-        let state = ProcessLocal::new(Mutex::new(State { ids, engine: None }));
-        let reactor = Reactor::new(BlockingBackend::open(path, CommitStrategy::Dsync).map_err(io)?);
-        let superblock = reactor.block_on(superblock::read(&reactor)).map_err(io)?;
-        let shards = superblock.ok_or_else(|| AttachError::Replaced(path.to_owned()))?.shards.into();
+        let view = LogView::open(path)?;
+        let (ids, shards) = (ids_of(&view.partitions()?), view.shards());
+        let state = ProcessLocal::new(Mutex::new(State { view: Some(view), ids, engine: None }));
         Ok(ReadOnlyLog { directory, shards, state, is_closed: AtomicBool::new(false) })
     }
 
@@ -66,6 +65,7 @@ impl ReadOnlyLog {
     pub(crate) fn close(&self) -> Result<(), Failure> {
         let mut state = self.state()?;
         self.is_closed.store(true, Ordering::Relaxed);
+        state.view = None;
         Ok(state.engine.take().map_or(Ok(()), Engine::close)?)
     }
 
@@ -81,20 +81,33 @@ impl ReadOnlyLog {
         self.check_open().map(|()| &*self.directory)
     }
 
+    /// Asks the view, or a new one if the directory holds another log by now.
+    fn ask<T>(&self, ask: impl Fn(&LogView) -> Result<T, AttachError>) -> Result<T, Failure> {
+        let view = self.state()?.view.clone().ok_or(AppendError::Closed)?;
+        match ask(&view) {
+            Err(AttachError::Replaced(_)) => {
+                let view = LogView::open(&self.directory)?;
+                self.state()?.view = Some(view.clone());
+                Ok(ask(&view)?)
+            }
+            answer => Ok(answer?),
+        }
+    }
+
     /// For what only an engine can answer. It locks a writer out until it is dropped.
     pub fn open_engine(&self) -> Result<Engine, Failure> {
         operations::open(self.directory()?, THALWEG_SMALL | THALWEG_READ_ONLY, "")
     }
 
     pub(crate) fn partitions(&self) -> Result<Vec<PartitionInfo>, Failure> {
-        let partitions = SharedReader::partitions(self.directory()?)?;
+        let partitions = self.ask(LogView::partitions)?;
         self.state()?.ids = ids_of(&partitions);
         Ok(partitions)
     }
 
     pub(crate) fn stats(&self, shard: usize) -> Result<ShardStats, Failure> {
         let missing = || format!("there is no shard {shard}; the log has {}", self.shards);
-        SharedReader::stats(self.directory()?, shard)?.ok_or_else(|| Failure::new(Status::Invalid, missing()))
+        self.ask(|view| view.stats(shard))?.ok_or_else(|| Failure::new(Status::Invalid, missing()))
     }
 
     pub(crate) fn id_of(&self, name: &str) -> Result<PartitionId, Failure> {
@@ -105,7 +118,7 @@ impl ReadOnlyLog {
     }
 
     pub(crate) fn describe(&self, name: &str, id: PartitionId) -> Result<PartitionInfo, Failure> {
-        self.partitions()?.into_iter().find(|info| info.id == id).ok_or_else(|| missing(name))
+        Some(self.ask(|view| view.describe(name))?).filter(|info| info.id == id).ok_or_else(|| missing(name))
     }
 
     /// A partition with another id than `id` is a new one of the same name, whose offsets mean other records.

@@ -20,10 +20,7 @@ pub(crate) struct DescribeArgs {
 
 /// Shows a partition with its settings.
 pub(crate) fn run(global: &Global, args: &DescribeArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_read_only(open::config(global)?)?;
-    let partition = open::partition(&engine, &args.name)?;
-    let info = open::describe(&engine, &partition)?;
-    engine.close()?;
+    let info = open::view(global, |view| view.describe(&args.name))?;
     show(global, &info)?;
     Ok(ExitCode::SUCCESS)
 }

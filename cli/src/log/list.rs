@@ -3,21 +3,16 @@
 use std::io::Write;
 use std::process::ExitCode;
 
-use thalweg::{Engine, PartitionInfo};
+use thalweg::PartitionInfo;
 
 use crate::Global;
 use crate::log::info::{JsonPartition, keeps, size};
 use crate::open;
 use crate::output::{Out, remark, table};
 
-/// Partitions asked about at once: well below what a shard's queue holds.
-const QUESTIONS_MAX: usize = 1024;
-
 /// Lists the partitions by name.
 pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
-    let engine = open::open_read_only(open::config(global)?)?;
-    let found = describe_all(&engine);
-    engine.close()?;
+    let found = open::view(global, |view| view.partitions())?;
     let mut out = Out::new()?;
     if global.json {
         found.iter().try_for_each(|info| out.json(&JsonPartition::from(info)))?;
@@ -30,15 +25,6 @@ pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
     }
     out.flush()?;
     Ok(ExitCode::SUCCESS)
-}
-
-fn describe_all(engine: &Engine) -> Vec<PartitionInfo> {
-    let mut found = Vec::new();
-    for some in engine.partitions().chunks(QUESTIONS_MAX) {
-        let asked: Vec<_> = some.iter().map(|partition| partition.describe()).collect();
-        found.extend(asked.into_iter().filter_map(|answer| answer.wait()));
-    }
-    found
 }
 
 fn row(info: &PartitionInfo) -> [String; 7] {

@@ -33,7 +33,7 @@ fn trimmed_records_are_not_the_last() {
 fn owner(home: &Home) -> Child {
     let child = home.spawn("log append p", Stdio::piped());
     wait_until("it has the lock", || {
-        home.run("log list").stderr.contains(&format!("locked by process {}", child.id()))
+        home.run("verify").stderr.contains(&format!("locked by process {}", child.id()))
     });
     child
 }
@@ -46,7 +46,10 @@ fn a_directory_in_use_is_read_and_otherwise_refused_with_the_name_of_its_owner()
     for command in ["log read p", "log tail p", "log export p -"] {
         assert_eq!(home.run(command).quiet(), "0\n1\n2\n3\n4\n");
     }
-    home.run("log list").fails(1, &["cannot open", "data", &owner, "stop the other process, or wait"]);
+    for command in ["log list --json", "log describe p --json"] {
+        assert_eq!(home.run(command).json()[0]["flushed"], 5);
+    }
+    home.run("meta dump").fails(1, &["cannot open", "data", &owner, "stop the other process, or wait"]);
     home.run("verify").fails(2, &[&owner]);
     signal(&child, "INT");
     assert_eq!(wait_for(&mut child), Some(130));

@@ -6,6 +6,7 @@ mod following;
 mod joints;
 mod reading;
 mod retaining;
+mod viewing;
 
 use std::sync::Arc;
 

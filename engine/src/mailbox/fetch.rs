@@ -131,6 +131,15 @@ pub enum FetchError {
         /// The largest of those batches has a body of at least this size.
         body_bytes_min: u32,
     },
+    /// The directory of a [`LogView`](crate::LogView) no longer holds the log that the view has read.
+    #[error("the log was removed, replaced or rolled back while it was being read")]
+    Replaced,
+    /// A partition of a [`LogView`](crate::LogView) has become a replica.
+    #[error("partition {0} is a replica, which cannot be read from another process")]
+    Replica(PartitionId),
+    /// A [`LogView`](crate::LogView) could not read the log's manifest or WAL. A new reader tries again.
+    #[error("cannot follow the log: {0}")]
+    Unreadable(String),
 }
 
 /// Bytes read from disk for somebody who checks them himself.

@@ -18,6 +18,7 @@ use crate::manifest::state::Manifest;
 const MANIFEST_BYTES_MAX: u64 = 4 << 30;
 
 /// What loading found.
+#[derive(Clone)]
 pub struct Loaded {
     /// The state after the last whole edit.
     pub manifest: Manifest,
@@ -36,6 +37,7 @@ pub struct Loaded {
 }
 
 /// A manifest of either format version.
+#[derive(Clone)]
 pub(crate) struct StoredManifest {
     pub loaded: Loaded,
     pub replicas: Replicas,

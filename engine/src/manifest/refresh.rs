@@ -1,6 +1,7 @@
 //! Keeps up with a manifest that another process writes, by reading only its new edits.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
@@ -8,26 +9,30 @@ use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
 use crate::files::reread::read;
 use crate::ids::ShardId;
 use crate::manifest::codec::decode_any_edit;
+use crate::manifest::edit::Change;
 use crate::manifest::file::{ManifestError, manifest_name};
-use crate::manifest::load::{Loaded, load_stored};
+use crate::manifest::load::{StoredManifest, load_stored};
 
-/// Applies the edits that were written since `loaded` was read, without their changes to replicas.
+/// Where an edit has its checksum.
+const CRC_BYTES: Range<usize> = 8..12;
+
+/// Applies the edits that were written since `stored` was read.
 pub(crate) async fn refresh(
     reactor: &Reactor,
     dir: &Path,
     shard: ShardId,
     directory: u128,
-    loaded: &mut Loaded,
+    stored: &mut StoredManifest,
 ) -> Result<(), ManifestError> {
     // Loading it again reports an error that persists.
-    if !follow_generation(reactor, dir, loaded).await.unwrap_or(false) {
-        *loaded = load_stored(reactor, dir, shard, directory, OpenMode::Read).await?.loaded;
+    if !follow_generation(reactor, dir, stored).await.unwrap_or(false) {
+        *stored = load_stored(reactor, dir, shard, directory, OpenMode::Read).await?;
     }
     Ok(())
 }
 
-/// Returns false if another generation has replaced the loaded one.
-async fn follow_generation(reactor: &Reactor, dir: &Path, loaded: &mut Loaded) -> io::Result<bool> {
+/// Returns false if another generation, or a restored file, has replaced the loaded one.
+async fn follow_generation(reactor: &Reactor, dir: &Path, loaded: &mut StoredManifest) -> io::Result<bool> {
     let open = |generation| reactor.open(dir.join(manifest_name(generation)), OpenMode::Read);
     if let Ok((file, _)) = open(loaded.generation.wrapping_add(1)).await {
         return reactor.run(Op::Close { file }).await.map(|()| false);
@@ -37,16 +42,27 @@ async fn follow_generation(reactor: &Reactor, dir: &Path, loaded: &mut Loaded) -
     reactor.run(Op::Close { file }).await.and(follows)
 }
 
-async fn apply_new_edits(reactor: &Reactor, file: FileId, len: u64, loaded: &mut Loaded) -> io::Result<bool> {
+async fn apply_new_edits(
+    reactor: &Reactor,
+    file: FileId,
+    len: u64,
+    stored: &mut StoredManifest,
+) -> io::Result<bool> {
+    let StoredManifest { loaded, replicas, is_closed, .. } = stored;
+    if read(reactor, file, loaded.last_edit, BLOCK).await?[CRC_BYTES] != loaded.last_crc.to_le_bytes() {
+        return Ok(false);
+    }
     if read(reactor, file, loaded.end, BLOCK).await? == [0; BLOCK] {
         return Ok(true);
     }
     let bytes = read(reactor, file, loaded.end, len.saturating_sub(loaded.end) as usize).await?;
     let mut rest = &bytes[..];
-    while let Ok((frame, edit, _)) = decode_any_edit(rest) {
+    while let Ok((frame, edit, added)) = decode_any_edit(rest) {
         if frame.previous != loaded.last_crc || loaded.manifest.apply(&edit).is_err() {
             return Ok(false);
         }
+        replicas.apply(&loaded.manifest, &edit.changes, &added);
+        *is_closed = Change::ends_with_clean_close(&edit.changes);
         let padded = (frame.len as usize).next_multiple_of(BLOCK);
         (loaded.last_edit, loaded.last_crc) = (loaded.end, frame.crc);
         loaded.end += padded as u64;

@@ -1,7 +1,7 @@
 //! Step 2, from disk: reads what was planned, with concurrent requests if it lies in several places.
 
 use futures_util::future::join_all;
-use thalweg_io::{BLOCK, Reactor};
+use thalweg_io::{BLOCK, Op, OpenMode, Reactor};
 
 use crate::files::reread;
 use crate::ids::{FileNumber, Offset};
@@ -65,10 +65,23 @@ pub(super) async fn read_wal(
         expected: Expected { base: entry.base_offset, end: entry.end_offset(), batches: 1 },
         next: entry.end_offset(),
     };
+    // A view keeps no WAL file open, because that would hold its space after the writer has removed it.
+    let is_view = core.state().view.is_some();
+    let (id, len) = if is_view {
+        let opened = core.reactor.open(core.path(file), OpenMode::Read).await;
+        opened.map_err(|error| failure(file, ReadError::new(byte, error)))?
+    } else {
+        (id, len)
+    };
     let _lease = core.leases.take(id);
     let reader = SegmentReader::new(&core.scheduler, request.class(), id, len);
     let nothing = Read::empty(bounds.from, file);
-    read_places(core, request, entries.iter().map(place), &[(file, reader)], bounds, nothing).await
+    let read =
+        read_places(core, request, entries.iter().map(place), &[(file, reader)], bounds, nothing).await;
+    if is_view {
+        let _ = core.reactor.run(Op::Close { file: id }).await;
+    }
+    read
 }
 
 /// Reads from consecutive runs, starting at `target` in the first. Only the first can fail the fetch.

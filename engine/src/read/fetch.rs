@@ -92,6 +92,9 @@ pub(crate) fn serve_deferred(core: &Rc<Core>) {
 
 fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup {
     let id = request.partition;
+    if let Some(error) = state.view_refusal(id) {
+        return Lookup::Done(Err(error));
+    }
     let Some(partition) = state.partitions.get(id) else {
         return Lookup::Done(Err(FetchError::NoSuchPartition(id)));
     };
@@ -176,7 +179,12 @@ fn fetch_from_disk(core: &Rc<Core>, request: FetchRequest, plan: Plan, bounds: B
                 let Bounds { end, .. } = bounds;
                 request.slot.fill(Ok(Found { next: end, end, ..Found::default() }));
             }
-            Err(error) => request.slot.fill(Err(error)),
+            Err(error) => match &mut task_core.state_mut().view {
+                Some(view) if matches!(error, FetchError::Storage { .. }) => {
+                    view.failed.push((request, error))
+                }
+                _ => request.slot.fill(Err(error)),
+            },
             // The records were moved or deleted: retry the fetch from the start.
             Ok(None) => task_core.state_mut().disk_queue.push_front(request),
         }

@@ -12,18 +12,23 @@ use thalweg_io::{BLOCK, FileId, Nanos, Op, OpenMode, Reactor};
 use crate::files::names::file_path;
 use crate::files::reread::read;
 use crate::ids::{FileNumber, GroupNumber, WalSequence};
-use crate::manifest::{Loaded, load_stored, refresh};
+use crate::manifest::{StoredManifest, load_stored, refresh};
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace, atomics_in, wal_identity};
 use crate::recovery::replay::check_witnessed;
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::GroupHeader;
+use crate::wal::life::read_footer_position;
 use crate::wal::scan::{FoundGroup, Witnessed, read_group};
 
 /// The largest read, unless one group is larger.
 const READ_BYTES_MAX: usize = 1 << 20;
 /// A step ends after this many bytes of groups.
 const STEP_BYTES: usize = 4 << 20;
+/// Groups that wait for another shard keep at most this many bytes in memory.
+const PENDING_BYTES_MAX: usize = 16 << 20;
+/// How far a short check of the end reads.
+const NEAR_END_BYTES: usize = 32 << 10;
 /// How long the writer has to prove a group durable, before the cursor syncs the file itself.
 const PROOF_WAIT_MS: u64 = 200;
 
@@ -44,7 +49,8 @@ impl From<RecoverError> for Interrupted {
 /// An intact group.
 pub(crate) struct ReadGroup {
     pub found: FoundGroup,
-    /// From its header on. Empty unless the cursor keeps them.
+    pub file: FileNumber,
+    /// From its header on. Empty if the group had to wait behind too many others.
     pub bytes: Vec<u8>,
     read_at: Nanos,
 }
@@ -67,9 +73,7 @@ impl CurrentFile {
 
 pub(super) struct Cursor {
     pub place: ShardPlace,
-    keeps_bytes: bool,
-    loaded: Loaded,
-    was_closed: bool,
+    pub loaded: StoredManifest,
     /// None until the first file after the manifest's floor has been written to.
     file: Option<CurrentFile>,
     next: GroupNumber,
@@ -78,42 +82,36 @@ pub(super) struct Cursor {
     durable: GroupNumber,
     /// The groups that were read and not released.
     pending: VecDeque<ReadGroup>,
-    /// The last atomic append among the released groups.
+    pending_bytes: usize,
+    /// The last atomic append among the groups that were released or skipped.
     resolved: u64,
-    /// The newest file when the cursor was opened.
-    newest_at_open: WalSequence,
-    /// No group from this one on existed when the cursor was opened. None until it has read that far.
-    end_at_open: Option<GroupNumber>,
+    /// The newest file at the last [`mark`](Self::mark).
+    newest_at_mark: WalSequence,
+    /// No group from this one on existed at the mark. None until the cursor has read that far.
+    end_at_mark: Option<GroupNumber>,
+    /// The last group that the writer had published at the mark, if it has said so.
+    published: Option<GroupNumber>,
 }
 
 impl Cursor {
     /// A cursor at the start of the WAL.
-    pub(super) async fn open(
-        reactor: &Reactor,
-        place: ShardPlace,
-        keeps_bytes: bool,
-    ) -> Result<Cursor, RecoverError> {
+    pub(super) async fn open(reactor: &Reactor, place: ShardPlace) -> Result<Cursor, RecoverError> {
         let directory = place.superblock.directory;
-        let stored = load_stored(reactor, &place.dir, place.shard, directory, OpenMode::Read).await?;
+        let loaded = load_stored(reactor, &place.dir, place.shard, directory, OpenMode::Read).await?;
         let mut cursor = Cursor {
             place,
-            keeps_bytes,
-            was_closed: stored.is_closed,
+            loaded,
             file: None,
-            next: stored.manifest.floor_group,
+            next: GroupNumber(0),
             limit: None,
             durable: GroupNumber(0),
             pending: VecDeque::new(),
+            pending_bytes: 0,
             resolved: 0,
-            newest_at_open: WalSequence(0),
-            end_at_open: None,
-            loaded: stored.loaded,
+            newest_at_mark: WalSequence(0),
+            end_at_mark: None,
+            published: None,
         };
-        let headers = cursor.read_headers(reactor).await?;
-        // A file whose header is gone by now has been sealed, and is below the floor.
-        cursor.refresh_manifest(reactor).await?;
-        let sequences = headers.iter().map(|(_, header)| header.sequence);
-        cursor.newest_at_open = sequences.fold(cursor.loaded.manifest.floor, Ord::max);
         cursor.rewind();
         Ok(cursor)
     }
@@ -121,10 +119,32 @@ impl Cursor {
     /// Moves to the start of the WAL, by the last manifest that was read.
     pub(super) fn rewind(&mut self) {
         let manifest = &self.loaded.manifest;
-        (self.file, self.limit) = (None, None);
+        (self.file, self.limit, self.end_at_mark) = (None, None, None);
         (self.next, self.durable) = (manifest.floor_group, manifest.durable_group());
-        self.end_at_open = (manifest.floor > self.newest_at_open).then_some(self.next);
-        self.pending.clear();
+        self.resolved = self.resolved.max(manifest.joint_resolved);
+        (self.pending, self.pending_bytes) = (VecDeque::new(), 0);
+    }
+
+    /// Sets the goal of [`has_caught_up`](Self::has_caught_up) to all that has been acknowledged by now.
+    pub(super) async fn mark(
+        &mut self,
+        reactor: &Reactor,
+        published: Option<GroupNumber>,
+    ) -> Result<(), RecoverError> {
+        self.check_files(reactor).await?;
+        let headers = self.read_headers(reactor).await?;
+        // A file whose header is gone by now has been sealed, and is below the floor.
+        self.refresh_manifest(reactor).await?;
+        let sequences = headers.iter().map(|(_, header)| header.sequence);
+        self.newest_at_mark = sequences.fold(self.loaded.manifest.floor, Ord::max);
+        (self.end_at_mark, self.published) = (None, published);
+        self.durable = self.durable.max(published.unwrap_or_default());
+        Ok(())
+    }
+
+    /// The first group that has not been read.
+    pub(super) fn next(&self) -> GroupNumber {
+        self.next
     }
 
     /// The last group that was released or skipped.
@@ -138,10 +158,12 @@ impl Cursor {
         self.pending.iter().find(|it| it.found.header.number > self.durable && !it.found.header.is_marker())
     }
 
-    /// Whether all that was written before the cursor was opened has been read, and is durable.
+    /// Whether all that was written before the mark has been read, and all that was acknowledged is durable.
     pub(super) fn has_caught_up(&self) -> bool {
-        self.end_at_open
-            .is_some_and(|end| self.first_unproven().is_none_or(|it| it.found.header.number >= end))
+        self.end_at_mark.is_some_and(|end| match self.published {
+            Some(published) => self.released() >= published,
+            None => self.first_unproven().is_none_or(|it| it.found.header.number >= end),
+        })
     }
 
     /// The parts of cross-shard appends among the pending groups.
@@ -152,8 +174,8 @@ impl Cursor {
     /// What this shard is sure to have of cross-shard appends after a crash.
     pub(super) fn atomics(&self) -> AtomicsOfShard {
         let found = self.parts().into_iter().filter(|part| part.group <= self.durable).collect();
-        let resolved = self.resolved.max(self.loaded.manifest.joint_resolved);
-        AtomicsOfShard { shard: self.place.shard, found, resolved }
+        // A newer manifest does not count: another shard's part would be released before this one is read.
+        AtomicsOfShard { shard: self.place.shard, found, resolved: self.resolved }
     }
 
     /// Takes the durable groups before `cut`.
@@ -161,6 +183,7 @@ impl Cursor {
         let end = cut.into_iter().fold(self.durable.next(), Ord::min);
         let count = self.pending.partition_point(|group| group.found.header.number < end);
         let groups = Vec::from_iter(self.pending.drain(..count));
+        self.pending_bytes -= groups.iter().map(|group| group.bytes.len()).sum::<usize>();
         let parts = atomics_in(groups.iter().map(|group| &group.found));
         self.resolved = parts.iter().map(|part| part.transaction).fold(self.resolved, u64::max);
         groups
@@ -169,8 +192,8 @@ impl Cursor {
     /// Reads some more groups. Returns whether it has stopped before the end of the WAL.
     pub(super) async fn step(&mut self, reactor: &Reactor) -> Result<bool, Interrupted> {
         let has_more = self.read_groups(reactor).await? || self.look_ahead(reactor).await?;
-        if !has_more || self.file.is_some_and(|file| file.header.sequence > self.newest_at_open) {
-            self.end_at_open.get_or_insert(self.next);
+        if !has_more || self.file.is_some_and(|file| file.header.sequence > self.newest_at_mark) {
+            self.end_at_mark.get_or_insert(self.next);
         }
         if !has_more {
             self.sync_if_unproven(reactor).await?;
@@ -190,9 +213,15 @@ impl Cursor {
         if self.is_sealed() { Err(Interrupted::Displaced) } else { Ok(()) }
     }
 
-    /// Fails if a group anywhere in the WAL files proves that the WAL ends at a corrupt group.
-    pub(super) async fn check_end(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
-        if self.was_closed {
+    /// Fails if a later group proves that the WAL ends at a corrupt group. It looks for one in all unused
+    /// parts of the WAL files, as recovery does, or else only near the end.
+    pub(super) async fn check_end(
+        &mut self,
+        reactor: &Reactor,
+        is_thorough: bool,
+    ) -> Result<(), Interrupted> {
+        // Both say how far the WAL is durable.
+        if self.loaded.is_closed || self.published.is_some() {
             return Ok(());
         }
         let (next, place) = (self.next, &self.place);
@@ -206,7 +235,14 @@ impl Cursor {
             })
         };
         let mut is_proven = false;
-        for &number in &self.loaded.manifest.wal_files {
+        if let Some(CurrentFile { number, position, .. }) = self.file.filter(|_| !is_thorough) {
+            let header = GroupHeader::read(&self.read_at(reactor, number, position, BLOCK).await?).ok();
+            let len = header.filter(|it| it.number == next).map_or(0, |it| it.len as usize);
+            let at = position + len.next_multiple_of(BLOCK) as u64;
+            let bytes = self.read_at(reactor, number, at, NEAR_END_BYTES).await?;
+            is_proven = bytes.chunks(BLOCK).zip((at..).step_by(BLOCK)).any(is_proof);
+        }
+        for &number in self.loaded.manifest.wal_files.iter().filter(|_| is_thorough) {
             let mut at = self.file.filter(|file| file.number == number).map_or(0, |file| file.position);
             while at < place.superblock.wal_file_bytes && !is_proven {
                 let bytes = self.read_at(reactor, number, at, READ_BYTES_MAX).await?;
@@ -253,8 +289,10 @@ impl Cursor {
                 (file.position, file.last) = (found.end, Some(header));
                 (self.file, self.next) = (Some(file), self.next.next());
                 self.durable = self.durable.max(header.durable);
-                let bytes = if self.keeps_bytes { rest[..header.len as usize].to_vec() } else { Vec::new() };
-                self.pending.push_back(ReadGroup { found, bytes, read_at: reactor.now() });
+                let keeps_bytes = self.pending_bytes < PENDING_BYTES_MAX;
+                let bytes = if keeps_bytes { rest[..padded].to_vec() } else { Vec::new() };
+                self.pending_bytes += bytes.len();
+                self.pending.push_back(ReadGroup { found, file: file.number, bytes, read_at: reactor.now() });
                 rest = &rest[padded..];
             }
             if is_short {
@@ -270,7 +308,7 @@ impl Cursor {
             return Ok(true);
         }
         // A file is begun when every group before its first is durable.
-        if self.limit.is_some() || self.loaded.manifest.durable_group() >= self.next {
+        if self.limit.is_some() || self.durable.max(self.loaded.manifest.durable_group()) >= self.next {
             return self.read_proven(reactor).await.map(|()| true);
         }
         if self.is_sealed() {
@@ -355,7 +393,28 @@ impl Cursor {
         Ok(())
     }
 
-    async fn refresh_manifest(&mut self, reactor: &Reactor) -> Result<(), RecoverError> {
+    /// Fails if a WAL file is missing or cut short, which must not pass for the end of the log.
+    async fn check_files(&self, reactor: &Reactor) -> Result<(), RecoverError> {
+        let identity = wal_identity(&self.place, &self.loaded.manifest);
+        for &number in &self.loaded.manifest.wal_files {
+            let check = async |file, len| {
+                let is_whole = len >= identity.file_bytes
+                    || read_footer_position(reactor, file, len, number, &identity).await.is_some();
+                Ok((!is_whole).then(|| format!("the file has {len} of {} B", identity.file_bytes)))
+            };
+            let checked = self.with_file(reactor, number, check).await?;
+            if let Some(reason) = checked.unwrap_or_else(|| Some("the file is missing".to_owned())) {
+                return Err(RecoverError::Damaged {
+                    path: file_path(&self.place.dir, number),
+                    position: 0,
+                    reason,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn refresh_manifest(&mut self, reactor: &Reactor) -> Result<(), RecoverError> {
         let ShardPlace { shard, superblock, dir } = &self.place;
         refresh(reactor, dir, *shard, superblock.directory, &mut self.loaded).await?;
         let witnessed = self.file.and_then(|file| {

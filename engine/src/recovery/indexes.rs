@@ -15,7 +15,7 @@ use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::replay::FoundSegment;
 use crate::recovery::truncations::Truncations;
 use crate::state::runs::{RunKind, RunRef};
-use crate::wal::scan::Scan;
+use crate::wal::scan::FoundGroup;
 
 /// The footers that were read before, by file and checksum.
 pub(crate) type Footers = BTreeMap<(FileNumber, u32), FoundSegment>;
@@ -90,9 +90,9 @@ impl FoundRuns {
         reactor: &Reactor,
         place: &ShardPlace,
         loaded: &StoredManifest,
-        scan: &Scan,
+        groups: &[FoundGroup],
     ) -> Result<(), RecoverError> {
-        let truncations = Truncations::collect(&scan.groups);
+        let truncations = Truncations::collect(groups);
         let is_truncated = |(id, page): &(PartitionId, RunRef)| truncations.reach_below(*id, page.end_offset);
         self.discard(reactor, place, loaded, |index| index.pages.iter().any(is_truncated)).await
     }

@@ -17,6 +17,7 @@ pub(crate) mod format;
 pub(crate) mod indexes;
 pub(crate) mod leftovers;
 pub(crate) mod live;
+mod live_shard;
 pub(crate) mod open;
 pub(crate) mod quarantine;
 pub(crate) mod recover;

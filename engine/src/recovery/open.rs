@@ -121,6 +121,12 @@ async fn read_superblock(reactor: &Reactor, config: &Config) -> Result<Option<Su
     let root = &config.data_dir;
     let named = |source| OpenError::Io { path: root.join(SUPERBLOCK_NAME), source };
     let Some(found) = superblock::read(reactor).await.map_err(named)? else { return Ok(None) };
+    check_fixed(config, &found).map(|()| Some(found))
+}
+
+/// Checks the settings against what the directory has fixed.
+pub(crate) fn check_fixed(config: &Config, found: &Superblock) -> Result<(), OpenError> {
+    let root = &config.data_dir;
     if let Some(wanted) = config.shards
         && wanted != found.shards
     {
@@ -131,7 +137,7 @@ async fn read_superblock(reactor: &Reactor, config: &Config) -> Result<Option<Su
     if wanted != made && wanted != WalConfig::default().file_bytes {
         return Err(OpenError::WalFileBytes { path: root.clone(), wanted, found: made });
     }
-    Ok(Some(found))
+    Ok(())
 }
 
 /// Reads the superblock of a directory that must have one. Changes nothing.

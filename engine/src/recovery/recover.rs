@@ -21,7 +21,7 @@ use crate::metrics::Metrics;
 use crate::recovery::indexes::{Footers, FoundRuns};
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::quarantine::Quarantine;
-use crate::recovery::replay::{Found, check_revision};
+use crate::recovery::replay::{Found, check_coverage, check_revision};
 use crate::scheduler::{Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
 use crate::state::core::ManifestPair;
@@ -205,7 +205,6 @@ pub(crate) struct Recovering {
     mode: OpenMode,
     decision: Decision,
     runs: FoundRuns,
-    has_writer: bool,
 }
 
 impl Recovering {
@@ -239,22 +238,9 @@ impl Recovering {
             });
         }
         check_revision(&place, &loaded, &scan)?;
-        runs.discard_truncated(reactor, &place, &loaded, &scan).await?;
+        runs.discard_truncated(reactor, &place, &loaded, &scan.groups).await?;
         let reactor = reactor.clone();
-        Ok(Recovering { place, reactor, config, loaded, scan, mode, decision, runs, has_writer: false })
-    }
-
-    /// A read-only shard of files that another process is writing. All groups of `scan` are durable.
-    pub(super) fn beside_writer(
-        reactor: &Reactor,
-        place: ShardPlace,
-        config: Arc<Config>,
-        loaded: StoredManifest,
-        scan: Scan,
-        runs: FoundRuns,
-    ) -> Self {
-        let (reactor, mode, decision) = (reactor.clone(), OpenMode::Read, Decision::End);
-        Recovering { place, reactor, config, loaded, scan, mode, decision, runs, has_writer: true }
+        Ok(Recovering { place, reactor, config, loaded, scan, mode, decision, runs })
     }
 
     /// The shard.
@@ -366,7 +352,7 @@ impl Recovering {
     ) -> Recovered {
         // A killed writer's last group may not be durable yet, and what was read must not be lost later. A
         // read-only file system may refuse the sync: it has nothing to flush.
-        for (_, file, _) in self.scan.live().filter(|_| !self.has_writer) {
+        for (_, file, _) in self.scan.live() {
             let _ = self.reactor.run(Op::Sync { file: file.id }).await;
         }
         Recovered { core: self.into_core(state, device, mailbox, None), report, tail: None }
@@ -411,7 +397,7 @@ impl Recovering {
         let cut = self.decision == Decision::Cut { fresh_file: true };
         let found = Found { place, loaded, scan, runs, sizes, cut };
         let (state, groups) = found.replay(region)?;
-        found.check_coverage(&state)?;
+        check_coverage(place, &state)?;
         Ok((state, groups))
     }
 
@@ -420,46 +406,60 @@ impl Recovering {
         state: State,
         device: Arc<Device>,
         mailbox: Arc<Mailbox>,
-        mut file: Option<ManifestFile>,
+        file: Option<ManifestFile>,
     ) -> Rc<Core> {
         let has_clean_wal = self.scan.is_clean() && self.decision != Decision::Cut { fresh_file: true };
         let Recovering { place, reactor, config, loaded, .. } = self;
-        let wal_files_max = place.wal_files_max(&config);
-        let limits = Limits {
-            bytes_per_s_max: config.segment.background_bytes_per_s,
-            upload_percent_min: config.segment.upload_percent_min,
-        };
-        let scheduler = Rc::new(Scheduler::new(reactor.clone(), device, mailbox.io_policy.clone(), limits));
-        if let Some(file) = &mut file {
-            file.set_scheduler(scheduler.clone());
-        }
-        let files_max = config.read.open_files_max as usize;
-        let revision = loaded.manifest.revision;
-        Rc::new(Core {
-            shard: place.shard,
-            shards: place.superblock.shards,
-            directory: place.superblock.directory,
-            dir: place.dir,
-            mailbox,
-            is_read_only: file.is_none(),
-            state: StateCell::new(state),
-            manifest: async_lock::Mutex::new(ManifestPair { manifest: loaded.loaded.manifest, file }),
-            scheduler,
-            paging: async_lock::Mutex::new(()),
-            sealing: async_lock::Mutex::new(()),
-            leases: Leases::default(),
-            files: SegmentFiles::new(reactor.clone(), files_max),
-            metrics: Metrics::default().into(),
-            maintain: event_listener::Event::new(),
-            revision: Cell::new(revision),
-            wal_files_max,
-            has_clean_wal,
-            maintenance_tasks: 0.into(),
-            idle_tasks: 0.into(),
-            polling: Polling::new(config.threads.poll_us).into(),
-            config,
-            reactor,
-        })
+        let pair = ManifestPair { manifest: loaded.loaded.manifest, file };
+        Rc::new(Core { has_clean_wal, ..new_core(reactor, place, config, state, device, mailbox, pair) })
+    }
+}
+
+/// A shard around its state. It is read-only unless `pair` has a file.
+pub(crate) fn new_core(
+    reactor: Reactor,
+    place: ShardPlace,
+    config: Arc<Config>,
+    state: State,
+    device: Arc<Device>,
+    mailbox: Arc<Mailbox>,
+    mut pair: ManifestPair,
+) -> Core {
+    let wal_files_max = place.wal_files_max(&config);
+    let limits = Limits {
+        bytes_per_s_max: config.segment.background_bytes_per_s,
+        upload_percent_min: config.segment.upload_percent_min,
+    };
+    let scheduler = Rc::new(Scheduler::new(reactor.clone(), device, mailbox.io_policy.clone(), limits));
+    if let Some(file) = &mut pair.file {
+        file.set_scheduler(scheduler.clone());
+    }
+    let files_max = config.read.open_files_max as usize;
+    let revision = pair.manifest.revision;
+    Core {
+        shard: place.shard,
+        shards: place.superblock.shards,
+        directory: place.superblock.directory,
+        dir: place.dir,
+        mailbox,
+        is_read_only: pair.file.is_none(),
+        state: StateCell::new(state),
+        manifest: async_lock::Mutex::new(pair),
+        scheduler,
+        paging: async_lock::Mutex::new(()),
+        sealing: async_lock::Mutex::new(()),
+        leases: Leases::default(),
+        files: SegmentFiles::new(reactor.clone(), files_max),
+        metrics: Metrics::default().into(),
+        maintain: event_listener::Event::new(),
+        revision: Cell::new(revision),
+        wal_files_max,
+        has_clean_wal: false,
+        maintenance_tasks: 0.into(),
+        idle_tasks: 0.into(),
+        polling: Polling::new(config.threads.poll_us).into(),
+        config,
+        reactor,
     }
 }
 

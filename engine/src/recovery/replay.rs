@@ -9,7 +9,7 @@ use thalweg_io::{BLOCK, Region};
 use crate::config::sizes::Sizes;
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
-use crate::manifest::{Change, Loaded, ReplicaChange, StoredManifest, manifest_name};
+use crate::manifest::{Change, Loaded, Manifest, ReplicaChange, StoredManifest, manifest_name};
 use crate::planted::{Planted, planted};
 use crate::recovery::indexes::FoundRuns;
 use crate::recovery::recover::{RecoverError, ShardPlace};
@@ -68,7 +68,7 @@ pub(crate) fn check_files(
     let region =
         Region::new(BLOCK, 1).map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
     let (state, _) = found.replay(region)?;
-    found.check_coverage(&state)?;
+    check_coverage(place, &state)?;
     Ok(state.partitions.len() as u64)
 }
 
@@ -107,21 +107,13 @@ pub(super) fn check_witnessed(
 impl Found<'_> {
     /// Builds the state from manifest, segments and groups.
     pub(crate) fn replay(&self, region: Arc<Region>) -> Result<(State, u64), RecoverError> {
-        let mut state = self.empty_state(region);
-        for (id, meta) in &self.loaded.manifest.partitions {
-            state.partitions.insert(*id, meta.name.clone(), *meta.config, meta.log_start);
-        }
-        self.add_replicas(&mut state);
-        add_segments(&mut state, self.loaded, self.runs);
-        for (_, partition) in state.partitions.iter_mut() {
-            let end = partition.sealed_end();
-            (partition.flushed, partition.log_end) = (end, end);
-        }
+        let mut state = sealed_state(self.place, self.loaded, self.runs, self.sizes, region);
+        state.wal.next_sequence = state.wal.next_sequence.max(WalSequence(self.scan.last_sequence.0 + 1));
         self.add_wal_files(&mut state);
         let (mut last, truncations) = (None, Truncations::collect(&self.scan.groups));
         let forgotten = usize::from(planted(Planted::LastGroupForgotten));
         for group in self.scan.groups.iter().take(self.scan.groups.len().saturating_sub(forgotten)) {
-            self.replay_group(&mut state, group, &truncations)?;
+            replay_group(self.place, &mut state, self.scan.files[group.file].number, group, &truncations)?;
             last = Some(group);
         }
         self.finish_replicas(&mut state);
@@ -141,73 +133,6 @@ impl Found<'_> {
             state.partitions.iter_mut().for_each(|(_, partition)| partition.log_end = partition.sealed_end());
         }
         Ok((state, self.scan.groups.len() as u64))
-    }
-
-    fn empty_state(&self, region: Arc<Region>) -> State {
-        let manifest = &self.loaded.manifest;
-        let superblock = &self.place.superblock;
-        State {
-            shard: self.place.shard,
-            partitions: Partitions::default(),
-            wal: WalRing {
-                shard: self.place.shard,
-                directory: superblock.directory,
-                file_bytes: superblock.wal_file_bytes,
-                active: None,
-                full: VecDeque::new(),
-                spares: VecDeque::new(),
-                filling: None,
-                retiring: Vec::new(),
-                next_sequence: WalSequence(self.scan.last_sequence.max(last_before(manifest.floor)).0 + 1),
-                next_group: manifest.floor_group,
-                previous: 0,
-                durable: GroupNumber(manifest.floor_group.0.saturating_sub(1)),
-            },
-            cache: TailCache::new(region),
-            arrivals: VecDeque::new(),
-            arrival_bytes: 0,
-            may_have_accepted: false,
-            open_batches: Vec::new(),
-            waiting: FxHashMap::default(),
-            waiting_count: 0,
-            deferred_fetches: Vec::new(),
-            disk_queue: VecDeque::new(),
-            disk_fetches: 0,
-            segments: Segments::new(self.sizes.clone()),
-            indexes: Indexes::default(),
-            scattered: Scattered::default(),
-            remote_ranges: FxHashMap::default(),
-            compaction: FxHashMap::default(),
-            triggers: FxHashMap::default(),
-            clock: Default::default(),
-            derived: DerivedStates::default(),
-            catalog: Vec::new(),
-            replica_changes: Vec::new(),
-            has_replicas: false,
-            feeds: Vec::new(),
-            shared: None,
-            next_partition: manifest.next_partition,
-            next_file: manifest.next_file,
-            lingering: Vec::new(),
-            left_over: Vec::new(),
-            backup: BackupState::default(),
-            halted: None,
-            out_of_space: false,
-            lacks_headroom: false,
-            borrows_reserve: false,
-            failures: Failures::default(),
-            roll_wanted: false,
-            closing: false,
-        }
-    }
-
-    fn add_replicas(&self, state: &mut State) {
-        for (id, epochs) in &self.loaded.replicas.epochs {
-            if let Some(partition) = state.partitions.get_mut(*id) {
-                partition.replica = Some(ReplicaState::new(Offset(0), epochs.clone()));
-                state.has_replicas = true;
-            }
-        }
     }
 
     /// Gives each replica its lowest safe high watermark, and queues epoch tables that the manifest lacks.
@@ -250,25 +175,8 @@ impl Found<'_> {
                 }
             };
             let (position, since_ms) = ends.get(&index).copied().unwrap_or((BLOCK as u64, header.started_ms));
-            let file = WalFile {
-                number: found.number,
-                id: found.id,
-                sequence: header.sequence,
-                salt: header.salt,
-                first_group: header.first_group,
-                position,
-                len: found.len,
-                touched: Vec::new(),
-                joint: 0,
-                since_ms,
-                seal_at_ms: if found.len > state.wal.file_bytes { i64::MIN } else { i64::MAX },
-                batch_bytes: 0,
-                batches: 0,
-                large_writes_ns: 0,
-                was_busy: false,
-                is_resized: found.len != state.wal.file_bytes,
-                has_truncated: false,
-            };
+            let file =
+                WalFile { position, since_ms, ..WalFile::found(found.number, found.id, &header, found.len) };
             if let Some(before) = state.wal.active.replace(file) {
                 state.wal.full.push_back(before);
             }
@@ -284,105 +192,193 @@ impl Found<'_> {
             state.wal.full.push_back(active);
         }
     }
+}
 
-    fn replay_group(
-        &self,
-        state: &mut State,
-        group: &FoundGroup,
-        truncations: &Truncations,
-    ) -> Result<(), RecoverError> {
-        let damaged = |reason: String| RecoverError::Damaged {
-            path: file_path(&self.place.dir, self.scan.files[group.file].number),
-            position: group.header.position,
-            reason,
-        };
-        let sequence = group.header.sequence;
-        let mut joint = 0;
-        for control in &group.controls {
-            if let Control::Joint { transaction, .. } = control {
-                joint = joint.max(*transaction);
-            }
-            replay_control(state, control, self.place.superblock.shards, group.header.written_ms);
-        }
-        group.replica_controls.iter().for_each(|control| replay_replica_control(state, *control));
-        let files = state.wal.full.iter_mut().chain(&mut state.wal.active);
-        let Some(file) = files.into_iter().find(|file| file.sequence == sequence) else {
-            return Err(damaged("the group's file is not in the ring".into()));
-        };
-        file.joint = file.joint.max(joint);
-        for placed in &group.placed {
-            file.batch_bytes += u64::from(placed.len);
-            file.batches += 1;
-            let Some(partition) = state.partitions.get_mut(placed.partition) else {
-                if placed.partition < state.next_partition {
-                    continue; // deleted since
-                }
-                return Err(damaged(format!(
-                    "holds records of partition {}, which was never created",
-                    placed.partition
-                )));
-            };
-            if truncations.remove(group.header.number, placed) {
-                file.has_truncated = true;
-                continue;
-            }
-            if let Some(replica) = &mut partition.replica {
-                replica.epochs.record(placed.epoch, placed.base_offset);
-            }
-            let end = placed.base_offset.plus(u64::from(placed.span));
-            if end <= partition.sealed_end() {
-                continue; // sealed before the crash; the floor had not moved yet
-            }
-            // The log start offset may lie inside the first batch that is kept.
-            let first = partition.tail.is_empty() && partition.log_end == partition.log_start;
-            if placed.base_offset != partition.log_end && !(first && placed.base_offset < partition.log_start)
-            {
-                return Err(damaged(format!(
-                    "partition {}: records {}..{end} follow {}",
-                    placed.partition, placed.base_offset, partition.log_end
-                )));
-            }
-            partition.tail.push_back(TailEntry::from(placed));
-            (partition.flushed, partition.log_end) = (end, end);
-            if partition.touched != sequence {
-                partition.touched = sequence;
-                file.touched.push(placed.partition);
-                file.seal_within(partition.config.segment_age_max_ms, group.header.written_ms);
-            }
-        }
-        Ok(())
+/// The state of a shard without partitions and files.
+pub(super) fn empty_state(
+    place: &ShardPlace,
+    manifest: &Manifest,
+    sizes: &Sizes,
+    region: Arc<Region>,
+) -> State {
+    let superblock = &place.superblock;
+    State {
+        shard: place.shard,
+        partitions: Partitions::default(),
+        wal: WalRing {
+            shard: place.shard,
+            directory: superblock.directory,
+            file_bytes: superblock.wal_file_bytes,
+            active: None,
+            full: VecDeque::new(),
+            spares: VecDeque::new(),
+            filling: None,
+            retiring: Vec::new(),
+            next_sequence: WalSequence(last_before(manifest.floor).0 + 1),
+            next_group: manifest.floor_group,
+            previous: 0,
+            durable: GroupNumber(manifest.floor_group.0.saturating_sub(1)),
+        },
+        cache: TailCache::new(region),
+        arrivals: VecDeque::new(),
+        arrival_bytes: 0,
+        may_have_accepted: false,
+        open_batches: Vec::new(),
+        waiting: FxHashMap::default(),
+        waiting_count: 0,
+        deferred_fetches: Vec::new(),
+        disk_queue: VecDeque::new(),
+        disk_fetches: 0,
+        segments: Segments::new(sizes.clone()),
+        indexes: Indexes::default(),
+        scattered: Scattered::default(),
+        remote_ranges: FxHashMap::default(),
+        compaction: FxHashMap::default(),
+        triggers: FxHashMap::default(),
+        clock: Default::default(),
+        derived: DerivedStates::default(),
+        catalog: Vec::new(),
+        replica_changes: Vec::new(),
+        has_replicas: false,
+        feeds: Vec::new(),
+        shared: None,
+        view: None,
+        next_partition: manifest.next_partition,
+        next_file: manifest.next_file,
+        lingering: Vec::new(),
+        left_over: Vec::new(),
+        backup: BackupState::default(),
+        halted: None,
+        out_of_space: false,
+        lacks_headroom: false,
+        borrows_reserve: false,
+        failures: Failures::default(),
+        roll_wanted: false,
+        closing: false,
     }
+}
 
-    /// Every offset from the log start to the end is in a segment or in the WAL.
-    pub(crate) fn check_coverage(&self, state: &State) -> Result<(), RecoverError> {
-        for (id, partition) in state.partitions.iter() {
-            let mut next = partition.log_start;
-            let missing = |next: Offset| RecoverError::Damaged {
-                path: self.place.dir.clone(),
-                position: 0,
-                reason: format!(
-                    "partition {id} ({}): records from offset {next} on are missing",
-                    partition.name
-                ),
-            };
-            for run in partition.runs.iter() {
-                if run.base_offset > next {
-                    return Err(missing(next));
-                }
-                next = next.max(run.end_offset);
+/// The state that the manifest and the segments give, without the WAL.
+pub(super) fn sealed_state(
+    place: &ShardPlace,
+    loaded: &StoredManifest,
+    runs: &FoundRuns,
+    sizes: &Sizes,
+    region: Arc<Region>,
+) -> State {
+    let mut state = empty_state(place, &loaded.manifest, sizes, region);
+    for (id, meta) in &loaded.manifest.partitions {
+        state.partitions.insert(*id, meta.name.clone(), *meta.config, meta.log_start);
+    }
+    for (id, epochs) in &loaded.replicas.epochs {
+        if let Some(partition) = state.partitions.get_mut(*id) {
+            partition.replica = Some(ReplicaState::new(Offset(0), epochs.clone()));
+            state.has_replicas = true;
+        }
+    }
+    add_segments(&mut state, loaded, runs);
+    for (_, partition) in state.partitions.iter_mut() {
+        let end = partition.sealed_end();
+        (partition.flushed, partition.log_end) = (end, end);
+    }
+    state
+}
+
+/// Applies a group of the WAL file `number`, which the state has.
+pub(super) fn replay_group(
+    place: &ShardPlace,
+    state: &mut State,
+    number: FileNumber,
+    group: &FoundGroup,
+    truncations: &Truncations,
+) -> Result<(), RecoverError> {
+    let damaged = |reason: String| RecoverError::Damaged {
+        path: file_path(&place.dir, number),
+        position: group.header.position,
+        reason,
+    };
+    let sequence = group.header.sequence;
+    let mut joint = 0;
+    for control in &group.controls {
+        if let Control::Joint { transaction, .. } = control {
+            joint = joint.max(*transaction);
+        }
+        replay_control(state, control, place.superblock.shards, group.header.written_ms);
+    }
+    group.replica_controls.iter().for_each(|control| replay_replica_control(state, *control));
+    let files = state.wal.full.iter_mut().chain(&mut state.wal.active);
+    let Some(file) = files.into_iter().find(|file| file.sequence == sequence) else {
+        return Err(damaged("the group's file is not in the ring".into()));
+    };
+    file.joint = file.joint.max(joint);
+    for placed in &group.placed {
+        file.batch_bytes += u64::from(placed.len);
+        file.batches += 1;
+        let Some(partition) = state.partitions.get_mut(placed.partition) else {
+            if placed.partition < state.next_partition {
+                continue; // deleted since
             }
-            for entry in &partition.tail {
-                if entry.base_offset > next {
-                    return Err(missing(next));
-                }
-                next = next.max(entry.end_offset());
-            }
-            if next > partition.log_end {
+            return Err(damaged(format!(
+                "holds records of partition {}, which was never created",
+                placed.partition
+            )));
+        };
+        if truncations.remove(group.header.number, placed) {
+            file.has_truncated = true;
+            continue;
+        }
+        if let Some(replica) = &mut partition.replica {
+            replica.epochs.record(placed.epoch, placed.base_offset);
+        }
+        let end = placed.base_offset.plus(u64::from(placed.span));
+        if end <= partition.sealed_end() {
+            continue; // sealed before the crash; the floor had not moved yet
+        }
+        // The log start offset may lie inside the first batch that is kept.
+        let first = partition.tail.is_empty() && partition.log_end == partition.log_start;
+        if placed.base_offset != partition.log_end && !(first && placed.base_offset < partition.log_start) {
+            return Err(damaged(format!(
+                "partition {}: records {}..{end} follow {}",
+                placed.partition, placed.base_offset, partition.log_end
+            )));
+        }
+        partition.tail.push_back(TailEntry::from(placed));
+        (partition.flushed, partition.log_end) = (end, end);
+        if partition.touched != sequence {
+            partition.touched = sequence;
+            file.touched.push(placed.partition);
+            file.seal_within(partition.config.segment_age_max_ms, group.header.written_ms);
+        }
+    }
+    Ok(())
+}
+
+/// Every offset from the log start to the end is in a segment or in the WAL.
+pub(super) fn check_coverage(place: &ShardPlace, state: &State) -> Result<(), RecoverError> {
+    for (id, partition) in state.partitions.iter() {
+        let mut next = partition.log_start;
+        let missing = |next: Offset| RecoverError::Damaged {
+            path: place.dir.clone(),
+            position: 0,
+            reason: format!("partition {id} ({}): records from offset {next} on are missing", partition.name),
+        };
+        for run in partition.runs.iter() {
+            if run.base_offset > next {
                 return Err(missing(next));
             }
+            next = next.max(run.end_offset);
         }
-        Ok(())
+        for entry in &partition.tail {
+            if entry.base_offset > next {
+                return Err(missing(next));
+            }
+            next = next.max(entry.end_offset());
+        }
+        if next > partition.log_end {
+            return Err(missing(next));
+        }
     }
+    Ok(())
 }
 
 fn last_before(floor: WalSequence) -> WalSequence {

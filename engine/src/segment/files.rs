@@ -183,6 +183,11 @@ impl SegmentFiles {
         idle && opening.len() == before
     }
 
+    /// Closes each file as soon as nobody reads it.
+    pub(crate) fn close_all(&self) {
+        self.open.borrow_mut().clear();
+    }
+
     /// Files open at present.
     pub(crate) fn len(&self) -> usize {
         self.open.borrow().len()

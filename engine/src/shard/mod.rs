@@ -2,7 +2,7 @@
 
 mod backup;
 mod open;
-mod query;
+pub(crate) mod query;
 mod remote;
 mod rest;
 pub(crate) mod thread;

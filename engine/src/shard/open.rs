@@ -1,21 +1,27 @@
 //! Starts a shard from its recovered state.
 
 use std::io;
+use std::rc::Rc;
 
 use crate::append::committer::{Committer, Proof};
 use crate::maintain::start_maintenance;
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::{RecoverError, Recovered, RecoveryReport, Truncation, WalTail};
 use crate::shard::turn::{Lifecycle, Shard};
+use crate::state::Core;
 
 impl Shard {
+    pub(crate) fn read_only(core: Rc<Core>) -> Shard {
+        let committer = Committer::new(core.clone(), Proof::Recorded);
+        Shard { core, committer, lifecycle: Lifecycle::ReadOnly }
+    }
+
     /// Records in the WAL what recovery truncated, and starts the background tasks.
     pub(super) async fn start(recovered: Recovered) -> Result<(Shard, RecoveryReport), RecoverError> {
         let Recovered { core, report, tail } = recovered;
         let Some(WalTail { marked, truncation }) = tail else {
-            let committer = Committer::new(core.clone(), Proof::Recorded);
             tracing::info!(?report, "shard open read-only");
-            return Ok((Shard { core, committer, lifecycle: Lifecycle::ReadOnly }, report));
+            return Ok((Shard::read_only(core), report));
         };
         // The last group may have been acknowledged, so it needs an idle marker unless it is one.
         let committer = Committer::new(core.clone(), if marked { Proof::Recorded } else { Proof::Missing });

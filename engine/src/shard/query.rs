@@ -82,7 +82,7 @@ fn watermarks(state: &StateCell, id: PartitionId) -> Option<Watermarks> {
     extent
 }
 
-fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
+pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
     let state = state.borrow();
     let partition = state.partitions.get(id)?;
     Some(PartitionInfo {

@@ -18,6 +18,7 @@ pub(crate) mod scattered;
 pub(crate) mod segments;
 mod shard;
 pub(crate) mod summary;
+pub(crate) mod view;
 mod waiting;
 
 pub(crate) use core::Core;

@@ -109,6 +109,12 @@ impl Partition {
         self.shown.get_or_insert_with(|| Watermarks::new(offsets)).clone()
     }
 
+    /// Takes over the watermarks of an earlier state of the same partition.
+    pub(crate) fn succeed(&mut self, earlier: &Partition) {
+        self.shown.clone_from(&earlier.shown);
+        self.show();
+    }
+
     fn offsets(&self) -> [Offset; 4] {
         [self.log_start, self.high_watermark(), self.flushed, self.log_end]
     }

@@ -27,6 +27,7 @@ use crate::state::removal::Indexes;
 use crate::state::runs::RunRef;
 use crate::state::scattered::Scattered;
 use crate::state::segments::Segments;
+use crate::state::view::ViewState;
 use crate::wal::group::Placed;
 use crate::wal::ring::WalRing;
 
@@ -73,6 +74,8 @@ pub(crate) struct State {
     pub feeds: Vec<FeedSender>,
     /// The ring of readers in other processes.
     pub shared: Option<RingWriter>,
+    /// Some in a shard of a [`LogView`](crate::LogView).
+    pub view: Option<ViewState>,
     pub next_partition: PartitionId,
     pub next_file: FileNumber,
     /// Partitions whose tails hold entries that are sealed and were still cached when looked at.

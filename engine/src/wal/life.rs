@@ -163,7 +163,7 @@ fn headless(block: &[u8], position: u64, identity: &WalIdentity) -> Option<FileH
 }
 
 /// Where the footer starts of a file that ends as a segment.
-pub(super) async fn read_footer_position(
+pub(crate) async fn read_footer_position(
     reactor: &Reactor,
     id: FileId,
     len: u64,

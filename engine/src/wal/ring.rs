@@ -77,6 +77,29 @@ pub(crate) struct WalFile {
 }
 
 impl WalFile {
+    /// A file of `len` bytes that was found on the disk, before its groups are replayed.
+    pub(crate) fn found(number: FileNumber, id: FileId, header: &FileHeader, len: u64) -> WalFile {
+        WalFile {
+            number,
+            id,
+            sequence: header.sequence,
+            salt: header.salt,
+            first_group: header.first_group,
+            position: BLOCK as u64,
+            len,
+            touched: Vec::new(),
+            joint: 0,
+            since_ms: header.started_ms,
+            seal_at_ms: if len > header.file_bytes { i64::MIN } else { i64::MAX },
+            batch_bytes: 0,
+            batches: 0,
+            large_writes_ns: 0,
+            was_busy: false,
+            is_resized: len != header.file_bytes,
+            has_truncated: false,
+        }
+    }
+
     /// Notes that a partition wants what it has in here sealed when it is `age_max_ms` old.
     pub(crate) fn seal_within(&mut self, age_max_ms: Option<u64>, now_ms: i64) {
         if let Some(age_max_ms) = age_max_ms {

@@ -96,7 +96,7 @@ pub async fn scan<B: Backend>(
 ) -> io::Result<Scan> {
     let reactor = &reactor.erased();
     let found = find_files(reactor, dir, files, strays, identity, mode, Reach::Everything).await?;
-    Ok(walk_files(reactor, found, identity, outside_durable, Reach::Everything, None).await)
+    Ok(walk_files(reactor, found, identity, outside_durable, Reach::Everything).await)
 }
 
 /// How far after the last group a scan checks the mark of a clean close. An older release that opens the
@@ -114,7 +114,7 @@ pub(crate) async fn scan_closed(
     mode: OpenMode,
 ) -> io::Result<Option<Scan>> {
     let found = find_files(reactor, dir, files, &[], identity, mode, Reach::Groups).await?;
-    let scan = walk_files(reactor, found, identity, last, Reach::Groups, None).await;
+    let scan = walk_files(reactor, found, identity, last, Reach::Groups).await;
     if scan.tail.missing == last.next() && scan.tail.later_durable.is_none() {
         return Ok(Some(scan));
     }
@@ -124,25 +124,12 @@ pub(crate) async fn scan_closed(
     Ok(None)
 }
 
-/// Reads the groups up to `last`, and ignores what follows, which a writer may be changing.
-pub(crate) async fn scan_up_to(
-    reactor: &Reactor,
-    dir: &Path,
-    files: impl Iterator<Item = FileNumber>,
-    identity: &WalIdentity,
-    last: GroupNumber,
-) -> io::Result<Scan> {
-    let found = find_files(reactor, dir, files, &[], identity, OpenMode::Read, Reach::Groups).await?;
-    Ok(walk_files(reactor, found, identity, last, Reach::Groups, Some(last.next())).await)
-}
-
 async fn walk_files(
     reactor: &Reactor,
     found: Vec<FoundFile>,
     identity: &WalIdentity,
     outside_durable: GroupNumber,
     reach: Reach,
-    end: Option<GroupNumber>,
 ) -> Scan {
     let mut walk = Walk {
         identity,
@@ -167,7 +154,7 @@ async fn walk_files(
             Life::Spare | Life::Headless(_) => None,
         });
         // A later life may start at a group that this file has too: the log was cut there.
-        let limit = later.chain(end).min();
+        let limit = later.min();
         walk.file(reactor, *index, file, header, limit).await;
     }
     let mut headerless = found.iter().filter(|file| !matches!(file.life, Life::Live(_)));

@@ -38,6 +38,15 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     let both = vec![(orders.clone(), Record::new("paid").into()), (audit, Record::new("seen").into())];
     engine.append_atomic(both).wait()?;
 
+    let view = thalweg::LogView::open(dir)?; // in any process
+    for info in view.partitions()? {
+        let last = view.partition(&info.name)?.last(1).wait()?;
+        println!(
+            "{} has the offsets {}..{}, and ends with {last:?}",
+            info.name, info.log_start, info.flushed
+        );
+    }
+
     engine.share_tail(32 << 20)?; // optional, in the writer
     let mut reader = thalweg::SharedReader::open(dir, "orders", ReadFrom::Latest)?; // in any process
     orders.append("news").wait()?;

@@ -1,82 +1,100 @@
-//! Takes the snapshots of a reader's partition, beside whichever writer runs.
+//! A reader's partition in the view, and the ring of whichever writer runs.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::monotonic;
 use thalweg_io::shared::RingReader;
+use thalweg_io::{Nanos, monotonic};
 
 use super::AttachError;
-use super::directory::ShardDirectory;
-use super::snapshot::Snapshot;
-use super::tail::Tail;
+use super::directory::DataDirectory;
+use super::ring_tail::RingTail;
+use super::server::{Described, Server};
+use super::view::LogView;
 use crate::api::fetching::{FetchOptions, Fetched, Fetching};
-use crate::api::partition::Partition;
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{Offset, ShardId};
 use crate::mailbox::fetch::FetchError;
-use crate::mailbox::query::PartitionInfo;
 use crate::mailbox::slot::block_on;
+use crate::recovery::live::Host;
 
 /// How long `attach` waits for a writer that has only just begun to share.
 const START_US: u64 = 5_000_000;
 const START_PAUSE: Duration = Duration::from_millis(1);
+/// How often a reader without a ring looks for one.
+const RING_CHECK_US: u64 = 100_000;
 
-/// One shard of the log, and its writer's ring.
 pub(super) struct Attachment {
-    pub directory: ShardDirectory,
+    pub view: LogView,
+    pub found: Described,
+    shard: ShardId,
     ring: Option<Arc<RingReader>>,
+    /// Where the reader goes on in the ring, once it has read all that the view has.
+    pub ring_tail: Option<RingTail>,
+    check_ring_at: Nanos,
     /// Whether the reader ends with the writer of `ring`.
     pub is_for_one_writer: bool,
     /// The ring's position after the last batch that was returned from it, durable or not.
     pub returned_to: u64,
-}
-
-/// The partition in a snapshot.
-pub(super) struct Files {
-    pub partition: Partition,
-    pub info: PartitionInfo,
-    pub tail: Tail,
-    /// The next fetch, which the snapshot reads while the caller works on the last.
+    /// The next fetch, which the view reads while the caller works on the last.
     ahead: Option<(Offset, ProcessLocal<Fetching>)>,
-    pub snapshot: ProcessLocal<Snapshot>,
-}
-
-impl Files {
-    pub(super) fn fetch(&mut self, from: Offset) -> Result<Fetched, FetchError> {
-        let start = |from| (from, ProcessLocal::new(self.partition.fetch(from, FetchOptions::default())));
-        let (_, mut fetching) =
-            self.ahead.take().filter(|(at, _)| *at == from).unwrap_or_else(|| start(from));
-        let fetched = block_on(&mut *fetching)?;
-        self.ahead = (fetched.next < self.info.flushed).then(|| start(fetched.next));
-        Ok(fetched)
-    }
 }
 
 fn is_running(ring: &RingReader) -> bool {
     !ring.is_closed() && ring.has_writer()
 }
 
+/// The ring of a running writer, once it has started.
+fn await_ring(directory: &DataDirectory, shard: ShardId) -> Result<RingReader, AttachError> {
+    let ring = directory.ring(shard)?.ok_or_else(|| AttachError::NotShared(directory.root.clone()))?;
+    let timeout = monotonic().plus_us(START_US);
+    while ring.progress().is_none() {
+        if !is_running(&ring) || monotonic() >= timeout {
+            return Err(AttachError::WriterStopped(directory.root.clone()));
+        }
+        std::thread::sleep(START_PAUSE);
+    }
+    Ok(ring)
+}
+
 impl Attachment {
-    pub(super) fn new(directory: ShardDirectory, is_for_one_writer: bool) -> Result<Attachment, AttachError> {
-        let mut attachment = Attachment { directory, ring: None, is_for_one_writer, returned_to: 0 };
+    pub(super) fn open(root: &Path, name: &str, is_for_one_writer: bool) -> Result<Attachment, AttachError> {
         if is_for_one_writer {
-            let (directory, timeout) = (&attachment.directory, monotonic().plus_us(START_US));
-            let ring =
-                directory.ring()?.ok_or_else(|| AttachError::NotShared(directory.root().to_owned()))?;
-            while ring.progress().is_none() {
-                if !is_running(&ring) || monotonic() >= timeout {
-                    return Err(attachment.stopped());
-                }
-                std::thread::sleep(START_PAUSE);
-            }
-            attachment.ring = Some(Arc::new(ring));
+            await_ring(&DataDirectory::open(root)?, ShardId(0))?;
+        }
+        let view = LogView::open(root)?;
+        let found = view.find_readable(name, None)?;
+        let (shard, directory) = (found.partition.link.mailbox.shard(), &view.running.directory);
+        let ring = if is_for_one_writer {
+            Some(await_ring(directory, shard)?)
+        } else {
+            directory.usable_ring(shard)
+        };
+        let mut attachment = Attachment {
+            view,
+            found,
+            shard,
+            ring: ring.map(Arc::new),
+            ring_tail: None,
+            check_ring_at: monotonic().plus_us(RING_CHECK_US),
+            is_for_one_writer,
+            returned_to: 0,
+            ahead: None,
+        };
+        if attachment.ring.is_some() {
+            attachment.refresh(Offset(0))?;
         }
         Ok(attachment)
     }
 
     pub(super) fn stopped(&self) -> AttachError {
-        AttachError::WriterStopped(self.directory.root().to_owned())
+        AttachError::WriterStopped(self.view.running.directory.root.clone())
+    }
+
+    /// The end of the partition in the view.
+    pub(super) fn end(&self) -> Offset {
+        self.found.watermarks.flushed()
     }
 
     /// Whether the reader has returned records that are not durable, as its level may allow.
@@ -84,45 +102,93 @@ impl Attachment {
         self.ring.as_ref().is_some_and(|ring| self.returned_to > ring.committed())
     }
 
-    /// Takes a snapshot in which the partition reaches `end_min`. One with another id than `id` is a new one
-    /// of the same name.
-    pub(super) fn files(
-        &mut self,
-        name: &str,
-        id: Option<PartitionId>,
-        end_min: Offset,
-    ) -> Result<Files, AttachError> {
+    /// Refreshes the view, in which the partition must reach `end_min`, and finds the ring that continues it.
+    pub(super) fn refresh(&mut self, end_min: Offset) -> Result<(), AttachError> {
         if !self.is_for_one_writer && !self.is_ahead() && !self.ring.as_deref().is_some_and(is_running) {
-            (self.ring, self.returned_to) = (self.directory.usable_ring().map(Arc::new), 0);
+            let ring = self.view.running.directory.usable_ring(self.shard);
+            (self.ring, self.returned_to) = (ring.map(Arc::new), 0);
         }
-        // The WAL may have shown a stable group that the ring has yet to publish.
-        for ring in [self.ring.clone(), None] {
-            match self.files_with(ring, name, id) {
-                Ok(files) if files.info.flushed < end_min => {}
-                Err(AttachError::Replaced(_)) if self.is_for_one_writer => return Err(self.stopped()),
-                files => return files,
-            }
-        }
-        Err(AttachError::Replaced(self.directory.root().to_owned()))
-    }
-
-    fn files_with(
-        &mut self,
-        ring: Option<Arc<RingReader>>,
-        name: &str,
-        id: Option<PartitionId>,
-    ) -> Result<Files, AttachError> {
-        let (snapshot, tail) = self.directory.snapshot(ring)?;
-        if matches!(tail, Tail::Wal(_)) && self.is_ahead() {
+        // Before the view, which then has all that precedes this position.
+        let ring = self.ring.clone().filter(|ring| ring.has_writer());
+        self.ring_tail = ring
+            .and_then(|ring| Some((ring.progress()?.committed, ring)))
+            .map(|(at, ring)| RingTail::new(ring, at));
+        if self.ring_tail.is_none() && self.is_ahead() {
             return Err(self.stopped());
         }
-        let missing = || AttachError::NoSuchPartition(name.to_owned());
-        let partition = snapshot.log.partition(name).ok().filter(|it| id.is_none_or(|id| id == it.id()));
-        let partition = partition.ok_or_else(missing)?;
-        if partition.as_replica().is_some() {
-            return Err(AttachError::Replica(name.to_owned()));
+        self.ahead = None;
+        self.refresh_view().map_err(|error| self.explain(error))?;
+        if self.end() < end_min { Err(self.explain(self.view.replaced())) } else { Ok(()) }
+    }
+
+    fn refresh_view(&mut self) -> Result<(), AttachError> {
+        let mut view = self.view.clone();
+        if view.running.is_inherited() {
+            let directory = &self.view.running.directory;
+            view = LogView::open(&directory.root)?;
+            if directory.is_replaced() || view.identity() != self.view.identity() {
+                return Err(view.replaced());
+            }
+        } else {
+            view.refresh()?;
         }
-        let info = partition.describe().wait().ok_or_else(missing)?;
-        Ok(Files { partition, info, tail, ahead: None, snapshot })
+        self.found = view.find_readable(&self.found.info.name, Some(self.found.info.id))?;
+        self.view = view;
+        Ok(())
+    }
+
+    /// Describes the partition again if it may have been deleted or compacted. Returns whether it may.
+    pub(super) fn revise(&mut self) -> Result<bool, AttachError> {
+        let has_changed = self.view.running.revision() != self.found.revision;
+        if has_changed {
+            self.found = self.view.find_readable(&self.found.info.name, Some(self.found.info.id))?;
+        }
+        Ok(has_changed)
+    }
+
+    pub(super) fn until_next_poll(&self) -> Duration {
+        Duration::from_nanos(self.view.running.poll_at().since(monotonic()))
+    }
+
+    /// Lets the view read on in the WAL, unless it has just done so for any reader.
+    pub(super) fn poll(&self) -> Result<(), AttachError> {
+        if self.until_next_poll().is_zero() { self.view.ask(Server::poll) } else { Ok(()) }
+    }
+
+    /// Whether a writer has begun to share its tail. It looks only now and then.
+    pub(super) fn finds_ring(&mut self) -> bool {
+        let now = monotonic();
+        let is_due = now >= self.check_ring_at;
+        if is_due {
+            self.check_ring_at = now.plus_us(RING_CHECK_US);
+        }
+        is_due && self.view.running.directory.usable_ring(self.shard).is_some()
+    }
+
+    pub(super) fn fetch(&mut self, from: Offset) -> Result<Fetched, FetchError> {
+        let partition = &self.found.partition;
+        let start = |from| (from, ProcessLocal::new(partition.fetch(from, FetchOptions::default())));
+        let (_, mut fetching) =
+            self.ahead.take().filter(|(at, _)| *at == from).unwrap_or_else(|| start(from));
+        let fetched = block_on(&mut *fetching)?;
+        self.ahead = (fetched.next < fetched.end).then(|| start(fetched.next));
+        Ok(fetched)
+    }
+
+    pub(super) fn fetch_error(&self, error: FetchError) -> AttachError {
+        let name = || self.found.info.name.clone();
+        match error {
+            FetchError::NoSuchPartition(_) => AttachError::NoSuchPartition(name()),
+            FetchError::Replica(_) => AttachError::Replica(name()),
+            FetchError::Replaced => self.explain(self.view.replaced()),
+            error => self.found.partition.named(error).into(),
+        }
+    }
+
+    fn explain(&self, error: AttachError) -> AttachError {
+        match error {
+            AttachError::Replaced(_) if self.is_for_one_writer => self.stopped(),
+            error => error,
+        }
     }
 }

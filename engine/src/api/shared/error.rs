@@ -6,7 +6,7 @@ use crate::api::lookup::PartitionError;
 use crate::mailbox::fetch::FetchError;
 use crate::recovery::open::OpenError;
 
-/// Why a [`SharedReader`](crate::SharedReader) cannot attach, or has ended.
+/// Why a [`LogView`](crate::LogView) or a [`SharedReader`](crate::SharedReader) cannot open, or has ended.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AttachError {

@@ -1,25 +1,22 @@
-//! Readers in other processes: a snapshot of the files, and then a ring in shared memory or the WAL.
+//! Readers in other processes: a read-only view of the files, and a ring in shared memory.
+//!
+//! The view is a set of read-only shards, whose states follow the manifests and the WALs
+//! (`recovery/live.rs`), and which serve fetches by the ordinary read path. It has the groups up to the last
+//! *stable* one (`recovery/follow.rs`). A later group or the manifest proves a group durable. A killed writer
+//! leaves no proof, so the view then syncs the file itself.
 //!
 //! A shard that shares its tail copies each commit group to the ring, and advances a position there when the
 //! group is durable. The tail cache itself stays private, so it keeps its huge pages, and no reader can reach
 //! the bytes that go to the disk.
-//!
-//! Without a ring, a reader follows the WAL up to the last *stable* group (`recovery/follow.rs`). A later
-//! group or the manifest proves a group durable. A killed writer leaves no proof, so the reader then syncs
-//! the file itself.
-//!
-//! A reader that lags recovers the shard's files read-only, and fetches from that snapshot with the ordinary
-//! read path. It takes no lock, so the writer may move records meanwhile. Checksums and offsets reveal that,
-//! and the reader takes a new snapshot.
 
 mod attachment;
 mod directory;
 mod error;
 mod reader;
 mod ring_tail;
-mod snapshot;
-mod tail;
-mod wal_tail;
+mod running;
+pub(super) mod server;
+mod view;
 
 use std::io;
 use std::path::PathBuf;
@@ -28,6 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 pub use error::AttachError;
 pub use reader::SharedReader;
 use thalweg_io::shared::{RingWriter, remove_abandoned};
+pub use view::LogView;
 
 use crate::api::log::Log;
 use crate::config::Config;

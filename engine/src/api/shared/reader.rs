@@ -1,15 +1,12 @@
-//! A reader that catches up from a snapshot of the files, and then follows the ring or the WAL.
+//! A reader that catches up from the view of the files, and then follows the ring or the view.
 
 use std::collections::VecDeque;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::AttachError;
-use super::attachment::{Attachment, Files};
-use super::directory::{ShardDirectory, retry};
-use super::tail::{NeedsFiles, Tail};
-use crate::api::fetching::Fetched;
+use super::attachment::Attachment;
+use super::ring_tail::{NeedsFiles, RingTail};
+use super::{AttachError, LogView};
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 use crate::mailbox::query::PartitionInfo;
@@ -25,12 +22,11 @@ const RING_INTERVAL: Duration = Duration::from_micros(200);
 /// checked batches in offset order, as a [`Reader`](crate::Reader) does, and by default only those that
 /// recovery keeps. It takes no lock and writes nothing, so a writer never waits for it.
 ///
-/// It starts in a snapshot of the files. After that it follows the shared memory of a writer that has called
-/// [`share_tail`](crate::Log::share_tail), without a system call per record, and otherwise polls the WAL. If
-/// it falls behind either, it takes a new snapshot, which reads the shard's manifest and WAL.
+/// It starts in the process's [`LogView`] of the log. After that it follows the shared memory of a writer
+/// that has called [`share_tail`](crate::Log::share_tail), without a system call per record, and otherwise
+/// lets the view poll the WAL. It does not read tiered storage.
 ///
-/// It does not read tiered storage. A reader that is suspended in a snapshot keeps the disk space of its open
-/// files in use.
+/// For single records, lookups and async code, use [`LogView::partition`].
 pub struct SharedReader {
     attachment: Attachment,
     info: PartitionInfo,
@@ -43,9 +39,10 @@ pub struct SharedReader {
     to_end: bool,
     is_strict: bool,
     skipped: u64,
-    files: Option<Files>,
+    /// Whether the view lacks records that the reader cannot get from the ring.
+    needs_refresh: bool,
     fetched: VecDeque<BatchView>,
-    tail: Option<Tail>,
+    tail: Option<RingTail>,
     has_failed: bool,
 }
 
@@ -69,61 +66,47 @@ impl SharedReader {
         Self::find(data_dir.as_ref(), name, from, true)
     }
 
-    /// The partitions of the log in `data_dir`, sorted by name. It takes a snapshot of each shard in turn,
-    /// and no lock. A replica's end includes records that may still be truncated.
+    /// Opens a [`LogView`] for its [`partitions`](LogView::partitions).
     ///
     /// # Errors
     /// [`AttachError`].
     pub fn partitions(data_dir: impl AsRef<Path>) -> Result<Vec<PartitionInfo>, AttachError> {
-        let mut found = Vec::new();
-        for directory in ShardDirectory::all(data_dir.as_ref())? {
-            let mut directory = directory?;
-            let (snapshot, _) = directory.snapshot(directory.usable_ring().map(Arc::new))?;
-            found.extend(snapshot.log.partitions().iter().filter_map(|it| it.describe().wait()));
-        }
-        found.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(found)
+        LogView::open(data_dir)?.ask(|server| Ok(server.partitions()))
     }
 
-    /// The sizes of a shard of the log in `data_dir`, from a snapshot of its files; none if there is no such
-    /// shard. It takes no lock. Counters and latencies are those of the snapshot, not of a running writer.
+    /// Opens a [`LogView`] for its [`stats`](LogView::stats).
     ///
     /// # Errors
     /// [`AttachError`].
     pub fn stats(data_dir: impl AsRef<Path>, shard: usize) -> Result<Option<ShardStats>, AttachError> {
-        let Some(mut directory) = ShardDirectory::all(data_dir.as_ref())?.nth(shard).transpose()? else {
-            return Ok(None);
-        };
-        let (snapshot, _) = directory.snapshot(directory.usable_ring().map(Arc::new))?;
-        // A snapshot's log has this shard alone.
-        Ok(snapshot.log.stats(0).wait())
+        LogView::open(data_dir)?.ask(move |server| Ok(server.stats(shard)))
     }
 
     fn find(root: &Path, name: &str, from: ReadFrom, is_for_one_writer: bool) -> Result<Self, AttachError> {
-        for directory in ShardDirectory::all(root)? {
-            let mut attachment = Attachment::new(directory?, is_for_one_writer)?;
-            let files = match attachment.files(name, None, Offset(0)) {
-                Err(AttachError::NoSuchPartition(_)) => continue,
-                files => files?,
-            };
-            let mut reader = SharedReader {
-                attachment,
-                info: files.info.clone(),
-                next: Offset(0),
-                durable_end: files.info.flushed,
-                level: ReadLevel::Flushed,
-                end: files.info.flushed,
-                to_end: false,
-                is_strict: false,
-                skipped: 0,
-                files: Some(files),
-                fetched: VecDeque::new(),
-                tail: None,
-                has_failed: false,
-            };
-            return reader.seek_in_files(from).map(|()| reader);
-        }
-        Err(AttachError::NoSuchPartition(name.to_owned()))
+        let attachment = Attachment::open(root, name, is_for_one_writer)?;
+        let info = attachment.found.info.clone();
+        let mut reader = SharedReader {
+            attachment,
+            next: Offset(0),
+            durable_end: info.flushed,
+            level: ReadLevel::Flushed,
+            end: info.flushed,
+            info,
+            to_end: false,
+            is_strict: false,
+            skipped: 0,
+            needs_refresh: false,
+            fetched: VecDeque::new(),
+            tail: None,
+            has_failed: false,
+        };
+        reader.seek_in_view(from).map(|()| reader)
+    }
+
+    /// The view that it reads, which the process's other readers of the log share.
+    #[must_use]
+    pub fn view(&self) -> &LogView {
+        &self.attachment.view
     }
 
     /// Shows what `level` shows. By default, and without a ring, only durable records. If a writer stops
@@ -159,10 +142,7 @@ impl SharedReader {
     /// How long to sleep after [`try_next`](Self::try_next) has returned none.
     #[must_use]
     pub fn poll_interval(&self) -> Duration {
-        match &self.tail {
-            Some(Tail::Wal(tail)) => tail.until_next_poll(),
-            _ => RING_INTERVAL,
-        }
+        if self.tail.is_some() { RING_INTERVAL } else { self.attachment.until_next_poll() }
     }
 
     /// The partition as it was when the reader attached, with all that had been acknowledged.
@@ -188,71 +168,79 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`], also for an offset beyond the end.
     pub fn seek(&mut self, from: ReadFrom) -> Result<(), AttachError> {
-        // The log has grown since the last snapshot.
-        self.files.take_if(|_| !self.to_end);
-        self.seek_in_files(from)
+        self.needs_refresh |= !self.to_end;
+        self.refresh_if_needed()?;
+        self.seek_in_view(from)
     }
 
-    fn seek_in_files(&mut self, from: ReadFrom) -> Result<(), AttachError> {
-        self.next = self.with_files(|files| {
-            let PartitionInfo { id: partition, log_start, flushed: end, .. } = files.info;
-            match from {
-                ReadFrom::Earliest => Ok(log_start),
-                ReadFrom::Latest => Ok(end),
-                ReadFrom::Offset(wanted) if wanted > end => {
-                    Err(FetchError::BeyondEnd { partition, wanted, end })
-                }
-                ReadFrom::Offset(wanted) => Ok(wanted),
-                ReadFrom::Timestamp(_) => {
-                    let first = files.partition.read(from).to_end().records().next().transpose()?;
-                    Ok(first.map_or(end, |(offset, _)| offset))
-                }
+    fn seek_in_view(&mut self, from: ReadFrom) -> Result<(), AttachError> {
+        let found = &self.attachment.found;
+        let end = if self.to_end { self.end } else { found.info.flushed };
+        let next = match from {
+            ReadFrom::Earliest => Ok(found.info.log_start),
+            ReadFrom::Latest => Ok(end),
+            ReadFrom::Offset(wanted) if wanted > end => {
+                Err(FetchError::BeyondEnd { partition: found.info.id, wanted, end })
             }
-        })?;
+            ReadFrom::Offset(wanted) => Ok(wanted),
+            ReadFrom::Timestamp(_) => {
+                let first = found.partition.read(from).to_end().records().next().transpose();
+                first.map(|first| first.map_or(end, |(offset, _)| offset.min(end)))
+            }
+        };
+        self.next = next.map_err(|error| self.attachment.fetch_error(error))?;
         (self.fetched, self.tail, self.has_failed) = (VecDeque::new(), None, false);
         Ok(())
     }
 
-    /// Runs `read` on the current snapshot, and on new ones while it fails.
-    fn with_files<T>(
-        &mut self,
-        read: impl Fn(&mut Files) -> Result<T, FetchError>,
-    ) -> Result<T, AttachError> {
-        let may_be_race = |error: &AttachError| match error {
-            AttachError::Fetch(error) => matches!(error.source, FetchError::Storage { .. }),
-            _ => false,
-        };
-        retry(may_be_race, || {
-            let mut files = match self.files.take().filter(|files| !files.snapshot.is_inherited()) {
-                Some(files) => files,
-                None => self.attachment.files(&self.info.name, Some(self.info.id), self.durable_end)?,
-            };
-            self.durable_end = self.durable_end.max(files.info.flushed);
-            if files.info.config.compact || self.info.config.compact {
-                self.end = self.end.max(files.info.flushed);
-            }
-            let found = read(&mut files).map_err(|error| files.partition.named(error))?;
-            self.files = Some(files);
-            Ok(found)
-        })
+    fn refresh_if_needed(&mut self) -> Result<(), AttachError> {
+        if self.needs_refresh || self.attachment.view.running.is_inherited() {
+            self.attachment.refresh(self.durable_end)?;
+            self.needs_refresh = false;
+            self.follow_compaction();
+        }
+        Ok(())
     }
 
-    /// Reads on in the files, or changes to the tail at their end.
-    fn catch_up(&mut self) -> Result<(), AttachError> {
-        let (next, is_strict) = (self.next, self.is_strict);
-        let fetched = self.with_files(|files| {
-            let from = if is_strict { next } else { next.max(files.info.log_start) };
-            let fetched = match from < files.info.flushed {
-                true => files.fetch(from)?,
-                false => Fetched { next: from, ..Fetched::default() },
-            };
-            Ok(Fetched { log_start: from, ..fetched })
-        })?;
-        self.skipped += fetched.log_start.0 - next.0;
-        self.next = if fetched.batches.is_empty() { fetched.next } else { fetched.log_start };
-        self.fetched = fetched.batches.into();
-        if self.fetched.is_empty() && !self.to_end {
-            self.tail = self.files.take().map(|files| files.tail);
+    /// Compaction may have removed values whose successors are past the reader's end.
+    fn follow_compaction(&mut self) {
+        let found = &self.attachment.found;
+        if found.is_compacted {
+            self.end = self.end.max(found.info.flushed);
+        }
+    }
+
+    /// Reads on in the view.
+    fn fetch(&mut self) -> Result<(), AttachError> {
+        let fetched = self.attachment.fetch(self.next);
+        if self.attachment.revise()? {
+            self.follow_compaction();
+        }
+        match fetched {
+            Ok(fetched) if fetched.batches.is_empty() => self.next = fetched.next,
+            Ok(fetched) => self.fetched = fetched.batches.into(),
+            Err(FetchError::BelowLogStart { log_start, .. }) if !self.is_strict => {
+                self.skipped += log_start.0 - self.next.0;
+                self.next = log_start;
+            }
+            Err(error) => return Err(self.attachment.fetch_error(error)),
+        }
+        Ok(())
+    }
+
+    /// At the end of the view: changes to the ring, or lets the view read on.
+    fn follow(&mut self) -> Result<(), AttachError> {
+        if let Some(tail) = self.attachment.ring_tail.take() {
+            self.tail = Some(tail);
+        } else if self.attachment.is_for_one_writer {
+            return Err(self.attachment.stopped());
+        } else if self.attachment.finds_ring() {
+            self.needs_refresh = true;
+        } else {
+            self.attachment.poll()?;
+            if self.attachment.revise()? {
+                self.follow_compaction();
+            }
         }
         Ok(())
     }
@@ -266,6 +254,8 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`].
     pub fn try_next(&mut self) -> Result<Option<BatchView>, AttachError> {
+        // One poll for each call, so that other partitions' records cannot keep the caller here.
+        let mut has_polled = false;
         let batch = loop {
             if self.is_at_end() {
                 return Ok(None);
@@ -273,26 +263,25 @@ impl SharedReader {
             if let Some(batch) = self.fetched.pop_front() {
                 break batch;
             }
-            let (attachment, id) = (&mut self.attachment, self.info.id);
-            let polled = match &mut self.tail {
-                None => {
-                    self.catch_up()?;
-                    continue;
+            if let Some(tail) = &mut self.tail {
+                match tail.poll(self.info.id, self.next, self.level) {
+                    Ok(Some(batch)) => break batch,
+                    Ok(None) => return Ok(None),
+                    Err(NeedsFiles) => (self.tail, self.needs_refresh) = (None, true),
                 }
-                Some(Tail::Ring(tail)) => tail.poll(id, self.next, self.level),
-                Some(Tail::Wal(_)) if attachment.is_for_one_writer => return Err(attachment.stopped()),
-                Some(Tail::Wal(tail)) => tail.poll(&attachment.directory, id, self.next),
-            };
-            match polled {
-                Ok(Some(batch)) => break batch,
-                Ok(None) => return Ok(None),
-                Err(NeedsFiles) => self.tail = None,
+            }
+            has_polled &= !self.needs_refresh;
+            self.refresh_if_needed()?;
+            if self.next < self.attachment.end() {
+                self.fetch()?;
+            } else if std::mem::replace(&mut has_polled, true) {
+                return Ok(None);
+            } else {
+                self.follow()?;
             }
         };
         match &self.tail {
-            Some(Tail::Ring(tail)) if self.level == ReadLevel::Accepted => {
-                self.attachment.returned_to = tail.position()
-            }
+            Some(tail) if self.level == ReadLevel::Accepted => self.attachment.returned_to = tail.position(),
             _ => self.durable_end = self.durable_end.max(batch.end_offset()),
         }
         let start = std::mem::replace(&mut self.next, batch.end_offset());
@@ -312,8 +301,8 @@ impl SharedReader {
                 return Some(result);
             }
             match &self.tail {
-                Some(Tail::Wal(tail)) => std::thread::sleep(tail.until_next_poll()),
-                _ => pause(),
+                Some(_) => pause(),
+                None => std::thread::sleep(self.attachment.until_next_poll()),
             }
         }
         None

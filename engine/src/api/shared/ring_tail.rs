@@ -5,7 +5,6 @@ use std::sync::Arc;
 use thalweg_io::shared::RingReader;
 use thalweg_io::{Nanos, monotonic};
 
-use super::tail::NeedsFiles;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::ReadLevel;
 use crate::record::{BATCH_HEADER_BYTES, BatchKind, BatchView};
@@ -14,6 +13,10 @@ use crate::wal::replica::AnyControl;
 
 /// How often an idle reader asks whether the writer is alive, µs.
 const LIVENESS_US: u64 = 100_000;
+
+/// The ring cannot give the next batch: the reader has fallen behind, or the partition or the writer has
+/// changed.
+pub(super) struct NeedsFiles;
 
 /// A reader's place in a ring.
 pub(super) struct RingTail {

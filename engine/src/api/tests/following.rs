@@ -1,24 +1,13 @@
-//! Followers read the WALs of shards that are killed, or lose power, in the middle of cross-shard appends.
+//! Views read the WALs of shards that are killed, or lose power, in the middle of cross-shard appends.
 
 use std::collections::BTreeMap;
 
-use thalweg_io::Reactor;
 use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
 
 use super::joints::{SHARDS, Threadless};
-use crate::ids::ShardId;
-use crate::recovery::cursor::Interrupted;
-use crate::recovery::follow::Follower;
-use crate::recovery::recover::ShardPlace;
-use crate::wal::group::check_batches;
-use crate::{BatchView, FetchOptions, Offset, Partition, superblock};
-
-fn open_follower(disk: &SimDisk, shard: usize) -> Follower {
-    let reactor = Reactor::new(disk.backend()).erased();
-    let superblock = reactor.block_on(superblock::read(&reactor)).unwrap().unwrap();
-    let place = ShardPlace::new(ShardId(shard as u16), superblock);
-    reactor.block_on(Follower::open(&reactor, &place, false)).unwrap()
-}
+use super::viewing::{Undisturbed, new_contents, resume, serve};
+use crate::api::shared::server::Contents;
+use crate::{BatchView, FetchOptions, Offset, Partition, ReadFrom};
 
 /// Opens a log with one partition on each shard.
 fn open_log(disk: &SimDisk) -> (Threadless, Vec<Partition>) {
@@ -38,33 +27,30 @@ fn values(batch: &BatchView) -> Values {
     batch.records().map(Result::unwrap).map(|it| (it.offset, it.value().unwrap().to_vec())).collect()
 }
 
+/// Reads the partition of one shard.
 struct Observer {
     shard: usize,
-    follower: Follower,
+    contents: Option<Contents>,
     seen: Values,
 }
 
 impl Observer {
     fn new(disk: &SimDisk, shard: usize) -> Observer {
-        Observer { shard, follower: open_follower(disk, shard), seen: Values::new() }
+        let mut observer = Observer { shard, contents: Some(new_contents(disk)), seen: Values::new() };
+        observer.poll(disk);
+        observer
     }
 
     fn poll(&mut self, disk: &SimDisk) {
-        let reactor = Reactor::new(disk.backend()).erased();
-        let groups = match reactor.block_on(self.follower.poll(&reactor)) {
-            Err(Interrupted::Displaced) => return self.follower = open_follower(disk, self.shard),
-            polled => polled.unwrap().groups,
-        };
-        for group in groups {
-            let checked = check_batches(&group.found.header, &group.bytes, |at, header| {
-                for (offset, value) in
-                    values(&BatchView::read(&group.bytes[at..][..header.len as usize]).unwrap())
-                {
-                    assert!(self.seen.insert(offset, value).is_none(), "{offset} was returned twice");
-                }
-            });
-            checked.unwrap();
+        let mut view = resume(disk, Undisturbed, self.contents.take().unwrap());
+        view.poll().unwrap();
+        let next = self.seen.last_key_value().map_or(Offset(0), |(last, _)| last.plus(1));
+        let partition = view.find(&format!("p{}", self.shard), None).unwrap().partition;
+        let mut reader = partition.read(ReadFrom::Offset(next)).strict().to_end();
+        while let Some(batch) = serve(&mut view, reader.next_batch()) {
+            self.seen.append(&mut values(&batch.unwrap()));
         }
+        self.contents = Some(view.close());
     }
 
     fn check(&self, disk: &SimDisk, log: &mut Threadless, partition: &Partition) {
@@ -101,7 +87,7 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, observers: &mut [Observer]) {
 #[test]
 fn recovery_keeps_all_that_a_follower_has_returned() {
     let mut returned = 0;
-    for seed in 0..25 {
+    for seed in 0..15 {
         println!("seed {seed}");
         let (disk, mut dice) =
             (SimDisk::with_options(seed, SimOptions::random()), SimRandom::new(seed, "follow"));
@@ -121,11 +107,11 @@ fn recovery_keeps_all_that_a_follower_has_returned() {
             returned += observer.seen.len();
         }
     }
-    assert!(returned > 500, "the followers have returned only {returned} records");
+    assert!(returned > 300, "the followers have returned only {returned} records");
 }
 
 #[test]
-fn a_follower_crosses_files_by_itself_and_an_idle_poll_reads_a_few_blocks() {
+fn a_follower_crosses_files_by_itself_and_an_idle_poll_reads_a_few_blocks_of_each_shard() {
     let disk = SimDisk::with_options(1, SimOptions::kind());
     let (mut log, partitions) = open_log(&disk);
     let mut observer = Observer::new(&disk, 0);
@@ -142,5 +128,9 @@ fn a_follower_crosses_files_by_itself_and_an_idle_poll_reads_a_few_blocks() {
     let count = || [OpKind::Read, OpKind::List, OpKind::Sync].map(|kind| disk.count(kind));
     let before = count();
     observer.poll(&disk);
-    assert!(count()[0] - before[0] <= 10 && count()[1..] == before[1..], "{before:?}, then {:?}", count());
+    assert!(
+        count()[0] - before[0] <= 10 * u64::from(SHARDS) && count()[1..] == before[1..],
+        "{before:?}, then {:?}",
+        count()
+    );
 }

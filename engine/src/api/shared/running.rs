@@ -1,0 +1,182 @@
+//! The thread of a view, which all of a process's readers of one log share.
+//!
+//! The thread ends with its last reader, and closes every file. What it has read stays in memory for the next
+//! reader, because a program often opens one partition after the other.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak, mpsc};
+use std::thread::JoinHandle;
+
+use thalweg_io::fork::{ProcessLocal, ProcessMutex};
+use thalweg_io::{Nanos, Wake, signals};
+
+use super::directory::{DataDirectory, reactor};
+use super::server::{Contents, Server};
+use crate::config::Config;
+use crate::mailbox::append::AppendError;
+use crate::recovery::live::LiveLog;
+use crate::recovery::open::OpenError;
+
+/// The most logs without a reader whose contents stay in memory.
+const IDLE_VIEWS_MAX: usize = 2;
+
+/// The views of this process, the one that was opened last at the end.
+static VIEWS: ProcessMutex<Vec<Entry>> = ProcessMutex::new();
+
+/// Its thread keeps it locked, so that the next one waits for what that has read.
+type Kept = Arc<Mutex<Option<Contents>>>;
+type Job = Box<dyn FnOnce(&mut Server, &Progress) + Send>;
+
+struct Entry {
+    root: PathBuf,
+    running: Weak<ProcessLocal<Running>>,
+    kept: Kept,
+}
+
+/// What readers look at without asking the thread.
+#[derive(Default)]
+struct Progress {
+    revision: AtomicU64,
+    poll_at: AtomicU64,
+}
+
+impl Progress {
+    fn show(&self, server: &Server) {
+        self.revision.store(server.revision(), Ordering::Release);
+        self.poll_at.store(server.poll_at().0, Ordering::Relaxed);
+    }
+}
+
+pub(super) struct Running {
+    pub directory: Arc<DataDirectory>,
+    progress: Arc<Progress>,
+    jobs: Option<mpsc::Sender<Job>>,
+    wake: Arc<Wake>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Running {
+    /// The process's view of the directory, which may not be up to date.
+    pub(super) fn get(directory: DataDirectory) -> Result<Arc<ProcessLocal<Running>>, OpenError> {
+        let mut views = VIEWS.lock();
+        let at = views.iter().position(|entry| entry.root == directory.root);
+        if let Some(running) = at.and_then(|at| views[at].running.upgrade()) {
+            return Ok(running);
+        }
+        let (root, kept) = (directory.root.clone(), at.map(|at| views.remove(at).kept).unwrap_or_default());
+        let running = Arc::new(ProcessLocal::new(Running::start(Arc::new(directory), kept.clone())?));
+        views.push(Entry { root, running: Arc::downgrade(&running), kept });
+        Ok(running)
+    }
+
+    /// Lets later readers start with a new view.
+    pub(super) fn forget(running: &Arc<ProcessLocal<Running>>) {
+        VIEWS.lock().retain(|entry| entry.running.as_ptr() != Arc::as_ptr(running));
+    }
+
+    fn start(directory: Arc<DataDirectory>, kept: Kept) -> Result<Running, OpenError> {
+        let ((jobs, queue), (report, reported)) = (mpsc::channel(), mpsc::channel());
+        let progress = Arc::new(Progress::default());
+        let (own, shown) = (directory.clone(), progress.clone());
+        let run = move || {
+            let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+            match open(own, kept.take()) {
+                Ok((mut server, wake)) => {
+                    let _ = report.send(Ok(wake));
+                    serve(&mut server, &queue, &shown);
+                    *kept = Some(server.close());
+                }
+                Err(error) => _ = report.send(Err(error)),
+            }
+        };
+        let builder = std::thread::Builder::new().name("thalweg-reader".to_owned());
+        let thread = signals::blocked(|| builder.spawn(run));
+        let thread = thread.map_err(|source| OpenError::Io { path: directory.root.clone(), source })?;
+        let wake = reported.recv().map_err(|_| ended(&directory))??;
+        Ok(Running { directory, progress, jobs: Some(jobs), wake, thread: Some(thread) })
+    }
+
+    /// Runs `job` on the view's thread.
+    pub(super) fn ask<T: Send + 'static>(
+        running: &ProcessLocal<Running>,
+        job: impl FnOnce(&mut Server) -> T + Send + 'static,
+    ) -> Result<T, OpenError> {
+        if running.is_inherited() {
+            let source = io::Error::other(AppendError::Forked);
+            return Err(OpenError::Io { path: running.directory.root.clone(), source });
+        }
+        let (answer, answered) = mpsc::channel();
+        let job: Job = Box::new(move |server, progress| {
+            let result = job(server);
+            progress.show(server);
+            let _ = answer.send(result);
+        });
+        // A job that is not run is dropped, which ends the wait.
+        let _ = running.jobs.as_ref().map(|jobs| jobs.send(job));
+        running.wake.notify();
+        answered.recv().map_err(|_| ended(&running.directory))
+    }
+
+    /// See [`LiveLog::revision`]. It grows before a fetch is served from the new state.
+    pub(super) fn revision(&self) -> u64 {
+        self.progress.revision.load(Ordering::Acquire)
+    }
+
+    pub(super) fn poll_at(&self) -> Nanos {
+        Nanos(self.progress.poll_at.load(Ordering::Relaxed))
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.jobs = None;
+        self.wake.notify();
+        // A panic there has been reported by its own thread.
+        let _ = self.thread.take().map(JoinHandle::join);
+        let mut views = VIEWS.lock();
+        let is_idle = |entry: &Entry| entry.running.strong_count() == 0;
+        let mut surplus = views.iter().filter(|it| is_idle(it)).count().saturating_sub(IDLE_VIEWS_MAX);
+        views.retain(|entry| {
+            let goes = surplus > 0 && is_idle(entry);
+            surplus -= usize::from(goes);
+            !goes
+        });
+    }
+}
+
+fn ended(directory: &DataDirectory) -> OpenError {
+    OpenError::Io { path: directory.root.clone(), source: io::Error::other("the reader's thread has ended") }
+}
+
+fn open(directory: Arc<DataDirectory>, kept: Option<Contents>) -> Result<(Server, Arc<Wake>), OpenError> {
+    let (root, superblock) = (&directory.root, directory.superblock);
+    let new = || LiveLog::new(Arc::new(Config::small(root)), superblock);
+    let contents = kept.filter(|(live, _)| live.superblock == superblock).map_or_else(new, Ok);
+    let contents = contents.map_err(|source| OpenError::Io { path: root.clone(), source })?;
+    let reactor = reactor(root)?;
+    let wake = reactor.wake();
+    Ok((Server::new(reactor, Box::new(directory), contents)?, wake))
+}
+
+/// Until the last reader is gone.
+fn serve(server: &mut Server, queue: &mpsc::Receiver<Job>, progress: &Progress) {
+    loop {
+        let busy = server.turn();
+        progress.show(server);
+        let mut next = queue.try_recv();
+        let is_empty = |next: &Result<Job, _>| matches!(next, Err(mpsc::TryRecvError::Empty));
+        if !busy && is_empty(&next) {
+            server.park_unless(|| {
+                next = queue.try_recv();
+                !is_empty(&next)
+            });
+        }
+        match next {
+            Ok(job) => job(server, progress),
+            Err(mpsc::TryRecvError::Empty) => {}
+            Err(mpsc::TryRecvError::Disconnected) => return,
+        }
+    }
+}

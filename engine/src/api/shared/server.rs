@@ -1,0 +1,303 @@
+//! The read-only shards of a view: they serve fetches as any shard does, between updates of their states.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use thalweg_io::{Nanos, Reactor};
+
+use crate::api::engine::make_log;
+use crate::api::log::Log;
+use crate::api::partition::Partition;
+use crate::ids::{PartitionId, WalSequence};
+use crate::mailbox::Mailbox;
+use crate::mailbox::fetch::{FetchError, FetchRequest};
+use crate::mailbox::query::PartitionInfo;
+use crate::mailbox::watermarks::Watermarks;
+use crate::manifest::{Manifest, SegmentMeta};
+use crate::metrics::ShardStats;
+use crate::read::fetch::serve_deferred;
+use crate::recovery::live::{Activity, Host, LiveLog, UpdateError};
+use crate::recovery::open::OpenError;
+use crate::recovery::recover::{RecoveryReport, ShardPlace, new_core};
+use crate::scheduler::Device;
+use crate::shard::query::{describe, stats};
+use crate::shard::thread::Opened;
+use crate::shard::turn::Shard;
+use crate::state::core::ManifestPair;
+use crate::state::{Core, State};
+
+/// Each poll reads from the writer's device. The pause is a quarter of the idle time, within these bounds.
+const PAUSE_US: (u64, u64) = (5_000, 100_000);
+/// An open segment keeps its disk space after the writer has removed it, so none stays open for longer.
+const OPEN_US_MAX: u64 = 1_000_000;
+
+/// What a view has read. It holds memory, but no file and no thread.
+pub(in crate::api) type Contents = (LiveLog, Vec<State>);
+
+/// A partition as the view has it.
+pub(in crate::api) struct Described {
+    pub partition: Partition,
+    pub info: PartitionInfo,
+    pub watermarks: Watermarks,
+    pub is_replica: bool,
+    pub is_compacted: bool,
+    /// That of the [`LiveLog`].
+    pub revision: u64,
+}
+
+pub(in crate::api) struct Server {
+    reactor: Reactor,
+    host: Box<dyn Host>,
+    live: LiveLog,
+    shards: Vec<Shard>,
+    log: Log,
+    active_at: Nanos,
+    poll_at: Nanos,
+    close_files_at: Option<Nanos>,
+}
+
+impl Server {
+    pub(in crate::api) fn new(
+        reactor: Reactor,
+        host: Box<dyn Host>,
+        contents: Contents,
+    ) -> Result<Server, OpenError> {
+        let (live, states) = contents;
+        let (config, superblock) = (&live.config, live.superblock);
+        let (mut shards, mut opened, device) = (Vec::new(), Vec::new(), Device::new());
+        for state in states {
+            let (place, limits) = (ShardPlace::new(state.shard, superblock), &config.limits);
+            let mailbox =
+                Mailbox::new(state.shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake());
+            let (mailbox, pair) =
+                (Arc::new(mailbox), ManifestPair { manifest: Manifest::default(), file: None });
+            let core = new_core(
+                reactor.clone(),
+                place,
+                config.clone(),
+                state,
+                device.clone(),
+                mailbox.clone(),
+                pair,
+            );
+            shards.push(Shard::read_only(Rc::new(core)));
+            opened.push(Opened {
+                mailbox,
+                report: RecoveryReport::default(),
+                directory: superblock.directory,
+                wal_file_bytes: superblock.wal_file_bytes,
+                partitions: Vec::new(),
+            });
+        }
+        let (log, now) = (make_log(config, &opened, 0)?, reactor.now());
+        Ok(Server { reactor, host, live, shards, log, active_at: now, poll_at: now, close_files_at: None })
+    }
+
+    /// Ends its readers and closes its files.
+    pub(in crate::api) fn close(mut self) -> Contents {
+        self.finish_reads();
+        let cores = Vec::from_iter(self.shards.drain(..).map(|shard| shard.core.clone()));
+        let mut states = Vec::from_iter(cores.iter().map(|core| *core.state.lend()));
+        for state in &mut states {
+            state.waiting_count = 0;
+            state.deferred_fetches.clear();
+            state.view.iter_mut().for_each(|view| view.failed.clear());
+        }
+        (self.live, states)
+    }
+
+    fn cores(&self) -> impl Iterator<Item = &Rc<Core>> {
+        self.shards.iter().map(|shard| &shard.core)
+    }
+
+    pub(in crate::api) fn revision(&self) -> u64 {
+        self.live.revision
+    }
+
+    pub(in crate::api) fn poll_at(&self) -> Nanos {
+        self.poll_at
+    }
+
+    /// Serves fetches, and follows the writer while any of them waits. Returns whether there was work.
+    pub(in crate::api) fn turn(&mut self) -> bool {
+        // Not right after an update, so that the caller can show its revision first.
+        self.cores().for_each(serve_deferred);
+        let mut busy = self.shards.iter_mut().fold(false, |busy, shard| shard.turn() | busy);
+        let now = self.reactor.now();
+        if self.has_waiting() && now >= self.poll_at {
+            self.cores().for_each(|core| core.state_mut().forget_unwanted());
+        }
+        let has_failed =
+            self.cores().any(|core| core.state().view.as_ref().is_some_and(|it| !it.failed.is_empty()));
+        if has_failed || self.has_waiting() && now >= self.poll_at {
+            // The fetches get the error.
+            let _ = self.advance(false);
+            busy = true;
+        }
+        if self.close_files_at.take_if(|at| now >= *at).is_some() {
+            self.cores().for_each(|core| core.files.close_all());
+            busy = true;
+        } else if self.cores().any(|core| core.files.len() > 0) {
+            self.close_files_at.get_or_insert(now.plus_us(OPEN_US_MAX));
+        }
+        busy
+    }
+
+    fn has_waiting(&self) -> bool {
+        self.cores().any(|core| core.state().waiting_count > 0)
+    }
+
+    /// Sleeps until there may be work, unless `is_woken` finds some.
+    pub(in crate::api) fn park_unless(&self, is_woken: impl FnOnce() -> bool) {
+        let wake = self.reactor.wake();
+        wake.prepare();
+        if !self.shards.iter().any(Shard::has_more) && !is_woken() {
+            let poll_at = self.has_waiting().then_some(self.poll_at);
+            self.reactor.park(poll_at.into_iter().chain(self.close_files_at).min());
+        }
+        wake.finish();
+    }
+
+    /// Takes in all that was acknowledged before the call.
+    pub(in crate::api) fn refresh(&mut self) -> Result<(), UpdateError> {
+        self.advance(true)
+    }
+
+    /// Takes in what has become stable, unless the last poll was too recent.
+    pub(in crate::api) fn poll(&mut self) -> Result<(), UpdateError> {
+        if self.reactor.now() >= self.poll_at { self.advance(false) } else { Ok(()) }
+    }
+
+    /// A read in flight relies on the state that it was planned in.
+    fn finish_reads(&self) {
+        while self.cores().any(|core| core.state().disk_fetches > 0) {
+            if self.reactor.run_tasks(usize::MAX) == 0 && !self.reactor.poll_io() {
+                self.reactor.park(None);
+            }
+        }
+    }
+
+    fn advance(&mut self, is_refresh: bool) -> Result<(), UpdateError> {
+        self.finish_reads();
+        let mut failed = Vec::new();
+        for (shard, core) in self.cores().enumerate() {
+            let fetches = core.state_mut().view.as_mut().map(|view| std::mem::take(&mut view.failed));
+            for (request, error) in fetches.into_iter().flatten() {
+                failed.push((shard, Source::of(&core.state(), &error), request, error));
+            }
+        }
+        let revision = self.live.revision;
+        let advanced = self.update_states(is_refresh || !failed.is_empty());
+        let now = self.reactor.now();
+        if advanced.as_ref().is_ok_and(|activity| *activity != Activity::Idle) {
+            self.active_at = now;
+        }
+        let pause_us = (now.since(self.active_at) / 4000).clamp(PAUSE_US.0, PAUSE_US.1);
+        // After an error too, so that each reader that polls gets it.
+        let is_due = !matches!(advanced, Ok(Activity::Idle | Activity::Grown));
+        self.poll_at = if is_due { now } else { now.plus_us(pause_us) };
+        if self.live.revision != revision {
+            // A segment of an earlier manifest may have the number of a new one.
+            self.cores().for_each(|core| core.files.close_all());
+        }
+        if let Err(error) = &advanced {
+            self.fail_fetches(error, failed.drain(..).map(|(_, _, request, _)| request).collect());
+        }
+        for (shard, source, request, error) in failed {
+            let state = &mut *self.shards[shard].core.state_mut();
+            match Source::of(state, &error) == source {
+                true => request.slot.fill(Err(error)),
+                false => state.deferred_fetches.push(request),
+            }
+        }
+        advanced.map(drop)
+    }
+
+    fn update_states(&mut self, is_refresh: bool) -> Result<Activity, UpdateError> {
+        let mut borrowed = Vec::from_iter(self.shards.iter().map(|shard| shard.core.state_mut()));
+        let states = &mut Vec::from_iter(borrowed.iter_mut().map(|state| &mut **state))[..];
+        if states[0].view.as_ref().is_some_and(|view| view.is_replaced) {
+            return Err(UpdateError::Replaced);
+        }
+        let (reactor, host) = (&self.reactor, &*self.host);
+        match is_refresh {
+            // The next poll is due at once, because the writer may be busy.
+            true => reactor.block_on(self.live.update(reactor, host, states)).map(|()| Activity::Behind),
+            false => reactor.block_on(self.live.poll(reactor, host, states)),
+        }
+    }
+
+    /// Fails `fetches`, and those that wait for the writer.
+    fn fail_fetches(&self, error: &UpdateError, mut fetches: Vec<FetchRequest>) {
+        let error = match error {
+            UpdateError::Replaced => FetchError::Replaced,
+            UpdateError::Failed(error) => FetchError::Unreadable(error.to_string()),
+        };
+        for core in self.cores() {
+            let state = &mut *core.state_mut();
+            fetches.extend(std::mem::take(&mut state.waiting).into_values().flatten());
+            state.waiting_count = 0;
+            state.view.iter_mut().for_each(|view| view.is_replaced = error == FetchError::Replaced);
+        }
+        fetches.into_iter().for_each(|request| request.slot.fill(Err(error.clone())));
+    }
+
+    /// All partitions, sorted by name.
+    pub(in crate::api) fn partitions(&self) -> Vec<PartitionInfo> {
+        let mut all = Vec::new();
+        for core in self.cores() {
+            all.extend(core.state().partitions.iter().filter_map(|(id, _)| describe(&core.state, id)));
+        }
+        all.sort_by(|a, b| a.name.cmp(&b.name));
+        // A name may have been deleted on one shard and created on another, while they were read.
+        all.dedup_by(|a, b| a.name == b.name);
+        all
+    }
+
+    /// The partition of that name. One with another id than `id` is a new one of the same name.
+    pub(in crate::api) fn find(&self, name: &str, id: Option<PartitionId>) -> Option<Described> {
+        let mut ids = self.live.ids_of(name).filter(|found| id.is_none_or(|id| id == *found));
+        ids.find_map(|id| {
+            let shard = id.0 as usize % self.shards.len();
+            let core = &self.shards[shard].core;
+            let (info, mut state) = (describe(&core.state, id)?, core.state_mut());
+            let found = state.partitions.get_mut(id)?;
+            Some(Described {
+                partition: Partition { id, name: found.name.clone(), link: self.log.links()[shard].clone() },
+                info,
+                watermarks: found.extent(),
+                is_replica: found.replica.is_some(),
+                is_compacted: found.is_compacted(),
+                revision: self.live.revision,
+            })
+        })
+    }
+
+    pub(in crate::api) fn stats(&self, shard: usize) -> Option<ShardStats> {
+        let stats = stats(&self.shards.get(shard)?.core);
+        Some(ShardStats { wal_files: self.live.wal_files(shard) as u64, ..stats })
+    }
+}
+
+/// What a state says about the place of a read that has failed. If an update changes none of it, the records
+/// should be there, and are corrupt.
+#[derive(PartialEq)]
+struct Source {
+    segment: Option<SegmentMeta>,
+    wal_file: Option<WalSequence>,
+    is_kept: bool,
+}
+
+impl Source {
+    fn of(state: &State, error: &FetchError) -> Option<Source> {
+        let FetchError::Storage { partition, offset, file, .. } = *error else { return None };
+        Some(Source {
+            segment: state.segments.get(file).map(|segment| segment.meta.clone()),
+            wal_file: state.wal.full.iter().find(|it| it.number == file).map(|it| it.sequence),
+            is_kept: state
+                .partitions
+                .get(partition)
+                .is_some_and(|it| it.log_start <= offset && it.replica.is_none()),
+        })
+    }
+}

@@ -1,0 +1,177 @@
+//! The handle of a read-only view of a log.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use thalweg_io::fork::ProcessLocal;
+
+use super::AttachError;
+use super::directory::DataDirectory;
+use super::running::Running;
+use super::server::{Described, Server};
+use crate::api::partition::Partition;
+use crate::config::Config;
+use crate::ids::PartitionId;
+use crate::mailbox::query::PartitionInfo;
+use crate::metrics::ShardStats;
+use crate::recovery::live::UpdateError;
+use crate::recovery::open::{OpenError, check_fixed};
+
+/// A read-only view of a log from any process, whether the log's writer runs, has stopped or restarts. It
+/// takes no lock and writes nothing, so a writer never waits for it. Cheap to clone.
+///
+/// Its partitions are ordinary [`Partition`]s that refuse appends and changes. They show only records that
+/// recovery keeps. The view moves forward when it is [refreshed](Self::refresh), while a reader waits at the
+/// end of a partition, and when the writer has moved records that a reader needs. All its shards move
+/// together, so at any moment it has all parts of an atomic append or none. A partition ends where the view
+/// does, also for a reader from `Latest`.
+///
+/// A process has one view of each log, which its `LogView`s and [`SharedReader`](crate::SharedReader)s share.
+/// The view reads each WAL once, and from then on only what is new. It does not read tiered storage.
+///
+/// Keep a `LogView` while you read its partitions: their readers end when the last one is dropped. A forked
+/// child has to open its own.
+///
+/// ```
+/// # let dir = tempfile::tempdir().unwrap();
+/// # let engine = thalweg::Engine::open(thalweg::Config::small(dir.path()))?;
+/// # engine.create("orders", Default::default())?.append("first").wait()?;
+/// use thalweg::{LogView, ReadFrom};
+///
+/// let view = LogView::open(dir.path())?;
+/// for info in view.partitions()? {
+///     println!("{} has the offsets {}..{}", info.name, info.log_start, info.flushed);
+///     for record in view.partition(&info.name)?.read(ReadFrom::Earliest).to_end().records() {
+///         println!("{:?}", record?);
+///     }
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+pub struct LogView {
+    pub(super) running: Arc<ProcessLocal<Running>>,
+}
+
+impl LogView {
+    /// Opens the log in `data_dir`, with all that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// [`AttachError`].
+    pub fn open(data_dir: impl AsRef<Path>) -> Result<LogView, AttachError> {
+        let open = || {
+            let view = LogView { running: Running::get(DataDirectory::open(data_dir.as_ref())?)? };
+            view.refresh().inspect_err(|_| Running::forget(&view.running))?;
+            Ok(view)
+        };
+        match open() {
+            // The view was of a log that this directory held before.
+            Err(AttachError::Replaced(_)) => open(),
+            opened => opened,
+        }
+    }
+
+    /// As [`Log::identity`](crate::Log::identity). A backup has the identity of its log. An open view fails
+    /// with `Replaced` after a restore. To notice one between two runs, a program checks that the last record
+    /// that it has processed is still at its offset.
+    #[must_use]
+    pub fn identity(&self) -> u128 {
+        self.running.directory.superblock.directory
+    }
+
+    /// Shards of the log.
+    #[must_use]
+    pub fn shards(&self) -> usize {
+        self.running.directory.superblock.shards.into()
+    }
+
+    /// Fails if a writer could not open the log with these settings, because the directory has fixed others.
+    #[doc(hidden)]
+    pub fn check_config(&self, config: &Config) -> Result<(), OpenError> {
+        check_fixed(config, &self.running.directory.superblock)
+    }
+
+    /// Takes in all that was acknowledged before the call. Unless the writer shares its tail, this waits
+    /// until the last commit is proven durable.
+    ///
+    /// # Errors
+    /// [`AttachError`]. [`AttachError::Replaced`] is final: open a new view.
+    pub fn refresh(&self) -> Result<(), AttachError> {
+        self.ask(Server::refresh)
+    }
+
+    /// Refreshes the view, and lists its partitions at that one moment, sorted by name. A replica's end
+    /// includes records that may still be truncated.
+    ///
+    /// # Errors
+    /// As [`refresh`](Self::refresh).
+    pub fn partitions(&self) -> Result<Vec<PartitionInfo>, AttachError> {
+        self.ask(|server| server.refresh().map(|()| server.partitions()))
+    }
+
+    /// Refreshes the view, and describes the partition `name`, which may be a replica.
+    ///
+    /// # Errors
+    /// As [`refresh`](Self::refresh); [`AttachError::NoSuchPartition`].
+    pub fn describe(&self, name: &str) -> Result<PartitionInfo, AttachError> {
+        self.refresh()?;
+        Ok(self.find(name, None)?.info)
+    }
+
+    /// The partition `name`. The view is refreshed only if it has none.
+    ///
+    /// # Errors
+    /// As [`describe`](Self::describe); [`AttachError::Replica`].
+    pub fn partition(&self, name: &str) -> Result<Partition, AttachError> {
+        let found = match self.find_readable(name, None) {
+            Err(AttachError::NoSuchPartition(_)) => {
+                self.refresh().and_then(|()| self.find_readable(name, None))
+            }
+            found => found,
+        };
+        Ok(found?.partition)
+    }
+
+    /// Refreshes the view, and gives the sizes of a shard; none if there is no such shard. Counters and
+    /// latencies are those of the view, not of a writer.
+    ///
+    /// # Errors
+    /// As [`refresh`](Self::refresh).
+    pub fn stats(&self, shard: usize) -> Result<Option<ShardStats>, AttachError> {
+        self.ask(move |server| server.refresh().map(|()| server.stats(shard)))
+    }
+
+    pub(super) fn find(&self, name: &str, id: Option<PartitionId>) -> Result<Described, AttachError> {
+        let owned = name.to_owned();
+        let found = self.ask(move |server| Ok(server.find(&owned, id)))?;
+        found.ok_or_else(|| AttachError::NoSuchPartition(name.to_owned()))
+    }
+
+    pub(super) fn find_readable(
+        &self,
+        name: &str,
+        id: Option<PartitionId>,
+    ) -> Result<Described, AttachError> {
+        let found = self.find(name, id)?;
+        if found.is_replica { Err(AttachError::Replica(name.to_owned())) } else { Ok(found) }
+    }
+
+    pub(super) fn ask<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Server) -> Result<T, UpdateError> + Send + 'static,
+    ) -> Result<T, AttachError> {
+        Running::ask(&self.running, job)?.map_err(|error| match error {
+            UpdateError::Replaced => self.replaced(),
+            UpdateError::Failed(error) => error.into(),
+        })
+    }
+
+    pub(super) fn replaced(&self) -> AttachError {
+        AttachError::Replaced(self.running.directory.root.clone())
+    }
+}
+
+impl std::fmt::Debug for LogView {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "LogView({:?})", self.running.directory.root)
+    }
+}

@@ -1,0 +1,259 @@
+//! One shard of a log that is followed: the stable groups of its WAL, and how they change its state.
+//!
+//! New groups are applied to the state as it is. A new manifest gives a new state, on which the groups are
+//! replayed from memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rustc_hash::FxHashMap;
+use thalweg_io::{FileId, Reactor};
+
+use crate::config::ReadConfig;
+use crate::config::sizes::Sizes;
+use crate::ids::{FileNumber, GroupNumber, PartitionId, WalPosition, WalSequence};
+use crate::manifest::StoredManifest;
+use crate::read::wait::wake_from_memory;
+use crate::recovery::cursor::ReadGroup;
+use crate::recovery::follow::Setback;
+use crate::recovery::indexes::{Footers, FoundRuns};
+use crate::recovery::recover::{RecoverError, ShardPlace};
+use crate::recovery::replay::{check_coverage, replay_group, sealed_state};
+use crate::recovery::truncations::Truncations;
+use crate::state::State;
+use crate::wal::control::Control;
+use crate::wal::file_header::FileHeader;
+use crate::wal::ring::WalFile;
+use crate::wal::scan::FoundGroup;
+
+/// A manifest, and the runs of its segments.
+pub(super) struct Sealed {
+    loaded: StoredManifest,
+    runs: FoundRuns,
+}
+
+/// What tells the manifest of a state from later ones.
+#[derive(Clone, Copy)]
+struct Base {
+    last_crc: u32,
+    floor_group: GroupNumber,
+}
+
+pub(super) struct LiveShard {
+    place: ShardPlace,
+    /// The stable groups before `next`, without a gap. The state has the first `applied` of them.
+    groups: Vec<FoundGroup>,
+    applied: usize,
+    next: GroupNumber,
+    /// The checksum of the group before `next`, unless that was skipped.
+    last_crc: Option<u32>,
+    /// Where the last group begins.
+    last_position: WalPosition,
+    /// The files of `groups`.
+    files: BTreeMap<WalSequence, FileNumber>,
+    /// None if the other groups cannot be applied to the state.
+    base: Option<Base>,
+    footers: Footers,
+    /// It may also have names that were deleted.
+    pub names: FxHashMap<Arc<str>, PartitionId>,
+}
+
+impl LiveShard {
+    pub(super) fn new(place: ShardPlace) -> LiveShard {
+        LiveShard {
+            place,
+            groups: Vec::new(),
+            applied: 0,
+            next: GroupNumber(0),
+            last_crc: None,
+            last_position: WalPosition(0),
+            files: BTreeMap::new(),
+            base: None,
+            footers: Footers::new(),
+            names: FxHashMap::default(),
+        }
+    }
+
+    pub(super) fn next(&self) -> GroupNumber {
+        self.next
+    }
+
+    /// Whether the state can take the new groups.
+    pub(super) fn can_apply(&self) -> bool {
+        self.base.is_some()
+    }
+
+    /// Whether the state was built from `loaded`, and can take the new groups.
+    pub(super) fn is_based_on(&self, loaded: &StoredManifest) -> bool {
+        self.base.is_some_and(|base| base.last_crc == loaded.last_crc)
+    }
+
+    /// Whether the state can take the new groups, and has none that `loaded` has sealed.
+    pub(super) fn can_follow(&self, loaded: &StoredManifest) -> bool {
+        self.base.is_some_and(|base| base.floor_group == loaded.manifest.floor_group)
+    }
+
+    /// The groups before `next` were sealed, and some may not have been read.
+    pub(super) fn skip_to(&mut self, next: GroupNumber) {
+        if next > self.next {
+            (self.groups, self.applied, self.next) = (Vec::new(), 0, next);
+            (self.last_crc, self.base) = (None, None);
+        }
+    }
+
+    /// Keeps a stable group, and caches its bytes. Readers do not see it yet.
+    pub(super) fn keep(&mut self, state: &mut State, group: ReadGroup) -> Result<(), Setback> {
+        let ReadGroup { found, file, bytes, .. } = group;
+        let header = found.header;
+        if header.number < self.next {
+            // The cursor was rewound. Checksums are chained, so the last one stands for all.
+            let differs =
+                header.number.next() == self.next && self.last_crc.is_some_and(|it| it != header.crc);
+            return if differs { Err(Setback::Replaced) } else { Ok(()) };
+        }
+        self.skip_to(header.number);
+        let position = WalPosition::new(header.sequence, header.position, state.wal.stride());
+        // The cache may have another group at this position.
+        if position <= std::mem::replace(&mut self.last_position, position) {
+            return Err(Setback::Replaced);
+        }
+        if !bytes.is_empty() && state.cache.reserve(position, bytes.len()) {
+            state.cache.spare()[..bytes.len()].copy_from_slice(&bytes);
+            state.cache.publish(bytes.len());
+        }
+        // A truncation may need runs that the state has only in index files.
+        if !found.replica_controls.is_empty() {
+            self.base = None;
+        }
+        self.files.insert(header.sequence, file);
+        (self.next, self.last_crc) = (header.number.next(), Some(header.crc));
+        self.groups.push(found);
+        Ok(())
+    }
+
+    /// Reads the footers that it has not read before.
+    pub(super) async fn read_sealed(
+        &mut self,
+        reactor: &Reactor,
+        loaded: StoredManifest,
+    ) -> Result<Sealed, RecoverError> {
+        let runs = FoundRuns::read(reactor, &self.place, &loaded, &mut self.footers).await?;
+        let key = |file| (file, loaded.manifest.segments[&file].footer_crc);
+        self.footers = runs.footers.iter().map(|footer| (key(footer.file), footer.clone())).collect();
+        Ok(Sealed { loaded, runs })
+    }
+
+    /// Builds the successor of `old`. The shard has all groups that were stable when `sealed` was read.
+    pub(super) async fn build(
+        &self,
+        reactor: &Reactor,
+        sealed: &mut Sealed,
+        old: &State,
+    ) -> Result<State, Setback> {
+        let (Sealed { loaded, runs }, place) = (sealed, &self.place);
+        let (floor, failed) = (loaded.manifest.floor_group, Setback::of(place.shard));
+        if floor < self.groups.first().map_or(self.next, |first| first.header.number) {
+            return Err(Setback::Replaced);
+        }
+        if floor > self.next {
+            return Err(Setback::Overtaken(place.shard));
+        }
+        let groups = &self.groups[self.groups.partition_point(|group| group.header.number < floor)..];
+        let build = |runs: &FoundRuns| {
+            let mut state = sealed_state(place, loaded, runs, &Sizes::default(), old.cache.region().clone());
+            self.replay(&mut state, groups)?;
+            check_coverage(place, &state).map(|()| state)
+        };
+        runs.discard_truncated(reactor, place, loaded, groups).await.map_err(&failed)?;
+        let state = match build(runs) {
+            // An index file lacks the runs that were trimmed, and a repair may have undone the trim.
+            Err(_) if !runs.indexes.is_empty() => {
+                runs.discard(reactor, place, loaded, |_| true).await.map_err(&failed)?;
+                build(runs)
+            }
+            built => built,
+        };
+        let state = state.map_err(failed)?;
+        let has_shrunk = state.partitions.iter().any(|(id, new)| {
+            new.replica.is_none() && old.partitions.get(id).is_some_and(|old| new.flushed < old.flushed)
+        });
+        if has_shrunk { Err(Setback::Replaced) } else { Ok(state) }
+    }
+
+    /// Puts what [`build`](Self::build) has returned in the place of `state`.
+    pub(super) fn install(&mut self, config: &ReadConfig, state: &mut State, sealed: &Sealed, new: State) {
+        let mut old = std::mem::replace(state, new);
+        std::mem::swap(&mut state.cache, &mut old.cache);
+        (state.view, state.waiting, state.waiting_count) = (old.view, old.waiting, old.waiting_count);
+        self.names.clear();
+        for (id, partition) in state.partitions.iter_mut() {
+            self.names.insert(partition.name.clone(), id);
+            old.partitions.get(id).into_iter().for_each(|earlier| partition.succeed(earlier));
+        }
+        let manifest = &sealed.loaded.manifest;
+        self.groups.retain(|group| group.header.number >= manifest.floor_group);
+        self.files.retain(|sequence, _| *sequence >= manifest.floor);
+        self.applied = self.groups.len();
+        self.base = Some(Base { last_crc: sealed.loaded.last_crc, floor_group: manifest.floor_group });
+        for id in Vec::from_iter(state.waiting.keys().copied()) {
+            wake_from_memory(config, state, id);
+        }
+    }
+
+    /// Shows the new groups to readers. Returns whether a partition was deleted or configured.
+    pub(super) fn apply(&mut self, config: &ReadConfig, state: &mut State) -> Result<bool, Setback> {
+        let groups = &self.groups[self.applied..];
+        // After an error the state has a part of them.
+        let base = self.base.take();
+        self.replay(state, groups).map_err(Setback::of(self.place.shard))?;
+        let mut changed = Vec::from_iter(groups.iter().flat_map(|it| &it.placed).map(|it| it.partition));
+        let mut has_changed_catalog = false;
+        for control in groups.iter().flat_map(|group| &group.controls) {
+            match control {
+                Control::Create { partition, name, .. } => {
+                    _ = self.names.insert(name.as_str().into(), *partition)
+                }
+                Control::Trim { partition, .. } => changed.push(*partition),
+                Control::Delete { partition } | Control::Configure { partition, .. } => {
+                    changed.push(*partition);
+                    has_changed_catalog = true;
+                }
+                Control::Joint { .. } => {}
+            }
+        }
+        changed.dedup();
+        for id in changed {
+            state.partitions.get(id).into_iter().for_each(|partition| partition.show());
+            wake_from_memory(config, state, id);
+        }
+        (self.base, self.applied) = (base, self.groups.len());
+        Ok(has_changed_catalog)
+    }
+
+    fn replay(&self, state: &mut State, groups: &[FoundGroup]) -> Result<(), RecoverError> {
+        let truncations = Truncations::collect(groups);
+        for group in groups {
+            let (header, number) = (&group.header, self.files[&group.header.sequence]);
+            if state.wal.full.back().is_none_or(|file| file.sequence != header.sequence) {
+                let file = FileHeader {
+                    shard: header.shard,
+                    sequence: header.sequence,
+                    salt: header.salt,
+                    first_group: header.number,
+                    previous: header.previous,
+                    directory: state.wal.directory,
+                    started_ms: header.written_ms,
+                    file_bytes: state.wal.file_bytes,
+                };
+                // Each fetch of a view opens the file itself.
+                state.wal.full.push_back(WalFile::found(number, FileId(u32::MAX), &file, file.file_bytes));
+            }
+            state.wal.full.back_mut().into_iter().for_each(|file| file.position = group.end);
+            replay_group(&self.place, state, number, group, &truncations)?;
+        }
+        // These are for a manifest, which a view does not write.
+        state.catalog.clear();
+        state.replica_changes.clear();
+        Ok(())
+    }
+}
