@@ -60,6 +60,7 @@ acl list
 quota set --for-user alice --client-id app --producer-byte-rate 1MB --consumer-byte-rate 2MB
 quota list
 backup --progress none nightly
+restore --progress none --data-dir restored backups/nightly
 """
 
 CLEANUP_COMMANDS = """
