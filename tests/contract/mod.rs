@@ -144,6 +144,7 @@ macro_rules! contract {
                 replicas::a_truncation_reaches_into_segments_and_survives_a_crash
                 replicas::readers_and_trims_stop_at_the_high_watermark
                 replicas::a_follower_copies_batches_gaps_and_epochs
+                replicas::ordinary_readers_pass_over_gaps
                 replicas::a_write_to_several_replicas_is_refused_whole
                 replicas::a_reset_forgets_what_was_not_committed
                 replicas::a_tiered_replica_is_not_truncated_before_its_uploads_are_known

@@ -1,8 +1,8 @@
 //! Replicas: truncation, epochs, the high watermark and the feed.
 
 use thalweg::{
-    AppendError, BatchView, ControlError, FeedItem, FetchOptions, LeaderEpoch, Offset, PartitionConfig,
-    ReadFrom, Record, Replica, ReplicaError, ReplicaWrite,
+    AppendError, BatchView, ControlError, FeedItem, FetchError, FetchOptions, LeaderEpoch, Offset,
+    PartitionConfig, ReadFrom, Record, Replica, ReplicaError, ReplicaWrite,
 };
 use thalweg_tests::{Host, HostExt};
 
@@ -102,6 +102,49 @@ pub(crate) async fn a_follower_copies_batches_gaps_and_epochs(mut host: impl Hos
     assert!(batches(&mut host, &follower).await.iter().map(stored).eq(originals.iter().map(stored)));
     let info = host.drive(follower.describe()).await.unwrap();
     assert_eq!(info.epochs, [(FIRST, Offset(10)), (SECOND, Offset(15))]);
+}
+
+/// The first offsets of the batches that a server gets with the least memory, and where it goes on.
+async fn fetch_least(host: &mut impl Host, replica: &Replica, from: u64, strict: bool) -> (Vec<u64>, u64) {
+    let mut options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
+    loop {
+        let (partition, from) = (replica.partition(), Offset(from));
+        let fetching =
+            if strict { partition.fetch_within(from, options) } else { partition.fetch(from, options) };
+        match host.drive(fetching).await {
+            Err(FetchError::TooLarge { bytes, .. }) => options.bytes_max = bytes,
+            fetched => {
+                let fetched = fetched.unwrap();
+                return (fetched.batches.iter().map(|it| it.base_offset().0).collect(), fetched.next.0);
+            }
+        }
+    }
+}
+
+pub(crate) async fn ordinary_readers_pass_over_gaps(mut host: impl Host) {
+    const GAPS: u64 = 1500;
+    const END: u64 = GAPS + 12;
+    host.open().await;
+    let mut replica = create(&mut host, "r").await;
+    let write = (0..GAPS).fold(replica.write(FIRST), |write, at| write.append_gap(Offset(at), FIRST, 1));
+    host.drive(write.submit()).await.unwrap();
+    let write = replica.write(SECOND).append(Record::new("v").with_key("k"));
+    let write = write.append_gap(Offset(GAPS + 1), SECOND, 1).append_gap(Offset(GAPS + 2), SECOND, 10);
+    host.drive(write.submit()).await.unwrap();
+    // In the cache, and then on disk. The high watermark is inside the last gap.
+    for _ in 0..2 {
+        host.drive(replica.set_high_watermark(Offset(END - 1))).await;
+        for strict in [false, true] {
+            assert_eq!(fetch_least(&mut host, &replica, 0, strict).await.0, [GAPS]);
+            assert_eq!(fetch_least(&mut host, &replica, GAPS + 1, strict).await, (vec![], END - 1));
+        }
+        let mut reader = replica.partition().read(ReadFrom::Earliest).to_end();
+        assert_eq!(host.next(&mut reader).await.unwrap().unwrap().base_offset(), Offset(GAPS));
+        assert!(host.next(&mut reader).await.is_none());
+        assert_eq!(batches(&mut host, &replica).await.len() as u64, GAPS + 3, "a follower gets them");
+        host.reopen().await;
+        replica = find(&mut host, "r").await;
+    }
 }
 
 pub(crate) async fn a_write_to_several_replicas_is_refused_whole(mut host: impl Host) {

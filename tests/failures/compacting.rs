@@ -1,6 +1,6 @@
-//! Compaction of more offsets than one pass remembers.
+//! Compaction of replicas with gaps, which may span more offsets than one pass remembers.
 
-use thalweg::{LeaderEpoch, Offset, PartitionConfig, ReadFrom, Record};
+use thalweg::{FetchOptions, LeaderEpoch, Offset, PartitionConfig, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
 #[test]
@@ -48,5 +48,29 @@ fn a_deleted_key_stays_deleted_however_many_keys_are_between() {
         assert!(deleted, "what was deleted came back");
         assert_eq!((kept, next), (2, end));
         assert!(host.stats().await.segments_merged < 1000, "it comes to an end");
+    });
+}
+
+#[test]
+fn compaction_drops_all_gaps_but_the_last_and_keeps_their_epochs() {
+    let mut config = small();
+    config.segment.seal_age_max_ms = 50;
+    let mut host = Sim::new(config, 1);
+    block_on(async {
+        host.open().await;
+        let settings = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        let replica = host.drive(host.log().create_replica("p", settings, None)).await.unwrap();
+        let mut write = replica.write(LeaderEpoch(9)).append_gap(Offset(0), LeaderEpoch(1), 5);
+        write = write.append_at(Offset(5), LeaderEpoch(2), Record::new("v").with_key("k"));
+        write = write.append_gap(Offset(6), LeaderEpoch(3), 2).append_gap(Offset(8), LeaderEpoch(4), 2);
+        host.drive(write.set_high_watermark(Offset(10)).submit()).await.unwrap();
+        let epochs = host.drive(replica.describe()).await.unwrap().epochs;
+        host.pause(60_000).await;
+        host.reopen().await;
+        let replica = host.drive(host.partition("p").to_replica()).await.unwrap();
+        let info = host.drive(replica.describe()).await.unwrap();
+        assert_eq!((info.log_start, info.log_end, info.epochs), (Offset(0), Offset(10), epochs));
+        let stored = host.drive(replica.fetch(Offset(0), FetchOptions::default())).await.unwrap().batches;
+        assert_eq!(Vec::from_iter(stored.iter().map(|it| it.base_offset().0)), [5, 8]);
     });
 }

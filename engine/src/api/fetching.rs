@@ -12,19 +12,23 @@ use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel
 use crate::mailbox::slot::{Slot, block_on};
 use crate::record::BatchView;
 
+/// The least that a fetch asks for among stored gaps, so that it passes a thousand with each request.
+const GAPS_BYTES_MIN: u32 = 64 << 10;
+
 /// What a fetch is to bring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchOptions {
     /// Most bytes of all batches together, headers included. The first is given whatever its length. It
     /// is also what is read from disk at a time. 1 MiB, as much as a batch may have.
     pub bytes_max: u32,
-    /// Whether to wait for records at the end of the log, instead of returning none.
+    /// Whether to wait for records at the end of the log, instead of returning none. A fetch that has passed
+    /// a [gap](crate::ReplicaWrite::append_gap) does not wait.
     pub wait: bool,
     /// Which records are shown.
     pub level: ReadLevel,
     /// Whether the records are read for upload to the [`RemoteLog`](crate::RemoteLog) of a `tiered`
     /// partition. They are then read from disk faster than they arrive, even if that slows appends. A
-    /// compacted partition returns them as stored, and not as cached before compaction.
+    /// compacted partition returns them as stored, with its gap batches, and not as cached before compaction.
     pub for_history: bool,
 }
 
@@ -61,7 +65,7 @@ impl Fetched {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FetchKind {
     Plain,
-    /// It sees records above a replica's high watermark.
+    /// It sees records above a replica's high watermark, and gap batches.
     PastWatermark,
     /// `bytes_max` also limits the first batch.
     Strict,
@@ -79,6 +83,7 @@ pub struct Fetching {
     start: Offset,
     /// Where the request under way begins: behind `start` once compaction has left nothing there.
     from: Offset,
+    has_passed_gaps: bool,
     ticket: Ticket<Result<Found, FetchError>>,
 }
 
@@ -91,7 +96,7 @@ impl Fetching {
         kind: FetchKind,
     ) -> Fetching {
         let ticket = send(partition, &link, ReadFrom::Offset(start), options, kind, false);
-        Fetching { partition, link, options, kind, start, from: start, ticket }
+        Fetching { partition, link, options, kind, start, from: start, has_passed_gaps: false, ticket }
     }
 
     /// Blocks until the fetch completes.
@@ -105,11 +110,17 @@ impl Fetching {
     /// The answer, unless it takes another request.
     fn take(&mut self, found: Found) -> Option<Fetched> {
         let Found { log_start, end, next, .. } = found;
-        let Some(Gathered { batches, next }) = gather(found, next, self.options.bytes_max) else {
+        let hides_gaps = self.kind != FetchKind::PastWatermark && !self.options.for_history;
+        let gathered = gather(found, next, self.options.bytes_max, hides_gaps);
+        let Some(Gathered { batches, mut next, has_gaps }) = gathered else {
             // The place may have been given to somebody else meanwhile: the shard is to look.
             self.ask(self.from, true);
             return None;
         };
+        if has_gaps {
+            // A gap may straddle the high watermark. The caller may be waiting to get past it.
+            (next, self.options.wait, self.has_passed_gaps) = (next.min(end), false, true);
+        }
         if batches.is_empty() && (self.options.wait || next < end) {
             self.ask(next, false);
             return None;
@@ -122,8 +133,11 @@ impl Fetching {
 
     fn ask(&mut self, from: Offset, check: bool) {
         self.from = from;
-        self.ticket =
-            send(self.partition, &self.link, ReadFrom::Offset(from), self.options, self.kind, check);
+        let mut options = self.options;
+        if self.has_passed_gaps && self.kind == FetchKind::Plain {
+            options.bytes_max = options.bytes_max.max(GAPS_BYTES_MIN);
+        }
+        self.ticket = send(self.partition, &self.link, ReadFrom::Offset(from), options, self.kind, check);
     }
 }
 
@@ -158,33 +172,39 @@ pub(super) fn send(
 struct Gathered {
     batches: Vec<BatchView>,
     next: Offset,
+    /// Whether gap batches were left out.
+    has_gaps: bool,
 }
 
 /// Takes whole batches up to `bytes_max`, the first whatever its length, and checks those that come from
 /// disk: on the caller's thread, which holds no commit up. None if the very first is not what it should be.
-fn gather(found: Found, next: Offset, bytes_max: u32) -> Option<Gathered> {
-    let mut taken: Vec<BatchView> = Vec::new();
+fn gather(found: Found, next: Offset, bytes_max: u32, hides_gaps: bool) -> Option<Gathered> {
+    let (mut taken, mut has_gaps) = (Vec::<BatchView>::new(), false);
     let mut left = u64::from(bytes_max);
     let lent = found.lent.into_iter().map(BatchView::of_cached).collect();
     let cut = found.unchecked.iter().map(|piece| piece.cut().ok());
     for piece in [Some(found.batches), lent].into_iter().chain(cut) {
         let Some(piece) = piece else {
             let next = taken.last()?.end_offset();
-            return Some(Gathered { batches: taken, next });
+            return Some(Gathered { batches: taken, next, has_gaps });
         };
         for batch in piece {
+            if hides_gaps && batch.is_gap() {
+                has_gaps = true;
+                continue;
+            }
             let len = batch.bytes().len() as u64;
             if let Some(last) = taken.last()
                 && len > left
             {
                 let next = last.end_offset();
-                return Some(Gathered { batches: taken, next });
+                return Some(Gathered { batches: taken, next, has_gaps });
             }
             left = left.saturating_sub(len);
             taken.push(batch);
         }
     }
-    Some(Gathered { batches: taken, next })
+    Some(Gathered { batches: taken, next, has_gaps })
 }
 
 impl Future for Fetching {

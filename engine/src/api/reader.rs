@@ -204,8 +204,8 @@ impl Reader {
         loop {
             if let Some(batch) = self.buffered.pop_front() {
                 self.read_ahead();
-                // Appends that were in flight when a reader from `Latest` was made.
-                if batch.end_offset() <= self.start {
+                // Appends that were in flight when a reader from `Latest` was made, and a replica's gaps.
+                if batch.end_offset() <= self.start || batch.is_gap() {
                     continue;
                 }
                 // A batch that straddles a high watermark is fetched again when that rises.

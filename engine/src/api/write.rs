@@ -78,7 +78,7 @@ impl ReplicaWrite {
     }
 
     /// Appends `span` offsets of `epoch` without records, if `offset` is the end: for what compaction has
-    /// removed from the replica that is being copied.
+    /// removed from the replica that is being copied. Ordinary readers pass over it, and compaction drops it.
     pub fn append_gap(self, offset: Offset, epoch: LeaderEpoch, span: u32) -> ReplicaWrite {
         let header = BatchHeader {
             crc: 0,

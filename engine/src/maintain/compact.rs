@@ -186,6 +186,8 @@ pub(super) fn compact_batch(
         return Ok(Keep::Nothing);
     }
     match (batch.header().kind, format) {
+        // Like the last record, the last gap stays: it shows a copy of the log where the log ends.
+        (BatchKind::Records, _) if batch.is_gap() && batch.end_offset() < rule.log_end => Ok(Keep::Nothing),
         (BatchKind::Records, _) => compact_records(batch, rule),
         (BatchKind::Opaque, Some(format)) => {
             Ok(compact_opaque(batch, rule, format).unwrap_or_else(|reason| {

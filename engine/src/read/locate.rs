@@ -99,7 +99,8 @@ fn locate_offset(partition: &Partition, wanted: Offset, end: Offset) -> Located 
         return Located::Run { index, target: Target::Offset(wanted) };
     }
     // A compacted partition may have lost everything up to its tail.
-    if index < partition.tail.len() { Located::Tail { index } } else { Located::End }
+    let is_visible = partition.tail.get(index).is_some_and(|entry| entry.base_offset < end);
+    if is_visible { Located::Tail { index } } else { Located::End }
 }
 
 /// Whether a batch with this largest timestamp may hold a record of time `wanted` or later. A negative

@@ -102,6 +102,11 @@ impl BatchView {
         self.header.kind == BatchKind::Opaque
     }
 
+    /// Whether it only stands for offsets that another replica had compacted away.
+    pub(crate) fn is_gap(&self) -> bool {
+        self.header.kind == BatchKind::Records && self.header.record_count == 0
+    }
+
     /// Whether the bytes are a part of the tail cache.
     #[must_use]
     pub fn is_cached(&self) -> bool {
