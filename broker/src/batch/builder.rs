@@ -35,7 +35,6 @@ impl BatchBuilder {
         self.count += 1;
     }
 
-    /// A batch without records still moves a consumer past its offsets.
     pub(crate) fn finish(mut self, last_offset_delta: i32) -> Bytes {
         let (first_ms, max_ms) = self.times_ms.unwrap_or((-1, -1));
         let mut header = &mut self.bytes[16..HEADER_BYTES]; // after base offset, length and leader epoch

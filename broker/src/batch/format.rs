@@ -1,12 +1,19 @@
 //! Kafka's batches as the engine sees them, which compacts topics without knowing what is in them.
 
-use thalweg::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
+use thalweg::record::BatchKind;
+use thalweg::{BatchView, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
 
 use crate::batch::compact::{retain, visit};
-use crate::batch::transaction_part;
+use crate::batch::{BatchHeader, transaction_part};
 
 /// What the engine's names of topics' partitions begin with: `topics/orders/0`.
 pub(crate) const TOPICS_PREFIX: &str = "topics/";
+
+/// Whether a stored batch is in Kafka's format. Any program can append to a stopped broker's partitions.
+pub(crate) fn is_kafka_batch(stored: &BatchView) -> bool {
+    stored.header().kind == BatchKind::Opaque
+        && BatchHeader::read(stored.body()).is_ok_and(|header| header.len == stored.body().len())
+}
 
 /// The format of what producers send; for [`thalweg::Config::opaque`].
 #[derive(Clone, Copy, Debug)]

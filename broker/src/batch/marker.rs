@@ -25,12 +25,11 @@ fn header(attributes: i16, producer: (i64, i16), now_ms: i64) -> Vec<u8> {
     batch
 }
 
-/// A batch without records. It moves a consumer past offsets that compaction has removed.
+/// Moves a consumer past offsets at which it gets no records: the commit marker of a producer that does not
+/// exist. An empty batch would not do. kafkajs advances only on records, and librdkafka doubles its fetch
+/// size after each response without one, until it reports an error.
 pub(crate) fn filler() -> Bytes {
-    let mut batch = header(0, (-1, -1), -1);
-    set_contents(&mut batch, 0, -1);
-    seal(&mut batch);
-    batch.into()
+    marker((-1, -1), true, 0, -1)
 }
 
 /// A marker in Kafka's format (KIP-98).
@@ -63,11 +62,6 @@ mod tests {
     use thalweg::OpaqueTransaction::{Abort, Commit};
 
     use super::*;
-
-    #[test]
-    fn another_decoder_finds_no_record_in_a_filler() {
-        assert!(RecordBatchDecoder::decode(&mut filler()).unwrap().records.is_empty());
-    }
 
     #[test]
     fn another_decoder_reads_a_marker() {

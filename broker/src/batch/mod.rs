@@ -20,7 +20,7 @@ pub use check::{BatchLimits, Rejected, check_produced};
 pub use compact::{retain, visit};
 pub use compression::{Compression, DecompressError};
 pub use format::KafkaRecords;
-pub(crate) use format::TOPICS_PREFIX;
+pub(crate) use format::{TOPICS_PREFIX, is_kafka_batch};
 pub use header::{BatchError, BatchHeader, HEADER_BYTES, stamp};
 pub use records::{
     RECORDS_BYTES_MAX, RecordRef, Records, RecordsError, RecordsIter, all_have_keys, first_at_or_after,

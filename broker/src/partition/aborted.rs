@@ -15,7 +15,9 @@ fn excerpt_of(batches: &[StoredBatch]) -> Option<Excerpt> {
     let batches = Vec::from_iter(batches.iter().filter_map(|batch| {
         let (base, header) = (batch.base_offset as u64, BatchHeader::read(&batch.bytes).ok()?);
         let end = base + u64::from(header.last_offset_delta.unsigned_abs()) + 1;
-        Some((base..end, transaction_part(&batch.bytes)))
+        // A filler is not in the log.
+        let is_filler = header.is_control() && !header.is_idempotent();
+        (!is_filler).then(|| (base..end, transaction_part(&batch.bytes)))
     }));
     Some(Excerpt { offsets: batches.first()?.0.start..batches.last()?.0.end, batches })
 }

@@ -1,12 +1,16 @@
 //! Fetch: what a consumer may read, and the batches there.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use thalweg::{BatchView, FetchError, FetchOptions, Fetched, Offset, Partition};
 
+use crate::batch::{HEADER_BYTES, is_kafka_batch};
+use crate::partition::state::ReplicaState;
 use crate::partition::{Follower, Leader, offsets_records};
+use crate::protocol::StoredBatch;
 
 /// Which records a consumer sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,14 +67,29 @@ impl Leader {
         }
     }
 
-    /// The Kafka batch that clients get for a stored one. An empty one stands for records that another
-    /// replica has compacted.
+    /// The Kafka batch that clients get for a stored one, if it has anything for them.
     pub(crate) fn kafka_batch(&self, stored: &BatchView) -> Option<Bytes> {
-        if self.holds_groups() {
-            return Some(offsets_records::translate(stored));
+        match &self.state {
+            Some(state) => producers_batch(state, stored),
+            None => Some(offsets_records::translate(stored)).filter(|batch| batch.len() > HEADER_BYTES),
         }
-        (!stored.body().is_empty()).then(|| stored.body_bytes())
     }
+}
+
+/// None for a batch that no producer has sent. It would stop every consumer.
+fn producers_batch(replica: &ReplicaState, stored: &BatchView) -> Option<Bytes> {
+    if is_kafka_batch(stored) {
+        return Some(stored.body_bytes());
+    }
+    if !replica.has_reported_foreign.swap(true, Relaxed) {
+        tracing::warn!(
+            partition = replica.log.name(),
+            offset = stored.base_offset().0,
+            "consumers skip records that are not in Kafka's format, here and at any other offset; \
+             `thalweg log import`, `thalweg log append` or another program has appended them"
+        );
+    }
+    None
 }
 
 /// The result of a read with a strict limit.
@@ -239,12 +258,14 @@ impl ReadReplica {
         Ok(ReadOutcome::Batches(fetched))
     }
 
-    /// What clients get for a stored batch, if anything, and its leader epoch.
-    pub(crate) fn kafka_batch(&self, stored: &BatchView) -> Option<(Bytes, i32)> {
-        match self.leader() {
-            Some(leader) => Some((leader.kafka_batch(stored)?, leader.epoch_of_batch(stored))),
-            None if stored.body().is_empty() => None,
-            None => Some((stored.body_bytes(), stored.header().leader_epoch.0.cast_signed())),
-        }
+    /// What clients get for a stored batch, if anything.
+    pub(crate) fn kafka_batch(&self, stored: &BatchView) -> Option<StoredBatch> {
+        let (bytes, leader_epoch) = match self {
+            ReadReplica::Leader(leader) => (leader.kafka_batch(stored)?, leader.epoch_of_batch(stored)),
+            ReadReplica::Follower(follower) => {
+                (producers_batch(&follower.state, stored)?, stored.header().leader_epoch.0.cast_signed())
+            }
+        };
+        Some(StoredBatch { base_offset: stored.base_offset().0 as i64, leader_epoch, bytes })
     }
 }

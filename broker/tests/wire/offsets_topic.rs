@@ -1,6 +1,5 @@
 //! `__consumer_offsets` on a single broker, where its source is the whole metadata log.
 
-use bytes::Bytes;
 use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
 use kafka_protocol::messages::alter_user_scram_credentials_request::ScramCredentialUpsertion;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -98,8 +97,7 @@ async fn the_offsets_topic_shows_commits_and_nothing_else_of_the_metadata_log() 
     // The last batch has no record to show, and must still take a consumer to the end.
     let end = offset_at(&mut client, -1).await;
     let last = client.call(&fetch_offsets(end - 1), FETCH).await.responses.remove(0).partitions.remove(0);
-    assert_eq!(records(&last).len(), 0);
-    assert_eq!(last.records.unwrap().slice(..8), Bytes::copy_from_slice(&(end - 1).to_be_bytes()));
+    assert_eq!(Vec::from_iter(records(&last).iter().map(|it| (it.offset, it.control))), [(end - 1, true)]);
     world.end().await;
 }
 

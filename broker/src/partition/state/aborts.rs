@@ -2,7 +2,7 @@
 
 use thalweg::{DerivedState, FetchError, FetchOptions, Offset};
 
-use crate::batch::transaction_part;
+use crate::batch::{is_kafka_batch, transaction_part};
 use crate::partition::TierLink;
 use crate::partition::state::replica::{Committed, ReplicaState, Role};
 use crate::producers::{Excerpt, Lookup};
@@ -42,7 +42,7 @@ impl ReplicaState {
         let options = FetchOptions { bytes_max, wait: true, ..FetchOptions::default() };
         let fetched = self.log.fetch(Offset(from), options).await;
         let fetched = fetched.inspect_err(|_| self.committed().scans.pause_at(from))?;
-        let batches = fetched.batches.iter().filter(|it| it.header().record_count > 0);
+        let batches = fetched.batches.iter().filter(|it| is_kafka_batch(it));
         let batches = batches.map(|it| (it.base_offset().0..it.end_offset().0, transaction_part(it.body())));
         let excerpt = Excerpt { offsets: from..fetched.next.0, batches: batches.collect() };
         self.committed().scans.extend(&excerpt);

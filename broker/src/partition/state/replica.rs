@@ -106,6 +106,8 @@ pub(in crate::partition) struct ReplicaState {
     pub(in crate::partition) is_sealed: AtomicBool,
     /// Whether that has happened.
     pub(in crate::partition) is_retired: AtomicBool,
+    /// Whether the broker's log has said that the replica has batches in another format.
+    pub(in crate::partition) has_reported_foreign: AtomicBool,
 }
 
 impl ReplicaState {
@@ -139,6 +141,7 @@ impl ReplicaState {
             is_deleted: AtomicBool::new(false),
             is_sealed: AtomicBool::new(false),
             is_retired: AtomicBool::new(false),
+            has_reported_foreign: AtomicBool::new(false),
         });
         drop(log.set_derived_state(state.clone()));
         state

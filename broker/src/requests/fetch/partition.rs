@@ -50,8 +50,6 @@ pub(super) struct PartitionFetch {
     pub load: Load,
     next: Offset,
     isolation: Isolation,
-    /// The last offset of a stable range without batches, which starts at the requested offset.
-    skipped: Option<i64>,
 }
 
 impl PartitionFetch {
@@ -74,7 +72,6 @@ impl PartitionFetch {
             is_blocked: false,
             load: Load::default(),
             isolation,
-            skipped: None,
         }
     }
 
@@ -133,31 +130,39 @@ impl PartitionFetch {
         fits
     }
 
+    /// Adds a batch to the response, if it fits or is exempt from the limits.
+    fn push(&mut self, batch: StoredBatch, budget: &mut Budget, is_exempt: bool) -> bool {
+        let bytes = batch.bytes.len();
+        let is_taken = is_exempt || self.fits(bytes, budget);
+        if is_taken {
+            budget.taken += bytes;
+            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+            self.answer.batches.push(batch);
+        }
+        is_taken
+    }
+
     /// Adds the batches that fit to the response, and returns the memory that they keep. With `is_first` it
     /// takes one batch whatever its size, so that the consumer advances (KIP-74).
     pub(super) fn take(&mut self, fetched: &Fetched, budget: &mut Budget, is_first: bool) -> usize {
-        let (next, count_before) = (fetched.next, self.answer.batches.len());
-        // A replica stores a range that its leader has compacted away as an empty batch.
-        let is_gap = self.next < next && fetched.batches.iter().all(|batch| batch.body().is_empty());
-        if self.isolation == Isolation::ReadCommitted && count_before == 0 && is_gap {
-            self.skipped = Some(next.0 as i64 - 1);
-        }
-        (self.next, self.is_behind) = (next.max(self.next), next < fetched.end);
-        let mut taken = 0;
-        for batch in &fetched.batches {
-            let Some((served, leader_epoch)) = self.served_by().kafka_batch(batch) else { continue };
-            let (bytes, is_exempt) = (served.len(), is_first && taken == 0);
-            if !is_exempt && !self.fits(bytes, budget) {
+        let (from, count_before) = (self.next, self.answer.batches.len());
+        (self.next, self.is_behind) = (fetched.next.max(from), fetched.next < fetched.end);
+        let taken_before = budget.taken;
+        for stored in &fetched.batches {
+            let Some(batch) = self.served_by().kafka_batch(stored) else { continue };
+            let (bytes, is_exempt) = (batch.bytes.len() as u64, is_first && budget.taken == taken_before);
+            if !self.push(batch, budget, is_exempt) {
                 break;
             }
-            taken += bytes;
-            budget.taken += bytes;
-            self.bytes_left = self.bytes_left.saturating_sub(bytes);
-            let base_offset = batch.base_offset().0 as i64;
-            self.answer.batches.push(StoredBatch { base_offset, leader_epoch, bytes: served });
-            let (records, cached) = (batch.header().record_count.into(), batch.is_cached().into());
-            self.load += Load { records, bytes: bytes as u64, batches: 1, cached };
+            let (records, cached) = (stored.header().record_count.into(), stored.is_cached().into());
+            self.load += Load { records, bytes, batches: 1, cached };
         }
+        // The read has passed offsets with nothing for a consumer, which would ask for them again.
+        if from < self.next && self.answer.batches.is_empty() && self.bytes_left > 0 {
+            let last = self.next.0 as i64 - 1;
+            self.push(StoredBatch { base_offset: last, leader_epoch: -1, bytes: filler() }, budget, is_first);
+        }
+        let taken = budget.taken - taken_before;
         budget.is_cut |= self.bytes_left == 0;
         let memory_bytes = fetched.memory_bytes();
         if memory_bytes <= 2 * taken {
@@ -172,11 +177,6 @@ impl PartitionFetch {
 
     /// Completes its response. Returns the replica and its offsets, if it [is served](Self::is_served).
     pub(super) fn finish(&mut self) -> Option<(ReadReplica, FetchOffsets)> {
-        // Compaction keeps the batch before the log's end, but not always that before the last stable offset.
-        if let Some(last) = self.skipped.filter(|_| self.answer.error == 0 && self.answer.batches.is_empty())
-        {
-            self.answer.batches.push(StoredBatch { base_offset: last, leader_epoch: -1, bytes: filler() });
-        }
         let has_records = !self.answer.batches.is_empty();
         let offsets =
             self.replica.as_ref().map_or(Ok(FetchOffsets::UNKNOWN), |it| it.fetch_offsets(has_records));
