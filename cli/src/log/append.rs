@@ -16,6 +16,7 @@ use crate::interrupt::Interrupt;
 use crate::log::ShareArgs;
 use crate::log::framing::Framing;
 use crate::log::input::{self, BatchShape, Source};
+use crate::log::ownership::{self, Change};
 use crate::log::window::{Acked, Window};
 use crate::open;
 use crate::output::{Out, is_reader_gone};
@@ -77,12 +78,18 @@ impl AppendArgs {
 pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
     let limit = config.limits.batch_bytes_max;
+    let data_dir = config.data_dir.clone();
     let engine = if args.create { open::open_or_make(config) } else { open::open_existing(config) }?;
+    // Only the first record is refused: without input the command keeps the log open, so that it frees space.
+    let mut permission = ownership::check(&engine, &data_dir, &args.name, Change::Write);
+    if engine.partition(&args.name).is_err() {
+        std::mem::replace(&mut permission, Ok(()))?;
+    }
     let partition = find(&engine, &args)?;
     args.share.apply(&engine)?;
     let log_end = open::describe(&engine, &partition)?.log_end;
     let printer = Printer { out: Out::new()?, printed: log_end.0, json: global.json, failed: None };
-    let mut appending = Appending { window: Window::new(&partition, log_end), printer };
+    let mut appending = Appending { window: Window::new(&partition, log_end), printer, permission };
     let mut code = ExitCode::SUCCESS;
     if args.reads_stdin() {
         code = appending.lines(&args, limit)?;
@@ -113,6 +120,7 @@ fn find(engine: &Engine, args: &AppendArgs) -> anyhow::Result<Partition> {
 struct Appending<'a> {
     window: Window<'a>,
     printer: Printer,
+    permission: anyhow::Result<()>,
 }
 
 impl Appending<'_> {
@@ -163,6 +171,7 @@ impl Appending<'_> {
     }
 
     fn send(&mut self, batch: Batch, source_bytes: u64) -> anyhow::Result<()> {
+        std::mem::replace(&mut self.permission, Ok(()))?;
         let sent = self.window.send(batch, source_bytes);
         self.printer.print(&self.window.acked());
         sent.map_err(|error| self.explain(error))

@@ -8,6 +8,7 @@ use thalweg::PartitionConfig;
 
 use crate::Global;
 use crate::log::describe::show;
+use crate::log::ownership::{self, Change};
 use crate::log::settings::Bound;
 use crate::open;
 use crate::values::{boolean, duration};
@@ -50,7 +51,9 @@ impl ConfigureArgs {
 
 /// Changes the settings that are given, and shows the partition.
 pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_existing(open::config(global)?)?;
+    let config = open::config(global)?;
+    let engine = open::open_existing(config.clone())?;
+    ownership::check(&engine, &config.data_dir, &args.name, Change::Shrink)?;
     let partition = open::partition(&engine, &args.name)?;
     let config = args.change(open::describe(&engine, &partition)?.config);
     ensure!(

@@ -10,6 +10,7 @@ use thalweg::{ControlError, PartitionConfig, Retention};
 use crate::Global;
 use crate::errors::WithHint;
 use crate::log::info::JsonPartition;
+use crate::log::ownership::{self, Change};
 use crate::log::settings::Bound;
 use crate::open;
 use crate::output::{Out, remark};
@@ -62,7 +63,9 @@ impl CreateArgs {
 
 /// Makes a partition, and the data directory if there is none.
 pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_or_make(open::config(global)?)?;
+    let config = open::config(global)?;
+    let engine = open::open_or_make(config.clone())?;
+    ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
     let (partition, made) = match engine.create(&args.name, args.config()) {
         Ok(partition) => (partition, true),
         Err(ControlError::NameTaken(_)) if args.if_not_exists => {

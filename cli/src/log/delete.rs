@@ -7,6 +7,7 @@ use serde::Serialize;
 use crate::Global;
 use crate::ask::Consent;
 use crate::log::info::{JsonPartition, size};
+use crate::log::ownership::{self, Change};
 use crate::open;
 use crate::output::print_result;
 
@@ -29,7 +30,9 @@ struct Deleted<'a> {
 
 /// Deletes a partition.
 pub(crate) fn run(global: &Global, args: &DeleteArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_existing(open::config(global)?)?;
+    let config = open::config(global)?;
+    let engine = open::open_existing(config.clone())?;
+    ownership::check(&engine, &config.data_dir, &args.name, Change::Delete)?;
     let partition = open::partition(&engine, &args.name)?;
     let info = open::describe(&engine, &partition)?;
     let bytes = size(info.bytes);

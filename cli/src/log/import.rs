@@ -17,6 +17,7 @@ use crate::log::ShareArgs;
 use crate::log::append::explain;
 use crate::log::framing::Framing;
 use crate::log::input::{self, BatchShape, Batches, InputBatch, InputError, Source};
+use crate::log::ownership::{self, Change};
 use crate::log::window::{Acked, Window};
 use crate::open;
 use crate::output::Out;
@@ -126,7 +127,8 @@ fn store(
     acks: Option<File>,
     progress: Progress,
 ) -> anyhow::Result<(Stored, anyhow::Result<()>)> {
-    let engine = open::open_or_make(config)?;
+    let engine = open::open_or_make(config.clone())?;
+    ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
     let partition = open::partition_or_make(&engine, &args.name)?;
     args.share.apply(&engine)?;
     let log_end = open::describe(&engine, &partition)?.log_end;

@@ -14,6 +14,7 @@ mod input;
 mod jsonl;
 mod list;
 mod origin;
+mod ownership;
 mod read;
 mod records;
 mod settings;

@@ -10,6 +10,7 @@ use thalweg::{ControlError, Offset};
 use crate::Global;
 use crate::errors::WithHint;
 use crate::log::info::JsonPartition;
+use crate::log::ownership::{self, Change};
 use crate::open;
 use crate::output::Out;
 use crate::values::number;
@@ -35,7 +36,9 @@ struct Trimmed<'a> {
 
 /// Moves the log start offset forward.
 pub(crate) fn run(global: &Global, args: &TrimArgs) -> anyhow::Result<ExitCode> {
-    let engine = open::open_existing(open::config(global)?)?;
+    let config = open::config(global)?;
+    let engine = open::open_existing(config.clone())?;
+    ownership::check(&engine, &config.data_dir, &args.name, Change::Shrink)?;
     let partition = open::partition(&engine, &args.name)?;
     let before = open::describe(&engine, &partition)?;
     if let Err(error) = partition.trim(Offset(args.before)).wait() {

@@ -144,3 +144,39 @@ fn who_may_do_what_is_changed_while_the_broker_runs() {
     broker.run("user delete alice --yes").quiet();
     alice("topic list").fails(1, &["refused user \"alice\""]);
 }
+
+#[test]
+fn log_commands_only_free_space_in_the_partitions_of_a_broker() {
+    let mut broker = Served::new("");
+    broker.run("topic create orders --partitions 2").quiet();
+    signal(&broker.process, "TERM");
+    wait_for(&mut broker.process);
+    let (home, own) = (&broker.home, Home::new());
+    let refused = [
+        "log create topics/other/0",
+        "log append topics/orders/0 value",
+        "log append topics/new/0 --create value",
+        "log import topics/orders/0 config.toml",
+        "log import broker/metadata config.toml",
+        "log configure broker/metadata --retention-bytes 1GiB",
+        "log trim broker/metadata --before 1",
+        "log delete broker/metadata --yes",
+    ];
+    own.run("log create topics/orders/0").quiet();
+    let before = home.run("log list").quiet().to_owned();
+    for command in refused {
+        home.run(command).fails(1, &["belongs to the broker"]);
+        own.run(command).quiet();
+    }
+    home.feed("log append topics/orders/0", b"line\n").fails(1, &["Kafka client"]);
+    assert_eq!(home.run("log list").quiet(), before);
+    for command in [
+        "log append topics/orders/0",
+        "log trim topics/orders/0 --before 0",
+        "log configure topics/orders/0 --retention-bytes 1GiB",
+        "log delete topics/orders/1 --yes",
+        "log append notes --create value",
+    ] {
+        home.run(command).quiet();
+    }
+}
