@@ -9,7 +9,7 @@ use crate::producers::Excerpt;
 use crate::protocol::StoredBatch;
 
 /// The producer and the first offset of an aborted transaction, as a fetch response lists it.
-type AbortedTransaction = (i64, i64);
+pub(crate) type AbortedTransaction = (i64, i64);
 
 fn excerpt_of(batches: &[StoredBatch]) -> Option<Excerpt> {
     let batches = Vec::from_iter(batches.iter().filter_map(|batch| {
@@ -24,11 +24,11 @@ fn excerpt_of(batches: &[StoredBatch]) -> Option<Excerpt> {
 
 impl ReadReplica {
     /// The aborted transactions among stable batches that follow each other in the log. If they need a scan
-    /// that takes too long, the batches are cut before the first that is still undecided.
+    /// that passes the deadline, the batches are cut before the first that is still undecided.
     pub(crate) async fn aborted_among(
         &self,
         batches: &mut Vec<StoredBatch>,
-        deadline: Instant,
+        deadline: Option<Instant>,
     ) -> Result<Vec<AbortedTransaction>, ResponseError> {
         let Some(response) = excerpt_of(batches) else { return Ok(Vec::new()) };
         let mut lookups = response.lookups();
@@ -38,7 +38,11 @@ impl ReadReplica {
                 ReadReplica::Follower(follower) => follower.with_producers(|_| &follower.state).ok(),
             };
             let deciding = state.ok_or(ResponseError::NotLeaderOrFollower)?.decide(&response, &mut lookups);
-            timeout_at(deadline, deciding).await.unwrap_or(Ok(())).map_err(|it| self.read_failed(&it))?;
+            let decided = match deadline {
+                Some(deadline) => timeout_at(deadline, deciding).await.unwrap_or(Ok(())),
+                None => deciding.await,
+            };
+            decided.map_err(|error| self.read_failed(&error))?;
         }
         if let Some(at) = lookups.iter().position(|it| it.is_aborted.is_none()) {
             batches.retain(|batch| batch.base_offset < lookups[at].offset as i64);

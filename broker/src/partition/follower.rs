@@ -22,7 +22,7 @@ pub(crate) struct Follower {
     pub(super) node: Node,
     pub(super) state: Arc<ReplicaState>,
     key: PartitionKey,
-    epoch: LeaderEpoch,
+    pub(super) epoch: LeaderEpoch,
     /// DeleteRecords has come this far. The replica may not be trimmed yet.
     deleted_to: Offset,
     is_tiered: bool,

@@ -27,6 +27,7 @@ mod state;
 mod tier_link;
 mod transactions;
 
+pub(crate) use aborted::AbortedTransaction;
 pub(crate) use append::Confirmation;
 pub use appending::{Appending, Guarded, Placed};
 pub(crate) use deployment::Deployment;

@@ -103,6 +103,7 @@ pub(crate) enum ReadOutcome {
 }
 
 /// The replica that a consumer reads from.
+#[derive(Clone)]
 pub(crate) enum ReadReplica {
     Leader(Arc<Leader>),
     Follower(Arc<Follower>),
@@ -113,6 +114,17 @@ impl ReadReplica {
         match self {
             ReadReplica::Leader(leader) => Some(leader),
             ReadReplica::Follower(_) => None,
+        }
+    }
+
+    /// Whether both are the same replica, in the same role and epoch.
+    pub(crate) fn is(&self, other: &ReadReplica) -> bool {
+        match (self, other) {
+            (ReadReplica::Leader(a), ReadReplica::Leader(b)) => Arc::ptr_eq(a, b),
+            (ReadReplica::Follower(a), ReadReplica::Follower(b)) => {
+                Arc::ptr_eq(&a.state, &b.state) && a.epoch == b.epoch
+            }
+            _ => false,
         }
     }
 

@@ -1,8 +1,10 @@
 //! Fetch: batches are sent as they are stored. At the end of the log, the request waits for new records.
 
+mod job;
 mod lookup;
 mod partition;
 mod plan;
+mod schedule;
 
 use std::time::Duration;
 
@@ -11,9 +13,11 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
 use tokio::time::Instant;
 
+pub(super) use self::job::SavedJobs;
 use self::lookup::Lookup;
 use self::partition::PartitionFetch;
-use self::plan::{COLD_AT_ONCE, Plan, STORE_TIMEOUT};
+use self::plan::Plan;
+use self::schedule::JOBS_MAX;
 use crate::fetch_sessions::{FetchKey, FetchSession, Wanted};
 use crate::metrics::Load;
 use crate::partition::Isolation;
@@ -25,7 +29,7 @@ use crate::transport::outgoing::Held;
 /// all requests share `limits.requests_bytes_max`.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// How long a fetch searches for markers. The next one continues the search.
+/// How long a fetch searches the disk for markers. The next one continues the search.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the response, and the memory that it holds until it is sent.
@@ -54,21 +58,21 @@ pub(crate) async fn answer(
     };
     // The decoded request is several times as large as its frame, and the fetch may wait for long.
     drop(request);
-    let mut partitions = look_up(call, &rack, wanted, isolation).await;
+    let mut partitions = look_up(call, &rack, wanted, isolation);
     plan.read_available(&mut partitions).await;
-    while let Some(deadline) = plan.waits_until()
-        && partitions.iter().all(PartitionFetch::is_served)
-    {
+    while let Some(deadline) = plan.waits_until(&partitions) {
         tokio::select! {
             biased;
             Some(changed) = async { Some(session.as_mut()?.changed().await) } => {
-                partitions.extend(look_up(call, &rack, changed, isolation).await);
+                partitions.extend(look_up(call, &rack, changed, isolation));
             }
             () = plan.wait(&mut partitions, deadline) => {}
         }
         plan.read_available(&mut partitions).await;
     }
-    if partitions.iter().any(PartitionFetch::has_transactions) {
+    let jobs = partitions.iter_mut().filter_map(|it| it.job.take().map(|job| (it.key.clone(), job)));
+    call.fetch_jobs.save(jobs.collect());
+    if partitions.iter().any(PartitionFetch::needs_search) {
         Box::pin(find_aborted(&mut partitions)).await;
     }
     let (answer, extras) = respond(call, &rack, partitions, session.as_deref_mut());
@@ -125,37 +129,26 @@ fn respond(
     (FetchAnswer { topics, session_id, ..FetchAnswer::default() }, extras)
 }
 
-async fn look_up(call: &Call, rack: &str, wanted: Vec<Wanted>, isolation: Isolation) -> Vec<PartitionFetch> {
+fn look_up(call: &Call, rack: &str, wanted: Vec<Wanted>, isolation: Isolation) -> Vec<PartitionFetch> {
     let mut lookup = Lookup::new(call, rack);
-    let mut partitions = Vec::from_iter(wanted.into_iter().map(|wanted| lookup.partition(wanted, isolation)));
-    if isolation == Isolation::ReadCommitted && call.broker.transactions.is_in_use() {
-        Box::pin(load_transactions(call, &mut partitions)).await;
-    }
-    partitions
-}
-
-async fn load_transactions(call: &Call, partitions: &mut [PartitionFetch]) {
-    let unknown =
-        Vec::from_iter(partitions.iter_mut().filter(|partition| partition.unloaded_leader().is_some()));
-    let loading = futures_util::stream::iter(unknown).for_each_concurrent(COLD_AT_ONCE, |partition| async {
-        let Some(leader) = partition.unloaded_leader() else { return };
-        partition.answer.error = call.load_transactions(leader).await.err().map_or(0, |error| error.code());
-    });
-    let _ = tokio::time::timeout(STORE_TIMEOUT, loading).await;
-    for partition in partitions.iter_mut().filter(|it| it.answer.error == 0 && it.unloaded_leader().is_some())
-    {
-        partition.answer.error = ResponseError::NotLeaderOrFollower.code();
-    }
+    let needs_transactions = isolation == Isolation::ReadCommitted && call.broker.transactions.is_in_use();
+    let look_up = |wanted| {
+        let mut partition = lookup.partition(wanted, isolation);
+        partition.needs_transactions = needs_transactions;
+        partition.adopt(call.fetch_jobs.take(&partition.key));
+        partition
+    };
+    wanted.into_iter().map(look_up).collect()
 }
 
 async fn find_aborted(partitions: &mut [PartitionFetch]) {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let with_transactions =
-        Vec::from_iter(partitions.iter_mut().filter(|partition| partition.has_transactions()));
+        Vec::from_iter(partitions.iter_mut().filter(|partition| partition.needs_search()));
     let searching =
-        futures_util::stream::iter(with_transactions).for_each_concurrent(COLD_AT_ONCE, |partition| async {
+        futures_util::stream::iter(with_transactions).for_each_concurrent(JOBS_MAX, |partition| async {
             let Some(replica) = &partition.replica else { return };
-            match replica.aborted_among(&mut partition.answer.batches, deadline).await {
+            match replica.aborted_among(&mut partition.answer.batches, Some(deadline)).await {
                 Ok(aborted) => partition.extra.aborted = aborted,
                 Err(error) => (partition.answer.error, partition.answer.batches) = (error.code(), Vec::new()),
             }

@@ -46,6 +46,7 @@ use crate::partition::Leader;
 use crate::producers::Origin;
 use crate::quotas::Meter;
 use crate::refusal::Refusal;
+use crate::requests::fetch::SavedJobs;
 use crate::requests::transactions::StallWatch;
 use crate::security::Access;
 use crate::services::Broker;
@@ -61,6 +62,7 @@ pub(crate) struct Caller {
     pub session: Session,
     pub access: Access,
     fetch_claim: Mutex<Option<SavedClaim>>,
+    fetch_jobs: SavedJobs,
     stall_watch: StallWatch,
     alarm: SharedAlarm,
     meter: Meter,
@@ -94,6 +96,7 @@ impl Caller {
             session,
             access,
             fetch_claim: Mutex::default(),
+            fetch_jobs: SavedJobs::default(),
             stall_watch: StallWatch::default(),
             alarm: SharedAlarm::new(),
             origin,

@@ -4,8 +4,9 @@
 //! batches. Only the first batch of a response is essential. If the shared pool cannot hold it, the fetch
 //! queues at a pool for first batches. Large ones have their own, so that they delay no others.
 //!
-//! No deadlock is possible, because a fetch waits only while it holds nothing. None starves, because the
-//! queues are in order of arrival, and a connection keeps its position from one fetch to the next.
+//! No deadlock is possible, because a fetch waits only while its response is empty, and a read from an object
+//! store that holds memory meanwhile ends that wait. None starves, because the queues are in order of
+//! arrival, and a connection keeps its position from one fetch to the next.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use crate::transport::outgoing::{Held, Outgoing};
 /// What each fetch may hold without a reservation. It is enough for any index entry of small batches.
 pub(crate) const UNRESERVED_BYTES: usize = 128 << 10;
 /// A first batch up to this size never waits, so stalled consumers cannot delay a topic with the default
-/// `max.message.bytes`. Each connection holds at most one.
+/// `max.message.bytes`. Each connection holds at most one, and reads at most one from an object store.
 const ORDINARY_BYTES: usize = (1 << 20) + 4096;
 /// A batch above this size is large.
 pub(crate) const LARGE_BYTES: usize = 2 << 20;
@@ -68,16 +69,16 @@ pub(crate) struct FetchMemory<'a> {
     kept: usize,
     /// The part that reads in flight may use.
     reading: usize,
-    /// For the first batch, unless `kept` counts it.
-    pub first: Held,
+    /// For the batches that `kept` does not count: a first one, and those from an object store.
+    own: Vec<Held>,
     claim: Option<Claim>,
     saved: &'a Mutex<Option<SavedClaim>>,
 }
 
 impl<'a> FetchMemory<'a> {
     pub(crate) fn new(pools: &'a FetchPools, saved: &'a Mutex<Option<SavedClaim>>) -> FetchMemory<'a> {
-        let (shared, first) = Default::default();
-        FetchMemory { pools, shared, kept: 0, reading: 0, first, claim: None, saved }
+        let (shared, own) = Default::default();
+        FetchMemory { pools, shared, kept: 0, reading: 0, own, claim: None, saved }
     }
 
     /// Extends the shared reservation, and returns how many of the `wanted` bytes further reads may use.
@@ -86,6 +87,17 @@ impl<'a> FetchMemory<'a> {
         let missing = (used + wanted).saturating_sub(UNRESERVED_BYTES + self.shared.bytes());
         self.shared.add(self.pools.shared.take(missing));
         wanted.min((UNRESERVED_BYTES + self.shared.bytes()).saturating_sub(used))
+    }
+
+    /// Reserves up to `wanted` bytes for reads from an object store. If that hangs, local reads still find
+    /// memory.
+    pub(crate) fn reserve_for_store(&self, wanted: usize) -> Held {
+        self.pools.shared.take_spare(wanted)
+    }
+
+    /// Keeps a batch's own reservation until the response is sent.
+    pub(crate) fn hold(&mut self, own: Held) {
+        self.own.push(own);
     }
 
     pub(crate) fn begin_read(&mut self, reserved: usize) {
@@ -139,6 +151,6 @@ impl<'a> FetchMemory<'a> {
             expiry.spawn(tokio::time::sleep(CLAIM_TIMEOUT).map(move |()| *lock(&expiring) = None));
             *lock(self.saved) = Some(SavedClaim { claim, _expiry: expiry });
         }
-        [self.shared, self.first].into_iter().filter(|held| held.bytes() > 0).collect()
+        self.own.into_iter().chain([self.shared]).filter(|held| held.bytes() > 0).collect()
     }
 }

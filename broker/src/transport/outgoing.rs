@@ -43,6 +43,11 @@ impl Outgoing {
         }
     }
 
+    /// As [`take`](Self::take), but it leaves the last quarter of the pool to others.
+    pub(crate) fn take_spare(&self, wanted: usize) -> Held {
+        self.take(wanted.min(self.memory.available_permits().saturating_sub(self.bytes_max / 4)))
+    }
+
     /// Resizes `held` for a whole response. If the pool lacks the memory, `held` is released.
     pub(crate) fn fit(&self, mut held: Held, bytes: usize) -> Option<Held> {
         let needed = self.needed(bytes);
@@ -84,6 +89,12 @@ impl Held {
     pub(crate) fn shrink(&mut self, bytes: usize) {
         let spare = self.bytes().saturating_sub(bytes);
         drop(self.0.as_mut().and_then(|held| held.split(spare)));
+    }
+
+    /// Moves up to `bytes` into a reservation of their own.
+    pub(crate) fn split(&mut self, bytes: usize) -> Held {
+        let bytes = bytes.min(self.bytes());
+        Held(self.0.as_mut().and_then(|held| held.split(bytes)))
     }
 
     pub(crate) fn add(&mut self, more: Held) {

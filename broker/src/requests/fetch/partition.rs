@@ -7,13 +7,18 @@ use thalweg::{FetchOptions, Fetched, Offset};
 use crate::batch::{filler, transaction_part};
 use crate::fetch_sessions::{FetchKey, Wanted};
 use crate::metrics::Load;
-use crate::partition::{FetchOffsets, Isolation, Leader, ReadOutcome, ReadReplica};
+use crate::partition::{AbortedTransaction, FetchOffsets, Isolation, ReadOutcome, ReadReplica};
 use crate::protocol::{FetchExtra, FetchedPartition, StoredBatch};
+use crate::requests::fetch::job::{Job, Kind, Position};
+use crate::transport::fetch_memory::LARGE_BYTES;
 
 /// How much of the response's `max_bytes` is used.
 #[derive(Default)]
 pub(super) struct Budget {
+    pub bytes_min: usize,
     pub bytes_max: usize,
+    /// The broker's limit for a response.
+    pub limit_bytes: usize,
     pub taken: usize,
     /// Set aside for batches of known size that are being read.
     pub promised: usize,
@@ -26,6 +31,11 @@ pub(super) struct Budget {
 impl Budget {
     fn free(&self) -> usize {
         self.bytes_max.saturating_sub(self.taken + self.promised)
+    }
+
+    /// Whether a batch of this size may use the shared pool.
+    pub(super) fn may_share(&self, bytes: usize) -> bool {
+        bytes <= self.limit_bytes.max(LARGE_BYTES)
     }
 
     /// The bytes for which further reads may begin.
@@ -48,6 +58,11 @@ pub(super) struct PartitionFetch {
     /// Whether its next batch waits for memory.
     pub is_blocked: bool,
     pub load: Load,
+    pub job: Option<Box<Job>>,
+    /// Whether the leader must know its open transactions before the consumer gets anything.
+    pub needs_transactions: bool,
+    /// Whether a job has found the aborted transactions among its batches.
+    is_searched: bool,
     next: Offset,
     isolation: Isolation,
 }
@@ -71,6 +86,9 @@ impl PartitionFetch {
             is_behind: false,
             is_blocked: false,
             load: Load::default(),
+            job: None,
+            needs_transactions: false,
+            is_searched: false,
             isolation,
         }
     }
@@ -80,13 +98,16 @@ impl PartitionFetch {
         self.answer.error == 0 && self.extra.preferred_replica.is_none()
     }
 
-    /// The leader, if it does not know its open transactions yet.
-    pub(super) fn unloaded_leader(&self) -> Option<&Leader> {
-        self.replica.as_ref()?.leader().filter(|leader| !leader.is_loaded())
+    /// Whether its leader does not know its open transactions yet, and has to.
+    pub(super) fn is_unloaded(&self) -> bool {
+        self.needs_transactions
+            && self.replica.as_ref().and_then(ReadReplica::leader).is_some_and(|leader| !leader.is_loaded())
     }
 
-    pub(super) fn has_transactions(&self) -> bool {
+    /// Whether its batches have transactions whose outcomes are still to be found.
+    pub(super) fn needs_search(&self) -> bool {
         self.isolation == Isolation::ReadCommitted
+            && !self.is_searched
             && self.answer.batches.iter().any(|batch| transaction_part(&batch.bytes).is_some())
     }
 
@@ -94,8 +115,35 @@ impl PartitionFetch {
         self.is_served() && self.bytes_left > 0 && !self.is_blocked
     }
 
+    /// Whether there is anything to do for it but to wait for new records.
     pub(super) fn has_more(&self) -> bool {
-        self.takes_more() && self.replica.as_ref().is_some_and(|it| it.has_more(self.next, self.isolation))
+        self.takes_more()
+            && (self.job.is_some()
+                || self.is_unloaded()
+                || self.served_by().has_more(self.next, self.isolation))
+    }
+
+    /// Whether its next step may need an object store, and so is left to a job.
+    pub(super) fn is_slow(&self) -> bool {
+        self.job.is_some() || self.is_unloaded() || self.is_cold()
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { replica: self.served_by().clone(), offset: self.next, isolation: self.isolation }
+    }
+
+    /// Continues the job of an earlier fetch, unless the consumer or the partition has moved since.
+    pub(super) fn adopt(&mut self, job: Option<Box<Job>>) {
+        self.job = job.filter(|job| self.is_served() && job.is_at(&self.position()));
+    }
+
+    /// Notes whether its job has ended, and drops a load that has served its purpose.
+    pub(super) fn poll_job(&mut self) {
+        let Some(job) = &mut self.job else { return };
+        job.poll();
+        if job.kind == Kind::Load && !self.is_unloaded() {
+            self.job = None;
+        }
     }
 
     pub(super) fn is_cold(&self) -> bool {
@@ -175,8 +223,29 @@ impl PartitionFetch {
         taken
     }
 
+    /// As [`take`](Self::take), for the batches of a job and the aborted transactions among them.
+    pub(super) fn take_searched(
+        &mut self,
+        fetched: &Fetched,
+        aborted: Option<&[AbortedTransaction]>,
+        budget: &mut Budget,
+    ) -> usize {
+        let aborted = aborted.filter(|_| !self.needs_search());
+        let kept = self.take(fetched, budget, budget.taken == 0);
+        if let Some((aborted, last)) = aborted.zip(self.answer.batches.last()).filter(|_| kept > 0) {
+            self.extra.aborted =
+                aborted.iter().copied().filter(|(_, first)| *first <= last.base_offset).collect();
+            // The list of another read could name the same transaction again, which clients take for two.
+            (self.is_searched, self.bytes_left, budget.is_cut) = (true, 0, true);
+        }
+        kept
+    }
+
     /// Completes its response. Returns the replica and its offsets, if it [is served](Self::is_served).
     pub(super) fn finish(&mut self) -> Option<(ReadReplica, FetchOffsets)> {
+        if self.is_served() && self.is_unloaded() {
+            self.answer.error = ResponseError::NotLeaderOrFollower.code();
+        }
         let has_records = !self.answer.batches.is_empty();
         let offsets =
             self.replica.as_ref().map_or(Ok(FetchOffsets::UNKNOWN), |it| it.fetch_offsets(has_records));

@@ -3,30 +3,32 @@
 //! Partitions are read in rounds, each with a strict limit: its share of the round's reservation. Most reads
 //! end there. If a partition's next batch exceeds its share, the engine reports the size from its index
 //! instead. That batch is read only if the response has room for it and its memory is reserved.
+//!
+//! Whatever may need an object store is left to a [job](super::job). The fetch waits for new records, for
+//! memory and for its jobs together, in [`Plan::wait`].
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
+use futures_util::future::Either;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
+use futures_util::{FutureExt, StreamExt};
 use kafka_protocol::ResponseError;
 use thalweg::record::BATCH_HEADER_BYTES;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::partition::ReadOutcome;
 use crate::requests::Call;
+use crate::requests::fetch::job::Kind;
 use crate::requests::fetch::partition::{Budget, PartitionFetch};
-use crate::transport::fetch_memory::{FetchMemory, LARGE_BYTES, UNRESERVED_BYTES};
+use crate::requests::fetch::schedule::Scheduler;
+use crate::transport::fetch_memory::{FetchMemory, UNRESERVED_BYTES};
 use crate::transport::outgoing::Held;
 
 /// The partitions of a round.
 const LOCAL_AT_ONCE: usize = 16;
-/// The same for reads from an object store. Partitions that share an object share its requests.
-pub(super) const COLD_AT_ONCE: usize = 64;
 
-/// How long a fetch waits for an object store: longer than a healthy one takes, and less than clients wait.
-pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same, if it has other records to send.
-const SHORT_STORE_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a fetch may wait for an object store, however short its `max_wait_ms` is.
+const STORE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a fetch without records may wait for memory, however short its `max_wait_ms` is.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -54,14 +56,27 @@ impl Read {
     }
 }
 
+/// How a fetch waits for its jobs, up to [`STORE_TIMEOUT`].
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum StoreWait {
+    None,
+    UnlessLocalRecords,
+    Always,
+    /// It also reads no local records meanwhile, so that a batch from the store can be the first.
+    BeforeLocalReads,
+}
+
 pub(super) struct Plan<'a> {
     pub memory: FetchMemory<'a>,
     budget: Budget,
-    bytes_min: usize,
-    /// The largest batch that may use the shared pool.
-    shared_bytes_max: usize,
     deadline: Instant,
     memory_deadline: Instant,
+    store_deadline: Instant,
+    store_wait: StoreWait,
+    /// Whether the consumer fetches so rarely that jobs expire in between. It gets their records only if the
+    /// fetch that starts them waits for them.
+    is_infrequent: bool,
+    has_local_records: bool,
     /// Whether a partition waits for memory.
     is_blocked: bool,
 }
@@ -73,88 +88,117 @@ impl<'a> Plan<'a> {
         let wait = Duration::from_millis(u64::try_from(max_wait_ms).unwrap_or(0).min(limits.idle_ms));
         // A consumer that asks for 0 bytes still gets one batch (KIP-74).
         let bytes_max = max_bytes.clamp(1, limits.fetch_bytes_max as i32) as usize;
+        let bytes_min = usize::try_from(min_bytes).unwrap_or(0).min(bytes_max);
+        let limit_bytes = limits.fetch_bytes_max as usize;
         Plan {
             memory: FetchMemory::new(&call.broker.fetch_pools, &call.fetch_claim),
-            budget: Budget { bytes_max, ..Budget::default() },
-            bytes_min: usize::try_from(min_bytes).unwrap_or(0).min(bytes_max),
-            shared_bytes_max: limits.fetch_bytes_max as usize,
+            budget: Budget { bytes_min, bytes_max, limit_bytes, ..Budget::default() },
             deadline: now + wait,
             memory_deadline: now + wait.max(MEMORY_TIMEOUT),
+            store_deadline: now + STORE_TIMEOUT,
+            store_wait: StoreWait::None,
+            is_infrequent: call.fetch_jobs.take_expired(),
+            has_local_records: false,
             is_blocked: false,
         }
     }
 
     /// Until when the fetch should wait for more. None if it should respond now.
-    pub(super) fn waits_until(&self) -> Option<Instant> {
+    pub(super) fn waits_until(&self, partitions: &[PartitionFetch]) -> Option<Instant> {
+        let is_served = || partitions.iter().all(PartitionFetch::is_served);
+        let waits_for_store = match self.store_wait {
+            StoreWait::None => false,
+            StoreWait::UnlessLocalRecords => !self.has_local_records && self.budget.left() > 0 && is_served(),
+            StoreWait::Always | StoreWait::BeforeLocalReads => true,
+        };
+        if waits_for_store {
+            return Some(self.store_deadline);
+        }
         let (waits, deadline) = match self.is_blocked {
             true => (self.budget.taken == 0, self.memory_deadline),
-            false => (self.budget.taken < self.bytes_min && !self.budget.is_cut, self.deadline),
+            false => (self.budget.taken < self.budget.bytes_min && !self.budget.is_cut, self.deadline),
         };
-        (waits && Instant::now() < deadline).then_some(deadline)
+        (waits && Instant::now() < deadline && is_served()).then_some(deadline)
     }
 
     /// Reads the records that are there, as far as the limits and the memory allow.
     pub(super) async fn read_available(&mut self, partitions: &mut [PartitionFetch]) {
-        let ready = Vec::from_iter(partitions.iter_mut().filter(|partition| partition.has_more()));
+        partitions.iter_mut().for_each(PartitionFetch::poll_job);
+        let ready = Vec::from_iter(partitions.iter_mut().filter(|it| it.job.is_some() || it.has_more()));
         // The client or its session rotates the order, so that each partition's batch gets to be the first.
-        let starts_cold = ready.first().is_some_and(|partition| partition.is_cold());
-        let (mut cold, mut local): (Vec<_>, Vec<_>) = ready.into_iter().partition(|it| it.is_cold());
-        if starts_cold {
-            Box::pin(self.read_cold(&mut cold, !local.is_empty())).await;
+        let starts_slow = ready.first().is_some_and(|partition| partition.is_slow());
+        let (mut slow, mut local): (Vec<_>, Vec<_>) = ready.into_iter().partition(|it| it.is_slow());
+        let mut scheduler = Scheduler::new(&mut self.memory, &mut self.budget, &slow);
+        scheduler.collect_first(&mut slow);
+        if starts_slow {
+            scheduler.advance(&mut slow, true);
         }
-        while let Some(round) = self.next_round(&mut local, LOCAL_AT_ONCE) {
+        if starts_slow && self.is_infrequent && self.store_wait_for(&slow) == StoreWait::Always {
+            self.store_wait = StoreWait::BeforeLocalReads;
+        } else {
+            self.read_local(&mut local).await;
+            if !starts_slow {
+                Scheduler::new(&mut self.memory, &mut self.budget, &slow).advance(&mut slow, false);
+            }
+            self.store_wait = self.store_wait_for(&slow);
+        }
+        self.is_blocked |= slow.iter().any(|partition| partition.is_blocked);
+    }
+
+    async fn read_local(&mut self, queue: &mut Vec<&mut PartitionFetch>) {
+        while let Some(round) = self.next_round(queue) {
             let mut reads = FuturesOrdered::new();
             round.into_iter().for_each(|(read, partition)| reads.push_back(read.run(partition)));
             while let Some((read, partition, outcome)) = reads.next().await {
                 reads.extend(self.complete(read, partition, outcome).map(|retry| retry.run(partition)));
             }
         }
-        if !starts_cold && !cold.is_empty() {
-            Box::pin(self.read_cold(&mut cold, false)).await;
-        }
         self.memory.release_unused();
     }
 
-    async fn read_cold(&mut self, cold: &mut Vec<&mut PartitionFetch>, has_local: bool) {
-        let start = Instant::now();
-        while let Some(round) = self.next_round(cold, COLD_AT_ONCE) {
-            let mut reads = FuturesUnordered::new();
-            round.into_iter().for_each(|(read, partition)| reads.push(read.run(partition)));
-            while !reads.is_empty() {
-                let has_others = has_local || self.budget.taken > 0;
-                let deadline = start + if has_others { SHORT_STORE_TIMEOUT } else { STORE_TIMEOUT };
-                let Ok(Some((read, partition, outcome))) = timeout_at(deadline, reads.next()).await else {
-                    // The downloads go on, and the next fetch finds them in the cache.
-                    (self.budget.promised, self.budget.is_full) = (0, false);
-                    return self.memory.release_unused();
-                };
-                reads.extend(self.complete(read, partition, outcome).map(|retry| retry.run(partition)));
-            }
-        }
+    fn store_wait_for(&self, partitions: &[&mut PartitionFetch]) -> StoreWait {
+        let running = partitions.iter().filter_map(|it| it.job.as_ref()).filter(|job| job.is_running());
+        // A job of an earlier fetch has had its time, and may hang.
+        let awaited = running.filter(|job| self.budget.taken == 0 || (job.is_new && job.kind != Kind::First));
+        // A partition that is not loaded gets an error, after which clients back off.
+        let waits = awaited.map(|job| match self.is_infrequent || (job.is_new && job.kind == Kind::Load) {
+            true => StoreWait::Always,
+            false => StoreWait::UnlessLocalRecords,
+        });
+        waits.max().filter(|_| Instant::now() < self.store_deadline).unwrap_or(StoreWait::None)
     }
 
-    /// Waits until a partition has more records, or gets its memory.
+    /// Waits until a partition has more records, gets its memory, or its job ends.
     pub(super) async fn wait(&mut self, partitions: &mut [PartitionFetch], deadline: Instant) {
         // A waiting read has no reservation, so it brings only small batches, from the tail cache. Any other
         // just ends the wait with its size.
         let bytes_max = UNRESERVED_BYTES.saturating_sub(self.budget.taken).min(self.budget.left());
-        let mut reads = FuturesUnordered::new();
+        let mut events = FuturesUnordered::new();
         for partition in partitions.iter_mut().filter(|partition| partition.takes_more()) {
-            let is_tailing = !partition.is_behind && !partition.is_cold();
-            let bytes_max = if is_tailing { bytes_max.min(partition.bytes_left) } else { 0 };
-            reads.push(Read { bytes_max, waits: true, ..Read::default() }.run(partition));
+            if partition.is_slow() && partition.has_more() {
+                events.extend(partition.job.as_mut().map(|job| Either::Left(job.join().map(|()| None))));
+            } else if self.store_wait != StoreWait::BeforeLocalReads {
+                let is_tailing = !partition.is_behind && !partition.is_cold();
+                let bytes_max = if is_tailing { bytes_max.min(partition.bytes_left) } else { 0 };
+                let read = Read { bytes_max, waits: true, ..Read::default() };
+                events.push(Either::Right(read.run(partition).map(Some)));
+            }
         }
         tokio::select! {
             biased;
-            () = self.memory.granted(), if self.is_blocked => self.is_blocked = false,
-            Some((read, partition, outcome)) = reads.next() => {
-                if !matches!(outcome, Ok(ReadOutcome::TooLarge { .. })) {
+            () = self.memory.granted(), if self.is_blocked => {
+                (self.is_blocked, self.store_deadline) = (false, Instant::now() + STORE_TIMEOUT);
+            }
+            Some(event) = events.next() => {
+                if let Some((read, partition, outcome)) = event
+                    && !matches!(outcome, Ok(ReadOutcome::TooLarge { .. }))
+                {
                     self.complete(read, partition, outcome);
                 }
             }
             () = tokio::time::sleep_until(deadline) => {}
         }
-        drop(reads);
+        drop(events);
         partitions.iter_mut().for_each(|partition| partition.is_blocked &= self.is_blocked);
     }
 
@@ -162,9 +206,8 @@ impl<'a> Plan<'a> {
     fn next_round<'p>(
         &mut self,
         queue: &mut Vec<&'p mut PartitionFetch>,
-        count_max: usize,
     ) -> Option<Vec<(Read, &'p mut PartitionFetch)>> {
-        let count = queue.len().min(count_max);
+        let count = queue.len().min(LOCAL_AT_ONCE);
         let wanted = queue[..count].iter().map(|it| it.bytes_left).sum::<usize>().min(self.budget.left());
         if wanted == 0 {
             return None;
@@ -193,11 +236,13 @@ impl<'a> Plan<'a> {
             Ok(ReadOutcome::TooLarge { .. }) => {}
             Err(error) => partition.fail(*error, &mut self.budget),
         }
+        self.has_local_records |= kept > 0;
         match read.own.filter(|_| kept > 0) {
             Some(mut own) => {
                 own.shrink(kept);
                 // Other fetches may wait for this memory, so this one must not wait for `min_bytes`.
-                (self.memory.first, self.budget.is_cut) = (own, true);
+                self.budget.is_cut = true;
+                self.memory.hold(own);
             }
             None => self.memory.end_read(read.reserved, kept),
         }
@@ -212,15 +257,13 @@ impl<'a> Plan<'a> {
     fn reserve(&mut self, partition: &mut PartitionFetch, bytes: usize, is_first: bool) -> Option<Read> {
         let promised = bytes.saturating_sub(BATCH_HEADER_BYTES).max(1);
         let mut read = Read { bytes_max: bytes, promised, is_first, ..Read::default() };
-        // The download is a second copy, which the bounds of tiered storage cover only if it is small.
-        let needed = if bytes > LARGE_BYTES && partition.is_cold() { 2 * bytes } else { bytes };
-        if bytes <= self.shared_bytes_max.max(LARGE_BYTES) && self.memory.reserve(needed) == needed {
-            self.memory.begin_read(needed);
-            read.reserved = needed;
+        if self.budget.may_share(bytes) && self.memory.reserve(bytes) == bytes {
+            self.memory.begin_read(bytes);
+            read.reserved = bytes;
         } else if !is_first {
             (self.budget.is_full, self.budget.is_cut) = (true, true);
             return None;
-        } else if let Some(own) = self.memory.reserve_first(needed) {
+        } else if let Some(own) = self.memory.reserve_first(bytes) {
             read.own = Some(own);
         } else {
             (self.is_blocked, partition.is_blocked) = (true, true);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::time::Instant;
 
 use bytes::Bytes;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -52,6 +53,10 @@ pub(crate) struct Fetched {
 }
 
 impl Fetched {
+    pub(super) fn visible_end(&self, isolation: Isolation) -> i64 {
+        if isolation == Isolation::Committed { self.last_stable } else { self.high_watermark }
+    }
+
     /// Drops markers and aborted records, as KIP-98 describes.
     pub(super) fn new(from: i64, data: PartitionData) -> Fetched {
         let (mut bytes, mut aborts) =
@@ -61,6 +66,7 @@ impl Fetched {
         while !bytes.is_empty() {
             let header = BatchHeader::read(&bytes).unwrap();
             let batch = RecordBatchDecoder::decode(&mut bytes).unwrap().records;
+            assert!(!batch.is_empty(), "kafkajs does not advance on a batch without records: {header:?}");
             next = next.max(header.base_offset + i64::from(header.last_offset_delta) + 1);
             batches.push((header.base_offset..next, header.leader_epoch));
             aborting.extend(aborts.extract_if(.., |it| it.first_offset < next).map(|it| it.producer_id.0));
@@ -111,10 +117,14 @@ impl Client {
         let parts = vec![part.with_partition_max_bytes(1 << 20)];
         let topics = vec![FetchTopic::default().with_topic(text(topic)).with_partitions(parts)];
         let request = FetchRequest::default().with_topics(topics).with_isolation_level(isolation as i8);
+        let (sent, source) = (Instant::now(), (node, topic.to_owned(), partition));
         let mut response = self.call(node, &request.with_min_bytes(1).with_max_wait_ms(wait_ms), 12).await?;
         check(response.error_code)?;
         let data = response.responses.remove(0).partitions.remove(0);
-        check(data.error_code).map(|()| Fetched::new(from, data))
+        check(data.error_code).inspect_err(|_| self.progress.borrow_mut().forget(&source))?;
+        let fetched = Fetched::new(from, data);
+        self.progress.borrow_mut().check(source, (from, isolation), Some(&fetched), (sent, 1));
+        Ok(fetched)
     }
 
     /// All records that a new consumer gets now. Markers follow a commit, so see [`stable`](Self::stable).
@@ -123,13 +133,10 @@ impl Client {
         until("the consumer is at the end", async || {
             let fetch = async |node| self.fetch(node, (topic, partition), from, isolation, 500).await;
             let fetched = self.route(To::Leader(topic, partition), fetch).await.unwrap();
+            let end = fetched.visible_end(isolation);
             records.extend(fetched.records.into_iter().map(|(_, record)| record));
             from = fetched.next;
-            from >= if isolation == Isolation::Committed {
-                fetched.last_stable
-            } else {
-                fetched.high_watermark
-            }
+            from >= end
         })
         .await;
         records

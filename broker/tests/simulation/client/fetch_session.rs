@@ -1,10 +1,12 @@
 //! A consumer's side of a fetch session with one node (KIP-227).
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic};
 
+use super::progress::Progress;
 use super::{Client, Fetched, Isolation, Result, check, text};
 
 type Key = (&'static str, i32);
@@ -19,6 +21,7 @@ pub(crate) struct FetchSession {
     pub positions: BTreeMap<Key, i64>,
     /// What the node knows of those.
     sent: BTreeMap<Key, i64>,
+    progress: Progress,
 }
 
 impl FetchSession {
@@ -32,6 +35,7 @@ impl FetchSession {
             leader_epoch: -1,
             positions: BTreeMap::new(),
             sent: BTreeMap::new(),
+            progress: Progress::default(),
         }
     }
 
@@ -50,6 +54,7 @@ impl FetchSession {
             |key: Key| ForgottenTopic::default().with_topic(text(key.0)).with_partitions(vec![key.1]);
         request.forgotten_topics_data = sent.into_keys().map(forget).collect();
         self.request.session_epoch = 0;
+        let (sent_at, before) = (Instant::now(), self.positions.clone());
         let response = self.client.call(self.node, &request, 12).await?;
         check(response.error_code)?;
         self.request.session_id = response.session_id;
@@ -68,6 +73,29 @@ impl FetchSession {
             }
         }
         assert!(request.session_epoch > 0 || listed.len() == self.positions.len(), "{listed:?}");
+        // A full request starts the rotation of the partitions again.
+        if request.session_epoch == 0 {
+            self.progress = Progress::default();
+        }
+        self.check_progress(&before, &listed, sent_at);
         Ok(listed)
+    }
+
+    fn check_progress(
+        &mut self,
+        before: &BTreeMap<Key, i64>,
+        listed: &[(Key, Result<Fetched>)],
+        sent: Instant,
+    ) {
+        let isolation =
+            if self.request.isolation_level == 1 { Isolation::Committed } else { Isolation::Uncommitted };
+        let listed = BTreeMap::from_iter(listed.iter().map(|(key, fetched)| (key, fetched.as_ref())));
+        for (key, from) in before {
+            let source = (self.node, key.0.to_owned(), key.1);
+            match listed.get(key).copied().transpose() {
+                Ok(fetched) => self.progress.check(source, (*from, isolation), fetched, (sent, before.len())),
+                Err(_) => self.progress.forget(&source),
+            }
+        }
     }
 }

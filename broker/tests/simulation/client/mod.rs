@@ -9,6 +9,7 @@ mod consumer;
 mod fetch_session;
 mod member;
 mod producer;
+mod progress;
 mod routing;
 mod security;
 

@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::{Request, StrBytes};
 
 use super::connection::Connection;
+use super::progress::Progress;
 use crate::world::{TIMEOUT, network, pass};
 
 /// Each node's listeners, without and with authentication.
@@ -78,11 +79,13 @@ pub(crate) struct Client {
     pub timeout: Duration,
     idle: Rc<RefCell<BTreeMap<i32, Connection>>>,
     routes: Rc<RefCell<BTreeMap<String, i32>>>,
+    pub(super) progress: Rc<RefCell<Progress>>,
 }
 
 impl Client {
     pub(crate) fn new(subnet: u8, nodes: i32) -> Client {
-        Client { subnet, nodes, timeout: Duration::from_secs(60), idle: Rc::default(), routes: Rc::default() }
+        let (idle, routes, progress) = Default::default();
+        Client { subnet, nodes, timeout: Duration::from_secs(60), idle, routes, progress }
     }
 
     /// Another client, with its own connections and routes.

@@ -184,7 +184,9 @@ fn a_busy_local_partition_does_not_starve_a_large_batch_in_the_store() {
         sim.produce("t", 0, &[LARGE]).await;
         empty_caches(&sim, 1).await;
         let (mut session, before) = (consumer(&sim, 1, &[("busy", 0), ("t", 0)]), store::range_bytes());
-        for expected in [&["small"][..], &[LARGE, "small"]] {
+        // The local records wait neither for the batch's size nor for its download.
+        for expected in [&["small"][..], &["small"], &[LARGE, "small"]] {
+            pass(200).await;
             sim.produce("busy", 0, &["small"]).await;
             assert_eq!(poll(&mut session).await, expected);
         }

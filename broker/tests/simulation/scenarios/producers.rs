@@ -313,10 +313,11 @@ fn a_waiting_fetch_returns_nothing_that_its_node_stored_as_a_follower() {
             producer.send(topic, 0, &["uncommitted"]).await.unwrap();
         }
         network::heal();
-        for topic in &connection.receive::<FetchRequest>(12).await.unwrap().responses[1..] {
-            let partition = &topic.partitions[0];
-            assert_eq!(partition.error_code, ResponseError::NotLeaderOrFollower.code());
-            assert_eq!(partition.records.clone().unwrap_or_default().len(), 0);
+        // The first move ends the wait.
+        let responses = connection.receive::<FetchRequest>(12).await.unwrap().responses;
+        assert_eq!(responses[1].partitions[0].error_code, ResponseError::NotLeaderOrFollower.code());
+        for topic in &responses[1..] {
+            assert_eq!(topic.partitions[0].records.clone().unwrap_or_default().len(), 0);
         }
     });
 }

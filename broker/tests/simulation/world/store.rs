@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Range;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -23,6 +24,8 @@ pub(crate) const URL: &str = "memory:";
 const LATENCY_MS: Range<u64> = 2..20;
 
 thread_local! {
+    /// The reads in flight, and when the last one ended.
+    static READS: Cell<(usize, Option<Instant>)> = const { Cell::new((0, None)) };
     /// By URL.
     static BUCKETS: RefCell<BTreeMap<String, Memory>> = RefCell::default();
     static CREATES_ELSEWHERE: Cell<usize> = Cell::default();
@@ -218,6 +221,7 @@ impl Link {
         request: impl AsyncFnOnce(Memory, String) -> Result<T, StoreError> + Send + 'static,
     ) -> StoreFuture<'a, T> {
         Box::pin(async move {
+            let _reading = matches!(operation, Operation::Get | Operation::GetRange).then(Reading::begin);
             self.cross(operation, name).await?;
             let delay_ms = fastrand::u64(if is_faulty() { 100..4000 } else { LATENCY_MS })
                 + added_delay_ms(operation, name);
@@ -242,6 +246,27 @@ impl Link {
 }
 
 /// A request has three chances.
+/// Counts a read while it is in flight.
+struct Reading;
+
+impl Reading {
+    fn begin() -> Reading {
+        READS.set((READS.get().0 + 1, READS.get().1));
+        Reading
+    }
+}
+
+impl Drop for Reading {
+    fn drop(&mut self) {
+        READS.set((READS.get().0 - 1, Some(Instant::now())));
+    }
+}
+
+pub(crate) fn was_read_within(time: Duration) -> bool {
+    let (in_flight, ended) = READS.get();
+    in_flight > 0 || ended.is_some_and(|ended| ended.elapsed() < time)
+}
+
 fn is_faulty() -> bool {
     fastrand::u32(..300) < FAULT_PERCENT.get()
 }
