@@ -10,6 +10,8 @@
 //! | may be in an unfinished request of the connection | waits until that has ended |
 //! | is unknown | is out of order; or appended, as in Kafka, if the partition does not know the producer |
 //!
+//! Under `transaction.version` 2, a transaction of an unknown producer must start at sequence 0.
+//!
 //! Without the middle rows, a partition that becomes ready between two batches would store the second one
 //! first, or report it as out of order. librdkafka would then start a new epoch, and duplicate every batch
 //! that is stored but not acknowledged.
@@ -59,6 +61,8 @@ pub(crate) struct Arrival<'a> {
     pub has_turn: bool,
     /// A batch needs its coordinator's verification to open a transaction.
     pub verified: Option<Stamp>,
+    /// Whether each of the producer's transactions has a new epoch, and so starts at sequence 0 (KIP-890).
+    pub bumps_epoch: bool,
 }
 
 impl Producers {
@@ -84,6 +88,14 @@ impl Producers {
         }
         if let Err(error) = self.check_transaction(header, arrival.and_then(|it| it.verified)) {
             return Decision::Refuse(error);
+        }
+        // It has overtaken the transaction's first batch. The client sends both again.
+        if arrival.is_some_and(|it| it.bumps_epoch)
+            && header.is_transactional()
+            && header.base_sequence != 0
+            && !self.producers.contains_key(&header.producer_id)
+        {
+            return Decision::Refuse(ResponseError::OutOfOrderSequenceNumber);
         }
         match self.begin(header, now_ms) {
             // After this error a client aborts and gets a new epoch. An out-of-order error would be fatal.

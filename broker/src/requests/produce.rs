@@ -297,7 +297,8 @@ impl Producing {
             Some((_, Ok(stamp))) => Some(stamp),
         };
         let (partition, refused) = (self.response.partition(slot), &call.broker.refused_batches);
-        let arrival = Arrival { partition, refused, origin: &call.origin, has_turn: self.has_turn, verified };
+        let (has_turn, bumps_epoch) = (self.has_turn, call.version >= TRANSACTIONS_V2_SINCE);
+        let arrival = Arrival { partition, refused, origin: &call.origin, has_turn, verified, bumps_epoch };
         let ack = if self.acks == 0 { Ack::Accepted } else { Ack::Flushed };
         // The response must carry the time that the batch was stamped with.
         let now = if header.has_append_time() { header.max_timestamp_ms } else { leader.clock.now_ms() };

@@ -27,7 +27,8 @@ struct Broker {
 impl Broker {
     fn admit(&mut self, batch: &BatchHeader, has_turn: bool) -> Decision<Ticket> {
         let (refused, origin) = (&self.refused, &Origin::newest());
-        let arrival = Arrival { partition: PARTITION, refused, origin, has_turn, verified: None };
+        let arrival =
+            Arrival { partition: PARTITION, refused, origin, has_turn, verified: None, bumps_epoch: false };
         self.producers.admit(batch, Some(arrival), 0, |_, ticket| ticket)
     }
 

@@ -1,6 +1,6 @@
-//! Producers that keep one epoch for all their transactions, as librdkafka does.
+//! The sequence numbers of transactions, with one epoch for all of them, as in librdkafka, or one for each.
 
-use kafka_protocol::ResponseError::UnknownProducerId;
+use kafka_protocol::ResponseError::{OutOfOrderSequenceNumber, UnknownProducerId};
 
 use crate::client::Isolation::Committed;
 use crate::client::Producer;
@@ -37,4 +37,19 @@ fn a_batch_after_an_abort_is_not_taken_for_a_retry() {
             assert_eq!(sim.read("t", 0, Committed).await, ["new"]);
         });
     }
+}
+
+#[test]
+fn a_batch_that_overtakes_the_first_of_a_new_producer_can_be_sent_again() {
+    simulate(Setup::single(), async |sim| {
+        sim.create_topic("t", 1, &[]).await;
+        let mut producer = Producer::transactional(&sim, "teller").await;
+        producer.bumps_epoch = true;
+        let [first, second] = ["first", "second"].map(|record| producer.batch("t", 0, &[record]));
+        assert_eq!(sim.send(&second).await, Err(OutOfOrderSequenceNumber));
+        assert_eq!((sim.send(&first).await, sim.send(&second).await), (Ok(0), Ok(1)));
+        producer.commit().await.unwrap();
+        sim.stable("t", 0).await;
+        assert_eq!(sim.read("t", 0, Committed).await, ["first", "second"]);
+    });
 }
