@@ -70,7 +70,7 @@ fn a_store_that_hangs_delays_no_local_record() {
 }
 
 #[test]
-fn a_store_that_is_slower_than_every_fetch_delivers_each_record_with_one_download() {
+fn a_store_that_is_slower_than_every_fetch_delivers_without_repeated_downloads() {
     // The last consumer comes back only after the broker has given up its reads.
     for (is_busy, pause_ms, max_bytes) in
         [(false, 0, 1 << 20), (true, 100, 1 << 20), (true, 100, 1), (true, 7000, 1)]
@@ -91,7 +91,9 @@ fn a_store_that_is_slower_than_every_fetch_delivers_each_record_with_one_downloa
                 records.extend(found);
             }
             assert_eq!(records, OLD);
-            assert_eq!((store::range_bytes() - before) / 300_000, OLD.len());
+            // As from a quick store: a seek reads a small piece, and the next read all of the piece around it.
+            let downloaded = (store::range_bytes() - before) / 300_000;
+            assert!(downloaded <= 1 + OLD.len(), "{downloaded} records were downloaded");
             assert_eq!(sim.fetch_memory_bytes(1), 0);
         });
     }
