@@ -126,8 +126,11 @@ pub(crate) async fn ordinary_readers_pass_over_gaps(mut host: impl Host) {
     const END: u64 = GAPS + 12;
     host.open().await;
     let mut replica = create(&mut host, "r").await;
-    let write = (0..GAPS).fold(replica.write(FIRST), |write, at| write.append_gap(Offset(at), FIRST, 1));
-    host.drive(write.submit()).await.unwrap();
+    for from in (0..GAPS).step_by(300) {
+        let gaps =
+            (from..from + 300).fold(replica.write(FIRST), |it, at| it.append_gap(Offset(at), FIRST, 1));
+        host.drive(gaps.submit()).await.unwrap();
+    }
     let write = replica.write(SECOND).append(Record::new("v").with_key("k"));
     let write = write.append_gap(Offset(GAPS + 1), SECOND, 1).append_gap(Offset(GAPS + 2), SECOND, 10);
     host.drive(write.submit()).await.unwrap();

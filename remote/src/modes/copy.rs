@@ -134,9 +134,6 @@ impl PartitionCopy {
 
     fn writes_for(&mut self, batch: &BatchView) -> Vec<ReplicaWrite> {
         let header = batch.header();
-        if header.record_count == 0 {
-            return self.gap_to(batch.end_offset());
-        }
         let mut writes = self.gap_to(batch.base_offset());
         (self.epoch, self.end) = (self.epoch.max(header.leader_epoch), batch.end_offset());
         let write = self.replica.write(self.epoch);
