@@ -91,7 +91,7 @@ fn a_store_that_is_slower_than_every_fetch_delivers_without_repeated_downloads()
                 records.extend(found);
             }
             assert_eq!(records, OLD);
-            // As from a quick store: a seek reads a small piece, and the next read all of the piece around it.
+            // As with a quick store, a seek reads a small piece, and the next read the piece around it.
             let downloaded = (store::range_bytes() - before) / 300_000;
             assert!(downloaded <= 1 + OLD.len(), "{downloaded} records were downloaded");
             assert_eq!(sim.fetch_memory_bytes(1), 0);
