@@ -185,6 +185,8 @@ impl LiveShard {
         let mut old = std::mem::replace(state, new);
         std::mem::swap(&mut state.cache, &mut old.cache);
         (state.view, state.waiting, state.waiting_count) = (old.view, old.waiting, old.waiting_count);
+        assert!(old.disk_fetches == 0 && old.disk_queue.is_empty(), "no read is in flight during an update");
+        state.deferred_fetches = old.deferred_fetches;
         self.names.clear();
         for (id, partition) in state.partitions.iter_mut() {
             self.names.insert(partition.name.clone(), id);

@@ -49,6 +49,10 @@ pub(super) fn resume(disk: &SimDisk, host: impl Host + 'static, contents: Conten
 
 /// Turns the view until `future` resolves.
 pub(super) fn serve<F: Future>(view: &mut Server, future: F) -> F::Output {
+    serve_and(view, future, |_| {})
+}
+
+fn serve_and<F: Future>(view: &mut Server, future: F, mut after_turn: impl FnMut(&mut Server)) -> F::Output {
     let mut future = pin!(future);
     for _ in 0..100_000 {
         if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -57,6 +61,7 @@ pub(super) fn serve<F: Future>(view: &mut Server, future: F) -> F::Output {
         if !view.turn() {
             view.park_unless(|| false);
         }
+        after_turn(view);
     }
     panic!("it never resolves");
 }
@@ -172,7 +177,16 @@ fn check_keys(view: &mut Server, writer: &RefCell<Writer>) -> bool {
     let first_end = view.find("table", None).unwrap().info.flushed;
     let (mut reader, mut keys, mut end) =
         (read(view, "table", Offset(0)).to_end(), BTreeSet::new(), Offset(0));
-    while let Some(batch) = serve(view, reader.next_batch()) {
+    // Another reader refreshes the view just when a fetch waits to be retried.
+    let mut revision = view.revision();
+    let mut refresh = |view: &mut Server| {
+        if view.revision() != revision {
+            writer.borrow_mut().work(200);
+            view.refresh().unwrap();
+            revision = view.revision();
+        }
+    };
+    while let Some(batch) = serve_and(view, reader.next_batch(), &mut refresh) {
         let batch = batch.unwrap();
         if keys.is_empty() {
             writer.borrow_mut().work(500);
