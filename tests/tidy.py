@@ -37,7 +37,7 @@ ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import on
 ]
 BROKER_LAYERS = [  # the same for broker/src
     "fixture", "planted", "clock", "mutex", "re2",
-    "session", "batch", "protocol", "config", "metrics", "producers", "settings",
+    "session", "batch", "protocol", "config", "metrics", "producers", "log_format", "settings",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
     "fetch_sessions", "groups", "catalog", "spreading", "transactions", "backups", "services", "requests", "server",
     "admin", "recovery", "node",

@@ -12,8 +12,6 @@ use thalweg_remote::tier::TierConfig;
 
 use batch_limit::BATCH_BYTES_DEFAULT;
 
-use crate::batch::KafkaRecords;
-
 pub use batch_limit::fit_batch_limit;
 
 /// Kafka's `socket.request.max.bytes`. A smaller limit would disconnect a producer that Kafka tells
@@ -463,10 +461,6 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, u16)> {
         Err(_) => !host.is_empty() && !host.contains(['/', ':', '[']),
     };
     is_reached.then(|| (bare.to_owned(), port))
-}
-
-pub(crate) fn engine_config(config: &BrokerConfig, clock: thalweg::Clock) -> thalweg::Config {
-    thalweg::Config { opaque: Some(KafkaRecords::of_broker().with_clock(clock)), ..config.engine.clone() }
 }
 
 #[cfg(test)]

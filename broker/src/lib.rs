@@ -27,6 +27,7 @@
 //! | `tiering`, `topology` | Start tiered storage, and know which broker leads what. |
 //! | `quotas`, `client`, `security` | Hold the quotas, the CLI's Kafka client, and users and ACLs. |
 //! | `metadata` | Executes commands on the metadata log. |
+//! | `log_format` | Tells the engine how to read and expire topics. |
 //! | `transport`, `settings`, `producers`, `metrics`, `config`, `protocol`, `batch` | Store nothing. |
 //!
 //! # What deletes data
@@ -48,7 +49,7 @@
 //!
 //! - Local copies of the records that the bucket has (`engine/src/maintain/retain.rs`,
 //!   `remote/src/modes/storage.rs`, `remote/src/tier/maintenance/disk_tombstones.rs`).
-//! - Replaced or expired values, tombstones, markers and aborted records (`engine/src/maintain/compact.rs`).
+//! - Replaced values, tombstones, markers and aborted records (`engine/src/maintain/compact.rs`).
 //!   Tombstones wait for absent replicas.
 //! - Idle producers, by age or at its memory limit (`broker/src/partition/state/registry.rs`).
 //!
@@ -97,6 +98,7 @@ mod fetch_sessions;
 #[cfg(test)]
 mod fixture;
 pub mod groups;
+mod log_format;
 pub mod metadata;
 pub mod metrics;
 mod mutex;

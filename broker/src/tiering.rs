@@ -30,7 +30,8 @@ pub(crate) use self::last_store::{BEGUN, LastStore, clear_copy, copied_store};
 pub(crate) use self::metadata::MetadataUploads;
 pub use self::ownership::has_stateless_broker;
 pub(crate) use self::ownership::{STATELESS, UNFINISHED_RECOVERY, check_start, has_manifest};
-use crate::config::{BrokerConfig, ConfigError, engine_config};
+use crate::config::{BrokerConfig, ConfigError};
+use crate::log_format::engine_config;
 use crate::metadata::{JournalError, PARTITION};
 
 /// The copy of the history's catalog, below the data directory.

@@ -143,6 +143,8 @@ pub use mailbox::slot::block_on;
 pub use mailbox::watermarks::Watermarks;
 pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 #[doc(hidden)]
+pub use maintain::expire::ExpiryScan;
+#[doc(hidden)]
 pub use maintain::scan::{KeyFilter, KeyScan};
 pub use metrics::{Latency, ShardStats};
 pub use probe::CommitChoice;

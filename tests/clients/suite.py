@@ -106,11 +106,11 @@ def log_in(mechanism, _, broker, topic):
 def survive_retention(client, broker, topic):
     """Retention keeps new records, whatever the batch header says: Sarama sends a maxTimestamp of -1."""
     witness, hour_ms = f"{topic}-expired", 3_600_000
-    for name in topic, witness:
-        broker.control("create", topic=name, config={"retention.ms": str(hour_ms), "segment.ms": "1000"})
+    for name, retention_ms in (topic, hour_ms), (witness, 1):
+        broker.control("create", topic=name, config={"retention.ms": str(retention_ms), "segment.ms": "1000"})
     client("produce", topic=topic, records=numbered(3))
     # Retention has run since then once it has deleted an expired record that was produced later.
-    expired = {"value": "old", "partition": 0, "time": int(time.time() * 1000) - 2 * hour_ms}
+    expired = {"value": "old", "partition": 0}
     broker.control("produce", topic=witness, records=[expired])
     until(lambda: start_offset(broker.address, witness), 1, other=lambda: time.sleep(0.1))
     same(start_offset(broker.address, topic), 0, "the log starts at")

@@ -1,7 +1,7 @@
 //! Kafka's batches as the engine sees them, which compacts topics without knowing what is in them.
 
 use thalweg::record::BatchKind;
-use thalweg::{BatchView, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
+use thalweg::{BatchView, OpaqueBatch, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
 
 use crate::batch::compact::{retain, visit};
 use crate::batch::{BatchHeader, transaction_part};
@@ -18,15 +18,6 @@ pub(crate) fn is_kafka_batch(stored: &BatchView) -> bool {
 /// The format of what producers send; for [`thalweg::Config::opaque`].
 #[derive(Clone, Copy, Debug)]
 pub struct KafkaRecords;
-
-impl KafkaRecords {
-    /// The format for a broker's data directory. While no broker runs there, retention and compaction skip
-    /// its topics, because nothing would snapshot their producers.
-    #[must_use]
-    pub fn of_broker() -> OpaqueFormat {
-        OpaqueFormat::new(KafkaRecords).with_derived_state(TOPICS_PREFIX)
-    }
-}
 
 impl OpaqueRecords for KafkaRecords {
     fn visit(&self, batch: &OpaqueBatch<'_>, each: &mut dyn FnMut(OpaqueRecord<'_>)) -> Result<(), String> {

@@ -31,7 +31,7 @@ pub(crate) struct Policy {
 /// A batch that is ready to be stored.
 #[derive(Debug)]
 pub(crate) struct Validated {
-    /// Its header, except that `max_timestamp_ms` is what retention goes by: no earlier than the arrival if a
+    /// Its header, except that `max_timestamp_ms` is what searches go by: no earlier than the arrival if a
     /// record has no timestamp.
     pub header: BatchHeader,
     pub bytes: Bytes,

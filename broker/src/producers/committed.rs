@@ -63,6 +63,11 @@ impl Producers {
         self.transactions.iter().flat_map(|it| &it.open)
     }
 
+    /// Where the oldest transaction without a marker starts.
+    pub(crate) fn first_open(&self) -> Option<thalweg::Offset> {
+        self.open_transactions().map(|(_, open)| thalweg::Offset(open.first)).min()
+    }
+
     fn with_transactions_of(mut self, other: &Producers) -> Producers {
         let end = self.log_end;
         for (id, open) in other.open_transactions().filter(|(_, open)| open.first < end) {

@@ -5,11 +5,11 @@ use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEnc
 use thalweg_broker::batch::Records;
 use thalweg_broker::topics::now_ms;
 
-use crate::client::{FETCH, PRODUCE, batch, fetch, produce};
+use crate::client::{PRODUCE, batch, fetch, produce};
 use crate::wire::configs::{THE_TOPIC, set};
 use crate::wire::records::{append, found, sending};
 use crate::wire::topics::list_offsets;
-use crate::wire::world::{World, until};
+use crate::wire::world::World;
 
 /// A batch of keys and values; an empty key is none. Their timestamps count up from `first_ms`.
 pub(crate) fn keyed(records: &[(&str, &str)], first_ms: i64) -> Bytes {
@@ -53,7 +53,7 @@ fn in_zstd(batch: &[u8]) -> Bytes {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn records_with_missing_timestamps_outlive_retention_and_are_found_by_time() {
+async fn records_with_missing_timestamps_are_found_by_time() {
     let world = World::start().await;
     let mut client = world.client().await;
     let now = now_ms() - 60_000;
@@ -62,14 +62,6 @@ async fn records_with_missing_timestamps_outlive_retention_and_are_found_by_time
     for sent in [unset, keyed(&[("c", "v")], -1)] {
         assert_eq!(append(&mut client, &sending(sent, 0), PRODUCE).await.0, 0);
     }
-    append(&mut client, &sending(batch(&[b"of 1970"]), 1), PRODUCE).await;
-    set(&mut client, THE_TOPIC, &[("retention.ms", "3600000")]).await;
-    let mut other = fetch(0, 1 << 20);
-    other.topics[0].partitions[0].partition = 1;
-    until("retention", async || client.call(&other, FETCH).await.responses[0].partitions[0].error_code == 1)
-        .await;
-
-    assert_eq!(list_offsets(&mut client, -2).await.offset, 0);
     let second = list_offsets(&mut client, now + 1).await;
     assert_eq!((second.offset, second.timestamp), (1, now + 1));
     assert_eq!(list_offsets(&mut client, now + 2).await.offset, 2);

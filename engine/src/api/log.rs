@@ -27,7 +27,6 @@ use crate::mailbox::remote::UploadBacklog;
 use crate::mailbox::request::ControlError;
 use crate::mailbox::slot::{Driver, Slot};
 use crate::mailbox::write::ReplicaError;
-use crate::maintain::scan::KeyScan;
 use crate::metrics::ShardStats;
 use crate::probe::{CommitChoice, DeviceProfile};
 use crate::record::{OpaqueFormat, Record};
@@ -260,11 +259,8 @@ impl Log {
         self.inner.format.as_ref().map(|format| format.clock.clone()).unwrap_or_default()
     }
 
-    /// Starts a compaction of batches that are kept outside this log, and have its format.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn key_scan(&self) -> KeyScan {
-        KeyScan::new(self.inner.format.clone())
+    pub(super) fn format(&self) -> Option<&OpaqueFormat> {
+        self.inner.format.as_ref()
     }
 
     /// This open log's one value of type `T`, in which another crate records what it has opened on the log.

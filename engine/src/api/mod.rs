@@ -1,5 +1,6 @@
 //! The handles that programs hold. They send requests to a shard's mailbox and wait for the responses.
 
+mod age;
 mod atomic;
 pub(crate) mod backup;
 pub(crate) mod deadline;

@@ -8,7 +8,7 @@ use crate::ids::{GroupNumber, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::Appended;
 use crate::mailbox::request::Part;
 use crate::mailbox::write::Framing;
-use crate::record::{BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, write_record};
+use crate::record::{AgeRule, BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, write_record};
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
 
 /// A part with its offsets, waiting to be laid into the group.
@@ -27,7 +27,7 @@ impl Assigned {
 }
 
 /// Writes one opaque part, or consecutive parts with records, as a batch at the front of `out`.
-pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64) -> BatchHeader {
+pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, age: AgeRule) -> BatchHeader {
     let (first, body) = (&parts[0], &mut out[BATCH_HEADER_BYTES..]);
     let mut header = BatchHeader {
         crc: 0,
@@ -45,7 +45,8 @@ pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64) -> Ba
         body[..bytes.len()].copy_from_slice(bytes);
         (header.kind, header.len) = (BatchKind::Opaque, header.len + bytes.len() as u32);
         (header.offset_span, header.record_count) = (*count, *count);
-        (header.base_timestamp_ms, header.max_timestamp_ms) = (*max_timestamp_ms, *max_timestamp_ms);
+        (header.base_timestamp_ms, header.max_timestamp_ms) =
+            (age.stamp(*max_timestamp_ms), *max_timestamp_ms);
         if let Framing::Copied(copied) = &first.framing {
             header = BatchHeader { partition: header.partition, ..**copied };
         }
@@ -83,6 +84,7 @@ pub(crate) struct GroupStart {
     pub shard: ShardId,
     pub previous: u32,
     pub now_ms: i64,
+    pub age: AgeRule,
     /// Lower half of the data directory's identity.
     pub directory: u64,
     /// The manifest's last durable revision.
@@ -117,7 +119,12 @@ impl<'a> GroupBuilder<'a> {
         let mut from = 0;
         while from < parts.len() {
             let count = parts[from..].iter().take_while(|part| part.can_share()).count().max(1);
-            let header = write_batch(&mut self.out[self.at..], &parts[from..from + count], self.start.now_ms);
+            let header = write_batch(
+                &mut self.out[self.at..],
+                &parts[from..from + count],
+                self.start.now_ms,
+                self.start.age,
+            );
             placed.push(Placed {
                 partition: header.partition,
                 base_offset: header.base_offset,
@@ -126,6 +133,7 @@ impl<'a> GroupBuilder<'a> {
                 position: WalPosition(self.start.position.0 + self.at as u64),
                 len: header.len,
                 max_timestamp_ms: header.max_timestamp_ms,
+                arrival_ms: header.arrival_ms(),
             });
             self.finish_batch(header.len as usize, header.crc);
             from += count;

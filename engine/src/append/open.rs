@@ -16,7 +16,7 @@ use crate::config::GROUP_OVERHEAD;
 use crate::mailbox::request::{AppendReply, Arrival};
 use crate::mailbox::write::Framing;
 use crate::read::fetch::serve_from_memory;
-use crate::record::BatchView;
+use crate::record::{AgeRule, BatchKind, BatchView};
 use crate::state::State;
 
 /// Whether the first queued request is an append to one partition. Replicas are left out, because their feeds
@@ -31,6 +31,7 @@ fn may_join(state: &State) -> bool {
 
 /// Copies a batch for the readers that do not wait for the sync, if there are any.
 fn copy_for_readers(state: &mut State, assigned: &mut Assigned, formed: &mut Formed, now_ms: i64) {
+    let age = state.arrival_rule(now_ms);
     let Some(partition) = state.partitions.get_mut(assigned.part.partition) else { return };
     partition.is_in_open_group = true;
     let ring = state.shared.as_mut().filter(|_| formed.is_shared_early);
@@ -40,7 +41,11 @@ fn copy_for_readers(state: &mut State, assigned: &mut Assigned, formed: &mut For
     // A reader must find the same batch later.
     assigned.framing = Framing::Own(assigned.framing.epoch());
     let mut bytes = vec![0; (assigned.part.bytes_max as usize).next_multiple_of(8)];
-    let len = write_batch(&mut bytes, std::slice::from_ref(assigned), now_ms).len as usize;
+    let header = write_batch(&mut bytes, std::slice::from_ref(assigned), now_ms, age);
+    if header.kind == BatchKind::Opaque && age != AgeRule::Timestamp {
+        assigned.framing = Framing::Copied(Box::new(header)); // with the same arrival
+    }
+    let len = header.len as usize;
     if let Some(ring) = ring {
         formed.shared_end = Some(ring.write(&bytes[..len.next_multiple_of(8)]));
     }

@@ -78,6 +78,7 @@ impl Pipeline {
         now_ms: i64,
     ) -> GroupWrite {
         state.backup.save_wal(&state.wal);
+        let age = state.arrival_rule(now_ms);
         let wal = &mut state.wal;
         let Some(active) = &wal.active else { unreachable!("space was reserved for the group") };
         let (file, position) = (active.id, active.position);
@@ -99,6 +100,7 @@ impl Pipeline {
             shard: wal.shard,
             previous: wal.previous,
             now_ms,
+            age,
             directory: wal.directory as u64,
             revision: stamp.revision,
         };

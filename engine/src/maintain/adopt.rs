@@ -31,7 +31,7 @@ pub(super) async fn adopt(reactor: &Reactor, state: &StateCell, built: &[Built],
     expect_segments(&mut state.borrow_mut(), built);
     let groups: Vec<_> = runs.chunk_by(|(_, a), (_, b)| a.partition == b.partition).collect();
     for step in groups.chunks(STEP_PARTITIONS) {
-        step.iter().for_each(|runs| adopt_runs(&mut state.borrow_mut(), runs, replaced));
+        step.iter().for_each(|runs| adopt_runs(&mut state.borrow_mut(), runs, replaced, reactor.wall_ms()));
         reactor.yield_now().await;
     }
     let mut state = state.borrow_mut();
@@ -81,9 +81,21 @@ fn expect_segments(state: &mut State, built: &[Built]) {
     }
 }
 
+/// A merged run that records an arrival lacks its oldest time, and takes that from the run it replaces.
+fn new_run(state: &State, file: FileNumber, run: &Run, now_ms: i64) -> RunRef {
+    let Some(segment) = state.segments.get(file) else { unreachable!("the segment is expected") };
+    let new = RunRef::new(file, run, segment.meta.kind, segment.created_ms);
+    let partition =
+        state.partitions.get(run.partition).filter(|_| new.kind == RunKind::Merged && new.late_s > 0);
+    let old = partition
+        .and_then(|it| it.runs.get(it.runs.partition_point(|old| old.end_offset <= run.base_offset)));
+    old.map_or(new, |old| RunRef { oldest_ms: old.oldest_ms.min(now_ms), ..new })
+}
+
 /// One partition's change over.
-fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &Replaced) {
+fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &Replaced, now_ms: i64) {
     let Some((_, first)) = runs.first() else { return };
+    let new = Vec::from_iter(runs.iter().map(|(file, run)| new_run(state, *file, run, now_ms)));
     let partition = state.partitions.get_mut(first.partition);
     if let Some(partition) = partition
         && !replaced.files.is_empty()
@@ -97,10 +109,8 @@ fn adopt_runs(state: &mut State, runs: &[(FileNumber, &Run)], replaced: &Replace
         }
     }
     let copied_from = replaced.log_starts.get(&first.partition).copied().unwrap_or_default();
-    for (file, run) in runs {
-        let Some(segment) = state.segments.get(*file) else { unreachable!("the segment is expected") };
-        let new = RunRef::new(*file, run, segment.meta.kind, segment.created_ms);
-        add_run(state, run.partition, new, copied_from);
+    for run in new {
+        add_run(state, first.partition, run, copied_from);
     }
     // A truncation may have overtaken sealing. A merge that it overtakes starts over.
     let replica = state.partitions.get(first.partition).and_then(|partition| partition.replica.as_ref());

@@ -13,7 +13,8 @@ use crate::maintain::keys::Keys;
 use crate::maintain::transactions::Transactions;
 use crate::planted::{Planted, planted};
 use crate::record::{
-    BATCH_HEADER_BYTES, BatchHeader, BatchKind, BatchView, OpaqueBatch, OpaqueRecords, OpaqueTransaction,
+    AgeRule, BATCH_HEADER_BYTES, BatchHeader, BatchKind, BatchView, OpaqueBatch, OpaqueRecords,
+    OpaqueTransaction,
 };
 use crate::segment::ReadError;
 
@@ -138,6 +139,9 @@ pub(super) struct Rule {
     pub unread_from: Cell<Offset>,
     /// Records that are older go, by the partition's retention, ms; but no tombstones from `seen_to` on.
     pub records_before_ms: i64,
+    /// So do all records before this offset.
+    pub expired_to: Offset,
+    pub age: AgeRule,
 }
 
 impl Rule {
@@ -166,7 +170,7 @@ impl Rule {
         }
         let is_needed = tombstone && offset >= self.unread_from.get().min(self.seen_to);
         // A record without a timestamp expires with its run.
-        if (0..self.records_before_ms).contains(&timestamp_ms) && !is_needed {
+        if (offset < self.expired_to || (0..self.records_before_ms).contains(&timestamp_ms)) && !is_needed {
             return false;
         }
         let Some(key) = key else { return true };
@@ -216,9 +220,10 @@ fn compact_opaque(batch: &BatchView, rule: &Rule, format: &dyn OpaqueRecords) ->
         let offset = header.base_offset.plus(u64::from(delta));
         let timestamp_ms =
             if record.timestamp_ms < 0 { header.max_timestamp_ms } else { record.timestamp_ms };
+        let since_ms = rule.age.since_ms(timestamp_ms, header.arrival_ms());
         if delta >= header.offset_span {
             beyond = Some(offset);
-        } else if rule.keeps(record.key, offset, timestamp_ms, record.tombstone) {
+        } else if rule.keeps(record.key, offset, since_ms, record.tombstone) {
             kept += 1;
             max_timestamp_ms = max_timestamp_ms.max(Some(timestamp_ms));
         } else {
@@ -345,6 +350,8 @@ mod tests {
             seen_to: Offset(u64::MAX),
             unread_from: Offset(u64::MAX).into(),
             records_before_ms: i64::MIN,
+            expired_to: Offset(0),
+            age: AgeRule::Timestamp,
         }
     }
 

@@ -15,7 +15,7 @@ use crate::maintain::layout::Stretch;
 use crate::maintain::scan::KeyScan;
 use crate::planted::{Planted, planted};
 use crate::record::cut::{Bounds, Piece, cut_expected};
-use crate::record::{BatchKind, BatchView, OpaqueFormat};
+use crate::record::{AgeRule, BatchKind, BatchView, OpaqueFormat};
 use crate::scheduler::Class;
 use crate::segment::{IndexEntry, Pieces, ReadError, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
 use crate::state::grace::CompactionState;
@@ -90,32 +90,45 @@ pub(super) async fn compaction_of(
             break;
         }
     }
-    let seen_to = tombstone_horizon(&core.reactor, &core.state, stretch).min(stretch.tombstones_to);
+    Ok(Some(into_rule(core, stretch, scan)))
+}
+
+fn into_rule(core: &Core, stretch: &Stretch, scan: KeyScan) -> Rule {
+    let PartitionConfig { tiered, retention, tombstone_age_ms, compact_lag_ms, .. } = *stretch.config;
+    let end = stretch.runs.last().map_or(Offset(0), |run| run.end_offset);
+    let (grace_end, tombstone_age_ms, age_max_ms) = match stretch.age {
+        // Of a tiered partition, retention says what may leave the disk, and not what is gone.
+        AgeRule::Timestamp => (stretch.log_end, tombstone_age_ms, retention.age_max_ms.filter(|_| !tiered)),
+        // A tombstone's time starts with its first compaction. A restart forgets when that was, but it was
+        // after the lag. Expiry is left to retention, which trims the start of the log.
+        _ => (scan.keys.end().unwrap_or(end), tombstone_age_ms.saturating_add(compact_lag_ms), None),
+    };
+    let seen_to =
+        tombstone_horizon(&core.reactor, &core.state, stretch, grace_end).min(stretch.tombstones_to);
     if let Some(state) = core.state_mut().compaction.get_mut(&stretch.partition) {
         let waits = scan.keys.end().is_some() && scan.keys.end() == scan.transactions.first_open();
-        state.searched_to = stretch.runs.last().filter(|_| waits).map_or(Offset(0), |run| run.end_offset);
+        state.searched_to = if waits { end } else { Offset(0) };
     }
     let now_ms = core.expiry_ms();
-    let before =
-        |age_ms: Option<u64>| age_ms.map_or(i64::MIN, |age_ms| now_ms.saturating_sub_unsigned(age_ms));
-    let PartitionConfig { tiered, retention, tombstone_age_ms, .. } = *stretch.config;
-    let mut filter = scan.into_filter(stretch.log_end, seen_to, before(Some(tombstone_age_ms)));
-    // Of a tiered partition that says what may leave the disk, by whole runs, and not what is gone.
-    filter.expire_before(before(retention.age_max_ms.filter(|_| !tiered)));
-    Ok(Some(filter.rule))
+    let before = |age_ms| now_ms.saturating_sub_unsigned(age_ms);
+    let mut filter = scan.into_filter(stretch.log_end, seen_to, before(tombstone_age_ms));
+    filter.set_age_rule(stretch.age);
+    filter.expire_before(age_max_ms.map_or(i64::MIN, before));
+    filter.rule
 }
 
 /// Without their format nothing is to be gained from opaque batches in this life.
 fn disable_compaction(core: &Core, stretch: &Stretch) {
-    tombstone_horizon(&core.reactor, &core.state, stretch);
+    tombstone_horizon(&core.reactor, &core.state, stretch, stretch.log_end);
     if let Some(grace) = core.state_mut().compaction.get_mut(&stretch.partition) {
         grace.is_disabled = true;
     }
 }
 
-/// Up to where readers had time to see the tombstones of a partition.
-fn tombstone_horizon(reactor: &Reactor, state: &StateCell, stretch: &Stretch) -> Offset {
-    let (log_end, now) = (stretch.log_end, reactor.now());
+/// Up to where readers had time to see the tombstones of a partition. That time starts now for those before
+/// `end`.
+fn tombstone_horizon(reactor: &Reactor, state: &StateCell, stretch: &Stretch, end: Offset) -> Offset {
+    let now = reactor.now();
     let mut state = state.borrow_mut();
     if state.partitions.get(stretch.partition).is_none() {
         return Offset(0); // deleted meanwhile
@@ -123,8 +136,8 @@ fn tombstone_horizon(reactor: &Reactor, state: &StateCell, stretch: &Stretch) ->
     // What lies before its start may be kept elsewhere, and nobody have said so yet in this life.
     let compacted_to = if stretch.log_start == Offset(0) { stretch.compacted_to } else { Offset(0) };
     let grace = state.compaction.entry(stretch.partition);
-    let grace = grace.or_insert_with(|| CompactionState::new(compacted_to, log_end, now));
-    grace.seen_to(log_end, now, stretch.config.tombstone_age_ms)
+    let grace = grace.or_insert_with(|| CompactionState::new(compacted_to, end, now));
+    grace.seen_to(end, now, stretch.config.tombstone_age_ms)
 }
 
 /// Copies a stretch from offset `from` on, as one run. Returns where to go on: behind a piece of the

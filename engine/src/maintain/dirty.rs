@@ -30,8 +30,10 @@ pub(super) fn ripe_runs<'a>(
         return &[];
     }
     let (retention_limit, expiry_ms) = (state.retention_limit(id, partition), state.clock.expiry_at(now_ms));
+    let rule = state.age_rule(&partition.name, now_ms);
     let is_ripe = |run: &&RunRef| {
-        let old = || state.newest_ms(run, expiry_ms) <= expiry_ms.saturating_sub_unsigned(compact_lag_ms);
+        let old =
+            || state.newest_ms(run, rule, expiry_ms) <= expiry_ms.saturating_sub_unsigned(compact_lag_ms);
         (compact_lag_ms == 0 || old()) && run.end_offset <= retention_limit && !run.is_page()
     };
     let runs = &partition.runs[..partition.runs.iter().take_while(is_ripe).count()];

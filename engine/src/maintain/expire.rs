@@ -4,12 +4,71 @@
 use std::ops::ControlFlow;
 
 use crate::ids::{Offset, PartitionId};
+use crate::maintain::compact::transaction_of;
 use crate::maintain::copy::{Windows, for_each_batch};
 use crate::maintain::retain::is_expired;
-use crate::record::BatchView;
+use crate::maintain::transactions::Transactions;
+use crate::record::{AgeRule, BatchView, OpaqueFormat};
 use crate::state::Core;
 use crate::state::partitions::Partition;
 use crate::state::runs::{RunKind, RunRef};
+
+/// Finds the expired batches at the start of a partition. Tiered storage does so too, when it compacts.
+pub struct ExpiryScan {
+    format: Option<OpaqueFormat>,
+    rule: AgeRule,
+    before_ms: i64,
+    /// When the segment was created and what time it is, for [`AgeRule::Timestamp`].
+    created_ms: i64,
+    now_ms: i64,
+    transactions: Transactions,
+    end: Offset,
+    /// The time of the first batch that has not expired.
+    oldest_ms: Option<i64>,
+}
+
+impl ExpiryScan {
+    pub(crate) fn new(format: Option<OpaqueFormat>, rule: AgeRule, before_ms: i64) -> ExpiryScan {
+        let (transactions, end, oldest_ms) = Default::default();
+        ExpiryScan {
+            format,
+            rule,
+            before_ms,
+            created_ms: i64::MAX,
+            now_ms: i64::MAX,
+            transactions,
+            end,
+            oldest_ms,
+        }
+    }
+
+    /// Takes the next batch, and breaks at one that has not expired.
+    pub fn note(&mut self, batch: &BatchView) -> ControlFlow<()> {
+        let since_ms = match (self.rule, self.rule.of_batch(batch.header())) {
+            // A batch without a plausible timestamp counts from its segment, as a whole run does.
+            (AgeRule::Timestamp, ms) if !(0..=self.now_ms).contains(&ms) => self.created_ms,
+            // A gap goes with the batch after it. Rewrites would renew the time of its segment for ever.
+            (_, ..0) => return ControlFlow::Continue(()),
+            (_, ms) => ms,
+        };
+        if since_ms >= self.before_ms {
+            self.oldest_ms = Some(since_ms);
+            return ControlFlow::Break(());
+        }
+        let format = self.format.as_ref().filter(|_| self.rule != AgeRule::Timestamp);
+        if let Some(part) = transaction_of(batch, format.map(OpaqueFormat::records)) {
+            self.transactions.note(part, batch.base_offset());
+        }
+        self.end = batch.end_offset();
+        ControlFlow::Continue(())
+    }
+
+    /// The records before this offset have expired. Those of a transaction wait for their marker.
+    #[must_use]
+    pub fn end(&self) -> Offset {
+        self.transactions.first_open().unwrap_or(self.end)
+    }
+}
 
 /// A partition's first run, if it is merged and its oldest record has been expired for a while. Waiting lets
 /// one read and one trim serve many records.
@@ -23,39 +82,30 @@ pub(super) fn overdue_run(partition: &Partition, now_ms: i64, purge_within_ms: u
 
 /// Reads a run up to its first batch that has not expired. Returns the new log start offset, if there is one.
 pub(super) async fn find_unexpired(core: &Core, id: PartitionId, run: RunRef, now_ms: i64) -> Option<Offset> {
-    let (retention, log_start, limit, created_ms) = {
+    let (retention, log_start, limit, mut scan) = {
         let state = core.state();
         let (partition, segment) = (state.partitions.get(id)?, state.segments.get(run.file)?);
-        (
-            partition.config.retention,
-            partition.log_start,
-            state.retention_limit(id, partition),
-            segment.created_ms,
-        )
+        let (retention, rule) =
+            (partition.config.retention, state.age_rule(&partition.name, core.reactor.wall_ms()));
+        let before_ms = now_ms.saturating_sub_unsigned(retention.age_max_ms?);
+        let scan = ExpiryScan::new(core.config.opaque.clone(), rule, before_ms);
+        let scan = ExpiryScan { created_ms: segment.created_ms, now_ms, ..scan };
+        (retention, partition.log_start, state.retention_limit(id, partition), scan)
     };
-    let (mut start, mut oldest_ms) = (log_start, None);
     let visit = async |batch: BatchView| {
-        // A batch without a plausible timestamp counts from its segment, as a whole run does.
-        let timestamp_ms = Some(batch.header().max_timestamp_ms).filter(|it| (0..=now_ms).contains(it));
-        let timestamp_ms = timestamp_ms.unwrap_or(created_ms);
-        if !is_expired(&retention, timestamp_ms, now_ms) {
-            oldest_ms = Some(timestamp_ms);
-        } else if batch.end_offset() <= limit {
-            start = batch.end_offset();
-            return Ok(ControlFlow::Continue(()));
-        }
-        Ok(ControlFlow::Break(()))
+        Ok(if batch.end_offset() <= limit { scan.note(&batch) } else { ControlFlow::Break(()) })
     };
     // What was read before an error has expired all the same. Readers and the scrub report the error.
     let _ = for_each_batch(core, id, &run, log_start, &mut Windows::default(), visit).await;
-    let state = &mut *core.state_mut();
+    let (start, state) = (scan.end().max(log_start), &mut *core.state_mut());
     let partition = state.partitions.get_mut(id).filter(|it| it.config.retention == retention)?;
     let is_allowed = state.derived.removable_to(id, &partition.name, start) == start;
     if partition.runs.first() != Some(&run) {
         return None;
     }
     // If anything but a young record has stopped it, the next attempt follows after the usual delay.
-    let retry_ms = now_ms.saturating_sub_unsigned(retention.age_max_ms?);
-    partition.runs.adjust(0, |run| run.oldest_ms = oldest_ms.filter(|_| is_allowed).unwrap_or(retry_ms));
+    partition
+        .runs
+        .adjust(0, |run| run.oldest_ms = scan.oldest_ms.filter(|_| is_allowed).unwrap_or(scan.before_ms));
     (is_allowed && start > partition.log_start).then_some(start)
 }

@@ -11,6 +11,7 @@ use crate::maintain::dirty::ripe_runs;
 use crate::maintain::pieces::piece_bytes;
 use crate::maintain::walk::walk_partitions;
 use crate::planted::{Planted, planted};
+use crate::record::AgeRule;
 use crate::state::lifetime::Lifetime;
 use crate::state::partitions::Partition;
 use crate::state::runs::RunRef;
@@ -31,6 +32,7 @@ pub(super) struct Stretch {
     pub lifetime: Lifetime,
     /// Whether keys are compared: nothing lies before it, and no record of it is too young.
     pub compact: bool,
+    pub age: AgeRule,
     /// Offsets below it have been compacted.
     pub compacted_to: Offset,
     /// Old tombstones before it may go.
@@ -126,6 +128,7 @@ fn add_stretches(
             config: partition.config.clone(),
             lifetime: Lifetime::of(partition, compact),
             compact,
+            age: state.age_rule(&partition.name, now_ms),
             compacted_to: partition.compacted_to,
             tombstones_to: tombstones_to(state, id, partition),
             log_end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },
@@ -193,6 +196,7 @@ mod tests {
     /// Partitions 6 and 7 are compacted, of which only 7 is dirty, and 9 has a retention.
     fn stretch(&(partition, bytes): &(u32, u64)) -> Stretch {
         Stretch {
+            age: AgeRule::Timestamp,
             partition: PartitionId(partition),
             runs: vec![RunRef::example(0..1, 0, bytes, 0)],
             log_start: Offset(0),

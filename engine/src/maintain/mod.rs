@@ -18,7 +18,7 @@ mod compact;
 mod copy;
 mod dirty;
 mod due;
-mod expire;
+pub(crate) mod expire;
 mod keys;
 mod layout;
 mod links;
@@ -117,6 +117,7 @@ impl MaintainError {
 /// Starts the background tasks.
 pub(crate) fn start_maintenance(core: &Rc<Core>) {
     core.state_mut().derived.prefix = core.config.derived_prefix();
+    core.state_mut().derived.counts_arrival = core.config.opaque.as_ref().is_some_and(|it| it.counts_arrival);
     core.state_mut().clock = core.config.clock();
     core.maintenance_tasks.set(7);
     tick(core);

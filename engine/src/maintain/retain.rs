@@ -16,6 +16,7 @@ use crate::maintain::remove::{remove_file, remove_segment};
 use crate::maintain::walk::walk_partitions;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
+use crate::record::AgeRule;
 use crate::state::partitions::Partition;
 use crate::state::runs::{RunRef, Runs};
 use crate::state::segments::Queue;
@@ -63,6 +64,7 @@ pub(super) fn is_expired(retention: &Retention, timestamp_ms: i64, now_ms: i64) 
 /// all of it goes, also what is not sealed yet: nobody may write to it again for long.
 fn allowed_start(
     partition: &Partition,
+    rule: AgeRule,
     retention_limit: Offset,
     now_ms: i64,
     newest_ms: impl Fn(&RunRef) -> i64,
@@ -76,7 +78,8 @@ fn allowed_start(
         && partition.flushed <= retention_limit;
     let runs_go = start.unwrap_or(partition.log_start) >= sealed_end;
     // A batch without a timestamp has no age until it is sealed.
-    let expired = |timestamp_ms| timestamp_ms >= 0 && is_expired(retention, timestamp_ms, now_ms);
+    let since_ms = |timestamp_ms| rule.since_ms(timestamp_ms, Some(partition.arrival_ms));
+    let expired = |timestamp_ms| timestamp_ms >= 0 && is_expired(retention, since_ms(timestamp_ms), now_ms);
     // The newest first: one look suffices where there is something new.
     let all_go = idle && runs_go && rest.all(|entry| expired(entry.max_timestamp_ms));
     if all_go { Some(partition.flushed) } else { start }
@@ -84,7 +87,7 @@ fn allowed_start(
 
 /// Trims partitions whose oldest runs may go, and waits until that is done.
 pub(super) async fn enforce_retention(core: &Core) {
-    let now_ms = core.expiry_ms();
+    let (now_ms, host_ms) = (core.expiry_ms(), core.reactor.wall_ms());
     let (mut due, mut overdue) = (Vec::new(), Vec::new());
     let purge_within_ms = core.mailbox.maintenance().purge_within_ms;
     walk_partitions(core, |id, partition| {
@@ -95,12 +98,18 @@ pub(super) async fn enforce_retention(core: &Core) {
             return;
         }
         overdue.extend(overdue_run(partition, now_ms, purge_within_ms).map(|run| (id, run)));
-        let newest_ms = |run: &RunRef| state.newest_ms(run, now_ms);
+        let rule = state.age_rule(&partition.name, host_ms);
+        let newest_ms = |run: &RunRef| state.newest_ms(run, rule, now_ms);
         let start_within = |limit| {
-            allowed_start(partition, limit, now_ms, newest_ms).filter(|start| *start > partition.log_start)
+            allowed_start(partition, rule, limit, now_ms, newest_ms)
+                .filter(|start| *start > partition.log_start)
         };
         let Some(wanted) = start_within(state.retention_limit(id, partition)) else { return };
-        let start = start_within(state.derived.removable_to(id, &partition.name, wanted));
+        let removable = state.derived.removable_to(id, &partition.name, wanted);
+        // Asked second, so that the state covers all that is removable.
+        let first_open =
+            state.derived.get(id).filter(|_| !partition.config.tiered).and_then(|it| it.first_open());
+        let start = start_within(first_open.map_or(removable, |it| it.min(removable)));
         due.extend(start.map(|start| (id, start)));
     })
     .await;
@@ -290,8 +299,10 @@ mod tests {
         partition.tail = [entry(15, 2000), entry(20, 9000), entry(25, 3000)].into();
         (partition.flushed, partition.log_end) = (Offset(30), Offset(30));
         let start_of = |partition: &Partition, retention_limit, now_ms| {
-            allowed_start(partition, Offset(retention_limit), now_ms, |run| run.max_timestamp_ms)
-                .map(|start| start.0)
+            allowed_start(partition, AgeRule::Arrival { now_ms }, Offset(retention_limit), now_ms, |run| {
+                run.max_timestamp_ms
+            })
+            .map(|start| start.0)
         };
         let start = |partition: &Partition, now_ms| start_of(partition, u64::MAX, now_ms);
         assert_eq!(start(&partition, 1400), None);
@@ -304,6 +315,9 @@ mod tests {
         partition.tail[2].max_timestamp_ms = -1;
         assert_eq!(start(&partition, 9501), Some(20), "a missing timestamp is not 1970");
         partition.tail[2].max_timestamp_ms = 3000;
+        partition.arrival_ms = 9400;
+        assert_eq!([9900, 9901].map(|now_ms| start(&partition, now_ms)), [Some(20), Some(30)]);
+        partition.arrival_ms = 0;
         partition.log_end = Offset(31);
         assert_eq!(start(&partition, 9501), Some(20), "something is on its way");
     }

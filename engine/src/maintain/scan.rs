@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use crate::ids::Offset;
 use crate::maintain::compact::{Keep, KeyMap, Rule, compact_batch, transaction_of};
 use crate::maintain::transactions::Transactions;
-use crate::record::{BatchView, OpaqueFormat};
+use crate::record::{AgeRule, BatchView, OpaqueFormat};
 use crate::segment::ReadError;
 
 /// Finds the last offset of each key among the batches that are not compacted yet.
@@ -76,6 +76,8 @@ impl KeyScan {
             seen_to,
             unread_from,
             records_before_ms,
+            expired_to: Offset(0),
+            age: AgeRule::Timestamp,
         };
         KeyFilter { format, rule }
     }
@@ -98,6 +100,16 @@ impl KeyFilter {
     /// Also removes the records that are older than this, except tombstones that must stay.
     pub fn expire_before(&mut self, timestamp_ms: i64) {
         self.rule.records_before_ms = timestamp_ms;
+    }
+
+    /// Also removes the records before this offset, except tombstones that must stay.
+    pub fn expire_to(&mut self, end: Offset) {
+        self.rule.expired_to = end;
+    }
+
+    /// Sets what the age of tombstones counts from.
+    pub fn set_age_rule(&mut self, rule: AgeRule) {
+        self.rule.age = rule;
     }
 
     /// What remains of a batch. One that its format cannot read stays whole.

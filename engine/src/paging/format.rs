@@ -135,7 +135,7 @@ impl IndexedSegment {
 
 /// Appends a run or a page. The entries of a page are the records of its runs, counted from the file's start.
 pub(crate) fn push_run(out: &mut Vec<u8>, partition: PartitionId, run: &RunRef) {
-    let times = [run.oldest_ms, run.max_timestamp_ms].map(i64::to_le_bytes);
+    let times = [run.arrival_ms().unwrap_or(run.oldest_ms), run.max_timestamp_ms].map(i64::to_le_bytes);
     let wide = [run.file.0, run.base_offset.0, run.end_offset.0, run.bytes].map(u64::to_le_bytes);
     let narrow = [partition.0, run.first_entry, run.entry_count].map(u32::to_le_bytes);
     push_record(out, &[wide.as_flattened(), times.as_flattened(), narrow.as_flattened()]);
@@ -159,17 +159,32 @@ pub(crate) fn read_run(bytes: &[u8], kind: RunKind) -> Result<(PartitionId, RunR
         file,
         oldest_ms,
         max_timestamp_ms,
+        late_s: 0,
         bytes,
         first_entry,
         entry_count,
         kind,
     };
-    Ok((partition, run))
+    Ok((partition, run.with_arrival(Some(oldest_ms).filter(|_| !run.is_page() && max_timestamp_ms >= 0))))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_keeps_its_arrival_and_a_page_has_none() {
+        let late = RunRef { oldest_ms: 7006, ..RunRef::example(2..3, 1, 4, 6) };
+        let read_back = |run: &RunRef| {
+            let mut bytes = Vec::new();
+            push_run(&mut bytes, PartitionId(7), run);
+            read_run(&bytes, run.kind).unwrap().1
+        };
+        let merged = late.with_arrival(Some(7000)).into_merged();
+        assert_eq!((read_back(&merged).arrival_ms(), merged.oldest_ms), (Some(7006), 0));
+        let page = RunRef { kind: RunKind::Page, ..late };
+        assert_eq!(read_back(&page), page);
+    }
 
     #[test]
     fn records_have_the_documented_bytes() {

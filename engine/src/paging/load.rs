@@ -55,7 +55,7 @@ fn decode_run(state: &State, index: FileNumber, record: &[u8]) -> Result<(Partit
     let (partition, run) = read_run(record, RunKind::Sealed).map_err(|error| ReadError::new(0, error))?;
     let segment = state.segments.get(run.file).filter(|segment| segment.index == Some(index));
     let is_merged = segment.is_some_and(|segment| segment.meta.kind == SegmentKind::Merged);
-    Ok((partition, if is_merged { RunRef { kind: RunKind::Merged, ..run } } else { run }))
+    Ok((partition, if is_merged { run.into_merged() } else { run }))
 }
 
 /// The part of a partition's `runs` that a page stands for, if all of it is there.

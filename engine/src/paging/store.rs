@@ -141,7 +141,8 @@ async fn encode(
 }
 
 fn summarize(index: FileNumber, first_entry: u32, runs: &[RunRef]) -> RunRef {
-    let first = RunRef { file: index, first_entry, entry_count: 1, kind: RunKind::Page, ..runs[0] };
+    let first =
+        RunRef { file: index, first_entry, entry_count: 1, late_s: 0, kind: RunKind::Page, ..runs[0] };
     runs[1..].iter().fold(first, |page, run| RunRef {
         end_offset: run.end_offset,
         oldest_ms: page.oldest_ms.min(run.oldest_ms),

@@ -50,7 +50,7 @@ impl BatchKind {
 /// | 16..24 | `base_offset`    | offset of the first record ever in the batch                |
 /// | 24..28 | `offset_span`    | offsets the batch covers: the next batch starts that far on |
 /// | 28..32 | `record_count`   | records in the body; less than the span after compaction    |
-/// | 32..40 | `base_timestamp` | ms since the Unix epoch; records count from it              |
+/// | 32..40 | `base_timestamp` | ms; records count from it; or an opaque batch's arrival     |
 /// | 40..48 | `max_timestamp`  | the largest timestamp in the batch                          |
 /// | 48     | `kind`           | 0 records, 1 opaque, 2 control                              |
 /// | 49..64 | reserved         | zero                                                        |

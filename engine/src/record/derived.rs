@@ -28,7 +28,7 @@ impl StateSnapshot {
 /// What a program derives from the batches of one partition, such as its producers' sequence numbers. The
 /// program stores the snapshots, and the engine removes no record before that.
 ///
-/// The first five methods run on the shard's thread or on that of a blocking append, and must not block.
+/// The first six methods run on the shard's thread or on that of a blocking append, and must not block.
 pub trait DerivedState: Send + Sync {
     /// A batch is being written. `body` is empty for the engine's own records. Gaps are not reported.
     fn appended(&self, offsets: Range<Offset>, body: &[u8]);
@@ -47,6 +47,12 @@ pub trait DerivedState: Send + Sync {
     /// decision to its leader returns false, and is trimmed by the program.
     fn allows_retention(&self) -> bool {
         true
+    }
+
+    /// Where the oldest open transaction starts. Retention deletes nothing from there on, except the local
+    /// copy of what tiered storage has.
+    fn first_open(&self) -> Option<Offset> {
+        None
     }
 
     /// Stores a snapshot unless one reaches `end`. Resolves to whether the records before that may go.

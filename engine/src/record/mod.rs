@@ -1,5 +1,6 @@
 //! Records and batches: what a caller appends and what a reader gets back.
 
+mod age;
 mod batch;
 mod body;
 pub(crate) mod cut;
@@ -8,6 +9,8 @@ mod given;
 mod opaque;
 mod view;
 
+#[doc(hidden)]
+pub use age::{AgeRule, RunTimes};
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
 pub use derived::{DerivedState, StateSnapshot};

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use thalweg_io::Clock;
 
 use crate::ids::{Offset, PartitionId};
+use crate::record::StateSnapshot;
 
 /// An opaque batch as its format sees it.
 #[derive(Clone, Copy, Debug)]
@@ -87,12 +88,20 @@ pub struct OpaqueFormat {
     records: Arc<dyn OpaqueRecords>,
     pub(crate) derived_prefix: Option<&'static str>,
     pub(crate) clock: Clock,
+    pub(crate) counts_arrival: bool,
+    pub(crate) first_open_in: Option<fn(&StateSnapshot) -> Option<Offset>>,
 }
 
 impl OpaqueFormat {
     /// Batches that `records` can read.
     pub fn new(records: impl OpaqueRecords + 'static) -> OpaqueFormat {
-        OpaqueFormat { records: Arc::new(records), derived_prefix: None, clock: Clock::default() }
+        OpaqueFormat {
+            records: Arc::new(records),
+            derived_prefix: None,
+            clock: Clock::default(),
+            counts_arrival: false,
+            first_open_in: None,
+        }
     }
 
     /// Announces a [`DerivedState`](crate::DerivedState) for each partition whose name starts with `prefix`.
@@ -106,6 +115,21 @@ impl OpaqueFormat {
     #[must_use]
     pub fn with_clock(self, clock: Clock) -> OpaqueFormat {
         OpaqueFormat { clock, ..self }
+    }
+
+    /// Has the partitions with a derived state follow [`AgeRule::Arrival`](crate::record::AgeRule::Arrival).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_age_from_arrival(self) -> OpaqueFormat {
+        OpaqueFormat { counts_arrival: true, ..self }
+    }
+
+    /// Tells tiered storage how to find [the oldest open transaction](crate::DerivedState::first_open) in a
+    /// snapshot. The log that applies retention there may have no replica of the partition.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_open_transactions(self, first_open_in: fn(&StateSnapshot) -> Option<Offset>) -> OpaqueFormat {
+        OpaqueFormat { first_open_in: Some(first_open_in), ..self }
     }
 
     pub(crate) fn records(&self) -> &dyn OpaqueRecords {

@@ -21,7 +21,7 @@ use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::Failures;
-use crate::state::partitions::{Partitions, TailEntry};
+use crate::state::partitions::Partitions;
 use crate::state::removal::Indexes;
 use crate::state::replica::ReplicaState;
 use crate::state::scattered::Scattered;
@@ -342,7 +342,7 @@ pub(super) fn replay_group(
                 placed.partition, placed.base_offset, partition.log_end
             )));
         }
-        partition.tail.push_back(TailEntry::from(placed));
+        partition.push_tail(placed);
         (partition.flushed, partition.log_end) = (end, end);
         if partition.touched != sequence {
             partition.touched = sequence;

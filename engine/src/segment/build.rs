@@ -8,8 +8,8 @@ use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Op, OpenMode};
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
-use crate::record::BatchHeader;
 use crate::record::cut::{Bounds, Piece, cut_expected};
+use crate::record::{BatchHeader, RunTimes};
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::encode::Steps;
 use crate::segment::footer::{Footer, IndexEntry, Run, Trailer};
@@ -38,6 +38,7 @@ pub struct Built {
 pub(crate) struct IndexBuilder {
     footer: Footer,
     open: bool,
+    times: RunTimes,
 }
 
 impl IndexBuilder {
@@ -50,12 +51,12 @@ impl IndexBuilder {
             compacted: false,
             base_offset,
             end_offset: base_offset,
-            min_timestamp_ms: i64::MAX,
+            min_timestamp_ms: 0,
             max_timestamp_ms: i64::MIN,
             bytes: 0,
             records: 0,
         });
-        self.open = false;
+        (self.open, self.times) = (false, RunTimes::default());
     }
 
     /// Adds the next batch of the run, which lies at `position`.
@@ -65,8 +66,8 @@ impl IndexBuilder {
         // A log start offset inside a batch keeps all of it.
         run.base_offset = run.base_offset.min(header.base_offset);
         run.end_offset = header.end_offset();
-        run.min_timestamp_ms = run.min_timestamp_ms.min(header.base_timestamp_ms);
-        run.max_timestamp_ms = run.max_timestamp_ms.max(header.max_timestamp_ms);
+        self.times.add(header);
+        (run.min_timestamp_ms, run.max_timestamp_ms) = self.times.finish();
         run.bytes += u64::from(stride);
         run.records += u64::from(header.record_count);
         if let Some(entry) = self.footer.entries.last_mut()
@@ -103,9 +104,6 @@ impl IndexBuilder {
         let Some(run) = self.footer.runs.last_mut() else { return };
         run.end_offset = run.end_offset.max(end_offset);
         run.compacted = compacted;
-        if run.entry_count == 0 {
-            (run.min_timestamp_ms, run.max_timestamp_ms) = (0, i64::MIN);
-        }
     }
 }
 

@@ -104,7 +104,7 @@ impl IndexEntry {
 /// | 12..16 | `flags`         | 1: compacted by key up to its end |
 /// | 16..24 | `base_offset`   | first offset the run covers                      |
 /// | 24..32 | `end_offset`    | offset after the last one it covers              |
-/// | 32..40 | `min_timestamp` | smallest base timestamp of its batches, ms       |
+/// | 32..40 | `min_timestamp` | smallest base timestamp, or latest arrival, ms   |
 /// | 40..48 | `max_timestamp` | ms                                               |
 /// | 48..56 | `bytes`         | bytes of its batches                             |
 /// | 56..64 | `records`       | records in its batches                           |
@@ -122,7 +122,7 @@ pub struct Run {
     pub base_offset: Offset,
     /// Offset after the last one covered.
     pub end_offset: Offset,
-    /// Smallest timestamp, ms.
+    /// Smallest timestamp, ms. If it exceeds the largest, it is the latest arrival of an opaque batch.
     pub min_timestamp_ms: i64,
     /// Largest timestamp, ms.
     pub max_timestamp_ms: i64,
@@ -147,6 +147,13 @@ impl Run {
             true => created_ms.max(self.max_timestamp_ms.saturating_add(1)),
             false => self.max_timestamp_ms,
         }
+    }
+
+    /// When its last batch arrived, if that was after all its timestamps.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn arrival_ms(&self) -> Option<i64> {
+        Some(self.min_timestamp_ms).filter(|it| *it > self.max_timestamp_ms && self.max_timestamp_ms >= 0)
     }
 
     pub(super) fn push(&self, out: &mut Vec<u8>) {

@@ -12,6 +12,8 @@ pub(crate) struct DerivedStates {
     by_id: FxHashMap<PartitionId, Arc<dyn DerivedState>>,
     /// The start of the names of the partitions that will get one.
     pub prefix: Option<&'static str>,
+    /// Whether the age of those partitions' records counts from their arrival.
+    pub counts_arrival: bool,
 }
 
 impl DerivedStates {
@@ -29,11 +31,15 @@ impl DerivedStates {
         }
     }
 
+    pub(crate) fn is_announced(&self, name: &str) -> bool {
+        self.prefix.is_some_and(|prefix| name.starts_with(prefix))
+    }
+
     /// How far records may be removed, up to `wanted`.
     pub(crate) fn removable_to(&self, id: PartitionId, name: &str, wanted: Offset) -> Offset {
         match self.get(id) {
             Some(state) => state.removable_to(wanted).min(wanted),
-            None if self.prefix.is_some_and(|prefix| name.starts_with(prefix)) => Offset(0),
+            None if self.is_announced(name) => Offset(0),
             None => wanted,
         }
     }

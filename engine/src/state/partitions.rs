@@ -51,6 +51,8 @@ pub(crate) struct Partition {
     pub log_end: Offset,
     /// Batches in the WAL, or sealed and still in the tail cache; in offset order.
     pub tail: VecDeque<TailEntry>,
+    /// The last recorded arrival among the batches that have entered the tail, ms, or 0.
+    pub arrival_ms: i64,
     pub runs: Runs,
     /// The WAL file that has it among its partitions.
     pub touched: WalSequence,
@@ -76,6 +78,7 @@ impl Partition {
             flushed: log_start,
             log_end: log_start,
             tail: VecDeque::new(),
+            arrival_ms: 0,
             runs: Runs::default(),
             touched: WalSequence(0),
             compacted_to: Offset(0),
@@ -85,6 +88,12 @@ impl Partition {
             has_early_readers: false,
             replica: None,
         }
+    }
+
+    pub(crate) fn push_tail(&mut self, placed: &Placed) {
+        self.tail.push_back(TailEntry::from(placed));
+        // The last one, not the largest, so that a time from a wrong clock does not stay.
+        self.arrival_ms = placed.arrival_ms.unwrap_or(self.arrival_ms);
     }
 
     /// Offset after the last run.

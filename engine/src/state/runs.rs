@@ -28,6 +28,8 @@ pub(crate) struct RunRef {
     pub oldest_ms: i64,
     /// See [`Run::newest_ms`].
     pub max_timestamp_ms: i64,
+    /// By how much its latest arrival follows that, s, rounded up so that it fits the padding.
+    pub late_s: u32,
     pub bytes: u64,
     pub first_entry: u32,
     pub entry_count: u32,
@@ -37,17 +39,35 @@ pub(crate) struct RunRef {
 impl RunRef {
     /// `kind` and `created_ms` are those of the run's segment.
     pub(crate) fn new(file: FileNumber, run: &Run, kind: SegmentKind, created_ms: i64) -> RunRef {
-        RunRef {
+        let sealed = RunRef {
             base_offset: run.base_offset,
             end_offset: run.end_offset,
             file,
             oldest_ms: run.min_timestamp_ms.min(created_ms),
             max_timestamp_ms: run.newest_ms(created_ms),
+            late_s: 0,
             bytes: run.bytes,
             first_entry: run.first_entry,
             entry_count: run.entry_count,
-            kind: if kind == SegmentKind::Merged { RunKind::Merged } else { RunKind::Sealed },
-        }
+            kind: RunKind::Sealed,
+        };
+        let sealed = sealed.with_arrival(run.arrival_ms());
+        if kind == SegmentKind::Merged { sealed.into_merged() } else { sealed }
+    }
+
+    pub(crate) fn with_arrival(self, arrival_ms: Option<i64>) -> RunRef {
+        let late_ms = arrival_ms.map_or(0, |it| it.saturating_sub(self.max_timestamp_ms).max(0));
+        RunRef { late_s: late_ms.cast_unsigned().div_ceil(1000).try_into().unwrap_or(u32::MAX), ..self }
+    }
+
+    /// A stored run has its latest arrival in place of its oldest time. A merged one may begin long before.
+    pub(crate) fn into_merged(self) -> RunRef {
+        RunRef { kind: RunKind::Merged, oldest_ms: if self.late_s > 0 { 0 } else { self.oldest_ms }, ..self }
+    }
+
+    /// See [`Run::arrival_ms`].
+    pub(crate) fn arrival_ms(&self) -> Option<i64> {
+        (self.late_s > 0).then(|| self.max_timestamp_ms.saturating_add(i64::from(self.late_s) * 1000))
     }
 
     /// A sealed run of `offsets` with one index entry, for tests and benchmarks.
@@ -59,6 +79,7 @@ impl RunRef {
             file: FileNumber(file),
             oldest_ms: 0,
             max_timestamp_ms,
+            late_s: 0,
             bytes,
             first_entry: 0,
             entry_count: 1,

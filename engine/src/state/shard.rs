@@ -16,13 +16,13 @@ use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::remote::RemoteRange;
 use crate::mailbox::request::{Arrival, Queued};
 use crate::manifest::{Change, ReplicaChange};
-use crate::record::BatchView;
+use crate::record::{AgeRule, BatchView};
 use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
-use crate::state::partitions::{Partitions, TailEntry};
+use crate::state::partitions::Partitions;
 use crate::state::removal::Indexes;
 use crate::state::runs::RunRef;
 use crate::state::scattered::Scattered;
@@ -132,13 +132,30 @@ impl State {
         Some(id)
     }
 
-    /// When the newest record of a run is from, ms, as far as one can tell: a timestamp ahead of the clock
-    /// says nothing, and no record is younger than its segment.
-    pub(crate) fn newest_ms(&self, run: &RunRef, now_ms: i64) -> i64 {
-        if run.max_timestamp_ms <= now_ms {
-            return run.max_timestamp_ms;
+    /// The rule by which arriving batches are stamped, when the host's clock shows `host_ms`.
+    pub(crate) fn arrival_rule(&self, host_ms: i64) -> AgeRule {
+        match self.derived.counts_arrival {
+            true => AgeRule::Arrival { now_ms: self.clock.now_at(host_ms) },
+            false => AgeRule::Timestamp,
         }
-        self.segments.get(run.file).map_or(now_ms, |segment| segment.created_ms.min(now_ms))
+    }
+
+    /// The rule for the partition of this name.
+    pub(crate) fn age_rule(&self, name: &str, host_ms: i64) -> AgeRule {
+        if self.derived.is_announced(name) { self.arrival_rule(host_ms) } else { AgeRule::Timestamp }
+    }
+
+    /// The time from which the age of a run's newest record counts, ms.
+    pub(crate) fn newest_ms(&self, run: &RunRef, rule: AgeRule, now_ms: i64) -> i64 {
+        match rule {
+            // No record is younger than its segment.
+            AgeRule::Timestamp if run.max_timestamp_ms > now_ms => {
+                self.segments.get(run.file).map_or(now_ms, |segment| segment.created_ms.min(now_ms))
+            }
+            // A page lacks the arrivals. It is loaded when its oldest record expires.
+            AgeRule::Arrival { .. } if run.is_page() => i64::MAX,
+            _ => rule.since_ms(run.max_timestamp_ms, run.arrival_ms()),
+        }
     }
 
     /// A file number nobody has had.
@@ -156,7 +173,7 @@ impl State {
             active.batch_bytes += u64::from(placed.len);
             active.batches += 1;
             let Some(partition) = self.partitions.get_mut(placed.partition) else { continue };
-            partition.tail.push_back(TailEntry::from(placed));
+            partition.push_tail(placed);
             partition.is_in_open_group = false;
             if partition.touched != active.sequence {
                 partition.touched = active.sequence;

@@ -25,6 +25,7 @@ pub(crate) struct Placed {
     pub position: WalPosition,
     pub len: u32,
     pub max_timestamp_ms: i64,
+    pub arrival_ms: Option<i64>,
 }
 
 /// A group's header.

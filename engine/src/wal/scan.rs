@@ -411,6 +411,7 @@ pub(crate) fn read_group(
             position: WalPosition(start.0 + position as u64),
             len: batch.len,
             max_timestamp_ms: batch.max_timestamp_ms,
+            arrival_ms: batch.arrival_ms(),
         });
     });
     if let Some(error) = checked.err().or(flaw).filter(|_| !planted(Planted::TornGroupKept)) {

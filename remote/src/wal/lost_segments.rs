@@ -4,6 +4,7 @@
 //! size, record count and timestamps. Records of another leader share all of those only if producers have
 //! sent the same batches to both.
 
+use thalweg::record::RunTimes;
 use thalweg::segment::Run;
 use thalweg::{FetchOptions, Offset, Replica, ReplicaInfo};
 
@@ -48,15 +49,14 @@ async fn matches_run(replica: &Replica, own: &ReplicaInfo, run: &Run) -> Result<
     if run.base_offset < own.log_start || run.has_untimed() {
         return Ok(false);
     }
-    let (min_timestamp_ms, max_timestamp_ms, end_offset) = (i64::MAX, i64::MIN, run.base_offset);
-    let mut found = Run { end_offset, min_timestamp_ms, max_timestamp_ms, bytes: 0, records: 0, ..*run };
+    let mut found = Run { end_offset: run.base_offset, bytes: 0, records: 0, ..*run };
+    let mut times = RunTimes::default();
     while found.end_offset < run.end_offset {
         let fetched = replica.fetch(found.end_offset, FetchOptions::default()).await?;
         let before = found.end_offset;
         for batch in fetched.batches.iter().take_while(|batch| batch.base_offset() < run.end_offset) {
             found.end_offset = batch.end_offset();
-            found.min_timestamp_ms = found.min_timestamp_ms.min(batch.header().base_timestamp_ms);
-            found.max_timestamp_ms = found.max_timestamp_ms.max(batch.header().max_timestamp_ms);
+            times.add(batch.header());
             // Segments pad each batch.
             found.bytes += batch.bytes().len().next_multiple_of(8) as u64;
             found.records += u64::from(batch.header().record_count);
@@ -65,5 +65,6 @@ async fn matches_run(replica: &Replica, own: &ReplicaInfo, run: &Run) -> Result<
             break;
         }
     }
+    (found.min_timestamp_ms, found.max_timestamp_ms) = times.finish();
     Ok(found == *run)
 }

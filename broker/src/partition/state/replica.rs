@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError, Weak};
 
 use futures_util::future::BoxFuture;
 use thalweg::{Clock, ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateSnapshot, Watermarks};
@@ -350,6 +350,17 @@ impl DerivedState for ReplicaState {
 
     fn allows_retention(&self) -> bool {
         self.applies_retention.load(Relaxed)
+    }
+
+    fn first_open(&self) -> Option<Offset> {
+        // The shard must not wait for the lock, so retention waits for its next pass.
+        let mut committed = match self.committed.try_lock() {
+            Ok(committed) => committed,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return Some(Offset(0)),
+        };
+        self.commit(&mut committed.table, self.marks.high_watermark().0);
+        committed.table.first_open()
     }
 
     fn save(&self, end: Offset) -> BoxFuture<'_, bool> {

@@ -93,13 +93,23 @@ pub(crate) struct Producer {
     pub epoch: i16,
     /// Whether each transaction gets a new epoch, and its partitions are added implicitly (KIP-890).
     pub bumps_epoch: bool,
+    /// What it adds to the time for its records' timestamps. With `i64::MIN` they have none.
+    pub shift_ms: i64,
     sequences: BTreeMap<(String, i32), i32>,
 }
 
 impl Producer {
     pub(crate) fn plain(client: &Client) -> Producer {
         let (client, sequences) = (client.clone(), BTreeMap::new());
-        Producer { client, transactional_id: None, id: -1, epoch: -1, bumps_epoch: false, sequences }
+        Producer {
+            client,
+            transactional_id: None,
+            id: -1,
+            epoch: -1,
+            bumps_epoch: false,
+            shift_ms: 0,
+            sequences,
+        }
     }
 
     pub(crate) async fn idempotent(client: &Client) -> Producer {
@@ -158,7 +168,7 @@ impl Producer {
             timestamp_type: TimestampType::Creation,
             offset: index.into(),
             sequence: first_sequence + index,
-            timestamp: thalweg_io::wall_ms(),
+            timestamp: (thalweg_io::wall_ms() + self.shift_ms).max(-1),
             key: field(key),
             value: field(&(value.to_owned() + &padding(value))),
             headers: Default::default(),

@@ -3,6 +3,7 @@
 mod aborts;
 mod admin_options;
 mod admission;
+mod ages;
 mod backups;
 mod busy_bucket;
 mod clocks;

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use thalweg::record::AgeRule;
 use thalweg::segment::ReadError;
 use thalweg::{BatchView, FileNumber, KeyFilter, KeyScan, Offset, PartitionId};
 use tokio::time::Instant;
@@ -123,6 +124,21 @@ fn first_stretch(
     Stretch::current(catalog, kept.meta.number, runs.get(..runs.iter().take_while(fits).count().max(1))?)
 }
 
+/// All of these runs. None if another node has moved some of them to a page.
+fn stretches(
+    catalog: &Catalog,
+    kept: &PartitionEntry,
+    mut runs: &[Placed],
+    bytes_max: u64,
+) -> Option<Vec<Stretch>> {
+    let mut stretches = Vec::new();
+    while let Some(stretch) = first_stretch(catalog, kept, runs, bytes_max) {
+        runs = &runs[stretch.runs.len()..];
+        stretches.push(stretch);
+    }
+    runs.is_empty().then_some(stretches)
+}
+
 /// Shows the batches from `from` on to `visit`, until that has enough.
 async fn visit_from(
     store: &dyn ObjectStore,
@@ -164,6 +180,26 @@ async fn scan(
     Ok(keys)
 }
 
+/// Has the filter remove what has expired. Retention drops whole runs, and a compaction joins old records to
+/// new ones.
+async fn add_expiry(cx: &Context, id: PartitionId, filter: &mut KeyFilter, before_ms: i64) -> Option<()> {
+    let (mut scan, all, start) = {
+        let catalog = cx.catalog();
+        let kept = catalog.of_id(id)?;
+        if cx.log.age_rule(&kept.meta.name) == AgeRule::Timestamp {
+            filter.expire_before(before_ms);
+            return Some(());
+        }
+        let runs = &kept.runs[..kept.runs.partition_point(|it| it.run.base_offset < filter.end())];
+        let all = stretches(&catalog, kept, runs, cx.config.object_bytes_max)?;
+        (cx.log.expiry_scan(&kept.meta.name, before_ms), all, kept.meta.start)
+    };
+    // What was read before an error has expired all the same, and the rewrite reports the error.
+    let _ = visit_from(&*cx.store, &all, start, |batch| Ok(scan.note(batch))).await;
+    filter.expire_to(scan.end());
+    Some(())
+}
+
 impl Compactions {
     /// The runs that may be compacted, split into those that were and those that are new.
     fn ripe_runs<'a>(
@@ -177,8 +213,10 @@ impl Compactions {
             cx.log.clock().expiry_ms().saturating_sub_unsigned(settings.lag_ms),
             cx.removable_to(&kept.meta),
         );
+        let rule = cx.log.age_rule(&kept.meta.name);
         let is_ripe = |placed: &&Placed| {
-            placed.run.end_offset <= end && (settings.lag_ms == 0 || catalog.newest_ms(placed) <= newest_ms)
+            placed.run.end_offset <= end
+                && (settings.lag_ms == 0 || catalog.since_ms(placed, rule) <= newest_ms)
         };
         let ripe = &kept.runs[..kept.runs.iter().take_while(is_ripe).count()];
         let compacted_to = self.progress.get(&kept.meta.id).map_or(Offset(0), |it| it.compacted_to);
@@ -257,31 +295,29 @@ impl Compactions {
             {
                 progress.compacted_to = Offset(0);
             }
-            let (mut dirty, mut stretches) = (self.ripe_runs(cx, &catalog, kept, &settings).1, Vec::new());
+            let dirty = self.ripe_runs(cx, &catalog, kept, &settings).1;
             let Some(end) = dirty.last().map(|last| last.run.end_offset) else { continue };
-            while let Some(stretch) = first_stretch(&catalog, kept, dirty, cx.config.object_bytes_max) {
-                (dirty, bytes) = (&dirty[stretch.runs.len()..], bytes + stretch.bytes());
-                stretches.push(stretch);
-            }
-            // Another node has moved some of the runs to a page.
-            if !dirty.is_empty() {
+            let Some(stretches) = stretches(&catalog, kept, dirty, cx.config.object_bytes_max) else {
                 continue;
-            }
+            };
+            bytes += stretches.iter().map(Stretch::bytes).sum::<u64>();
             let from = self.progress.get(&id).map_or(Offset(0), |it| it.compacted_to);
             partitions.push((id, kept.meta.name.clone(), settings, end, records_before(kept, end)));
             expiring.extend(kept.meta.retention.age_max_ms.map(|_| kept.meta.clone()));
             scans.push(scan(cx.store.clone(), stretches, from.max(kept.meta.start), cx.log.key_scan()));
         }
         let scanned = join_all(scans).await;
+        // A retention may be raised at any time, so only what had expired before it was read may go.
+        let now_ms = cx.log.clock().expiry_ms();
+        let before = |age_ms| now_ms.saturating_sub_unsigned(age_ms);
         let retentions = present_retentions(cx, expiring).await;
         for ((id, name, settings, end, records), keys) in partitions.into_iter().zip(scanned) {
             let Ok(keys) = keys.inspect_err(|error| cx.shared.failed(error)) else { continue };
             let seen_to = self.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
-            let before = |age_ms| cx.log.clock().expiry_ms().saturating_sub_unsigned(age_ms);
             let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
-            // Retention drops whole runs, and a compaction joins old records to new ones.
+            filter.set_age_rule(cx.log.age_rule(&name));
             if let Some(age_ms) = retentions.get(&name).and_then(|it| it.age_max_ms) {
-                filter.expire_before(before(age_ms));
+                add_expiry(cx, id, &mut filter, before(age_ms)).await;
             }
             self.running.push(Running {
                 id,

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use thalweg::record::AgeRule;
 use thalweg::{FileNumber, PartitionId};
 
 use super::purge::PURGE_EVERY;
@@ -74,6 +75,7 @@ impl Layout {
         lifetime: Lifetime,
         config: &TierConfig,
         corrupt: &BTreeSet<FileNumber>,
+        rule: AgeRule,
         now_ms: i64,
     ) -> Layout {
         let (retention, bytes_max) = (kept.meta.retention, config.object_bytes_max);
@@ -90,7 +92,7 @@ impl Layout {
         // Retention drops a run only after all before it.
         let mut newest_ms = i64::MIN;
         let item = |&placed: &Placed| {
-            newest_ms = newest_ms.max(catalog.newest_ms(&placed));
+            newest_ms = newest_ms.max(catalog.since_ms(&placed, rule));
             let object = catalog.objects.get(&placed.file).copied();
             let kind = match placed.run.bytes {
                 _ if object.is_none() => Kind::Page,
@@ -118,7 +120,8 @@ impl Layout {
             let catalog = cx.catalog();
             let kept = catalog.partitions.get(&number).filter(|it| cx.shared.uploads(&it.meta.name))?;
             let lifetime = cx.shared.lifetime(kept.meta.id, Some(&kept.meta));
-            Some(Layout::new((&catalog, kept), lifetime, &cx.config, corrupt, cx.log.clock().now_ms()))
+            let rule = cx.log.age_rule(&kept.meta.name);
+            Some(Layout::new((&catalog, kept), lifetime, &cx.config, corrupt, rule, cx.log.clock().now_ms()))
         })
     }
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::Retention;
 use thalweg::segment::Run;
+use thalweg::{Offset, Retention};
 
 use super::paging;
 use crate::tier::context::Context;
@@ -42,10 +42,20 @@ fn advanced(
     retention: Retention,
     now_ms: i64,
 ) -> Option<TieredPartition> {
-    let runs = kept.runs.iter().map(|placed| (placed.run, catalog.newest_ms(placed)));
+    let rule = cx.log.age_rule(&kept.meta.name);
+    let runs = kept.runs.iter().map(|placed| (placed.run, catalog.since_ms(placed, rule)));
     let last = kept.runs[..expired_count(retention, runs, kept.bytes(), now_ms)].last()?;
     let start = last.run.end_offset.min(cx.removable_to(&kept.meta));
     (start > kept.meta.start).then(|| TieredPartition { start, ..kept.meta.clone() })
+}
+
+/// Where a partition's oldest open transaction starts, if that is before the removable records end.
+async fn first_open(cx: &Context, meta: &TieredPartition) -> Option<Offset> {
+    if meta.config.tiered {
+        return cx.log.first_open_in(&cx.archive.snapshot(&meta.name)?);
+    }
+    // The stored snapshot is no longer kept up to date.
+    cx.partition(&meta.name, meta.id)?.derived_state().await?.first_open()
 }
 
 /// The retention that these partitions have now, by name. One that is left out must lose no records.
@@ -84,9 +94,10 @@ pub(super) async fn enforce(cx: &Context) -> Result<(), TierError> {
     let count = |page: &Page, runs: &[PagedRun]| {
         let catalog = cx.catalog();
         let Some(kept) = catalog.partitions.get(&page.partition) else { return 0 };
+        let rule = cx.log.age_rule(&kept.meta.name);
         let expired = expired_count(
             kept.meta.retention,
-            runs.iter().map(|it| (it.run, it.newest_ms())),
+            runs.iter().map(|it| (it.run, rule.since_ms(it.newest_ms(), it.run.arrival_ms()))),
             kept.bytes(),
             cx.log.clock().expiry_ms(),
         );
@@ -99,7 +110,7 @@ pub(super) async fn enforce(cx: &Context) -> Result<(), TierError> {
 async fn advance_starts(cx: &Context) -> Result<(), TierError> {
     // The uploader keeps the manifest's retention up to date, so it serves to find the candidates.
     let (now_ms, mut moved) = (cx.log.clock().expiry_ms(), Vec::<TieredPartition>::new());
-    let candidates = {
+    let mut candidates = {
         let catalog = cx.catalog();
         let limited = catalog.partitions.values().filter(|kept| kept.meta.retention != Retention::default());
         // The entry of a deleted partition is about to be dropped, and its name is another's.
@@ -112,6 +123,12 @@ async fn advance_starts(cx: &Context) -> Result<(), TierError> {
                 .filter(is_latest),
         )
     };
+    for candidate in &mut candidates {
+        candidate.start =
+            first_open(cx, candidate).await.map_or(candidate.start, |it| it.min(candidate.start));
+    }
+    candidates
+        .retain(|it| cx.catalog().partitions.get(&it.number).is_some_and(|kept| it.start > kept.meta.start));
     if candidates.is_empty() {
         return Ok(());
     }

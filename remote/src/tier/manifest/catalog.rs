@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use thalweg::record::AgeRule;
 use thalweg::segment::Run;
 use thalweg::{FileNumber, Offset, PartitionId, RemoteFrom};
 
@@ -194,6 +195,11 @@ impl Catalog {
             return placed.run.max_timestamp_ms;
         }
         placed.run.newest_ms(self.objects.get(&placed.file).map_or(i64::MAX, |object| object.meta.created_ms))
+    }
+
+    /// The time from which the age of a run's newest record counts, ms.
+    pub(crate) fn since_ms(&self, placed: &Placed, rule: AgeRule) -> i64 {
+        rule.since_ms(self.newest_ms(placed), placed.run.arrival_ms())
     }
 
     /// Where a fetch begins: the first run that may hold it.

@@ -74,7 +74,7 @@ impl PagedRun {
 }
 
 /// The summary of consecutive runs, if there are any. Its entries are the runs, and both its timestamps are
-/// that of the newest record.
+/// that of the newest record, unless the first has a later arrival to record.
 pub(crate) fn summarize(runs: &[PagedRun]) -> Option<Run> {
     let newest_ms = runs.iter().map(PagedRun::newest_ms).max()?.max(0);
     Some(Run {
@@ -84,7 +84,7 @@ pub(crate) fn summarize(runs: &[PagedRun]) -> Option<Run> {
         compacted: false,
         base_offset: runs.first()?.run.base_offset,
         end_offset: runs.last()?.run.end_offset,
-        min_timestamp_ms: newest_ms,
+        min_timestamp_ms: runs.iter().filter_map(|it| it.run.arrival_ms()).fold(newest_ms, i64::max),
         max_timestamp_ms: newest_ms,
         bytes: runs.iter().map(|it| it.run.bytes).sum(),
         records: runs.iter().map(|it| it.run.records).sum(),

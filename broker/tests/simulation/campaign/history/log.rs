@@ -26,8 +26,13 @@ pub(crate) struct Read {
 /// The only `retention.ms` that expires within a run.
 pub(crate) const SHORT_RETENTION_MS: i64 = 6000;
 
+/// What a producer adds to the time for its timestamps: some send old events, and some have a fast clock.
+pub(crate) fn shift_ms(producer: i64) -> i64 {
+    [0, -3 * 86_400_000, 0, 3000][producer as usize % 4]
+}
+
 struct Write {
-    /// Its timestamp is no earlier.
+    /// It arrives no earlier.
     sent_ms: i64,
     producer: i64,
     /// Rises in the order of sending.
@@ -37,6 +42,16 @@ struct Write {
 }
 
 impl Write {
+    /// A lower bound of its timestamp.
+    fn timestamp_ms(&self) -> i64 {
+        self.sent_ms + shift_ms(self.producer)
+    }
+
+    /// A lower bound of the time from which its age counts: the later of its timestamp and its arrival.
+    fn since_ms(&self) -> i64 {
+        self.timestamp_ms().max(self.sent_ms)
+    }
+
     fn outcome(&self) -> Outcome {
         self.transaction.as_ref().map_or(Outcome::Done(0), |it| it.get())
     }
@@ -53,7 +68,7 @@ pub(crate) struct Log {
     deleted: (i64, i64),
     /// Whether the short retention may be in force.
     expires: bool,
-    /// Records that were sent before this time may have expired under earlier settings.
+    /// Records whose age counts from before this time may have expired under earlier settings.
     expired_ms: Option<i64>,
 }
 
@@ -136,7 +151,7 @@ impl Log {
     /// The least and the greatest offset at which the log may start.
     pub(crate) fn possible_start(&self) -> (i64, i64) {
         let Some(expired_ms) = self.expired_before_ms() else { return self.deleted };
-        let kept = self.sent_since(expired_ms).next().unwrap_or(i64::MAX);
+        let kept = self.kept(move |write| write.since_ms() >= expired_ms).next().unwrap_or(i64::MAX);
         (self.deleted.0, self.deleted.1.max(kept))
     }
 
@@ -156,10 +171,10 @@ impl Log {
         self.expires.then(|| thalweg_io::wall_ms() - SHORT_RETENTION_MS).max(self.expired_ms)
     }
 
-    /// The offsets of the known records that were sent at this time or later, and that compaction must keep.
-    fn sent_since(&self, time_ms: i64) -> impl Iterator<Item = i64> {
+    /// The offsets of the known records that match, and that compaction must keep.
+    fn kept(&self, matches: impl Fn(&Write) -> bool) -> impl Iterator<Item = i64> {
         let is_wanted =
-            move |record: &String| self.writes[record].sent_ms >= time_ms && !self.may_be_compacted(record);
+            move |record: &String| matches(&self.writes[record]) && !self.may_be_compacted(record);
         self.known.iter().filter(move |(_, (record, _))| is_wanted(record)).map(|(offset, _)| *offset)
     }
 
@@ -175,7 +190,9 @@ impl Log {
     /// A search for this time must not end after the returned offset.
     pub(crate) fn first_kept_since(&self, time_ms: i64) -> Option<i64> {
         let (_, start) = self.possible_start();
-        self.sent_since(time_ms.max(self.expired_before_ms().unwrap_or(0))).find(|offset| *offset >= start)
+        let expired_ms = self.expired_before_ms().unwrap_or(0);
+        self.kept(|write| write.timestamp_ms() >= time_ms && write.since_ms() >= expired_ms)
+            .find(|offset| *offset >= start)
     }
 
     pub(super) fn check(&self) {
@@ -227,8 +244,8 @@ impl Log {
             // The key would be back.
             !others.any(|other| other.offset.is_some_and(|offset| read.records.contains_key(&offset)))
         } else {
-            // Compaction also drops expired records from the middle of a log.
-            others.any(|other| other.order > write.order) || Some(write.sent_ms) < self.expired_before_ms()
+            // Compaction in the bucket also drops expired records, and leaves the log's start where it is.
+            others.any(|other| other.order > write.order) || Some(write.since_ms()) < self.expired_before_ms()
         }
     }
 

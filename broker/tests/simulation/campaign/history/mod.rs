@@ -5,7 +5,7 @@ mod register;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) use log::{Log, Read, SHORT_RETENTION_MS, Transaction};
+pub(super) use log::{Log, Read, SHORT_RETENTION_MS, Transaction, shift_ms};
 pub(super) use register::{Key, Register};
 
 use super::plan::Partition;

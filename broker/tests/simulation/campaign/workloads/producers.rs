@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::campaign::chance;
-use crate::campaign::history::Transaction;
+use crate::campaign::history::{Transaction, shift_ms};
 use crate::campaign::phases::Run;
 use crate::campaign::plan::Partition;
 use crate::client::{Batch, Client, Producer, retry};
@@ -22,6 +22,10 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn new(run: &Run, partition: Partition) -> Source {
         Source { partition, number: run.history().unique(), key: None }
+    }
+
+    pub(super) fn shift_ms(&self) -> i64 {
+        shift_ms(self.number)
     }
 
     pub(super) fn records(&mut self, run: &Run, transaction: Option<&Transaction>) -> Vec<String> {
@@ -57,9 +61,11 @@ type Window = VecDeque<(Batch, Vec<String>)>;
 impl Sender<'_> {
     async fn new(run: &Run, partition: Partition) -> Sender<'_> {
         let client = run.client();
-        let producer = Producer::idempotent(&client).await;
+        let mut producer = Producer::idempotent(&client).await;
         run.history().new_epoch(&producer);
-        Sender { run, client, producer, source: Source::new(run, partition) }
+        let source = Source::new(run, partition);
+        producer.shift_ms = source.shift_ms();
+        Sender { run, client, producer, source }
     }
 
     fn window(&mut self, batches: usize) -> Window {

@@ -109,6 +109,7 @@ impl Application<'_> {
     async fn write(&mut self, producer: &mut Producer, index: usize) -> Result<i64> {
         let source = &mut self.sources[index];
         let (partition, records) = (source.partition, source.records(self.run, Some(&self.transaction)));
+        producer.shift_ms = source.shift_ms();
         tracing::debug!("{} sends {records:?} in epoch {}", self.name, producer.epoch);
         let offset = producer.send(partition.topic.name(), partition.index, &records).await?;
         self.run.history().log(partition).acknowledged(offset, &records);
@@ -120,6 +121,7 @@ impl Application<'_> {
         let source = fastrand::choice(&mut self.sources).unwrap();
         let ((topic, index), records) =
             (source.partition.key(), source.records(self.run, Some(&self.transaction)));
+        producer.shift_ms = source.shift_ms();
         producer.add_partition(topic, index).await?;
         let batch = producer.clone().batch(topic, index, &records);
         tokio::select! {

@@ -51,7 +51,14 @@ impl Bucket {
         let root = &self.model.root;
         let lifetime = |meta: &TieredPartition| Lifetime::new(meta.retention, false, false);
         let layout = |kept| {
-            Layout::new((root, kept), lifetime(&kept.meta), &self.config, &BTreeSet::new(), self.now_ms)
+            Layout::new(
+                (root, kept),
+                lifetime(&kept.meta),
+                &self.config,
+                &BTreeSet::new(),
+                Default::default(),
+                self.now_ms,
+            )
         };
         root.partitions.values().map(layout).collect()
     }
