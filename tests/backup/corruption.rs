@@ -53,6 +53,25 @@ fn a_corrupt_segment_is_not_linked_into_a_backup() {
 }
 
 #[test]
+fn a_repair_that_gives_up_records_protects_the_backup_that_has_them() {
+    let [log, linked, backup, later] = std::array::from_fn(|_| Directory::new());
+    let engine = open(&log.path());
+    let end = fill(&engine);
+    engine.backup(linked.path()).wait().unwrap();
+    thalweg::restore(linked.path(), backup.path()).unwrap();
+    check_refused(&engine, &linked.path(), &corrupt(&log.path(), 1));
+    wait_until("the scrub of that segment", || stats(&engine).corruptions > 0);
+    drop(engine);
+    assert!(!thalweg::inspect::repair(&log.path(), true).unwrap().is_lossless());
+
+    let engine = open(&log.path());
+    let error = engine.backup(backup.path()).wait().unwrap_err();
+    assert!(error.to_string().contains("a repair of the log has given up"), "{error}");
+    check(&backup.path(), 0..end);
+    (0..2).for_each(|_| _ = engine.backup(later.path()).wait().unwrap());
+}
+
+#[test]
 fn a_backup_on_another_disk_takes_each_segment_from_the_side_that_is_intact() {
     let (Some(disk), log) = (SmallDisk::mount(), Directory::new()) else { return };
     let (engine, target) = (open(&log.path()), disk.path("backup"));

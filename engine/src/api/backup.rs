@@ -14,6 +14,7 @@ use crate::api::log::Log;
 use crate::api::ticket::Ticket;
 use crate::backup::{ALWAYS_BYTES_MAX, BackupError, BackupProgress, Job, MARKER_NAME, Marker, Status};
 use crate::config::Config;
+use crate::files::names::{REPAIRED_NAME, file_number};
 use crate::mailbox::slot::{Slot, block_on};
 use crate::scheduler::Limits;
 
@@ -63,6 +64,25 @@ impl BackupSource {
         Ok(Some(marker))
     }
 
+    fn repaired_ms(&self) -> Result<Option<i64>, BackupError> {
+        let parse =
+            |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim_end().parse().map_err(io::Error::other);
+        match small_file::read(&self.root, REPAIRED_NAME).and_then(parse) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read
+                .map(Some)
+                .map_err(|source| BackupError::Io { path: self.root.join(REPAIRED_NAME), source }),
+        }
+    }
+
+    /// Has the shard check a segment that a backup has found corrupt, so that it reports and repairs it.
+    fn scrub_if_corrupt(&self, log: &Log, error: &BackupError) -> Option<()> {
+        let BackupError::Corrupt { path, .. } = error else { return None };
+        let (dir, name) = path.strip_prefix(&self.root).ok()?.to_str()?.split_once('/')?;
+        drop(log.check_segment(dir.strip_prefix("shard-")?.parse().ok()?, file_number(name)?));
+        Some(())
+    }
+
     fn run(&self, log: &Log, job: Job, path: &Path) -> BackupResult {
         let _one_at_a_time = self.running.lock();
         let own = self.update_marker(|marker| {
@@ -71,8 +91,10 @@ impl BackupSource {
             }
         });
         let own = own.map_err(|source| BackupError::Io { path: self.root.join(MARKER_NAME), source })?;
-        let job = Job { own: own.unwrap_or_default(), ..job };
-        let started_ms = job.run_blocking(&self.root, path, self.limits)?.max(0).unsigned_abs();
+        let job = Job { own: own.unwrap_or_default(), repaired_ms: self.repaired_ms()?, ..job };
+        let ended = job.run_blocking(&self.root, path, self.limits);
+        let started_ms =
+            ended.inspect_err(|error| _ = self.scrub_if_corrupt(log, error))?.max(0).unsigned_abs();
         log.show_last_backup(started_ms);
         let line = format!("{started_ms}\n");
         if let Err(error) = small_file::replace(&self.root, LAST_BACKUP_NAME, line.as_bytes()) {
@@ -199,7 +221,7 @@ impl Log {
     fn backup_job(&self, status: Arc<Status>) -> Job {
         let mailboxes = self.links().iter().map(|link| link.mailbox.clone()).collect();
         let (identity, own) = (self.identity(), Marker::default());
-        Job { mailboxes, identity, own, recheck_bytes_max: ALWAYS_BYTES_MAX, status }
+        Job { mailboxes, identity, own, repaired_ms: None, recheck_bytes_max: ALWAYS_BYTES_MAX, status }
     }
 
     fn start_backup(&self, path: &Path, status: Arc<Status>) -> Result<Ticket<BackupResult>, BackupError> {

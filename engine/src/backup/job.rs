@@ -27,6 +27,8 @@ pub(crate) struct Job {
     pub identity: u128,
     /// That of the data directory if it was restored, or else the default.
     pub own: Marker,
+    /// When a repair last gave up records, ms.
+    pub repaired_ms: Option<i64>,
     /// See [`ALWAYS_BYTES_MAX`](super::ALWAYS_BYTES_MAX).
     pub recheck_bytes_max: u64,
     pub status: Arc<Status>,
@@ -91,6 +93,13 @@ impl Job {
         target.prepare().await?;
         let staged = async {
             let previous = target.check(self.identity, &self.own).await?;
+            if previous
+                .as_ref()
+                .zip(self.repaired_ms)
+                .is_some_and(|(it, repaired_ms)| it.started_ms <= repaired_ms)
+            {
+                return Err(target.refusal("it may have records that a repair of the log has given up since"));
+            }
             target.remove_previous().await?;
             let (snapshot, images) = &Snapshot::take(scheduler.reactor(), &self.mailboxes, status).await?;
             let check_wanted = &|| snapshot.check();

@@ -46,13 +46,23 @@ impl Marker {
     /// Whether a directory with this marker may replace a backup of the same log. A restored directory and
     /// its original both continue, so each may have backed up records that the other never had.
     pub(super) fn may_replace(&self, backup: &Marker) -> bool {
-        backup.source == self.restore_id || backup.started_ms <= self.started_ms
+        let is_from_before_the_restore = backup.source == self.source && backup.started_ms <= self.started_ms;
+        backup.source == self.restore_id || is_from_before_the_restore
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_copy_of_a_copy_does_not_replace_a_backup_that_the_original_made_meanwhile() {
+        let marker =
+            |started_ms, source, restore_id| Marker { started_ms, source, restore_id, ..Marker::default() };
+        let (of_original, of_copy) = (marker(2, 0, 0), marker(3, 7, 0));
+        let copy_of_copy = marker(3, 7, 8);
+        assert!(copy_of_copy.may_replace(&of_copy) && !copy_of_copy.may_replace(&of_original));
+    }
 
     #[test]
     fn a_marker_has_the_documented_bytes() {

@@ -72,10 +72,7 @@ impl<'a, B: StagingBackend> Target<'a, B> {
     /// the marker of that backup, if there is one.
     pub(super) async fn check(&self, identity: u128, own: &Marker) -> Result<Option<Marker>, BackupError> {
         let tree = self.tree;
-        let refuse = |why: &str| BackupError::Target {
-            path: tree.root.join(self.name),
-            reason: format!("{why}; choose another directory"),
-        };
+        let refuse = |why: &str| self.refusal(why);
         let mut entries = tree.list(self.name).await?;
         if entries.is_empty() {
             return Ok(None);
@@ -111,6 +108,11 @@ impl<'a, B: StagingBackend> Target<'a, B> {
             Some(other) => Err(refuse(&format!("it has {:?}, which is no part of a backup", other.name))),
             None => Ok(Some(marker)),
         }
+    }
+
+    pub(super) fn refusal(&self, why: &str) -> BackupError {
+        let (path, reason) = (self.tree.root.join(self.name), format!("{why}; choose another directory"));
+        BackupError::Target { path, reason }
     }
 
     /// Puts the complete staging directory in the target's place.

@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 
 use crate::ids::FileNumber;
 
+/// A file in the data directory with the time of the last repair that gave up records, in decimal ms.
+pub(crate) const REPAIRED_NAME: &str = "REPAIRED";
+
 /// The path of a shard's file.
 pub(crate) fn file_path(dir: &Path, file: FileNumber) -> PathBuf {
     dir.join(file_name(file))

@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::LocalBoxFuture;
 use serde::Serialize;
-use thalweg_io::{Backend, Op, OpenMode, Reactor};
+use thalweg_io::{Backend, Op, OpenMode, Reactor, small_file};
 
-use crate::files::names::file_path;
+use crate::files::names::{REPAIRED_NAME, file_path};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
 use crate::inspect::catalog::{atomics, plan_catalog};
 use crate::inspect::ledger::Ledger;
@@ -87,7 +87,15 @@ impl RepairReport {
 /// backup.
 pub fn repair(data_dir: &Path, apply: bool) -> Result<RepairReport, InspectError> {
     let (_lock, reactor) = open(data_dir, if apply { Access::Change } else { Access::Look })?;
-    reactor.block_on(repair_boxed(&reactor, apply))
+    let report = reactor.block_on(repair_boxed(&reactor, apply))?;
+    if apply && !report.is_lossless() {
+        let recorded =
+            small_file::replace(data_dir, REPAIRED_NAME, format!("{}\n", reactor.wall_ms()).as_bytes());
+        if let Err(error) = recorded {
+            tracing::warn!(%error, "could not record the repair; move the earlier backups away");
+        }
+    }
+    Ok(report)
 }
 
 /// As [`repair`], on a backend of the caller's.
