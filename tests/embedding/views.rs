@@ -199,3 +199,20 @@ fn a_corrupt_segment_is_reported_and_not_retried_for_ever() {
         SharedReader::open(directory.path(), "p", ReadFrom::Earliest).unwrap().try_next().unwrap_err();
     assert!(matches!(error, AttachError::Fetch(it) if matches!(it.source, FetchError::Storage { .. })));
 }
+
+#[test]
+fn a_reader_at_the_end_gets_records_that_are_trimmed_or_deleted_before_its_next_poll() {
+    let directory = Directory::new();
+    let engine = open(&directory);
+    let queue = engine.create("queue", PartitionConfig::default()).unwrap();
+    queue.append_blocking("before").unwrap();
+    let mut reader = SharedReader::open(directory.path(), "queue", ReadFrom::Latest).unwrap();
+    let trimmed = queue.append_blocking("trimmed").unwrap();
+    queue.trim(trimmed.end_offset()).wait().unwrap();
+    let deleted = queue.append_blocking("deleted").unwrap();
+    engine.delete("queue").unwrap();
+    for appended in [trimmed, deleted] {
+        assert_eq!(reader.next().unwrap().unwrap().base_offset(), appended.base_offset);
+    }
+    assert!(matches!(reader.next(), Some(Err(thalweg::AttachError::NoSuchPartition { .. }))));
+}

@@ -19,7 +19,7 @@ use crate::config::sizes::Sizes;
 use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::manifest::Manifest;
 use crate::recovery::follow::{Follower, Setback};
-use crate::recovery::live_shard::{LiveShard, Sealed};
+use crate::recovery::live_shard::{LiveShard, Removals, Sealed};
 use crate::recovery::open::{OpenError, existing_superblock};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::replay::empty_state;
@@ -136,7 +136,7 @@ impl LiveLog {
             return Ok(None);
         }
         for (shard, state) in self.shards.iter_mut().zip(states) {
-            self.revision += u64::from(shard.apply(&self.config.read, state)?);
+            self.revision += u64::from(shard.apply(&self.config.read, state, Removals::AfterReaders)?);
         }
         Ok(Some(activity))
     }
@@ -211,7 +211,7 @@ impl LiveLog {
                     shard.install(&self.config.read, state, sealed, built);
                     self.revision += 1;
                 }
-                None => self.revision += u64::from(shard.apply(&self.config.read, state)?),
+                None => self.revision += u64::from(shard.apply(&self.config.read, state, Removals::Now)?),
             }
         }
         Ok(())

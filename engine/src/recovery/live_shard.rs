@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rustc_hash::FxHashMap;
+use rustc_hash::{FxHashMap, FxHashSet};
 use thalweg_io::{FileId, Reactor};
 
 use crate::config::ReadConfig;
@@ -18,7 +18,7 @@ use crate::recovery::cursor::ReadGroup;
 use crate::recovery::follow::Setback;
 use crate::recovery::indexes::{Footers, FoundRuns};
 use crate::recovery::recover::{RecoverError, ShardPlace};
-use crate::recovery::replay::{check_coverage, replay_group, sealed_state};
+use crate::recovery::replay::{check_coverage, replay_control, replay_group, sealed_state};
 use crate::recovery::truncations::Truncations;
 use crate::state::State;
 use crate::wal::control::Control;
@@ -39,6 +39,14 @@ struct Base {
     floor_group: GroupNumber,
 }
 
+/// When a trim or a deletion applies that follows new records of its partition.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removals {
+    Now,
+    /// With the next groups, so that a reader at the partition's end gets those records first.
+    AfterReaders,
+}
+
 pub(super) struct LiveShard {
     place: ShardPlace,
     /// The stable groups before `next`, without a gap. The state has the first `applied` of them.
@@ -53,6 +61,8 @@ pub(super) struct LiveShard {
     files: BTreeMap<WalSequence, FileNumber>,
     /// None if the other groups cannot be applied to the state.
     base: Option<Base>,
+    /// The removals of applied groups that the state lacks, and when they were written, ms.
+    postponed: Vec<(Control, i64)>,
     footers: Footers,
     /// It may also have names that were deleted.
     pub names: FxHashMap<Arc<str>, PartitionId>,
@@ -69,6 +79,7 @@ impl LiveShard {
             last_position: WalPosition(0),
             files: BTreeMap::new(),
             base: None,
+            postponed: Vec::new(),
             footers: Footers::new(),
             names: FxHashMap::default(),
         }
@@ -187,6 +198,7 @@ impl LiveShard {
         (state.view, state.waiting, state.waiting_count) = (old.view, old.waiting, old.waiting_count);
         assert!(old.disk_fetches == 0 && old.disk_queue.is_empty(), "no read is in flight during an update");
         state.deferred_fetches = old.deferred_fetches;
+        self.postponed.clear();
         self.names.clear();
         for (id, partition) in state.partitions.iter_mut() {
             self.names.insert(partition.name.clone(), id);
@@ -203,14 +215,27 @@ impl LiveShard {
     }
 
     /// Shows the new groups to readers. Returns whether a partition was deleted or configured.
-    pub(super) fn apply(&mut self, config: &ReadConfig, state: &mut State) -> Result<bool, Setback> {
-        let groups = &self.groups[self.applied..];
+    pub(super) fn apply(
+        &mut self,
+        config: &ReadConfig,
+        state: &mut State,
+        removals: Removals,
+    ) -> Result<bool, Setback> {
+        let due = std::mem::take(&mut self.postponed);
+        for (control, written_ms) in &due {
+            replay_control(state, control, self.place.superblock.shards, *written_ms);
+        }
+        let mut groups = self.groups[self.applied..].to_vec();
+        if removals == Removals::AfterReaders {
+            self.postponed = take_removals_of_new_records(&mut groups);
+        }
         // After an error the state has a part of them.
         let base = self.base.take();
-        self.replay(state, groups).map_err(Setback::of(self.place.shard))?;
+        self.replay(state, &groups).map_err(Setback::of(self.place.shard))?;
         let mut changed = Vec::from_iter(groups.iter().flat_map(|it| &it.placed).map(|it| it.partition));
         let mut has_changed_catalog = false;
-        for control in groups.iter().flat_map(|group| &group.controls) {
+        for control in due.iter().map(|(control, _)| control).chain(groups.iter().flat_map(|it| &it.controls))
+        {
             match control {
                 Control::Create { partition, name, .. } => {
                     _ = self.names.insert(name.as_str().into(), *partition)
@@ -258,4 +283,17 @@ impl LiveShard {
         state.replica_changes.clear();
         Ok(())
     }
+}
+
+fn take_removals_of_new_records(groups: &mut [FoundGroup]) -> Vec<(Control, i64)> {
+    let (mut appended, mut taken) = (FxHashSet::default(), Vec::new());
+    for group in groups {
+        let removals = group.controls.extract_if(.., |control| match control {
+            Control::Trim { partition, .. } | Control::Delete { partition } => appended.contains(&*partition),
+            _ => false,
+        });
+        taken.extend(removals.map(|control| (control, group.header.written_ms)));
+        appended.extend(group.placed.iter().map(|placed| placed.partition));
+    }
+    taken
 }

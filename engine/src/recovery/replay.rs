@@ -396,7 +396,7 @@ fn replay_replica_control(state: &mut State, control: ReplicaControl) {
     }
 }
 
-fn replay_control(state: &mut State, control: &Control, shards: u16, written_ms: i64) {
+pub(super) fn replay_control(state: &mut State, control: &Control, shards: u16, written_ms: i64) {
     match control {
         Control::Create { partition, config, name } => {
             if *partition < state.next_partition {
