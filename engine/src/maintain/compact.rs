@@ -220,7 +220,7 @@ fn compact_opaque(batch: &BatchView, rule: &Rule, format: &dyn OpaqueRecords) ->
         let offset = header.base_offset.plus(u64::from(delta));
         let timestamp_ms =
             if record.timestamp_ms < 0 { header.max_timestamp_ms } else { record.timestamp_ms };
-        let since_ms = rule.age.since_ms(timestamp_ms, header.arrival_ms());
+        let since_ms = if rule.age == AgeRule::Timestamp { timestamp_ms } else { rule.age.of_batch(header) };
         if delta >= header.offset_span {
             beyond = Some(offset);
         } else if rule.keeps(record.key, offset, since_ms, record.tombstone) {

@@ -252,8 +252,9 @@ async fn keep_sealed(core: Rc<Core>) {
 
 /// Enforces retention, and measures the backlog that this and the merge task leave.
 async fn keep_retention(core: Rc<Core>) {
+    let mut warned = std::collections::BTreeSet::new();
     while !core.is_stopping() {
-        enforce_retention(&core).await;
+        enforce_retention(&core, &mut warned).await;
         update_segment_backlog(&core).await;
         let interval_us = core.config.segment.check_interval_ms * 1000;
         let is_behind = core.scheduler.backpressure.slows_for_segments();

@@ -1,5 +1,6 @@
 //! Retention: what may go, and the segments nobody needs any more.
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -29,6 +30,8 @@ type TrimSlot = Arc<Slot<Result<PartitionId, ControlError>>>;
 
 /// Trims that retention has under way at once: they share groups with appends, which wait for them.
 const TRIMS_MAX: usize = 256;
+/// A record that is this far ahead of the clock is worth a warning, ms.
+const FAR_AHEAD_MS: i64 = 3_600_000;
 
 /// The new log start offset that `retention` allows, by whole runs, oldest first; `retention_limit` at most.
 /// `newest_ms` says when the newest record of a run is from.
@@ -85,8 +88,9 @@ fn allowed_start(
     if all_go { Some(partition.flushed) } else { start }
 }
 
-/// Trims partitions whose oldest runs may go, and waits until that is done.
-pub(super) async fn enforce_retention(core: &Core) {
+/// Trims partitions whose oldest runs may go, and waits until that is done. `warned` has the partitions whose
+/// records from the future were reported.
+pub(super) async fn enforce_retention(core: &Core, warned: &mut BTreeSet<PartitionId>) {
     let (now_ms, host_ms) = (core.expiry_ms(), core.reactor.wall_ms());
     let (mut due, mut overdue) = (Vec::new(), Vec::new());
     let purge_within_ms = core.mailbox.maintenance().purge_within_ms;
@@ -100,6 +104,18 @@ pub(super) async fn enforce_retention(core: &Core) {
         overdue.extend(overdue_run(partition, now_ms, purge_within_ms).map(|run| (id, run)));
         let rule = state.age_rule(&partition.name, host_ms);
         let newest_ms = |run: &RunRef| state.newest_ms(run, rule, now_ms);
+        let is_far_ahead =
+            |run: &RunRef| !run.is_page() && newest_ms(run) > host_ms.saturating_add(FAR_AHEAD_MS);
+        if partition.config.retention.age_max_ms.is_some()
+            && partition.runs.first().is_some_and(is_far_ahead)
+            && warned.insert(id)
+        {
+            tracing::warn!(
+                partition = &*partition.name,
+                "a record's time is in the future, and retention by age waits for it; check the clocks, \
+                 or remove it with DeleteRecords"
+            );
+        }
         let start_within = |limit| {
             allowed_start(partition, rule, limit, now_ms, newest_ms)
                 .filter(|start| *start > partition.log_start)

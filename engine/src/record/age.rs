@@ -5,8 +5,6 @@
 //! opaque batch has no other use. Replicas, uploads and rewrites copy the header, so none renews an age.
 //! `max_timestamp_ms` stays that of the records, and searches by time go by it.
 
-use thalweg_io::Clock;
-
 use crate::record::{BatchHeader, BatchKind};
 
 /// An arrival is recorded only if it is later than the timestamps by more than this. Most batches therefore
@@ -43,9 +41,8 @@ impl AgeRule {
     /// When records were of age zero, given their newest timestamp and their latest recorded arrival.
     #[must_use]
     pub fn since_ms(self, timestamp_ms: i64, arrival_ms: Option<i64>) -> i64 {
-        let AgeRule::Arrival { now_ms } = self else { return timestamp_ms };
-        // An arrival in the future is from a wrong clock, which must not stop retention for years.
-        let arrival_ms = arrival_ms.filter(|it| *it <= now_ms.saturating_add_unsigned(Clock::TOLERANCE_MS));
+        // An arrival in the future counts too: a run has only its latest, which stands for all the others.
+        let arrival_ms = arrival_ms.filter(|_| self != AgeRule::Timestamp);
         arrival_ms.map_or(timestamp_ms, |arrival_ms| arrival_ms.max(timestamp_ms))
     }
 
@@ -123,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn an_arrival_by_a_clock_that_was_far_ahead_does_not_count() {
-        assert_eq!([60_000, 60_001].map(|it| RULE.since_ms(7, Some(it))), [60_000, 7]);
+    fn an_arrival_by_a_clock_that_was_ahead_counts() {
+        assert_eq!(RULE.since_ms(7, Some(900_000)), 900_000);
     }
 
     #[test]

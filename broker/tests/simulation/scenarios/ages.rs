@@ -211,14 +211,15 @@ fn a_search_by_time_goes_by_the_timestamps_and_reads_only_its_run() {
 }
 
 #[test]
-fn an_arrival_by_a_clock_that_was_ahead_does_not_stop_retention() {
+fn an_arrival_by_a_clock_that_was_ahead_deletes_nothing_early() {
     simulate(with_bucket(Setup::single()), async |sim| {
-        let topics = create_all(&sim, "t", &[("retention.ms", "3000"), SEALED_SOON]).await;
+        let topics = create_all(&sim, "t", &[RETENTION, SEALED_SOON]).await;
         sim.shift_clock(1, -OLD_MS);
-        write(&sim, &topics, 0, "record").await;
+        write(&sim, &topics, OLD_MS, "ahead").await;
         sim.shift_clock(1, OLD_MS);
-        for topic in &topics {
-            until("the record has expired", async || sim.start_offset(topic, 0).await == 1).await;
-        }
+        write(&sim, &topics, OLD_MS, "right").await;
+        pass(5000).await;
+        check_all(&sim, &topics, "ahead", true).await;
+        check_all(&sim, &topics, "right", true).await;
     });
 }
