@@ -156,7 +156,18 @@ impl Log {
         Ok(marker.is_some_and(|it| !it.handled_by.contains(&name.escape_debug().to_string())))
     }
 
-    /// Records that durably. The next restore starts without it.
+    /// Whether the directory was restored from a backup of release 0.1.2, whose marker records nothing.
+    ///
+    /// # Errors
+    /// The host's.
+    #[doc(hidden)]
+    pub fn is_from_undated_backup(&self) -> io::Result<bool> {
+        let marker = self.inner.backups.get().map_or(Ok(None), |source| source.marker())?;
+        Ok(marker.is_some_and(|it| it.started_ms == 0))
+    }
+
+    /// Records durably that the component `name` has dealt with the restore. The next restore starts
+    /// without it.
     ///
     /// # Errors
     /// The host's.

@@ -95,7 +95,9 @@ fn check_restore(log: &Log, config: &StoreConfig) -> Result<()> {
     if !log.has_unhandled_restore(&name).map_err(Error::Io)? {
         return Ok(());
     }
-    if log.partition(&format!("{}/state/0", config.name)).is_ok() && !config.accepts_restore {
+    // Release 0.1.2 opened such a store, which may have been running ever since.
+    let is_accepted = config.accepts_restore || log.is_from_undated_backup().map_err(Error::Io)?;
+    if log.partition(&format!("{}/state/0", config.name)).is_ok() && !is_accepted {
         let reason = "this Raft store was restored from a backup, so its node may have forgotten a vote or \
                       an entry; replace it with a node that has a new id and an empty directory, or set \
                       StoreConfig::accepts_restore";

@@ -24,6 +24,10 @@ fn a_store_from_a_backup_opens_only_once_the_restore_is_accepted() {
     }
     RaftStore::open_with(&engine("copy"), accepting).unwrap();
     RaftStore::open(&engine("copy")).unwrap();
+
+    // The marker of release 0.1.2.
+    std::fs::write(root.path().join("copy/BACKUP"), "12 3.000000004\n").unwrap();
+    RaftStore::open(&engine("copy")).unwrap();
 }
 
 #[test]
