@@ -71,7 +71,7 @@ fn a_backup_that_is_copied_over_a_log_does_not_open() {
     for mixed in [at("log"), at("restored")] {
         copy_over(&at("backup"), &mixed);
         for opened in [Engine::open(config(&mixed)), Engine::open_read_only(config(&mixed))] {
-            let error = opened.err().expect("it opens").to_string();
+            let error = opened.expect_err("it opens").to_string();
             assert!(error.contains("copied over the files of a log"), "{error}");
         }
         assert!(!thalweg::inspect::verify(&mixed, &mut |_| {}).unwrap().is_clean());
