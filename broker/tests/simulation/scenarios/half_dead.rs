@@ -145,7 +145,8 @@ fn a_fault_that_all_nodes_share_moves_nothing() {
             tokio::join!(sim.slowest_write("t", 13_000), repairing);
             assert_eq!(roles(&sim).await, before, "{defect:?}");
         }
-        store::set_fault_percent(30);
+        // With fewer faults, the probes of one node may fail for 3 s by chance, which demotes it.
+        store::set_fault_percent(100);
         pass(20_000).await;
         assert_eq!(roles(&sim).await, before);
     });
