@@ -13,7 +13,7 @@ USES = "kcat minio mkfs.ext4 openssl pkg-config strace xz"
 #: Only their area and the full tier run these.
 LEFT_OUT = [
     "test(planted)",
-    "test(/^scale::|^scenarios::weeks::/)",
+    "test(/^scale::|^scenarios::(weeks|busy_bucket)::/)",
     "test(/^campaign::/)",  # apart from the seeds of the quick tier, it tests the simulator
     "test(/^crash::.*(_xfs_|live_power_cut)/)",  # both need XFS
     "binary(cli) & test(/^(bench|crowd|experiment|probe|soak)::/)",  # they generate load
