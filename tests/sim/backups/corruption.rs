@@ -9,13 +9,21 @@ use thalweg_io::{BLOCK, Reactor};
 use thalweg_tests::simulated;
 
 use super::model::{self, Bounds};
-use super::{NAME, Pending, STAGING, TURNS_MAX, World, poll};
+use super::{NAME, PREVIOUS, Pending, STAGING, TURNS_MAX, World, poll};
 use crate::sim::copy::{copy, look};
 
 /// The files below a directory, with their contents.
 fn files(disk: &SimDisk, dir: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let paths = disk.files().into_iter().map(|(path, _)| path).filter(|path| path.starts_with(dir));
     paths.map(|path| (path.clone(), disk.contents(path).expect("it is listed"))).collect()
+}
+
+/// The files of the last backup. After a crash between two renames it has another name, until the next
+/// backup moves it back.
+fn last_backup(disk: &SimDisk) -> Vec<(PathBuf, Vec<u8>)> {
+    let dir = if files(disk, NAME).is_empty() { PREVIOUS } else { NAME };
+    let renamed = |path: PathBuf| Path::new(NAME).join(path.strip_prefix(dir).expect("it is below"));
+    files(disk, dir).into_iter().map(|(path, bytes)| (renamed(path), bytes)).collect()
 }
 
 /// Runs a backup or a restore for at most so many steps.
@@ -85,7 +93,7 @@ impl World<'_> {
             disk.plan(FaultRule::new(OpKind::Write, Effect::FlipBit).on(STAGING).skip(self.random.below(8)));
         }
         // A large log's backup may overlook corruption that the previous backup has too.
-        let before = files(disk, NAME);
+        let before = last_backup(disk);
         let (is_large, handle) = (before == intact && self.random.chance(0.5), shard.log().clone());
         let result = drive([log, disk], Some(&mut shard), TURNS_MAX.into(), |reactors| match is_large {
             true => Box::pin(handle.simulate_large_backup(reactors, NAME)),
@@ -100,7 +108,7 @@ impl World<'_> {
             Err(error) => {
                 assert!(!has_copy, "a backup fails although each file has an intact copy: {error}");
                 assert!(!matches!(error, BackupError::Target { .. }), "{error}");
-                assert!(files(disk, NAME) == before, "I1: a failed backup has changed the previous one");
+                assert!(last_backup(disk) == before, "I1: a failed backup has changed the previous one");
             }
         }
         disks.iter().for_each(SimDisk::kill);
