@@ -32,7 +32,7 @@ struct Bug {
 const BUGS: &[Bug] = &[
     Bug {
         name: "DecidedFromOwnCopy",
-        seed: 1221,
+        seed: 5103,
         plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
     },
@@ -68,7 +68,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "RecoveryTrustsEarlierCommit",
-        seed: 1412,
+        seed: 951,
         plant: || broker::plant(Some(broker::Planted::RecoveryTrustsEarlierCommit)),
         can_show: |plan| {
             plan.kind == Kind::Single
