@@ -1,5 +1,6 @@
 //! Brings a replica to the end of what earlier writers have committed.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 
 use thalweg::{BatchView, LeaderEpoch, Offset, ReplicaError, ReplicaInfo};
@@ -15,15 +16,22 @@ use super::planted::{Planted, planted};
 use super::unmerged::Run;
 
 /// The batches that continue the segments, which end at `merged`. A batch that was sent twice counts once.
+///
+/// If the store has lost a stream's claim, a successor may have reused that stream's offsets. The claim can
+/// then reappear, so a later epoch replaces the earlier ones from its first offset on.
 fn chain<'a>(
     name: &str,
     merged: Offset,
     streams: &'a [Arc<Contents>],
 ) -> Result<Vec<&'a StoredBatch>, WalError> {
     let mut all = Vec::from_iter(streams.iter().filter_map(|contents| contents.get(name)).flatten());
-    all.sort_by_key(|batch| batch.header.base_offset);
-    let (mut chain, mut end) = (Vec::new(), merged);
+    all.sort_by_key(|batch| (batch.header.base_offset, Reverse(batch.header.leader_epoch)));
+    let (mut chain, mut end, mut epoch) = (Vec::new(), merged, LeaderEpoch(0));
     for batch in all {
+        if batch.header.leader_epoch < epoch {
+            continue;
+        }
+        epoch = batch.header.leader_epoch;
         if batch.header.base_offset == end {
             end = batch.header.end_offset();
             chain.push(batch);
@@ -115,4 +123,37 @@ async fn append(partition: &Attached, batches: &[&StoredBatch]) -> Result<(), Re
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wal::format::decode_records;
+
+    /// A stream of one partition, from the epoch, base offset and length of each batch.
+    fn stream(batches: &[(u32, u64, u32)]) -> Arc<Contents> {
+        let golden = decode_records(&include_bytes!("../../golden/wal-records")[..].into()).unwrap();
+        let batch = |&(epoch, base, span): &(u32, u64, u32)| {
+            let mut batch = golden[0].1[0].clone();
+            let header = &mut batch.header;
+            (header.leader_epoch, header.base_offset) = (LeaderEpoch(epoch), Offset(base));
+            header.offset_span = span;
+            batch
+        };
+        Arc::new(Contents::from([("orders".to_owned(), batches.iter().map(batch).collect())]))
+    }
+
+    #[test]
+    fn a_stream_whose_claim_has_reappeared_does_not_replace_its_successor() {
+        let earlier = stream(&[(1, 0, 10), (1, 10, 2), (1, 12, 3), (1, 15, 5), (1, 20, 1)]);
+        let later = stream(&[(2, 10, 2), (2, 12, 8)]);
+        for streams in [[earlier.clone(), later.clone()], [later, earlier]] {
+            let replayed = |merged| {
+                let chain = chain("orders", Offset(merged), &streams).unwrap();
+                Vec::from_iter(chain.iter().map(|it| (it.header.leader_epoch.0, it.header.base_offset.0)))
+            };
+            assert_eq!(replayed(0), [(1, 0), (2, 10), (2, 12)]);
+            assert_eq!(replayed(20), []);
+        }
+    }
 }
