@@ -1,6 +1,7 @@
 """The Rust tests of `./tests/run ci`, as nextest filters. steps.py marks its other steps."""
 
 import re
+import subprocess
 from pathlib import Path
 
 import contract
@@ -10,15 +11,23 @@ import contract
 ENVIRONMENT = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CLIPPY_ARGS": "--cap-lints=warn"}
 #: What its Rust tests start.
 USES = "kcat minio mkfs.ext4 openssl pkg-config strace xz"
+SLOW_SCENARIOS = re.findall(r"^\w\S*", (Path(__file__).parent / "slow-scenarios").read_text(), re.M)
 #: Only their area and the full tier run these.
 LEFT_OUT = [
     "test(planted)",
     "test(/^scale::|^scenarios::(weeks|busy_bucket)::/)",
+    f"test(/^scenarios::({'|'.join(SLOW_SCENARIOS)})$/)",
     "test(/^campaign::/)",  # apart from the seeds of the quick tier, it tests the simulator
     "test(/^crash::.*(_xfs_|live_power_cut)/)",  # both need XFS
     "binary(cli) & test(/^(bench|crowd|experiment|probe|soak)::/)",  # they generate load
     "binary_id(thalweg-remote::suites) & test(/azurite|gcs/)",
 ]
+
+
+def broker_seed() -> str:
+    """Each change to the broker gets new seeds of whole brokers, and a commit always gets the same."""
+    tree = subprocess.run(["git", "rev-parse", "HEAD:broker"], capture_output=True, text=True)
+    return str(int(tree.stdout[:7], 16)) if tree.returncode == 0 else "7"
 
 
 def quick_tests() -> str:

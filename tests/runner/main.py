@@ -49,6 +49,7 @@ OPTIONAL = {"stores": ["npm"], "clients": ["npm", "kcat", "xz"]}
 def set_environment(tier: str) -> None:
     if tier == "ci":
         os.environ.update(ci.ENVIRONMENT)
+        os.environ.setdefault("THALWEG_BROKER_SEED", ci.broker_seed())
     if tier == "full":
         seed = int(os.environ.get("THALWEG_FIRST_SEED") or random.getrandbits(30))
         print(f"THALWEG_FIRST_SEED={seed} repeats the seeds of this run")
