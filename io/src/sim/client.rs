@@ -90,8 +90,8 @@ pub(super) struct Client {
     pub(super) handles: Vec<Option<Handle>>,
     /// Keyed by completion time, then by submission order.
     pub(super) flights: BTreeMap<(u64, u64), Flight>,
-    /// Operations that failed because the power is off, and have not been reaped yet.
-    pub(super) refused: VecDeque<Completion>,
+    /// Operations that have ended, mostly because the power is off, and have not been reaped yet.
+    pub(super) ended: VecDeque<Completion>,
 }
 
 impl Client {
@@ -117,6 +117,6 @@ impl Client {
 
     /// Operations submitted and not reaped.
     pub(super) fn in_flight(&self) -> usize {
-        self.flights.len() + self.refused.len()
+        self.flights.len() + self.ended.len()
     }
 }

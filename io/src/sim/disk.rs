@@ -117,6 +117,12 @@ impl SimDisk {
         state.now = Nanos(state.now).plus_us(micros).0;
     }
 
+    /// Performs the operations that are due. Otherwise they stay in flight until their backend polls, as if
+    /// the device hung.
+    pub fn complete_due(&self) {
+        self.state.borrow_mut().complete_due();
+    }
+
     /// Virtual time.
     #[must_use]
     pub fn now(&self) -> Nanos {

@@ -204,7 +204,7 @@ impl State {
         let handle = file.and_then(|file| client.handle(file));
         let mut flight = Flight { client: key, op, tag, kind, handle, covers, effect: None };
         if !powered || client.incarnation != incarnation {
-            client.refused.push_back(flight.failed(power_is_off()));
+            client.ended.push_back(flight.failed(power_is_off()));
             return;
         }
         let others = client.flights.values().filter(|other| file_of(&other.op) == file);
@@ -266,7 +266,7 @@ impl State {
         self.now += POLL_NS;
         let before = out.len();
         let now = self.now;
-        out.extend(self.client(key).refused.drain(..));
+        out.extend(self.client(key).ended.drain(..));
         while let Some(due) = self.client(key).flights.first_entry().filter(|entry| entry.key().0 <= now) {
             let flight = due.remove();
             out.push(self.execute(flight));
@@ -274,8 +274,16 @@ impl State {
         out.len() - before
     }
 
+    pub(super) fn complete_due(&mut self) {
+        for key in Vec::from_iter(self.clients.keys().copied()) {
+            let mut completions = Vec::new();
+            self.poll(key, &mut completions);
+            self.client(key).ended.extend(completions);
+        }
+    }
+
     pub(super) fn park(&mut self, key: ClientKey, deadline: Option<u64>) {
-        if !self.client(key).refused.is_empty() {
+        if !self.client(key).ended.is_empty() {
             return;
         }
         // Ignore other backends' completions that are already due: waiting for one of them would stop the
@@ -309,7 +317,7 @@ impl State {
         self.stranded = self.cut_off();
         for client in self.clients.values_mut() {
             let flights = std::mem::take(&mut client.flights).into_values();
-            client.refused.extend(flights.map(|flight| flight.failed(power_is_off())));
+            client.ended.extend(flights.map(|flight| flight.failed(power_is_off())));
         }
         self.powered = false;
     }

@@ -76,7 +76,12 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, observers: &mut [Observer]) {
                 let part = |n: usize| (partitions[n % partitions.len()].clone(), value.clone().into());
                 tickets.push(log.log.append_atomic(vec![part(n), part(n + 1)]));
             }
-            2 => disk.advance_us(if dice.chance(0.2) { 250_000 } else { 50 }),
+            2 if dice.chance(0.2) => {
+                // The writer pauses, but the device does not hang: the guarantees exclude that.
+                disk.advance_us(250_000);
+                disk.complete_due();
+            }
+            2 => disk.advance_us(50),
             3..=4 if n != asleep => observers[n].poll(disk),
             _ => drop(log.shards[n].turn()),
         }
@@ -87,7 +92,8 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, observers: &mut [Observer]) {
 #[test]
 fn recovery_keeps_all_that_a_follower_has_returned() {
     let mut returned = 0;
-    for seed in 0..22 {
+    let seeds = std::env::var("THALWEG_VIEW_SEEDS").map_or(24, |count| count.parse().unwrap());
+    for seed in 0..seeds {
         println!("seed {seed}");
         let (disk, mut dice) =
             (SimDisk::with_options(seed, SimOptions::random()), SimRandom::new(seed, "follow"));
