@@ -2,6 +2,7 @@
 
 mod any_host;
 mod appending;
+mod atomic;
 mod blocking;
 mod catalog;
 mod compacting;
@@ -10,7 +11,6 @@ mod dropping;
 pub(crate) mod elsewhere;
 mod fetching;
 mod holding;
-mod joint;
 mod keeping;
 mod latest;
 mod limits;
@@ -83,12 +83,12 @@ macro_rules! contract {
                 catalog::deleting_ends_waiting_readers
                 catalog::settings_survive_and_can_be_changed
                 catalog::deleting_gives_the_space_back
-                joint::an_append_over_partitions_is_answered_in_the_order_given
-                joint::a_partition_of_another_log_is_none_of_this_one
-                joint::joint_appends_take_their_place_among_others
-                joint::joint_appends_past_a_full_queue_keep_their_order
-                joint::joint_appends_survive_reopening
-                joint::a_joint_append_that_can_not_be_is_refused_whole
+                atomic::an_append_over_partitions_is_answered_in_the_order_given
+                atomic::a_partition_of_another_log_is_none_of_this_one
+                atomic::atomic_appends_take_their_place_among_others
+                atomic::atomic_appends_past_a_full_queue_keep_their_order
+                atomic::atomic_appends_survive_reopening
+                atomic::an_invalid_atomic_append_is_rejected_whole
                 lookups::one_record_and_the_last_few_are_found
                 lookups::a_flush_makes_accepted_appends_survive_a_crash
                 lookups::an_atomic_append_takes_all_its_expected_offsets_or_nothing

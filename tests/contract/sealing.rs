@@ -49,8 +49,8 @@ pub(crate) async fn several_full_files_become_one_segment(mut host: impl Host) {
     host.open().await;
     let partitions = make(&mut host, SHARING).await;
     // Every file becomes one segment, or a part of one.
-    let joint = |stats: &ShardStats| stats.files_sealed >= stats.segments + 4;
-    let end = fill_until(&mut host, &partitions, 0, joint).await;
+    let sealed_together = |stats: &ShardStats| stats.files_sealed >= stats.segments + 4;
+    let end = fill_until(&mut host, &partitions, 0, sealed_together).await;
     let stats = host.stats().await;
     assert_eq!((stats.background_errors, stats.segments_merged), (0, 0), "{stats:?}");
     for reopened in [false, true] {

@@ -20,7 +20,7 @@ pub(crate) struct Part {
     pub(crate) records: Vec<Record>,
 }
 
-/// One append, or one joint append of several parts.
+/// One append, or one atomic append of several parts.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
     pub(crate) parts: Vec<Part>,
@@ -129,7 +129,7 @@ impl History {
                     }
                     acked => truth.sent.push(thalweg_tests::Sent {
                         records: part.records.clone(),
-                        joint: (sent.parts.len() > 1).then_some(nth as u64),
+                        atomic: (sent.parts.len() > 1).then_some(nth as u64),
                         at: acked.as_ref().map(|(_, bases)| bases[index]),
                     }),
                 }

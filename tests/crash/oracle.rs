@@ -74,7 +74,7 @@ pub(crate) fn check(log: &mut Opened, history: &History, cut: Moment) -> Result<
         sight.retained |= config.retention != Default::default() && look.log_start > 0;
         sight.compacted |= config.compact && (look.ids.len() as u64) < span(look);
     }
-    check_joints(history, &contents)?;
+    check_atomics(history, &contents)?;
     Ok((sight, contents))
 }
 
@@ -136,8 +136,8 @@ fn check_retained(name: &str, look: &Look) -> Result<(), String> {
     Ok(())
 }
 
-/// Joint appends are whole or not there at all.
-fn check_joints(history: &History, contents: &Contents) -> Result<(), String> {
+/// Atomic appends are whole or not there at all.
+fn check_atomics(history: &History, contents: &Contents) -> Result<(), String> {
     for sent in history.sent.iter().filter(|sent| sent.parts.len() > 1) {
         let looks = sent.parts.iter().filter_map(|part| Some((part, contents.get(&part.name)?)));
         // Of what compaction left out nobody knows whether it was there.
@@ -148,7 +148,7 @@ fn check_joints(history: &History, contents: &Contents) -> Result<(), String> {
         let below = |part: &Part, look: &Look| look.ids.first().is_none_or(|id| *id > part.first_id);
         let trimmed = looks.iter().any(|(part, look)| look.log_start > 0 && below(part, look));
         if have != 0 && have != looks.len() && !trimmed {
-            return Err(format!("a joint append is torn: {:?}", sent.parts));
+            return Err(format!("an atomic append is torn: {:?}", sent.parts));
         }
     }
     Ok(())

@@ -5,7 +5,7 @@ use thalweg_io::sim::SimRandom;
 
 use crate::crash::work::{Life, Stopped};
 
-/// Small appends to several partitions, joint ones, and changes of the catalog.
+/// Small appends to several partitions, atomic ones, and changes of the catalog.
 pub(crate) fn mixed(life: &mut Life<'_>, seed: u64, rounds: u64) -> Result<(), Stopped> {
     let mut random = SimRandom::new(seed, "mixed");
     let short = format!("short-{seed}");
@@ -16,7 +16,7 @@ pub(crate) fn mixed(life: &mut Life<'_>, seed: u64, rounds: u64) -> Result<(), S
         life.append("a", 1 + round % 4, len());
         life.append("b", 1, len() / 8);
         if round % 3 == 1 {
-            life.joint(["a", "c"], 2, len());
+            life.atomic(["a", "c"], 2, len());
         }
         if round < rounds / 2 {
             life.append(&short, 2, len());

@@ -64,7 +64,7 @@ struct Seen {
     shards: u16,
 }
 
-/// Three lives of an engine on the file system: format, small and large appends, rolls, seals, joint
+/// Three lives of an engine on the file system: format, small and large appends, rolls, seals, atomic
 /// appends, trims, retention, compaction, merges, closing and opening again. The last is not closed.
 fn run(mount: &Mount, seed: u64) -> Result<Seen, Stopped> {
     mount.store().begin(None);

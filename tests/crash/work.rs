@@ -44,7 +44,7 @@ pub(crate) enum Stopped {
 
 enum Waiting {
     Append(usize, Ticket<AppendResult>),
-    Joint(usize, Ticket<AtomicAppendResult>),
+    Atomic(usize, Ticket<AtomicAppendResult>),
     Create(String, Creating),
     Trim(String, usize, Ticket<Result<PartitionId, ControlError>>),
     Delete(String, Ticket<Result<PartitionId, ControlError>>),
@@ -135,12 +135,12 @@ impl<'a> Life<'a> {
         self.waiting.push(Waiting::Append(sent, ticket));
     }
 
-    pub(crate) fn joint(&mut self, names: [&str; 2], count: u64, len: usize) {
+    pub(crate) fn atomic(&mut self, names: [&str; 2], count: u64, len: usize) {
         let [Some(left), Some(right)] = names.map(|name| self.partition(name)) else { return };
         let sent = self.history.send(&names, count, len, (self.moment)());
         let batches = vec![(left, self.batch(sent, 0)), (right, self.batch(sent, 1))];
         let ticket = self.log.log().append_atomic(batches);
-        self.waiting.push(Waiting::Joint(sent, ticket));
+        self.waiting.push(Waiting::Atomic(sent, ticket));
     }
 
     /// Trims everything acknowledged but the last `keep` records.
@@ -184,7 +184,7 @@ impl<'a> Life<'a> {
                 }
                 false
             }
-            Waiting::Joint(sent, ticket) => {
+            Waiting::Atomic(sent, ticket) => {
                 let Some(answer) = ready(ticket) else { return true };
                 match answer {
                     Ok(at) => {

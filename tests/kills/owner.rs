@@ -155,7 +155,7 @@ fn look(log: &Log) -> Done<()> {
     }
     for (id, offset) in twins {
         if there.get(&id).is_none_or(|(_, end)| offset >= *end) {
-            say(&format!("wrong half of a joint append is missing: {} {offset}\n", name(id)))?;
+            say(&format!("wrong half of an atomic append is missing: {} {offset}\n", name(id)))?;
         }
     }
     Ok(())
@@ -265,7 +265,7 @@ impl<'a> Appending<'a> {
             let mut acked = BTreeMap::new();
             while let Some(first) = self.flying.pop_front() {
                 first.land(&mut acked)?;
-                // Starved, it waits for all: its joint appends need partitions with nothing in flight.
+                // Starved, it waits for all: its atomic appends need partitions with nothing in flight.
                 if !self.starved && !self.flying.front().is_some_and(Flying::is_ready) {
                     break;
                 }
@@ -278,12 +278,12 @@ impl<'a> Appending<'a> {
     fn send(&mut self) -> Done<()> {
         let one = self.dice.below(u64::from(PARTITIONS)) as u32;
         let other = (one + 1 + self.dice.below(u64::from(PARTITIONS - 1)) as u32) % PARTITIONS;
-        let joint = match self.starved {
-            // A joint append has no condition.
+        let atomic = match self.starved {
+            // An atomic append has no condition.
             true => !self.flying.iter().any(|flying| flying.goes_to(one) || flying.goes_to(other)),
             false => self.dice.chance(0.1),
         };
-        if !joint {
+        if !atomic {
             let expected_offset = self.starved.then_some(Offset(self.partitions[one as usize].next));
             let options = AppendOptions { expected_offset, ..AppendOptions::default() };
             let count = 1 + self.dice.below(4);

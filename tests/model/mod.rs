@@ -19,9 +19,9 @@ use crate::sim::world::{End, World};
 const STEPS: u32 = 120;
 /// Every run has these, and its seed chooses among `OPTIONAL`. None of them needs the simulated disk.
 const ALWAYS: [Kind; 6] =
-    [Kind::Kills, Kind::Compaction, Kind::Retention, Kind::Trims, Kind::Catalog, Kind::Joints];
+    [Kind::Kills, Kind::Compaction, Kind::Retention, Kind::Trims, Kind::Catalog, Kind::Atomics];
 const OPTIONAL: [Kind; 6] =
-    [Kind::SmallCache, Kind::SmallWal, Kind::JointSealing, Kind::Accepted, Kind::Readers, Kind::Linger];
+    [Kind::SmallCache, Kind::SmallWal, Kind::SealedTogether, Kind::Accepted, Kind::Readers, Kind::Linger];
 const POWER_CUTS: [Kind; 2] = [Kind::Cuts, Kind::Nested];
 
 /// Runs `test` in a world without I/O errors, and returns whether it passed.
@@ -112,7 +112,7 @@ fn retention_may_remove_records_while_the_oracle_reads_them() {
         assert!(passes(seed, &[Kind::Clock], &|world| {
             world.start();
             for _ in 0..60 {
-                world.append_jointly();
+                world.append_atomically();
                 world.answer_all();
             }
             world.host.disk.shift_wall_ms(3_600_000);

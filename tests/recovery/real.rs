@@ -28,8 +28,8 @@ pub(crate) fn values(partition: &Partition) -> Vec<String> {
     records.map(|record| String::from_utf8(record.unwrap().1.value.unwrap().to_vec()).unwrap()).collect()
 }
 
-/// Where a shard's groups with a part of a joint append start, by file.
-fn joint_groups(shard: &Path) -> Vec<(PathBuf, u64)> {
+/// Where a shard's groups with a part of an atomic append start, by file.
+fn atomic_groups(shard: &Path) -> Vec<(PathBuf, u64)> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(shard).unwrap() {
         let path = entry.unwrap().path();
@@ -39,15 +39,15 @@ fn joint_groups(shard: &Path) -> Vec<(PathBuf, u64)> {
         }
         let mut at = BLOCK;
         while let Some(Ok(group)) = bytes.get(at..).map(GroupHeader::read) {
-            let mut joint = false;
+            let mut atomic = false;
             check_batches(&group, &bytes[at..], |position, batch| {
                 let batch_bytes = &bytes[at + position..];
-                joint |= batch.kind == BatchKind::Control
+                atomic |= batch.kind == BatchKind::Control
                     && matches!(Control::decode(batch, batch_bytes), Ok(Control::Joint { .. }));
             })
             .unwrap();
             assert!(group.len as usize >= GROUP_HEADER_BYTES);
-            if joint {
+            if atomic {
                 found.push((path.clone(), at as u64));
             }
             at += (group.len as usize).next_multiple_of(BLOCK);
@@ -87,7 +87,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
-fn a_joint_append_whose_other_half_is_lost_is_cut_everywhere_and_stays_cut() {
+fn an_atomic_append_whose_other_half_is_lost_is_cut_everywhere_and_stays_cut() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(config(dir.path(), 2)).unwrap();
     let left = engine.create("left", PartitionConfig::default()).unwrap();
@@ -107,7 +107,7 @@ fn a_joint_append_whose_other_half_is_lost_is_cut_everywhere_and_stays_cut() {
     let dir = crashed;
 
     let shard = (0..2).map(|shard| dir.path().join(format!("shard-{shard}")));
-    let parts: Vec<_> = shard.map(|shard| joint_groups(&shard)).collect();
+    let parts: Vec<_> = shard.map(|shard| atomic_groups(&shard)).collect();
     assert!(parts.iter().all(|groups| groups.len() == 1), "{parts:?}");
     // As if the write of one half, and all behind it, had never happened.
     let (path, at) = &parts[1][0];
@@ -142,7 +142,7 @@ fn a_joint_append_whose_other_half_is_lost_is_cut_everywhere_and_stays_cut() {
 }
 
 #[test]
-fn joint_appends_beside_a_close_are_whole_or_nothing() {
+fn atomic_appends_beside_a_close_are_whole_or_nothing() {
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(config(dir.path(), 2)).unwrap();
     engine.create("left", PartitionConfig::default()).unwrap();

@@ -144,7 +144,7 @@ impl<'a> Life<'a> {
         let record = |id| Record::new(value(id, len)).with_key(format!("k{}", id % 7));
         let records: Vec<_> = (*self.next_id..).take(count).map(record).collect();
         *self.next_id += count as u64;
-        promise.truth.sent.push(Sent { records: records.clone(), joint: None, at: None });
+        promise.truth.sent.push(Sent { records: records.clone(), atomic: None, at: None });
         let ticket = partition.append(records.clone());
         self.awaited.push(Awaited::Append { name: name.to_owned(), records, ticket });
     }

@@ -14,8 +14,8 @@ const BURST_BYTES: usize = 5000;
 /// Turns in which a burst is watched, and power cuts on copies while it is answered.
 const WATCHED_TURNS: u32 = 200;
 const CUTS_MAX: u32 = 3;
-/// Joint appends while a shard is held up, and how many of its writes are.
-const JOINTS: u32 = 6;
+/// Atomic appends while a shard is held up, and how many of its writes are.
+const ATOMICS: u32 = 6;
 const LATE_WRITES: u64 = 2;
 /// The longest that anything is held up, ms.
 const HELD_MS_MAX: u64 = 200;
@@ -88,8 +88,8 @@ impl World<'_> {
         let held = Effect::Delay(1_000_000 * (1 + self.random.below(HELD_MS_MAX)));
         let numbered = format!("shard-{shard}/0"); // its WAL files, not its manifest
         self.plan(FaultRule::new(OpKind::Write, held).on(numbered).times(LATE_WRITES));
-        for _ in 0..JOINTS {
-            self.append_jointly();
+        for _ in 0..ATOMICS {
+            self.append_atomically();
             self.append();
             if self.random.chance(0.3) {
                 self.host.shard().turn();

@@ -51,9 +51,9 @@ impl Oracle {
         self.there.get_mut(name).or(self.limbo.get_mut(name))
     }
 
-    pub(crate) fn sent(&mut self, name: &str, records: &[Record], joint: Option<u64>) {
+    pub(crate) fn sent(&mut self, name: &str, records: &[Record], atomic: Option<u64>) {
         if let Some(truth) = self.there.get_mut(name) {
-            truth.sent.push(Sent { records: records.to_vec(), joint, at: None });
+            truth.sent.push(Sent { records: records.to_vec(), atomic, at: None });
         }
     }
 
@@ -175,6 +175,6 @@ impl Oracle {
             whole.extend(there);
             lost.extend(gone);
         }
-        promises::whole::joints(&whole, &lost);
+        promises::whole::atomics(&whole, &lost);
     }
 }

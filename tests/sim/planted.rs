@@ -135,13 +135,13 @@ impl Bug {
             }
             CallerIgnoresFailedWrite => &[Kind::Callers, Kind::WriteErrors, Kind::SyncErrors],
             GroupsAckedOutOfOrder => &[Kind::Bursts, Kind::Reordered],
-            JointAppendTorn => &[Kind::Joints, Kind::Cuts, Kind::Lost],
+            JointAppendTorn => &[Kind::Atomics, Kind::Cuts, Kind::Lost],
             // The others go on while one shard's write is late, if its disk lets them overtake it.
             PartAnnouncedEarly | PartsShareGroup | JointPublishedUndecided => {
-                &[Kind::Shards, Kind::Joints, Kind::Cuts, Kind::Lost, Kind::Reordered]
+                &[Kind::Shards, Kind::Atomics, Kind::Cuts, Kind::Lost, Kind::Reordered]
             }
             JointPartUnmarked | CutNotRecorded | BrokenJointKept | JointDecidedByOne | JointNumberReused => {
-                &[Kind::Shards, Kind::Joints, Kind::Cuts, Kind::Lost]
+                &[Kind::Shards, Kind::Atomics, Kind::Cuts, Kind::Lost]
             }
             TrimNotDurable => &[Kind::Trims, Kind::Cuts, Kind::Lost],
             ViewsUnbounded => &[Kind::Readers, Kind::SmallCache],

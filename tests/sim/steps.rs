@@ -28,8 +28,8 @@ impl World<'_> {
             5..6 if self.swarm.has(Kind::Slow) => self.read_slowly(),
             0..42 => self.append(),
             42..46 => self.append_if(),
-            46..48 if self.swarm.has(Kind::Shards) && self.swarm.has(Kind::Joints) => self.hold_up_a_shard(),
-            46..52 if self.swarm.has(Kind::Joints) => self.append_jointly(),
+            46..48 if self.swarm.has(Kind::Shards) && self.swarm.has(Kind::Atomics) => self.hold_up_a_shard(),
+            46..52 if self.swarm.has(Kind::Atomics) => self.append_atomically(),
             46..52 => self.append(),
             52..56 if self.swarm.has(Kind::Trims) => self.trim(),
             56..61 if self.swarm.has(Kind::Catalog) => self.change_catalog(),
@@ -148,8 +148,8 @@ impl World<'_> {
         self.ask(Asked::Append { name: name.to_owned(), records, expected, flushed, ticket });
     }
 
-    pub(crate) fn append_jointly(&mut self) {
-        self.joints += 1;
+    pub(crate) fn append_atomically(&mut self) {
+        self.atomics += 1;
         let mut parts = Vec::new();
         for _ in 0..1 + self.random.below(3) {
             let Some(name) = self.pick_partition() else { return };
@@ -165,11 +165,11 @@ impl World<'_> {
             parts.iter().map(|(name, records)| (handle(name), Batch::Many(records.clone()))).collect();
         self.oversized.note_atomic(self.host.config(), &batches);
         let ticket = self.log().append_atomic(batches);
-        self.events.note(format!("joint append {} of {} parts", self.joints, parts.len()));
+        self.events.note(format!("atomic append {} of {} parts", self.atomics, parts.len()));
         for (name, records) in &parts {
-            self.oracle.sent(name, records, Some(self.joints));
+            self.oracle.sent(name, records, Some(self.atomics));
         }
-        self.ask(Asked::Joint { parts, ticket });
+        self.ask(Asked::Atomic { parts, ticket });
     }
 
     fn trim(&mut self) {

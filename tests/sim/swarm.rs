@@ -45,7 +45,7 @@ pub(crate) enum Kind {
     /// WAL files that are full soon.
     SmallWal,
     /// Several WAL files are sealed as one.
-    JointSealing,
+    SealedTogether,
     /// Segments are merged early.
     Merges,
     /// Some partitions are compacted.
@@ -57,7 +57,7 @@ pub(crate) enum Kind {
     /// Partitions come, go and get other settings.
     Catalog,
     /// Appends over several partitions.
-    Joints,
+    Atomics,
     /// Appends that are acknowledged before they are flushed.
     Accepted,
     /// Readers that wait at the end and hold what they read.
@@ -68,7 +68,7 @@ pub(crate) enum Kind {
     Linger,
     /// More is asked for at once than groups in flight take.
     Bursts,
-    /// The log has two shards or three, over which joint appends go.
+    /// The log has two shards or three, over which atomic appends go.
     Shards,
     /// Callers commit on their own threads while the shard is idle.
     Callers,
@@ -100,13 +100,13 @@ impl Kind {
         Kind::Damage,
         Kind::SmallCache,
         Kind::SmallWal,
-        Kind::JointSealing,
+        Kind::SealedTogether,
         Kind::Merges,
         Kind::Compaction,
         Kind::Retention,
         Kind::Trims,
         Kind::Catalog,
-        Kind::Joints,
+        Kind::Atomics,
         Kind::Accepted,
         Kind::Readers,
         Kind::Large,
@@ -150,7 +150,7 @@ impl Swarm {
         let mut random = SimRandom::new(seed, "shards");
         levels[Kind::Shards as usize] = random.unit();
         if random.chance(WITH_SHARDS) {
-            on.extend([Kind::Shards, Kind::Joints]);
+            on.extend([Kind::Shards, Kind::Atomics]);
         }
         if SimRandom::new(seed, "callers").chance(0.5) {
             on.insert(Kind::Callers);
@@ -244,7 +244,7 @@ impl Swarm {
         config.wal.witness_after_us = pick(&[200, 2_000, 20_000]) as u32;
         config.wal.recovery_target_ms = pick(&[10, 1000]) as u32;
         config.segment.seal_files_max =
-            if self.has(Kind::JointSealing) { pick(&[2, 3, 4]) as u32 } else { 1 };
+            if self.has(Kind::SealedTogether) { pick(&[2, 3, 4]) as u32 } else { 1 };
         config.segment.own_bytes_min = pick(&[4, 16, 64]) << 10;
         config.segment.promote_partitions_max = pick(&[0, 1, 4]) as u32;
         config.segment.merge_fan_in = pick(&[2, 3, 5]) as u32;

@@ -24,7 +24,7 @@ pub(crate) enum Asked {
         flushed: bool,
         ticket: Ticket<AppendResult>,
     },
-    Joint {
+    Atomic {
         parts: Vec<(String, Vec<Record>)>,
         ticket: Ticket<AtomicAppendResult>,
     },
@@ -86,7 +86,7 @@ impl World<'_> {
                 let Some(answer) = poll(ticket) else { return false };
                 self.appended(name, records, *expected, *flushed, answer);
             }
-            Asked::Joint { parts, ticket } => {
+            Asked::Atomic { parts, ticket } => {
                 let Some(answer) = poll(ticket) else { return false };
                 self.joined(parts, answer);
             }
@@ -147,10 +147,10 @@ impl World<'_> {
 
     fn joined(&mut self, parts: &[(String, Vec<Record>)], answer: AtomicAppendResult) {
         let names: Vec<_> = parts.iter().map(|(name, _)| name.as_str()).collect();
-        self.events.note(format!("joint append to {names:?}: {:?}", answer.as_ref().ok()));
+        self.events.note(format!("atomic append to {names:?}: {:?}", answer.as_ref().ok()));
         match answer {
             Ok(places) => {
-                assert_eq!(places.len(), parts.len(), "I2: places of a joint append");
+                assert_eq!(places.len(), parts.len(), "I2: places of an atomic append");
                 for ((name, records), at) in parts.iter().zip(places) {
                     // Its partition was deleted while the part waited for room.
                     if at.count == 0 && !self.oracle.there.contains_key(name) {

@@ -53,10 +53,10 @@ pub(crate) struct World<'a> {
     pub(crate) full: bool,
     /// Records get timestamps around this time.
     pub(crate) beginning_ms: i64,
-    /// Numbers given out: values, names, joint appends.
+    /// Numbers given out: values, names, atomic appends.
     pub(crate) values: u64,
     pub(crate) names: u64,
-    pub(crate) joints: u64,
+    pub(crate) atomics: u64,
 }
 
 impl<'a> World<'a> {
@@ -80,7 +80,7 @@ impl<'a> World<'a> {
             beginning_ms: BEGINNING_MS,
             values: 0,
             names: 0,
-            joints: 0,
+            atomics: 0,
         }
     }
 

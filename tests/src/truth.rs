@@ -15,8 +15,8 @@ pub type Found = BTreeMap<u64, Record>;
 pub struct Sent {
     /// Its records; a timestamp only where the caller gave one.
     pub records: Vec<Record>,
-    /// The joint append it is part of.
-    pub joint: Option<u64>,
+    /// The atomic append it is part of.
+    pub atomic: Option<u64>,
     /// The offset of the first record: it was accepted there, or was read there.
     pub at: Option<u64>,
 }
@@ -222,7 +222,7 @@ impl Truth {
     }
 
     /// A restart has shown which of the unanswered batches are there; the others never will be.
-    /// Returns the joint appends of both.
+    /// Returns the atomic appends of both.
     ///
     /// # Errors
     /// As [`acknowledge`](Self::acknowledge).
@@ -248,12 +248,12 @@ impl Truth {
             match found.or(read_before) {
                 Some(base) => {
                     self.acknowledge(base, &sent.records)?;
-                    there.extend(sent.joint);
+                    there.extend(sent.atomic);
                 }
                 // Compaction may have left it out, which says nothing of the append; or it was in that run,
                 // and retention or a trim has dropped it.
                 None if self.compacted || sent.records.len() <= unheard => {}
-                None => lost.extend(sent.joint),
+                None => lost.extend(sent.atomic),
             }
         }
         self.trims.clear();

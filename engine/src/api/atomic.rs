@@ -13,7 +13,7 @@ use crate::append::oversized::request_bytes_max;
 use crate::ids::{Offset, PartitionId, ShardId};
 use crate::mailbox::Request;
 use crate::mailbox::append::{Ack, AppendError};
-use crate::mailbox::atomic::{AtomicPart, Joint};
+use crate::mailbox::atomic::{AtomicAppend, AtomicPart};
 use crate::mailbox::burst::burst_blocking;
 use crate::mailbox::loss::{Refusal, RefusedBy};
 use crate::mailbox::request::{ATOMIC_OVERHEAD, AppendReply, AppendRequest, Part};
@@ -64,7 +64,7 @@ impl Log {
         if let Err(refusal) = all().try_for_each(|(losses, id)| losses.check_new(id)) {
             return Ticket::refused(refusal.also_for(RefusedBy::Caller, all()));
         }
-        self.send_joint(&partitions, by_shard).unwrap_or_else(refuse)
+        self.send_atomic(&partitions, by_shard).unwrap_or_else(refuse)
     }
 
     /// As [`append_atomic_if`](Self::append_atomic_if), and waits for the result. On one shard it is as fast
@@ -149,7 +149,7 @@ impl Log {
         partitions.iter().find(|partition| spans && !known(partition)).map(|partition| partition.id)
     }
 
-    fn send_joint(
+    fn send_atomic(
         &self,
         partitions: &[Partition],
         by_shard: Vec<ShardParts>,
@@ -157,7 +157,7 @@ impl Log {
         let slot = Arc::new(Slot::new());
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
         let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
-        let _one_order = self.inner.joint.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_order = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
         // Check all shards first: once one part is sent, all parts must be.
         if let Some(error) = mailboxes.iter().find_map(|mailbox| mailbox.refusal()) {
             return Err(error);
@@ -168,20 +168,20 @@ impl Log {
         if let Some(error) = mailboxes.iter().filter(|_| spans).find_map(|mailbox| mailbox.full()) {
             return Err(error);
         }
-        let transaction = if spans { self.inner.next_joint.fetch_add(1, Ordering::Relaxed) } else { 0 };
+        let transaction = if spans { self.inner.next_atomic.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let needs_votes = spans && by_shard.iter().flat_map(|it| &it.parts).any(|it| it.expected.is_some());
         let partitions = partitions.iter().map(|it| (it.link.mailbox.losses().clone(), it.id)).collect();
-        let joint = Joint::new(transaction, mailboxes, partitions, needs_votes, slot.clone());
+        let atomic = AtomicAppend::new(transaction, mailboxes, partitions, needs_votes, slot.clone());
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts, loss_epoch } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();
-            let reply = AppendReply::Joint(AtomicPart { joint: joint.clone(), indexes: indexes.into() });
+            let reply = AppendReply::Atomic(AtomicPart { atomic: atomic.clone(), indexes: indexes.into() });
             let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
             match link(shard).mailbox.send(Request::Append(request)) {
                 Ok(in_line) => waiting.extend(in_line),
                 Err((request, error)) => request.refuse(error),
             }
         }
-        Ok(Ticket::sent_in_parts(&joint.mailboxes[0], slot, waiting))
+        Ok(Ticket::sent_in_parts(&atomic.mailboxes[0], slot, waiting))
     }
 }

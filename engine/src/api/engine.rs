@@ -21,7 +21,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::SlotPool;
 use crate::probe::{CommitChoice, Settled, settle};
 use crate::recovery::open::{
-    AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_joint, superblock,
+    AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_atomic, superblock,
 };
 use crate::recovery::recover::{RecoverError, RecoveryReport};
 use crate::scheduler::Device;
@@ -129,7 +129,7 @@ impl Engine {
         let spawned = signals::blocked(|| builder.spawn(move || in_memory::run(&own, &report)));
         let thread = spawned.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
         let opened = reported.recv().map_err(|_| OpenError::Thread { shard: ShardId(0) })??;
-        let log = make_log(&config, std::slice::from_ref(&opened), next_joint(&[]))?;
+        let log = make_log(&config, std::slice::from_ref(&opened), next_atomic(&[]))?;
         Ok(Engine::without_device(log, vec![thread], vec![opened.report]))
     }
 
@@ -209,7 +209,7 @@ impl Engine {
     ) -> Result<Engine, OpenError> {
         let mut opened = Vec::new();
         let atomics = open_shards(&starting, &mut opened);
-        let made = atomics.and_then(|atomics| make_log(config, &opened, next_joint(&atomics)));
+        let made = atomics.and_then(|atomics| make_log(config, &opened, next_atomic(&atomics)));
         let threads = starting.into_iter().map(|each| each.thread);
         match made {
             Ok(log) => {
@@ -332,7 +332,7 @@ const SLOTS_KEPT_MAX: usize = 4096;
 const WRITE_SLOTS_KEPT_MAX: usize = 256;
 
 /// Builds the log's handle from its open shards.
-pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64) -> Result<Log, OpenError> {
+pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_atomic: u64) -> Result<Log, OpenError> {
     let limits = Arc::new(config.limits.clone());
     let links = opened.iter().map(|opened| ShardLink {
         mailbox: opened.mailbox.clone(),
@@ -347,7 +347,7 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_joint: u64)
     });
     let (identity, file_bytes) = opened.first().map_or((0, 0), |it| (it.directory, it.wal_file_bytes));
     let log =
-        Log::new(links.collect(), identity, file_bytes, limits.clone(), next_joint, config.opaque.clone());
+        Log::new(links.collect(), identity, file_bytes, limits.clone(), next_atomic, config.opaque.clone());
     for (name, id) in opened.iter().flat_map(|opened| &opened.partitions) {
         if !log.add_found(name.clone(), *id) {
             return Err(OpenError::TwoOfAName { name: name.to_string() });

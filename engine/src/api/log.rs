@@ -48,8 +48,8 @@ pub(super) struct Inner {
     pub limits: Arc<LimitsConfig>,
     format: Option<OpaqueFormat>,
     /// Ensures that atomic appends reach every mailbox in the same order, which recovery relies on.
-    pub joint: Mutex<()>,
-    pub next_joint: AtomicU64,
+    pub atomic_order: Mutex<()>,
+    pub next_atomic: AtomicU64,
     pub backups: OnceLock<Arc<BackupSource>>,
     /// Held by [`Log::open_or_create`] while it creates.
     creating: Mutex<()>,
@@ -68,7 +68,7 @@ impl Log {
         identity: u128,
         wal_file_bytes: u64,
         limits: Arc<LimitsConfig>,
-        next_joint: u64,
+        next_atomic: u64,
         format: Option<OpaqueFormat>,
     ) -> Log {
         let directory = Arc::new(Directory::new(links.len()));
@@ -79,8 +79,8 @@ impl Log {
             wal_file_bytes,
             limits,
             format,
-            joint: Mutex::new(()),
-            next_joint: AtomicU64::new(next_joint),
+            atomic_order: Mutex::new(()),
+            next_atomic: AtomicU64::new(next_atomic),
             backups: OnceLock::new(),
             creating: Mutex::new(()),
             extensions: Mutex::default(),
@@ -222,7 +222,7 @@ impl Log {
 
     /// Stops accepting requests on all shards. An atomic append has either all its parts queued or none.
     pub(crate) fn stop_taking(&self) {
-        let _between_joints = self.inner.joint.lock().unwrap_or_else(PoisonError::into_inner);
+        let _between_atomics = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
         self.inner.links.iter().for_each(|link| link.mailbox.close());
     }
 

@@ -20,7 +20,7 @@ use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::block_on;
 use crate::probe::{CommitChoice, settle};
-use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_joint, superblock};
+use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_atomic, superblock};
 use crate::recovery::recover::{Recovering, RecoveryReport, ShardPlace};
 use crate::scheduler::Device;
 use crate::shard::thread::{finish_open, open_ring};
@@ -245,7 +245,7 @@ impl OwnedShard {
             shards.push(shard);
             opened.push(of_shard);
         }
-        let log = make_log(&config, &opened, next_joint(&atomics))?;
+        let log = make_log(&config, &opened, next_atomic(&atomics))?;
         if lock.is_some() {
             log.owns_directory(&config);
         }

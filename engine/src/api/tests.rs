@@ -1,9 +1,9 @@
 //! Tests of the API. This file covers truncating an atomic append when later WAL files are already in use.
 
 mod accepting;
+mod atomics;
 mod closing;
 mod following;
-mod joints;
 mod reading;
 mod retaining;
 mod viewing;

@@ -38,10 +38,11 @@ pub(crate) fn take_append(
                 Ack::Accepted => slot.fill(Ok(at)),
             }
         }
-        AppendReply::Joint(part) => {
-            if part.joint.spans_shards() && !planted(Planted::JointPartUnmarked) {
-                let joint = &part.joint;
-                let control = Control::Joint { transaction: joint.transaction, shards: joint.shards.clone() };
+        AppendReply::Atomic(part) => {
+            if part.atomic.spans_shards() && !planted(Planted::JointPartUnmarked) {
+                let atomic = &part.atomic;
+                let control =
+                    Control::Joint { transaction: atomic.transaction, shards: atomic.shards.clone() };
                 formed.controls.push((control, None));
             }
             formed.atomics.push((part, places));

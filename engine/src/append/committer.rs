@@ -16,7 +16,7 @@ use crate::append::precheck::Precheck;
 use crate::append::watchdog::Watchdog;
 use crate::ids::WalSequence;
 use crate::mailbox::append::AppendError;
-use crate::mailbox::atomic::Joint;
+use crate::mailbox::atomic::AtomicAppend;
 use crate::manifest::ManifestError;
 use crate::state::Core;
 
@@ -79,7 +79,7 @@ pub(crate) struct Committer {
     /// The manifest's edit that the next group to publish waits for.
     pub(super) proving: Awaited<Result<(), ManifestError>>,
     /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
-    pub(super) voted: Option<Arc<Joint>>,
+    pub(super) voted: Option<Arc<AtomicAppend>>,
     /// Whether this shard has made format version 2 durable since it was opened.
     pub(super) is_upgraded: bool,
     pub(super) pipeline: Pipeline,

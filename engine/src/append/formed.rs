@@ -72,7 +72,7 @@ impl Formed {
 
     /// Whether it has a part of an append over several shards.
     pub(crate) fn spans_shards(&self) -> bool {
-        self.atomics.iter().any(|(part, _)| part.joint.spans_shards())
+        self.atomics.iter().any(|(part, _)| part.atomic.spans_shards())
     }
 
     /// Tells the other shards, once, that the group's part of an atomic append is durable.

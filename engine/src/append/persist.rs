@@ -116,8 +116,9 @@ impl Pipeline {
         formed.is_unwritten = active.position > active.filled_to;
         formed.ends_in_extension = active.position > wal.file_bytes;
         active.seal_within(formed.ends_in_extension.then_some(0), now_ms);
-        let spanning = formed.atomics.iter().filter(|(part, _)| part.joint.spans_shards());
-        active.joint = spanning.map(|(part, _)| part.joint.transaction).fold(active.joint, u64::max);
+        let spanning = formed.atomics.iter().filter(|(part, _)| part.atomic.spans_shards());
+        active.last_atomic =
+            spanning.map(|(part, _)| part.atomic.transaction).fold(active.last_atomic, u64::max);
         state.record_placed(&formed.placed, now_ms);
         let Some(bytes) = state.cache.publish(lead + padded) else { unreachable!("space was reserved") };
         send_to_feeds(state, formed);

@@ -101,7 +101,7 @@ impl Committer {
                 self.stop(formed, &format!("a part of an atomic append failed: {error}"));
                 return true;
             }
-            let decided = formed.atomics.iter().all(|(part, _)| part.joint.is_decided());
+            let decided = formed.atomics.iter().all(|(part, _)| part.atomic.is_decided());
             if !decided && !planted(Planted::JointPublishedUndecided) {
                 break;
             }

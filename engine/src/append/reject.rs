@@ -24,7 +24,7 @@ impl Pipeline {
     /// Step 1 for the append at the head of the queue.
     pub(super) fn admit(&self, state: &State, request: &AppendRequest) -> Result<(), Refusal> {
         // Other shards may already have stored their parts, so this shard cannot refuse its own.
-        if matches!(&request.reply, AppendReply::Joint(part) if part.joint.spans_shards()) {
+        if matches!(&request.reply, AppendReply::Atomic(part) if part.atomic.spans_shards()) {
             return Ok(());
         }
         let losses = self.mailbox.losses();

@@ -16,8 +16,8 @@ use crate::state::State;
 /// The first queued request, if it is a part of an atomic append that some shard has yet to approve.
 pub(super) fn unapproved(state: &State) -> Option<(&AppendRequest, &AtomicPart)> {
     let Arrival::Append(request) = &state.arrivals.front()?.arrival else { return None };
-    let AppendReply::Joint(part) = &request.reply else { return None };
-    (!part.joint.is_approved()).then_some((request, part))
+    let AppendReply::Atomic(part) = &request.reply else { return None };
+    (!part.atomic.is_approved()).then_some((request, part))
 }
 
 impl Committer {
@@ -26,7 +26,7 @@ impl Committer {
         let (core, state) = (&self.core, self.core.state());
         // The last vote may have come just now.
         let Some((request, part)) = unapproved(&state) else { return true };
-        let has_voted = self.voted.as_ref().is_some_and(|it| it.transaction == part.joint.transaction);
+        let has_voted = self.voted.as_ref().is_some_and(|it| it.transaction == part.atomic.transaction);
         let refusal = match part.failure() {
             Some(error) => Refusal { error, receipts: Vec::new() },
             None if has_voted => return false,
@@ -34,14 +34,14 @@ impl Committer {
                 let losses = core.mailbox.losses();
                 let admitted = admit(&state.partitions, request, core.config.opaque.is_some());
                 // A refusal loses the parts of the other shards too.
-                let all = || part.joint.partitions.iter().map(|(losses, id)| (losses, *id));
+                let all = || part.atomic.partitions.iter().map(|(losses, id)| (losses, *id));
                 let others = all().filter(|(other, _)| !Arc::ptr_eq(other, losses));
                 let unfenced =
                     request.check_losses(losses).map_err(|it| it.also_for(RefusedBy::Shard, others));
                 let admit = |()| admitted.map_err(|error| Refusal::new(error, RefusedBy::Shard, all()));
                 let Err(refusal) = unfenced.and_then(admit) else {
-                    self.voted = Some(part.joint.clone());
-                    part.joint.approve();
+                    self.voted = Some(part.atomic.clone());
+                    part.atomic.approve();
                     return true;
                 };
                 refusal
@@ -73,6 +73,6 @@ impl Committer {
 
     /// Whether the vote that this shard waits for has ended.
     pub(crate) fn has_vote_result(&self) -> bool {
-        self.voted.as_ref().is_some_and(|joint| joint.is_approved() || joint.is_settled())
+        self.voted.as_ref().is_some_and(|atomic| atomic.is_approved() || atomic.is_settled())
     }
 }

@@ -27,8 +27,8 @@ pub(super) struct Patch {
 }
 
 impl Work<'_> {
-    /// Applies the plan. Atomic appends up to id `joint` are marked resolved, so their surviving parts stay.
-    pub(super) async fn apply(&mut self, joint: u64) -> Result<(), InspectError> {
+    /// Applies the plan. Marks atomic appends up to `last_atomic` as resolved, so their remaining parts stay.
+    pub(super) async fn apply(&mut self, last_atomic: u64) -> Result<(), InspectError> {
         let io = |source| InspectError::Io { path: self.place.dir.clone(), source };
         let fail = |error: ManifestError| InspectError::Repair(error.to_string());
         let directory = self.place.superblock.directory;
@@ -69,7 +69,7 @@ impl Work<'_> {
         }
         if self.wal_damaged {
             changes.push(self.floor());
-            changes.push(Change::JointResolved(joint.max(self.loaded.manifest.joint_resolved)));
+            changes.push(Change::JointResolved(last_atomic.max(self.loaded.manifest.joint_resolved)));
         }
         let quarantine = Quarantine::new(self.reactor, &self.place.dir);
         quarantine.make().await.map_err(io)?;

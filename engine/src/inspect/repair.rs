@@ -122,11 +122,11 @@ async fn repair_shards(reactor: &Reactor, apply: bool) -> Result<RepairReport, I
         works.push(Work::find(reactor, place, loaded).await?);
     }
     // No shard may drop its part of an atomic append just because another shard's part is unreadable.
-    let joint = works.iter().map(|work| work.joint).max().unwrap_or(0);
+    let last_atomic = works.iter().map(|work| work.last_atomic).max().unwrap_or(0);
     for work in &mut works {
         work.plan(&mut report);
         if apply && !work.is_empty() {
-            work.apply(joint).await?;
+            work.apply(last_atomic).await?;
         }
         report.repairs.append(&mut work.repairs);
     }
@@ -154,7 +154,7 @@ pub(super) struct Work<'a> {
     /// The last group that can be read.
     pub last_group: GroupNumber,
     /// The highest atomic append id in the WAL.
-    joint: u64,
+    last_atomic: u64,
     /// The runs of corrupt segments whose footers are intact. They show which offsets those segments covered.
     covered: Vec<Run>,
     /// Offset ranges of those runs where a gap is not a loss, for example because of compaction.
@@ -205,7 +205,7 @@ impl<'a> Work<'a> {
             damaged_segments: Vec::new(),
             next_file,
             last_group: GroupNumber(0),
-            joint: 0,
+            last_atomic: 0,
             covered: Vec::new(),
             accounted: Vec::new(),
             runs: BTreeMap::new(),
@@ -345,7 +345,7 @@ impl<'a> Work<'a> {
             self.repairs.push(Repaired { path, what });
         }
         let scanned = self.scan.groups.iter().flat_map(|group| &group.controls);
-        self.joint = atomics(scanned).max(atomics(&self.remains.controls()));
+        self.last_atomic = atomics(scanned).max(atomics(&self.remains.controls()));
         self.last_group = self.remains.groups().map(|group| group.header.number).max().unwrap_or_default();
         for file in &self.scan.files {
             let _ = self.reactor.run(Op::Close { file: file.id }).await;

@@ -1,4 +1,4 @@
-//! An atomic append: all of its batches are stored or none, even after a crash. The code calls it `Joint`.
+//! An atomic append: all of its batches are stored or none, even after a crash.
 //!
 //! On one shard, the batches share a commit group, which is atomic. Across shards, each shard writes its part
 //! in one group, with a `Joint` control that lists the shards. A part is published only when all parts are
@@ -20,10 +20,10 @@ use crate::mailbox::loss::Losses;
 use crate::mailbox::slot::{Receipts, Slot};
 
 /// The slot for the result of an atomic append.
-pub(crate) type JointSlot = Arc<Slot<Result<Vec<Appended>, AppendError>>>;
+pub(crate) type AtomicSlot = Arc<Slot<Result<Vec<Appended>, AppendError>>>;
 
 /// An atomic append in flight, shared by its parts.
-pub(crate) struct Joint {
+pub(crate) struct AtomicAppend {
     /// The append's sequence number, if it spans shards.
     pub transaction: u64,
     /// Every shard that has a part.
@@ -42,19 +42,19 @@ pub(crate) struct Joint {
 struct State {
     appended: Vec<Option<Appended>>,
     failed: Option<AppendError>,
-    slot: Option<JointSlot>,
+    slot: Option<AtomicSlot>,
 }
 
-impl Joint {
+impl AtomicAppend {
     pub(crate) fn new(
         transaction: u64,
         mailboxes: Vec<Arc<Mailbox>>,
         partitions: Vec<(Arc<Losses>, PartitionId)>,
         needs_votes: bool,
-        slot: JointSlot,
-    ) -> Arc<Joint> {
+        slot: AtomicSlot,
+    ) -> Arc<AtomicAppend> {
         let shards: Vec<_> = mailboxes.iter().map(|mailbox| mailbox.shard()).collect();
-        Arc::new(Joint {
+        Arc::new(AtomicAppend {
             transaction,
             votes_left: AtomicU32::new(if needs_votes { shards.len() as u32 } else { 0 }),
             parts_left: AtomicU32::new(shards.len() as u32),
@@ -109,7 +109,7 @@ impl Joint {
 /// One shard's part of an atomic append.
 #[derive(Clone)]
 pub(crate) struct AtomicPart {
-    pub joint: Arc<Joint>,
+    pub atomic: Arc<AtomicAppend>,
     /// For each of the shard's batches, its index in the append as the caller gave it.
     pub indexes: Arc<[usize]>,
 }
@@ -117,14 +117,14 @@ pub(crate) struct AtomicPart {
 impl AtomicPart {
     /// Records that the part is durable at these offsets. Returns whether it was the last part.
     pub(crate) fn durable(&self, appended: impl Iterator<Item = Appended>) -> bool {
-        let mut state = self.joint.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner);
         for (index, appended) in self.indexes.iter().zip(appended) {
             state.appended[*index] = Some(appended);
         }
-        let last = self.joint.parts_left.fetch_sub(1, Ordering::AcqRel) == 1;
-        if last && self.joint.spans_shards() {
+        let last = self.atomic.parts_left.fetch_sub(1, Ordering::AcqRel) == 1;
+        if last && self.atomic.spans_shards() {
             drop(state);
-            self.joint.mailboxes.iter().for_each(|mailbox| mailbox.wake());
+            self.atomic.mailboxes.iter().for_each(|mailbox| mailbox.wake());
         }
         last
     }
@@ -132,31 +132,31 @@ impl AtomicPart {
     /// Records that this shard has published its part, after all parts became durable. The last shard to do
     /// so responds to the caller, who can then read the whole append.
     pub(crate) fn published(&self) {
-        if self.joint.unpublished.fetch_sub(1, Ordering::AcqRel) > 1 {
+        if self.atomic.unpublished.fetch_sub(1, Ordering::AcqRel) > 1 {
             return;
         }
-        let mut state = self.joint.state.lock().unwrap_or_else(PoisonError::into_inner);
-        self.joint.answer(&mut state);
+        let mut state = self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner);
+        self.atomic.answer(&mut state);
     }
 
     /// Fails this part, and with it the whole append.
     pub(crate) fn fail(&self, error: AppendError) {
-        let mut state = self.joint.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.failed.get_or_insert(error);
-        self.joint.answer(&mut state);
+        self.atomic.answer(&mut state);
         drop(state);
-        self.joint.mailboxes.iter().for_each(|mailbox| mailbox.wake());
+        self.atomic.mailboxes.iter().for_each(|mailbox| mailbox.wake());
     }
 
     /// Attaches receipts to the caller's response, unless another part has already sent it.
     pub(crate) fn attach(&self, receipts: Receipts) {
-        if let Some(slot) = &self.joint.state.lock().unwrap_or_else(PoisonError::into_inner).slot {
+        if let Some(slot) = &self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner).slot {
             slot.attach(receipts);
         }
     }
 
     /// The first error of any part.
     pub(crate) fn failure(&self) -> Option<AppendError> {
-        self.joint.state.lock().unwrap_or_else(PoisonError::into_inner).failed.clone()
+        self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner).failed.clone()
     }
 }

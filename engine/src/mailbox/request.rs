@@ -35,7 +35,7 @@ pub(crate) enum AppendReply {
     /// A single append.
     One(AppendSlot),
     /// A part of an atomic append.
-    Joint(AtomicPart),
+    Atomic(AtomicPart),
 }
 
 /// Batches that are stored together or not at all.
@@ -66,7 +66,7 @@ impl AppendRequest {
     pub(crate) fn refuse_with(self, refusal: Refusal) {
         match &self.reply {
             AppendReply::One(slot) => slot.attach(refusal.receipts),
-            AppendReply::Joint(part) => part.attach(refusal.receipts),
+            AppendReply::Atomic(part) => part.attach(refusal.receipts),
         }
         self.refuse(refusal.error);
     }
@@ -75,7 +75,7 @@ impl AppendRequest {
     pub(crate) fn refuse(self, error: AppendError) {
         match self.reply {
             AppendReply::One(slot) => slot.fill(Err(error)),
-            AppendReply::Joint(part) => part.fail(error),
+            AppendReply::Atomic(part) => part.fail(error),
         }
     }
 }
@@ -220,9 +220,9 @@ impl Arrival {
     pub(crate) fn bytes_max(&self) -> u64 {
         match self {
             Arrival::Append(request) => {
-                let joint = matches!(request.reply, AppendReply::Joint(_));
+                let is_atomic = matches!(request.reply, AppendReply::Atomic(_));
                 request.parts.iter().map(|part| part.bytes_max).sum::<u64>()
-                    + u64::from(joint) * ATOMIC_OVERHEAD
+                    + u64::from(is_atomic) * ATOMIC_OVERHEAD
             }
             Arrival::Control(request) => request.control.encoded_len_max() as u64,
             Arrival::Write(request) => request.budget,
@@ -288,9 +288,9 @@ impl Arrival {
 
     /// Whether it is a part of an append over several shards.
     pub(crate) fn is_atomic(&self) -> bool {
-        let Arrival::Append(AppendRequest { reply: AppendReply::Joint(part), .. }) = self else {
+        let Arrival::Append(AppendRequest { reply: AppendReply::Atomic(part), .. }) = self else {
             return false;
         };
-        part.joint.spans_shards()
+        part.atomic.spans_shards()
     }
 }

@@ -43,15 +43,15 @@ pub(super) struct JobFile {
     pub id: FileId,
     pub sequence: WalSequence,
     pub end: u64,
-    joint: u64,
+    last_atomic: u64,
     /// Whether the file leaves the ring instead of becoming a spare. It must if its length has changed.
     leaves: bool,
 }
 
 impl JobFile {
     fn of(file: &WalFile) -> JobFile {
-        let WalFile { number, id, sequence, position: end, joint, is_resized, .. } = *file;
-        JobFile { number, id, sequence, end, joint, leaves: is_resized }
+        let WalFile { number, id, sequence, position: end, last_atomic, is_resized, .. } = *file;
+        JobFile { number, id, sequence, end, last_atomic, leaves: is_resized }
     }
 }
 
@@ -78,8 +78,8 @@ impl Job {
     }
 
     /// The highest number of any atomic append that has a part in the files.
-    fn joint(&self) -> u64 {
-        self.files.iter().map(|file| file.joint).max().unwrap_or_default()
+    fn last_atomic(&self) -> u64 {
+        self.files.iter().map(|file| file.last_atomic).max().unwrap_or_default()
     }
 }
 
@@ -129,7 +129,7 @@ pub(super) async fn seal_due(
     changes.extend(job.files.iter().filter(|it| it.leaves).map(|it| Change::WalFileRemoved(it.number)));
     changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
     changes.push(Change::Floor { sequence, group });
-    let resolved = core.manifest.lock().await.manifest.joint_resolved.max(job.joint());
+    let resolved = core.manifest.lock().await.manifest.joint_resolved.max(job.last_atomic());
     changes.push(Change::JointResolved(resolved));
     if planted(Planted::WalRecycledEarly) {
         adopt_sealed(core, &job, &built).await;

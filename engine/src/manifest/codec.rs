@@ -137,7 +137,7 @@ fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
         9 => Change::Configured { partition: read_partition(fields)?, config: read_settings(fields)? },
         10 => Change::NextPartition(read_partition(fields)?),
         11 => Change::NextFile(FileNumber(fields.u64("next file")?)),
-        12 => Change::JointResolved(fields.u64("joint append")?),
+        12 => Change::JointResolved(fields.u64("atomic append")?),
         13 => Change::Durable(GroupNumber(fields.u64("durable group")?)),
         tag => return Err(Malformed::Impossible { field: "manifest change", value: u64::from(tag) }),
     })

@@ -127,7 +127,7 @@ impl Manifest {
                 Undo::NextPartition(std::mem::replace(&mut self.next_partition, *next))
             }
             Change::NextFile(next) => Undo::NextFile(std::mem::replace(&mut self.next_file, *next)),
-            Change::JointResolved(last) => Undo::Joint(std::mem::replace(&mut self.joint_resolved, *last)),
+            Change::JointResolved(last) => Undo::Atomic(std::mem::replace(&mut self.joint_resolved, *last)),
             Change::Durable(group) => Undo::Durable(std::mem::replace(&mut self.durable, *group)),
         }
     }
@@ -182,7 +182,7 @@ enum Undo {
     Partition(PartitionId, Option<PartitionMeta>),
     NextPartition(PartitionId),
     NextFile(FileNumber),
-    Joint(u64),
+    Atomic(u64),
     Durable(GroupNumber),
 }
 
@@ -198,7 +198,7 @@ impl Undo {
             Undo::Partition(id, None) => drop(manifest.partitions.remove(&id)),
             Undo::NextPartition(next) => manifest.next_partition = next,
             Undo::NextFile(next) => manifest.next_file = next,
-            Undo::Joint(last) => manifest.joint_resolved = last,
+            Undo::Atomic(last) => manifest.joint_resolved = last,
             Undo::Durable(group) => manifest.durable = group,
         }
     }

@@ -265,7 +265,7 @@ pub(crate) fn decide_atomics(shards: &[AtomicsOfShard]) -> BTreeMap<ShardId, Gro
     // Index the parts, because a shard's WAL may hold tens of thousands.
     let group_of: BTreeMap<(ShardId, u64), GroupNumber> = shards
         .iter()
-        .flat_map(|shard| shard.found.iter().map(|joint| ((shard.shard, joint.transaction), joint.group)))
+        .flat_map(|shard| shard.found.iter().map(|atomic| ((shard.shard, atomic.transaction), atomic.group)))
         .collect();
     loop {
         let standing = |id: ShardId, group: GroupNumber| cuts.get(&id).is_none_or(|cut| group < *cut);
@@ -275,13 +275,13 @@ pub(crate) fn decide_atomics(shards: &[AtomicsOfShard]) -> BTreeMap<ShardId, Gro
         };
         // A cut may also drop a part of a later append, whose other parts must then be dropped too.
         let broken = shards.iter().find_map(|shard| {
-            let mut standing = shard.found.iter().filter(|joint| standing(shard.shard, joint.group));
+            let mut standing = shard.found.iter().filter(|atomic| standing(shard.shard, atomic.group));
             let asked = if planted(Planted::JointDecidedByOne) { 1 } else { usize::MAX };
-            let has_all = |joint: &FoundAtomic| {
-                joint.shards.iter().take(asked).all(|id| has_part(*id, joint.transaction))
+            let has_all = |atomic: &FoundAtomic| {
+                atomic.shards.iter().take(asked).all(|id| has_part(*id, atomic.transaction))
             };
-            let broken = standing.find(|joint| !has_all(joint));
-            broken.map(|joint| (shard.shard, joint.group))
+            let broken = standing.find(|atomic| !has_all(atomic));
+            broken.map(|atomic| (shard.shard, atomic.group))
         });
         let Some((shard, group)) = broken.filter(|_| !planted(Planted::BrokenJointKept)) else { return cuts };
         cuts.insert(shard, group);
@@ -289,11 +289,11 @@ pub(crate) fn decide_atomics(shards: &[AtomicsOfShard]) -> BTreeMap<ShardId, Gro
 }
 
 /// The number of the next atomic append, which is larger than any used before.
-pub(crate) fn next_joint(shards: &[AtomicsOfShard]) -> u64 {
+pub(crate) fn next_atomic(shards: &[AtomicsOfShard]) -> u64 {
     if planted(Planted::JointNumberReused) {
         return 1;
     }
-    let found = shards.iter().flat_map(|shard| shard.found.iter().map(|joint| joint.transaction));
+    let found = shards.iter().flat_map(|shard| shard.found.iter().map(|atomic| atomic.transaction));
     found.chain(shards.iter().map(|shard| shard.resolved)).max().unwrap_or(0) + 1
 }
 

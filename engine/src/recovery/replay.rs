@@ -299,10 +299,10 @@ pub(super) fn replay_group(
         reason,
     };
     let sequence = group.header.sequence;
-    let mut joint = 0;
+    let mut last_atomic = 0;
     for control in &group.controls {
         if let Control::Joint { transaction, .. } = control {
-            joint = joint.max(*transaction);
+            last_atomic = last_atomic.max(*transaction);
         }
         replay_control(state, control, place.superblock.shards, group.header.written_ms);
     }
@@ -311,7 +311,7 @@ pub(super) fn replay_group(
     let Some(file) = files.into_iter().find(|file| file.sequence == sequence) else {
         return Err(damaged("the group's file is not in the ring".into()));
     };
-    file.joint = file.joint.max(joint);
+    file.last_atomic = file.last_atomic.max(last_atomic);
     for placed in &group.placed {
         file.batch_bytes += u64::from(placed.len);
         file.batches += 1;

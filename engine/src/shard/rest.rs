@@ -114,7 +114,7 @@ impl Shard {
 
     /// Whether the oldest durable group can be published, because its atomic appends are settled.
     fn can_publish(&self) -> bool {
-        let settled = |formed: &Formed| formed.atomics.iter().all(|(part, _)| part.joint.is_settled());
+        let settled = |formed: &Formed| formed.atomics.iter().all(|(part, _)| part.atomic.is_settled());
         self.committer.durable.front().is_some_and(settled) && !self.committer.is_proving()
     }
 }

@@ -157,16 +157,16 @@ impl Control {
             4 => Control::Configure { partition, config: read_settings(&mut fields)? },
             5 => {
                 let transaction = fields.u64("transaction")?;
-                let count = fields.uvarint("joint shards")?;
+                let count = fields.uvarint("atomic append shards")?;
                 if count > SHARDS_MAX.min(fields.remaining() as u64) {
-                    return Err(Malformed::Impossible { field: "joint shards", value: count });
+                    return Err(Malformed::Impossible { field: "atomic append shards", value: count });
                 }
                 let shards = (0..count).map(|_| {
-                    let shard = fields.uvarint("joint shard")?;
+                    let shard = fields.uvarint("atomic append shard")?;
                     let narrow = u16::try_from(shard);
                     narrow
                         .map(ShardId)
-                        .map_err(|_| Malformed::Impossible { field: "joint shard", value: shard })
+                        .map_err(|_| Malformed::Impossible { field: "atomic append shard", value: shard })
                 });
                 Control::Joint { transaction, shards: shards.collect::<Result<_, _>>()? }
             }

@@ -60,7 +60,7 @@ pub(crate) struct WalFile {
     /// The partitions that have batches in the file, each listed once.
     pub touched: Vec<PartitionId>,
     /// The highest number of any atomic append that has a part in the file.
-    pub joint: u64,
+    pub last_atomic: u64,
     /// Wall clock of the first group, ms.
     pub since_ms: i64,
     /// The earliest wall-clock time at which a partition's age limit requires sealing the file, ms.
@@ -91,7 +91,7 @@ impl WalFile {
             len,
             filled_to: u64::MAX,
             touched: Vec::new(),
-            joint: 0,
+            last_atomic: 0,
             since_ms: header.started_ms,
             seal_at_ms: if len > header.file_bytes { i64::MIN } else { i64::MAX },
             batch_bytes: 0,
@@ -202,7 +202,7 @@ impl WalRing {
             len: self.file_bytes,
             filled_to: spare.filled_to,
             touched: Vec::new(),
-            joint: 0,
+            last_atomic: 0,
             since_ms: now_ms,
             seal_at_ms: i64::MAX,
             batch_bytes: 0,

@@ -153,7 +153,7 @@ impl<'a> World<'a> {
 
     fn append(&mut self) {
         let (partitions, mut needs) = (self.shard.log().partitions(), self.flushed.clone());
-        let is_atomic = partitions.len() > 1 && self.swarm.has(Kind::Joints) && self.random.chance(0.3);
+        let is_atomic = partitions.len() > 1 && self.swarm.has(Kind::Atomics) && self.random.chance(0.3);
         let first = self.random.below(partitions.len() as u64) as usize;
         let indexes = (first..=first + usize::from(is_atomic)).map(|index| index % partitions.len());
         indexes.clone().for_each(|index| needs[index] = self.sent[index].len() as u64 + 1);

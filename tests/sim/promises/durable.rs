@@ -37,6 +37,6 @@ pub(crate) fn survives_now(world: &mut World<'_>) -> Contents {
         whole.extend(there);
         lost.extend(gone);
     }
-    promises::whole::joints(&whole, &lost);
+    promises::whole::atomics(&whole, &lost);
     contents
 }

@@ -28,7 +28,7 @@ impl World<'_> {
     pub(super) fn write(&mut self, removes: bool) {
         let mut models = self.latest().to_vec();
         let mut indexes = vec![self.pick()];
-        indexes.extend(self.swarm.has(Kind::Joints).then(|| self.pick()));
+        indexes.extend(self.swarm.has(Kind::Atomics).then(|| self.pick()));
         indexes.dedup();
         let bytes = WRITE_BYTES / indexes.len();
         let writes =

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
 
-use super::joints::{SHARDS, Threadless};
+use super::atomics::{SHARDS, Threadless};
 use super::viewing::{Undisturbed, new_contents, resume, serve};
 use crate::api::shared::server::Contents;
 use crate::{BatchView, FetchOptions, Offset, Partition, ReadFrom};

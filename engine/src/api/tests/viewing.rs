@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 use thalweg_io::Reactor;
 use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};
 
-use super::joints::Threadless;
+use super::atomics::Threadless;
 use crate::api::shared::server::{Contents, Server};
 use crate::ids::GroupNumber;
 use crate::mailbox::query::PartitionInfo;

@@ -42,7 +42,7 @@ pub(crate) async fn a_partition_of_another_log_is_none_of_this_one(mut host: imp
     assert_eq!(host.values(&here).await.1, [""; 0]);
 }
 
-pub(crate) async fn joint_appends_take_their_place_among_others(mut host: impl Host) {
+pub(crate) async fn atomic_appends_take_their_place_among_others(mut host: impl Host) {
     host.open().await;
     let mut partitions = Vec::new();
     for n in 0..6 {
@@ -52,7 +52,7 @@ pub(crate) async fn joint_appends_take_their_place_among_others(mut host: impl H
     let mut ends = [0u64; 6];
     for round in 0..40usize {
         let mut singles = Vec::new();
-        let mut joints = Vec::new();
+        let mut atomics = Vec::new();
         for n in 0..6 {
             if (round + n) % 3 == 0 {
                 let other = (n + 1 + round % 5) % 6;
@@ -60,7 +60,7 @@ pub(crate) async fn joint_appends_take_their_place_among_others(mut host: impl H
                     (partitions[n].clone(), batch("joint", 1)),
                     (partitions[other].clone(), batch("joint", 2)),
                 ];
-                joints.push((n, other, log.append_atomic(parts)));
+                atomics.push((n, other, log.append_atomic(parts)));
             } else {
                 singles.push((n, partitions[n].append("single")));
             }
@@ -69,7 +69,7 @@ pub(crate) async fn joint_appends_take_their_place_among_others(mut host: impl H
             host.drive(ticket).await.unwrap();
             ends[n] += 1;
         }
-        for (n, other, ticket) in joints {
+        for (n, other, ticket) in atomics {
             let places = host.drive(ticket).await.unwrap();
             assert_eq!((places[0].count, places[1].count), (1, 2));
             ends[n] += 1;
@@ -86,7 +86,7 @@ pub(crate) async fn joint_appends_take_their_place_among_others(mut host: impl H
     }
 }
 
-pub(crate) async fn joint_appends_survive_reopening(mut host: impl Host) {
+pub(crate) async fn atomic_appends_survive_reopening(mut host: impl Host) {
     host.open().await;
     for n in 0..4 {
         host.create(&format!("p{n}")).await;
@@ -112,7 +112,7 @@ pub(crate) async fn joint_appends_survive_reopening(mut host: impl Host) {
     }
 }
 
-pub(crate) async fn a_joint_append_that_can_not_be_is_refused_whole(mut host: impl Host) {
+pub(crate) async fn an_invalid_atomic_append_is_rejected_whole(mut host: impl Host) {
     host.open().await;
     let (a, b) = (host.create("a").await, host.create("b").await);
     let log = host.log();
@@ -130,7 +130,7 @@ pub(crate) async fn a_joint_append_that_can_not_be_is_refused_whole(mut host: im
     assert_eq!(host.append(&a, "first").await, 0);
 }
 
-pub(crate) async fn joint_appends_past_a_full_queue_keep_their_order(mut host: impl Host) {
+pub(crate) async fn atomic_appends_past_a_full_queue_keep_their_order(mut host: impl Host) {
     host.config().limits.queue_requests_max = 16;
     host.open().await;
     let (a, b, c) = (host.create("a").await, host.create("b").await, host.create("c").await);

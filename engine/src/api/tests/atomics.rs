@@ -10,7 +10,7 @@ use thalweg_io::Reactor;
 use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};
 
 use crate::ids::ShardId;
-use crate::recovery::open::{decide_atomics, next_joint, superblock};
+use crate::recovery::open::{decide_atomics, next_atomic, superblock};
 use crate::recovery::recover::{Recovering, ShardPlace};
 use crate::shard::thread::finish_open;
 use crate::shard::turn::Shard;
@@ -49,7 +49,7 @@ impl Threadless {
             shards.push(shard);
             opened.push(of_shard);
         }
-        let log = crate::api::engine::make_log(&config, &opened, next_joint(&atomics)).unwrap();
+        let log = crate::api::engine::make_log(&config, &opened, next_atomic(&atomics)).unwrap();
         Threadless { shards, log }
     }
 
@@ -114,7 +114,7 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, acked: &mut [u64]) {
 }
 
 #[test]
-fn what_is_acknowledged_beside_joint_appends_survives_a_crash() {
+fn what_is_acknowledged_beside_atomic_appends_survives_a_crash() {
     for seed in 0..150 {
         println!("seed {seed}");
         let disk = SimDisk::with_options(seed, SimOptions::random());
