@@ -112,14 +112,13 @@ pub fn decide(tail: &Tail) -> Decision {
 /// Describes what `decision` drops from the end of the WAL. None if there is nothing to report.
 #[must_use]
 pub fn dropped(decision: &Decision, tail: &Tail) -> Option<String> {
-    let Decision::Cut { fresh_file } = decision else { return None };
-    let TailState::Broken(why) = &tail.state else {
-        return Some(format!("groups after {}, which was never written", tail.missing));
-    };
-    // In a recycled file, stale bytes of earlier generations follow the last group. That is normal.
-    let ours = *fresh_file || !why.contains("magic");
-    ours.then(|| {
-        format!("group {} at byte {} of file {:016x}: {why}", tail.missing, tail.position, tail.file.0)
+    let Decision::Cut { .. } = decision else { return None };
+    let Tail { missing, position, file, .. } = tail;
+    Some(match &tail.state {
+        TailState::Broken(why) => {
+            format!("group {missing} at byte {position} of file {:016x}: {why}", file.0)
+        }
+        _ => format!("groups after {missing}, which was never written"),
     })
 }
 
@@ -184,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_dropped_is_said_unless_it_is_of_an_earlier_life() {
+    fn only_a_dropped_write_is_reported() {
         let tail = |state| Tail {
             missing: GroupNumber(5),
             file: FILE,
@@ -195,14 +194,10 @@ mod tests {
         };
         let untouched = tail(TailState::Untouched);
         assert_eq!(dropped(&decide(&untouched), &untouched), None);
-        let says = |why: &str| {
-            let tail = tail(TailState::Broken(why.to_owned()));
-            dropped(&decide(&tail), &tail)
-        };
+        let torn = tail(broken());
         assert_eq!(
-            says("batch: checksum").unwrap(),
-            "group 5 at byte 4096 of file 0000000000000001: batch: checksum"
+            dropped(&decide(&torn), &torn).unwrap(),
+            "group 5 at byte 4096 of file 0000000000000001: checksum"
         );
-        assert_eq!(says("no magic"), None);
     }
 }

@@ -15,6 +15,11 @@ pub const GROUP_HEADER_BYTES: usize = 96;
 /// The first bytes of a group.
 pub const GROUP_MAGIC: [u8; 8] = *b"TLWGRP\x00\x01";
 
+/// Whether `bytes` start with the magic of a group, of any version.
+pub(crate) fn has_group_magic(bytes: &[u8]) -> bool {
+    bytes.starts_with(&GROUP_MAGIC[..7])
+}
+
 /// A batch's metadata and its position in the WAL.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Placed {
@@ -126,7 +131,7 @@ impl GroupHeader {
     pub fn read(bytes: &[u8]) -> Result<GroupHeader, Malformed> {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8, "group magic")?;
-        if magic[..7] != GROUP_MAGIC[..7] {
+        if !has_group_magic(magic) {
             return Err(Malformed::Impossible { field: "group magic", value: u64::from(magic[0]) });
         }
         if magic[7] != GROUP_MAGIC[7] {

@@ -13,7 +13,7 @@ use crate::record::BatchKind;
 use crate::wal::control::Control;
 use crate::wal::decide::{Proof, Tail, TailState};
 use crate::wal::file_header::FileHeader;
-use crate::wal::group::{GroupHeader, Placed, check_batches};
+use crate::wal::group::{GroupHeader, Placed, check_batches, has_group_magic};
 use crate::wal::life::{FoundFile, Life, Reach, WalIdentity, read_footer_position, read_life};
 use crate::wal::replica::{AnyControl, ReplicaControl};
 use crate::wal::ring::stride;
@@ -373,8 +373,8 @@ pub(crate) fn read_group(
     if rest.len() < BLOCK {
         return Err(TailState::Untouched); // the file is full
     }
-    if rest[..BLOCK] == [0; BLOCK] {
-        return Err(TailState::Untouched);
+    if !has_group_magic(rest) {
+        return Err(TailState::Untouched); // zeros, or stale records of a recycled file
     }
     let header = GroupHeader::read(rest).map_err(|error| TailState::Broken(error.to_string()))?;
     if (header.sequence, header.salt) != (file.sequence, file.salt) && !planted(Planted::NoSalt) {
