@@ -1,15 +1,11 @@
 //! Counting heap allocations, to show that an append makes none.
 //!
 //! To count allocations, a program installs [`Counted`] as its global allocator. That is the system allocator
-//! plus one relaxed load per call while counting is off. [`OnDemand`] avoids that load.
-
-mod on_demand;
+//! plus one relaxed load per call while counting is off.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::hint::black_box;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-
-pub use on_demand::OnDemand;
 
 static ON: AtomicBool = AtomicBool::new(false);
 static COUNT: AtomicU64 = AtomicU64::new(0);
@@ -59,16 +55,59 @@ unsafe impl GlobalAlloc for Counted {
     }
 }
 
+/// The same allocator as [`Counted`].
+#[deprecated(note = "use `Counted`")]
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct OnDemand;
+
+#[expect(deprecated)]
+impl OnDemand {
+    /// The allocator, for a `#[global_allocator]` static.
+    pub const ALLOCATOR: OnDemand = OnDemand;
+}
+
+#[expect(deprecated)]
+// SAFETY: every call is forwarded to `Counted`.
+unsafe impl GlobalAlloc for OnDemand {
+    /// # Safety
+    /// As for [`GlobalAlloc::alloc`].
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as promised by the caller.
+        unsafe { Counted.alloc(layout) }
+    }
+
+    /// # Safety
+    /// As for [`GlobalAlloc::alloc_zeroed`].
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: as promised by the caller.
+        unsafe { Counted.alloc_zeroed(layout) }
+    }
+
+    /// # Safety
+    /// As for [`GlobalAlloc::realloc`].
+    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
+        // SAFETY: as promised by the caller.
+        unsafe { Counted.realloc(ptr, layout, new_size) }
+    }
+
+    /// # Safety
+    /// As for [`GlobalAlloc::dealloc`].
+    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
+        // SAFETY: as promised by the caller.
+        unsafe { Counted.dealloc(ptr, layout) }
+    }
+}
+
 /// Counts the allocations of all threads of the process, until it is dropped.
 #[derive(Debug)]
 pub struct Counting(());
 
-/// Starts to count; one count at a time. `None` unless the allocator is [`Counted`] or [`OnDemand`].
+/// Starts to count; one count at a time. `None` unless the allocator is [`Counted`].
 #[must_use]
 pub fn start() -> Option<Counting> {
     COUNT.store(0, Ordering::Relaxed);
     ON.store(true, Ordering::Relaxed);
-    on_demand::count(true);
     let counting = Counting(());
     drop(black_box(Box::new(black_box(0u64))));
     let counted = COUNT.swap(0, Ordering::Relaxed) > 0;
@@ -85,7 +124,29 @@ impl Counting {
 
 impl Drop for Counting {
     fn drop(&mut self) {
-        on_demand::count(false);
         ON.store(false, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[expect(deprecated)]
+    fn calls_are_counted_only_while_counting_is_on() {
+        assert!(start().is_none(), "this test program has the default allocator");
+        let [small, large] = [64, 1 << 16].map(|size| Layout::from_size_align(size, 4096).unwrap());
+        for (is_on, want) in [(false, 0), (true, 3), (false, 0)] {
+            ON.store(is_on, Ordering::Relaxed);
+            // SAFETY: the layouts are not empty, and each block is used within its size and freed once.
+            unsafe {
+                let grown = OnDemand.realloc(OnDemand.alloc_zeroed(small), small, large.size());
+                assert_eq!(std::slice::from_raw_parts(grown, 64), [0; 64]);
+                OnDemand.dealloc(grown, large);
+                OnDemand.dealloc(OnDemand.alloc(small), small);
+            }
+            assert_eq!(COUNT.swap(0, Ordering::Relaxed), want);
+        }
     }
 }
