@@ -5,11 +5,9 @@ use std::path::PathBuf;
 use serde_json::Value;
 use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
 
+use crate::config::extra::Extra;
 use crate::config::kafka::{self, Equivalent};
-use crate::config::{
-    authentication, backup, cluster, consumer_groups, env, io_policy, listener_names, maintenance, prefault,
-    renamed, topic_defaults, transactions,
-};
+use crate::config::{env, renamed, topic_defaults};
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
 const WRONG_LETTERS: usize = 3;
@@ -28,15 +26,7 @@ impl Keys {
         config.security.first_user = Some(FirstUser { name: "name".to_owned(), password_file: file() });
         let mut tree = serde_json::to_value(config).expect("settings are a tree");
         tree[topic_defaults::TABLE] = topic_defaults::unset();
-        tree[io_policy::KEY] = io_policy::shown(thalweg::IoPolicy::default());
-        listener_names::put(&mut tree, &[Some("name".to_owned())]);
-        tree[backup::KEY] = Value::Null;
-        tree[prefault::KEY] = false.into();
-        tree[maintenance::TABLE] = maintenance::shown(Default::default());
-        tree[cluster::TABLE] = cluster::example();
-        tree[consumer_groups::TABLE] = consumer_groups::shown(Default::default());
-        tree[transactions::TABLE] = transactions::shown(Default::default());
-        authentication::put(&mut tree, &Default::default());
+        Extra::example().put(&mut tree);
         Keys(renamed::with_both_names("", &tree))
     }
 

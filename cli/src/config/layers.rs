@@ -81,7 +81,12 @@ impl Layers {
 
     /// The settings with their types. An error names the source of the value that is wrong.
     pub(super) fn deserialize<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
-        typed::deserialize(&self.tree).map_err(|(path, error)| {
+        self.deserialize_part(&self.tree)
+    }
+
+    /// As [`deserialize`](Self::deserialize), for settings that were removed from the tree.
+    pub(super) fn deserialize_part<T: DeserializeOwned>(&self, part: &Value) -> anyhow::Result<T> {
+        typed::deserialize(part).map_err(|(path, error)| {
             let key = renamed::current(&dotted(&path));
             anyhow!("{}: {key}: {error}", self.place(&key))
         })

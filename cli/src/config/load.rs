@@ -8,13 +8,11 @@ use thalweg_broker::broker::BrokerOptions;
 use thalweg_broker::config::BrokerConfig;
 
 use crate::Global;
+use crate::config::extra::Extra;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{
-    authentication, backup, cluster, consumer_groups, env, io_policy, listener_names, maintenance,
-    placeholders, prefault, stored, topic_defaults, transactions,
-};
+use crate::config::{env, placeholders, stored, topic_defaults};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -90,36 +88,15 @@ fn load_from(
 /// Gives the values their types, fills in what follows from them, and validates the whole.
 fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
-    let io_policy = io_policy::take(&mut layers)?;
-    let prefault_cache = prefault::take(&mut layers)?;
-    let backup_dir = backup::take(&mut layers)?;
-    let maintenance = maintenance::take(&mut layers)?;
-    let cluster = cluster::take(&mut layers)?;
-    let consumer_groups = consumer_groups::take(&mut layers)?;
-    let transactions = transactions::take(&mut layers)?;
-    let authentication = authentication::take(&mut layers)?;
-    let listener_names = listener_names::take(&mut layers)?;
+    let extra = Extra::take(&mut layers)?;
     let mut config: BrokerConfig = layers.deserialize()?;
     advertise_host_names(&mut config, &mut layers);
     stored::adopt(&mut config.engine, &mut layers, "engine.");
     layers.tree = serde_json::to_value(&config)?;
     layers.tree[topic_defaults::TABLE] = shown_defaults;
-    layers.tree[io_policy::KEY] = io_policy::shown(io_policy);
-    layers.tree[prefault::KEY] = prefault_cache.into();
-    layers.tree[backup::KEY] = serde_json::to_value(&backup_dir)?;
-    layers.tree[maintenance::TABLE] = maintenance::shown(maintenance);
-    layers.tree[cluster::TABLE] = serde_json::to_value(&cluster)?;
-    layers.tree[consumer_groups::TABLE] = consumer_groups::shown(consumer_groups);
-    layers.tree[transactions::TABLE] = transactions::shown(transactions);
-    authentication::put(&mut layers.tree, &authentication);
-    listener_names::put(&mut layers.tree, &listener_names);
-    let mut options = BrokerOptions::new(config);
-    options.listener_names = listener_names;
-    (options.topic_defaults, options.backup_dir) = (topic_defaults, backup_dir);
-    (options.io_policy, options.prefault_cache, options.maintenance) =
-        (io_policy, prefault_cache, maintenance);
-    (options.consumer_groups, options.transactions) = (consumer_groups, transactions);
-    options.authentication = Some(authentication);
+    extra.put(&mut layers.tree);
+    let (mut options, cluster) = extra.into_options(config);
+    options.topic_defaults = topic_defaults;
     options.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
     Ok(Effective { options, cluster, layers })
 }

@@ -1,27 +1,19 @@
 //! The broker's settings from all the places where they may stand: defaults, then a file, then the
 //! environment, then the command line. What comes later wins, and each value keeps where it is from.
 
-mod authentication;
-mod backup;
-mod cluster;
-mod consumer_groups;
 pub(crate) mod engine;
 mod env;
+mod extra;
 mod file;
-mod io_policy;
 mod kafka;
 mod keys;
 mod layers;
-mod listener_names;
 mod load;
-mod maintenance;
 mod placeholders;
-mod prefault;
 mod renamed;
 mod show;
 mod stored;
 mod topic_defaults;
-mod transactions;
 mod typed;
 
 use std::process::ExitCode;
