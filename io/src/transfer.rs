@@ -37,7 +37,10 @@ impl Transfer {
         if whole && fits {
             return Ok(Transfer { position, len: buf.len(), done: 0, stalls: 0 });
         }
-        let what = format!("{} B at byte {position}: not aligned to blocks of {BLOCK} B", buf.len());
+        let what = match whole {
+            true => format!("{} B at byte {position}: the end is past the largest file position", buf.len()),
+            false => format!("{} B at byte {position}: not aligned to blocks of {BLOCK} B", buf.len()),
+        };
         Err(io::Error::new(io::ErrorKind::InvalidInput, what))
     }
 
@@ -130,7 +133,8 @@ mod tests {
         for bad in [Transfer::new(512, &buf), Transfer::new(0, &buf[..100]), Transfer::new(0, &buf[512..])] {
             assert_eq!(bad.unwrap_err().kind(), io::ErrorKind::InvalidInput);
         }
-        assert!(Transfer::new(u64::MAX / BLOCK as u64 * BLOCK as u64, &buf).is_err());
+        let too_far = Transfer::new(u64::MAX / BLOCK as u64 * BLOCK as u64, &buf).unwrap_err();
+        assert!(too_far.to_string().contains("past the largest file position"), "{too_far}");
         assert!(Transfer::new(0, &[]).unwrap().complete());
     }
 }

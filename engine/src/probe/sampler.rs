@@ -12,7 +12,7 @@ use crate::probe::measure::{FILE_BYTES, as_a_shard};
 use crate::probe::report::{ProbeError, first_core, hold};
 use crate::probe::rounds::nanos;
 use crate::probe::settle::settle;
-use crate::probe::slice::{Bench, Blocks, PROBE_NAME, Slice, percentile};
+use crate::probe::slice::{Bench, Blocks, GROUP_BYTES_MAX, PROBE_NAME, Slice, percentile};
 use crate::probe::switch::Switch;
 
 /// The file size for fresh blocks. At 40 µs per commit, the file is full after a second.
@@ -97,8 +97,13 @@ impl<'a> Sampler<'a> {
     /// on them is measured too. The time to create them is not counted.
     ///
     /// # Errors
-    /// An I/O error, or the kernel does not support the strategy. The probe file is removed.
+    /// An I/O error, the kernel does not support the strategy, or the load's groups are larger than 1 MiB.
+    /// The probe file is removed.
     pub fn measure(&self, setup: &Setup, time: Duration) -> Result<Sample, ProbeError> {
+        if setup.load.bytes > GROUP_BYTES_MAX {
+            let why = format!("a group of {} B is over the limit of {GROUP_BYTES_MAX} B", setup.load.bytes);
+            return Err(self.failed(io::Error::new(io::ErrorKind::InvalidInput, why)));
+        }
         let root = &self.config.data_dir;
         let slice = as_a_shard(setup.core, |others| {
             commit(Switch::open(setup.backend, root, setup.way.strategy, others)?, setup, time)
@@ -212,6 +217,9 @@ mod tests {
             let sample = sampler.measure(&setup, Duration::ZERO).unwrap();
             assert!(sample.commits > 0 && sample.p50_ns > 0 && sample.p50_ns <= sample.p99_ns, "{setup:?}");
         }
+        let too_large = Setup { load: Load { bytes: 2 << 20, in_flight: 1 }, ..usual };
+        let error = sampler.measure(&too_large, Duration::ZERO).unwrap_err();
+        assert!(error.to_string().contains("over the limit of 1048576 B"), "{error}");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 
