@@ -432,6 +432,8 @@ impl Mailbox {
     /// Ends the mailbox, and fails all queued and later requests. Only the first error is kept.
     pub(crate) fn end(&self, error: AppendError) {
         let error = self.ended.get_or_init(|| error);
+        // Pairs with the fence after a push: either this thread sees the request, or the sender sees `ended`.
+        fence(Ordering::SeqCst);
         self.refuse_all(error);
     }
 
