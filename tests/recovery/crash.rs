@@ -79,7 +79,7 @@ fn one_life(shard: &mut Life<'_>, life: u64) -> bool {
 }
 
 /// Settings under which two full files are sealed as one, and each is full soon.
-fn atomic_config() -> Config {
+fn sealed_together_config() -> Config {
     let mut config = config();
     config.wal.file_bytes = 112 << 10;
     config.cache.bytes = 3 * config.wal.file_bytes;
@@ -93,7 +93,7 @@ fn atomic_config() -> Config {
 fn sealing(disk: &SimDisk, model: &mut Model) -> (u64, u64) {
     let (mut next_id, mut files, mut goes) = (1, 0, 0);
     for _ in 0..2 {
-        let Ok(mut shard) = Life::open(disk, &atomic_config(), model, &mut next_id) else { break };
+        let Ok(mut shard) = Life::open(disk, &sealed_together_config(), model, &mut next_id) else { break };
         ["a", "b", "c"].iter().for_each(|name| shard.create(name, PartitionConfig::default()));
         let mut sealed = 0;
         for round in 0..24 {
@@ -266,7 +266,7 @@ fn a_cut_while_files_are_sealed_as_one_loses_nothing_and_leaves_nothing_over() {
             sealing(&disk, &mut model);
             disk.crash();
             let what = format!("survival {index}, cut after {cut} of {ops}");
-            recovered_with(&atomic_config(), &disk, &mut model, &what);
+            recovered_with(&sealed_together_config(), &disk, &mut model, &what);
         }
     }
 }

@@ -16,6 +16,8 @@ use crate::state::State;
 impl Pipeline {
     /// Records that the write of the oldest group in flight succeeded at `now`.
     pub(super) fn mark_durable(&mut self, state: &mut State, formed: &Formed, now: Nanos) {
+        let last = state.wal.durable;
+        assert!((last..=last.next()).contains(&formed.number), "groups become durable in order, with no gap");
         state.wal.durable = formed.number;
         self.mailbox.progress.committed(now.since(formed.formed_at), formed.bytes);
         let queued = state.arrivals.len() + self.mailbox.arrival_count();

@@ -125,6 +125,8 @@ impl<'a> GroupBuilder<'a> {
                 self.start.now_ms,
                 self.start.age,
             );
+            let offsets = parts[from].at.base_offset..parts[from + count - 1].at.end_offset();
+            assert_eq!(header.base_offset..header.end_offset(), offsets, "a batch has its callers' offsets");
             placed.push(Placed {
                 partition: header.partition,
                 base_offset: header.base_offset,
@@ -156,7 +158,7 @@ impl<'a> GroupBuilder<'a> {
         self.out[len..padded].fill(0);
         let header = GroupHeader {
             crc: 0,
-            len: len as u32,
+            len: u32::try_from(len).expect("the settings limit the size of a group"),
             number: self.start.number,
             sequence: self.start.sequence,
             position: self.start.byte,

@@ -17,6 +17,7 @@ use crate::planted::{Planted, planted};
 use crate::read::fetch::{serve_deferred, serve_from_memory};
 use crate::state::State;
 use crate::wal::file_header::FILE_HEADER_BYTES;
+use crate::wal::ring::stride;
 
 /// What a group records of the shard's background work.
 #[derive(Clone, Copy)]
@@ -84,6 +85,9 @@ impl Pipeline {
         let Some(active) = &wal.active else { unreachable!("space was reserved for the group") };
         let (file, position) = (active.id, active.position);
         formed.opens_file = position == 0;
+        wal.check_next_group();
+        let in_wal = WalPosition::new(active.sequence, position, wal.stride());
+        assert_eq!(state.cache.end(), Some(in_wal), "a group has the same position in the cache and the WAL");
         let lead = if formed.opens_file { BLOCK } else { 0 };
         let out = state.cache.spare();
         if formed.opens_file {
@@ -113,6 +117,7 @@ impl Pipeline {
         wal.next_group = wal.next_group.next();
         let Some(active) = &mut wal.active else { unreachable!("looked at above") };
         active.position += formed.bytes;
+        assert!(active.position <= stride(wal.file_bytes), "the positions of two files never overlap");
         formed.is_unwritten = active.position > active.filled_to;
         formed.ends_in_extension = active.position > wal.file_bytes;
         active.seal_within(formed.ends_in_extension.then_some(0), now_ms);
@@ -140,6 +145,8 @@ impl Committer {
         planted::tear_atomic(self, &formed);
         let (core, stamp) = (self.core.clone(), self.stamp());
         let write = self.pipeline.lay_out(&mut core.state_mut(), &mut formed, stamp, core.reactor.wall_ms());
+        let has_header = self.in_flight.back().map(|last| last.formed.opens_file || formed.opens_file);
+        assert_ne!(has_header, Some(true), "the write with a file's header is the only one in flight");
         formed.formed_at = core.reactor.now();
         formed.is_overlapped =
             !self.in_flight.is_empty() && formed.bytes < self.pipeline_bytes(&core.scheduler.budget());

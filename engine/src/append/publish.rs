@@ -24,6 +24,8 @@ const OVERLAP_WAKERS_MIN: usize = 4;
 
 /// Lets new fetches see a durable group's records, and queues its changes to replicas for the manifest.
 pub(super) fn make_visible(state: &mut State, formed: &mut Formed) {
+    assert!(formed.number <= state.wal.durable, "only a durable group is published");
+    assert!(formed.number >= state.backup.published, "groups are published in order");
     publish_shared(state, formed);
     state.backup.published = formed.number;
     for placed in &formed.placed {

@@ -101,10 +101,12 @@ fn take_ops(
     let mut epochs_changed = ops.removal.is_some_and(|removal| take_removal(state, id, removal, formed));
     let Some(partition) = state.partitions.get_mut(id) else { unreachable!("the write was admitted") };
     let Some(replica) = &mut partition.replica else { unreachable!("the write was admitted") };
+    assert!(ops.epoch >= replica.fence, "a fenced write is not admitted");
     (replica.fence, replica.version) = (ops.epoch, replica.version + 1);
     let start = partition.log_end;
     for (part, framing) in ops.batches {
         let at = Appended { base_offset: partition.log_end, count: part.batch.count() };
+        assert!(part.expected.is_none_or(|it| it == at.base_offset), "a batch gets its expected offset");
         epochs_changed |= replica.epochs.record(framing.epoch(), at.base_offset);
         partition.log_end = at.end_offset();
         formed.records += match &framing {
@@ -132,6 +134,7 @@ fn take_ops(
 fn take_removal(state: &mut State, partition: PartitionId, removal: Removal, formed: &mut Formed) -> bool {
     let Some(known) = state.partitions.get_mut(partition) else { unreachable!("the write was admitted") };
     let end = removal.end(known.high_watermark());
+    assert!(end >= known.high_watermark(), "committed records are never truncated");
     let truncates = end < known.log_end;
     if truncates {
         // Sealing must look at the partition before it drops this file: see `take_entries`.

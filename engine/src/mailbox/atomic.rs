@@ -11,7 +11,7 @@
 //! cross-shard appends. Atomic appends are thus decided in one global order.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::ids::{PartitionId, ShardId};
 use crate::mailbox::Mailbox;
@@ -84,7 +84,7 @@ impl AtomicAppend {
 
     /// Whether every part is durable, or a part has failed.
     pub(crate) fn is_settled(&self) -> bool {
-        self.is_decided() || self.state.lock().unwrap_or_else(PoisonError::into_inner).failed.is_some()
+        self.is_decided() || self.state().failed.is_some()
     }
 
     /// Whether every part is durable.
@@ -95,6 +95,10 @@ impl AtomicAppend {
     /// Whether it touches more than one shard.
     pub(crate) fn spans_shards(&self) -> bool {
         self.shards.len() > 1
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn answer(&self, state: &mut State) {
@@ -117,11 +121,13 @@ pub(crate) struct AtomicPart {
 impl AtomicPart {
     /// Records that the part is durable at these offsets. Returns whether it was the last part.
     pub(crate) fn durable(&self, appended: impl Iterator<Item = Appended>) -> bool {
-        let mut state = self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.atomic.state();
         for (index, appended) in self.indexes.iter().zip(appended) {
             state.appended[*index] = Some(appended);
         }
-        let last = self.atomic.parts_left.fetch_sub(1, Ordering::AcqRel) == 1;
+        let parts_left = self.atomic.parts_left.fetch_sub(1, Ordering::AcqRel);
+        assert!(parts_left > 0, "a part becomes durable once");
+        let last = parts_left == 1;
         if last && self.atomic.spans_shards() {
             drop(state);
             self.atomic.mailboxes.iter().for_each(|mailbox| mailbox.wake());
@@ -132,16 +138,17 @@ impl AtomicPart {
     /// Records that this shard has published its part, after all parts became durable. The last shard to do
     /// so responds to the caller, who can then read the whole append.
     pub(crate) fn published(&self) {
+        assert!(self.atomic.is_decided(), "a part is published only after all parts are durable");
         if self.atomic.unpublished.fetch_sub(1, Ordering::AcqRel) > 1 {
             return;
         }
-        let mut state = self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.atomic.state();
         self.atomic.answer(&mut state);
     }
 
     /// Fails this part, and with it the whole append.
     pub(crate) fn fail(&self, error: AppendError) {
-        let mut state = self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.atomic.state();
         state.failed.get_or_insert(error);
         self.atomic.answer(&mut state);
         drop(state);
@@ -150,13 +157,13 @@ impl AtomicPart {
 
     /// Attaches receipts to the caller's response, unless another part has already sent it.
     pub(crate) fn attach(&self, receipts: Receipts) {
-        if let Some(slot) = &self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner).slot {
+        if let Some(slot) = &self.atomic.state().slot {
             slot.attach(receipts);
         }
     }
 
     /// The first error of any part.
     pub(crate) fn failure(&self) -> Option<AppendError> {
-        self.atomic.state.lock().unwrap_or_else(PoisonError::into_inner).failed.clone()
+        self.atomic.state().failed.clone()
     }
 }

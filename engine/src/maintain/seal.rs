@@ -329,7 +329,7 @@ async fn promote_file(core: &Rc<Core>, job: &Job, memory: &SealMemory) -> Result
     }
     source.end(memory).await;
     if let Some(front) = core.state_mut().wal.full.front_mut() {
-        debug_assert_eq!(front.number, file.number);
+        assert_eq!(front.number, file.number, "the oldest full file is promoted");
         front.is_resized = true;
     }
     let identity = segment_identity(core, file.number, SegmentKind::Promoted, job);
@@ -410,7 +410,7 @@ async fn adopt_sealed(core: &Rc<Core>, job: &Job, built: &[Built]) {
     let mut state = core.state_mut();
     for sealed in &job.files {
         let Some(file) = state.wal.full.pop_front() else { return };
-        debug_assert_eq!(file.number, sealed.number);
+        assert_eq!(file.number, sealed.number, "only a sealed file is recycled");
         if sealed.leaves {
             state.wal.retiring.retain(|retiring| *retiring != file.number);
             close_later(core, file.id);

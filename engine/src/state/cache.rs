@@ -53,11 +53,10 @@ impl TailCache {
     /// false if every chunk is pinned by a view, or if the buffer for a group that is larger than a chunk
     /// can't be allocated.
     pub(crate) fn reserve(&mut self, position: WalPosition, len: usize) -> bool {
-        if let Some(current) = &self.current {
-            let next = current.start.0 + current.writer.published() as u64;
-            if next == position.0 && current.writer.remaining() >= len {
-                return true;
-            }
+        if self.end() == Some(position)
+            && self.current.as_ref().is_some_and(|it| it.writer.remaining() >= len)
+        {
+            return true;
         }
         self.retire();
         if len > self.region.chunk_bytes() {
@@ -137,6 +136,11 @@ impl TailCache {
     /// The first position that is still cached. All later positions are cached too.
     pub(crate) fn start(&self) -> Option<WalPosition> {
         self.kept.front().map(|kept| kept.start).or(self.current.as_ref().map(|current| current.start))
+    }
+
+    /// The position of the next byte to be published. None before `reserve`.
+    pub(crate) fn end(&self) -> Option<WalPosition> {
+        self.current.as_ref().map(|it| WalPosition(it.start.0 + it.writer.published() as u64))
     }
 
     fn find(&self, position: WalPosition, len: usize) -> Option<ChunkView> {

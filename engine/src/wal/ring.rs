@@ -216,6 +216,16 @@ impl WalRing {
         true
     }
 
+    /// Asserts what recovery assumes of the place where the next group is written.
+    pub(crate) fn check_next_group(&self) {
+        let Some(active) = &self.active else { return };
+        assert!(active.position.is_multiple_of(BLOCK as u64), "a group starts at a block boundary");
+        if active.position == 0 {
+            assert_eq!(active.first_group, self.next_group, "a file's header names its first group");
+            assert!(self.durable.next() >= self.next_group, "all groups before a new file are durable");
+        }
+    }
+
     /// The header of the active file, to be written in front of its first group.
     pub(crate) fn file_header(&self, active: &WalFile, now_ms: i64) -> FileHeader {
         FileHeader {
