@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 use thalweg::{Backup, BackupProgress, Log};
 use thalweg_cluster::image::{FEATURE_LEVEL_3, NodeId};
@@ -63,12 +62,8 @@ pub(crate) struct Backups {
     part: Part,
 }
 
-pub(crate) fn invalid(why: impl Into<String>) -> Refusal {
-    Refusal::new(ResponseError::InvalidRequest, why)
-}
-
 fn in_progress(name: &str) -> Refusal {
-    invalid(format!("the backup {name:?} is in progress; wait, or cancel it"))
+    Refusal::invalid(format!("the backup {name:?} is in progress; wait, or cancel it"))
 }
 
 fn check_name(name: &str) -> Result<(), Refusal> {
@@ -76,7 +71,7 @@ fn check_name(name: &str) -> Result<(), Refusal> {
         && name.starts_with(|it: char| it.is_ascii_alphanumeric())
         && name.chars().all(|it| it.is_ascii_alphanumeric() || "._-:+".contains(it));
     is_valid.then_some(()).ok_or_else(|| {
-        invalid(format!(
+        Refusal::invalid(format!(
             "a backup's name is not a path: it has up to {NAME_BYTES_MAX} letters, digits and \"._-:+\", and \
              starts with a letter or digit"
         ))
@@ -90,14 +85,14 @@ impl Backups {
 
     fn path(&self, name: &str) -> Result<PathBuf, Refusal> {
         check_name(name)?;
-        lock(&self.directory).as_ref().map(|it| it.join(name)).ok_or_else(|| invalid(NO_DIRECTORY))
+        lock(&self.directory).as_ref().map(|it| it.join(name)).ok_or_else(|| Refusal::invalid(NO_DIRECTORY))
     }
 
     /// Starts to back up every node that is up.
     pub(crate) fn start_on_cluster(&self, node: &Node, name: &str) -> Result<(), Refusal> {
         let path = self.path(name)?.display().to_string();
         if node.feature_level() < FEATURE_LEVEL_3 {
-            return Err(invalid("a backup of a cluster needs feature level 3: upgrade all nodes"));
+            return Err(Refusal::invalid("a backup of a cluster needs feature level 3: upgrade all nodes"));
         }
         let mut latest = lock(&self.coordinated);
         if let Some(running) = latest.as_ref().filter(|it| lock(&it.status).result.is_none()) {
@@ -158,7 +153,7 @@ impl Backups {
     fn with_latest<T>(&self, name: &str, work: impl FnOnce(&Started) -> T) -> Result<T, Refusal> {
         let recent = lock(&self.recent);
         let found = recent.iter().map(|it| lock(it)).find(|it| it.name == name).map(|it| work(&it));
-        found.ok_or_else(|| invalid("the broker has not started a backup of this name recently"))
+        found.ok_or_else(|| Refusal::invalid("the broker has not started a backup of this name recently"))
     }
 }
 

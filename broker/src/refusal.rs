@@ -25,7 +25,12 @@ impl Refusal {
         Refusal { code: error.code(), message: Some(message.into()) }
     }
 
-    /// A refusal that its code says all about.
+    /// Refuses an invalid request.
+    pub(crate) fn invalid(message: impl Into<String>) -> Refusal {
+        Refusal::new(ResponseError::InvalidRequest, message)
+    }
+
+    /// A refusal without a message, because its code says enough.
     pub(crate) fn of(error: ResponseError) -> Refusal {
         Refusal { code: error.code(), message: None }
     }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};
 use thalweg_cluster::controller::Request;
 use thalweg_cluster::image::PartitionKey;
@@ -208,7 +207,7 @@ impl Command for ConfigureDefaults {
 
     fn validate(&self, draft: &mut Draft<'_>) -> Self::Output {
         // Kafka has this code for every invalid broker setting.
-        let invalid = |error: SettingsError| Refusal::new(ResponseError::InvalidRequest, error.to_string());
+        let invalid = |error: SettingsError| Refusal::invalid(error.to_string());
         let mut defaults = defaults(draft, &self.policy);
         let before = Settings::default().with_defaults(&defaults);
         let throttle_before = defaults.throttle();

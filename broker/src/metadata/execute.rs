@@ -98,7 +98,7 @@ impl Journal {
         let encoded = encode(&command);
         if encoded.len() > COMMAND_BYTES_MAX {
             let why = format!("the change takes {} B, and the limit is {COMMAND_BYTES_MAX} B", encoded.len());
-            return Err(CommitError::Refused(Refusal::new(ResponseError::InvalidRequest, why)));
+            return Err(CommitError::Refused(Refusal::invalid(why)));
         }
         match &self.target {
             Target::Cluster(node) => execute_in_cluster(node, command, encoded).await,

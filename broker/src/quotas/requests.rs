@@ -16,7 +16,8 @@ use super::command::{AlterQuotas, Edit};
 use super::entity::{CLIENT_ID, Entity, IP, Rate, USER};
 use super::table::{Quotas, Rates};
 use crate::refusal::{Refusal, duplicates, outcome};
-use crate::security::{Access, Operation, Resource};
+use crate::security::requests::check_cluster;
+use crate::security::{Access, Operation};
 
 /// How a component of a filter matches.
 const EXACT: i8 = 0;
@@ -26,25 +27,15 @@ const ANY: i8 = 2;
 /// Kafka's other quotas.
 const UNSUPPORTED: [&str; 3] = ["request_percentage", "controller_mutation_rate", "connection_creation_rate"];
 
-fn invalid(why: impl Into<String>) -> Refusal {
-    Refusal::new(ResponseError::InvalidRequest, why)
-}
-
-fn authorize(access: &Access, operation: Operation) -> Result<(), Refusal> {
-    if access.allows(operation, Resource::Cluster) {
-        return Ok(());
-    }
-    let why = format!("{} lacks the {operation:?} permission on the cluster", access.principal().0);
-    Err(Refusal::new(ResponseError::ClusterAuthorizationFailed, why))
-}
-
 pub(crate) fn describe_client_quotas(
     quotas: &Quotas,
     access: &Access,
     request: &DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
     let (response, filter) = (DescribeClientQuotasResponse::default(), &request.components);
-    if let Err(refusal) = authorize(access, Operation::DescribeConfigs).and_then(|()| check_filter(filter)) {
+    if let Err(refusal) =
+        check_cluster(access, Operation::DescribeConfigs).and_then(|()| check_filter(filter))
+    {
         let response = response.with_entries(None).with_error_code(refusal.code());
         return response.with_error_message(refusal.message());
     }
@@ -66,19 +57,19 @@ fn check_filter(filter: &[ComponentData]) -> Result<(), Refusal> {
     for (at, component) in filter.iter().enumerate() {
         let kind = &*component.entity_type;
         if kind.is_empty() {
-            return Err(invalid("the filter has an empty entity type"));
+            return Err(Refusal::invalid("the filter has an empty entity type"));
         } else if ![USER, CLIENT_ID, IP].contains(&kind) {
             let why = format!("unknown entity type {kind:?}: use user or client-id");
             return Err(Refusal::new(ResponseError::UnsupportedVersion, why));
         } else if filter[..at].iter().any(|earlier| *earlier.entity_type == *kind) {
-            return Err(invalid(format!("the filter has more than one {kind}")));
+            return Err(Refusal::invalid(format!("the filter has more than one {kind}")));
         } else if kind == IP && filter.len() > 1 {
-            return Err(invalid("a filter cannot combine ip with other entity types"));
+            return Err(Refusal::invalid("a filter cannot combine ip with other entity types"));
         } else if !matches!(
             (component.match_type, &component._match),
             (EXACT, Some(_)) | (DEFAULT | ANY, None)
         ) {
-            return Err(invalid("the match type must be 0 with a name, or 1 or 2 without one"));
+            return Err(Refusal::invalid("the match type must be 0 with a name, or 1 or 2 without one"));
         }
     }
     Ok(())
@@ -102,13 +93,13 @@ pub(crate) async fn alter_client_quotas(
     access: &Access,
     request: AlterClientQuotasRequest,
 ) -> AlterClientQuotasResponse {
-    let allowed = access.refresh(&quotas.journal).await.and(authorize(access, Operation::AlterConfigs));
+    let allowed = access.refresh(&quotas.journal).await.and(check_cluster(access, Operation::AlterConfigs));
     let edits =
         Vec::from_iter(request.entries.iter().map(|entry| allowed.clone().and_then(|()| edit(entry))));
     let repeated = duplicates(edits.iter().flatten().map(|(entity, _)| entity));
     let edits = Vec::from_iter(edits.iter().map(|edit| match edit {
         Ok((entity, _)) if repeated.contains(entity) => {
-            Err(invalid("the entity appears more than once in the request"))
+            Err(Refusal::invalid("the entity appears more than once in the request"))
         }
         edit => edit.clone(),
     }));
@@ -131,9 +122,9 @@ pub(crate) async fn alter_client_quotas(
 
 fn edit(entry: &EntryData) -> Result<Edit, Refusal> {
     let parts = entry.entity.iter().map(|part| (&*part.entity_type, part.entity_name.as_deref()));
-    let entity = Entity::new(parts).map_err(invalid)?;
+    let entity = Entity::new(parts).map_err(Refusal::invalid)?;
     if let Some(key) = duplicates(entry.ops.iter().map(|op| &*op.key)).into_iter().next() {
-        return Err(invalid(format!("quota {key:?} appears more than once for the entity")));
+        return Err(Refusal::invalid(format!("quota {key:?} appears more than once for the entity")));
     }
     let mut values = Vec::new();
     for op in &entry.ops {
@@ -145,7 +136,7 @@ fn edit(entry: &EntryData) -> Result<Edit, Refusal> {
             None => {
                 let what = if UNSUPPORTED.contains(&&*op.key) { "is not supported" } else { "is unknown" };
                 let key = &*op.key;
-                return Err(invalid(format!(
+                return Err(Refusal::invalid(format!(
                     "quota {key:?} {what}: use producer_byte_rate or consumer_byte_rate"
                 )));
             }
@@ -157,6 +148,11 @@ fn edit(entry: &EntryData) -> Result<Edit, Refusal> {
 fn bytes_per_second(op: &OpData) -> Result<NonZeroU64, Refusal> {
     let is_valid = (1.0..=i64::MAX as f64).contains(&op.value) && op.value.fract() <= 1e-6;
     NonZeroU64::new(op.value as u64).filter(|_| is_valid).ok_or_else(|| {
-        invalid(format!("{} must be a whole number from 1 to {}, not {:?}", &*op.key, i64::MAX, op.value))
+        Refusal::invalid(format!(
+            "{} must be a whole number from 1 to {}, not {:?}",
+            &*op.key,
+            i64::MAX,
+            op.value
+        ))
     })
 }

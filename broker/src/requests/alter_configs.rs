@@ -1,6 +1,5 @@
 //! AlterConfigs and IncrementalAlterConfigs: the settings of a topic or of the broker.
 
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse, alter_configs_response, incremental_alter_configs_response,
@@ -100,16 +99,12 @@ async fn alter_all(
         parts.push(async move {
             refreshed.clone()?;
             match is_repeated {
-                true => Err(invalid_request("the resource appears more than once in the request")),
+                true => Err(Refusal::invalid("the resource appears more than once in the request")),
                 false => alter(call, one, only_check).await,
             }
         });
     }
     run_all(parts).await
-}
-
-fn invalid_request(why: impl Into<String>) -> Refusal {
-    Refusal::new(ResponseError::InvalidRequest, why)
 }
 
 async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Result<(), Refusal> {
@@ -123,12 +118,12 @@ async fn alter(call: &Call, alteration: &Alteration<'_>, only_check: bool) -> Re
     }
     let resource = ConfigResource::authorized(call, Operation::AlterConfigs, *resource_type, name)?;
     if let Some(edit) = edits.iter().find(|edit| edit.operation != Edit::DELETE && edit.value.is_none()) {
-        return Err(invalid_request(format!("{}: the value must not be null", edit.key)));
+        return Err(Refusal::invalid(format!("{}: the value must not be null", edit.key)));
     }
     let edits = edits.iter().filter(|given| !is_ignored(call, resource, given)).map(|given| {
         let key = match resource {
             ConfigResource::Topic(_) => given.key,
-            ConfigResource::Broker(_) => stored_name(given).map_err(|it| invalid_request(it.to_string()))?,
+            ConfigResource::Broker(_) => stored_name(given).map_err(|it| Refusal::invalid(it.to_string()))?,
         };
         Ok(Edit {
             operation: given.operation,

@@ -3,7 +3,7 @@
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResourceResult;
 
-use crate::backups::{Backups, invalid};
+use crate::backups::Backups;
 use crate::refusal::Refusal;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
@@ -14,7 +14,9 @@ fn authorized(call: &Call) -> Result<&Backups, Refusal> {
         return Err(Refusal::of(ResponseError::ClusterAuthorizationFailed));
     }
     if call.broker.is_stateless() {
-        return Err(invalid("a stateless broker has no data directory; all its data is in the object store"));
+        return Err(Refusal::invalid(
+            "a stateless broker has no data directory; all its data is in the object store",
+        ));
     }
     Ok(&call.broker.backups)
 }
@@ -27,7 +29,7 @@ pub(super) fn operate(call: &Call, name: &str, operation: &str) -> Result<(), Re
             Err(_) => backups.start(&call.broker.log, name),
         },
         "cancel" => backups.cancel(name),
-        _ => Err(invalid("the operation must be start or cancel")),
+        _ => Err(Refusal::invalid("the operation must be start or cancel")),
     }
 }
 

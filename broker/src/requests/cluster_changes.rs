@@ -18,10 +18,6 @@ use crate::topology::{ClusterOperation, PeerRequest, Topology};
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(3);
 const ADDRESS_BYTES_MAX: usize = 300;
 
-fn invalid(why: impl Into<String>) -> Refusal {
-    Refusal::new(ResponseError::InvalidRequest, why)
-}
-
 async fn decide_all(node: &Node, requests: &[Request]) -> Result<(), Refusal> {
     let refusals = node.decide(requests).await?;
     // A topic may have been deleted meanwhile.
@@ -43,12 +39,12 @@ pub(super) async fn operate(
             decide_all(node, is_draining.then_some(Request::SetDraining(id, false)).as_slice()).await
         }
         ClusterOperation::Drain(id) if !node.members().contains_key(&id) => {
-            Err(invalid(format!("node {id} is not in the cluster")))
+            Err(Refusal::invalid(format!("node {id} is not in the cluster")))
         }
         ClusterOperation::Drain(id) if !image.nodes.contains_key(&id) => Ok(()),
         ClusterOperation::Drain(id) => {
             if image.nodes.iter().all(|(other, node)| *other == id || node.is_fenced || node.is_draining) {
-                return Err(invalid(format!("node {id} is the last node that is up")));
+                return Err(Refusal::invalid(format!("node {id} is the last node that is up")));
             }
             let mut requests = vec![Request::SetDraining(id, true)];
             let changes = Controller::new(image.clone()).decide(requests[0].clone());
@@ -59,12 +55,12 @@ pub(super) async fn operate(
         ClusterOperation::RemoveNode(id) => {
             let is_drained = image.partitions.values().all(|it| !it.replicas.contains(&id));
             if !is_drained || image.nodes.get(&id).is_some_and(|node| !node.is_draining) {
-                return Err(invalid(format!("node {id} has not been drained")));
+                return Err(Refusal::invalid(format!("node {id} has not been drained")));
             }
             Ok(node.remove_member(id, REPLICATION_TIMEOUT).await?)
         }
         ClusterOperation::Rebalance { replication_factor: Some(0), .. } => {
-            Err(invalid("the replication factor must be at least 1"))
+            Err(Refusal::invalid("the replication factor must be at least 1"))
         }
         ClusterOperation::Rebalance { replication_factor, topic } => {
             let topic =
@@ -78,7 +74,7 @@ pub(super) async fn operate(
         }
         ClusterOperation::DiscardSetAside => discard_set_aside(node).await,
         ClusterOperation::Throttle(Some(..THROTTLE_MIN)) => {
-            Err(invalid("the throttle must be at least 1 KiB/s"))
+            Err(Refusal::invalid("the throttle must be at least 1 KiB/s"))
         }
         ClusterOperation::Throttle(rate) => {
             let build = || Ok::<_, Refusal>((Proposal::of_records(vec![Record::throttle(rate)]), ()));
@@ -97,7 +93,7 @@ async fn discard_set_aside(node: &Node) -> Result<(), Refusal> {
     let missed = Vec::from_iter(join_all(node.members().into_keys().map(ask)).await.into_iter().flatten());
     match missed.is_empty() {
         true => Ok(()),
-        false => Err(invalid(format!(
+        false => Err(Refusal::invalid(format!(
             "the nodes {missed:?} were not reached: repeat this when they are up, and below feature level 3 \
              on each of them"
         ))),
@@ -108,16 +104,20 @@ fn check_member(node: &Node, id: NodeId, member: &Member) -> Result<(), Refusal>
     let mut others = node.members();
     others.remove(&id);
     if id < 0 || others.len() >= NODES_MAX {
-        return Err(invalid(format!("a cluster has at most {NODES_MAX} nodes, with ids of 0 or more")));
+        return Err(Refusal::invalid(format!(
+            "a cluster has at most {NODES_MAX} nodes, with ids of 0 or more"
+        )));
     }
     for address in [&member.kafka, &member.wal, &member.raft] {
         if address.len() > ADDRESS_BYTES_MAX || host_and_port(address).is_none() {
-            return Err(invalid(format!("{address:?} is not a host:port that others can connect to")));
+            return Err(Refusal::invalid(format!(
+                "{address:?} is not a host:port that others can connect to"
+            )));
         }
         if let Some((other, _)) =
             others.iter().find(|(_, it)| [&it.kafka, &it.wal, &it.raft].contains(&address))
         {
-            return Err(invalid(format!("{address} is an address of node {other}")));
+            return Err(Refusal::invalid(format!("{address} is an address of node {other}")));
         }
     }
     Ok(())

@@ -19,9 +19,8 @@ fn authorized(call: &Call, operation: Operation) -> Result<&Node, Refusal> {
 pub(super) async fn operate(call: &Call, operation: &str) -> Result<(), Refusal> {
     call.broker.metadata.sync().await?;
     let node = authorized(call, Operation::Alter)?;
-    let operation = serde_json::from_str(operation).map_err(|error| {
-        Refusal::new(ResponseError::InvalidRequest, format!("the operation is invalid: {error}"))
-    })?;
+    let operation = serde_json::from_str(operation)
+        .map_err(|error| Refusal::invalid(format!("the operation is invalid: {error}")))?;
     cluster_changes::operate(node, &call.broker.topics, operation).await
 }
 

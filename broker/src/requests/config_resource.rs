@@ -26,7 +26,7 @@ impl<'a> ConfigResource<'a> {
         name: &'a str,
     ) -> Result<ConfigResource<'a>, Refusal> {
         let node_id = call.broker.config.node_id;
-        let invalid = |why: String| Err(Refusal::new(ResponseError::InvalidRequest, why));
+        let invalid = |why: String| Err(Refusal::invalid(why));
         match resource_type {
             TOPIC if call.access.allows(operation, Resource::Topic(name)) => Ok(ConfigResource::Topic(name)),
             TOPIC => Err(Refusal::of(ResponseError::TopicAuthorizationFailed)),

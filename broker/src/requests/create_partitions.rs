@@ -22,7 +22,7 @@ pub(crate) async fn answer(call: &Call, request: CreatePartitionsRequest) -> Cre
     for &topic in &topics {
         let why = "the topic appears more than once in the request";
         let allowed = match repeated.contains(&topic.name) {
-            true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
+            true => Err(Refusal::invalid(why)),
             false => refreshed.clone().and_then(|()| count_partitions(call, topic.count, &mut partitions)),
         };
         parts.push(async move {

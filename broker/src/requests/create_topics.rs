@@ -26,7 +26,7 @@ pub(crate) async fn answer(call: &Call, request: CreateTopicsRequest) -> CreateT
     for &topic in &topics {
         let why = "the topic appears more than once in the request";
         let allowed = match repeated.contains(&topic.name) {
-            true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
+            true => Err(Refusal::invalid(why)),
             false => refreshed.clone().and_then(|()| authorize(call, &topic.name)),
         };
         let allowed = allowed.and_then(|()| count_partitions(call, count_of(call, topic), &mut partitions));
@@ -122,7 +122,7 @@ fn partitions_of(call: &Call, topic: &CreatableTopic) -> Result<NewPartitions, R
     }
     if topic.num_partitions != -1 || topic.replication_factor != -1 {
         let why = "specify either a partition count and replication factor or a replica assignment, not both";
-        return Err(Refusal::new(ResponseError::InvalidRequest, why));
+        return Err(Refusal::invalid(why));
     }
     let mut sorted = Vec::from_iter(&topic.assignments);
     sorted.sort_unstable_by_key(|one| one.partition_index);

@@ -25,7 +25,7 @@ pub(crate) async fn answer(call: &Call, request: DeleteTopicsRequest) -> DeleteT
     for asked in requested.iter().filter(|topic| reported.insert((&topic.name, topic.topic_id))) {
         let why = "the topic appears more than once in the request";
         let found = match repeated.contains(&(&asked.name, asked.topic_id)) {
-            true => Err(Refusal::new(ResponseError::InvalidRequest, why)),
+            true => Err(Refusal::invalid(why)),
             false => synced.clone().and_then(|()| find(call, asked)),
         };
         let (name, id) = match &found {

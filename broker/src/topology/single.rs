@@ -75,6 +75,6 @@ impl Topology for Single {
 
     fn node(&self) -> Result<&Node, Refusal> {
         let why = "this is a single broker, not a node of a cluster";
-        Err(Refusal::new(ResponseError::InvalidRequest, why))
+        Err(Refusal::invalid(why))
     }
 }

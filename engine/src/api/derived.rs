@@ -6,10 +6,8 @@ use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::Request;
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::ControlError;
-use crate::mailbox::slot::Slot;
 use crate::record::DerivedState;
 
 impl Partition {
@@ -27,9 +25,7 @@ impl Partition {
     }
 
     fn query_derived(&self, given: Option<Arc<dyn DerivedState>>) -> Ticket<Option<Arc<dyn DerivedState>>> {
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Derived(self.id, given, slot.clone()));
-        Ticket::send(&self.link.mailbox, slot, None, request)
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::Derived(self.id, given, slot))
     }
 
     /// As [`Replica::fetch`](crate::Replica::fetch), whether or not the partition is a replica.

@@ -17,7 +17,6 @@ use crate::api::ticket::Ticket;
 use crate::config::{Config, LimitsConfig, PartitionConfig};
 use crate::config::{ConfigError, MaintenanceConfig};
 use crate::ids::{FileNumber, PartitionId};
-use crate::mailbox::Request;
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::priority::Priority;
@@ -25,7 +24,7 @@ use crate::mailbox::progress::ShardProgress;
 use crate::mailbox::query::{CheckedSegment, QueryRequest};
 use crate::mailbox::remote::UploadBacklog;
 use crate::mailbox::request::ControlError;
-use crate::mailbox::slot::{Driver, Slot};
+use crate::mailbox::slot::Driver;
 use crate::mailbox::write::ReplicaError;
 use crate::metrics::ShardStats;
 use crate::probe::{CommitChoice, DeviceProfile};
@@ -191,10 +190,7 @@ impl Log {
     /// with the log, and a commit now and then waits for the kernel to clear a page. Call it before the first
     /// append, because it blocks each shard for a while. Each ticket resolves to none if its shard has ended.
     pub fn prefault_cache(&self) -> Vec<Ticket<Option<()>>> {
-        let prefault = |link: &ShardLink| {
-            let slot = Arc::new(Slot::new());
-            Ticket::send(&link.mailbox, slot.clone(), None, Request::Query(QueryRequest::Prefault(slot)))
-        };
+        let prefault = |link: &ShardLink| Ticket::query(&link.mailbox, QueryRequest::Prefault);
         self.inner.links.iter().map(prefault).collect()
     }
 
@@ -410,9 +406,7 @@ impl Log {
     /// A snapshot of a shard's counters and latencies; none if it has ended.
     pub fn stats(&self, shard: usize) -> Ticket<Option<ShardStats>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Stats(slot.clone()));
-        Ticket::send(&link.mailbox, slot, None, request)
+        Ticket::query(&link.mailbox, QueryRequest::Stats)
     }
 
     /// The records of a shard's tiered partitions that are not uploaded yet; none if the shard has ended.
@@ -421,9 +415,7 @@ impl Log {
     #[doc(hidden)]
     pub fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::UploadBacklog(slot.clone()));
-        Ticket::send(&link.mailbox, slot, None, request)
+        Ticket::query(&link.mailbox, QueryRequest::UploadBacklog)
     }
 
     /// Scrubs the shard's first sealed segment whose file is `from` or later: reads all of it at background
@@ -434,9 +426,7 @@ impl Log {
     #[doc(hidden)]
     pub fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Check(from, slot.clone()));
-        Ticket::send(&link.mailbox, slot, None, request)
+        Ticket::query(&link.mailbox, |slot| QueryRequest::Check(from, slot))
     }
 
     /// What `close` returns: a halted shard first, then a lost append or a failing background job.

@@ -282,24 +282,18 @@ impl Partition {
     /// Sets when the partition is compacted, until the engine closes. Resolves to none if the partition was
     /// deleted or the engine is closed.
     pub fn set_compaction_trigger(&self, trigger: CompactionTrigger) -> Ticket<Option<()>> {
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Trigger(self.id, trigger, slot.clone()));
-        Ticket::send(&self.link.mailbox, slot, None, request)
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::Trigger(self.id, trigger, slot))
     }
 
     /// A snapshot of the partition's state; none if it was deleted or the engine is closed.
     pub fn describe(&self) -> Ticket<Option<PartitionInfo>> {
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Describe(self.id, slot.clone()));
-        Ticket::send(&self.link.mailbox, slot, None, request)
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::Describe(self.id, slot))
     }
 
     /// A live view of the partition's start and end offsets, which is read without a request to the shard;
     /// none if the partition was deleted or the engine is closed.
     pub fn watermarks(&self) -> Ticket<Option<Watermarks>> {
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::Watermarks(self.id, slot.clone()));
-        Ticket::send(&self.link.mailbox, slot, None, request)
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::Watermarks(self.id, slot))
     }
 
     /// The former name of [`watermarks`](Self::watermarks).

@@ -1,7 +1,6 @@
 //! The handle of a replica: a partition that can be truncated, with leader epochs and a high watermark.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
@@ -9,9 +8,8 @@ use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::api::write::{ReplicaWrite, send_write};
 use crate::ids::{LeaderEpoch, Offset};
-use crate::mailbox::Request;
 use crate::mailbox::query::QueryRequest;
-use crate::mailbox::slot::{Slot, block_on};
+use crate::mailbox::slot::block_on;
 use crate::mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 
 /// A partition whose end can be truncated: the log under a replication protocol, or of any program that has
@@ -71,9 +69,9 @@ impl Replica {
     /// This may overtake writes that are still queued; [`ReplicaWrite::set_high_watermark`] does not. The
     /// ticket resolves to the high watermark, or to none if the partition was deleted or the log is closed.
     pub fn set_high_watermark(&self, offset: Offset) -> Ticket<Option<Offset>> {
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::HighWatermark(self.partition.id, offset, slot.clone()));
-        Ticket::send(&self.partition.link.mailbox, slot, None, request)
+        Ticket::query(&self.partition.link.mailbox, |slot| {
+            QueryRequest::HighWatermark(self.partition.id, offset, slot)
+        })
     }
 
     /// As [`Partition::fetch`], but also above the high watermark. A fetch that is in flight during a
@@ -84,9 +82,9 @@ impl Replica {
 
     /// Its offsets and epochs; none if it was deleted or the log is closed.
     pub fn describe(&self) -> Ticket<Option<ReplicaInfo>> {
-        let slot = Arc::new(Slot::new());
-        let request = Request::Query(QueryRequest::DescribeReplica(self.partition.id, slot.clone()));
-        Ticket::send(&self.partition.link.mailbox, slot, None, request)
+        Ticket::query(&self.partition.link.mailbox, |slot| {
+            QueryRequest::DescribeReplica(self.partition.id, slot)
+        })
     }
 }
 

@@ -10,6 +10,7 @@ use thalweg_io::fork::Origin;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::burst;
 use crate::mailbox::loss::Refusal;
+use crate::mailbox::query::QueryRequest;
 use crate::mailbox::slot::{Driver, Slot, SlotPool, block_on};
 use crate::mailbox::{Mailbox, Request, Waiting};
 
@@ -93,6 +94,15 @@ impl<T> Ticket<T> {
             None
         });
         Ticket::new(slot, pool, Vec::from_iter(waiting), responder(mailbox))
+    }
+
+    /// Sends the query that `build` makes from the slot for its response.
+    pub(crate) fn query(mailbox: &Arc<Mailbox>, build: impl FnOnce(Arc<Slot<T>>) -> QueryRequest) -> Ticket<T>
+    where
+        T: Response,
+    {
+        let slot = Arc::new(Slot::new());
+        Ticket::send(mailbox, slot.clone(), None, Request::Query(build(slot)))
     }
 
     /// A ticket for a request that is sent already.

@@ -29,9 +29,8 @@ use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor};
 use crate::files::names::file_number;
 use crate::ids::FileNumber;
 use crate::manifest::{Manifest, ManifestError};
-use crate::recovery::recover::ShardPlace;
+use crate::recovery::recover::{ShardPlace, wal_identity};
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
-use crate::wal::life::WalIdentity;
 use crate::wal::scan::{Scan, scan};
 
 pub use changes::{DumpedChange, DumpedControl, DumpedSettings};
@@ -135,17 +134,6 @@ async fn read_superblock(reactor: &Reactor) -> Result<Superblock, InspectError> 
             Err(InspectError::Superblock { path, reason: error.to_string() })
         }
         Err(source) => Err(InspectError::Io { path, source }),
-    }
-}
-
-/// Identifies the WAL that belongs to `manifest`.
-fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdentity {
-    WalIdentity {
-        shard: place.shard,
-        directory: place.superblock.directory,
-        file_bytes: place.superblock.wal_file_bytes,
-        floor: manifest.floor,
-        floor_group: manifest.floor_group,
     }
 }
 

@@ -73,18 +73,12 @@ pub(super) async fn compaction_of(
     }
     let from = scan.first_transaction().unwrap_or(Offset(u64::MAX));
     for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
-        for_each_batch(
-            core,
-            stretch.partition,
-            run,
-            from.max(stretch.log_start),
-            windows,
-            async |batch: BatchView| {
-                let flow = scan.note_committed(&batch)?;
-                yield_after(&core.reactor, &batch).await;
-                Ok(flow)
-            },
-        )
+        let start = from.max(stretch.log_start);
+        for_each_batch(core, stretch.partition, run, start, windows, async |batch: BatchView| {
+            let flow = scan.note_committed(&batch)?;
+            yield_after(&core.reactor, &batch).await;
+            Ok(flow)
+        })
         .await?;
         if scan.keys.end().is_some() {
             break;
@@ -162,23 +156,17 @@ pub(super) async fn copy_stretch(
         if run.base_offset >= end {
             break;
         }
-        for_each_batch(
-            core,
-            stretch.partition,
-            run,
-            from.max(stretch.log_start),
-            windows,
-            async |batch: BatchView| {
-                if writer.bytes() - before >= piece {
-                    end = end.min(batch.base_offset());
-                }
-                if batch.base_offset() >= end {
-                    return Ok(ControlFlow::Break(()));
-                }
-                copy_batch(core, writer, stretch, &batch, compaction).await?;
-                Ok(ControlFlow::Continue(()))
-            },
-        )
+        let start = from.max(stretch.log_start);
+        for_each_batch(core, stretch.partition, run, start, windows, async |batch: BatchView| {
+            if writer.bytes() - before >= piece {
+                end = end.min(batch.base_offset());
+            }
+            if batch.base_offset() >= end {
+                return Ok(ControlFlow::Break(()));
+            }
+            copy_batch(core, writer, stretch, &batch, compaction).await?;
+            Ok(ControlFlow::Continue(()))
+        })
         .await?;
     }
     // A run with an undecodable batch is not marked as compacted, so that it can be compacted later.

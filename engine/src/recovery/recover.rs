@@ -109,7 +109,7 @@ impl ShardPlace {
 }
 
 /// Identifies the WAL files and groups that are still needed, according to the manifest.
-pub(super) fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdentity {
+pub(crate) fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdentity {
     WalIdentity {
         shard: place.shard,
         directory: place.superblock.directory,

@@ -114,7 +114,7 @@ fn run_on(reactor: Reactor, start: ThreadStart) {
         return;
     }
     let Ok(cut) = start.channels.decide.recv() else { return };
-    let opened = finish(&reactor, recovering, cut, start.device, &start.config);
+    let opened = reactor.block_on(finish_open(&reactor, recovering, cut, start.device, &start.config));
     drop(reactor);
     match opened {
         Ok((shard, opened)) => {
@@ -124,16 +124,6 @@ fn run_on(reactor: Reactor, start: ThreadStart) {
         }
         Err(error) => drop(start.channels.opened.send(Err(error))),
     }
-}
-
-fn finish(
-    reactor: &Reactor,
-    recovering: Recovering,
-    cut: Option<GroupNumber>,
-    device: Arc<Device>,
-    config: &Config,
-) -> Result<(Shard, Opened), RecoverError> {
-    reactor.block_on(finish_open(reactor, recovering, cut, device, config))
 }
 
 /// Creates the tail cache and the mailbox, finishes recovery, and starts the shard.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::create_acls_response::AclCreationResult;
 use kafka_protocol::messages::{CreateAclsRequest, CreateAclsResponse};
@@ -24,7 +23,7 @@ pub async fn create_acls(
         access.refresh(&security.journal).await.and(check_lists(security, access, Operation::Alter));
     let entries = request.creations.iter().map(|creation| {
         allowed.clone()?;
-        entry(creation).map_err(|error| Refusal::new(ResponseError::InvalidRequest, error.to_string()))
+        entry(creation).map_err(|error| Refusal::invalid(error.to_string()))
     });
     let results = security.journal.execute_each(entries.collect(), CreateAcls).await;
     let result =

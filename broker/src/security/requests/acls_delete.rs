@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl};
 use kafka_protocol::messages::{DeleteAclsRequest, DeleteAclsResponse};
@@ -52,13 +51,13 @@ async fn delete(
     check_lists(security, access, Operation::Alter)?;
     if filters.len() > FILTERS_MAX {
         let why = format!("the request has {} filters; the limit is {FILTERS_MAX}", filters.len());
-        return Err(Refusal::new(ResponseError::InvalidRequest, why));
+        return Err(Refusal::invalid(why));
     }
     let (mut results, mut matched) = (Vec::new(), BTreeSet::new());
     for filter in filters.iter().map(read) {
         let matches: Matches = match filter.is_known() {
             true => Ok(security.lists().read().entries().filter(|it| filter.picks(it)).cloned().collect()),
-            false => Err(Refusal::new(ResponseError::InvalidRequest, UNKNOWN_FILTER)),
+            false => Err(Refusal::invalid(UNKNOWN_FILTER)),
         };
         matched.extend(matches.iter().flatten().cloned());
         results.push(matches);

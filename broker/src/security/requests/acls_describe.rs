@@ -1,6 +1,5 @@
 //! DescribeAcls.
 
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::describe_acls_response::{AclDescription, DescribeAclsResource};
 use kafka_protocol::messages::{DescribeAclsRequest, DescribeAclsResponse};
 use kafka_protocol::protocol::StrBytes;
@@ -30,7 +29,7 @@ pub fn describe_acls(
     let response = DescribeAclsResponse::default();
     let checked = check_lists(security, access, Operation::Describe).and_then(|()| match filter.is_known() {
         true => Ok(()),
-        false => Err(Refusal::new(ResponseError::InvalidRequest, UNKNOWN_FILTER)),
+        false => Err(Refusal::invalid(UNKNOWN_FILTER)),
     });
     if let Err((code, message)) = checked.map_err(Refusal::into_parts) {
         return response.with_error_code(code).with_error_message(message);

@@ -26,8 +26,8 @@ use crate::refusal::Refusal;
 /// Why a filter of DescribeAcls or DeleteAcls is invalid.
 const UNKNOWN_FILTER: &str = "the filter has an unknown resource type, pattern type, operation or permission";
 
-/// Whether a client may see or change users and ACLs, which belong to the cluster.
-fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
+/// Checks a permission on the cluster, to which users, ACLs and quotas belong.
+pub(crate) fn check_cluster(access: &Access, operation: Operation) -> Result<(), Refusal> {
     if access.allows(operation, Resource::Cluster) {
         return Ok(());
     }
