@@ -1,14 +1,15 @@
-//! Applies a [`Plan`] so that it can be taken back, also when it was cut short.
+//! Applies a [`Plan`] so that it can be undone, even if the doctor was interrupted.
 //!
-//! What a file had before is on the disk, in [`UNDO_FILE`], before that file is changed. The record is the
-//! host's, not a log's: a machine may have several data directories and has one set of settings.
+//! A file's old content is durable in [`UNDO_FILE`] before the file is changed. That record belongs to the
+//! host and not to a log, because a machine with several data directories has one set of settings.
 //!
-//! An experiment's settings are in the same record while it runs ([`Trial`]).
+//! While an experiment runs, its settings are in the same record ([`Trial`]).
 //!
-//! Undoing compares first. A file that has the written value gets its old one back. One that has its old
-//! value was never changed. Any other was changed by an operator or another program since, and is left alone,
-//! as are the files that depend on it and those that now belong to another disk. The kernel's side effects
-//! are recorded too, so that later changes to those files are also detected.
+//! Undoing first compares each file with the record. A file that has the written value gets its old value
+//! back. A file that has its old value was never changed. Any other file was changed by an operator or
+//! another program, and is left alone, as are the files that depend on it and the files that now belong to
+//! another disk. When a setting is written, the kernel may change other files too. These *followers* are
+//! recorded as well, so that later changes to them are detected.
 
 mod following;
 
@@ -26,10 +27,10 @@ use crate::host::{Host, chosen, same};
 use crate::plan::Plan;
 use crate::undo::following::{Theirs, changed_followers, keep};
 
-/// Where it is written what things were before.
+/// The undo record, which holds the old content of every changed file.
 pub const UNDO_FILE: &str = "/var/lib/thalweg-doctor/undo.json";
 
-/// Why nothing could be applied or taken back.
+/// Why a plan could not be applied or undone.
 #[derive(Debug, thiserror::Error)]
 pub enum UndoError {
     /// The operating system's error.
@@ -37,23 +38,23 @@ pub enum UndoError {
     Io {
         /// The file.
         path: PathBuf,
-        /// What it said.
+        /// The cause.
         source: io::Error,
     },
-    /// Another doctor is at work.
+    /// Another doctor holds the lock on the undo record.
     #[error("another `thalweg doctor` is changing this host; retry when it has finished")]
     Busy,
-    /// The record can't be understood, so nothing is changed.
+    /// The undo record can't be parsed, so nothing is changed.
     #[error("the undo record {} is corrupt: {source}", path.display())]
     Damaged {
         /// The record.
         path: PathBuf,
-        /// Where it stops making sense.
+        /// The parser's error.
         source: serde_json::Error,
     },
 }
 
-/// What became of one file.
+/// The result of changing or restoring one file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Outcome {
     /// The file.
@@ -66,24 +67,24 @@ pub struct Outcome {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Done {
-    /// It has the new value.
+    /// The file has the new value.
     Written,
-    /// It has its old content again.
+    /// The file has its old content again.
     Restored,
-    /// It had its old content already.
+    /// The file had its old content already.
     Unchanged,
-    /// An operator or another program changed it since, so it was left alone.
+    /// An operator or another program has changed the file, so it was left alone.
     ChangedSince,
-    /// The disk that it was of is gone, so it was left alone.
+    /// The file's disk is gone, so the file was left alone.
     OtherDisk,
-    /// It refused.
+    /// The file could not be read or written, for this reason.
     Failed(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Kind {
-    /// A value of the kernel's.
+    /// A kernel setting.
     Setting,
     /// A configuration file.
     File,
@@ -93,23 +94,23 @@ enum Kind {
 struct Change {
     path: PathBuf,
     kind: Kind,
-    /// All of the file as it was; `None` if there was none.
+    /// The file's old content. `None` if the file did not exist.
     before: Option<String>,
-    /// All that was written into it since: by us, or by the kernel if it follows something else. Then it is
-    /// all of the file each time, and empty until that is set.
+    /// Every value that the doctor has written to the file. For a follower, it is the whole content that the
+    /// kernel left after each write of the setting, and is empty until the first such write.
     wrote: Vec<String>,
-    /// Whether it was set for an experiment, behind whatever `--fix` has set.
+    /// Whether an experiment made the change, on top of any change by `--fix`.
     #[serde(default)]
     trial: bool,
-    /// What else is set when the kernel writes it.
+    /// For a follower, the setting whose write makes the kernel change this file.
     #[serde(default)]
     follows: Option<PathBuf>,
-    /// What the disk is known by that it is of: names may change hands at a restart.
+    /// A stable id of the file's disk, because a restart may give a device's name to another disk.
     #[serde(default)]
     disk: Option<String>,
 }
 
-/// Holds other doctors off while it lives.
+/// The open undo record. Its lock keeps other doctors out until it is dropped.
 struct Record {
     dir: PathBuf,
     path: PathBuf,
@@ -142,8 +143,8 @@ impl Record {
         Ok(Record { dir, path, _lock: lock, changes })
     }
 
-    /// Notes that `path` is about to be written, for a `trial` or to stay, and what the kernel will change
-    /// with it: that is noted first, to come back last.
+    /// Records that `path` is about to be written, for a `trial` or permanently. Its followers are recorded
+    /// first, so that they are restored last.
     fn note(
         &mut self,
         host: &Host,
@@ -161,8 +162,9 @@ impl Record {
         self.add(host, change)
     }
 
-    /// What a file was before its first change is kept. One that is noted for several reasons comes back for
-    /// each: what `--fix` has set, behind the experiment.
+    /// Adds a change, and keeps the content that the file had before its first write. A file that both
+    /// `--fix` and an experiment change has two entries, so that ending the experiment restores the fixed
+    /// value.
     fn add(&mut self, host: &Host, mut change: Change) -> Result<(), UndoError> {
         change.disk = identity(host, &change.path).map(|(_, id)| id);
         let why = |of: &Change| (of.path.clone(), of.disk.clone(), of.follows.clone(), of.trial);
@@ -175,8 +177,8 @@ impl Record {
         Ok(())
     }
 
-    /// Takes back what an experiment has set, last first, and forgets it. What refuses stays noted. The
-    /// file is left to the caller.
+    /// Undoes an experiment's changes in reverse order, and removes them from the record. A change that can't
+    /// be undone stays. The caller must save the record.
     fn end_trial(&mut self, host: &Host) -> Vec<Outcome> {
         let (mut outcomes, mut theirs) = (Vec::new(), Vec::new());
         let mut left = Vec::new();
@@ -193,10 +195,10 @@ impl Record {
         outcomes
     }
 
-    /// The same for good.
+    /// As [`end_trial`](Self::end_trial), and saves the record.
     fn take_back_trial(&mut self, host: &Host) -> Result<Vec<Outcome>, UndoError> {
         let outcomes = self.end_trial(host);
-        // None, if there was no experiment, or that was done before.
+        // There are no outcomes if no experiment ran, or if it was undone already.
         if !outcomes.is_empty() {
             if self.changes.is_empty() { self.remove()? } else { self.save()? }
         }
@@ -207,28 +209,29 @@ impl Record {
         let failed = |source| UndoError::Io { path: self.path.clone(), source };
         let text = serde_json::to_string_pretty(&self.changes).map_err(|error| failed(error.into()))?;
         replace(&self.path, &text).map_err(failed)?;
-        // Its folder may be new as well.
+        // The record's directory may be new too, so sync its parent.
         self.dir.parent().map_or(Ok(()), |above| File::open(above)?.sync_all()).map_err(failed)
     }
 
     fn remove(&self) -> Result<(), UndoError> {
         let removed = remove(&unfinished(&self.path)).and_then(|()| remove(&self.path));
         removed.map_err(|source| UndoError::Io { path: self.path.clone(), source })?;
-        // Another doctor that has it open by now can't write its record there, and so changes nothing.
+        // If another doctor has already opened the directory, it fails to save its record and changes
+        // nothing.
         let _ = fs::remove_dir(&self.dir);
         Ok(())
     }
 }
 
-/// A plan that is being applied: each step of the iterator changes one file. Dropped early, it can be undone
-/// like a complete one.
+/// A plan that is being applied: each step of the iterator changes one file. A plan that is dropped early can
+/// be undone like a complete one.
 pub struct Applying<'a> {
     host: &'a Host,
     steps: std::vec::IntoIter<(Kind, PathBuf, String)>,
     record: Record,
 }
 
-/// Makes it durable what the files of a plan are now; then they may be changed.
+/// Durably records the current content of the plan's files. The returned iterator then changes them.
 ///
 /// # Errors
 /// The record can't be written: usually only root may. Nothing has been changed then.
@@ -262,10 +265,11 @@ impl Iterator for Applying<'_> {
     }
 }
 
-/// Takes back all that was applied, last first. With nothing to take back the list is empty.
+/// Undoes all recorded changes in reverse order. The list is empty if there are none.
 ///
 /// # Errors
-/// The record can't be read or removed. What a file refused is in its outcome, and the record then stays.
+/// The record can't be read or removed. A file that can't be restored is reported in its outcome instead, and
+/// the record is then kept.
 pub fn undo(host: &Host) -> Result<Vec<Outcome>, UndoError> {
     if !has_record(host) {
         return Ok(Vec::new());
@@ -285,18 +289,18 @@ pub fn undo(host: &Host) -> Result<Vec<Outcome>, UndoError> {
 /// Reverts the settings of an experiment that was killed, so that later checks do not report them.
 ///
 /// # Errors
-/// As of [`undo`].
+/// As for [`undo`].
 pub fn end_killed_trial(host: &Host) -> Result<Vec<Outcome>, UndoError> {
     if has_record(host) { Record::open(host)?.take_back_trial(host) } else { Ok(Vec::new()) }
 }
 
-/// Whether anything may be noted. Where nothing is, no folder is made.
+/// Whether the record's directory exists. Opening the record would create it.
 fn has_record(host: &Host) -> bool {
     Path::new(UNDO_FILE).parent().is_some_and(|dir| host.exists(dir))
 }
 
-/// Settings that alternate during an experiment. Dropping this reverts them. If the process is killed,
-/// [`end_killed_trial`], [`undo`] or the next change does.
+/// Settings that alternate during an experiment. Dropping the trial reverts them. If the process is killed,
+/// [`end_killed_trial`], [`undo`] or the next change reverts them.
 pub struct Trial<'a> {
     host: &'a Host,
     record: RefCell<Record>,
@@ -304,7 +308,7 @@ pub struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// Makes it durable what the settings are now; then they may be changed.
+    /// Durably records the current settings, so that [`set`](Self::set) may change them.
     ///
     /// # Errors
     /// The record can't be written: usually only root may. Nothing has been changed then.
@@ -318,10 +322,10 @@ impl<'a> Trial<'a> {
         Ok(Trial { host, record: RefCell::new(record), sides })
     }
 
-    /// Sets one of the two sides.
+    /// Applies the settings of side 0 or 1.
     ///
     /// # Errors
-    /// The kernel does not take a value, or the record can't be written.
+    /// The kernel rejects a value, or the record can't be written.
     pub fn set(&self, side: usize) -> Result<(), UndoError> {
         self.sides[side].iter().try_for_each(|Setting { path, value }| {
             set(self.host, &self.host.place(path), value)
@@ -330,10 +334,11 @@ impl<'a> Trial<'a> {
         })
     }
 
-    /// Takes back what was set, and says what became of each file.
+    /// Reverts the settings, and returns the outcome for each file.
     ///
     /// # Errors
-    /// The record can't be written or removed. What a file refused is in its outcome, and stays noted.
+    /// The record can't be written or removed. A file that can't be restored is reported in its outcome
+    /// instead, and stays in the record.
     pub fn end(mut self) -> Result<Vec<Outcome>, UndoError> {
         self.record.get_mut().take_back_trial(self.host)
     }
@@ -341,12 +346,12 @@ impl<'a> Trial<'a> {
 
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
-        // What fails here stays noted, for `undo`.
+        // A file that can't be restored stays in the record, for `undo`.
         let _ = self.record.get_mut().take_back_trial(self.host);
     }
 }
 
-/// All of a file; `None` if there is none.
+/// Reads a file. `None` if it does not exist.
 fn content(host: &Host, path: &Path) -> Result<Option<String>, UndoError> {
     let place = host.place(path);
     match fs::read_to_string(&place) {
@@ -356,7 +361,8 @@ fn content(host: &Host, path: &Path) -> Result<Option<String>, UndoError> {
     }
 }
 
-/// Takes a change back, one of `all`. `later` ones were taken back before it, and have left `theirs`.
+/// Undoes `change`, which is one of `all`. `later` has the outcomes of the changes that were undone before
+/// it. `theirs` collects the followers that another program has changed, whose values must be kept.
 fn taken_back(
     host: &Host,
     change: &Change,
@@ -384,7 +390,8 @@ fn is_of_other_disk(host: &Host, change: &Change) -> bool {
     change.disk.is_some() && change.disk != identity(host, &change.path).map(|(_, id)| id)
 }
 
-/// `leave` it if it follows something that somebody changed since.
+/// Restores a file's old content, unless another program has changed the file. With `leave`, the file follows
+/// a setting that another program has changed, and is left alone too.
 fn restore(host: &Host, change: &Change, leave: bool) -> io::Result<Done> {
     if is_of_other_disk(host, change) {
         return Ok(Done::OtherDisk);
@@ -416,13 +423,14 @@ fn restore(host: &Host, change: &Change, leave: bool) -> io::Result<Done> {
     Ok(Done::Restored)
 }
 
-/// Writes a value into a file of the kernel's, and looks whether it was taken.
+/// Writes a kernel setting, and checks that the kernel accepted the value.
 fn set(host: &Host, place: &Path, value: &str) -> io::Result<()> {
     let before = fs::read_to_string(place)?;
     if host.is_live() {
         OpenOptions::new().write(true).open(place)?.write_all(format!("{value}\n").as_bytes())?;
     } else {
-        // In a copy nobody marks the choice but we, and a file is cut if we are killed while we write it.
+        // A copy of a host has no kernel to mark the choice. Replace the file, so that a kill can't truncate
+        // it.
         replace(place, &shown(&before, value))?;
     }
     #[cfg(test)]
@@ -444,7 +452,7 @@ fn shown(before: &str, value: &str) -> String {
     words.collect::<Vec<_>>().join(" ") + "\n"
 }
 
-/// Removes a file that may be gone already, for good.
+/// Removes a file durably, if it exists.
 fn remove(place: &Path) -> io::Result<()> {
     match fs::remove_file(place) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -453,14 +461,14 @@ fn remove(place: &Path) -> io::Result<()> {
     }
 }
 
-/// What a file is called until it is whole.
+/// The temporary name of a file while it is written.
 fn unfinished(place: &Path) -> PathBuf {
     let mut name = place.as_os_str().to_owned();
     name.push(".tmp");
     PathBuf::from(name)
 }
 
-/// Puts a new file in the place of another, whole or not at all, with the rights that one had.
+/// Replaces a file atomically and durably, and keeps its permissions.
 fn replace(place: &Path, text: &str) -> io::Result<()> {
     let new = unfinished(place);
     let mut file = File::create(&new)?;

@@ -11,7 +11,7 @@ use thalweg_cluster::node::is_node;
 use thalweg_remote::tier::{Tier, TierConfig, TierStatus, read_catalog_root};
 
 use super::owner::copy_in;
-use super::store::{explain, patient, runtime};
+use super::store::{explain, open_retrying, runtime};
 use super::watch::watched;
 use crate::Global;
 use crate::errors::WithHint;
@@ -47,7 +47,7 @@ struct JsonReport {
 
 /// Gives a closed log a new store.
 pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode> {
-    let (runtime, store) = (runtime()?, patient(&args.to)?);
+    let (runtime, store) = (runtime()?, open_retrying(&args.to)?);
     let config = open::config(global)?;
     let (data_dir, is_node) = (config.data_dir.clone(), is_node(&config.data_dir));
     if !is_node && runtime.block_on(read_catalog_root(&*store)).map_err(explain)?.number > 0 {

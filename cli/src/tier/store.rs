@@ -1,4 +1,4 @@
-//! From a URL to a store that is asked with patience, and what to do when it does not answer.
+//! Opens an object store from its URL, and adds a hint to each of its errors.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use tokio::runtime::{Builder, Runtime};
 use crate::errors::{Hint, WithHint};
 use crate::output::remark;
 
-/// Longest that a command waits for one answer with all tries, ms: somebody is looking on.
+/// The deadline of one request with all its retries, ms. It is short, because a user is waiting.
 const DEADLINE_MS: u64 = 45_000;
 
-/// Where the history is.
+/// The object store that a command reads.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FromArgs {
     /// The object store: file:///path, s3://bucket/prefix, gs://bucket/prefix or azblob://container/prefix
@@ -23,13 +23,13 @@ pub(crate) struct FromArgs {
 }
 
 impl FromArgs {
-    /// Opens it.
+    /// Opens the store, with retries.
     pub(crate) fn open(&self) -> anyhow::Result<Arc<dyn ObjectStore>> {
-        patient(&self.from)
+        open_retrying(&self.from)
     }
 
-    /// The same with its manifest, for a command that only reads. A stateless broker and diskless topics have
-    /// theirs in a folder, which is taken if the store has no other.
+    /// Opens the store and reads its manifest, for a command that only reads. A stateless broker and diskless
+    /// topics keep their manifest in a folder, which is used if the store's root has no manifest.
     pub(super) fn find(&self, runtime: &Runtime) -> anyhow::Result<(Arc<dyn ObjectStore>, Catalog)> {
         let store = self.open()?;
         let read = |store: &dyn ObjectStore| runtime.block_on(read_catalog_root(store)).map_err(explain);
@@ -47,20 +47,20 @@ impl FromArgs {
             remark(format_args!(
                 "reading the folder {folder}; records that are still in WAL objects are left out"
             ));
-            let store = patient(&format!("{}/{folder}{query}", path.trim_end_matches('/')))?;
+            let store = open_retrying(&format!("{}/{folder}{query}", path.trim_end_matches('/')))?;
             return read(&*store).map(|root| (store, root));
         }
         require_log(&*store, root).map(|root| (store, root))
     }
 }
 
-/// Opens a store that is asked with patience.
-pub(super) fn patient(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
+/// Opens a store, and retries its failed requests until `DEADLINE_MS`.
+pub(super) fn open_retrying(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
     let config = RetryConfig { deadline_ms: DEADLINE_MS, ..RetryConfig::default() };
     Ok(Arc::new(RetryingStore::new(open(url)?, config)?))
 }
 
-/// Opens a store. A folder must be there: a mistyped one is an error, not a new store.
+/// Opens a store without retries. A local folder must exist, so that a mistyped path creates no new store.
 pub(crate) fn open(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
     if let Some(folder) = store::folder_of(url).filter(|folder| folder.is_absolute() && !folder.is_dir()) {
         return Err(anyhow!("there is no directory {}", folder.display())).hint("give the log's store.url");
@@ -68,12 +68,12 @@ pub(crate) fn open(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
     Ok(store::open(url, &StoreOptions::default())?)
 }
 
-/// Where stores are asked.
+/// Builds the runtime for requests to a store.
 pub(crate) fn runtime() -> std::io::Result<Runtime> {
     Builder::new_multi_thread().worker_threads(2).enable_all().build()
 }
 
-/// The root of a store's remote manifest, which it must have.
+/// Reads the root of a store's remote manifest. Fails if the store has no manifest.
 pub(crate) async fn catalog(store: &dyn ObjectStore) -> anyhow::Result<Catalog> {
     require_log(store, read_catalog_root(store).await.map_err(explain)?)
 }
@@ -86,7 +86,7 @@ fn require_log(store: &dyn ObjectStore, catalog: Catalog) -> anyhow::Result<Cata
     Ok(catalog)
 }
 
-/// Says what can be done about a store that did not do what it was asked to.
+/// Adds a hint to an error of the store, if the user can do something about it.
 pub(crate) fn explain(error: TierError) -> anyhow::Error {
     let hint = match &error {
         TierError::Store(error) if error.is_archived() => "restore the object from the store's archive class",
@@ -99,7 +99,7 @@ pub(crate) fn explain(error: TierError) -> anyhow::Error {
     anyhow!(error).context(Hint(hint.to_owned()))
 }
 
-/// What to do about a store that fails like this.
+/// The hint for each kind of failure.
 pub(crate) fn advice(failure: Failure) -> &'static str {
     match failure {
         Failure::Refused => {

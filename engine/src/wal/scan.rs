@@ -22,13 +22,13 @@ use crate::wal::sweep::FileBytes;
 /// An intact group.
 #[derive(Clone, Debug)]
 pub struct FoundGroup {
-    /// Its header.
+    /// The group's header.
     pub header: GroupHeader,
-    /// Index of its file in the scan's list.
+    /// The index of the group's file in [`Scan::files`].
     pub file: usize,
-    /// The byte after it, padding included.
+    /// The byte position after the group and its padding.
     pub end: u64,
-    /// Its batches of records.
+    /// The group's batches of records.
     pub(crate) placed: Vec<Placed>,
     /// The group's changes to the partition table.
     pub controls: Vec<Control>,
@@ -42,13 +42,13 @@ pub struct Scan {
     pub files: Vec<FoundFile>,
     /// The intact groups, in order and without a gap.
     pub groups: Vec<FoundGroup>,
-    /// What follows the last of them.
+    /// What follows the last intact group.
     pub tail: Tail,
     /// Bytes read.
     pub bytes: u64,
-    /// The largest sequence seen anywhere.
+    /// The largest sequence in any file's header.
     pub last_sequence: WalSequence,
-    /// The largest revision of the manifest that a group was written under, and where that group is.
+    /// The largest manifest revision that any group header records, and the place of that header.
     pub revision: Option<Witnessed>,
 }
 
@@ -66,7 +66,8 @@ pub struct Witnessed {
 }
 
 impl Scan {
-    /// Whether the scan found no later header and no headerless file, which the next scan must not miss.
+    /// Whether the WAL has no group header after its end and no file without a header. A scan after a clean
+    /// close would miss both.
     pub(crate) fn is_clean(&self) -> bool {
         self.tail.later_durable.is_none() && !self.files.iter().any(|it| matches!(it.life, Life::Headless(_)))
     }
@@ -319,7 +320,7 @@ impl Walk<'_> {
         from: usize,
     ) {
         if header.first_group > self.expected {
-            // A file is begun when every group before its first is durable.
+            // The writer starts a file only after all earlier groups are durable.
             let durable = GroupNumber(header.first_group.0 - 1);
             self.prove(Proof { durable, said_by: header.first_group, file: file.number, position: 0 });
         }

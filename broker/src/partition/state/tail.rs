@@ -1,4 +1,5 @@
-//! The batches of a replica after its committed table. A truncation can still remove them.
+//! The batches of a replica that are not in its table of committed batches yet. A truncation can still remove
+//! them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,20 +8,21 @@ use thalweg::OpaqueTransaction::Abort;
 
 use crate::batch::{BatchHeader, transaction_part};
 
-/// Bounds the batches that are kept while a load is stuck.
+/// The most batches that `later` holds, in case a load is stuck.
 const LATER_BATCHES_MAX: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct Tail {
-    /// Every batch in this range is accounted for. It starts where the table ends.
+    /// The offsets whose batches the tail has seen, without a gap. The range starts where the table ends.
     offsets: Range<u64>,
-    /// Those that have a producer, by base offset, and whether each is an abort marker.
+    /// The batches that have a producer id: base offset, header, and whether the batch is an abort marker.
     pub batches: VecDeque<(u64, BatchHeader, bool)>,
-    /// Rises when a read that is in flight may no longer continue the tail.
+    /// Incremented by a truncation or a restart, so that a load discards the batches that it was reading.
     pub generation: u64,
     /// Bytes of all batches since the last snapshot.
     pub unsaved_bytes: u64,
-    /// The latest reports beyond the end. Without them, a load would never catch up with constant appends.
+    /// The newest batches that the engine reported after a gap. They join the tail when a load has read the
+    /// gap. Without them, a load would never catch up with constant appends.
     later: Option<Box<Tail>>,
 }
 
@@ -33,7 +35,7 @@ impl Tail {
         *self = Tail { offsets: offset..offset, generation: self.generation + 1, ..Tail::default() };
     }
 
-    /// Takes a batch that the engine is writing.
+    /// Adds a batch that the engine is writing, or keeps it in `later` if a gap precedes it.
     pub(super) fn report(&mut self, offsets: Range<u64>, body: &[u8]) {
         if offsets.start <= self.end() {
             return self.push(offsets, body);
@@ -45,12 +47,12 @@ impl Tail {
         later.push(offsets, body);
     }
 
-    /// Ignores a batch that does not continue the tail.
+    /// Adds a batch if it continues the tail, and ignores it otherwise.
     pub(super) fn push(&mut self, offsets: Range<u64>, body: &[u8]) {
         if !offsets.contains(&self.offsets.end) {
             return;
         }
-        // Any program can append to the engine's partition, so the body may be no Kafka batch.
+        // Any program can append to the engine's partition, so the body may not be a Kafka batch.
         let span = i32::try_from(offsets.end - offsets.start).unwrap_or(0);
         let fits = |it: &BatchHeader| it.last_offset_delta == span - 1 && (1..=span).contains(&it.count);
         let header = BatchHeader::read(body).ok().filter(|it| it.is_idempotent() && fits(it));
@@ -65,7 +67,7 @@ impl Tail {
         }
     }
 
-    /// Gives up on the batches before `offset` that are not accounted for.
+    /// Moves the end to `offset`, past batches that can't be read.
     pub(super) fn skip_to(&mut self, offset: u64) {
         self.offsets.end = self.offsets.end.max(offset);
     }
@@ -76,7 +78,7 @@ impl Tail {
         (self.generation, self.later) = (self.generation + 1, None);
     }
 
-    /// Passes on and removes the batches that begin before `end`. Returns the new start.
+    /// Removes the batches that begin before `end`, and passes them to `each`. Returns the tail's new start.
     pub(super) fn drain(&mut self, end: u64, mut each: impl FnMut(u64, &BatchHeader, bool)) -> u64 {
         let mut start = end.clamp(self.offsets.start, self.offsets.end);
         while let Some((offset, header, is_abort)) = self.batches.pop_front_if(|(offset, ..)| *offset < start)

@@ -19,10 +19,10 @@ use crate::mailbox::fetch::FetchError;
 use crate::mailbox::slot::block_on;
 use crate::recovery::live::Host;
 
-/// How long `attach` waits for a writer that has only just begun to share.
+/// How long `attach` waits for a writer that has created its ring but has not started yet.
 const START_US: u64 = 5_000_000;
 const START_PAUSE: Duration = Duration::from_millis(1);
-/// How often a reader without a ring looks for one.
+/// How often a reader without a ring checks whether a writer has created one.
 const RING_CHECK_US: u64 = 100_000;
 
 pub(super) struct Attachment {
@@ -33,11 +33,11 @@ pub(super) struct Attachment {
     /// Where the reader continues in the ring, once it has read all records in the view.
     pub ring_tail: Option<RingTail>,
     check_ring_at: Nanos,
-    /// Whether the reader ends with the writer of `ring`.
+    /// Whether the reader ends when the writer of `ring` stops, instead of following the next writer.
     pub is_for_one_writer: bool,
-    /// The ring's position after the last batch that was returned from it, durable or not.
+    /// The position after the last batch that the reader returned from the ring, durable or not.
     pub returned_to: u64,
-    /// The next fetch, which the view reads while the caller works on the last.
+    /// The next fetch, which the view serves while the caller processes the previous fetch.
     ahead: Option<(Offset, ProcessLocal<Fetching>)>,
 }
 
@@ -45,7 +45,7 @@ fn is_running(ring: &RingReader) -> bool {
     !ring.is_closed() && ring.has_writer()
 }
 
-/// The ring of a running writer, once it has started.
+/// Waits until the writer has started, and returns its ring. Fails if the writer stops or takes too long.
 fn await_ring(directory: &DataDirectory, shard: ShardId) -> Result<RingReader, AttachError> {
     let ring = directory.ring(shard)?.ok_or_else(|| AttachError::NotShared(directory.root.clone()))?;
     let timeout = monotonic().plus_us(START_US);
@@ -97,12 +97,13 @@ impl Attachment {
         self.found.watermarks.flushed()
     }
 
-    /// Whether the reader has returned records that are not durable, as its level may allow.
+    /// Whether the reader has returned records that are not durable yet, which its read level may allow.
     fn is_ahead(&self) -> bool {
         self.ring.as_ref().is_some_and(|ring| self.returned_to > ring.committed())
     }
 
-    /// Refreshes the view, in which the partition must reach `end_min`, and finds the ring that continues it.
+    /// Refreshes the view, and finds the position in the writer's ring at which the reader continues after
+    /// the view. Fails if the partition now ends before `end_min`, because the log was then replaced.
     pub(super) fn refresh(&mut self, end_min: Offset) -> Result<(), AttachError> {
         if !self.is_for_one_writer && !self.is_ahead() && !self.ring.as_deref().is_some_and(is_running) {
             let ring = self.view.running.directory.usable_ring(self.shard);
@@ -137,7 +138,7 @@ impl Attachment {
         Ok(())
     }
 
-    /// Describes the partition again if it may have been deleted or compacted. Returns whether it did so.
+    /// Looks up the partition again if it may have been deleted or compacted. Returns whether it looked.
     pub(super) fn revise(&mut self) -> Result<bool, AttachError> {
         let has_changed = self.view.running.revision() != self.found.revision;
         if has_changed {
@@ -155,7 +156,7 @@ impl Attachment {
         if self.until_next_poll().is_zero() { self.view.ask(Server::poll) } else { Ok(()) }
     }
 
-    /// Whether a writer has begun to share its tail. It checks at most once per `RING_CHECK_US`.
+    /// Whether a writer has begun to share its tail. Checks at most once per `RING_CHECK_US`.
     pub(super) fn finds_ring(&mut self) -> bool {
         let now = monotonic();
         let is_due = now >= self.check_ring_at;
