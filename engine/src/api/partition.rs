@@ -97,7 +97,7 @@ impl Partition {
     /// Appends a record or a batch. The ticket resolves when it is on the disk.
     ///
     /// Appends of one thread keep their order. One that finds the queue full waits for space; see [`Ticket`].
-    /// One that is refused takes no offset, and later ones may still be stored. To prevent that, use
+    /// A refused append takes no offset, and later appends may still be stored. To prevent that, use
     /// [`at`](crate::PreparedAppend::at). If the refused append's ticket was dropped, later ones are refused
     /// too: see [`AppendError::EarlierAppendLost`].
     ///

@@ -22,11 +22,11 @@ pub(crate) struct Formed {
     pub number: GroupNumber,
     /// Whether its write includes the WAL file's header, so that no later write may overtake it.
     pub opens_file: bool,
-    /// Whether it ends beyond the usual length of a WAL file.
+    /// Whether the group ends beyond the usual length of a WAL file.
     pub ends_in_extension: bool,
     /// Whether its blocks are only reserved, so that its write changes file system metadata.
     pub is_unwritten: bool,
-    /// Whether it is small, and started while another group was in flight.
+    /// Whether the group is small, and started while another group was in flight.
     pub is_overlapped: bool,
     pub placed: Vec<Placed>,
     pub controls: Vec<(Control, Option<ControlReply>)>,
@@ -38,7 +38,7 @@ pub(crate) struct Formed {
     pub replica_changes: Vec<ReplicaChange>,
     /// Replicas whose high watermark a write has raised.
     pub committed: Vec<PartitionId>,
-    /// Whether it has told the other shards that its part of an atomic append is durable.
+    /// Whether the shard has told the other shards that its part of an atomic append is durable.
     pub announced: bool,
     /// Bytes of mailbox budget to release.
     pub budget: u64,
@@ -52,7 +52,7 @@ pub(crate) struct Formed {
     /// Bytes written, padding included.
     pub bytes: u64,
     pub marker: bool,
-    /// Whether it was an open group, whose batches were shown to their derived states one by one.
+    /// Whether this was an open group, whose batches were shown to their derived states one by one.
     pub is_admitted_early: bool,
     /// Whether its batches go to the shared ring as they are admitted.
     pub is_shared_early: bool,
@@ -70,7 +70,7 @@ impl Formed {
         self.acks.len() + self.atomics.len() + self.writes.len()
     }
 
-    /// Whether it has a part of an append over several shards.
+    /// Whether the group has a part of a cross-shard atomic append.
     pub(crate) fn spans_shards(&self) -> bool {
         self.atomics.iter().any(|(part, _)| part.atomic.spans_shards())
     }

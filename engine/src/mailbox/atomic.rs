@@ -92,7 +92,7 @@ impl AtomicAppend {
         self.parts_left.load(Ordering::Acquire) == 0
     }
 
-    /// Whether it touches more than one shard.
+    /// Whether the append touches more than one shard.
     pub(crate) fn spans_shards(&self) -> bool {
         self.shards.len() > 1
     }

@@ -67,7 +67,7 @@ impl Watermarks {
     }
 
     /// Whether a merge or a compaction has failed to read the partition since the last call. The partition
-    /// is not compacted past that place, so a replica should be copied again. Each retry reports it anew.
+    /// is not compacted past that place, so a replica should be copied again. Each retry reports it again.
     #[must_use]
     pub fn take_read_failure(&self) -> bool {
         self.0.is_unreadable.swap(false, Ordering::Relaxed)

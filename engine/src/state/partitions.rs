@@ -62,7 +62,7 @@ pub(crate) struct Partition {
     shown: Option<Watermarks>,
     /// The partition's deletion is in flight. It accepts nothing new, and is kept until that is durable.
     pub deleting: bool,
-    /// Its last records have their offsets, but are not in the tail yet.
+    /// The partition's last records have their offsets, but are not in the tail yet.
     pub is_in_open_group: bool,
     /// Whether a reader that does not wait for the sync has fetched from it since the log was opened.
     pub has_early_readers: bool,
@@ -107,7 +107,7 @@ impl Partition {
         entry.end_offset() <= self.sealed_end()
     }
 
-    /// Whether it is compacted by key, or was.
+    /// Whether the partition is compacted by key, or was in the past.
     pub(crate) fn is_compacted(&self) -> bool {
         self.config.compact || self.compacted_to > Offset(0)
     }

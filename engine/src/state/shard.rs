@@ -67,7 +67,7 @@ pub(crate) struct State {
     pub clock: Clock,
     /// Durable changes to the partition table that the manifest does not have yet.
     pub catalog: Vec<Change>,
-    /// The same for replicas.
+    /// Durable changes to replicas that the manifest does not have yet.
     pub replica_changes: Vec<ReplicaChange>,
     /// Whether any partition has been a replica since the log was opened.
     pub has_replicas: bool,

@@ -13,7 +13,7 @@
 //! | the disk cannot read the place, or the  | refuse: what is not there proves no tear     |
 //! | file is shorter than it was made        |                                              |
 //! | intact groups of this generation follow | cut from `f` on, and go on in a fresh file   |
-//! | otherwise                               | cut from `f` on, and write `f` anew in place |
+//! | otherwise                               | cut from `f` on, and rewrite `f` in place    |
 //!
 //! Several groups may be in flight, so groups after `f` may be intact and still unacknowledged:
 //! acknowledgements are given in order, and `f` was not.

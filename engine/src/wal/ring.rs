@@ -72,9 +72,9 @@ pub(crate) struct WalFile {
     pub large_writes_ns: u64,
     /// Whether large groups kept the device busy while it was the active file.
     pub was_busy: bool,
-    /// Whether it was extended, or its end was cut off to promote it.
+    /// Whether the file was extended, or its end was cut off to promote it.
     pub is_resized: bool,
-    /// Whether it holds batches that a truncation removed.
+    /// Whether the file holds batches that a truncation removed.
     pub has_truncated: bool,
 }
 
