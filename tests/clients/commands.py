@@ -233,12 +233,13 @@ def an_offline_partition_does_not_stop_the_others(rig):
     assert rig.leader("split", 0) != rig.leader("split", 1)
     rig.stop(rig.leader("split", 0))
     rig.await_fencing()
-    connect = ["--broker", rig.bootstrap(), "--timeout=5s"]
+    connect = ["--broker", rig.bootstrap(), "--timeout=1d"]
     done = rig.attempt("topic", "trim", "split", "--before=1", "--yes", "--json", *connect)
     offline, trimmed = json.loads(done.stdout)["partitions"]
-    assert done.returncode == 1 and "offline" in offline["error"] and trimmed["dropped"] == 1, done
+    assert offline["error"].startswith("was not trimmed: offline") and trimmed["dropped"] == 1, done
+    assert done.returncode == 1 and "1 of 2 partitions were trimmed" in done.stderr, done
     done = rig.attempt("topic", "consume", "split", *connect)
-    assert (done.returncode, done.stdout) == (1, "new 1\n") and "[0] were not read" in done.stderr, done
+    assert (done.returncode, done.stdout) == (1, "new 1\n") and "not read: split-0: offline" in done.stderr, done
 
 
 def set_up_kills(kills, seed, rig):

@@ -203,7 +203,7 @@ impl Consumer {
             let topic = FetchTopic::default().with_topic(self.topic.name.clone()).with_partitions(partitions);
             let request = FetchRequest::default()
                 .with_isolation_level(self.isolation as i8)
-                .with_max_wait_ms(wait_ms.min(self.topic.broker_timeout_ms()))
+                .with_max_wait_ms(wait_ms.min(self.topic.cluster.broker_timeout_ms()))
                 .with_min_bytes(1)
                 .with_max_bytes(RESPONSE_BYTES)
                 .with_topics(vec![topic]);

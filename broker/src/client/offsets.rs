@@ -1,4 +1,4 @@
-//! The offsets of a topic: where its partitions start and end, and what a group has committed.
+//! Offsets: where partitions start and end, and what a group has committed.
 
 use std::collections::BTreeMap;
 
@@ -6,12 +6,19 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::{DeleteRecordsRequest, GroupId, ListOffsetsRequest, OffsetFetchRequest};
+use kafka_protocol::messages::{
+    DeleteRecordsRequest, GroupId, ListOffsetsRequest, OffsetFetchRequest, TopicName,
+};
 
-use crate::client::{ClientError, To, TopicClient, is_transient};
+use crate::client::{ClientError, Cluster, To, TopicClient};
 
 /// The last version of OffsetFetch for one group, and the first that can wait for transactions.
 const OFFSET_FETCH_VERSION: i16 = 7;
+
+/// A topic's name and a partition's index.
+pub type PartitionKey = (String, i32);
+/// One leader's response.
+pub type PerPartition<T> = Vec<(PartitionKey, Result<T, ClientError>)>;
 
 /// Which records a consumer sees.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +40,8 @@ pub enum Lookup {
     End(Isolation),
     /// The first record with this time or a later one, ms since 1970. The offset is -1 if there is none.
     Timestamp(i64),
+    /// The first record on the broker's disk. Older ones are in its object store (KIP-405).
+    DiskStart,
 }
 
 /// A result for each partition.
@@ -55,157 +64,198 @@ pub struct Committed {
     pub metadata: String,
 }
 
-#[derive(Clone, Copy)]
-enum Query {
-    List(Isolation),
-    Delete,
-}
-
-impl TopicClient {
-    /// One offset of each of these partitions.
-    pub async fn offsets(&mut self, partitions: &[i32], lookup: Lookup) -> Offsets {
+impl Cluster {
+    /// Asks a leader for one offset of each partition. Those of a topic must be adjacent.
+    ///
+    /// # Errors
+    /// [`ClientError`] if the leader does not respond.
+    pub async fn list_offsets(
+        &mut self,
+        leader: i32,
+        keys: &[PartitionKey],
+        lookup: Lookup,
+    ) -> Result<PerPartition<i64>, ClientError> {
         let (timestamp, isolation) = match lookup {
             Lookup::Start => (-2, Isolation::ReadUncommitted),
+            Lookup::DiskStart => (-4, Isolation::ReadUncommitted),
             Lookup::End(isolation) => (-1, isolation),
             // Negative times have other meanings.
             Lookup::Timestamp(timestamp_ms) => (timestamp_ms.max(0), Isolation::ReadUncommitted),
         };
-        let wanted = partitions.iter().map(|partition| (*partition, timestamp)).collect();
-        self.ask_leaders(Query::List(isolation), wanted).await
-    }
-
-    /// As [`offsets`](Self::offsets), for one partition.
-    ///
-    /// # Errors
-    /// [`ClientError`].
-    pub async fn offset(&mut self, partition: i32, lookup: Lookup) -> Result<i64, ClientError> {
-        let mut offsets = self.offsets(&[partition], lookup).await;
-        offsets.failed.pop().map_or_else(|| Ok(offsets.found[&partition]), |(_, error)| Err(error))
-    }
-
-    /// Deletes each partition's records before an offset. Returns the new log start offsets.
-    pub async fn delete_records(&mut self, before: BTreeMap<i32, i64>) -> Offsets {
-        self.ask_leaders(Query::Delete, before).await
-    }
-
-    async fn ask_leaders(&mut self, query: Query, mut wanted: BTreeMap<i32, i64>) -> Offsets {
-        let mut offsets = Offsets::default();
-        loop {
-            let round = self.ask_once(query, &wanted).await;
-            offsets.found.extend(round.found);
-            let (mut again, lasting): (Vec<_>, _) =
-                round.failed.into_iter().partition(|(_, error)| is_transient(error));
-            offsets.failed.extend(lasting);
-            let left = Vec::from_iter(again.iter().flat_map(|(partitions, _)| partitions.iter().copied()));
-            wanted = left.iter().map(|partition| (*partition, wanted[partition])).collect();
-            let Some((partitions, error)) = again.pop() else { break };
-            if let Err(error) = self.recover(error).await {
-                offsets.failed.extend(again.into_iter().chain([(partitions, error)]));
-                break;
-            }
-        }
-        self.note_success();
-        offsets
-    }
-
-    async fn ask_once(&mut self, query: Query, wanted: &BTreeMap<i32, i64>) -> Offsets {
-        let (mut offsets, mut by_leader) = (Offsets::default(), BTreeMap::<i32, Vec<_>>::new());
-        for (&partition, &argument) in wanted {
-            match self.leader(partition) {
-                Ok(leader) => by_leader.entry(leader).or_default().push((partition, argument)),
-                Err(error) => offsets.failed.push((vec![partition], error)),
-            }
-        }
-        for (leader, asked) in by_leader {
-            let partitions = asked.iter().map(|(partition, _)| *partition);
-            let results = match query {
-                Query::List(isolation) => self.list(leader, &asked, isolation).await,
-                Query::Delete => self.delete(leader, &asked).await,
-            };
-            let results = match results {
-                Ok(results) => results,
-                Err(error) => {
-                    offsets.failed.push((partitions.collect(), error));
-                    continue;
-                }
-            };
-            for partition in partitions {
-                let omitted = (ResponseError::UnknownServerError.code(), -1);
-                let (code, offset) = results.get(&partition).copied().unwrap_or(omitted);
-                match ResponseError::try_from_code(code) {
-                    None => _ = offsets.found.insert(partition, offset),
-                    Some(code) => offsets.failed.push((vec![partition], self.error(partition, code, None))),
-                }
-            }
-        }
-        offsets
-    }
-
-    /// The error code and the offset of each partition.
-    async fn list(
-        &mut self,
-        leader: i32,
-        timestamps: &[(i32, i64)],
-        isolation: Isolation,
-    ) -> Result<BTreeMap<i32, (i16, i64)>, ClientError> {
-        let partitions = timestamps.iter().map(|&(partition, timestamp)| {
-            ListOffsetsPartition::default().with_partition_index(partition).with_timestamp(timestamp)
+        let topics = per_topic(keys, |name, indexes| {
+            let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
+            let partitions = indexes.into_iter().map(|index| partition.clone().with_partition_index(index));
+            ListOffsetsTopic::default().with_name(name).with_partitions(partitions.collect())
         });
-        let topic = ListOffsetsTopic::default().with_name(self.name.clone());
         let request = ListOffsetsRequest::default()
             .with_replica_id((-1).into()) // a consumer
             .with_isolation_level(isolation as i8)
-            .with_topics(vec![topic.with_partitions(partitions.collect())]);
-        let topics = self.cluster.call(To::Node(leader), &request).await?.topics;
-        let partitions = topics.into_iter().flat_map(|topic| topic.partitions);
-        Ok(partitions.map(|it| (it.partition_index, (it.error_code, it.offset))).collect())
+            .with_topics(topics);
+        let mut found = BTreeMap::new();
+        for topic in self.call(To::Node(leader), &request).await?.topics {
+            let key = |index| (topic.name.to_string(), index);
+            found.extend(
+                topic.partitions.iter().map(|it| (key(it.partition_index), (it.error_code, it.offset))),
+            );
+        }
+        Ok(results(keys, &found, &format!("offsets at broker {leader}")))
     }
 
-    /// As [`list`](Self::list).
-    async fn delete(
+    /// Has a leader delete the records before an offset, which `before` gives by partition. Returns the new
+    /// log start offsets.
+    ///
+    /// # Errors
+    /// [`ClientError`] if the leader does not respond. It may have deleted the records.
+    pub async fn delete_records(
         &mut self,
         leader: i32,
-        before: &[(i32, i64)],
-    ) -> Result<BTreeMap<i32, (i16, i64)>, ClientError> {
-        let partitions = before.iter().map(|&(partition, offset)| {
-            DeleteRecordsPartition::default().with_partition_index(partition).with_offset(offset)
+        keys: &[PartitionKey],
+        before: impl Fn(&PartitionKey) -> i64,
+    ) -> Result<PerPartition<i64>, ClientError> {
+        let topics = per_topic(keys, |name, indexes| {
+            let partitions = Vec::from_iter(indexes.into_iter().map(|index| {
+                let offset = before(&(name.to_string(), index));
+                DeleteRecordsPartition::default().with_partition_index(index).with_offset(offset)
+            }));
+            DeleteRecordsTopic::default().with_name(name).with_partitions(partitions)
         });
-        let topic = DeleteRecordsTopic::default().with_name(self.name.clone());
-        let request = DeleteRecordsRequest::default()
-            .with_timeout_ms(self.broker_timeout_ms())
-            .with_topics(vec![topic.with_partitions(partitions.collect())]);
-        let topics = self.cluster.call(To::Node(leader), &request).await?.topics;
-        let partitions = topics.into_iter().flat_map(|topic| topic.partitions);
-        Ok(partitions.map(|it| (it.partition_index, (it.error_code, it.low_watermark))).collect())
+        let request =
+            DeleteRecordsRequest::default().with_timeout_ms(self.broker_timeout_ms()).with_topics(topics);
+        let mut found = BTreeMap::new();
+        for topic in self.call(To::Node(leader), &request).await?.topics {
+            let (key, partitions) = (|index| (topic.name.to_string(), index), topic.partitions.iter());
+            found.extend(partitions.map(|it| (key(it.partition_index), (it.error_code, it.low_watermark))));
+        }
+        Ok(results(keys, &found, &format!("deleting records at broker {leader}")))
     }
 
-    /// What `group` has committed for a partition, without a retry. With `stable`, it is a transient error
-    /// if an unfinished transaction has another commit.
+    /// What `group` has committed, in all partitions or `only` in one. With `stable`, it is a transient
+    /// error if an unfinished transaction has another commit.
     ///
     /// # Errors
     /// [`ClientError`].
     pub async fn committed(
         &mut self,
         group: &str,
-        partition: i32,
+        only: Option<PartitionKey>,
         stable: bool,
-    ) -> Result<Option<Committed>, ClientError> {
-        let topic = OffsetFetchRequestTopic::default().with_name(self.name.clone());
-        let connection = self.cluster.connection(To::Coordinator(group)).await?;
+    ) -> Result<BTreeMap<PartitionKey, Committed>, ClientError> {
+        let topics = only.map(|(name, index)| {
+            let topic = OffsetFetchRequestTopic::default().with_name(TopicName(name.into()));
+            vec![topic.with_partition_indexes(vec![index])]
+        });
+        let connection = self.connection(To::Coordinator(group)).await?;
         let request = OffsetFetchRequest::default()
             .with_group_id(GroupId(group.to_owned().into()))
-            .with_topics(Some(vec![topic.with_partition_indexes(vec![partition])]))
+            .with_topics(topics)
             .with_require_stable(
                 stable && connection.version::<OffsetFetchRequest>()? >= OFFSET_FETCH_VERSION,
             );
         let response = connection.call_up_to(&request, OFFSET_FETCH_VERSION).await?;
-        let what = || format!("the offsets of group {group:?}");
+        let (what, mut found) = (|| format!("offsets of group {group:?}"), BTreeMap::new());
         ClientError::check(response.error_code, None, what)?;
-        let Some(found) = response.topics.into_iter().flat_map(|topic| topic.partitions).next() else {
-            return Ok(None);
-        };
-        ClientError::check(found.error_code, None, what)?;
-        let (offset, metadata) = (found.committed_offset, found.metadata.unwrap_or_default().to_string());
-        Ok((offset >= 0).then_some(Committed { offset, metadata }))
+        for topic in response.topics {
+            for it in topic.partitions {
+                ClientError::check(it.error_code, None, what)?;
+                let (offset, metadata) = (it.committed_offset, it.metadata.unwrap_or_default().to_string());
+                let key = (topic.name.to_string(), it.partition_index);
+                found.extend((offset >= 0).then_some((key, Committed { offset, metadata })));
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// A request's entry for each topic, from its name and the indexes of its partitions.
+fn per_topic<T>(keys: &[PartitionKey], entry: impl Fn(TopicName, Vec<i32>) -> T) -> Vec<T> {
+    let topics = keys.chunk_by(|a, b| a.0 == b.0);
+    topics
+        .map(|keys| entry(TopicName(keys[0].0.clone().into()), keys.iter().map(|key| key.1).collect()))
+        .collect()
+}
+
+/// A result for each of `keys`, from the error codes and the offsets of a response that may omit some.
+fn results(
+    keys: &[PartitionKey],
+    found: &BTreeMap<PartitionKey, (i16, i64)>,
+    what: &str,
+) -> PerPartition<i64> {
+    let result = |key: &PartitionKey| {
+        let (code, offset) =
+            found.get(key).copied().unwrap_or((ResponseError::UnknownServerError.code(), -1));
+        (key.clone(), ClientError::check(code, None, || what.to_owned()).map(|()| offset))
+    };
+    keys.iter().map(result).collect()
+}
+
+#[derive(Clone, Copy)]
+enum Query {
+    List(Lookup),
+    DeleteBefore(i64),
+}
+
+impl TopicClient {
+    /// One offset of a partition.
+    ///
+    /// # Errors
+    /// An error that is not transient, or has lasted too long.
+    pub async fn offset(&mut self, partition: i32, lookup: Lookup) -> Result<i64, ClientError> {
+        self.ask(partition, Query::List(lookup)).await
+    }
+
+    /// As [`offset`](Self::offset), for one partition after another.
+    pub async fn offsets(&mut self, partitions: &[i32], lookup: Lookup) -> Offsets {
+        self.ask_each(partitions.iter().map(|partition| (*partition, Query::List(lookup))).collect()).await
+    }
+
+    /// Deletes each partition's records before an offset. Returns the new log start offsets.
+    pub async fn delete_records(&mut self, before: BTreeMap<i32, i64>) -> Offsets {
+        self.ask_each(before.into_iter().map(|(at, offset)| (at, Query::DeleteBefore(offset))).collect())
+            .await
+    }
+
+    async fn ask_each(&mut self, queries: Vec<(i32, Query)>) -> Offsets {
+        let mut offsets = Offsets::default();
+        for (partition, query) in queries {
+            match self.ask(partition, query).await {
+                Ok(offset) => _ = offsets.found.insert(partition, offset),
+                Err(error) => offsets.failed.push((vec![partition], error)),
+            }
+        }
+        offsets
+    }
+
+    async fn ask(&mut self, partition: i32, query: Query) -> Result<i64, ClientError> {
+        let keys = [(self.name().to_owned(), partition)];
+        loop {
+            let results = match (self.leader(partition), query) {
+                (Ok(leader), Query::List(lookup)) => self.cluster.list_offsets(leader, &keys, lookup).await,
+                (Ok(leader), Query::DeleteBefore(offset)) => {
+                    self.cluster.delete_records(leader, &keys, move |_| offset).await
+                }
+                (Err(error), _) => Err(error),
+            };
+            match results.and_then(|mut results| results.remove(0).1) {
+                Ok(offset) => {
+                    self.note_success();
+                    return Ok(offset);
+                }
+                Err(error) => self.recover(error).await?,
+            }
+        }
+    }
+
+    /// As [`Cluster::committed`], for one partition.
+    ///
+    /// # Errors
+    /// [`ClientError`]. There is no retry.
+    pub async fn committed(
+        &mut self,
+        group: &str,
+        partition: i32,
+        stable: bool,
+    ) -> Result<Option<Committed>, ClientError> {
+        let key = (self.name().to_owned(), partition);
+        Ok(self.cluster.committed(group, Some(key.clone()), stable).await?.remove(&key))
     }
 }

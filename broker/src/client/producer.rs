@@ -260,7 +260,7 @@ impl Producer {
             let request = ProduceRequest::default()
                 .with_transactional_id(transactional_id.clone())
                 .with_acks(self.options.acks)
-                .with_timeout_ms(self.topic.broker_timeout_ms())
+                .with_timeout_ms(self.topic.cluster.broker_timeout_ms())
                 .with_topic_data(vec![topic.with_partition_data(batches)]);
             let sent = self.topic.push(node, &request, PRODUCE_VERSION_MAX).await?;
             self.in_flight.push_back(InFlight { node, sent, partitions });

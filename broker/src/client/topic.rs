@@ -81,6 +81,11 @@ impl TopicClient {
         &self.name
     }
 
+    /// Its connections, for other requests. No request of a producer or a consumer may be in flight.
+    pub fn cluster(&mut self) -> &mut Cluster {
+        &mut self.cluster
+    }
+
     /// The number of its partitions, at least 1.
     #[must_use]
     pub fn partitions(&self) -> i32 {
@@ -198,10 +203,5 @@ impl TopicClient {
     ) -> Result<R::Response, ClientError> {
         let connection = self.cluster.connection(To::Node(node)).await?;
         self.pipelines.entry(node).or_default().response::<R>(connection, sent).await
-    }
-
-    /// How long a broker may wait for its replicas: less than the client waits for the broker.
-    pub(super) fn broker_timeout_ms(&self) -> i32 {
-        i32::try_from(self.cluster.request_timeout().as_millis() / 2).unwrap_or(i32::MAX)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kafka_protocol::messages::FindCoordinatorRequest;
-use thalweg_broker::client::{ClientError, Cluster, Settings, To, Token};
+use thalweg_broker::client::{ClientError, Cluster, Settings, To, Token, is_transient};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -53,7 +53,7 @@ impl Brokers {
                     warn(&format!("{address} is cut off from its cluster"));
                     isolated.get_or_insert(address);
                 }
-                Err(error) if is_unreachable(&error) && (!is_last || isolated.is_some()) => {
+                Err(error) if is_transient(&error) && (!is_last || isolated.is_some()) => {
                     warn(&error.to_string());
                 }
                 result => {
@@ -78,10 +78,4 @@ async fn unless_isolated(connected: Result<Cluster, ClientError>) -> Result<Clus
         first.call(&FindCoordinatorRequest::default()).await?;
     }
     Ok(cluster)
-}
-
-/// A node that has not joined its cluster closes connections, also during a handshake.
-fn is_unreachable(error: &ClientError) -> bool {
-    use ClientError::{Closed, Connect, Late, Tls};
-    matches!(error, Connect { .. } | Late { .. } | Closed { .. } | Tls { .. })
 }

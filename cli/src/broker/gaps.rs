@@ -1,11 +1,9 @@
 //! Lists that every broker has a part of, and what is missing from them in an outage.
 
 use anyhow::ensure;
-use kafka_protocol::ResponseError;
-use thalweg_broker::client::{ClientError, Cluster};
+use thalweg_broker::client::{ClientError, Cluster, is_transient};
 
 use crate::broker::leaders::offsets_topic;
-use crate::broker::retry::is_move;
 use crate::broker::{Leaders, retry_moves};
 
 /// Why a list may lack entries.
@@ -42,9 +40,9 @@ pub(crate) async fn ask_every_broker<T>(
         for node in cluster.nodes() {
             match list(cluster, node).await {
                 Ok(part) => found.extend(part),
-                Err(error) if is_outage(&error) => {
+                Err(error) if is_transient(&error) => {
                     gaps.0.push(error.to_string());
-                    moved = moved.or(is_move(&error).then_some(error));
+                    moved = moved.or(Some(error));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -60,10 +58,4 @@ pub(crate) async fn ask_every_broker<T>(
     // No broker lists the entries of a partition that is offline.
     gaps.add(Leaders::of(&offsets_topic(cluster).await).gaps());
     Ok((found, gaps))
-}
-
-fn is_outage(error: &ClientError) -> bool {
-    is_move(error)
-        || matches!(error, ClientError::Late { .. })
-        || error.code() == Some(ResponseError::CoordinatorNotAvailable)
 }

@@ -109,7 +109,7 @@ fn hint(error: &ClientError) -> Option<&'static str> {
     })
 }
 
-fn refused(code: ResponseError) -> Option<&'static str> {
+pub(super) fn refused(code: ResponseError) -> Option<&'static str> {
     Some(match code {
         ResponseError::TopicAuthorizationFailed
         | ResponseError::GroupAuthorizationFailed

@@ -2,25 +2,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::BrokerId;
 use kafka_protocol::messages::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
-use thalweg_broker::client::{ClientError, Cluster};
+use thalweg_broker::client::{ClientError, Cluster, Isolation, Lookup, is_transient};
+use tokio::time::{sleep, timeout};
 
-use crate::broker::retry::{PAUSE, RETRY_FOR, is_move};
-use crate::broker::{At, Gaps, Place, offsets, partitions, topics};
+use crate::broker::retry::{PAUSE, RETRY_FOR};
+use crate::broker::{Gaps, Key, PerPartition, hints, topics};
+use crate::errors::WithHint;
 use crate::output::warn;
 
 /// A message names this many partitions, and counts the rest.
 const NAMED_MAX: usize = 10;
 
-/// A topic's name and a partition's index.
-pub(crate) type Key = (String, i32);
-/// One leader's response.
-pub(crate) type PerPartition<T> = Vec<(Key, Result<T, ClientError>)>;
+/// The offsets of each partition, from its log start offset to its end.
+pub(crate) type Logs = BTreeMap<Key, Range<i64>>;
 
 /// Where a partition is stored.
+#[derive(Clone)]
 pub(crate) struct Partition {
     /// -1 if it is offline.
     pub(crate) leader: i32,
@@ -30,6 +32,8 @@ pub(crate) struct Partition {
     awaits_election: bool,
     /// Why a query has no result for it. Later queries leave it out, so that a dead leader costs one wait.
     pub(crate) error: Option<String>,
+    /// The code of that error, unless the leader has not responded.
+    pub(crate) code: Option<ResponseError>,
 }
 
 impl Partition {
@@ -42,57 +46,69 @@ impl Partition {
         });
         let (replicas, in_sync) = (ids(&metadata.replica_nodes), ids(&metadata.isr_nodes));
         let awaits_election = leader < 0 && in_sync.iter().any(|node| !down.contains(node));
-        Partition { leader, replicas, in_sync, awaits_election, error }
+        let code = (leader < 0).then_some(ResponseError::LeaderNotAvailable);
+        Partition { leader, replicas, in_sync, awaits_election, error, code }
     }
 }
 
 /// Partitions, and what has kept queries from reaching them.
-pub(crate) struct Leaders(BTreeMap<Key, Partition>);
+#[derive(Clone)]
+pub(crate) struct Leaders {
+    partitions: BTreeMap<Key, Partition>,
+    /// How long a query is retried.
+    pub(crate) retry_for: Duration,
+}
 
 impl Leaders {
     pub(crate) fn of(topics: &[MetadataResponseTopic]) -> Leaders {
-        let keys = partitions(topics).into_iter().map(|place| (place.topic, place.partition));
-        Leaders(keys.zip(topics.iter().flat_map(|topic| &topic.partitions).map(Partition::of)).collect())
+        let partitions = topics.iter().flat_map(|topic| {
+            let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
+            topic.partitions.iter().map(move |it| ((name.clone(), it.partition_index), Partition::of(it)))
+        });
+        Leaders { partitions: partitions.collect(), retry_for: RETRY_FOR }
     }
 
     pub(crate) fn retain(&mut self, is_wanted: impl Fn(&Key) -> bool) {
-        self.0.retain(|key, _| is_wanted(key));
+        self.partitions.retain(|key, _| is_wanted(key));
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&Key, &Partition)> {
-        self.0.iter()
+        self.partitions.iter()
     }
 
     pub(crate) fn contains(&self, key: &Key) -> bool {
-        self.0.contains_key(key)
+        self.partitions.contains_key(key)
     }
 
     pub(crate) fn error(&self, key: &Key) -> Option<&str> {
-        self.0.get(key)?.error.as_deref()
+        self.partitions.get(key)?.error.as_deref()
     }
 
-    /// Those without an error.
-    pub(crate) fn available(&self) -> Vec<Place> {
-        let available = self.iter().filter(|(_, it)| it.error.is_none());
-        available
-            .map(|(key, it)| Place { topic: key.0.clone(), partition: key.1, leader: it.leader })
-            .collect()
-    }
-
-    /// The log start offset and the high watermark of each partition that responds.
-    pub(crate) async fn logs(&mut self, cluster: &mut Cluster) -> BTreeMap<Key, Range<i64>> {
-        let starts = self.offsets(cluster, At::Start).await;
-        let ends = self.offsets(cluster, At::End).await;
-        let log = |(key, end): (Key, Option<i64>)| {
-            let start = starts.get(&key).copied().flatten()?;
-            Some((key, start..end?.max(start)))
-        };
+    /// The offsets that a consumer sees in each partition that responds.
+    pub(crate) async fn logs(&mut self, cluster: &mut Cluster, isolation: Isolation) -> Logs {
+        let starts = self.offsets(cluster, Lookup::Start).await;
+        let ends = self.offsets(cluster, Lookup::End(isolation)).await;
+        let log = |(key, end): (Key, i64)| starts.get(&key).map(|start| (key, *start..end.max(*start)));
         ends.into_iter().filter_map(log).collect()
     }
 
-    /// One offset of each partition that responds; none where no record is as young as was asked for.
-    pub(crate) async fn offsets(&mut self, cluster: &mut Cluster, at: At) -> BTreeMap<Key, Option<i64>> {
-        self.ask(cluster, async |cluster, leader, keys| offsets::ask_leader(cluster, leader, keys, at).await)
+    /// In each of the `logs` that responds, the first offset with a time or a later one, or else the end.
+    pub(crate) async fn at_time(
+        &mut self,
+        cluster: &mut Cluster,
+        logs: &Logs,
+        ms: i64,
+    ) -> BTreeMap<Key, i64> {
+        let within = |(key, offset): (Key, i64)| {
+            let log = logs.get(&key)?;
+            Some((key, if offset < 0 { log.end } else { offset.clamp(log.start, log.end) }))
+        };
+        self.offsets(cluster, Lookup::Timestamp(ms)).await.into_iter().filter_map(within).collect()
+    }
+
+    /// One offset of each partition that responds.
+    pub(crate) async fn offsets(&mut self, cluster: &mut Cluster, lookup: Lookup) -> BTreeMap<Key, i64> {
+        self.ask(cluster, async |cluster, leader, keys| cluster.list_offsets(leader, keys, lookup).await)
             .await
     }
 
@@ -104,26 +120,29 @@ impl Leaders {
     ) -> BTreeMap<Key, T> {
         let wanted = self.iter().filter(|(_, it)| it.error.is_none() || it.awaits_election);
         let mut pending = BTreeSet::from_iter(wanted.map(|(key, _)| key.clone()));
-        let (mut found, mut deadline) = (BTreeMap::new(), None);
+        let (mut found, mut first_retry) = (BTreeMap::new(), None);
         // The leaders that took long to fail. Their partitions are retried only at another one.
         let mut silent = BTreeMap::<i32, String>::new();
         loop {
-            let asked = std::mem::take(&mut pending);
-            for (leader, keys) in by_leader(asked.into_iter().map(|key| (key.clone(), self.0[&key].leader))) {
+            let mut by_leader = BTreeMap::<i32, Vec<Key>>::new();
+            for key in std::mem::take(&mut pending) {
+                by_leader.entry(self.partitions[&key].leader).or_default().push(key);
+            }
+            for (leader, keys) in by_leader {
                 if leader < 0 {
-                    pending.extend(keys.into_iter().filter(|key| self.0[key].awaits_election));
+                    pending.extend(keys.into_iter().filter(|key| self.partitions[key].awaits_election));
                     continue;
                 }
                 if let Some(error) = silent.get(&leader) {
-                    let same = self.0.iter_mut().filter(|(key, _)| keys.binary_search(key).is_ok());
+                    let same = self.partitions.iter_mut().filter(|(key, _)| keys.binary_search(key).is_ok());
                     same.for_each(|(_, partition)| partition.error = Some(error.clone()));
                     continue;
                 }
                 let start = Instant::now();
                 let mut fail = |key: Key, error: &ClientError| {
-                    let Some(partition) = self.0.get_mut(&key) else { return };
-                    partition.error = Some(error.to_string());
-                    pending.extend(is_move(error).then_some(key));
+                    let Some(partition) = self.partitions.get_mut(&key) else { return };
+                    (partition.error, partition.code) = (Some(error.to_string()), error.code());
+                    pending.extend(is_transient(error).then_some(key));
                 };
                 match query(cluster, leader, &keys).await {
                     Err(error) => {
@@ -136,29 +155,41 @@ impl Leaders {
                     }),
                 }
             }
-            let is_late = Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + RETRY_FOR);
-            if pending.is_empty() || is_late {
-                break;
-            }
-            tokio::time::sleep(PAUSE).await;
-            if self.look_up(cluster, &pending).await.is_err() {
+            let since = *first_retry.get_or_insert_with(Instant::now);
+            if pending.is_empty() || !self.look_up(cluster, &pending, since).await {
                 break;
             }
         }
         // The next query is not to wait for the same election.
-        self.0.values_mut().for_each(|partition| partition.awaits_election = false);
+        self.partitions.values_mut().for_each(|partition| partition.awaits_election = false);
         found
     }
 
-    /// Asks for the present leaders of these partitions.
-    async fn look_up(&mut self, cluster: &mut Cluster, keys: &BTreeSet<Key>) -> anyhow::Result<()> {
+    /// Finds the present leaders of these partitions, unless the time for retries is over.
+    async fn look_up(&mut self, cluster: &mut Cluster, keys: &BTreeSet<Key>, since: Instant) -> bool {
         let mut names = Vec::from_iter(keys.iter().map(|(topic, _)| topic.clone()));
         names.dedup();
-        let mut present = Leaders::of(&topics(cluster, Some(&names)).await?);
-        cluster.refresh().await?;
-        present.retain(|key| keys.contains(key));
-        self.0.extend(present.0);
-        Ok(())
+        while since.elapsed() < self.retry_for {
+            sleep(PAUSE).await;
+            let found = async {
+                let found = topics(cluster, Some(&names)).await?;
+                cluster.refresh().await?;
+                anyhow::Ok(found)
+            };
+            match found.await {
+                Ok(found) => {
+                    let present = Leaders::of(&found).partitions.into_iter();
+                    self.partitions.extend(present.filter(|(key, _)| keys.contains(key)));
+                    return true;
+                }
+                // The broker that was connected to first may be the one that has failed.
+                Err(error) if error.downcast_ref().is_some_and(is_transient) => {
+                    _ = timeout(self.retry_for.saturating_sub(since.elapsed()), cluster.reconnect()).await;
+                }
+                Err(_) => break,
+            }
+        }
+        false
     }
 
     /// Each error with the partitions that have it.
@@ -170,17 +201,18 @@ impl Leaders {
         Gaps(errors.into_iter().map(|(error, keys)| format!("{}: {error}", partition_list(&keys))).collect())
     }
 
+    /// Fails if a partition has an error.
+    pub(crate) fn check(&self) -> anyhow::Result<()> {
+        match self.iter().find_map(|(_, it)| it.code.and_then(hints::refused)) {
+            Some(hint) => self.gaps().check().hint(hint),
+            None => self.gaps().check(),
+        }
+    }
+
     /// Names the partitions with an error on standard error.
     pub(crate) fn warn(&self) {
         self.gaps().0.iter().for_each(|gap| warn(format_args!("{gap}")));
     }
-}
-
-pub(super) fn by_leader(partitions: impl Iterator<Item = (Key, i32)>) -> BTreeMap<i32, Vec<Key>> {
-    let mut leaders = BTreeMap::<_, Vec<_>>::new();
-    partitions.for_each(|(key, leader)| leaders.entry(leader).or_default().push(key));
-    leaders.values_mut().for_each(|keys| keys.sort());
-    leaders
 }
 
 /// The topic whose partitions store the groups, unless there is none or the user may not describe it.

@@ -2,8 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kafka_protocol::error::ResponseError;
-use thalweg_broker::client::ClientError;
+use thalweg_broker::client::{ClientError, is_transient};
 
 /// Longer than a move takes. A partition that stays without a leader is reported after this time.
 pub(super) const RETRY_FOR: Duration = Duration::from_secs(5);
@@ -15,7 +14,7 @@ pub(crate) async fn retry_moves<T>(mut query: impl AsyncFnMut() -> anyhow::Resul
     loop {
         match query().await {
             Err(error) if is_first_connection_lost(&error) => return Err(earlier.unwrap_or(error)),
-            Err(error) if error.downcast_ref().is_some_and(is_move) && Instant::now() < deadline => {
+            Err(error) if error.downcast_ref().is_some_and(is_transient) && Instant::now() < deadline => {
                 earlier = Some(error);
                 tokio::time::sleep(PAUSE).await;
             }
@@ -30,23 +29,10 @@ fn is_first_connection_lost(error: &anyhow::Error) -> bool {
     source.kind() == std::io::ErrorKind::NotConnected
 }
 
-pub(super) fn is_move(error: &ClientError) -> bool {
-    // A broker that has just failed keeps its roles until the cluster notices that.
-    let ClientError::Refused { code, .. } = error else {
-        return matches!(error, ClientError::Connect { .. } | ClientError::Closed { .. });
-    };
-    matches!(
-        code,
-        ResponseError::NotLeaderOrFollower
-            | ResponseError::LeaderNotAvailable
-            | ResponseError::OffsetNotAvailable
-            | ResponseError::NotCoordinator
-            | ResponseError::CoordinatorLoadInProgress
-    )
-}
-
 #[cfg(test)]
 mod tests {
+    use kafka_protocol::error::ResponseError;
+
     use super::*;
     use crate::broker::Checked;
 

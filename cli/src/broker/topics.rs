@@ -6,7 +6,7 @@ use kafka_protocol::messages::{MetadataRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use thalweg_broker::client::{Cluster, To};
 
-use crate::broker::{Checked, Place};
+use crate::broker::Checked;
 
 /// The topics of these names, which must exist, or all.
 pub(crate) async fn topics(
@@ -27,19 +27,4 @@ pub(crate) async fn topics(
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found.iter_mut().for_each(|topic| topic.partitions.sort_by_key(|partition| partition.partition_index));
     Ok(found)
-}
-
-/// The partitions of topics, and who leads each.
-pub(crate) fn partitions(topics: &[MetadataResponseTopic]) -> Vec<Place> {
-    let of = |topic: &MetadataResponseTopic| {
-        let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
-        let place =
-            move |partition: &kafka_protocol::messages::metadata_response::MetadataResponsePartition| Place {
-                topic: name.clone(),
-                partition: partition.partition_index,
-                leader: partition.leader_id.0,
-            };
-        topic.partitions.iter().map(place).collect::<Vec<_>>()
-    };
-    topics.iter().flat_map(of).collect()
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use serde::Serialize;
-use thalweg_broker::client::Cluster;
+use thalweg_broker::client::{Cluster, Isolation};
 use thalweg_broker::groups::lag;
 
 use crate::Global;
@@ -69,7 +69,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DescribeArgs) -> 
 
 async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
     // These come before the ends, so that no commit is after its partition's end.
-    let committed = retry_moves(async || committed(cluster, group).await).await?;
+    let committed = committed(cluster, group).await?;
     let found = retry_moves(async || members(cluster, group).await).await?;
     if found.is_none() && committed.is_empty() {
         return Err(anyhow!("there is no group {group:?}"))
@@ -88,7 +88,7 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
     let mut leaders = Leaders::of(&topics(cluster, None).await?);
     leaders.retain(|(topic, _)| names.contains(topic));
     keys.extend(leaders.iter().map(|(key, _)| key.clone()));
-    let logs = leaders.logs(cluster).await;
+    let logs = leaders.logs(cluster, Isolation::ReadUncommitted).await;
     leaders.warn();
     // A partition that is deleted has no log.
     let offsets = Vec::from_iter(keys.into_iter().map(|key| {

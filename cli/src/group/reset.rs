@@ -113,7 +113,7 @@ async fn require_no_members(cluster: &mut Cluster, group: &str) -> anyhow::Resul
 async fn plan(cluster: &mut Cluster, args: &ResetArgs) -> anyhow::Result<(Vec<Change>, Gaps)> {
     let group = &args.group;
     let target = args.target.resolve(cluster).await?;
-    let before = retry_moves(async || committed(cluster, group).await).await?;
+    let before = committed(cluster, group).await?;
     let mut leaders = target.partitions(cluster, &args.selection, &before).await?;
     if leaders.iter().count() == 0 {
         return Err(anyhow!("group {group:?} has no committed offsets"))

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use anyhow::{anyhow, bail, ensure};
-use thalweg_broker::client::Cluster;
+use thalweg_broker::client::{Cluster, Isolation};
 
-use crate::broker::{At, Key, Leaders, Selection, retry_moves, topics};
+use crate::broker::{Key, Leaders, Selection, topics};
 use crate::errors::WithHint;
 use crate::group::committed::committed;
 use crate::group::offsets_file;
@@ -35,7 +35,10 @@ pub(super) struct TargetArgs {
 /// Where a group is to go on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Target {
-    At(At),
+    Start,
+    End,
+    /// Milliseconds since 1970.
+    Time(i64),
     Offset(i64),
     Shift(i64),
     Each(BTreeMap<Key, i64>),
@@ -43,8 +46,8 @@ pub(super) enum Target {
 
 fn parse_position(text: &str) -> Result<Target, String> {
     match text.trim().to_lowercase().as_str() {
-        "earliest" | "start" | "beginning" => return Ok(Target::At(At::Start)),
-        "latest" | "end" => return Ok(Target::At(At::End)),
+        "earliest" | "start" | "beginning" => return Ok(Target::Start),
+        "latest" | "end" => return Ok(Target::End),
         _ => {}
     }
     let rule = "expected earliest, latest, an offset, +N, -N, or a time since 1970";
@@ -53,7 +56,7 @@ fn parse_position(text: &str) -> Result<Target, String> {
         Ok(offset) => Ok(Target::Offset(offset)),
         Err(_) => match time::timestamp_ms(text).map_err(|cause| format!("{rule} ({cause})"))? {
             ..0 => Err(rule.to_owned()),
-            ms => Ok(Target::At(At::Timestamp(ms))),
+            ms => Ok(Target::Time(ms)),
         },
     }
 }
@@ -65,7 +68,7 @@ impl TargetArgs {
             return offsets_file::read(path).map(Target::Each);
         }
         if let Some(group) = &self.to_group {
-            let offsets = retry_moves(async || committed(cluster, group).await).await?;
+            let offsets = committed(cluster, group).await?;
             ensure!(!offsets.is_empty(), "group {group:?} has no committed offsets to copy");
             return Ok(Target::Each(offsets));
         }
@@ -112,10 +115,10 @@ impl Target {
         leaders: &mut Leaders,
         committed: &BTreeMap<Key, i64>,
     ) -> anyhow::Result<BTreeMap<Key, i64>> {
-        let logs = leaders.logs(cluster).await;
+        let logs = leaders.logs(cluster, Isolation::ReadUncommitted).await;
         let mut at_time = BTreeMap::new();
         match *self {
-            Target::At(at @ At::Timestamp(_)) => at_time = leaders.offsets(cluster, at).await,
+            Target::Time(ms) => at_time = leaders.at_time(cluster, &logs, ms).await,
             Target::Offset(offset) => {
                 refuse_timestamp_as_offset(offset, logs.values().map(|log| log.end).max().unwrap_or(0))?;
             }
@@ -124,10 +127,9 @@ impl Target {
         let offsets = logs.into_iter().filter_map(|(key, log)| {
             let within = |offset: i64| offset.clamp(log.start, log.end);
             let offset = match self {
-                Target::At(At::Start | At::DiskStart) => log.start,
-                Target::At(At::End) => log.end,
-                // Where nothing is as young as that time, the group waits for what comes.
-                Target::At(At::Timestamp(_)) => at_time.get(&key)?.unwrap_or(log.end),
+                Target::Start => log.start,
+                Target::End => log.end,
+                Target::Time(_) => *at_time.get(&key)?,
                 Target::Offset(offset) => within(*offset),
                 Target::Shift(by) => {
                     within(within(committed.get(&key).copied().unwrap_or(0)).saturating_add(*by))
@@ -161,12 +163,12 @@ fn refuse_timestamp_as_offset(offset: i64, end_max: i64) -> anyhow::Result<()> {
 
 #[test]
 fn a_position_is_a_word_an_offset_a_shift_or_a_time() {
-    assert_eq!(parse_position("earliest"), Ok(Target::At(At::Start)));
+    assert_eq!(parse_position("earliest"), Ok(Target::Start));
     assert_eq!(parse_position("42"), Ok(Target::Offset(42)));
     assert_eq!(
         [parse_position("+1"), parse_position("-1k")],
         [Ok(Target::Shift(1)), Ok(Target::Shift(-1000))]
     );
-    assert_eq!(parse_position("1970-01-01T00:00:01Z"), Ok(Target::At(At::Timestamp(1000))));
+    assert_eq!(parse_position("1970-01-01T00:00:01Z"), Ok(Target::Time(1000)));
     assert!(parse_position("1969-01-01T00:00:00Z").is_err() && parse_position("yesterday").is_err());
 }

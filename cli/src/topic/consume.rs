@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::{ControlFlow, Range};
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, bail, ensure};
+use anyhow::{Context, bail, ensure};
 use thalweg::Offset;
 use thalweg_broker::batch::BatchHeader;
-use thalweg_broker::client::{Consumer, Fetched, TopicClient};
+use thalweg_broker::client::{Cluster, Consumer, Fetched, TopicClient};
 
 use crate::Global;
-use crate::broker::BrokerArgs;
+use crate::broker::{BrokerArgs, Leaders};
 use crate::entry::{Visit, visit_kafka_batch};
 use crate::log::records::{IsolationLevel, Place, Printer, RecordFormat};
 use crate::output::remark;
-use crate::topic::flags::{self, Extents, Separator};
+use crate::topic::flags::{self, Separator, nearest};
 use crate::values::{number, time};
 
 /// Arguments of `thalweg topic consume`.
@@ -89,18 +89,13 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ConsumeArgs) -> a
     broker.run_with_connector(async |_, connector| {
         let mut topic =
             TopicClient::open(connector.connect().await?, &args.name, connector.timeout()).await?;
-        let partitions = flags::select(&topic, &args.partitions)?;
-        let mut extents = Extents::of(&mut topic, &partitions, args.isolation.into()).await;
-        let mut ranges = args.ranges(&mut topic, &mut extents).await?;
+        let mut leaders = flags::leaders(&mut topic, &args.partitions, connector.timeout()).await?;
+        let mut ranges = args.ranges(topic.cluster(), &mut leaders).await?;
         let mut consumer = Consumer::new(topic, args.isolation.into());
         if let Some(count) = args.last {
             keep_last(&mut consumer, &mut ranges, count).await?;
         }
-        let unread = Vec::from_iter(extents.failed.iter().flat_map(|(partitions, _)| partitions.clone()));
-        let failed = extents.failed.pop().map_or(Ok(()), |(_, error)| match &unread[..] {
-            [_] if partitions.len() == 1 => Err(anyhow!(error)),
-            _ => Err(anyhow!(error).context(format!("the partitions {unread:?} were not read"))),
-        });
+        let failed = leaders.check().context("some partitions were not read");
         if args.follow && failed.is_err() {
             return failed;
         }
@@ -109,7 +104,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ConsumeArgs) -> a
         }
         if args.follow && args.partitions.is_empty() {
             // A retry since the selection may have found more, which have not been assigned.
-            consumer.follow_new_partitions(partitions.len() as i32);
+            consumer.follow_new_partitions(leaders.iter().count() as i32);
         }
         print(&mut consumer, &mut printer).await.and(failed)
     })?;
@@ -120,8 +115,8 @@ impl ConsumeArgs {
     /// The offsets between the start and the end that were given.
     async fn ranges(
         &self,
-        topic: &mut TopicClient,
-        extents: &mut Extents,
+        cluster: &mut Cluster,
+        leaders: &mut Leaders,
     ) -> anyhow::Result<BTreeMap<i32, Range<i64>>> {
         if let (Place::Offset(from), Place::Offset(to)) = (self.from, self.to) {
             ensure!(from <= to, "--from {from} is after --to {to}");
@@ -129,22 +124,22 @@ impl ConsumeArgs {
         if let (Some(from), Some(to)) = (self.from_timestamp, self.to_timestamp) {
             ensure!(from <= to, "--from-timestamp is after --to-timestamp");
         }
+        let logs = leaders.logs(cluster, self.isolation.into()).await;
         // Partitions differ in length, so one that has the offset is enough.
-        if let (Place::Offset(offset), Some((partition, first))) =
-            (self.from, extents.found.first_key_value())
-            && !extents.at(self.from).values().any(|nearest| nearest.unsigned_abs() == offset)
+        if let (Place::Offset(offset), Some(((name, partition), first))) = (self.from, logs.first_key_value())
+            && !nearest(&logs, self.from).values().any(|nearest| nearest.unsigned_abs() == offset)
         {
-            bail!("offset {offset} is out of range: partition {partition} of {:?} has {first:?}", self.name);
+            bail!("offset {offset} is out of range: partition {partition} of {name:?} has {first:?}");
         }
         let starts = match self.from_timestamp {
-            Some(timestamp_ms) => extents.at_time(topic, timestamp_ms).await,
-            None => extents.at(self.from),
+            Some(ms) => leaders.at_time(cluster, &logs, ms).await,
+            None => nearest(&logs, self.from),
         };
         let ends = match self.to_timestamp {
-            Some(timestamp_ms) => extents.at_time(topic, timestamp_ms).await,
-            None => extents.at(self.to),
+            Some(ms) => leaders.at_time(cluster, &logs, ms).await,
+            None => nearest(&logs, self.to),
         };
-        Ok(ends.into_iter().map(|(partition, end)| (partition, starts[&partition]..end)).collect())
+        Ok(starts.iter().filter_map(|(key, start)| Some((key.1, *start..*ends.get(key)?))).collect())
     }
 }
 

@@ -7,7 +7,7 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::{DeleteTopicsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use serde::Serialize;
-use thalweg_broker::client::{Cluster, To};
+use thalweg_broker::client::{Cluster, Isolation, To};
 
 use crate::Global;
 use crate::ask::Consent;
@@ -48,7 +48,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> an
     let name = &args.name;
     let deleted = broker.run(async |cluster| {
         let mut leaders = Leaders::of(&topics(cluster, Some(std::slice::from_ref(name))).await?);
-        let logs = leaders.logs(cluster).await;
+        let logs = leaders.logs(cluster, Isolation::ReadUncommitted).await;
         leaders.warn();
         let (partitions, offsets) =
             (leaders.iter().count(), logs.values().map(|log| log.end - log.start).sum());

@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::time::Duration;
 
 use anyhow::anyhow;
 use clap::ValueEnum;
 use thalweg_broker::batch::Compression;
-use thalweg_broker::client::{ClientError, Isolation, Lookup, TopicClient};
+use thalweg_broker::client::TopicClient;
 
+use crate::broker::{Key, Leaders, Logs, topics};
 use crate::log::records::Place;
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
@@ -58,49 +60,22 @@ pub(crate) fn select(topic: &TopicClient, given: &[i32]) -> anyhow::Result<Vec<i
     Ok((0..topic.partitions()).filter(|partition| given.is_empty() || given.contains(partition)).collect())
 }
 
-/// The offsets that some partitions have, as far as their leaders can be reached.
-pub(super) struct Extents {
-    pub found: BTreeMap<i32, Range<i64>>,
-    /// The other partitions, with the error that they share.
-    pub failed: Vec<(Vec<i32>, ClientError)>,
+/// The leaders of the partitions that [`select`] returns.
+pub(super) async fn leaders(
+    topic: &mut TopicClient,
+    given: &[i32],
+    retry_for: Duration,
+) -> anyhow::Result<Leaders> {
+    let (selected, names) = (select(topic, given)?, [topic.name().to_owned()]);
+    let mut leaders = Leaders::of(&topics(topic.cluster(), Some(&names)).await?);
+    leaders.retain(|key| selected.binary_search(&key.1).is_ok());
+    leaders.retry_for = retry_for;
+    Ok(leaders)
 }
 
-impl Extents {
-    pub(super) async fn of(topic: &mut TopicClient, partitions: &[i32], isolation: Isolation) -> Extents {
-        let found = partitions.iter().map(|partition| (*partition, 0..0)).collect();
-        let mut extents = Extents { found, failed: Vec::new() };
-        let starts = extents.look_up(topic, Lookup::Start).await;
-        for (partition, end) in extents.look_up(topic, Lookup::End(isolation)).await {
-            extents.found.insert(partition, starts[&partition]..end.max(starts[&partition]));
-        }
-        extents
-    }
-
-    async fn look_up(&mut self, topic: &mut TopicClient, lookup: Lookup) -> BTreeMap<i32, i64> {
-        let offsets = topic.offsets(&Vec::from_iter(self.found.keys().copied()), lookup).await;
-        self.found.retain(|partition, _| offsets.found.contains_key(partition));
-        self.failed.extend(offsets.failed);
-        offsets.found
-    }
-
-    /// In each partition, the offset of the first record with a time or a later one, or else the end.
-    pub(super) async fn at_time(&mut self, topic: &mut TopicClient, timestamp_ms: i64) -> BTreeMap<i32, i64> {
-        let offsets = self.look_up(topic, Lookup::Timestamp(timestamp_ms)).await;
-        let within = |offset: i64, extent: &Range<i64>| match offset {
-            ..0 => extent.end,
-            _ => offset.clamp(extent.start, extent.end),
-        };
-        self.found
-            .iter()
-            .map(|(partition, extent)| (*partition, within(offsets[partition], extent)))
-            .collect()
-    }
-
-    /// In each partition, the offset nearest to a place.
-    pub(super) fn at(&self, place: Place) -> BTreeMap<i32, i64> {
-        let nearest = |extent: &Range<i64>| {
-            place.nearest(extent.start.unsigned_abs()..extent.end.unsigned_abs()).cast_signed()
-        };
-        self.found.iter().map(|(partition, extent)| (*partition, nearest(extent))).collect()
-    }
+/// In each partition, the offset nearest to a place.
+pub(super) fn nearest(logs: &Logs, place: Place) -> BTreeMap<Key, i64> {
+    let nearest =
+        |log: &Range<i64>| place.nearest(log.start.unsigned_abs()..log.end.unsigned_abs()).cast_signed();
+    logs.iter().map(|(key, log)| (key.clone(), nearest(log))).collect()
 }

@@ -9,12 +9,12 @@ use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::{DescribeLogDirsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use serde::Serialize;
-use thalweg_broker::client::{ClientError, Cluster, To};
+use thalweg_broker::client::{ClientError, Cluster, Isolation, Lookup, To};
 use thalweg_broker::protocol::STORE_BYTES_TAG;
 use thalweg_remote::modes::StorageMode;
 
 use crate::Global;
-use crate::broker::{At, Key, Leaders, PerPartition, node_list, offsets, topics};
+use crate::broker::{Key, Leaders, PerPartition, node_list, topics};
 use crate::log::size;
 use crate::output::{Out, or_dash, table};
 use crate::times;
@@ -101,11 +101,11 @@ impl TopicInfo {
             settings.as_ref().map(|all| all.iter().find_map(Setting::mode).unwrap_or_default());
         let retention = settings.as_deref().and_then(Retention::of);
         let mut leaders = Leaders::of(&found);
-        let logs = leaders.logs(cluster).await;
+        let logs = leaders.logs(cluster, Isolation::ReadUncommitted).await;
         let is_diskless = storage_mode == Some(StorageMode::Diskless);
         let on_disk = match settings.iter().flatten().any(Setting::is_tiering) {
-            // This only adds a note, so it may be missing.
-            true => offsets(cluster, &leaders.available(), At::DiskStart).await.unwrap_or_default(),
+            // This only adds a note, so its errors are left out.
+            true => leaders.clone().offsets(cluster, Lookup::DiskStart).await,
             false => BTreeMap::new(),
         };
         let bytes = leaders.ask(cluster, sizes).await;
@@ -118,7 +118,7 @@ impl TopicInfo {
                 replicas: partition.replicas.clone(),
                 in_sync: partition.in_sync.clone(),
                 log_start: logs.get(key).map(|log| log.start),
-                disk_start: on_disk.get(key).copied().flatten(),
+                disk_start: on_disk.get(key).copied().filter(|start| *start >= 0),
                 log_end: logs.get(key).map(|log| log.end),
                 bytes: store_bytes.flatten().filter(|_| is_diskless).or(disk_bytes),
                 store_bytes: store_bytes.flatten(),

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::ExitCode;
 
-use anyhow::anyhow;
+use anyhow::{Context, anyhow};
 use clap::ArgGroup;
 use serde::Serialize;
-use thalweg_broker::client::{ClientError, Isolation, TopicClient};
+use thalweg_broker::client::{Cluster, Isolation, TopicClient};
 
 use crate::Global;
 use crate::ask::Consent;
-use crate::broker::BrokerArgs;
+use crate::broker::{BrokerArgs, Key, Leaders, Logs, leaves_change_open};
 use crate::errors::WithHint;
 use crate::log::records::Place;
-use crate::output::{Out, table};
-use crate::topic::flags::{self, Extents};
+use crate::output::{Out, or_dash, table};
+use crate::topic::flags;
 use crate::values::{number, time};
 
 /// Arguments of `thalweg topic trim`.
@@ -49,10 +49,10 @@ pub(crate) struct TrimArgs {
 struct Trimmed<'a> {
     topic: &'a str,
     dry_run: bool,
-    partitions: Vec<&'a Row>,
+    partitions: &'a [Row],
 }
 
-#[derive(Default, Serialize)]
+#[derive(Serialize)]
 struct Row {
     partition: i32,
     /// The new log start offset.
@@ -67,66 +67,74 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &TrimArgs) -> anyh
     let name = &args.name;
     broker.run_with_connector(async |_, connector| {
         let mut topic = TopicClient::open(connector.connect().await?, name, connector.timeout()).await?;
-        let partitions = flags::select(&topic, &args.partitions)?;
-        let mut extents = Extents::of(&mut topic, &partitions, Isolation::ReadUncommitted).await;
-        let mut starts = args.new_starts(&mut topic, &mut extents).await?;
-        let dropped = |partition: &i32, start: &i64| start - extents.found[partition].start;
-        let moved =
-            BTreeMap::from_iter(starts.clone().into_iter().filter(|(at, start)| dropped(at, start) > 0));
-        if !args.dry_run && !moved.is_empty() {
-            let offsets: i64 = moved.iter().map(|(partition, start)| dropped(partition, start)).sum();
+        let mut leaders = flags::leaders(&mut topic, &args.partitions, connector.timeout()).await?;
+        let cluster = topic.cluster();
+        let logs = leaders.logs(cluster, Isolation::ReadUncommitted).await;
+        let mut starts = args.new_starts(cluster, &mut leaders, &logs).await?;
+        let dropped = |key: &Key, start: &i64| start - logs[key].start;
+        let mut moved = starts.clone();
+        moved.retain(|key, start| !args.dry_run && dropped(key, start) > 0);
+        if !moved.is_empty() {
+            let offsets: i64 = moved.iter().map(|(key, start)| dropped(key, start)).sum();
             let question =
                 format!("Permanently delete {offsets} offsets in {} partitions of {name:?}?", moved.len());
             args.consent.require(&question, &format!("{name:?} was not trimmed"))?;
-            starts.retain(|partition, _| !moved.contains_key(partition));
-            let deleted = topic.delete_records(moved).await;
-            starts.extend(
-                deleted.found.into_iter().filter(|(partition, _)| extents.found.contains_key(partition)),
-            );
-            extents.failed.extend(deleted.failed);
+            starts.retain(|key, _| !moved.contains_key(key));
+            let delete = async |cluster: &mut Cluster, leader: i32, keys: &[Key]| {
+                let keys = Vec::from_iter(keys.iter().filter(|key| moved.contains_key(*key)).cloned());
+                if keys.is_empty() {
+                    return Ok(Vec::new());
+                }
+                cluster.delete_records(leader, &keys, |key| moved[key]).await
+            };
+            starts.extend(leaders.ask(cluster, delete).await);
         }
-        let mut rows = BTreeMap::new();
-        for (&partition, &start) in &starts {
-            let (log_start, dropped) = (Some(start), Some(dropped(&partition, &start)));
-            rows.insert(partition, Row { partition, log_start, dropped, error: None });
-        }
-        for (partitions, error) in &extents.failed {
-            let row = |partition| Row { partition, error: Some(error.to_string()), ..Row::default() };
-            rows.extend(partitions.iter().map(|partition| (*partition, row(*partition))));
-        }
-        print(global, &Trimmed { topic: name, dry_run: args.dry_run, partitions: rows.values().collect() })?;
-        extents
-            .failed
-            .pop()
-            .map_or(Ok(ExitCode::SUCCESS), |(_, error)| Err(partial(error, starts.len(), rows.len())))
+        let mut in_doubt = 0;
+        let rows = Vec::from_iter(leaders.iter().map(|(key, partition)| {
+            // A broker may have deleted the records before it timed out or lost the leadership.
+            let is_open = partition.code.is_none_or(|code| code.is_retriable() || leaves_change_open(code));
+            let is_in_doubt = is_open && moved.contains_key(key) && !starts.contains_key(key);
+            in_doubt += usize::from(is_in_doubt);
+            let outcome = if is_in_doubt { "may have been trimmed" } else { "was not trimmed" };
+            Row {
+                partition: key.1,
+                log_start: starts.get(key).copied(),
+                dropped: starts.get(key).map(|start| dropped(key, start)),
+                error: partition.error.as_ref().map(|error| format!("{outcome}: {error}")),
+            }
+        }));
+        let printed = print(global, &Trimmed { topic: name, dry_run: args.dry_run, partitions: &rows });
+        let done = moved.keys().filter(|key| starts.contains_key(*key)).count();
+        let more = if in_doubt > 0 { format!(" and {in_doubt} may have been") } else { String::new() };
+        leaders
+            .check()
+            .and(printed)
+            .context(format!("{done} of {} partitions were trimmed{more}, but", rows.len()))?;
+        Ok(ExitCode::SUCCESS)
     })
-}
-
-fn partial(error: ClientError, done: usize, all: usize) -> anyhow::Error {
-    anyhow!(error).context(format!("{} of {all} partitions have failed", all - done))
 }
 
 impl TrimArgs {
     async fn new_starts(
         &self,
-        topic: &mut TopicClient,
-        extents: &mut Extents,
-    ) -> anyhow::Result<BTreeMap<i32, i64>> {
-        if let Some(timestamp_ms) = self.before_timestamp {
-            return Ok(extents.at_time(topic, timestamp_ms).await);
+        cluster: &mut Cluster,
+        leaders: &mut Leaders,
+        logs: &Logs,
+    ) -> anyhow::Result<BTreeMap<Key, i64>> {
+        if let Some(ms) = self.before_timestamp {
+            return Ok(leaders.at_time(cluster, logs, ms).await);
         }
         // A mistyped offset must not delete everything.
         if let Some(Place::Offset(offset)) = self.before
-            && let Some((partition, extent)) =
-                extents.found.iter().find(|(_, it)| offset > it.end.unsigned_abs())
+            && let Some(((name, partition), log)) = logs.iter().find(|(_, it)| offset > it.end.unsigned_abs())
         {
-            let (name, end) = (&self.name, extent.end);
+            let end = log.end;
             return Err(anyhow!(
                 "{name:?} was not trimmed: offset {offset} is beyond the end of partition {partition}, {end}"
             ))
             .hint("choose partitions with --partition; `--before latest` deletes all records");
         }
-        Ok(extents.at(self.before.unwrap_or(Place::Earliest)))
+        Ok(flags::nearest(logs, self.before.unwrap_or(Place::Earliest)))
     }
 }
 
@@ -136,17 +144,14 @@ fn print(global: &Global, trimmed: &Trimmed<'_>) -> anyhow::Result<()> {
         out.json(trimmed)?;
         return Ok(out.flush()?);
     }
-    let number = |number: Option<i64>| number.map_or("-".to_owned(), |number| number.to_string());
-    let cells = |row: &&Row| [row.partition.to_string(), number(row.dropped), number(row.log_start)];
+    let cells = |row: &Row| [row.partition.to_string(), or_dash(row.dropped), or_dash(row.log_start)];
     table(
         &mut out,
         ["PARTITION", "DROPPED", "LOG START"],
         &Vec::from_iter(trimmed.partitions.iter().map(cells)),
     )?;
-    for Row { partition, error, .. } in &trimmed.partitions {
-        error
-            .iter()
-            .try_for_each(|error| out.line(format_args!("partition {partition} has failed: {error}")))?;
+    for Row { partition, error, .. } in trimmed.partitions {
+        error.iter().try_for_each(|error| out.line(format_args!("partition {partition} {error}")))?;
     }
     if trimmed.dry_run {
         out.line("nothing was changed")?;

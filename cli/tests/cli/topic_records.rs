@@ -86,6 +86,10 @@ fn consume_starts_and_ends_where_it_is_told_and_trim_moves_the_start() {
         assert_eq!(row, json!({"partition": 0, "log_start": start, "dropped": dropped, "error": null}));
         assert_eq!(broker.run("topic consume t").quiet(), numbers(start..10));
     }
+    broker.run("topic alter t --set cleanup.policy=compact").quiet();
+    let refused = broker.run("topic trim t --before latest --yes");
+    refused.fails(1, &["0 of 2 partitions were trimmed, but: t-0: ", "PolicyViolation"]);
+    assert!(refused.text().contains("partition 0 was not trimmed"), "{refused:?}");
 }
 
 #[test]

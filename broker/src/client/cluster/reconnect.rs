@@ -12,7 +12,7 @@ use crate::client::ClientError;
 const HEAD_START: Duration = Duration::from_millis(100);
 
 impl Cluster {
-    /// Adds addresses that a [`TopicClient`](crate::client::TopicClient) also tries when it connects again.
+    /// Adds addresses that [`reconnect`](Self::reconnect) also tries.
     /// A cluster lists only its live brokers, and others may be the first to return from an outage.
     #[must_use]
     pub fn with_bootstrap(mut self, addresses: impl IntoIterator<Item = String>) -> Cluster {
@@ -22,7 +22,10 @@ impl Cluster {
 
     /// Replaces all connections, through any broker that responds. The one that was used so far is tried
     /// last, because it may be cut off from the others and know only their old roles.
-    pub(in crate::client) async fn reconnect(&mut self) -> Result<(), ClientError> {
+    ///
+    /// # Errors
+    /// [`ClientError`] if no broker responds.
+    pub async fn reconnect(&mut self) -> Result<(), ClientError> {
         // A lone broker may advertise an address that does not work from here.
         let live = Vec::from_iter(self.addresses.values().filter(|_| self.addresses.len() > 1).cloned());
         let addresses = in_turn(live, &self.bootstrap, self.first.address());
@@ -42,6 +45,11 @@ impl Cluster {
 
     pub(in crate::client) fn request_timeout(&self) -> Duration {
         self.settings.timeout
+    }
+
+    /// How long a broker may wait for its replicas: less than the client waits for the broker.
+    pub(in crate::client) fn broker_timeout_ms(&self) -> i32 {
+        i32::try_from(self.settings.timeout.as_millis() / 2).unwrap_or(i32::MAX)
     }
 }
 
