@@ -10,6 +10,7 @@ use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
 use std::sync::{Mutex, PoisonError};
 
+use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
@@ -68,15 +69,18 @@ pub(crate) fn line(out: &mut (impl Write + ?Sized), text: impl fmt::Display) -> 
     writeln!(out, "{}", escaped(&text.to_string()))
 }
 
-/// Prints the result of a command: `json` with `--json`, and otherwise the line `text`.
+/// Prints the result of a change: `json` with `--json`, and otherwise the line `text`. An error has that line,
+/// because the change has been made.
 pub(crate) fn print_result(
     global: &Global,
     json: &impl Serialize,
     text: impl fmt::Display,
-) -> io::Result<()> {
-    let mut out = Out::new()?;
-    if global.json { out.json(json) } else { out.line(text) }?;
-    out.flush()
+) -> anyhow::Result<()> {
+    let printed = Out::new().and_then(|mut out| {
+        if global.json { out.json(json) } else { out.line(&text) }?;
+        out.flush()
+    });
+    printed.with_context(|| format!("{text}, but"))
 }
 
 /// Standard output, buffered by blocks rather than lines. Flush it when a person may be waiting.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow};
+use anyhow::{Context, anyhow, bail};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -67,33 +67,39 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ResetArgs) -> any
         retry_moves(async || require_no_members(cluster, group).await).await?;
         let (mut changes, gaps) = plan(cluster, args).await?;
         let mut out = Out::new()?;
+        let otherwise = format!("the offsets of group {group:?} were not changed");
         if !global.json {
             let row = |it: &Change| {
                 [it.topic.clone(), it.partition.to_string(), or_dash(it.before), or_dash(it.after)]
             };
             let rows: Vec<_> = changes.iter().map(row).collect();
-            table(&mut out, ["TOPIC", "PARTITION", "COMMITTED", "NEW"], &rows)?;
-            out.flush()?;
+            match table(&mut out, ["TOPIC", "PARTITION", "COMMITTED", "NEW"], &rows)
+                .and_then(|()| out.flush())
+            {
+                // As text, because a closed pipe otherwise ends a command with success.
+                Err(error) if !args.dry_run => bail!("{otherwise}: {error}"),
+                shown => shown?,
+            }
         }
         let mut outcomes = Outcomes::default();
         if !args.dry_run && changes.iter().any(|change| change.after.is_some()) {
-            let otherwise = format!("the offsets of group {group:?} were not changed");
             args.consent.require(&format!("Reset the offsets of group {group:?} as shown?"), &otherwise)?;
             outcomes = commit(cluster, group, &mut changes).await?;
         }
         let (done, all) = (outcomes.done.len(), changes.len());
-        match done {
+        let printed = match done {
             _ if global.json => out.json(&Reset { group, offsets: &changes, changed: done > 0 }),
             0 if !outcomes.is_complete() => Ok(()),
             0 => out.line("nothing was changed"),
             _ if done == all => out.line("changed"),
             _ => out.line(format_args!("changed {done} of {all} partitions")),
-        }?;
-        out.flush()?;
+        };
+        let printed = printed.and_then(|()| out.flush());
         outcomes.check("offsets were committed")?;
         gaps.check()
             .with_context(|| format!("{done} of {all} partitions were reset"))
             .hint("reset the others with --topic and --partition when they are available")?;
+        printed.with_context(|| format!("{done} of {all} partitions were reset, but"))?;
         Ok(ExitCode::SUCCESS)
     })
 }

@@ -99,12 +99,12 @@ impl AlterArgs {
 
 /// Changes a topic, and shows it.
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &AlterArgs) -> anyhow::Result<ExitCode> {
-    let info = broker.run(async |cluster| {
+    broker.run(async |cluster| {
         settings::check_store(cluster, &args.set).await?;
         settings::check_known(cluster, &args.name, &args.unset).await?;
         let mut changes = Changes::default();
-        args.apply(cluster, &mut changes).await.map_err(|error| changes.before(error))
+        let shown = args.apply(cluster, &mut changes).await.and_then(|info| info.show(global));
+        shown.map_err(|error| changes.before(error))
     })?;
-    info.show(global)?;
     Ok(ExitCode::SUCCESS)
 }

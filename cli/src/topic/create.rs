@@ -1,6 +1,5 @@
 //! `thalweg topic create`.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use anyhow::Context;
@@ -15,7 +14,7 @@ use thalweg_remote::modes::StorageMode;
 use crate::Global;
 use crate::broker::{BrokerArgs, CHANGE_MS, Checked, topics};
 use crate::errors::WithHint;
-use crate::output::Out;
+use crate::output::print_result;
 use crate::topic::settings;
 use crate::values::{duration, number, size};
 
@@ -112,14 +111,9 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &CreateArgs) -> an
         let found = found.with_context(|| format!("topic {name:?} exists, but cannot be described"))?;
         Ok((found.iter().map(|topic| topic.partitions.len()).sum(), !exists))
     })?;
-    let mut out = Out::new()?;
-    if global.json {
-        out.json(&Created { topic: name, partitions, created })?;
-    } else {
-        let (what, many) = (if created { "created " } else { "" }, if partitions == 1 { "" } else { "s" });
-        let exists = if created { "" } else { " exists" };
-        out.line(format_args!("{what}{name:?}{exists}, {partitions} partition{many}"))?;
-    }
-    out.flush()?;
+    let (what, exists) = if created { ("created ", "") } else { ("", " exists") };
+    let many = if partitions == 1 { "" } else { "s" };
+    let text = format!("{what}{name:?}{exists}, {partitions} partition{many}");
+    print_result(global, &Created { topic: name, partitions, created }, text)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -172,7 +172,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ProduceArgs) -> a
         // What was acknowledged stays, so it is said also when the rest failed.
         let said = print_result(global, &summary, summary.text());
         done?;
-        said.with_context(|| format!("{}, but", summary.text()))?;
+        said?;
         Ok(interrupt.exit_code())
     })
 }

@@ -1,11 +1,13 @@
 //! Consumer lag, and the resets of a group's offsets.
 
+use std::fs::File;
 use std::io::Write;
 use std::net::TcpStream;
+use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::home::{Home, wait_until};
+use crate::home::{Home, Ran, wait_until};
 use crate::port::Port;
 use crate::served::Served;
 use crate::wire::{fill, trim};
@@ -84,6 +86,29 @@ fn a_reset_that_is_refused_in_part_says_what_it_has_changed() {
     ran.fails(1, &["only 3 of 4 offsets", "audit-0 was not changed"]);
     assert!(ran.text().ends_with("changed 3 of 4 partitions\n"), "{ran:?}");
     assert_eq!(column(&broker, "billing", "committed"), json!([100, 100, 100]));
+}
+
+#[test]
+fn a_command_whose_output_fails_says_whether_it_has_changed_something() {
+    let broker = with_orders(Served::new(""));
+    let run = |args: &str, stdout: Stdio| {
+        let mut command = broker.home.command(args.split(' ').chain(["-b", broker.address.as_str()]));
+        Ran::from(command.stdout(stdout).output().unwrap())
+    };
+    for (args, change) in [
+        ("group seek billing -t orders --to 7 --yes --json", "3 of 3 partitions were reset"),
+        ("topic trim orders -p 0 --before 1 --yes", "1 of 1 partitions were trimmed"),
+        ("topic create audit", "created \"audit\""),
+        ("topic alter audit -p 2", "now has 2 partitions"),
+        ("topic delete audit --yes", "deleted \"audit\""),
+    ] {
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        run(args, full.into()).fails(1, &[change, "standard output"]);
+    }
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    run("group seek billing --to 9 --yes", closed.into()).fails(1, &["were not changed", "was closed"]);
+    assert_eq!(column(&broker, "billing", "committed"), json!([7, 7, 7]));
 }
 
 #[test]
