@@ -175,7 +175,7 @@ impl Cluster {
             FindCoordinatorRequest::default().with_key(key)
         };
         let request = request.with_key_type(key_type);
-        let until = Instant::now() + self.settings.timeout;
+        let start = Instant::now();
         loop {
             let answer = self.first.call(&request).await?;
             let (node, code, message) = match answer.coordinators.into_iter().next() {
@@ -184,7 +184,9 @@ impl Cluster {
             };
             match ResponseError::try_from_code(code) {
                 None => return Ok(node),
-                Some(code) if code.is_retriable() && Instant::now() < until => sleep(AGAIN_AFTER).await,
+                Some(code) if code.is_retriable() && start.elapsed() < self.settings.timeout => {
+                    sleep(AGAIN_AFTER).await
+                }
                 Some(_) => ClientError::check(code, message.as_deref(), || format!("{kind} {name:?}"))?,
             }
         }

@@ -36,7 +36,7 @@ fn a_reset_covers_whole_topics_or_the_selected_partitions() {
     check_reset(&broker, "-t orders -p 0 --to latest", json!([100, null, null]));
     check_reset(&broker, "-t orders:1 --shift-by 1", json!([100, 1, null]));
     check_reset(&broker, "--to earliest", json!([0, 0, 0]));
-    check_reset(&broker, "--to 40", json!([40, 40, 40]));
+    check_reset(&broker, "--to 40 --timeout 18446744073709551615s", json!([40, 40, 40]));
     check_reset(&broker, "-t orders:0,2 --to +1", json!([41, 40, 41]));
     check_reset(&broker, "-t orders -p 1,2 --to -30", json!([41, 10, 11]));
     check_reset(&broker, "--shift-by -11", json!([30, 0, 0]));
