@@ -35,8 +35,13 @@ pub(super) struct ClientFile {
 
 impl ClientFile {
     pub(super) fn read(path: &Path) -> anyhow::Result<ClientFile> {
-        let file = text_file::read(path)
-            .with_context(|| format!("cannot read the client configuration {}", path.display()))?;
+        let file = text_file::read(path).with_context(|| match path.to_string_lossy() {
+            name if name.contains(['=', '\n']) => {
+                "cannot read the client configuration, which must be a file's name, not its settings"
+                    .to_owned()
+            }
+            name => format!("cannot read the client configuration {name}"),
+        })?;
         ClientFile::parse(&file.text, file.is_lossy).with_context(|| path.display().to_string())
     }
 

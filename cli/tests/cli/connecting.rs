@@ -64,6 +64,8 @@ fn a_login_in_a_file_gives_way_to_flags_and_variables() {
     broker.run_with("user list", &[file, ("THALWEG_PASSWORD", "pen")]).fails(1, &["refused user \"alice\""]);
     broker.run_with("user list --user bob", &[file]).fails(1, &["cannot prompt for a password"]);
     broker.run_with("user list", &[file, ("THALWEG_TLS", "no")]).succeeds();
+    let pasted = broker.run_with("user list", &[(file.0, login)]);
+    assert!(pasted.code == Some(1) && !pasted.stderr.contains("pencil"), "{pasted:?}");
     broker.home.run("user list -F client.properties").fails(1, &[&closed.address().to_string()]);
 }
 
