@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context, ensure};
 use clap::{Command, ValueEnum};
-use thalweg_broker::client::{ClientError, Cluster, Login, Mechanism, Settings, Tls, Token};
+use thalweg_broker::client::{ClientError, Cluster, Login, Mechanism, Settings, Tls, To, Token};
 use thalweg_broker::security::Hash;
 use thalweg_remote::text_file;
 
@@ -42,7 +42,11 @@ impl Connector {
     }
 
     pub(crate) async fn connect(&self) -> Result<Cluster, ClientError> {
-        let cluster = self.0.connect(self.1.clone(), self.2.clone(), |_| ()).await?;
+        self.connect_and_warn(|_| ()).await
+    }
+
+    async fn connect_and_warn(&self, warn: fn(&str)) -> Result<Cluster, ClientError> {
+        let cluster = self.0.connect(self.1.clone(), self.2.clone(), warn).await?;
         Ok(cluster.with_bootstrap(self.0.addresses()))
     }
 
@@ -121,12 +125,13 @@ impl BrokerArgs {
         &self,
         work: impl AsyncFnOnce(&mut Cluster, Connector) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let connector = self.connector()?;
+        let mut connector = self.connector()?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let done = runtime.block_on(async {
-            let Connector(brokers, settings, token) = &connector;
             let warn = |why: &str| remark(format_args!("warning: {why}; trying the next broker"));
-            let mut cluster = brokers.connect(settings.clone(), token.clone(), warn).await?;
+            let mut cluster = connector.connect_and_warn(warn).await?;
+            // Otherwise each further connection would wait for the same silent addresses.
+            connector.0.prefer(cluster.connection(To::Any).await?.address());
             work(&mut cluster, connector).await.map_err(explain_connected)
         });
         done.map_err(explain)

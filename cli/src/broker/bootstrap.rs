@@ -26,6 +26,11 @@ impl Brokers {
         self.0.iter().map(ToString::to_string).collect()
     }
 
+    /// Makes an address the first to try, if it is one of them.
+    pub(super) fn prefer(&mut self, address: &str) {
+        self.0.sort_by_key(|it| it.to_string() != address);
+    }
+
     /// Connects to the first broker that responds. `warn` learns why those before it were passed over.
     pub(super) async fn connect(
         &self,
@@ -78,4 +83,12 @@ async fn unless_isolated(connected: Result<Cluster, ClientError>) -> Result<Clus
         first.call(&FindCoordinatorRequest::default()).await?;
     }
     Ok(cluster)
+}
+
+#[test]
+fn a_preferred_address_comes_first_and_the_others_keep_their_order() {
+    let mut brokers = Brokers::parse("a:1,b:2,[::1]:3,d:4").unwrap();
+    brokers.prefer("[::1]:3");
+    brokers.prefer("other:5");
+    assert_eq!(brokers.addresses(), ["[::1]:3", "a:1", "b:2", "d:4"]);
 }
