@@ -365,7 +365,8 @@ tests:
             exp_annotations: { summary: "a has had no successful backup for two days." }
       - { alertname: ThalwegBackupOld, eval_time: 51h, exp_alerts: [] }
 
-  # The group "stuck" changes its coordinator. The others are catching up, busy, and idle after a transaction.
+  # The group "stuck" changes its coordinator. The others are catching up, busy, idle after a transaction,
+  # and a forwarder's.
   - interval: 1m
     input_series:
       - series: thalweg_consumer_group_lag_records{job="thalweg", instance="a", group="stuck", topic="orders"}
@@ -378,6 +379,8 @@ tests:
         values: 500+50x6 500+50x6 500+50x6 500+50x6 500+50x6 500+50x6
       - series: thalweg_consumer_group_lag_records{job="thalweg", instance="a", group="idle", topic="orders"}
         values: 3+0x39
+      - series: thalweg_consumer_group_lag_records{job="thalweg", group="thalweg-forward-orders-0", topic="orders"}
+        values: 500+50x39
     alert_rule_test:
       - { alertname: ThalwegConsumerLagging, eval_time: 24m, exp_alerts: [] }
       - alertname: ThalwegConsumerLagging

@@ -96,9 +96,10 @@ groups:
           summary: "A transaction on {{ $labels.instance }} has been open for 20 minutes. See `thalweg txn`."
 
       # The threshold leaves room for transaction markers, which count as lag. Adjust it to your traffic.
+      # The group of a forwarder reads nothing, and its lag is the size of the topic's other partitions.
       - alert: ThalwegConsumerLagging
         expr: >-
-          max by (job, group, topic) (thalweg_consumer_group_lag_records) > 100
+          max by (job, group, topic) (thalweg_consumer_group_lag_records{group!~"thalweg-forward-.+"}) > 100
           and max by (job, group, topic) (thalweg_consumer_group_lag_records)
           >= max by (job, group, topic) (thalweg_consumer_group_lag_records offset 5m)
         for: 15m

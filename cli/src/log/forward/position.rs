@@ -1,6 +1,7 @@
 //! How far a route has been forwarded, as the broker keeps it: JSON in the metadata of an offset commit.
 //!
-//! The committed offset itself is one of the topic, so that tools which watch groups see no false lag.
+//! The committed offset itself is one of the topic, so that tools which watch groups see no false lag in
+//! the route's partition.
 
 use serde::{Deserialize, Serialize};
 use thalweg::RecordView;
