@@ -230,7 +230,12 @@ impl Forwarder {
         }
         let is_first = self.shared.next().is_none();
         // A forwarder of the wrong log must not fence the right one.
-        self.starting_point(false).await?;
+        if is_first {
+            self.starting_point(false).await?;
+        } else {
+            // A missing position is no error yet: the first commit may still be waiting for its marker.
+            self.committed(false).await?;
+        }
         self.producer.make_transactional(&self.shared.id).await?;
         let mut commit = self.starting_point(true).await?;
         // So a topic never has a forwarder's records, even aborted ones, without its position.
