@@ -50,8 +50,9 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &RemoveArgs) -> an
         }
         let mut out = Out::new()?;
         if !global.json {
-            show(&mut out, &rules)?;
-            out.flush()?;
+            // As text, because a closed pipe otherwise ends a command with success.
+            let shown = show(&mut out, &rules).and_then(|()| out.flush());
+            shown.map_err(|error| anyhow!("no rule was removed: {error}"))?;
         }
         args.consent.require("Remove these rules?", "no rule was removed")?;
         let request = DeleteAclsRequest::default().with_filters(rules.iter().map(exactly).collect());

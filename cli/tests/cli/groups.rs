@@ -12,6 +12,8 @@ use crate::port::Port;
 use crate::served::Served;
 use crate::wire::{fill, trim};
 
+const AUTHORIZATION: &str = "security.authorization = true\nsecurity.super_users = [\"User:ANONYMOUS\"]";
+
 /// Creates `orders`, whose three partitions have 100 records each.
 fn with_orders(broker: Served) -> Served {
     broker.run("topic create orders -p 3 -r 1 -c retention.ms=1d").quiet();
@@ -73,9 +75,7 @@ fn offsets_are_copied_from_a_group_or_a_file() {
 
 #[test]
 fn a_reset_that_is_refused_in_part_says_what_it_has_changed() {
-    let broker = with_orders(Served::new(
-        "security.authorization = true\nsecurity.super_users = [\"User:ANONYMOUS\"]",
-    ));
+    let broker = with_orders(Served::new(AUTHORIZATION));
     broker.run("topic create audit").quiet();
     broker.run_with("user create alice", &[("THALWEG_NEW_PASSWORD", "pencil")]).quiet();
     for rule in ["read --group billing", "read --topic orders", "describe --topic audit"] {
@@ -90,7 +90,7 @@ fn a_reset_that_is_refused_in_part_says_what_it_has_changed() {
 
 #[test]
 fn a_command_whose_output_fails_says_whether_it_has_changed_something() {
-    let broker = with_orders(Served::new(""));
+    let broker = with_orders(Served::new(AUTHORIZATION));
     let run = |args: &str, stdout: Stdio| {
         let mut command = broker.home.command(args.split(' ').chain(["-b", broker.address.as_str()]));
         Ran::from(command.stdout(stdout).output().unwrap())
@@ -105,9 +105,14 @@ fn a_command_whose_output_fails_says_whether_it_has_changed_something() {
         let full = File::options().write(true).open("/dev/full").unwrap();
         run(args, full.into()).fails(1, &[change, "standard output"]);
     }
-    let (reader, closed) = std::io::pipe().unwrap();
-    drop(reader);
-    run("group seek billing --to 9 --yes", closed.into()).fails(1, &["were not changed", "was closed"]);
+    broker.run("acl add alice --allow read --topic orders").succeeds();
+    for (args, outcome) in [
+        ("group seek billing --to 9 --yes", "were not changed"),
+        ("acl remove --topic orders --yes", "no rule was removed"),
+    ] {
+        let closed = std::io::pipe().unwrap().1;
+        run(args, closed.into()).fails(1, &[outcome, "was closed"]);
+    }
     assert_eq!(column(&broker, "billing", "committed"), json!([7, 7, 7]));
 }
 
