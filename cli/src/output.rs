@@ -69,8 +69,8 @@ pub(crate) fn line(out: &mut (impl Write + ?Sized), text: impl fmt::Display) -> 
     writeln!(out, "{}", escaped(&text.to_string()))
 }
 
-/// Prints the result of a change: `json` with `--json`, and otherwise the line `text`. An error has that line,
-/// because the change has been made.
+/// Prints the result of a change: `json` with `--json`, and otherwise the line `text`. An error has that
+/// line, because the change has been made.
 pub(crate) fn print_result(
     global: &Global,
     json: &impl Serialize,

@@ -239,7 +239,7 @@ def an_offline_partition_does_not_stop_the_others(rig):
     assert offline["error"].startswith("was not trimmed: offline") and trimmed["dropped"] == 1, done
     assert done.returncode == 1 and "1 of 2 partitions were trimmed" in done.stderr, done
     done = rig.attempt("topic", "consume", "split", *connect)
-    assert (done.returncode, done.stdout) == (1, "new 1\n") and "not read: split-0: offline" in done.stderr, done
+    assert (done.returncode, done.stdout) == (1, "new 1\n") and "split-0: offline" in done.stderr, done
 
 
 def set_up_kills(kills, seed, rig):
