@@ -1,9 +1,23 @@
-//! Compiled copies of the Rust examples in `README.md` and `docs/library.md`.
+//! Compiled copies of the Rust examples in `README.md` and `docs/embed/rust.md`, and the tutorial's program.
+
+#[path = "../../../../engine/examples/journal.rs"]
+mod journal;
 
 use std::error::Error;
 use std::path::Path;
 
 use super::{blocks, page};
+
+/// The tutorial's command `journal`. Cargo builds no example for this test, so the test binary runs it.
+pub(super) const JOURNAL_FUNCTION: &str = "journal() { exec env RUN_JOURNAL=1 \"$TEST_BINARY\" --quiet \
+    --nocapture --exact manual::library::the_tutorial_shows_the_journal_example; }";
+
+/// What the test binary prints before that program starts.
+pub(super) const JOURNAL_PREAMBLE: &str = "\nrunning 1 test\n";
+
+fn without_spaces(code: &str) -> String {
+    code.split_whitespace().collect()
+}
 
 fn readme(dir: &Path) -> Result<(), Box<dyn Error>> {
     use thalweg::{Config, Engine, PartitionConfig, ReadFrom};
@@ -69,13 +83,23 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
 
 #[test]
 fn rust_examples_match_their_compiled_copies() {
-    let without_spaces = |code: &str| code.split_whitespace().collect::<String>();
     let compiled = without_spaces(include_str!("library.rs"));
     // The guide's first block is `engine/examples/hello.rs`.
-    for (name, first) in [("README.md", 0), ("docs/library.md", 1)] {
+    for (name, first) in [("README.md", 0), ("docs/embed/rust.md", 1)] {
         let code = blocks(&page(name), "rust")[first..].concat().replace("\"./data\"", "dir");
         assert!(!code.is_empty() && compiled.contains(&without_spaces(&code)), "{name} differs:\n{code}");
     }
+}
+
+#[test]
+fn the_tutorial_shows_the_journal_example() {
+    if std::env::var_os("RUN_JOURNAL").is_some() {
+        journal::main().expect("the journal runs");
+        std::process::exit(0); // before the harness prints its summary
+    }
+    let code = blocks(&page("docs/start/order-journal.md"), "rust").concat();
+    let example = without_spaces(&page("engine/examples/journal.rs"));
+    assert!(!code.is_empty() && example.contains(&without_spaces(&code)), "the tutorial differs:\n{code}");
 }
 
 #[test]
