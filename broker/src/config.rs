@@ -1,4 +1,4 @@
-//! The broker's settings: one typed tree, validated once, refused rather than repaired.
+//! The broker's settings: one typed tree, validated once. An invalid value is rejected, never adjusted.
 
 mod batch_limit;
 
@@ -38,31 +38,31 @@ impl ConfigError {
     }
 }
 
-/// Everything a broker can be told.
+/// All settings of a broker.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BrokerConfig {
-    /// This broker's number in the cluster; clients see it in metadata.
+    /// The broker id. In a cluster it is unique, and fixed once the node has joined.
     pub node_id: i32,
-    /// Threads that serve clients. One for every two cores if it is not set.
+    /// The number of threads that serve clients. If unset, there is one for every two cores.
     pub client_threads: Option<u32>,
-    /// Where clients connect. One, without encryption, on loopback: nothing is open to others unless asked.
+    /// Where clients connect. The default is one plaintext listener on loopback.
     pub listeners: Vec<ListenerConfig>,
-    /// Metrics, health and the web page.
+    /// The HTTP port for metrics, health checks and the status page.
     pub admin: AdminConfig,
-    /// Bounds on what clients may take.
+    /// Limits on connections, requests and responses.
     pub limits: LimitsConfig,
-    /// What a new topic gets if its creator does not say.
+    /// The creation of topics.
     pub topics: TopicDefaults,
     /// Consumer groups.
     pub groups: GroupsConfig,
-    /// Who may do what.
+    /// Authorization, users and sessions.
     pub security: SecurityConfig,
-    /// The object store that topics with `remote.storage.enable` go to.
+    /// The object store for tiered, hybrid and diskless topics.
     pub store: StoreConfig,
-    /// How they get there, and back.
+    /// Uploads to the store, reads from it, and its maintenance.
     pub tier: TierConfig,
-    /// The engine below: its directory, memory, disk and threads.
+    /// The log engine: its directory, memory, disk and threads.
     pub engine: thalweg::Config,
 }
 
@@ -88,17 +88,17 @@ impl Default for BrokerConfig {
     }
 }
 
-/// Where the history of topics is kept.
+/// The object store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct StoreConfig {
-    /// `s3://bucket/prefix`, `gs://…`, `azblob://…` or `file:///path`. If it is not set, topics stay on disk.
-    /// Each single broker or cluster needs its own location, which the nodes of a cluster share.
+    /// The object store: `s3://bucket/prefix`, `gs://…`, `azblob://…` or `file:///path`. Each single broker
+    /// or cluster needs its own location, which the nodes of a cluster share.
     pub url: Option<String>,
-    /// How long it is waited for, and how hard it may be pressed.
+    /// Timeouts, retries and concurrency of the requests to the store.
     pub requests: RetryConfig,
-    /// Members of an etcd, as `http://host:2379`: uploads then need a lease there, and say there how far they
-    /// are. None: the lock of the data directory and the store itself keep other brokers out.
+    /// The etcd members that hold the upload lease, as `http://host:2379`. It needs the feature `etcd`, and
+    /// is refused in a cluster. Without it, the directory's lock and the store keep other brokers out.
     pub etcd: Vec<String>,
 }
 
@@ -106,14 +106,14 @@ pub struct StoreConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ListenerConfig {
-    /// Address and port to bind. 9092 is Kafka's; port 0 takes a free one.
+    /// The address on which clients connect. Port 0 picks a free port.
     pub address: SocketAddr,
-    /// `host:port` that clients of this listener are told to use. The bound address if none: not
-    /// possible where that is `0.0.0.0` or `[::]`.
+    /// The `host:port` that clients are told to connect to. It defaults to `address`, and is required if that
+    /// is `0.0.0.0` or `[::]`.
     pub advertised: Option<String>,
-    /// Certificate and key; without them the listener speaks plain text.
+    /// The certificate and key. Without them, the listener is plaintext.
     pub tls: Option<TlsConfig>,
-    /// Whether clients must say who they are (SASL) before anything else.
+    /// Whether clients must log in with SASL.
     pub authentication: bool,
 }
 
@@ -128,28 +128,28 @@ impl Default for ListenerConfig {
     }
 }
 
-/// What a listener needs to speak TLS. New connections use new files a few seconds after they change.
+/// A listener's TLS files. New connections use new files a few seconds after they change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsConfig {
-    /// PEM file with the certificate, and those that lead to its root.
+    /// A PEM file with the certificate chain, which turns on TLS. It is reloaded soon after it changes.
     pub certificate: PathBuf,
-    /// PEM file with its private key.
+    /// A PEM file with the private key.
     pub key: PathBuf,
-    /// PEM file with the roots of clients' certificates: if given, clients must have one. Who does not log
-    /// in besides is the user that its subject names, as `User:CN=billing,O=Example`.
+    /// A PEM file with the CA certificates for mutual TLS. Clients then need a certificate. Its subject is
+    /// their principal, such as `User:CN=billing,O=Example`, unless they also log in with SASL.
     #[serde(default, alias = "client_ca")]
     pub client_roots: Option<PathBuf>,
 }
 
-/// The port for people and monitoring.
+/// The admin port.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AdminConfig {
-    /// Whether there is one.
+    /// Whether the broker serves metrics, health checks and the status page over HTTP.
     pub enabled: bool,
-    /// Address and port to bind; port 0 takes a free one. It has no authentication: keep it on loopback, or
-    /// behind something that has.
+    /// The address of the status page and the metrics. It has no authentication, so keep it on loopback or
+    /// behind a proxy. Port 0 picks a free port.
     pub address: SocketAddr,
 }
 
@@ -159,37 +159,35 @@ impl Default for AdminConfig {
     }
 }
 
-/// Bounds on what clients may take, so that none can take it from the others.
+/// Limits that keep one client from exhausting the broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// Connections at once, all listeners together. Ten thousand idle ones cost about 100 MB.
+    /// The most connections on all listeners together. Ten thousand idle ones take about 100 MB.
     pub connections_max: u32,
-    /// Largest request, bytes. The default is Kafka's, 100 MiB, or as much as `requests_bytes_max`
-    /// allows.
+    /// The largest request. If you leave it unset, it is lowered to fit `requests_bytes_max`.
     pub frame_bytes_max: u32,
-    /// Largest request before a client has said who it is, bytes. A SASL exchange takes a few hundred.
+    /// The largest request before authentication.
     pub unauthenticated_frame_bytes_max: u32,
-    /// Bytes of requests that one connection may have in the broker at once. It is not read from beyond that.
+    /// The request bytes in progress per connection. One request is always allowed, and each further one
+    /// counts 2 KiB more than its size.
     pub connection_bytes_max: u32,
-    /// Bytes of requests of all connections. None is read from beyond that, except that each may have one
-    /// request of 64 KiB on top.
+    /// The memory for all requests. Above it, the broker reads only one request of 64 KiB per connection. It
+    /// must exceed both frame limits by at least 4 bytes.
     pub requests_bytes_max: u64,
-    /// Produce requests of one connection in flight at once. By default only `connection_bytes_max` bounds
-    /// them: a client may send thousands of small ones during one upload to an object store.
+    /// The most Produce requests in flight per connection. By default only `connection_bytes_max` bounds
+    /// them, because a client may send thousands of small ones during one upload to an object store.
     pub produce_in_flight_max: u32,
-    /// Largest answer to a fetch, bytes, whatever the client asks for. A first batch that is larger goes
-    /// whole.
+    /// The largest Fetch response, whatever the client asks for. A larger first batch is still sent.
     pub fetch_bytes_max: u32,
-    /// Bytes of unsent responses, of all connections together. Three quarters are for fetched records, and
-    /// the rest for other responses over 64 KiB. Batches over 2 MiB may take the whole limit again. See
-    /// `docs/memory.md`.
+    /// The memory for all unsent responses. Three quarters are for fetched records, and the rest for other
+    /// responses over 64 KiB. Fetched batches over 2 MiB may take as much again.
     #[serde(alias = "responses_bytes_max")]
     pub answers_bytes_max: u64,
-    /// A connection without a request for so long is closed, ms. Ten minutes, as in Kafka: clients expect it.
+    /// The time without a request after which the broker closes a connection.
     pub idle_ms: u64,
-    /// Timeout for finishing a request and for authenticating, ms. A connection is also closed if its
-    /// response holds reserved memory and the client reads nothing for so long.
+    /// The timeout for finishing a request, for authenticating, and for a client that stops reading a
+    /// response with reserved memory. A large response without records must be read at 16 MiB in this time.
     #[serde(alias = "client_timeout_ms")]
     pub slow_ms: u64,
 }
@@ -223,16 +221,15 @@ impl LimitsConfig {
     }
 }
 
-/// What a new topic gets.
+/// The creation of topics.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TopicDefaults {
-    /// Partitions, where the creator asks for -1 (KIP-464).
+    /// The partition count of a new topic whose creator gives none.
     pub partitions: u32,
-    /// Whether a topic comes into being when a client asks for its metadata. Kafka's default; a client
-    /// can refuse it for itself.
+    /// Whether the broker creates a topic when a client first asks for it, as Kafka does.
     pub auto_create: bool,
-    /// Most partitions of one topic.
+    /// The most partitions in a topic.
     pub partitions_max: u32,
 }
 
@@ -246,27 +243,23 @@ impl Default for TopicDefaults {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct GroupsConfig {
-    /// Shortest session timeout that a member may ask for, ms. Kafka's bounds, which clients know.
+    /// The shortest session timeout that a member may request.
     pub session_timeout_min_ms: u32,
-    /// Longest session timeout, ms.
+    /// The longest session timeout that a member may request.
     pub session_timeout_max_ms: u32,
-    /// How long a new group waits for more members before its first assignment, ms. 3 s in Kafka, where
-    /// joining costs more; here a lone consumer should not wait that long.
+    /// How long a new classic group waits for more members. Kafka waits 3 s.
     pub initial_rebalance_delay_ms: u32,
-    /// Most members of a group.
+    /// The most members in a group.
     pub members_max: u32,
-    /// Most groups, with members or with committed offsets.
+    /// The most groups that have members or committed offsets.
     pub groups_max: u32,
-    /// Most memory that the members of one group may take, bytes, by what they say of themselves and are
-    /// assigned, and ids that were given out. The leader gets most of it in one answer.
+    /// The memory for one group's member metadata, assignments and ids.
     pub group_bytes_max: u64,
-    /// Most memory that all groups may take for what clients told them, bytes: members and what they are
-    /// assigned and ids that were given out have half of it, committed offsets the other. Without it a
-    /// hundred thousand groups could each take `group_bytes_max`.
+    /// The memory for all groups: half for members, and half for offsets. Above it, new ones are rejected.
     pub bytes_max: u64,
-    /// Longest text beside a committed offset, bytes. Kafka's bound, which some tools fill.
+    /// The longest metadata string of a committed offset, counted in characters as Kafka does.
     pub offset_metadata_bytes_max: u32,
-    /// Committed offsets of a group without members are kept for so long, ms. A week, as in Kafka.
+    /// How long a group keeps its offsets once it is empty, or those of a topic that it no longer reads.
     pub offsets_retention_ms: u64,
 }
 
@@ -286,23 +279,21 @@ impl Default for GroupsConfig {
     }
 }
 
-/// Who may do what.
+/// Authorization, users and sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct SecurityConfig {
-    /// Whether access lists are looked at. Without them everybody who can connect may do everything; with
-    /// them, who is in none may do nothing.
+    /// Whether the broker enforces ACLs. It then denies whatever no ACL allows.
     pub authorization: bool,
-    /// Users that may do everything, as `User:name`. A client with a certificate and no login has its
-    /// subject for a name, as `User:CN=billing,O=Example`.
+    /// The principals that bypass ACLs, such as `User:admin` or `User:CN=billing,O=Example`.
     pub super_users: Vec<String>,
-    /// A user to begin with, made once.
+    /// A user to create at startup if there are none.
     pub first_user: Option<FirstUser>,
     /// Whether remote clients may use SASL/PLAIN and OAUTHBEARER without TLS, which exposes their passwords
     /// and tokens. With TLS or on loopback they always may.
     pub plain_without_tls: bool,
-    /// A client has to log in again after so long, ms; most libraries do it by themselves (KIP-368). 0, as in
-    /// Kafka: a login is good for as long as its connection.
+    /// The time after which a client must authenticate again, which most do by themselves (KIP-368). With 0,
+    /// a session lasts until its connection closes or its token expires.
     pub session_lifetime_ms: u64,
 }
 
@@ -313,9 +304,10 @@ pub struct SecurityConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct FirstUser {
-    /// His name, without `User:`. With `authorization` he must be in `super_users`.
+    /// A user to create at startup if there are none, without `User:`. It has 1 to 255 bytes. With
+    /// `authorization`, it must be in `super_users`.
     pub name: String,
-    /// File whose one line is his password. A file, for settings and environments are seen by many.
+    /// A file whose only line is that user's password.
     pub password_file: PathBuf,
 }
 

@@ -21,12 +21,13 @@ const SEEDS_MAX: usize = 100;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ClusterConfig {
-    /// Whether an empty data directory waits to be added to a cluster, instead of becoming a single broker.
+    /// Whether an empty data directory waits to be added to a cluster. `seeds` implies it.
     pub enabled: bool,
-    /// The cluster that an empty data directory may join or found. Without it, that is one without a name.
+    /// An empty data directory joins or founds only a cluster of this name. Give each cluster its own, so
+    /// that wrong seeds or a reused address do no harm.
     pub name: Option<String>,
-    /// The replication listeners of the nodes that found the cluster, and through which any node finds it.
-    /// Each is `host:port`, or a host with the port of `wal_address`.
+    /// The nodes that found the cluster, and through which any node finds it. Each of up to 100 is the `HOST`
+    /// or `HOST:PORT` of a `wal_address`. A list of one never founds a cluster.
     pub seeds: Vec<String>,
     /// The host at which other nodes reach this one. By default it is the address that the node listens on,
     /// or for a wildcard address the host that its first listener advertises to clients.
@@ -41,15 +42,17 @@ pub struct ClusterConfig {
     pub tls: Option<PeerTlsConfig>,
     /// Whether nodes may talk without TLS beyond loopback.
     pub allow_plaintext: bool,
-    /// The replicas of a topic whose creator does not say, at most the number of nodes.
+    /// The number of replicas of a topic whose creator gives none. It is capped at the number of nodes.
     pub replication_factor: u16,
     /// A node that has not responded for this long is fenced, ms.
     pub failure_timeout_ms: u64,
     /// A follower that has lacked a record for this long leaves the ISR, ms.
     pub lag_max_ms: u64,
-    /// What this node sends for reassignments, bytes/s, unless a command has set a throttle.
+    /// How fast this node sends replicas that are being moved, unless a command has set a throttle. A move
+    /// never ends if its partitions grow faster.
     pub move_bytes_per_s: u64,
-    /// What a shard may have sent to one peer without an acknowledgement, bytes.
+    /// What a shard may send to a peer without an acknowledgement. It limits replication to that much per
+    /// round trip, so raise it on all nodes if they are far apart.
     pub window_bytes: u64,
     /// Whether leadership returns to each partition's first replica once that is in sync.
     pub prefer_leaders: bool,
@@ -70,7 +73,7 @@ pub struct ClusterConfig {
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct PeerTlsConfig {
-    /// The certificate authority of the cluster.
+    /// A PEM file with the cluster's certificate authority, which turns on mutual TLS between nodes.
     pub ca: PathBuf,
     /// This node's certificate, for the DNS name `node-ID.thalweg`.
     pub certificate: PathBuf,

@@ -49,8 +49,8 @@ pub struct ConfigError {
 pub struct Config {
     /// The data directory. It is created if it does not exist.
     pub data_dir: PathBuf,
-    /// The number of shards, one thread each, fixed when the directory is created. `None` uses the
-    /// directory's number, or 1 for a new one: one shard saturates most devices, and more cost a core each.
+    /// The number of shards, one thread each, fixed when the directory is created. If unset, it is the
+    /// directory's number, or 1 for a new one. One shard saturates most devices, and more cost a core each.
     pub shards: Option<u16>,
     /// The shards' threads and I/O backend.
     pub threads: ThreadConfig,
@@ -119,7 +119,7 @@ impl From<BackendSetting> for BackendChoice {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ThreadConfig {
-    /// The I/O backend.
+    /// The I/O backend. `auto` uses io_uring, or blocking calls where that is forbidden. `uring` fails there.
     pub backend: BackendSetting,
     /// Pins each shard to the core with the fewest shards, counting those of other processes. On by default,
     /// because a shard that migrates loses its CPU caches.
@@ -184,8 +184,8 @@ impl Default for GroupConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CacheConfig {
-    /// The most bytes per shard; the cache grows with the log. 128 MiB holds the whole WAL of a fresh
-    /// directory, so segments are built without reading it back.
+    /// The size of each shard's tail cache, which holds commits and recent records. It grows on demand. The
+    /// default holds the whole WAL of a fresh directory, so segments are built without reading it back.
     pub bytes: u64,
 }
 
@@ -199,12 +199,13 @@ impl Default for CacheConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// Largest batch, and largest atomic append, as encoded. 1 MiB is Kafka's default too. A high limit
-    /// reserves nothing: a large batch gets its memory and WAL space when it arrives.
+    /// The largest batch, and the largest atomic append, as encoded. A high limit reserves nothing: a large
+    /// batch gets its memory and WAL space when it arrives. Give all nodes of a cluster the same value.
     pub batch_bytes_max: u32,
-    /// The most requests that a shard's mailbox holds.
+    /// The most requests that a shard's mailbox holds before backpressure starts.
     pub queue_requests_max: u32,
-    /// The most bytes of appends that are queued or in flight, and not yet acknowledged.
+    /// The most bytes of appends that are accepted and not yet acknowledged. A larger batch is accepted
+    /// alone.
     pub queue_bytes_max: u64,
     /// Most partitions on one shard.
     pub partitions_max: u32,
@@ -291,7 +292,7 @@ pub struct ReadConfig {
     pub ahead_bytes_max: u64,
     /// Fetches that may read from disk at once, per shard. Bounds buffers and descriptors.
     pub disk_fetches_max: u32,
-    /// Segment files kept open, per shard.
+    /// Segment files kept open, per shard. A shard may open `disk_fetches_max` + 4 if that is more.
     pub open_files_max: u32,
     /// The most fetches waiting at the end of partitions, per shard. A dropped fetch still counts until its
     /// partition grows, more readers wait on that partition, or this limit is reached.

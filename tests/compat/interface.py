@@ -98,7 +98,7 @@ def settings(sandbox: Sandbox, listed: set[Fact], has_etcd: bool) -> Iterator[Fa
 
 def documented_metrics() -> Iterator[Fact]:
     """Some series appear only after a fault, or with etcd. The manual's table has those too."""
-    page = (LIST.parents[2] / "docs/monitoring.md").read_text()
+    page = (LIST.parents[2] / "docs/reference/metrics.md").read_text()
     for name, kind, labels in re.findall(r"^\| `(thalweg_\w+)` \| (\w+) \|(.*?)\|", page, re.M):
         yield f"metric {name}", f"documented {kind}"
         yield from ((f"metric {name}", f"documented label {label}") for label in re.findall(r"\w+", labels))

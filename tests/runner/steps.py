@@ -221,6 +221,8 @@ class Steps:
             command = [TARGET / "debug/examples" / name, self.scratch / name]
             area = "remote" if name == "diskless" else "engine"
             yield Step(f"the {name} example", command, [area], in_ci=True)
+        references = ["python3", "-B", "tests/reference/generate.py", str(THALWEG)]
+        yield Step("the generated references", references, ["cli", "compat"], ["thalweg"], in_ci=True)
         script = '"$0/backup" "$1" && "$0/restore" "$1"'
         folders = TARGET / "debug/examples", self.scratch / "backup"
         yield Step("the backup and restore examples", ["sh", "-c", script, *folders], ["engine"], in_ci=True)

@@ -31,7 +31,7 @@ pub(super) fn families(shards: &[ShardStats]) -> Vec<Family> {
         gauge("disk_iops_limit", "The disk's operations per second; 0 if not known.", None, one(disk.iops)),
         gauge(
             "disk_bandwidth_limit",
-            "The disk's bytes per second.",
+            "The disk's bandwidth limit.",
             Some(Unit::Bytes),
             one(disk.bytes_per_s),
         ),

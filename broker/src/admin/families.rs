@@ -33,7 +33,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     let last_backup_s = survey.shards.first().map_or(0, |stats| stats.last_backup_ms / 1000);
     families.push(gauge("backup_last_success_timestamp", help, Some(Unit::Seconds), one(last_backup_s)));
     families.push(health::family(&survey.problems));
-    let help = "Partitions that a rebuilt quorum has no use for, and that this node keeps for now.";
+    let help = "Partitions that a rebuilt quorum does not know, and that this node has set aside.";
     families.push(gauge("set_aside_partitions", help, None, one(survey.set_aside)));
     families.extend(requests(metrics));
     families.extend(traffic(metrics));

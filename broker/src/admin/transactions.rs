@@ -26,14 +26,24 @@ pub(super) fn families(figures: &TransactionFigures) -> Vec<Family> {
     let ages = ages.map(|(place, ms)| (label("observer", place), Value::Measure(ms as f64 / 1e3)));
     vec![
         gauge("transactional_ids", "Transactional ids that this broker coordinates.", None, one(figures.ids)),
-        gauge("transactions_open", "Their transactions that have not ended.", None, one(figures.open)),
+        gauge(
+            "transactions_open",
+            "Open transactions that this broker coordinates.",
+            None,
+            one(figures.open),
+        ),
         gauge(
             "transactions_memory",
-            "Memory of the transaction coordinator.",
+            "Memory counted in transactions.bytes_max.",
             Some(Unit::Bytes),
             one(figures.bytes),
         ),
-        counter("transactions_ended", "Transactions decided.", None, ended.into_iter().zip(figures.ended)),
+        counter(
+            "transactions_ended",
+            "Transactions that have ended.",
+            None,
+            ended.into_iter().zip(figures.ended),
+        ),
         Family {
             name: "transaction_oldest",
             help: "Age of the oldest open transaction; 0 if there is none.",

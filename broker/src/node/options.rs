@@ -41,15 +41,21 @@ pub struct BrokerOptions {
     pub deployment: Deployment,
     /// Defaults for the settings that topics do not set.
     pub topic_defaults: Settings,
-    /// The names of the listeners in `config`, in order. The nodes of a cluster match listeners by them.
+    /// The name of each listener: 1 to 64 letters, digits, `-` or `_`. The nodes of a cluster match their
+    /// listeners by name, so it tells apart those with the same security settings.
     pub listener_names: Vec<Option<String>>,
+    /// Whether commits, or reads from disk, maintenance and uploads, come first on a busy disk.
+    ///
     /// See [`Log::set_io_policy`].
     pub io_policy: IoPolicy,
-    /// Whether to [allocate the tail cache](Log::prefault_cache) at the start.
+    /// Whether the whole tail cache is made resident at the start. By default it grows on demand, and without
+    /// io_uring a commit now and then waits for a page.
+    ///
+    /// See [`Log::prefault_cache`].
     pub prefault_cache: bool,
     /// See [`Log::configure_maintenance`]. The scrub period also applies to the object store.
     pub maintenance: MaintenanceConfig,
-    /// The directory in which administrators may create backups. Without one, they cannot.
+    /// The directory in which `thalweg backup` creates backups. Without one, the broker refuses that command.
     pub backup_dir: Option<PathBuf>,
     /// The timing of groups that use the consumer protocol.
     pub consumer_groups: ConsumerGroupsConfig,

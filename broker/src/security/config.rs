@@ -23,8 +23,9 @@ pub struct AuthenticationConfig {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct OAuthConfig {
-    /// The issuer's public keys, at an `https:`, `http:` or `file:` URL. It enables the mechanism. HTTP needs
-    /// the feature `remote` of `thalweg-remote`.
+    /// The issuer's public keys, at an `https:`, `http:` or `file:` URL. It enables SASL/OAUTHBEARER.
+    ///
+    /// HTTP needs the feature `remote` of `thalweg-remote`.
     pub jwks_url: Option<String>,
     /// A PEM file with CA certificates to trust for that URL, besides the system's.
     pub jwks_ca: Option<PathBuf>,
@@ -32,7 +33,8 @@ pub struct OAuthConfig {
     pub jwks_token_file: Option<PathBuf>,
     /// How often the keys are fetched, ms.
     pub jwks_refresh_ms: u64,
-    /// The claim `iss`. It is required, because some providers sign for all their tenants with the same keys.
+    /// The tokens' exact `iss`. It is required, because some providers sign for all tenants with the same
+    /// keys.
     pub issuer: Option<String>,
     /// The claim `aud` must have one of these. If there are none, a token must not have that claim.
     pub audience: Vec<String>,

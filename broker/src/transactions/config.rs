@@ -9,9 +9,9 @@ use crate::config::ConfigError;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct TransactionsConfig {
-    /// The longest `transaction.timeout.ms` that a producer may ask for. 15 minutes, as in Kafka.
+    /// The longest `transaction.timeout.ms` that a producer may request.
     pub timeout_max_ms: u32,
-    /// A transactional id that is unused for this long is forgotten, ms. A week, as in Kafka.
+    /// How long an unused transactional id is kept.
     pub id_retention_ms: u64,
     /// The most transactional ids.
     pub ids_max: u64,

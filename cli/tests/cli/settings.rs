@@ -1,4 +1,4 @@
-//! The tables of settings in `docs/settings.md` are those of the code: the engine's, and the broker's.
+//! Checks the defaults and ranges in `docs/reference/settings.md` against the library and the broker.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,7 +10,11 @@ use thalweg_broker::groups::ConsumerGroupsConfig;
 use thalweg_broker::security::AuthenticationConfig;
 use thalweg_broker::transactions::TransactionsConfig;
 
+/// The settings that are outside `BrokerConfig` and this test's other types, by the start of their keys.
+const KEPT_APART: [&str; 4] = ["cluster.", "io_policy", "prefault_cache", "backup_dir"];
+
 /// A row of a table.
+#[derive(Clone)]
 struct Row {
     default: String,
     range: String,
@@ -30,7 +34,9 @@ fn rows(text: &str) -> BTreeMap<String, Row> {
     let row = |line: &str| {
         let cells: Vec<String> = line.split('|').map(|cell| cell.trim().replace('`', "")).collect();
         assert_eq!(cells.len(), 6, "{line}");
-        (cells[1].clone(), Row { default: cells[2].clone(), range: cells[3].clone() })
+        // A long duration is repeated in a larger unit: `600000` (10 min).
+        let default = cells[2].split(" (").next().unwrap_or_default().to_owned();
+        (cells[1].clone(), Row { default, range: cells[3].clone() })
     };
     rows.map(row).collect()
 }
@@ -54,7 +60,7 @@ pub(crate) fn pointer(key: &str) -> String {
     format!("/{}", key.replace('.', "/"))
 }
 
-fn engine(text: &str) -> Settings {
+fn engine(rows: BTreeMap<String, Row>) -> Settings {
     let tree = serde_json::to_value(Config::default()).expect("it is a tree");
     let mut defaults = BTreeMap::new();
     leaves("", &tree, &mut defaults);
@@ -62,11 +68,11 @@ fn engine(text: &str) -> Settings {
         let config: Config = serde_json::from_value(tree)?;
         Ok(config.validate().err().map(|error| error.key.to_owned()))
     };
-    Settings { rows: rows(text), defaults, tree, wrong }
+    Settings { rows, defaults, tree, wrong }
 }
 
 /// The broker's own, and the engine's where the broker has another default.
-fn broker(text: &str, engine: &Settings) -> Settings {
+fn broker(rows: BTreeMap<String, Row>, engine: &Settings) -> Settings {
     let file = || "file".into();
     let tls = TlsConfig { certificate: file(), key: file(), client_roots: Some(file()) };
     let listener = ListenerConfig { tls: Some(tls), ..ListenerConfig::default() };
@@ -111,12 +117,12 @@ fn broker(text: &str, engine: &Settings) -> Settings {
             .map(|error| error.key)
             .or(maintenance.validate().err().map(|error| error.key.to_owned())))
     };
-    Settings { rows: rows(text), defaults, tree, wrong }
+    Settings { rows, defaults, tree, wrong }
 }
 
 /// The page before its table of former names, and that table.
 fn page() -> (String, String) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/settings.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/settings.md");
     let text = std::fs::read_to_string(path).expect("the tables are there");
     let (settings, former) = text.split_once("\n## Former names\n").expect("the former names are listed");
     (settings.to_owned(), former.to_owned())
@@ -143,9 +149,21 @@ fn with_field_names(text: String) -> String {
 
 fn both() -> [Settings; 2] {
     let text = with_field_names(page().0);
-    let (first, second) = text.split_once("\n## The broker\n").expect("the broker has a part");
-    let engine = engine(first);
-    let broker = broker(second, &engine);
+    let (_, tables) = text.split_once("\n## The broker\n").expect("the broker has a part");
+    let (served, embedded) = tables.split_once("\n### Defaults in a program\n").expect("the library has one");
+    let (mut served, embedded) = (rows(served), rows(embedded));
+    let mut library = embedded.clone();
+    for (key, row) in &served {
+        if let Some(key) = key.strip_prefix("engine.") {
+            library.entry(key.to_owned()).or_insert_with(|| row.clone());
+        }
+    }
+    served.retain(|key, _| match key.strip_prefix("engine.") {
+        Some(key) => embedded.contains_key(key),
+        None => !KEPT_APART.iter().any(|start| key.starts_with(start)),
+    });
+    let engine = engine(library);
+    let broker = broker(served, &engine);
     [engine, broker]
 }
 

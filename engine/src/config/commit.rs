@@ -7,11 +7,12 @@ use thalweg_io::CommitStrategy;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CommitConfig {
-    /// The strategy. By default, the engine measures the strategies and picks the best.
+    /// How a commit is made durable. `auto` measures the device and picks the fastest strategy. Without
+    /// io_uring, `blocking` means `dsync`, and `hybrid` means `write_then_sync`.
     pub strategy: CommitSetting,
-    /// I/O timeout for a commit, ms. When it expires the shard stops, and pending appends may or may not be
-    /// stored. The default, 30 s, is Linux's timeout for SCSI disks. It has no effect with a strategy that
-    /// commits on the shard's own thread.
+    /// The I/O timeout for a commit. When it expires the shard stops, and pending appends may or may not be
+    /// stored. The default is Linux's timeout for SCSI disks. It has no effect with the strategies `hybrid`
+    /// and `blocking`, or with the blocking backend, which commit on the shard's own thread.
     ///
     /// The setting is named `io_timeout_ms`, and also accepts the name of this field.
     #[serde(alias = "io_timeout_ms")]

@@ -23,13 +23,13 @@ const DISK_BYTES_PER_S_MIN: u64 = 1 << 20;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct MaintenanceConfig {
-    /// The bytes of deleted, trimmed and expired records leave the log's files within this time, ms. Default:
-    /// one day. A shorter time rewrites shared segments and replaces the WAL files more often.
+    /// The bytes of deleted, trimmed and expired records leave the log's files within this time. A shorter
+    /// time rewrites shared segments and replaces the WAL files more often.
     pub purge_within_ms: u64,
-    /// Every segment is read and checked once in this period, ms. Default: 30 days. 0 turns the scrub off.
+    /// The scrub reads and checks every segment once in this period. 0 turns it off.
     pub scrub_period_ms: u64,
-    /// The memory that a shard uses to locate records in segments, bytes. Beyond it, older locations move to
-    /// index files. Default: 16 MiB. A shard with many active partitions takes up to 2 KiB for each.
+    /// The memory that a shard uses to locate records in segments. Beyond it, older locations move to index
+    /// files. A shard with many active partitions takes up to 2 KiB for each.
     pub index_bytes_max: u64,
     /// The operations per second that the disk sustains, as its provider states them. With 0, the engine
     /// learns the limit when commits first suffer from it.

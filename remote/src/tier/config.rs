@@ -21,34 +21,30 @@ pub struct TierConfig {
     /// Approximate object size. At the default, 16 MiB, stores are as fast as with larger objects, and a
     /// failed upload wastes little. Batches are not split, so an object may exceed it by one batch.
     pub object_bytes_max: u64,
-    /// An upload starts when a shard has this many new bytes. Default: 8 MiB, half an object.
+    /// An upload starts when a shard has this many new bytes.
     pub upload_bytes_min: u64,
-    /// An upload also starts when the oldest new record has waited this long, in ms. Default: 10 s, which is
-    /// about what a lost disk loses.
+    /// An upload starts at the latest when the oldest new record has waited this long. While uploads keep up,
+    /// this is about what a lost disk loses.
     pub upload_age_max_ms: u64,
-    /// Concurrent uploads. Half as many further objects are read from disk meanwhile, and each is held in
-    /// memory: 96 MiB at the defaults.
+    /// Concurrent uploads, and as many rewrites. One and a half times as many objects are in memory.
     pub uploads_max: u32,
-    /// Size of the cache for remote reads. Default: 64 MiB, enough for the read-ahead of several readers.
-    /// Index pages have a cache of half that size.
+    /// The size of the block cache for remote reads. Index pages have a cache of half that size.
     pub cache_bytes: u64,
-    /// Rate limit for remote reads while commits are active, bytes/s for each core without a shard. Default:
-    /// 128 MiB/s. Readers always get the minimum that the log's [`IoPolicy`](thalweg::IoPolicy) guarantees.
+    /// The rate limit for remote reads during commits, for each core without a shard. Raising it raises
+    /// append latency. Readers always get the minimum that the [`IoPolicy`](thalweg::IoPolicy) guarantees.
     pub read_bytes_per_core_s: u64,
-    /// Most bytes that may wait for upload. Backpressure starts at 95%. Default: 64 GiB, an hour at 18 MB/s.
+    /// The most bytes that may wait for upload. Backpressure on producers starts at 95%.
     pub backlog_bytes_max: u64,
-    /// The same limit by age, in ms. Default: a day.
+    /// The same limit, by the age of the waiting records.
     pub backlog_age_max_ms: u64,
-    /// Grace period before an unreferenced object is deleted, in ms, so that its readers can finish. Default:
-    /// 10 min.
+    /// The grace period before an unreferenced object is deleted, so that its readers can finish.
     ///
     /// The setting is named `gc_grace_ms`, and also accepts the name of this field.
     #[serde(alias = "gc_grace_ms")]
     pub linger_ms: u64,
-    /// How often retention, merging and garbage collection run, in ms. Default: a minute.
+    /// How often retention, merging, compaction and garbage collection look for work in the store.
     pub check_interval_ms: u64,
-    /// A partition's short runs are joined when there are so many of them in a row, or twice as many in large
-    /// objects. Default: 16.
+    /// How many short, consecutive runs of a partition are merged into one; twice as many in large objects.
     pub merge_fan_in: u32,
 }
 

@@ -9,9 +9,9 @@ use crate::config::ConfigError;
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ConsumerGroupsConfig {
-    /// How often a member sends a heartbeat, ms. 5 seconds, as in Kafka.
+    /// How often a member with `group.protocol=consumer` sends a heartbeat. It must be below the timeout.
     pub heartbeat_interval_ms: u32,
-    /// A member without a heartbeat for this long is removed, ms. 45 seconds, as in Kafka.
+    /// How long such a member may stay silent before it is removed.
     pub session_timeout_ms: u32,
 }
 

@@ -34,7 +34,7 @@ pub struct RetryConfig {
     pub pause_ms_max: u64,
     /// Most requests in flight. One connection gives about 50 MB/s, so the default fills 10 Gbit/s.
     pub requests_max: u32,
-    /// How long a new object may appear to be missing, in ms, for eventually consistent stores.
+    /// How long a read retries a new object that appears to be missing. Listings must still be immediate.
     ///
     /// The setting is named `visibility_delay_ms`, and also accepts the name of this field.
     #[serde(alias = "visibility_delay_ms")]
