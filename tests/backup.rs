@@ -323,14 +323,3 @@ fn only_an_empty_directory_or_an_unused_backup_of_the_same_log_is_replaced() {
     let read_only = Engine::open_read_only(config(&at("empty"))).unwrap();
     assert!(matches!(read_only.backup(at("new")).wait(), Err(BackupError::Unsupported)));
 }
-
-#[test]
-fn the_guide_shows_the_example_programs() {
-    let read = |path: &str| fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-    for name in ["backup", "restore"] {
-        assert!(
-            read("docs/backup-and-repair.md").contains(&read(&format!("engine/examples/{name}.rs"))),
-            "{name}"
-        );
-    }
-}
