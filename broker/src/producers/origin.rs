@@ -5,7 +5,16 @@
 //! a group each refuse a request from an older connection than the newest that its producer has used there.
 //!
 //! The error is retriable, and the connection is closed at its next request. A client that was still using it
-//! therefore succeeds on a new one.
+//! therefore succeeds on a new one. A coordinator that takes over an open transaction treats every existing
+//! connection as older.
+//!
+//! Only `transaction.version` 2 closes the remaining gaps. A late request joins the next transaction if:
+//!
+//! - A proxy delivers it on a connection that is not older than that of the retry.
+//! - It is a TxnOffsetCommit that arrives between the next transaction's AddOffsetsToTxn and TxnOffsetCommit,
+//!   with an offset that the new TxnOffsetCommit does not overwrite.
+//! - It is a Produce that the client gave up when it aborted, the next transaction has added the same
+//!   partition, and none of that transaction's own batches reaches the partition's present leader.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
