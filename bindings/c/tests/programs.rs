@@ -66,7 +66,7 @@ fn bad_input_gets_a_status_and_a_message() {
 #[test]
 fn the_guide_opens_with_a_program_that_runs() {
     let read = |name| std::fs::read_to_string(source(name)).unwrap();
-    let (guide, program) = (read("../../docs/c-api.md"), read("examples/hello.c"));
+    let (guide, program) = (read("../../docs/embed/c.md"), read("examples/hello.c"));
     assert_eq!(guide.split("```").nth(1), Some(&*format!("c\n{program}")));
     check("examples/hello.c", false, "0: hello\n");
 }
@@ -74,7 +74,7 @@ fn the_guide_opens_with_a_program_that_runs() {
 #[test]
 fn the_guides_program_restores_a_backup() {
     let read = |name| std::fs::read_to_string(source(name)).unwrap();
-    assert!(read("../../docs/c-api.md").contains(&format!("```c\n{}```", read("examples/backup.c"))));
+    assert!(read("../../docs/embed/c.md").contains("(../../bindings/c/examples/backup.c)"));
     check("examples/backup.c", false, "the restored log continues at offset 1\n");
 }
 

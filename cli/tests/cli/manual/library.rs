@@ -24,13 +24,9 @@ fn readme(dir: &Path) -> Result<(), Box<dyn Error>> {
 
     let engine = Engine::open(Config::new(dir))?;
     let events = engine.open_or_create("events", PartitionConfig::default())?;
-
-    let appended = events.append_blocking("hello")?; // or `append("hello").await`, in any async runtime
-    println!("durable at offset {}", appended.base_offset);
-
+    events.append_blocking("hello")?; // durable when it returns
     for record in events.read(ReadFrom::Earliest).to_end().records() {
-        let (offset, record) = record?;
-        println!("{offset}: {:?}", record.value);
+        println!("{:?}", record?);
     }
     engine.close()?;
     Ok(())
