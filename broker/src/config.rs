@@ -459,6 +459,8 @@ pub(crate) fn host_and_port(text: &str) -> Option<(String, u16)> {
 mod tests {
     use super::*;
 
+    /// Pitfall: clients reconnect to the advertised address, so it must be reachable and of their own
+    /// listener.
     #[test]
     fn clients_are_told_an_address_that_they_can_reach() {
         let told = |text| host_and_port(text).map(|(host, port)| format!("{host} {port}"));

@@ -109,6 +109,7 @@ mod tests {
 
     use super::*;
 
+    /// Pitfall: two producers with the same id corrupt each other's sequences.
     #[tokio::test]
     async fn no_id_is_given_out_twice_whatever_restarts() {
         let dir = tempfile::tempdir().unwrap();

@@ -132,6 +132,7 @@ mod tests {
     use super::*;
     use crate::protocol;
 
+    /// Pitfall: older Sarama sends OffsetCommit 1 and DescribeConfigs 0, which Kafka 4 dropped.
     #[test]
     fn offset_commit_1_is_decoded_unless_it_is_truncated() {
         // Group `g`, generation 3, member `m`; topic `t`, partition 2, offset 9, a commit time, metadata `x`.

@@ -218,6 +218,7 @@ fn what_our_client_walks_over_is_what_the_codec_reads() {
     }
 }
 
+/// Pitfall: each API became flexible at a different version.
 #[test]
 fn headers_are_flexible_where_the_codec_has_them_so() {
     for (api, version) in served() {

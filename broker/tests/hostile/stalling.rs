@@ -37,6 +37,7 @@ async fn who_takes_no_answers_is_not_read_from() {
     world.end().await;
 }
 
+/// Pitfall: responses follow request order, and a connection's batches are stored in the order sent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_sent_at_once_are_answered_in_order() {
     const REQUESTS: usize = 300;

@@ -9,6 +9,7 @@ use crate::client::{PATIENCE, api_versions};
 use crate::frames::frames;
 use crate::wire::world::World;
 
+/// Pitfall: tools call whatever is advertised, so a stub breaks them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_request_is_answered_in_its_own_version() {
     let world = World::start().await;

@@ -76,6 +76,8 @@ fn by_the_codec(answer: &FetchAnswer, version: i16) -> ResponseKind {
     )
 }
 
+/// Pitfall: Fetch identifies topics by name up to version 12, and by id afterwards; a recreated topic has a
+/// new id.
 #[test]
 fn fetch_answers_are_the_codecs_in_every_version_by_name_or_by_id() {
     let answer = answer();

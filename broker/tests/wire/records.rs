@@ -32,6 +32,7 @@ pub(crate) async fn found(client: &mut Raw, request: &FetchRequest) -> Bytes {
     part.records.clone().expect("no records are an empty list, not null")
 }
 
+/// Pitfall: a batch is returned unchanged except for offset and epoch, and a response concatenates batches.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_batch_comes_back_as_it_was_sent_but_for_offset_and_epoch() {
     let world = World::start().await;
@@ -59,6 +60,7 @@ async fn every_batch_comes_back_as_it_was_sent_but_for_offset_and_epoch() {
     world.end().await;
 }
 
+/// Pitfall: a consumer stalls if its next batch exceeds its fetch limit, or if it gets a partial batch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fetch_brings_whole_batches_and_one_at_least() {
     let world = World::start().await;
@@ -76,6 +78,7 @@ async fn a_fetch_brings_whole_batches_and_one_at_least() {
     world.end().await;
 }
 
+/// Pitfall: an immediate empty Fetch response causes busy loops; a late one adds latency.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_fetch_waits_until_there_is_enough_or_its_time_is_up() {
     let world = World::start().await;
@@ -99,6 +102,7 @@ async fn a_fetch_waits_until_there_is_enough_or_its_time_is_up() {
     world.end().await;
 }
 
+/// Pitfall: kafkajs and Streams use `read_committed`, which without transactions covers every record.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_reads_only_what_is_committed_gets_all_there_is() {
     let world = World::start().await;
@@ -111,6 +115,7 @@ async fn who_reads_only_what_is_committed_gets_all_there_is() {
     world.end().await;
 }
 
+/// Pitfall: `acks=0` gets no response; a client would match one to its next request.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_wants_no_answer_gets_none_and_learns_of_an_error_by_the_end_of_the_connection() {
     let world = World::start().await;
@@ -124,6 +129,7 @@ async fn who_wants_no_answer_gets_none_and_learns_of_an_error_by_the_end_of_the_
     world.end().await;
 }
 
+/// Pitfall: a failed append must not look like success.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_append_that_was_refused_never_looks_like_success() {
     let world = World::start().await;

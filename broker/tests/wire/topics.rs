@@ -28,6 +28,7 @@ pub(crate) async fn topic_id(client: &mut Raw) -> Uuid {
     client.call(&about(&[TOPIC]), METADATA).await.topics[0].topic_id
 }
 
+/// Pitfall: in Metadata, a null topic list means all topics and an empty one none, except in version 0.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metadata_is_of_all_topics_where_none_are_named_and_of_none_where_the_list_is_empty() {
     let world = World::start().await;
@@ -49,6 +50,7 @@ async fn metadata_is_of_all_topics_where_none_are_named_and_of_none_where_the_li
     world.end().await;
 }
 
+/// Pitfall: auto-creation needs the client's consent, and a topic must not be listed before it is usable.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_comes_into_being_only_where_the_client_allows_it_and_can_be_used_at_once() {
     let world = World::start().await;
@@ -83,6 +85,7 @@ async fn a_client_is_sent_back_to_the_listener_it_came_in_by() {
     world.end().await;
 }
 
+/// Pitfall: tools rely on the CreateTopics error code, and some validate first.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_that_can_not_be_is_refused_with_the_code_that_says_why() {
     let world = World::start().await;
@@ -120,6 +123,7 @@ async fn a_topic_that_can_not_be_is_refused_with_the_code_that_says_why() {
     world.end().await;
 }
 
+/// Pitfall: ksqlDB and other tools exit if a standard Kafka setting is missing.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tools_find_the_settings_that_they_can_not_do_without() {
     const TOPIC_TYPE: i8 = 2;
@@ -153,6 +157,7 @@ async fn tools_find_the_settings_that_they_can_not_do_without() {
     world.end().await;
 }
 
+/// Pitfall: deleted records must not return after a restart.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_records_stay_deleted() {
     let world = World::start().await;
@@ -216,6 +221,7 @@ async fn a_topic_made_again_is_another_one() {
     world.end().await;
 }
 
+/// Pitfall: inconsistent leader epochs across responses look like log truncation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_leaders_epoch_is_the_same_wherever_it_is_told() {
     let world = World::start().await;

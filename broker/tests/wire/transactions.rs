@@ -205,6 +205,7 @@ async fn a_plain_commit_after_a_transactions_offset_wins() {
     world.end().await;
 }
 
+/// Pitfall: a write that arrives after its transaction has ended would open a hanging one.
 #[tokio::test]
 async fn a_late_write_opens_no_transaction() {
     let _clock = Clock::stop();

@@ -1,4 +1,4 @@
-//! What other brokers got wrong on the wire: `docs/protocol-pitfalls.md` has the list, and the other tests.
+//! What a broker easily gets wrong on the wire. Search this crate for "Pitfall:" to find more such tests.
 
 use std::ops::RangeInclusive;
 
@@ -36,6 +36,7 @@ fn answer(frame: Bytes) -> Bytes {
     answer
 }
 
+/// Pitfall: the ApiVersions response header never has tagged fields, although newer bodies do.
 #[test]
 fn the_header_of_api_versions_has_no_tagged_fields_in_any_version() {
     for version in advertised(18) {
@@ -46,6 +47,7 @@ fn the_header_of_api_versions_has_no_tagged_fields_in_any_version() {
     }
 }
 
+/// Pitfall: an unknown ApiVersions version needs a version 0 response, and the connection must stay open.
 #[test]
 fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
     let mut answer = answer(frame(ApiKey::ApiVersions, 99, &[]));
@@ -56,12 +58,14 @@ fn an_unknown_version_of_api_versions_is_answered_in_version_0() {
     assert_eq!((range.api_key, range.min_version, range.max_version), (18, 0, 4));
 }
 
+/// Pitfall: only the first eight bytes of a request with an unknown version may be parsed.
 #[test]
 fn a_version_is_judged_before_anything_behind_it_is_read() {
     answer(Bytes::from_static(&[0, 18, 0, 9, 0, 0, 0, 7])); // nothing behind
     answer(Bytes::from_static(&[0, 18, 0, 9, 0, 0, 0, 7, 0x80, 0, 0xff, 0xff])); // nonsense
 }
 
+/// Pitfall: the client id has a non-compact length even in flexible headers.
 #[test]
 fn the_client_id_of_a_flexible_header_has_a_plain_length() {
     let request = decode(Bytes::from_static(b"\0\x12\0\x03\0\0\0\x07\0\x02ab\0\x02c\x02d\0")).unwrap();
@@ -70,6 +74,8 @@ fn the_client_id_of_a_flexible_header_has_a_plain_length() {
     assert_eq!((&*body.client_software_name, &*body.client_software_version), ("c", "d"));
 }
 
+/// Pitfall: librdkafka silently sends uncompressed records unless Produce is advertised from version 0,
+/// though old versions get an error.
 #[test]
 fn produce_is_advertised_from_version_0() {
     assert_eq!(advertised(0), 0..=12);
@@ -97,6 +103,7 @@ fn a_produce_request_before_version_3_is_told_why_not() {
 }
 
 /// Source: librdkafka, `src/rdkafka_feature.c`. It wants one version of each range.
+/// Pitfall: librdkafka disables groups, codecs or idempotence if one old API version is missing.
 #[test]
 fn librdkafka_finds_every_feature() {
     type Need = (i16, RangeInclusive<i16>);
@@ -121,12 +128,13 @@ fn librdkafka_finds_every_feature() {
     }
 }
 
+/// Pitfall: librdkafka 2.6.0 sends Fetch version 12 whatever is advertised.
 #[test]
 fn fetch_version_12_is_served_which_librdkafka_2_6_0_sends_in_any_case() {
     assert!(Api::of(1).unwrap().served.contains(&12));
 }
 
-/// What Sarama sends without a look at what is advertised, as it did until 2025. Source: IBM/sarama, with its
+/// Pitfall: until 2025, Sarama sent its configured versions without negotiating. Source: IBM/sarama, with its
 /// default `Version`, 2.8.
 #[test]
 fn sarama_finds_every_version_that_it_sends_unasked() {
@@ -143,12 +151,14 @@ fn sarama_finds_every_version_that_it_sends_unasked() {
     }
 }
 
+/// Pitfall: kafka-python infers the broker's age from API versions, and may choose an old message format.
 #[test]
 fn kafka_python_takes_the_broker_for_a_recent_one() {
     assert!(advertised(29).contains(&2), "DescribeAcls 2 means Kafka 2.5 to it");
     assert!(advertised(0).contains(&8), "Produce 8 means Kafka 2.4 to it");
 }
 
+/// Pitfall: from version 8, Produce responses carry per-record errors.
 #[test]
 fn produce_responses_tell_what_is_wrong_with_records_from_version_8() {
     let message = Some(StrBytes::from_static_str("every record needs a key"));
@@ -165,6 +175,7 @@ fn produce_responses_tell_what_is_wrong_with_records_from_version_8() {
     }
 }
 
+/// Pitfall: a null list has length -1, which must not be used as a count.
 #[test]
 fn null_lists_are_null_and_never_a_length() {
     let topics = |frame| match decode(frame).unwrap().body {
@@ -178,6 +189,8 @@ fn null_lists_are_null_and_never_a_length() {
     assert!(matches!(nonsense, Err(Refused::Malformed { .. })), "{nonsense:?}");
 }
 
+/// Pitfall: Java 4 clients change their transaction protocol if a feature is announced, and older ones reject
+/// a range from 0.
 #[test]
 fn everything_that_kip_890_needs_is_advertised_together() {
     // Produce, InitProducerId, EndTxn and TxnOffsetCommit
@@ -188,6 +201,7 @@ fn everything_that_kip_890_needs_is_advertised_together() {
     assert!(finalized.iter().any(|it| &*it.name == "transaction.version" && it.max_version_level == 2));
 }
 
+/// Pitfall: partial support for the KIP-848 protocol makes clients hang.
 #[test]
 fn the_consumer_protocol_is_advertised_with_the_versions_that_it_needs() {
     // ConsumerGroupHeartbeat and ConsumerGroupDescribe; member epochs in offsets; group types; topic ids.

@@ -87,6 +87,7 @@ fn a_header_is_read_as_it_was_written() {
     );
 }
 
+/// Pitfall: an invalid batch must be rejected when it is produced, not when it is consumed.
 #[test]
 fn one_whole_batch_of_the_format_is_taken() {
     let bytes = three();
@@ -109,6 +110,7 @@ fn a_batch_may_be_as_large_as_the_topic_allows() {
     assert_eq!(rejected.code(), ResponseError::MessageTooLarge);
 }
 
+/// Pitfall: a batch's checksum is CRC-32C from the attributes to the end.
 #[test]
 fn every_byte_behind_the_checksum_is_covered_by_it() {
     for at in 17..three().len() {

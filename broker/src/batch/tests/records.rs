@@ -56,6 +56,7 @@ fn with_body(batch: &[u8], codec: u8, body: &[u8]) -> Vec<u8> {
     batch
 }
 
+/// Pitfall: LZ4 is framed, Snappy may or may not be, and a small batch can decompress to gigabytes.
 #[test]
 fn records_of_another_implementation_are_read_in_every_codec() {
     for (bytes, codec) in golden().iter().zip(CODECS) {

@@ -9,6 +9,7 @@ use super::{Group, Joining, State};
 use crate::config::GroupsConfig;
 use crate::groups::memory::Memory;
 
+/// Pitfall: a new member gets an id first and then joins with it; only the leader sees the member list.
 #[test]
 fn a_client_without_an_id_gets_one_and_disturbs_nobody() {
     let mut stage = Stage::new();

@@ -237,6 +237,7 @@ async fn every_version_serves_a_whole_life() {
     assert_eq!(world.listed(), []);
 }
 
+/// Pitfall: consumers outside a group also commit offsets, and a missing offset is not an error.
 #[tokio::test(start_paused = true)]
 async fn a_simple_consumer_commits_and_its_group_is_listed() {
     let dir = tempfile::tempdir().unwrap();
@@ -277,6 +278,7 @@ async fn an_offset_that_nobody_committed_is_minus_one_without_an_error() {
     assert_eq!((partition.committed_offset, partition.error_code, response.error_code), (-1, 0, 0));
 }
 
+/// Pitfall: a member may wait minutes for a rebalance, and must not block others.
 #[tokio::test(start_paused = true)]
 async fn a_member_that_waits_holds_up_nobody() {
     let dir = tempfile::tempdir().unwrap();

@@ -177,6 +177,8 @@ impl Model {
 }
 
 proptest! {
+    /// Pitfall: a batch in flight after a refused one gets a retriable error. If it were out of order,
+    /// librdkafka would start a new epoch and duplicate unacknowledged batches.
     #[test]
     fn no_batch_overtakes_a_refused_one_or_is_called_out_of_order(
         first in prop_oneof![Just(0), Just(100), Just(i32::MAX - 20)],

@@ -33,6 +33,7 @@ fn append(producers: &mut Producers, header: BatchHeader, base_offset: u64) {
     producers.appended(ticket, base_offset);
 }
 
+/// Pitfall: a retried batch gets its original offset, even after a restart; only a real gap is out of order.
 #[test]
 fn a_batch_sent_twice_is_there_once_and_has_its_first_offset() {
     let mut producers = Producers::default();

@@ -189,6 +189,7 @@ fn the_same_proof_is_good_for_one_exchange() {
     assert!(matches!(answer(&alice(), SCRAM, "server", &again), Step::Refused(_)));
 }
 
+/// Pitfall: librdkafka before 2.6.1 repeats its nonce in the last SCRAM message.
 #[test]
 fn the_client_nonce_may_be_repeated_as_librdkafka_before_2_6_1_does() {
     let accepted = |nonce| {

@@ -24,6 +24,7 @@ async fn visible(sim: &Sim) -> Vec<String> {
     sim.read("t", 0, Committed).await
 }
 
+/// Pitfall: a delayed EndTxn would end the next transaction of the same epoch.
 #[test]
 fn a_late_commit_or_abort_spares_the_next_transaction() {
     simulate(Setup::single(), async |sim| {
