@@ -1,4 +1,5 @@
-# A cluster of three nodes on one host. docs/deployment.md shows how to build the image and make the secrets.
+# A cluster of three nodes on one host.
+# docs/operate/install.md shows how to build the image and make the secrets.
 name: thalweg
 
 x-node: &node

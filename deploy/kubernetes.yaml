@@ -1,4 +1,5 @@
-# A cluster of three nodes, in any namespace. docs/deployment.md shows how to build the image and create the secrets.
+# A cluster of three nodes, in any namespace.
+# docs/operate/install.md shows how to build the image and create the secrets.
 apiVersion: v1
 kind: ConfigMap
 metadata:

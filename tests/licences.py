@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Checks the licence of every dependency, and that the embedded default stays small.
 
-Reads `cargo metadata` and `cargo tree` only. The list of licences is that of docs/dependencies.md.
+Reads `cargo metadata` and `cargo tree` only. The list of licences is that of docs/internals/dependencies.md.
 """
 
 import json

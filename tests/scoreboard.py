@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks what the tests have counted, and writes the scoreboard of docs/reliability.md.
+"""Checks what the tests have counted, and writes the scoreboard of docs/internals/testing.md.
 
 A test appends {"method": "...", "counted": {"what": number, ...}} to the file that THALWEG_SCOREBOARD names.
 The lines of a method are added up. What follows a comma in its name is a variant, and is ignored.
@@ -18,7 +18,7 @@ sys.path.insert(0, str(Path(__file__).with_name("runner")))
 from parts import BINARY_PARTS, FULL_RESULTS, PARTS, PASSED, due_parts  # noqa: E402
 
 ROOT = Path(__file__).parents[1]
-DOCUMENT = ROOT / "docs/reliability.md"
+DOCUMENT = ROOT / "docs/internals/testing.md"
 VERSION = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
 NO_RESULT = "**No passing full run**"
 MARKS = ("<!-- the scoreboard begins -->\n", "<!-- the scoreboard ends -->\n")

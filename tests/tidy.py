@@ -280,7 +280,7 @@ def quoted_messages(tree: Tree) -> Iterator[tuple[str, int, str]]:
     source = "".join(text for path, text in tree.of(".rs") if "/src/" in path and "tests" not in path)
     lines = (line for line in re.sub(r"\\\n *", "", source).split("\n") if '"' in line)
     strings = "\n".join(line for line in lines if not line.lstrip().startswith("//"))
-    for path, line, _, cell in find(tree.of("docs/troubleshooting.md"), r"^\| `[^|]*"):
+    for path, line, _, cell in find(tree.of("docs/operate/troubleshooting.md"), r"^\| `[^|]*"):
         for message in re.findall(r"`([^`]+)`", cell.group()):
             if " " in message and not re.search(".*".join(map(re.escape, message.split(" ..."))), strings):
                 yield path, line, f"the source has no message `{message}`: quote its present wording"
@@ -421,7 +421,7 @@ pip --index-url x; cd /root/x /home/me http://10.0.0.1 registry+https://x [sourc
 == cli/src/messages.rs: const A: &str = "shard {shard} has \
     stopped";
 // "only a comment"
-== docs/troubleshooting.md: | `shard ... has stopped`, `ERROR_CODE` | `any command` |
+== docs/operate/troubleshooting.md: | `shard ... has stopped`, `ERROR_CODE` | `any command` |
 | `shard ... has halted`, `only a comment` | ~quoted_messages*2
 == ARCHITECTURE.md: # Map
     engine/   lib.rs

@@ -10,8 +10,8 @@ use crate::escape::escaped;
 
 /// Goes with every advice to repair a directory.
 pub(crate) const BEFORE_REPAIR: &str = "a repair gives up the corrupt records, so look for another copy \
-    first. A cluster's node copies them from the others (\"Replace a disk\" in docs/emergencies.md), and \
-    cannot rejoin after a repair. Otherwise a backup or the object store may have them";
+    first. A cluster's node copies them from the others (\"Replace a disk\" in docs/operate/recovery.md), \
+    and cannot rejoin after a repair. Otherwise a backup or the object store may have them";
 
 /// What to do about an error. Attached as context, and shown on a line of its own.
 #[derive(Debug)]

@@ -1,4 +1,5 @@
-//! The stored and transmitted forms that `docs/format.md` describes. A released form must stay readable.
+//! The stored and transmitted forms that `docs/internals/format.md` describes. A released form must stay
+//! readable.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;

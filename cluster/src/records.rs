@@ -1,4 +1,4 @@
-//! The metadata log's records, and the state that they add up to. `docs/format.md` lists the keys.
+//! The metadata log's records, and the state that they add up to. `docs/internals/format.md` lists the keys.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -58,8 +58,8 @@
 //! - After a failed write or sync nothing is acknowledged: the shard stops and reports the cause.
 //!
 //! # Settings
-//! [`Config`] has all settings, and `docs/settings.md` lists their defaults and ranges. A new log takes two
-//! files of `wal.file_bytes` for each shard.
+//! [`Config`] has all settings, and `docs/reference/settings.md` lists their defaults and ranges. A new log
+//! takes two files of `wal.file_bytes` for each shard.
 //!
 //! This reference leaves out older shorthands, the storage formats, and what only Thalweg's own crates call.
 //! Those items are still public, and keep working.

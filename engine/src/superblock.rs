@@ -29,7 +29,7 @@ const REPLICA_VERSION: u8 = 2;
 /// | 48..56 | `created_ms`     | wall clock, ms                                     |
 /// | 56..64 | reserved         | zero                                               |
 ///
-/// Source: `docs/format.md`, "Superblock".
+/// Source: `docs/internals/format.md`, "Superblock".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Superblock {
     /// The number of shards.

@@ -152,7 +152,7 @@ def compose(deployment):
 
 
 def kubernetes_secrets(deployment):
-    """Those that docs/deployment.md has the operator create."""
+    """Those that docs/operate/install.md has the operator create."""
     folders = {"thalweg-nodes": deployment.folder / "secrets/nodes", "thalweg-tls": deployment.folder / "tls"}
     folders["thalweg-tls"].mkdir()
     command = f"""openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=thalweg

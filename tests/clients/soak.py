@@ -1,4 +1,4 @@
-"""Soaks a cluster and a single broker under load, churn, backups and kills. See docs/soak.md."""
+"""Soaks a cluster and a single broker under load, churn, backups and kills. See docs/internals/testing.md."""
 
 import argparse
 import http.client

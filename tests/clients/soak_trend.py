@@ -1,6 +1,6 @@
 """Judges whether the samples of a soak test level off, and plots them beside the CSV file.
 
-docs/soak.md has the rule. The exit status is 1 if a series breaks it.
+docs/internals/testing.md has the rule. The exit status is 1 if a series breaks it.
 """
 
 import argparse

@@ -28,7 +28,7 @@ def entries(transfer):
 def retrying(call, *arguments):
     """Gives up a producer that makes no progress, as Kafka Streams does.
 
-    docs/kafka-clients.md advises this: the broker wakes a librdkafka that waits for a departed coordinator,
+    docs/kafka/clients.md advises this: the broker wakes a librdkafka that waits for a departed coordinator,
     but cannot if the transaction's coordinator fails at the same time. The next teller has the same
     transactional id, so a broker that is stuck still fails the test.
     """

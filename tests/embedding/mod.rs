@@ -115,5 +115,5 @@ fn a_small_log_is_small_and_threads_that_create_one_name_get_one_partition() {
 fn the_guide_opens_with_the_example_program() {
     let read = |path| std::fs::read_to_string(format!("{}/../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let program = format!("rust\n{}", read("engine/examples/hello.rs"));
-    assert_eq!(read("docs/library.md").split("```").nth(1), Some(&*program));
+    assert_eq!(read("docs/embed/rust.md").split("```").nth(1), Some(&*program));
 }

@@ -145,7 +145,8 @@ fn a_merged_run_does_not_outlive_its_retention() {
     });
 }
 
-/// The bound follows from `docs/retention.md`, and from the rewrite policy, which merges a record about once.
+/// The bound follows from `docs/operate/sizing.md`, and from the rewrite policy, which merges a record about
+/// once.
 #[test]
 fn a_short_segment_age_does_not_copy_an_expiring_run_over_and_over() {
     const RECORDS: u64 = 1000;

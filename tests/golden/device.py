@@ -1,4 +1,4 @@
-"""Reads the device profile, from docs/format.md alone."""
+"""Reads the device profile, from docs/internals/format.md alone."""
 
 from fields import Fields, check, crc32c, show, text
 

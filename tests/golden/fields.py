@@ -1,4 +1,4 @@
-"""What every format of docs/format.md is made of."""
+"""What every format of docs/internals/format.md is made of."""
 
 import json
 import struct

@@ -1,4 +1,4 @@
-"""Reads the superblock and the manifest, from docs/format.md alone."""
+"""Reads the superblock and the manifest, from docs/internals/format.md alone."""
 
 from fields import BLOCK, Fields, check, crc32c, padded, settings, show
 

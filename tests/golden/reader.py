@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
-"""Reads the files of a Thalweg data directory, written from docs/format.md alone: WAL and segments here,
+"""Reads the files of a Thalweg data directory, written from docs/internals/format.md alone:
+WAL and segments here,
 the rest in manifest.py.
 
 Usage: reader.py FILE...   Prints one JSON object per line; ends with status 1 at the first damage.

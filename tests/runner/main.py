@@ -1,4 +1,4 @@
-"""Runs the tests. docs/contributing.md describes the tiers and the suites.
+"""Runs the tests. docs/internals/testing.md describes the tiers and the suites.
 
   ./tests/run            the quick tier, also called `quick`: needs only Rust and a C compiler
   ./tests/run AREA       all tests of one area at small counts, building only what that needs

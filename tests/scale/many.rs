@@ -13,7 +13,7 @@ use crate::scale::{process, timed};
 const PARTITIONS: usize = 100_000;
 /// Well below `limits.queue_requests_max`: tickets that find the queue full are slow.
 const IN_FLIGHT_MAX: usize = 4000;
-/// `docs/memory.md` states what was measured; this is about twice that.
+/// `docs/internals/memory.md` states what was measured; this is about twice that.
 const BYTES_PER_PARTITION_MAX: u64 = 2560;
 /// Descriptors and files beside the WAL's and the segments': the ring, locks, the manifest, streams.
 const OTHER_FILES_MAX: usize = 32;

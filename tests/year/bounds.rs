@@ -20,7 +20,7 @@ pub(crate) const BATCH_OVERHEAD_BYTES: u64 = 80;
 
 /// The bytes of batches that a full disk takes again after `removed` bytes were deleted, if another program
 /// has `taken` its free bytes. Writes resume once two WAL files are free beside the reserve, and segments
-/// take at most 1.3 times their batches. Source: `docs/retention.md`.
+/// take at most 1.3 times their batches. Source: `docs/operate/sizing.md`.
 pub(crate) fn writable_bytes(config: &Config, removed: u64, taken: u64) -> u64 {
     removed.saturating_sub(2 * config.wal.file_bytes + taken) * 10 / 13
 }

@@ -30,7 +30,7 @@ pub(crate) fn synchronised(host: &Host) -> Result<Finding, Unseen> {
             "on its own",
             "no time service corrects this clock, and record timestamps come from it",
         )
-        .cited("retention by age and reads by timestamp depend on the clock", "docs/retention.md")
+        .cited("retention by age and reads by timestamp depend on the clock", "docs/operate/retention.md")
         .by_hand("systemctl enable --now systemd-timesyncd")
         .advice("chrony also works, and is better in virtual machines"),
     })

@@ -103,11 +103,11 @@ pub(crate) fn space(host: &Host) -> Result<Finding, Unseen> {
     Ok(if space.free < FREE_BYTES_MIN {
         let reason = "a new log needs 65 MiB, and a running log needs as much for its next files";
         Finding::fail(found, reason)
-            .cited("appends are refused when the disk is full", "docs/retention.md")
+            .cited("appends are refused when the disk is full", "docs/operate/retention.md")
             .advice(advice)
     } else if space.free < FREE_BYTES_GOOD.max(space.total / FREE_PART) {
         Finding::warn(found, "less than 5% is free, or less than merging segments needs")
-            .cited("appends are refused when the disk is full", "docs/retention.md")
+            .cited("appends are refused when the disk is full", "docs/operate/retention.md")
             .advice(advice)
     } else {
         Finding::pass(found, "free")

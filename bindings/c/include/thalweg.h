@@ -1,4 +1,4 @@
-/* The C API of Thalweg; see docs/c-api.md. Generated from bindings/c/src: do not edit. */
+/* The C API of Thalweg; see docs/embed/c.md. Generated from bindings/c/src: do not edit. */
 
 #ifndef THALWEG_H
 #define THALWEG_H

@@ -1,4 +1,4 @@
-//! The C API. `include/thalweg.h` is generated from this crate, and `docs/c-api.md` is its guide.
+//! The C API. `include/thalweg.h` is generated from this crate, and `docs/embed/c.md` is its guide.
 //!
 //! Every function runs inside `status::guard`, so no panic reaches C. A null pointer is an error. Any other
 //! pointer must be valid, and a handle must not be used after it was closed or freed.

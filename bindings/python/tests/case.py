@@ -21,7 +21,7 @@ logging.getLogger("thalweg").addHandler(logging.NullHandler())
 
 def guide(heading):
     """The program under a heading of the guide."""
-    text = (CRATE / "../../docs/python.md").read_text()
+    text = (CRATE / "../../docs/embed/python.md").read_text()
     return re.search(f"# {heading}\n.*?```python\n(.*?)```", text, re.S)[1]
 
 

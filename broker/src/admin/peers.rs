@@ -1,7 +1,7 @@
 //! What the nodes of a cluster ask each other for the page and for consumer lag. The requests use the
 //! connections between nodes, so they need neither the others' admin ports nor a login.
 //!
-//! Source: `docs/format.md`, "The peer protocol".
+//! Source: `docs/internals/format.md`, "The peer protocol".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

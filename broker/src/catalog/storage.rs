@@ -1,5 +1,5 @@
 //! Where the partitions of a topic are stored once its `storage.mode` has changed, and the commands that move
-//! one. Source: `docs/storage-modes.md`, "Change a topic's mode".
+//! one. Source: `docs/operate/object-storage.md`, "Change a topic's mode".
 
 use kafka_protocol::ResponseError;
 use serde::{Deserialize, Serialize};

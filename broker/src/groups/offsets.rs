@@ -14,7 +14,7 @@ const OFFSET_BYTES: u64 = 96;
 const TOPIC_BYTES: u64 = 512;
 
 /// A committed offset, also as the metadata log has it, under `offset/TOPIC/PARTITION/GROUP`.
-/// `docs/format.md`, "Broker metadata".
+/// `docs/internals/format.md`, "Broker metadata".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Committed {

@@ -11,7 +11,7 @@ use thalweg_cluster::node;
 /// Sets or deletes one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// A kind and a name, such as `topic/orders`. See `docs/format.md`, "Broker metadata".
+    /// A kind and a name, such as `topic/orders`. See `docs/internals/format.md`, "Broker metadata".
     pub key: String,
     /// The new value, JSON; none deletes the key.
     pub value: Option<Bytes>,

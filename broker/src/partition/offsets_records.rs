@@ -19,7 +19,7 @@ const VALUE_VERSION: i16 = 3;
 /// The only version of an offset that has a time of expiry.
 const EXPIRING_VERSION: i16 = 1;
 
-/// The fields of the stored values that Kafka has too: see `docs/format.md`, "Broker metadata".
+/// The fields of the stored values that Kafka has too: see `docs/internals/format.md`, "Broker metadata".
 #[derive(Deserialize)]
 struct Committed {
     offset: i64,

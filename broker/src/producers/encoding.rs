@@ -1,6 +1,6 @@
 //! The bytes of a producer snapshot, which are the same on disk, in the object store and between nodes.
 //!
-//! Source: `docs/format.md`, "Producer snapshots".
+//! Source: `docs/internals/format.md`, "Producer snapshots".
 
 use thalweg::wire::{Fields, Malformed, push_prefixed, push_uvarint, zigzag};
 use thalweg::{Offset, StateSnapshot};

@@ -336,7 +336,7 @@ mod tests {
     #[test]
     fn the_manual_lists_every_setting() {
         let manual =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka-clients.md"));
+            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/kafka.md"));
         let manual = manual.unwrap();
         for Definition { name, broker_name, .. } in DEFINITIONS.iter().chain(RATES) {
             for name in broker_name.iter().chain([name]) {

@@ -416,7 +416,7 @@ fn find(key: &str) -> Result<&'static Definition, String> {
         let same = |name: &str| name.replace('.', "").eq_ignore_ascii_case(&key.replace(['.', '_', '-'], ""));
         match DEFINITIONS.iter().find(|known| same(known.name) || known.broker_name.is_some_and(same)) {
             Some(meant) => format!("unknown topic setting; did you mean {}?", meant.name),
-            None => "unknown topic setting; docs/kafka-clients.md lists them all".to_owned(),
+            None => "unknown topic setting; docs/reference/kafka.md lists them all".to_owned(),
         }
     })
 }

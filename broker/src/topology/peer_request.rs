@@ -1,4 +1,4 @@
-//! The kinds of request that one broker sends to another. Source: `docs/format.md`.
+//! The kinds of request that one broker sends to another. Source: `docs/internals/format.md`.
 
 /// The first byte of a request to another broker. Requests about transactions have no tag: they are JSON
 /// objects, so no tag may be `{`.

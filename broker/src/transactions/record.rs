@@ -39,7 +39,7 @@ impl State {
     }
 }
 
-/// A transactional id as it is stored. `docs/format.md`, "Broker metadata".
+/// A transactional id as it is stored. `docs/internals/format.md`, "Broker metadata".
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Record {

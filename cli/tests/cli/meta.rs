@@ -9,7 +9,7 @@ fn a_dump_of_metadata_shows_the_last_value_of_each_key() {
     let home = Home::new();
     home.run("log create other").quiet();
     assert_eq!(home.run("meta dump").succeeds(), "");
-    // As `docs/format.md` has it.
+    // As `docs/internals/format.md` has it.
     home.run("log create shared/metadata --compact").quiet();
     for (key, value) in [("owners/topic/a", "1"), ("owners/topic/a", "{\"epoch\":2}"), ("b", "3")] {
         let key = format!("/thalweg/storage/{key}");

@@ -57,7 +57,7 @@ pub struct Reader {
     failed: bool,
 }
 
-// `docs/memory.md` states this size.
+// `docs/internals/memory.md` states this size.
 const _: () = assert!(size_of::<Reader>() <= 224);
 
 /// A fetch in flight.

@@ -5,7 +5,8 @@ use std::fmt::Write;
 /// The marker also stops a backup or restored directory from using the original log's object store.
 pub(crate) const MARKER_NAME: &str = "BACKUP";
 
-/// Source: `docs/format.md`, "Backups". A corrupt file, or one from release 0.1.2, decodes as the default.
+/// Source: `docs/internals/format.md`, "Backups". A corrupt file, or one from release 0.1.2, decodes as the
+/// default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Marker {
     /// Distinguishes the backed-up directory from its copies, until its files are moved or changed.

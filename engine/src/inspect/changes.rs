@@ -1,4 +1,4 @@
-//! Partition table and manifest changes, as a dump shows them. Field names follow `docs/format.md`.
+//! Partition table and manifest changes, as a dump shows them. Field names follow `docs/internals/format.md`.
 
 use serde::Serialize;
 
@@ -8,7 +8,7 @@ use crate::wal::control::Control;
 
 /// Settings of a partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[allow(missing_docs)] // the fields are those of `docs/format.md`
+#[allow(missing_docs)] // the fields are those of `docs/internals/format.md`
 pub struct DumpedSettings {
     pub compact: bool,
     pub bytes_max: Option<u64>,
@@ -42,7 +42,7 @@ impl From<&PartitionConfig> for DumpedSettings {
 /// A control batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
-#[allow(missing_docs)] // the fields are those of `docs/format.md`
+#[allow(missing_docs)] // the fields are those of `docs/internals/format.md`
 pub enum DumpedControl {
     Create { partition: u32, settings: DumpedSettings, name: String },
     Delete { partition: u32 },
@@ -75,7 +75,7 @@ impl From<&Control> for DumpedControl {
 /// A change in an edit of the manifest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "change", rename_all = "snake_case")]
-#[allow(missing_docs)] // the fields are those of `docs/format.md`
+#[allow(missing_docs)] // the fields are those of `docs/internals/format.md`
 pub enum DumpedChange {
     WalFileAdded {
         file: u64,

@@ -21,7 +21,7 @@ use crate::wire::Malformed;
 /// One piece of a file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-#[allow(missing_docs)] // the fields are those of `docs/format.md`
+#[allow(missing_docs)] // the fields are those of `docs/internals/format.md`
 pub enum Dumped {
     /// The superblock.
     Superblock { shards: u16, directory: String, wal_file_bytes: u64, replay_speed: u64, created_ms: i64 },
@@ -94,7 +94,7 @@ pub enum Dumped {
 
 /// A device profile's measurements for one commit strategy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[allow(missing_docs)] // the fields are those of `docs/format.md`
+#[allow(missing_docs)] // the fields are those of `docs/internals/format.md`
 pub struct DumpedCommit {
     pub strategy: String,
     pub polls: bool,

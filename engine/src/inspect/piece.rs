@@ -21,7 +21,7 @@ pub enum DumpedPiece {
 /// it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-#[allow(missing_docs)] // the fields are those of `docs/format.md`
+#[allow(missing_docs)] // the fields are those of `docs/internals/format.md`
 #[non_exhaustive]
 pub enum DumpedReplica {
     /// The superblock's version, if it is not 1.

@@ -24,7 +24,7 @@ const FIRST_STORE_MS: u64 = 5000;
 /// The most corrupt segments that fit in the file's block. The next pass finds the others again.
 const CORRUPT_MAX: usize = 500;
 
-/// Times are wall clock, ms. Source: `docs/format.md`, "The schedule".
+/// Times are wall clock, ms. Source: `docs/internals/format.md`, "The schedule".
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Schedule {
     scrub_started_ms: i64,

@@ -14,7 +14,7 @@
 //! | 48..52 | `count`    | changes                                                       |
 //! | 52..   | changes    | see `push_change`                                             |
 //!
-//! Source: `docs/format.md`, "Manifest"; golden bytes in `tests/golden`.
+//! Source: `docs/internals/format.md`, "Manifest"; golden bytes in `tests/golden`.
 
 use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalSequence};

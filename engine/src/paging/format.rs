@@ -1,7 +1,7 @@
 //! An index file as bytes: a header, its segments, its pages, and then their runs, in records of 64 bytes
 //! that each end with their checksum.
 //!
-//! Source: `docs/format.md`, "Index files".
+//! Source: `docs/internals/format.md`, "Index files".
 
 use std::path::{Path, PathBuf};
 

@@ -69,7 +69,7 @@ pub struct Profiled {
 /// | 8..12  | `p99_ns`   | 99th percentile, ns                 |
 /// | 12..16 | `p999_ns`  | 99.9th percentile, ns               |
 ///
-/// Source: `docs/format.md`, "Device profile".
+/// Source: `docs/internals/format.md`, "Device profile".
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceProfile {
     /// The device that was measured.

@@ -12,7 +12,7 @@ pub const BATCH_HEADER_BYTES: usize = 64;
 /// What a batch's body holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchKind {
-    /// Records in the format of `docs/format.md`, "Record".
+    /// Records in the format of `docs/internals/format.md`, "Record".
     Records,
     /// Bytes of the caller's own format, stored and returned as they are.
     Opaque,
@@ -55,7 +55,7 @@ impl BatchKind {
 /// | 48     | `kind`           | 0 records, 1 opaque, 2 control                              |
 /// | 49..64 | reserved         | zero                                                        |
 ///
-/// Source: `docs/format.md`, "Batch"; golden bytes in `tests/golden`.
+/// Source: `docs/internals/format.md`, "Batch"; golden bytes in `tests/golden`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchHeader {
     /// The CRC-32C of all bytes of the batch after this field.

@@ -1,7 +1,7 @@
 //! The partitions of one shard, in memory.
 //!
 //! An idle partition costs its entry in the table, its name, and 64 bytes for each of its runs
-//! in memory. `docs/memory.md` gives the numbers, and a test checks them.
+//! in memory. `docs/internals/memory.md` gives the numbers, and a test checks them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;

@@ -5,7 +5,7 @@
 //!
 //! | first byte | change    | what follows                                                  |
 //! |------------|-----------|---------------------------------------------------------------|
-//! | 1          | create    | settings (`docs/format.md`, "Partition settings"), name: prefixed |
+//! | 1          | create    | settings (`docs/internals/format.md`, "Partition settings"), name: prefixed |
 //! | 2          | delete    | nothing                                                       |
 //! | 3          | trim      | new log start offset: 8 B                                     |
 //! | 4          | configure | settings                                                      |

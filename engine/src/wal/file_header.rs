@@ -25,7 +25,7 @@ pub const FILE_MAGIC: [u8; 8] = *b"TLWWAL\x00\x01";
 /// | 64..72 | `started_ms`  | wall clock at the start of this generation                         |
 /// | 72..80 | `file_bytes`  | usual length of a WAL file                                         |
 ///
-/// Source: `docs/format.md`, "WAL file"; golden bytes in `tests/golden`.
+/// Source: `docs/internals/format.md`, "WAL file"; golden bytes in `tests/golden`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileHeader {
     /// The shard.

@@ -53,7 +53,7 @@ pub(crate) struct Placed {
 /// | 80..88 | `directory`     | lower half of the data directory's identity                      |
 /// | 88..96 | `revision`      | the manifest's last durable revision when the group was written  |
 ///
-/// Source: `docs/format.md`, "Group"; golden bytes in `tests/golden`.
+/// Source: `docs/internals/format.md`, "Group"; golden bytes in `tests/golden`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupHeader {
     /// The checksum of the salt and the header.

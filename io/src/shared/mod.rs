@@ -4,8 +4,8 @@
 //! overwrites what they have not read. A reader copies first, and then checks that the writer has not
 //! reached those bytes meanwhile, as with a seqlock.
 //!
-//! Positions count bytes since the ring was created, and are multiples of 8. `docs/format.md`, "Shared tail",
-//! has the layout.
+//! Positions count bytes since the ring was created, and are multiples of 8. `docs/internals/format.md`,
+//! "Shared tail", has the layout.
 
 mod file;
 mod reader;

@@ -1,4 +1,4 @@
-//! The bytes of entries and of state records. `docs/format.md` describes them.
+//! The bytes of entries and of state records. `docs/internals/format.md` describes them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

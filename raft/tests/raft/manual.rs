@@ -1,4 +1,4 @@
-//! The Rust examples that `docs/raft.md` shows or refers to.
+//! The Rust examples that `docs/embed/raft.md` shows or refers to.
 
 use std::path::Path;
 
@@ -87,11 +87,12 @@ fn rust_examples_match_their_compiled_copies() {
         include_str!("../../examples/save.rs"),
         include_str!("../../examples/ledger/node.rs")
     ));
-    let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/raft.md")).unwrap();
+    let page =
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/embed/raft.md")).unwrap();
     let blocks: Vec<_> = page.split("```").filter_map(|block| block.strip_prefix("rust\n")).collect();
     assert!(!blocks.is_empty());
     for block in blocks {
         let code = block.replace("\"./state.redb\"", "file");
-        assert!(compiled.contains(&without_spaces(&code)), "docs/raft.md differs:\n{code}");
+        assert!(compiled.contains(&without_spaces(&code)), "docs/embed/raft.md differs:\n{code}");
     }
 }

@@ -1,4 +1,4 @@
-//! The layout of the keys. No other module builds them. See `docs/format.md`, "Shared metadata".
+//! The layout of the keys. No other module builds them. See `docs/internals/format.md`, "Shared metadata".
 //!
 //! Parts of a key that come from users are [`escaped`], except the last, which may contain a `/`.
 

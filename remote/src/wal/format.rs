@@ -1,4 +1,4 @@
-//! The names and bytes of WAL objects. `docs/format.md` draws them.
+//! The names and bytes of WAL objects. `docs/internals/format.md` draws them.
 
 use std::collections::BTreeMap;
 use std::fmt;

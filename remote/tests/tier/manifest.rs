@@ -1,4 +1,5 @@
-//! An independent reader of manifest format 2, which follows `docs/format.md` and uses no product code.
+//! An independent reader of manifest format 2, which follows `docs/internals/format.md` and uses no product
+//! code.
 //!
 //! It keeps what a reader of records needs, and skips the state of garbage collection and of the scrub.
 

@@ -102,7 +102,7 @@ class KafkaPython:
             **self.common, group_id=group, group_instance_id=instance, auto_offset_reset=start,
             enable_auto_commit=False)
         self.member.subscribe(**({"pattern": topic} if pattern else {"topics": [topic]}))
-        # A member that joins before it has the metadata can stay without partitions: see docs/kafka-clients.md.
+        # A member that joins before it has the metadata can stay without partitions: docs/kafka/clients.md.
         self.member.topics()
 
     def stop_polling(self):

@@ -27,7 +27,7 @@ pub(crate) fn by_topic(partitions: &Partitions) -> BTreeMap<Uuid, Vec<i32>> {
     topics
 }
 
-/// What a member says about itself. It is stored as it is: `docs/format.md`, "Broker metadata".
+/// What a member says about itself. It is stored as it is: `docs/internals/format.md`, "Broker metadata".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Profile {

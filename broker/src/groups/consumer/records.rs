@@ -1,5 +1,5 @@
 //! What is stored of a group: one record for the group and one for each member, so that a member's step
-//! costs a small write in a group of any size. `docs/format.md`, "Broker metadata".
+//! costs a small write in a group of any size. `docs/internals/format.md`, "Broker metadata".
 //!
 //! Targets are not stored. The assignors reproduce them from what the members hold.
 

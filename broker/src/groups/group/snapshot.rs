@@ -18,7 +18,7 @@ use crate::groups::memory::Memory;
 /// broker sets that up. After a restart the members of a larger group join anew.
 const KEPT_BYTES_MAX: usize = 3_900_000;
 
-/// A group as the metadata log has it, under `group/ID`. `docs/format.md`, "Broker metadata".
+/// A group as the metadata log has it, under `group/ID`. `docs/internals/format.md`, "Broker metadata".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Snapshot {

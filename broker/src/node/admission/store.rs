@@ -53,7 +53,7 @@ const RECHECK_WRONG_EVERY: Duration = Duration::from_secs(10);
 const RECHECK_EVERY: Duration = Duration::from_secs(60);
 const REMEDY: &str = "Check store.url and its mount. Only if the cluster's store is lost permanently or was \
     replaced, stop this node and run `thalweg tier begin` (step 2 of \"Replace a cluster's store\" in \
-    docs/tiered-storage.md), which gives up the records in that store";
+    docs/operate/recovery.md), which gives up the records in that store";
 
 /// The response is the node's [`Standing`], or none if its store is wrong or has failed.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -316,7 +316,7 @@ impl StoreCheck {
             return Ok(Verdict::Pending(format!(
                 "the cluster has not given up its store for {}. Restore this node's store.url. Only if that \
                  store is lost permanently, stop all nodes, and run `thalweg tier begin` on each (steps 1 \
-                 and 2 of \"Replace a cluster's store\" in docs/tiered-storage.md)",
+                 and 2 of \"Replace a cluster's store\" in docs/operate/recovery.md)",
                 self.store.url()
             )));
         }

@@ -52,7 +52,8 @@ fn a_table_changes_only_as_a_whole() {
 #[test]
 fn the_manual_lists_every_setting_that_must_agree() {
     let manual =
-        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/admission.md")).unwrap();
+        std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/admission.md"))
+            .unwrap();
     for name in settings::of_node(&BrokerOptions::default(), &ClusterConfig::default()).keys() {
         let start = if FOLLOWED.contains(&name.as_str()) { "| Follows" } else { "| Refused" };
         assert!(

@@ -1,7 +1,7 @@
 //! The producer snapshots of a node's replicas, in one partition of its engine that is not replicated.
 //!
 //! The partition is rewritten and trimmed rather than compacted: its records are spread over all segments,
-//! and compaction would copy those. Source: `docs/format.md`, "Producer snapshots".
+//! and compaction would copy those. Source: `docs/internals/format.md`, "Producer snapshots".
 
 use std::collections::BTreeMap;
 

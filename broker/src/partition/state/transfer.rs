@@ -1,7 +1,7 @@
 //! Gives the leader's snapshot to a follower that cannot get every batch. The follower acknowledges nothing
 //! until it has stored that, so it cannot join the ISR without it.
 //!
-//! Source: `docs/format.md`, "Producer snapshots".
+//! Source: `docs/internals/format.md`, "Producer snapshots".
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

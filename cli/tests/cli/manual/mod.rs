@@ -1,6 +1,6 @@
 //! Runs the examples in `README.md` and `docs/`, and compares the reference tables with the code.
 //!
-//! Each page runs in its own empty directory. `docs/contributing.md` describes the notation.
+//! Each page runs in its own empty directory. `docs/internals/testing.md` describes the notation.
 
 mod library;
 mod shell;
@@ -77,25 +77,42 @@ macro_rules! pages {
 }
 
 pages! {
-    backup_examples: "backup-and-repair.md",
-    benchmarking_examples: "benchmarking.md",
-    cli_examples: "cli.md",
-    cluster_examples: "cluster.md",
-    deployment_examples: "deployment.md",
-    forwarding_examples: "forwarding.md",
-    quota_examples: "quotas.md",
-    retention_examples: "retention.md",
-    security_examples: "security.md",
-    settings_examples: "settings.md",
-    tiered_storage_examples: "tiered-storage.md",
+    forwarding_examples: "embed/forwarding.md",
+    backup_examples: "operate/backup.md",
+    cluster_examples: "operate/cluster.md",
+    install_examples: "operate/install.md",
+    object_storage_examples: "operate/object-storage.md",
+    recovery_examples: "operate/recovery.md",
+    retention_examples: "operate/retention.md",
+    security_examples: "operate/security.md",
+    benchmarking_examples: "reference/benchmarking.md",
+    cli_examples: "reference/cli.md",
+    settings_examples: "reference/settings.md",
+    broker_to_cluster_examples: "start/broker-to-cluster.md",
+    order_journal_examples: "start/order-journal.md",
+    quickstart_examples: "start/quickstart.md",
+}
+
+/// The Markdown files in a folder and below it.
+fn pages_below(folder: &Path) -> Vec<PathBuf> {
+    let mut pages = Vec::new();
+    for entry in std::fs::read_dir(folder).expect("the folder exists") {
+        let path = entry.expect("the folder is readable").path();
+        if path.is_dir() {
+            pages.extend(pages_below(&path));
+        } else if path.extension().is_some_and(|extension| extension == "md") {
+            pages.push(path);
+        }
+    }
+    pages
 }
 
 #[test]
 fn every_page_with_examples_is_run() {
-    for entry in std::fs::read_dir(root().join("docs")).expect("docs/ exists") {
-        let name = entry.expect("docs/ is readable").file_name().to_string_lossy().into_owned();
-        let is_page = Path::new(&name).extension().is_some_and(|extension| extension == "md");
-        if is_page && !blocks(&page(&format!("docs/{name}")), "console").is_empty() {
+    let docs = root().join("docs");
+    for path in pages_below(&docs) {
+        let name = path.strip_prefix(&docs).expect("the page is in docs/").to_string_lossy().into_owned();
+        if !blocks(&page(&format!("docs/{name}")), "console").is_empty() {
             assert!(PAGES.contains(&name.as_str()), "add {name} to `pages!`");
         }
     }
@@ -103,12 +120,12 @@ fn every_page_with_examples_is_run() {
 
 #[test]
 fn api_table_matches_the_broker() {
-    let page = page("docs/kafka-clients.md");
+    let page = page("docs/reference/kafka.md");
     for api in APIS {
         let (first, last) = (api.advertised.start(), api.advertised.end());
         let versions = if first == last { first.to_string() } else { format!("{first}–{last}") };
         let entry = format!(" {} ({versions})", api.name);
-        assert!(page.contains(&entry), "docs/kafka-clients.md lacks{entry}");
+        assert!(page.contains(&entry), "docs/reference/kafka.md lacks{entry}");
     }
 }
 
@@ -124,9 +141,9 @@ fn every_exported_metric_is_documented() {
     let exported: BTreeSet<_> =
         response.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' ')).collect();
     assert!(exported.contains(&("thalweg_history_objects", "gauge")), "{response}");
-    let page = page("docs/monitoring.md");
+    let page = page("docs/reference/metrics.md");
     for (name, kind) in exported {
         let row = format!("| `{name}{}` | {kind} |", if kind == "counter" { "_total" } else { "" });
-        assert!(page.contains(&row), "docs/monitoring.md lacks the row {row}");
+        assert!(page.contains(&row), "docs/reference/metrics.md lacks the row {row}");
     }
 }

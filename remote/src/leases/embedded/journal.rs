@@ -1,5 +1,5 @@
-//! Stores metadata changes as keyed records in one compacted partition. See `docs/format.md`, "Shared
-//! metadata".
+//! Stores metadata changes as keyed records in one compacted partition. See `docs/internals/format.md`,
+//! "Shared metadata".
 
 use bytes::Bytes;
 use thalweg::{

@@ -11,7 +11,7 @@
 //! | 32     | `operation`   | 1: create, 0: delete                                           |
 //! | 33..   | name          | prefixed; behind it the object's bytes                         |
 //!
-//! Source: `docs/format.md`, "The copy of the catalog".
+//! Source: `docs/internals/format.md`, "The copy of the catalog".
 
 use bytes::Bytes;
 use thalweg::wire::{Fields, Malformed, check_crc, push_prefixed};

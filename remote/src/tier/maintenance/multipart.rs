@@ -1,7 +1,7 @@
 //! A resumable multipart upload. Its state is saved in the store itself, so the next owner can finish or
 //! abort it, even from another disk.
 //!
-//! Source: `docs/format.md`, "Uploads in parts".
+//! Source: `docs/internals/format.md`, "Uploads in parts".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -14,7 +14,7 @@
 //! | 56..72  | `attempt`  | random: tells this step from any other that wanted its number         |
 //! | 72..    | changes    | see `push_change`                                                     |
 //!
-//! Source: `docs/format.md`, "History in an object store".
+//! Source: `docs/internals/format.md`, "History in an object store".
 
 use thalweg::segment::Run;
 use thalweg::wal::control::{push_settings, read_name, read_settings};

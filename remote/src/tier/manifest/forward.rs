@@ -1,6 +1,6 @@
 //! The messages with which a node has another one commit its proposals.
 //!
-//! Source: `docs/format.md`, "Forwarded commits".
+//! Source: `docs/internals/format.md`, "Forwarded commits".
 
 use bytes::Bytes;
 use thalweg::Offset;

@@ -1,6 +1,6 @@
 //! The encoding of a bundle: one object with the snapshots of many partitions.
 //!
-//! Source: `docs/format.md`, "Derived state".
+//! Source: `docs/internals/format.md`, "Derived state".
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
