@@ -86,6 +86,7 @@ def command(sandbox: Sandbox, words: list[str], common: list[Entry], broker: lis
 
 
 def sections(sandbox: Sandbox) -> str:
+    sandbox.env["COLUMNS"] = "100"  # the page keeps the line breaks of the help's paragraphs
     root, broker = Help(sandbox, []), Help(sandbox, ["topic", "list"]).broker
     names = [name.strip("`") for name, _ in root.commands]
     index = [(f"[`{name}`](#thalweg-{name})", it[1]) for name, it in zip(names, root.commands, strict=True)]

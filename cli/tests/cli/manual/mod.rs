@@ -78,6 +78,7 @@ macro_rules! pages {
 
 pages! {
     forwarding_examples: "embed/forwarding.md",
+    groups_examples: "kafka/groups.md",
     backup_examples: "operate/backup.md",
     cluster_examples: "operate/cluster.md",
     install_examples: "operate/install.md",
