@@ -125,8 +125,9 @@ pub struct ThreadConfig {
     /// because a shard that migrates loses its CPU caches.
     pub pin: bool,
     /// How long a busy shard polls for a commit to complete before it sleeps, µs. A shard is busy while
-    /// requests arrive within a fifth of this time, or within a commit's duration. The default, 500, covers a
+    /// requests arrive within a fifth of this time, or within a commit's duration. The default covers a
     /// commit on any SSD and saves a wake-up. With 0, the shard never polls and no group waits for callers.
+    /// Polling needs a CPU quota of two cores per shard plus one.
     pub poll_us: u32,
 }
 
