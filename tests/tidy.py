@@ -50,6 +50,11 @@ REMOTE_LAYERS = [  # and for remote/src
     "backoff", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle", "names",
     "store", "leases", "tier", "wal", "subscriptions", "modes",
 ]
+TIER_LAYERS = [  # and for remote/src/tier
+    "config", "error", "panics", "scrub_period", "lifetime", "roles", "commands", "manifest", "restored", "owner",
+    "names", "state", "read", "ranges", "health", "status", "committer", "context", "follow", "upload", "maintenance",
+    "recovery", "handle",
+]
 UNSAFE = ("io/", "bindings/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
@@ -202,14 +207,15 @@ def engine_bans(tree):
 
 def layers(tree: Tree, root: str, order: list[str]) -> Iterator[tuple[str, int, str]]:
     rank = {name: at for at, name in enumerate(order)}
+    module = "crate::" + root.partition("/src/")[2].replace("/", "::")
     for path, code in shipped(tree, root):
         parts = path.removeprefix(root).removesuffix(".rs").removesuffix("/mod").split("/")
-        if parts == ["lib"]:
+        if parts in (["lib"], ["mod"]):
             continue
         if parts[0] not in rank:
             yield path, 1, f"`{parts[0]}` is in no layer: add it to its crate's list in {SELF}"
             continue
-        for _, line, _, match in find([(path, code)], rf"\b(?:crate::|(?:super::){{{len(parts)}}})(\w+|\{{[\w, ]+\}}|[{{*])"):
+        for _, line, _, match in find([(path, code)], rf"\b(?:{module}|(?:super::){{{len(parts)}}})(\w+|\{{[\w, ]+\}}|[{{*])"):
             names = match.group(1).strip("{}").split(", ")
             if not rank.keys() >= set(names):
                 yield path, line, f"`{match.group()}` hides the layer: name the module that defines the item"
@@ -306,6 +312,7 @@ RULES = {  # each gives path, line, and what is wrong and what to do
     "broker_layers": broker_layers,
     "cluster_layers": lambda tree: layers(tree, "cluster/src/", CLUSTER_LAYERS),
     "remote_layers": lambda tree: layers(tree, "remote/src/", REMOTE_LAYERS),
+    "tier_layers": lambda tree: layers(tree, "remote/src/tier/", TIER_LAYERS),
     "engine_impls": lambda tree: impls(tree, "engine/src/"),
     "cluster_impls": lambda tree: impls(tree, "cluster/src/"),
     "leftovers": lambda tree: find(tree.of("", but=SELF), r"\b(?:TODO|FIXME|XXX)\b|\b(?:todo|unimplemented|dbg)!",
@@ -344,6 +351,8 @@ dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == cluster/src/health/peers.rs: use crate::local::Local; use crate::node::Node; // ~cluster_layers
 impl Node {} // ~cluster_impls
 == remote/src/tier/handle.rs: use crate::{memory, store}; use crate::{modes, store}; // ~remote_layers
+== remote/src/tier/read/cache.rs: use crate::tier::error::A; use crate::tier::upload::B; // ~tier_layers
+use crate::tier::Tier; // ~tier_layers
 == engine/src/v2/offsets.rs: // ~names ~engine_layers
 == engine/src/wal/ring.rs: use crate::ids::Offset; use super::group::Placed; pub struct Ring;
 use crate::shard::Shard; use super::super::api::Log; // ~engine_layers*2

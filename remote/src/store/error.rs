@@ -55,6 +55,10 @@ pub struct StoreError {
 }
 
 impl StoreError {
+    pub(crate) fn new(store: &str, operation: Operation, name: &str, failure: Failure, reason: &str) -> Self {
+        Self { store: store.into(), operation, name: name.into(), failure, reason: reason.into() }
+    }
+
     /// Whether the failure is transient, so that a retry may succeed.
     #[must_use]
     pub fn is_retryable(&self) -> bool {

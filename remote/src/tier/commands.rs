@@ -2,23 +2,32 @@
 
 use std::collections::VecDeque;
 
+use thalweg::{Offset, PartitionId};
 use tokio::sync::{mpsc, oneshot};
 
-use super::context::Context;
 use super::error::TierError;
+
+/// The uploader's jobs. The handle and the maintenance task submit them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Job {
+    /// Drop the records below an offset.
+    Trim(PartitionId, Offset),
+    /// Upload a snapshot of the derived state that reaches an offset.
+    StoreState(PartitionId, Offset),
+    /// Upload all flushed records, even if they are not due.
+    Flush,
+    /// The same for one partition, even if another node leads it.
+    FlushPartition(PartitionId),
+    /// Check that an exclusive owner may write the manifest.
+    CheckOwner,
+    /// Bring the partitions' settings and derived state in the store up to date.
+    Sync,
+}
 
 /// A job, and the channel that gets its result once it is durable.
 pub(crate) struct Command<J> {
     pub job: J,
-    reply: oneshot::Sender<Result<(), TierError>>,
-}
-
-/// Records a failure, and gives the commands their result.
-pub(crate) async fn respond<J>(cx: &Context, mut done: Result<(), TierError>, commands: Vec<Command<J>>) {
-    if let Err(error) = done {
-        done = Err(cx.report(error).await);
-    }
-    commands.into_iter().for_each(|command| drop(command.reply.send(done.clone())));
+    pub reply: oneshot::Sender<Result<(), TierError>>,
 }
 
 #[derive(Clone)]

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use thalweg::{Log, Offset, Partition, PartitionId};
 
-use super::commands::Submitter;
+use super::commands::{Command, Job, Submitter};
+use super::committer::Manifest;
 use super::config::TierConfig;
 use super::error::TierError;
 use super::manifest::catalog::Catalog;
-use super::manifest::committer::Manifest;
 use super::manifest::edit::{Change, TieredPartition};
 use super::manifest::index::Index;
 use super::manifest::log::is_outdated;
@@ -20,7 +20,6 @@ use super::panics::catch_panic;
 use super::ranges::Ranges;
 use super::state::Archive;
 use super::status::Shared;
-use super::upload::task::Job;
 use crate::store::{Deleter, Failure, ObjectStore};
 
 /// How often a job is planned again because another commit came first.
@@ -188,6 +187,14 @@ impl Context {
             Proposal::new(&catalog, ops, names.map(|it| it.planned_epoch))?
         };
         self.manifest.commit(proposal).await.map(|_| true)
+    }
+
+    /// Reports a job's failure, and gives the commands their result.
+    pub(crate) async fn respond<J>(&self, mut done: Result<(), TierError>, commands: Vec<Command<J>>) {
+        if let Err(error) = done {
+            done = Err(self.report(error).await);
+        }
+        commands.into_iter().for_each(|command| drop(command.reply.send(done.clone())));
     }
 
     /// Records a job's failure, and returns it with its cause. A fatal one stops all tasks.

@@ -1,11 +1,10 @@
 //! Errors of tiered storage.
 
-use thalweg::{FetchError, Offset};
+use thalweg::{FetchError, FileNumber, Offset};
 
-use super::manifest::catalog::Conflict;
 use crate::leases::MetadataError;
 use crate::leases::owner::{ClaimError, OwnedError};
-use crate::store::StoreError;
+use crate::store::{Failure, ObjectStore, Operation, StoreError};
 
 /// Why a tiered storage operation failed.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -138,4 +137,42 @@ impl TierError {
     pub(crate) fn is_fatal(&self) -> bool {
         matches!(self, TierError::Fenced { .. } | TierError::LeaseLost(_) | TierError::Panicked(_))
     }
+}
+
+/// Why a manifest version cannot be applied.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Conflict {
+    /// It does not follow the current version.
+    #[error("version {found} of the remote manifest does not follow version {last}")]
+    Order {
+        /// The current version.
+        last: u64,
+        /// The one refused.
+        found: u64,
+    },
+    /// An object is added twice, or removed without being there.
+    #[error("a change to the remote manifest conflicts with the state of object {0}")]
+    Object(FileNumber),
+    /// A partition is changed without being there.
+    #[error("a change to the remote manifest conflicts with the state of partition {0}")]
+    Partition(u32),
+    /// Offsets would be missing, or there twice.
+    #[error(
+        "{name}: the records in object {file} begin at offset {base}, but the previous ones end at {end}"
+    )]
+    Seam {
+        /// The partition's name.
+        name: String,
+        /// The object.
+        file: FileNumber,
+        /// Where the run begins.
+        base: Offset,
+        /// Where it should.
+        end: Offset,
+    },
+}
+
+/// The error for a corrupt object.
+pub(crate) fn corrupt(store: &dyn ObjectStore, name: &str, reason: &str) -> StoreError {
+    StoreError::new(store.url(), Operation::Get, name, Failure::Damaged, reason)
 }

@@ -1,16 +1,22 @@
 //! Tiered storage: old records move to an object store, and readers get them through the same API.
 //!
+//! A module imports only from those after it in this table. `tests/tidy.py` checks that.
+//!
 //! | module | job |
 //! |---|---|
-//! | `upload` | The task that writes the records that are due as objects. |
-//! | `manifest` | Records which offsets are in which object, and fences stale owners. |
-//! | `read` | Serves offsets that are no longer on disk. |
-//! | `maintenance` | The task that applies retention, rewrites, pages and scrubs, and collects garbage. |
-//! | `context`, `names`, `ranges` | What both tasks share: ownership, object names, and telling the shards. |
-//! | `state` | Stores snapshots of what a program derives from the records. |
-//! | `roles`, `follow` | Share one store among the nodes of a cluster. |
-//! | `owner` | Finds out whether another owner has taken the store. |
+//! | `handle` | Starts the tasks, and passes commands to them. |
 //! | `recovery` | Verifies a store, and rebuilds a log from it. |
+//! | `maintenance` | The task that applies retention, rewrites, pages and scrubs, and collects garbage. |
+//! | `upload`, `follow` | The task that uploads the records that are due, and reads other nodes' commits. |
+//! | `context` | What those two tasks share: the log, the store and the ownership of the manifest. |
+//! | `committer` | The task that commits the changes of all other tasks and nodes to the manifest. |
+//! | `status`, `health` | Hold the counters, the upload backlog and the partitions' settings. |
+//! | `ranges`, `read` | Tell the shards which offsets are in the store, and serve those offsets. |
+//! | `state` | Stores snapshots of what a program derives from the records. |
+//! | `names` | Numbers new objects. |
+//! | `owner`, `restored` | Detect that the store belongs to another log. |
+//! | `manifest` | Records which offsets are in which object, and fences stale owners. |
+//! | `commands`, `roles`, `lifetime`, `scrub_period`, `panics`, `error`, `config` | Define shared types. |
 //!
 //! [`Tier`] is the handle. A record may leave the disk only after its object is verified and the remote
 //! manifest refers to it.
@@ -19,6 +25,7 @@
 //! avoid the shards' cores and yield often, so as not to delay the kernel threads that complete commits.
 
 mod commands;
+mod committer;
 mod config;
 mod context;
 mod error;

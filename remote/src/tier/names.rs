@@ -6,10 +6,26 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use thalweg::manifest::SegmentKind;
+use thalweg::segment::SegmentIdentity;
 use thalweg::{Clock, FileNumber, ShardId};
 
 use super::manifest::file_set::{epoch_of, epoch_start};
-use super::upload::object::ObjectIdentity;
+
+/// The number, origin and creation time of a new object.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ObjectIdentity {
+    pub file: FileNumber,
+    pub directory: u128,
+    pub shard: ShardId,
+    pub kind: SegmentKind,
+    pub created_ms: i64,
+}
+
+impl From<ObjectIdentity> for SegmentIdentity {
+    fn from(ObjectIdentity { file, directory, shard, kind, created_ms }: ObjectIdentity) -> SegmentIdentity {
+        SegmentIdentity { file, directory, shard, kind, created_ms, sequence_end: 0 }
+    }
+}
 
 #[derive(Default)]
 struct State {

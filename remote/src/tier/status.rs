@@ -17,7 +17,6 @@ use super::lifetime::Lifetime;
 use super::manifest::edit::TieredPartition;
 use super::manifest::root::SharedCatalog;
 use super::roles::Roles;
-use super::upload::object::Uploaded;
 use crate::throttle::LogThrottle;
 
 /// A snapshot of the state of tiered storage.
@@ -220,13 +219,13 @@ impl Shared {
         }
     }
 
-    pub(crate) fn uploaded(&self, uploaded: &[Uploaded]) {
+    pub(crate) fn uploaded(&self, objects: usize, bytes: u64) {
         let Counters { status, has_warned, .. } = &mut *self.lock();
         if std::mem::take(has_warned) {
             tracing::info!("uploads to the object store succeed again");
         }
-        status.uploaded_objects += uploaded.len() as u64;
-        status.uploaded_bytes += uploaded.iter().map(|each| each.object.bytes).sum::<u64>();
+        status.uploaded_objects += objects as u64;
+        status.uploaded_bytes += bytes;
         status.last_failure = None;
     }
 

@@ -7,13 +7,13 @@ use thalweg::manifest::SegmentKind;
 use thalweg::{PartitionId, ShardId, UploadBacklog};
 
 use super::key_compaction::Compactions;
+use crate::tier::commands::Job;
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry};
 use crate::tier::manifest::edit::{Change, TieredRun};
 use crate::tier::upload::pipeline::{Completed, UploadPipeline};
 use crate::tier::upload::plan::{Lifetimes, plan};
-use crate::tier::upload::task::Job;
 
 /// Remote data is rewritten when it exceeds this multiple of the local size, plus `MORE_BYTES`.
 const TIMES_MAX: u64 = 4;

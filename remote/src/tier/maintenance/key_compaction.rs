@@ -23,10 +23,9 @@ use super::sources::Sources;
 use crate::store::{ObjectStore, StoreError};
 use crate::tier::config::KeyCompaction;
 use crate::tier::context::Context;
-use crate::tier::error::TierError;
+use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry, Placed};
 use crate::tier::manifest::edit::object_name;
-use crate::tier::upload::object::corrupt;
 
 /// Fewer new bytes wait for `KeyCompaction::dirty_age_min_ms`: each compaction costs a dozen requests.
 const DIRTY_BYTES_MIN: u64 = 1 << 20;

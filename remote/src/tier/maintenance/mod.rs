@@ -4,7 +4,8 @@
 //!   `paging`, and the `scrub` of paged objects.
 //! - Each node deletes the garbage that it has written (`gc`), and runs `disk_tombstones`.
 //! - The node that maintains the store applies `retention`, finds garbage (`sweep`, `lost_pages`), keeps
-//!   `spares` of the metadata, and runs the `index_check` and the `scrub` of the root's objects.
+//!   `spares` of the metadata, reads the snapshots of derived `states`, and runs the `index_check` and the
+//!   `scrub` of the root's objects.
 //!
 //! In a cluster, that node is the controller, which also deletes the garbage that no other node does. Key
 //! compaction uses the engine's `KeyScan` and `KeyFilter`, so it has the same rules as on disk.
@@ -31,5 +32,6 @@ mod scrub;
 mod single_object;
 mod sources;
 mod spares;
+mod states;
 mod sweep;
 pub(crate) mod task;

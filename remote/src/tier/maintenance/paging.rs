@@ -15,14 +15,13 @@ use super::policy::wanted;
 use crate::store::{CONCURRENT_REQUESTS, PutOutcome, put_if_absent};
 use crate::tier::config::TierConfig;
 use crate::tier::context::Context;
-use crate::tier::error::TierError;
+use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::file_set::epoch_start;
 use crate::tier::manifest::op::Op;
 use crate::tier::manifest::page::{self, PAGE_RUNS_MAX, Page, PagedRun, page_name, summarize};
 use crate::tier::manifest::proposal::Proposal;
 use crate::tier::names::ObjectNames;
-use crate::tier::upload::object::corrupt;
 
 /// A partition's oldest runs stay in the root, because retention needs them next.
 const FRONT_RUNS: usize = 8;

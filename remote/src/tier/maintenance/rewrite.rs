@@ -12,12 +12,12 @@ use thalweg::{BatchView, FileNumber, KeyFilter, Offset, PartitionId, ShardId};
 use super::sources::Sources;
 use crate::store::{ObjectStore, StoreError};
 use crate::tier::context::Context;
-use crate::tier::error::TierError;
+use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::catalog::{Catalog, Placed};
 use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun, object_name};
 use crate::tier::manifest::log::is_outdated;
-use crate::tier::names::ObjectNames;
-use crate::tier::upload::object::{ObjectIdentity, Uploaded, corrupt, empty_image, send};
+use crate::tier::names::{ObjectIdentity, ObjectNames};
+use crate::tier::upload::object::{Uploaded, empty_image, send};
 
 /// Consecutive runs of one partition in the root, at least one.
 #[derive(Clone, Debug)]

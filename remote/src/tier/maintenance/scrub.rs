@@ -18,7 +18,7 @@ use crate::tier::manifest::index::read_page;
 use crate::tier::manifest::op::Op;
 use crate::tier::manifest::page::Page;
 use crate::tier::read::check::Check;
-use crate::tier::scrub_period_ms;
+use crate::tier::scrub_period::scrub_period_ms;
 use crate::tier::upload::object::verify;
 
 /// Bytes of an object that are read in one pass. Most objects are smaller.

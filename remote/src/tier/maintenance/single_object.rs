@@ -15,10 +15,10 @@ use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, Placed};
 use crate::tier::manifest::edit::{Change, ObjectMeta, TieredRun, object_name};
-use crate::tier::names::ObjectNames;
+use crate::tier::names::{ObjectIdentity, ObjectNames};
 use crate::tier::read::check::check;
 use crate::tier::read::ranges;
-use crate::tier::upload::object::{ObjectIdentity, Uploaded, empty_image, send};
+use crate::tier::upload::object::{Uploaded, empty_image, send};
 use crate::{memory, stretches};
 
 /// The size at which a partition gets a further object. Writing or checking one holds its index in memory: 12

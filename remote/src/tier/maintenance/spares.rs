@@ -11,9 +11,8 @@ use thalweg::FileNumber;
 use crate::store::StoreError;
 use crate::stretches::checksum;
 use crate::tier::context::Context;
-use crate::tier::error::TierError;
+use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::edit::{ObjectMeta, SPARES, object_name, spare_file, spare_name};
-use crate::tier::upload::object::corrupt;
 
 const PASSES_PER_LISTING: u64 = 30;
 /// Objects per pass at most, and at a time, and the bytes of one. Each is held in memory.

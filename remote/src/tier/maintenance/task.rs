@@ -13,15 +13,14 @@ use super::key_compaction::Compactions;
 use super::rewrites::Rewrites;
 use super::scrub::Scrub;
 use super::spares::Spares;
+use super::states::Refresher;
 use super::{from_disk, object_compaction, paging, retention, single_object};
-use crate::tier::commands::{Commands, respond};
+use crate::tier::commands::{Commands, Job as UploadJob};
 use crate::tier::context::{Context, RETRIES_MAX};
 use crate::tier::error::TierError;
 use crate::tier::manifest::log::is_outdated;
 use crate::tier::manifest::proposal::Proposal;
 use crate::tier::panics::catch_panic;
-use crate::tier::state::Refresher;
-use crate::tier::upload::task as upload;
 
 /// Steps of rewriting within a pass. Further ones follow between the passes, so that they do not delay
 /// retention.
@@ -116,7 +115,7 @@ impl Maintainer {
                 }
                 continue;
             };
-            respond(&cx, done, alike).await;
+            cx.respond(done, alike).await;
         };
         commands.refuse_all(fatal).await
     }
@@ -152,7 +151,7 @@ impl Maintainer {
         cx.catch_up(false).await?;
         failures.note(cx, self.index_check.run(cx, is_requested).await).await?;
         failures.note(cx, self.states.run(cx).await).await?;
-        failures.note(cx, cx.uploader.submit(upload::Job::Sync).await).await?;
+        failures.note(cx, cx.uploader.submit(UploadJob::Sync).await).await?;
         if cx.maintains() {
             failures.note(cx, upgrade_format(cx).await).await?;
             failures.note(cx, retention::drop_deleted(cx).await).await?;

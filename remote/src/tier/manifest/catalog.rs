@@ -11,39 +11,7 @@ use super::file_set::{FileSet, epoch_of};
 use super::op::{Garbage, Op};
 use super::page::Page;
 use super::version::Version;
-
-/// Why a manifest version cannot be applied.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Conflict {
-    /// It does not follow the current version.
-    #[error("version {found} of the remote manifest does not follow version {last}")]
-    Order {
-        /// The current version.
-        last: u64,
-        /// The one refused.
-        found: u64,
-    },
-    /// An object is added twice, or removed without being there.
-    #[error("a change to the remote manifest conflicts with the state of object {0}")]
-    Object(FileNumber),
-    /// A partition is changed without being there.
-    #[error("a change to the remote manifest conflicts with the state of partition {0}")]
-    Partition(u32),
-    /// Offsets would be missing, or there twice.
-    #[error(
-        "{name}: the records in object {file} begin at offset {base}, but the previous ones end at {end}"
-    )]
-    Seam {
-        /// The partition's name.
-        name: String,
-        /// The object.
-        file: FileNumber,
-        /// Where the run begins.
-        base: Offset,
-        /// Where it should.
-        end: Offset,
-    },
-}
+pub use crate::tier::error::Conflict;
 
 /// A run and the object it is in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,10 +10,10 @@ use super::codec::{Decoder, Encoder};
 use super::proposal::Proposal;
 
 /// A version's number and checksum, which identify it among those of all manifests.
-pub(super) type Head = (u64, u32);
+pub(crate) type Head = (u64, u32);
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Request {
+pub(crate) struct Request {
     /// The owner of the manifest.
     pub owner: u128,
     /// The latest version that the sender knows.
@@ -22,7 +22,7 @@ pub(super) struct Request {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Response {
+pub(crate) struct Response {
     /// A version that includes the outcome.
     pub head: Head,
     /// For each proposal that was committed, the epoch after it.
@@ -30,7 +30,7 @@ pub(super) struct Response {
 }
 
 impl Request {
-    pub(super) fn encode(owner: u128, head: Head, proposals: &[Proposal]) -> Bytes {
+    pub(crate) fn encode(owner: u128, head: Head, proposals: &[Proposal]) -> Bytes {
         let mut out = Encoder::default();
         [owner as u64, (owner >> 64) as u64, head.0].into_iter().for_each(|number| out.number(number));
         out.crc(head.1);
@@ -47,7 +47,7 @@ impl Request {
         out.out.into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Request, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Request, Malformed> {
         let replaced = |it: &mut Decoder<'_>| Ok((it.partition_number()?, it.file()?, Offset(it.number()?)));
         let proposal = |it: &mut Decoder<'_>| {
             Ok(Proposal {
@@ -66,7 +66,7 @@ impl Request {
 }
 
 impl Response {
-    pub(super) fn encode(&self) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         let mut out = Encoder::default();
         out.number(self.head.0);
         out.crc(self.head.1);
@@ -74,7 +74,7 @@ impl Response {
         out.out.into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Response, Malformed> {
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Response, Malformed> {
         let verdict = |it: &mut Decoder<'_>| Ok(Some(it.small()?).filter(|epoch| *epoch > 0));
         Decoder::all(bytes, |it| {
             Ok(Response { head: (it.number()?, it.crc()?), verdicts: it.list(verdict)? })

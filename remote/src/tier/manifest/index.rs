@@ -11,8 +11,7 @@ use super::catalog::{Catalog, Object, Placed};
 use super::page::{self, PAGE_RUNS_MAX, Page, PagedRun, page_name};
 use super::root::SharedCatalog;
 use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
-use crate::tier::error::TierError;
-use crate::tier::upload::object::corrupt;
+use crate::tier::error::{TierError, corrupt};
 
 /// Reads of a page before it counts as corrupt: the bytes may have been corrupted in transit.
 const READS: u32 = 3;

@@ -49,7 +49,7 @@ pub(crate) struct ManifestLog {
     pub(super) store: Arc<dyn ObjectStore>,
     /// None for a log without a disk.
     copy: Option<CatalogCopy>,
-    pub(super) owner: u128,
+    pub(crate) owner: u128,
     /// Whether another directory's manifest may be taken over.
     takes_over: bool,
     /// Whether the manifest has been loaded from the store. Until then the state is that of the local copy.
@@ -192,7 +192,7 @@ impl ManifestLog {
     }
 
     /// The bytes that a start reads.
-    pub(super) fn root_bytes(&self) -> u64 {
+    pub(crate) fn root_bytes(&self) -> u64 {
         (self.snapshot_bytes + self.delta_bytes) as u64
     }
 
@@ -301,7 +301,7 @@ impl ManifestLog {
     ///
     /// # Errors
     /// [`TierError`]. If the outcome is unknown, the commit is retried before the next one.
-    pub(super) async fn commit(&mut self, proposals: &[Proposal]) -> Result<Vec<Option<u32>>, TierError> {
+    pub(crate) async fn commit(&mut self, proposals: &[Proposal]) -> Result<Vec<Option<u32>>, TierError> {
         self.prepare().await?;
         self.write(proposals).await
     }
@@ -484,7 +484,7 @@ pub(super) fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
 }
 
 /// The error for work that another commit has made obsolete.
-pub(super) fn outdated(catalog: &Catalog) -> TierError {
+pub(crate) fn outdated(catalog: &Catalog) -> TierError {
     Conflict::Order { last: catalog.number, found: catalog.number }.into()
 }
 

@@ -9,7 +9,7 @@
 //! | `edit`, `version`, `snapshot`, `page`, `codec` | The bytes of versions and pages. |
 //! | `index` | Finds runs in the root and in pages. |
 //! | `proposal` | Fits planned changes to the current state, or refuses them. |
-//! | `committer`, `forward` | Batches the proposals of all tasks and nodes. |
+//! | `forward` | The messages that carry proposals to the node that commits them. |
 //! | `log`, `shared`, `versions` | Writes and reads versions, and fences stale owners. |
 //! | `obsolete`, `repair` | Deletes old versions; makes up for lost ones. |
 //! | `local_copy`, `lease` | The root's copy on disk; the optional upload lease. |
@@ -47,10 +47,9 @@
 mod apply;
 pub mod catalog;
 mod codec;
-pub(crate) mod committer;
 pub mod edit;
 pub(crate) mod file_set;
-mod forward;
+pub(crate) mod forward;
 pub(crate) mod index;
 pub(crate) mod lease;
 pub(crate) mod local_copy;

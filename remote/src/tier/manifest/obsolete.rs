@@ -16,7 +16,7 @@ async fn versions_before(store: &dyn ObjectStore, first: u64) -> Result<Vec<Obje
 impl ManifestLog {
     /// Deletes the versions that nobody needs any more. Commits need not wait for it. After a failure they
     /// go with the next snapshot.
-    pub(super) fn delete_obsolete(
+    pub(crate) fn delete_obsolete(
         &mut self,
         deleter: &Arc<Deleter>,
     ) -> Option<impl Future<Output = ()> + use<>> {

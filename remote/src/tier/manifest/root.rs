@@ -52,7 +52,7 @@ impl SharedCatalog {
     }
 
     /// Whether this is a recent version of this manifest.
-    pub(super) fn has_had(&self, head: Head) -> bool {
+    pub(crate) fn has_had(&self, head: Head) -> bool {
         self.heads.lock().unwrap_or_else(PoisonError::into_inner).contains(&head)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! They share one owner identity, so a node that loses the race for a version is not fenced: it reads the
 //! winner's version, and fits its proposals to that. Races are rare, because nodes
-//! [forward](super::committer) their proposals to one of them.
+//! [forward](super::forward) their proposals to one of them.
 
 use super::edit::edit_name;
 use super::forward::Head;
@@ -25,14 +25,14 @@ fn continues(mut previous: u32, versions: &[Stored]) -> bool {
 }
 
 impl ManifestLog {
-    pub(super) fn head(&self) -> Head {
+    pub(crate) fn head(&self) -> Head {
         let catalog = self.catalog.read();
         (catalog.number, catalog.crc)
     }
 
     /// Resolves a pending commit and reads what other nodes have committed. Returns whether there was a
     /// pending commit that has succeeded.
-    pub(super) async fn refresh(&mut self) -> Result<bool, TierError> {
+    pub(crate) async fn refresh(&mut self) -> Result<bool, TierError> {
         let mut own = self.pending.as_ref().map(|it| it.stored.clone());
         if let Some(Stored { header, bytes, .. }) = &own {
             let outcome = put_if_absent(&*self.store, &edit_name(header.number), bytes.clone()).await;
@@ -100,7 +100,7 @@ impl ManifestLog {
     }
 
     /// Reads the versions up to one that another node has reported, usually without a listing.
-    pub(super) async fn reach(&mut self, (number, crc): Head) -> Result<(), TierError> {
+    pub(crate) async fn reach(&mut self, (number, crc): Head) -> Result<(), TierError> {
         let (known, previous) = self.head();
         if known >= number {
             return Ok(());
@@ -116,7 +116,7 @@ impl ManifestLog {
     }
 
     /// Commits the proposals that fit, and says which those are.
-    pub(super) async fn commit_shared(
+    pub(crate) async fn commit_shared(
         &mut self,
         proposals: &[Proposal],
         roles: &dyn Roles,

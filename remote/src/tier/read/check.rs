@@ -7,8 +7,8 @@ use thalweg::segment::{Footer, IndexEntry, Run, TRAILER_BYTES, Trailer, decode_f
 use super::ranges;
 use crate::store::{Failure, ObjectStore, StoreError};
 use crate::stretches::checksum_on;
+use crate::tier::error::corrupt;
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
-use crate::tier::upload::object::corrupt;
 
 /// Reads all of an object, which should have these runs.
 ///

@@ -7,8 +7,8 @@ use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run, read_entry};
 use thalweg::{BatchView, FileNumber, PartitionId};
 
 use crate::store::{Failure, ObjectStore, Operation, StoreError};
+use crate::tier::error::corrupt;
 use crate::tier::manifest::edit::{ObjectMeta, object_name, spare_name};
-use crate::tier::upload::object::corrupt;
 
 /// Bytes that are read at a time, unless a single entry of the index has more.
 const WINDOW_BYTES: u64 = 8 << 20;

@@ -20,10 +20,10 @@ use super::limit::ReadLimit;
 use super::ranges::{self, bytes_of};
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
+use crate::tier::error::corrupt;
 use crate::tier::manifest::catalog::{Object, Placed};
 use crate::tier::manifest::edit::object_name;
 use crate::tier::manifest::index::{self, Located};
-use crate::tier::upload::object::corrupt;
 
 /// The size of a block, and of a piece unless a single index entry has more. A consumer's fetch takes 1 MiB.
 const PIECE_BYTES_MAX: u64 = 960 << 10;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use thalweg::{ControlError, Log};
 
 use crate::store::ObjectStore;
-use crate::tier::OBJECT_WAL_OWNER;
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::log::ManifestLog;
 use crate::tier::manifest::versions::VERSIONS;
+use crate::tier::roles::OBJECT_WAL_OWNER;
 
 /// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]

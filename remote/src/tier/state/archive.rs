@@ -50,7 +50,7 @@ impl Archive {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn entry(&self, name: &str) -> Entry {
+    pub(crate) fn entry(&self, name: &str) -> Entry {
         self.lock().latest.get(name).cloned().unwrap_or_default()
     }
 
@@ -74,7 +74,7 @@ impl Archive {
     }
 
     /// Reads the bundles, unless this process has done so before.
-    pub(super) async fn load(&self) -> Result<(), StoreError> {
+    pub(crate) async fn load(&self) -> Result<(), StoreError> {
         // The uploader must not wait for a later refresh.
         let is_loaded = self.lock().is_loaded;
         if is_loaded { Ok(()) } else { self.refresh_after(0).await }
@@ -138,7 +138,7 @@ impl Archive {
         Ok(bundle.ok().map(|bundle| (object, bundle)))
     }
 
-    pub(super) async fn write(&self, bundle: Bundle) -> Result<(), StoreError> {
+    pub(crate) async fn write(&self, bundle: Bundle) -> Result<(), StoreError> {
         if !bundle.is_empty() {
             let object = format!("{PREFIX}{}", uuid::Uuid::new_v4().simple());
             self.store.create(&object, encode(&bundle)).await?;
@@ -165,7 +165,7 @@ impl Archive {
     }
 
     /// Replaces the bundles by one, if they are many, have entries that are not needed, or may lack some.
-    pub(super) async fn merge(
+    pub(crate) async fn merge(
         &self,
         deleter: &Deleter,
         is_needed: impl Fn(&str, &Entry) -> bool,
@@ -193,7 +193,7 @@ impl Archive {
 
     /// For a node that leaves the merges to another. It rarely lists the bundles, so it would never learn
     /// that its own are gone.
-    pub(super) fn forget(&self, is_needed: impl Fn(&str, &Entry) -> bool) {
+    pub(crate) fn forget(&self, is_needed: impl Fn(&str, &Entry) -> bool) {
         let mut known = self.lock();
         known.latest.retain(|name, entry| is_needed(name, entry));
         known.objects.clear();

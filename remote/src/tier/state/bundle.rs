@@ -14,7 +14,7 @@ const MAGIC: [u8; 8] = *b"TLWSTA\x00\x01";
 const HEADER_BYTES: usize = 12;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     /// Rises when a new partition takes the name.
     pub generation: u64,
     /// The manifest's version when the entry was made, or more if it replaces one of that version.
@@ -33,7 +33,7 @@ impl Entry {
 }
 
 /// By partition name.
-pub(super) type Bundle = BTreeMap<String, Entry>;
+pub(crate) type Bundle = BTreeMap<String, Entry>;
 
 pub(super) fn encode(bundle: &Bundle) -> Bytes {
     let mut out = [&MAGIC[..], &[0; 4]].concat();

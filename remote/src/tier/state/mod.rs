@@ -5,9 +5,6 @@
 
 mod archive;
 mod bundle;
-mod refresh;
-mod upload;
 
 pub(crate) use archive::Archive;
-pub(crate) use refresh::Refresher;
-pub(crate) use upload::{Staged, retire_states};
+pub(crate) use bundle::{Bundle, Entry};

@@ -6,7 +6,7 @@
 //! 4. `pipeline` does that for several objects at once, and returns them in plan order.
 //! 5. `round` drives these steps, commits the objects to the manifest and informs the shards.
 //!
-//! `task` alternates rounds with the jobs that must be ordered with them: those of `metadata` and `trim`.
+//! `task` alternates rounds with the jobs that must be ordered with them: `metadata`, `states` and `trim`.
 //!
 //! The uploader reads through the engine like any other reader. It therefore gets the same checks, and
 //! segments may be merged meanwhile. Each object is one request, which can be retried. Partitions share an
@@ -19,5 +19,6 @@ pub(crate) mod object;
 pub(crate) mod pipeline;
 pub(crate) mod plan;
 mod round;
+mod states;
 pub(crate) mod task;
 mod trim;

@@ -1,12 +1,13 @@
 //! Builds one object from the log, uploads it and verifies it.
 
-use thalweg::manifest::SegmentKind;
-use thalweg::segment::{Run, SegmentIdentity, SegmentImage};
-use thalweg::{FetchError, FetchOptions, FileNumber, Log, Partition, PartitionId, ShardId};
+use thalweg::segment::{Run, SegmentImage};
+use thalweg::{FetchError, FetchOptions, Log, Partition, PartitionId};
 
 use super::plan::{Part, Plan, buffer_bytes};
-use crate::store::{Failure, ObjectStore, PutOutcome, StoreError, put_if_absent};
+use crate::store::{ObjectStore, PutOutcome, StoreError, put_if_absent};
+use crate::tier::error::corrupt;
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
+use crate::tier::names::ObjectIdentity;
 use crate::{memory, stretches};
 
 /// Bytes per fetch. A shard returns fewer while commits are in flight.
@@ -22,22 +23,6 @@ pub(crate) struct Uploaded {
     pub runs: Vec<Run>,
     /// How many runs it has, including those that are of no use.
     pub written_runs: usize,
-}
-
-/// The number, origin and creation time of a new object.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ObjectIdentity {
-    pub file: FileNumber,
-    pub directory: u128,
-    pub shard: ShardId,
-    pub kind: SegmentKind,
-    pub created_ms: i64,
-}
-
-impl From<ObjectIdentity> for SegmentIdentity {
-    fn from(ObjectIdentity { file, directory, shard, kind, created_ms }: ObjectIdentity) -> SegmentIdentity {
-        SegmentIdentity { file, directory, shard, kind, created_ms, sequence_end: 0 }
-    }
 }
 
 /// The records of a plan that could be read.
@@ -160,10 +145,7 @@ pub(crate) async fn send(
     Ok(Uploaded { object, written_runs: footer.runs.len(), runs: footer.runs })
 }
 
-/// Reads an object back and compares its checksum.
-///
-/// # Errors
-/// [`StoreError`], of kind [`Failure::Damaged`] if the object is corrupt.
+/// Reads an object back and compares its checksum. It fails with a [loss](StoreError::is_loss) if they differ.
 pub(crate) async fn verify(store: &dyn ObjectStore, object: &ObjectMeta) -> Result<(), StoreError> {
     const READS: u32 = 2;
     let name = object_name(object.file);
@@ -180,15 +162,4 @@ pub(crate) async fn verify(store: &dyn ObjectStore, object: &ObjectMeta) -> Resu
         );
     }
     Err(corrupt(store, &name, &reason))
-}
-
-/// The error for a corrupt object.
-pub(crate) fn corrupt(store: &dyn ObjectStore, name: &str, reason: &str) -> StoreError {
-    StoreError {
-        store: store.url().to_owned(),
-        operation: crate::store::Operation::Get,
-        name: name.to_owned(),
-        failure: Failure::Damaged,
-        reason: reason.to_owned(),
-    }
 }

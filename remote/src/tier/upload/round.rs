@@ -11,11 +11,11 @@ use super::entries::{Entries, Planned, needs_entry};
 use super::metadata::deletions;
 use super::pipeline::UploadPipeline;
 use super::plan::{Plan, classify, plan, retain_due};
+use super::states::retire_states;
 use super::task::Uploader;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::op::Op;
-use crate::tier::state::retire_states;
 
 /// Objects per round, as a multiple of `uploads_max`. The pipeline is empty between rounds, so a round should
 /// fill it several times.
@@ -167,7 +167,7 @@ impl Uploader {
                     .iter()
                     .filter(|it| !incomplete.contains(&it.0))
                     .for_each(|it| cx.shared.reset_age(it.0));
-                cx.shared.uploaded(uploaded);
+                cx.shared.uploaded(uploaded.len(), uploaded.iter().map(|it| it.object.bytes).sum());
                 self.count_runs(uploaded.iter().map(|it| it.runs.len()).sum());
                 cx.ranges.publish(ids.into_iter().collect()).await;
             } else if !uploaded.is_empty() && cx.is_shared() {

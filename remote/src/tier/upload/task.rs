@@ -8,38 +8,20 @@ use thalweg::{Offset, PartitionId};
 use tokio::time::{Instant, sleep_until};
 
 use super::round::{Round, Turns};
-use crate::tier::commands::{Command, Commands, respond};
+use super::states::Staged;
+use crate::tier::commands::{Command, Commands, Job};
 use crate::tier::context::{Context, RETRIES_MAX};
 use crate::tier::error::TierError;
 use crate::tier::follow::Follower;
 use crate::tier::manifest::log::is_outdated;
 use crate::tier::panics::catch_panic;
-use crate::tier::state::Staged;
 
 /// The delay before failed work is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Job {
-    /// Drop the records below an offset.
-    Trim(PartitionId, Offset),
-    /// Upload a snapshot of the derived state that reaches an offset.
-    StoreState(PartitionId, Offset),
-    /// Upload all flushed records, even if they are not due.
-    Flush,
-    /// The same for one partition, even if another node leads it.
-    FlushPartition(PartitionId),
-    /// Check that an exclusive owner may write the manifest.
-    CheckOwner,
-    /// Bring the partitions' settings and derived state in the store up to date.
-    Sync,
-}
-
-impl Job {
-    fn is_like(self, other: Job) -> bool {
-        matches!((self, other), (Job::Trim(..), Job::Trim(..)) | (Job::StoreState(..), Job::StoreState(..)))
-            || self == other
-    }
+/// Whether two jobs can share their requests to the store.
+fn are_alike(a: Job, b: Job) -> bool {
+    matches!((a, b), (Job::Trim(..), Job::Trim(..)) | (Job::StoreState(..), Job::StoreState(..))) || a == b
 }
 
 /// The highest offset that the jobs name in each partition.
@@ -80,7 +62,7 @@ impl Uploader {
                 let rest = self.take_turn().await;
                 upload_at = Instant::now() + rest;
             }
-            let alike = if cx.shared.fatal.initialized() { continue } else { commands.take(Job::is_like) };
+            let alike = if cx.shared.fatal.initialized() { continue } else { commands.take(are_alike) };
             if !alike.is_empty() {
                 self.serve(alike).await;
             } else if Instant::now() < upload_at {
@@ -118,12 +100,12 @@ impl Uploader {
         let jobs = Vec::from_iter(commands.iter().map(|command| command.job));
         let done = catch_panic(self.execute(&jobs)).await;
         if !matches!(done, Err(TierError::Unread(_))) || jobs.iter().all(|job| *job == jobs[0]) {
-            return respond(&self.cx, done, commands).await;
+            return self.cx.respond(done, commands).await;
         }
         // One partition's failure must not fail the trims of the others.
         for command in commands {
             let done = catch_panic(self.execute(&[command.job])).await;
-            respond(&self.cx, done, vec![command]).await;
+            self.cx.respond(done, vec![command]).await;
         }
     }
 

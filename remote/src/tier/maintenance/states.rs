@@ -10,13 +10,13 @@ use crate::tier::error::TierError;
 const IDLE_PASSES: u64 = 30;
 
 #[derive(Default)]
-pub(crate) struct Refresher {
+pub(super) struct Refresher {
     /// The manifest's version at the last pass, and for how many passes it has had that.
     unchanged: (u64, u64),
 }
 
 impl Refresher {
-    pub(crate) async fn run(&mut self, cx: &Context) -> Result<(), TierError> {
+    pub(super) async fn run(&mut self, cx: &Context) -> Result<(), TierError> {
         let (version, has_states) = {
             let catalog = cx.catalog();
             (catalog.number, catalog.partitions.values().any(|it| cx.log.has_derived_state(&it.meta.name)))

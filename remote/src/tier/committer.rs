@@ -13,16 +13,16 @@ use tokio::sync::{MutexGuard, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::catalog::Catalog;
-use super::edit::Change;
-use super::forward::{Head, Request, Response};
-use super::log::{ManifestLog, outdated};
-use super::proposal::Proposal;
-use super::root::SharedCatalog;
+use super::error::TierError;
+use super::manifest::catalog::Catalog;
+use super::manifest::edit::Change;
+use super::manifest::forward::{Head, Request, Response};
+use super::manifest::log::{ManifestLog, outdated};
+use super::manifest::proposal::Proposal;
+use super::manifest::root::SharedCatalog;
+use super::panics::catch_panic;
+use super::status::Shared;
 use crate::store::Deleter;
-use crate::tier::error::TierError;
-use crate::tier::panics::catch_panic;
-use crate::tier::status::Shared;
 
 /// How long a node waits for the committer. It then commits by itself for as long again.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -181,7 +181,7 @@ impl Manifest {
         response.map(|it| it.verdicts)
     }
 
-    /// As [`commit_all`](Self::commit_all). It fails as [outdated](super::log::is_outdated) if the proposal
+    /// As [`commit_all`](Self::commit_all). It fails as [outdated](super::manifest::log::is_outdated) if the proposal
     /// no longer fits.
     pub(crate) async fn commit(&self, proposal: Proposal) -> Result<u32, TierError> {
         self.commit_all(vec![proposal]).await?.pop().flatten().ok_or_else(|| outdated(&self.catalog.read()))

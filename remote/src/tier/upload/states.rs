@@ -1,4 +1,5 @@
-//! Takes snapshots when an upload is planned, and writes them once the store has their records.
+//! Takes snapshots of derived state when an upload is planned, and writes them once the store has their
+//! records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,10 +8,10 @@ use futures_util::future::join_all;
 use thalweg::{Offset, Partition, PartitionId, StateSnapshot, UploadBacklog};
 use tokio::time::Instant;
 
-use super::bundle::{Bundle, Entry};
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::TieredPartition;
+use crate::tier::state::{Bundle, Entry};
 
 /// Upload rounds leave out snapshots that would exceed these rates. Maintenance writes them later.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ const SHRINK_BYTES_MIN: usize = 1 << 10;
 
 /// Snapshots that wait for the upload of their records.
 #[derive(Default)]
-pub(crate) struct Staged {
+pub(super) struct Staged {
     snapshots: BTreeMap<PartitionId, (Partition, StateSnapshot)>,
     paused_until: Option<Instant>,
 }
@@ -31,7 +32,7 @@ fn with_derived_state(cx: &Context, name: &str, id: PartitionId) -> Option<Parti
 
 /// Invalidates the snapshots of deleted partitions before new ones of the same names enter the manifest.
 /// Logs that share a store never reuse a name.
-pub(crate) async fn retire_states(
+pub(super) async fn retire_states(
     cx: &Context,
     planned: &BTreeMap<PartitionId, UploadBacklog>,
 ) -> Result<(), TierError> {
@@ -75,7 +76,7 @@ impl Staged {
     }
 
     /// Stages the snapshots of a backlog that is about to be planned, and extends it to where they end.
-    pub(crate) async fn stage_backlog(&mut self, cx: &Context, backlog: &mut [UploadBacklog]) {
+    pub(super) async fn stage_backlog(&mut self, cx: &Context, backlog: &mut [UploadBacklog]) {
         if self.paused_until.is_some_and(|until| Instant::now() < until) {
             return;
         }
@@ -89,7 +90,7 @@ impl Staged {
     }
 
     /// Writes the staged snapshots whose records are in the manifest.
-    pub(crate) async fn upload(&mut self, cx: &Context) -> Result<(), TierError> {
+    pub(super) async fn upload(&mut self, cx: &Context) -> Result<(), TierError> {
         let (log, shared) = (&cx.log, &cx.shared);
         self.snapshots.retain(|id, (it, _)| {
             shared.uploads(it.name()) && log.partition(it.name()).is_ok_and(|found| found.id() == *id)
@@ -120,7 +121,7 @@ impl Staged {
 
     /// Stages the partitions whose stored snapshots end before these offsets. Returns them, and where their
     /// new snapshots end.
-    pub(crate) async fn stage_uncovered(
+    pub(super) async fn stage_uncovered(
         &mut self,
         cx: &Context,
         starts: &BTreeMap<PartitionId, Offset>,
@@ -137,7 +138,7 @@ impl Staged {
     }
 
     /// Writes the snapshots that upload rounds have left out or that have shrunk, and merges the bundles.
-    pub(crate) async fn maintain(&mut self, cx: &Context) -> Result<(), TierError> {
+    pub(super) async fn maintain(&mut self, cx: &Context) -> Result<(), TierError> {
         let (version, entries) = {
             let catalog = cx.catalog();
             let entries = catalog.partitions.values().filter(|it| cx.log.has_derived_state(&it.meta.name));
