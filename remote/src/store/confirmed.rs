@@ -7,10 +7,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures_util::future::try_join;
 
-use super::{Failure, ObjectStore, Operation, StoreError};
+use super::{CONCURRENT_REQUESTS, Failure, ObjectStore, Operation, StoreError};
 
 /// Pairs of reads before an object counts as corrupt: the bytes may have been corrupted in transit.
 const ATTEMPTS_MAX: u32 = 3;
+/// Objects that one task reads concurrently. Each takes two requests.
+pub(crate) const CONFIRMED_READS_MAX: usize = CONCURRENT_REQUESTS / 2;
 
 /// Decodes an object, or a range of it, once two concurrent reads agree. The inner error is that of `decode`.
 pub(crate) async fn read_confirmed<T, E>(

@@ -10,14 +10,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::sync::Semaphore;
 
 use super::format::{
     HEADER_BYTES, MERGED, Progress, StoredBatch, StreamId, decode_progress, decode_records, encode_fence,
 };
 use super::planted::{Planted, planted};
 use crate::backoff::Backoff;
-use crate::store::confirmed::read_confirmed;
-use crate::store::{CONCURRENT_REQUESTS, Created, Failure, ObjectStore, Operation, StoreError};
+use crate::store::confirmed::{CONFIRMED_READS_MAX, read_confirmed};
+use crate::store::{Created, Failure, ObjectStore, Operation, StoreError};
 
 /// Listings of one prefix before the attempt fails.
 const ROUNDS_MAX: u32 = 12;
@@ -111,12 +112,13 @@ async fn find_end(store: &dyn ObjectStore, id: StreamId) -> Result<Range<u64>, S
     until_consistent(store, &id.prefix(), step).await
 }
 
-async fn fence(store: &dyn ObjectStore, id: StreamId) -> Result<Contents, StoreError> {
+async fn fence(store: &dyn ObjectStore, id: StreamId, slots: &Semaphore) -> Result<Contents, StoreError> {
     let step = || async move {
-        let reads = stream::iter(find_end(store, id).await?)
-            .map(|at| async move { download(store, &id.object(at), None, decode_records).await });
-        // With two requests for each, these may take all request slots: producers wait for the takeover.
-        let objects: Vec<_> = reads.buffered(CONCURRENT_REQUESTS).try_collect().await?;
+        let reads = stream::iter(find_end(store, id).await?).map(|at| async move {
+            let _slot = slots.acquire().await;
+            download(store, &id.object(at), None, decode_records).await
+        });
+        let objects: Vec<_> = reads.buffered(CONFIRMED_READS_MAX).try_collect().await?;
         let mut contents = Contents::new();
         for (partition, batches) in objects.into_iter().flatten() {
             contents.entry(partition).or_default().extend(batches);
@@ -131,16 +133,26 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The streams that this process has fenced, kept until they are deleted from the store.
-#[derive(Default)]
-pub(super) struct FencedStreams(Mutex<BTreeMap<StreamId, Arc<Contents>>>);
+pub(super) struct FencedStreams {
+    streams: Mutex<BTreeMap<StreamId, Arc<Contents>>>,
+    /// Bounds the reads of all streams together, so that a takeover leaves request slots for the producers of
+    /// other partitions. Fences do not wait for it, because they race with the writer.
+    read_slots: Semaphore,
+}
+
+impl Default for FencedStreams {
+    fn default() -> FencedStreams {
+        FencedStreams { streams: Mutex::default(), read_slots: Semaphore::new(CONFIRMED_READS_MAX) }
+    }
+}
 
 impl FencedStreams {
     pub(super) fn contains(&self, id: StreamId) -> bool {
-        lock(&self.0).contains_key(&id)
+        lock(&self.streams).contains_key(&id)
     }
 
     pub(super) fn retain(&self, is_kept: impl Fn(&StreamId) -> bool) {
-        lock(&self.0).retain(|id, _| is_kept(id));
+        lock(&self.streams).retain(|id, _| is_kept(id));
     }
 
     pub(super) async fn fence(
@@ -148,11 +160,11 @@ impl FencedStreams {
         store: &dyn ObjectStore,
         id: StreamId,
     ) -> Result<Arc<Contents>, StoreError> {
-        if let Some(known) = lock(&self.0).get(&id) {
+        if let Some(known) = lock(&self.streams).get(&id) {
             return Ok(known.clone());
         }
-        let contents = Arc::new(fence(store, id).await?);
-        lock(&self.0).insert(id, contents.clone());
+        let contents = Arc::new(fence(store, id, &self.read_slots).await?);
+        lock(&self.streams).insert(id, contents.clone());
         Ok(contents)
     }
 
@@ -168,8 +180,14 @@ impl FencedStreams {
 
 #[cfg(test)]
 mod tests {
+    use std::any::Any;
+    use std::sync::atomic::AtomicU32;
+    use std::sync::atomic::Ordering::Relaxed;
+    use std::time::Duration;
+
     use super::*;
     use crate::store::confirmed::tests::misplacing;
+    use crate::store::{Hook, Hooked, Request, RetryConfig, StoreFuture};
     use crate::wal::format::encode_records;
 
     #[tokio::test]
@@ -180,6 +198,39 @@ mod tests {
             store.create(&id.object(sequence), bytes.clone()).await.unwrap();
         }
         store.wrong.lock().unwrap().push(objects[1].clone());
-        assert_eq!(Vec::from_iter(fence(&*store, id).await.unwrap().into_keys()), ["a", "b"]);
+        let contents = fence(&*store, id, &Semaphore::new(CONFIRMED_READS_MAX)).await.unwrap();
+        assert_eq!(Vec::from_iter(contents.into_keys()), ["a", "b"]);
+    }
+
+    #[derive(Default)]
+    struct Counting {
+        in_flight: AtomicU32,
+        peak: AtomicU32,
+    }
+
+    impl Hook for Counting {
+        async fn handle<T: Any + Send>(
+            &self,
+            _: Request<'_>,
+            send: StoreFuture<'_, T>,
+        ) -> Result<T, StoreError> {
+            self.peak.fetch_max(self.in_flight.fetch_add(1, Relaxed) + 1, Relaxed);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            self.in_flight.fetch_sub(1, Relaxed);
+            send.await
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_takeover_of_several_streams_leaves_request_slots_free() {
+        let store = Hooked::<Counting>::default();
+        let streams = BTreeSet::from([1, 2, 3].map(|writer| StreamId { writer, number: 0 }));
+        for name in streams.iter().flat_map(|id| (0..40).map(move |sequence| id.object(sequence))) {
+            let records = encode_records(Progress::default(), &[(name.as_str(), &[])]);
+            store.create(&name, records).await.unwrap();
+        }
+        let contents = FencedStreams::default().fence_all(&store, streams).await.unwrap();
+        assert_eq!(Vec::from_iter(contents.iter().map(|it| it.len())), [40; 3]);
+        assert!(store.peak.load(Relaxed) < RetryConfig::default().requests_max);
     }
 }

@@ -7,8 +7,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use thalweg::{Offset, StateSnapshot};
 
 use super::bundle::{Bundle, Entry, decode, encode};
-use crate::store::confirmed::read_confirmed;
-use crate::store::{CONCURRENT_REQUESTS, Deleter, Deletion, Failure, ObjectStore, StoreError};
+use crate::store::confirmed::{CONFIRMED_READS_MAX, read_confirmed};
+use crate::store::{Deleter, Deletion, Failure, ObjectStore, StoreError};
 
 const PREFIX: &str = "state/";
 /// More bundles than this are merged into one.
@@ -112,7 +112,7 @@ impl Archive {
             known.undecodable.retain(|name| new.remove(name));
             known.merged.retain(|name, _| new.remove(name));
         }
-        let reading = stream::iter(new).map(|name| self.read(name)).buffer_unordered(CONCURRENT_REQUESTS);
+        let reading = stream::iter(new).map(|name| self.read(name)).buffer_unordered(CONFIRMED_READS_MAX);
         // All at once, or the snapshot of a deleted partition could seem to be the latest.
         let bundles: Vec<_> = reading.try_collect().await?;
         self.include(bundles.into_iter().flatten().collect());
