@@ -47,8 +47,8 @@ CLUSTER_LAYERS = [  # the same for cluster/src
     "peer", "quorum", "local", "health", "calls", "metadata_log", "membership", "node",
 ]
 REMOTE_LAYERS = [  # and for remote/src
-    "backoff", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle", "names",
-    "store", "leases", "tier", "wal", "subscriptions", "modes",
+    "backoff", "mutex", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle",
+    "names", "store", "leases", "tier", "wal", "subscriptions", "modes",
 ]
 TIER_LAYERS = [  # and for remote/src/tier
     "config", "error", "panics", "scrub_period", "lifetime", "roles", "commands", "manifest", "restored", "owner",

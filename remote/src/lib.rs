@@ -8,6 +8,7 @@ mod backoff;
 pub mod leases;
 mod memory;
 pub mod modes;
+mod mutex;
 #[doc(hidden)]
 pub mod names;
 #[doc(hidden)]

@@ -1,10 +1,12 @@
 //! Pooled memory for whole objects.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use thalweg_io::pool::BufferPool;
+
+use crate::mutex::lock;
 
 /// The allocator reuses smaller buffers by itself.
 const BYTES_MIN: usize = 1 << 20;
@@ -22,7 +24,7 @@ pub(crate) struct PoolUser(());
 
 impl PoolUser {
     pub(crate) fn new() -> PoolUser {
-        let mut users = USERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = lock(&USERS);
         *users += 1;
         POOL.set_bytes_max(POOL_BYTES_MAX);
         PoolUser(())
@@ -37,7 +39,7 @@ impl PoolUser {
 
 impl Drop for PoolUser {
     fn drop(&mut self) {
-        let mut users = USERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut users = lock(&USERS);
         *users -= 1;
         if *users == 0 {
             POOL.set_bytes_max(0);

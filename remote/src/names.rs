@@ -7,13 +7,14 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
+use crate::mutex::lock;
 use crate::threads::spawn_blocking;
 
 /// A caller that has earlier addresses waits until the lookup is this old.
@@ -82,7 +83,7 @@ impl Names {
     }
 
     fn refresh(&self, host: &str, look_up: impl FnOnce(&str) -> Lookup) -> Name {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = lock(&self.0);
         let before = match names.get(host) {
             Some(name) if name.is_running() => return name.clone(),
             name => name.map(|it| it.known.borrow().clone()).unwrap_or_default(),

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thalweg::Log;
+
+use crate::mutex::lock;
 
 /// Together, two seconds.
 const ATTEMPTS: u32 = 200;
@@ -26,7 +28,7 @@ impl Reservation {
     pub(crate) async fn acquire(log: &Log, service: &'static str) -> io::Result<Reservation> {
         let running = log.extension::<Running>();
         for _ in 0..ATTEMPTS {
-            let is_free = running.0.lock().unwrap_or_else(PoisonError::into_inner).insert(service);
+            let is_free = lock(&running.0).insert(service);
             if is_free {
                 return Ok(Reservation { running, service });
             }
@@ -39,6 +41,6 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.running.0.lock().unwrap_or_else(PoisonError::into_inner).remove(self.service);
+        lock(&self.running.0).remove(self.service);
     }
 }

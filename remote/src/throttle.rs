@@ -1,9 +1,11 @@
 //! A rate limit for log lines about failures that repeat.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::mutex::lock;
 
 /// Shortest time between two lines.
 const INTERVAL: Duration = Duration::from_secs(30);
@@ -15,7 +17,7 @@ pub(crate) struct LogThrottle(Mutex<Option<Instant>>);
 impl LogThrottle {
     /// Whether a line may be logged now.
     pub(crate) fn allows(&self) -> bool {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.0);
         let is_due = last.is_none_or(|last| last.elapsed() >= INTERVAL);
         if is_due {
             *last = Some(Instant::now());

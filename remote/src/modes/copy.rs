@@ -1,7 +1,7 @@
 //! Copies a partition into the segments of another storage mode, from where that mode can open it.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
@@ -10,6 +10,7 @@ use thalweg::{
     ReplicaWrite, StateSnapshot,
 };
 
+use crate::mutex::lock;
 use crate::tier::{Tier, TierError};
 use crate::wal::WalError;
 
@@ -39,7 +40,7 @@ impl DerivedState for GivenState {
     }
 
     fn snapshot(&self) -> Option<StateSnapshot> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 }
 
@@ -196,7 +197,7 @@ impl PartitionCopy {
         if self.end == Offset(0) {
             return Ok(());
         }
-        *self.state.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(state);
+        *lock(&self.state.0) = Some(state);
         let id = self.replica.partition().id();
         let storing = || async {
             if start > self.stored().map_or(Offset(0), |stored| stored.start) {

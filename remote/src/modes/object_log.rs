@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -19,6 +19,7 @@ use super::{
     ComponentFactory, Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig,
     StorageMode, Table,
 };
+use crate::mutex::lock;
 use crate::store::{ObjectStore, RetryConfig};
 use crate::subscriptions::{DurableLog, Operation, Subscription};
 use crate::tier::TierConfig;
@@ -323,7 +324,7 @@ fn check(
 
 impl Inner {
     fn partitions(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.partitions)
     }
 
     async fn open(

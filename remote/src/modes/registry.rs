@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Mutex, MutexGuard, Weak};
 
 use futures_util::future::BoxFuture;
 use thalweg::Retention;
 
+use crate::mutex::lock;
 use crate::tier::Roles;
 use crate::wal::Wal;
 
@@ -20,7 +21,7 @@ pub(super) struct Registry {
 
 impl Registry {
     pub(super) fn partitions(&self) -> MutexGuard<'_, BTreeMap<String, Retention>> {
-        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.partitions)
     }
 
     /// A successor may have created partitions or changed their retention.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,6 +13,7 @@ use futures_util::{StreamExt, stream};
 use thalweg::{AppendError, Batch, FetchOptions, Offset, ReadFrom, Record};
 
 use super::{PartitionOptions, Storage, StorageMode};
+use crate::mutex::lock;
 use crate::store::CONCURRENT_REQUESTS;
 use crate::wal::{WalError, WalPartition};
 
@@ -112,7 +113,7 @@ impl Table {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Every key with its value, including changes that are not committed yet.

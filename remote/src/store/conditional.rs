@@ -71,19 +71,12 @@ pub(super) async fn find_writer(
         failures += 1;
         tokio::time::sleep(BACKOFF.delay(failures)).await;
     }
-    Err(StoreError {
-        store: store.url().to_owned(),
-        operation: Operation::Create,
-        name: name.to_owned(),
-        failure: Failure::Unreachable,
-        reason: match failure {
-            Some(error) => format!(
-                "the object already exists, but cannot be read to find out who wrote it: {}",
-                error.reason
-            ),
-            None => "the object already exists, but each read returns different bytes".to_owned(),
-        },
-    })
+    let detail = match failure {
+        Some(error) => format!("cannot be read to find out who wrote it: {}", error.reason),
+        None => "each read returns different bytes".to_owned(),
+    };
+    let reason = format!("the object already exists, but {detail}");
+    Err(StoreError::new(store.url(), Operation::Create, name, Failure::Unreachable, &reason))
 }
 
 #[cfg(test)]

@@ -32,13 +32,9 @@ pub(crate) async fn read_confirmed<T, E>(
             }
         }
     }
-    flaw.map(Err).ok_or_else(|| StoreError {
-        store: store.url().to_owned(),
-        operation: Operation::Get,
-        name: name.to_owned(),
-        failure: Failure::Unreachable,
-        reason: "reads of the object return different bytes".to_owned(),
-    })
+    let reason = "reads of the object return different bytes";
+    flaw.map(Err)
+        .ok_or_else(|| StoreError::new(store.url(), Operation::Get, name, Failure::Unreachable, reason))
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join;
@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::listing::CONCURRENT_REQUESTS;
 use super::{Failure, ObjectInfo, ObjectStore, Operation, StoreError};
+use crate::mutex::lock;
 use crate::throttle::LogThrottle;
 
 /// The most names that wait for their first attempt, and the most that wait for a retry.
@@ -69,13 +70,9 @@ impl Deleter {
         Arc::new(Deleter { store, at_once, state, queued, warnings })
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Queues an object, unless its deletion is pending already.
     pub(crate) fn delete(&self, name: String) -> Deletion {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         if let Some(deletion) = state.pending.get(&name) {
             return deletion.clone();
         } else if state.queue.len() >= NAMES_MAX {
@@ -88,13 +85,13 @@ impl Deleter {
 
     /// How many objects wait for a retry.
     pub(crate) fn overdue(&self) -> u64 {
-        self.lock().overdue.len() as u64
+        lock(&self.state).overdue.len() as u64
     }
 
     /// Waits until each object that is queued now has had an attempt.
     pub(crate) async fn attempted(&self) {
         let (sender, attempted) = oneshot::channel();
-        self.lock().waiting.push(sender);
+        lock(&self.state).waiting.push(sender);
         self.queued.notify_one();
         let _ = attempted.await;
     }
@@ -105,11 +102,11 @@ impl Deleter {
     /// The last error, if any object is left.
     pub(crate) async fn flush(&self) -> Result<(), StoreError> {
         {
-            let State { queue, overdue, .. } = &mut *self.lock();
+            let State { queue, overdue, .. } = &mut *lock(&self.state);
             queue.extend(overdue.iter().cloned());
         }
         self.attempted().await;
-        let state = self.lock();
+        let state = lock(&self.state);
         state.last_error.clone().filter(|_| !state.overdue.is_empty()).map_or(Ok(()), Err)
     }
 
@@ -122,7 +119,7 @@ impl Deleter {
         loop {
             self.queued.notified().await;
             let (names, _waiting) = {
-                let mut state = self.lock();
+                let mut state = lock(&self.state);
                 (std::mem::take(&mut state.queue), std::mem::take(&mut state.waiting))
             };
             let attempt = |name: String| async move { _ = self.attempt(&name).await };
@@ -135,7 +132,7 @@ impl Deleter {
         loop {
             sleep(RETRY_EVERY).await;
             let names = {
-                let overdue = &self.lock().overdue;
+                let overdue = &lock(&self.state).overdue;
                 let later = overdue.range::<String, _>((Excluded(&last), Unbounded));
                 let all = later.chain(overdue.range::<String, _>(..=&last));
                 Vec::from_iter(all.take(ROUND_OBJECTS_MAX).cloned())
@@ -153,15 +150,12 @@ impl Deleter {
 
     /// Returns whether the object is gone.
     async fn attempt(&self, name: &str) -> bool {
-        let timed_out = |_| StoreError {
-            store: self.store.url().to_owned(),
-            operation: Operation::Delete,
-            name: name.to_owned(),
-            failure: Failure::Unreachable,
-            reason: format!("no attempt has succeeded within {} s", ATTEMPT_TIMEOUT.as_secs()),
+        let timed_out = |_| {
+            let reason = format!("no attempt has succeeded within {} s", ATTEMPT_TIMEOUT.as_secs());
+            StoreError::new(self.store.url(), Operation::Delete, name, Failure::Unreachable, &reason)
         };
         let deleted = timeout(ATTEMPT_TIMEOUT, self.store.delete(name)).await.map_err(timed_out).flatten();
-        let (mut state, is_done) = (self.lock(), deleted.is_ok());
+        let (mut state, is_done) = (lock(&self.state), deleted.is_ok());
         if !is_done && state.pending.contains_key(name) && state.overdue.len() < NAMES_MAX {
             state.overdue.insert(name.to_owned());
         } else if is_done || !state.overdue.contains(name) {

@@ -53,8 +53,7 @@ impl Request<'_> {
 
     /// An error for this request.
     pub fn error(&self, failure: Failure) -> StoreError {
-        let (store, name, reason) = (self.url.into(), self.name.into(), "an injected fault".into());
-        StoreError { store, operation: self.operation, name, failure, reason }
+        StoreError::new(self.url, self.operation, self.name, failure, "an injected fault")
     }
 }
 

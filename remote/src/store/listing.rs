@@ -103,13 +103,8 @@ pub(crate) async fn for_each_page(
         let (next, is_wanted) = (page.next.clone(), goes_on(page));
         let Some(next) = next.filter(|_| is_wanted) else { return Ok(()) };
         if !tokens.insert(next.clone()) {
-            return Err(StoreError {
-                store: store.url().to_owned(),
-                operation: Operation::List,
-                name: prefix.to_owned(),
-                failure: Failure::Other,
-                reason: "the store repeated a continuation token, so the listing would never end".to_owned(),
-            });
+            let reason = "the store repeated a continuation token, so the listing would never end";
+            return Err(StoreError::new(store.url(), Operation::List, prefix, Failure::Other, reason));
         }
         token = Some(next);
     }

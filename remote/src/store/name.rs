@@ -31,13 +31,7 @@ pub(super) fn check(store: &str, operation: Operation, name: &str, bytes: usize)
     } else {
         return Ok(());
     };
-    Err(StoreError {
-        store: store.to_owned(),
-        operation,
-        name: name.to_owned(),
-        failure: Failure::Refused,
-        reason,
-    })
+    Err(StoreError::new(store, operation, name, Failure::Refused, &reason))
 }
 
 fn is_name(name: &str) -> bool {

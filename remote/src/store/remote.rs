@@ -81,13 +81,7 @@ impl Remote {
             None if error.message().is_empty() => error.kind().to_string(),
             None => error.message().to_owned(),
         };
-        StoreError {
-            store: self.url.clone(),
-            operation,
-            name: name.to_owned(),
-            failure: classify(error),
-            reason: one_line(&reason),
-        }
+        StoreError::new(&self.url, operation, name, classify(error), &one_line(&reason))
     }
 
     async fn create_now(&self, name: &str, bytes: Bytes) -> Result<Created, StoreError> {
@@ -121,16 +115,11 @@ impl Remote {
         // Only the object's length shows that data is missing. An error response alone does not.
         let length = self.operator.stat(name).await.map(|metadata| metadata.content_length());
         match (length, refused) {
-            (Ok(length), _) if range.end > length => Err(StoreError {
-                store: self.url.clone(),
-                operation: OPERATION,
-                name: name.to_owned(),
-                failure: Failure::Short,
-                reason: format!(
-                    "the object has {length} B, but bytes {}..{} were requested",
-                    range.start, range.end
-                ),
-            }),
+            (Ok(length), _) if range.end > length => {
+                let Range { start, end } = range;
+                let reason = format!("the object has {length} B, but bytes {start}..{end} were requested");
+                Err(StoreError::new(&self.url, OPERATION, name, Failure::Short, &reason))
+            }
             (Ok(_), None) => Ok(Bytes::new()),
             (Ok(_), Some(error)) if is_partial(&error) => {
                 Err(StoreError { failure: Failure::Damaged, ..failed(&error) })

@@ -163,12 +163,8 @@ impl RetryingStore {
         end: Instant,
         answer: StoreFuture<'_, T>,
     ) -> Result<T, StoreError> {
-        let timed_out = |reason: String| StoreError {
-            store: self.url().to_owned(),
-            operation: request.operation,
-            name: request.name.to_owned(),
-            failure: Failure::Unreachable,
-            reason,
+        let timed_out = |reason: String| {
+            StoreError::new(self.url(), request.operation, request.name, Failure::Unreachable, &reason)
         };
         let Ok(permit) = timeout_at(end, self.permits.acquire()).await else {
             let others = self.config.requests_max;
@@ -314,13 +310,8 @@ impl ObjectStore for RetryingStore {
                 if found.is_some() {
                     return Ok(found);
                 }
-                let missing = StoreError {
-                    store: self.url().to_owned(),
-                    operation: Operation::Info,
-                    name: name.to_owned(),
-                    failure: Failure::NotFound,
-                    reason: "no such object".to_owned(),
-                };
+                let missing =
+                    StoreError::new(self.url(), Operation::Info, name, Failure::NotFound, "no such object");
                 let error = self.allow_for_visibility_lag(missing);
                 if error.failure == Failure::NotFound { Ok(None) } else { Err(error) }
             })

@@ -131,17 +131,11 @@ where
 
 /// The error for a store that does not enforce conditional create.
 pub(crate) fn not_conditional(store: &dyn ObjectStore) -> StoreError {
-    StoreError {
-        store: store.url().to_owned(),
-        operation: Operation::Create,
-        name: "trial/".to_owned(),
-        failure: Failure::Refused,
-        reason: "the store let two writers create the same object, so its conditional create \
-                 (If-None-Match: *) is missing or not atomic. Writers would overwrite each other's \
-                 acknowledged records. Use another store, or a newer version of this one. The refusal lasts \
-                 until you delete the object trial/refused"
-            .to_owned(),
-    }
+    let reason = "the store let two writers create the same object, so its conditional create \
+                  (If-None-Match: *) is missing or not atomic. Writers would overwrite each other's \
+                  acknowledged records. Use another store, or a newer version of this one. The refusal lasts \
+                  until you delete the object trial/refused";
+    StoreError::new(store.url(), Operation::Create, "trial/", Failure::Refused, reason)
 }
 
 /// Call it before the first create that fences another writer, or that another writer may fence.

@@ -5,7 +5,7 @@
 //! that arrives twice adds its objects once.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use super::manifest::proposal::Proposal;
 use super::manifest::root::SharedCatalog;
 use super::panics::catch_panic;
 use super::status::Shared;
+use crate::mutex::lock;
 use crate::store::Deleter;
 
 /// How long a node waits for the committer. It then commits by itself for as long again.
@@ -81,7 +82,7 @@ impl Manifest {
     fn unlock(&self, mut log: MutexGuard<'_, ManifestLog>) {
         self.shared.health.set_root_bytes(log.root_bytes());
         if let Some(deleting) = log.delete_obsolete(&self.deleter) {
-            let mut deletions = self.deletions.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut deletions = lock(&self.deletions);
             while deletions.try_join_next().is_some() {}
             deletions.spawn(deleting);
         }
@@ -140,7 +141,7 @@ impl Manifest {
 
     /// The committer's response, unless this node must commit by itself.
     async fn forward(&self, proposals: &[Proposal]) -> Option<Response> {
-        let direct_until = || self.direct_until.lock().unwrap_or_else(PoisonError::into_inner);
+        let direct_until = || lock(&self.direct_until);
         let roles = self.shared.roles.as_ref().filter(|it| !it.maintains())?;
         let head = {
             let catalog = self.catalog.read();

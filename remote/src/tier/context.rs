@@ -17,7 +17,7 @@ use super::manifest::op::Op;
 use super::manifest::proposal::Proposal;
 use super::names::{Names, ObjectNames};
 use super::panics::catch_panic;
-use super::ranges::Ranges;
+use super::ranges::{Ranges, find_partition};
 use super::state::Archive;
 use super::status::Shared;
 use crate::store::{Deleter, Failure, ObjectStore};
@@ -66,9 +66,8 @@ impl Context {
         self.shared.roles.as_ref().is_none_or(|roles| roles.maintains())
     }
 
-    /// The log's partition, unless another one has taken its name.
     pub(crate) fn partition(&self, name: &str, id: PartitionId) -> Option<Partition> {
-        self.log.partition(name).ok().filter(|found| found.id() == id)
+        find_partition(&self.log, name, id)
     }
 
     /// The offset up to which records may leave the store.

@@ -1,11 +1,12 @@
 //! The size of the remote manifest, how commits to it fare, and what maintenance has left to do.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use serde::Serialize;
 use tokio::time::Instant;
 
 use super::manifest::catalog::Catalog;
+use crate::mutex::lock;
 
 /// The state of a log's remote manifest and of its maintenance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -55,7 +56,7 @@ pub(crate) struct Commit<'a> {
 
 impl Commit<'_> {
     pub(crate) fn end(self, has_succeeded: bool) {
-        let (mut state, us) = (self.health.lock(), self.began.elapsed().as_micros() as u64);
+        let (mut state, us) = (lock(&self.health.0), self.began.elapsed().as_micros() as u64);
         state.status.commits += 1;
         state.status.commit_wait_us += us;
         state.status.commit_wait_max_us = state.status.commit_wait_max_us.max(us);
@@ -68,17 +69,13 @@ impl Commit<'_> {
 
 impl Drop for Commit<'_> {
     fn drop(&mut self) {
-        self.health.lock().in_flight -= 1;
+        lock(&self.health.0).in_flight -= 1;
     }
 }
 
 impl Health {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn begin_commit(&self) -> Commit<'_> {
-        let (mut state, began) = (self.lock(), Instant::now());
+        let (mut state, began) = (lock(&self.0), Instant::now());
         state.in_flight += 1;
         state.stalled_since.get_or_insert(began);
         Commit { health: self, began }
@@ -86,20 +83,20 @@ impl Health {
 
     /// Notes that no commit is in doubt any more.
     pub(crate) fn resolved(&self) {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.stalled_since = state.stalled_since.filter(|_| state.in_flight > 0);
     }
 
     pub(crate) fn set_root_bytes(&self, bytes: u64) {
-        self.lock().status.root_bytes = bytes;
+        lock(&self.0).status.root_bytes = bytes;
     }
 
     pub(crate) fn set_rewrite_backlog(&self, bytes: u64) {
-        self.lock().status.rewrite_backlog_bytes = bytes;
+        lock(&self.0).status.rewrite_backlog_bytes = bytes;
     }
 
     pub(crate) fn status(&self, catalog: &Catalog) -> ManifestStatus {
-        let state = self.lock();
+        let state = lock(&self.0);
         ManifestStatus {
             format: u8::from(catalog.number > 0) + u8::from(catalog.first_epoch.is_some()),
             root_runs: catalog.root_runs() as u64,

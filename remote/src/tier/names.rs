@@ -3,13 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use thalweg::manifest::SegmentKind;
 use thalweg::segment::SegmentIdentity;
 use thalweg::{Clock, FileNumber, ShardId};
 
 use super::manifest::file_set::{epoch_of, epoch_start};
+use crate::mutex::lock;
 
 /// The number, origin and creation time of a new object.
 #[derive(Clone, Copy, Debug)]
@@ -48,22 +49,18 @@ impl Names {
         Names { state: Arc::default(), clock }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The next number, unless a new epoch is needed.
     pub(crate) fn peek(&self) -> Option<FileNumber> {
-        self.lock().next.filter(|next| (next.0 as u32) < u32::MAX / 2)
+        lock(&self.state).next.filter(|next| (next.0 as u32) < u32::MAX / 2)
     }
 
     pub(crate) fn set_epoch(&self, epoch: u32) {
-        self.lock().next = Some(FileNumber(epoch_start(epoch) + 1));
+        lock(&self.state).next = Some(FileNumber(epoch_start(epoch) + 1));
     }
 
     /// The numbers that this process may still commit.
     pub(crate) fn in_use(&self) -> Option<Range<u64>> {
-        let state = self.lock();
+        let state = lock(&self.state);
         let next = state.next?;
         Some(
             state.jobs.first_key_value().map_or(next, |(first, _)| *first).0..epoch_start(epoch_of(next) + 1),
@@ -71,7 +68,7 @@ impl Names {
     }
 
     pub(crate) fn begin(&self, directory: u128, planned_epoch: u32) -> ObjectNames {
-        let mut state = self.lock();
+        let mut state = lock(&self.state);
         let first = state.next.expect("the process has an epoch");
         *state.jobs.entry(first).or_default() += 1;
         ObjectNames { names: self.clone(), first, directory, planned_epoch }
@@ -89,7 +86,7 @@ pub(crate) struct ObjectNames {
 
 impl ObjectNames {
     pub(crate) fn next_file(&self) -> FileNumber {
-        let mut state = self.names.lock();
+        let mut state = lock(&self.names.state);
         let file = state.next.expect("the process has an epoch");
         state.next = Some(FileNumber(file.0 + 1));
         file
@@ -108,7 +105,7 @@ impl ObjectNames {
 
 impl Drop for ObjectNames {
     fn drop(&mut self) {
-        self.names.lock().jobs.retain(|first, count| {
+        lock(&self.names.state).jobs.retain(|first, count| {
             *count -= usize::from(*first == self.first);
             *count > 0
         });

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, stream};
 use thalweg::{Log, Offset, Partition, PartitionId};
@@ -10,9 +10,15 @@ use thalweg::{Log, Offset, Partition, PartitionId};
 use super::error::TierError;
 use super::manifest::root::SharedCatalog;
 use super::read::reader::Reader;
+use crate::mutex::lock;
 
 /// Replicas that are told at once.
 const REPLICAS_AT_ONCE: usize = 64;
+
+/// The log's partition, unless another partition has taken its name.
+pub(crate) fn find_partition(log: &Log, name: &str, id: PartitionId) -> Option<Partition> {
+    log.partition(name).ok().filter(|found| found.id() == id)
+}
 
 /// The part of [`Ranges`] that the handle has too.
 pub(crate) struct Publisher {
@@ -23,10 +29,6 @@ pub(crate) struct Publisher {
     in_order: Mutex<()>,
     /// In a cluster, the range that each replica was last told.
     published: Mutex<BTreeMap<PartitionId, Range<Offset>>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Publisher {
@@ -79,10 +81,6 @@ impl Ranges {
         Ranges { log, publisher, turn: tokio::sync::Mutex::default() }
     }
 
-    fn partition(&self, name: &str, id: PartitionId) -> Option<Partition> {
-        self.log.partition(name).ok().filter(|found| found.id() == id)
-    }
-
     /// Clears the ranges that the log has learned from a previous store.
     pub(crate) async fn clear(&self) {
         for partition in self.log.partitions() {
@@ -98,8 +96,9 @@ impl Ranges {
             catalog.read().partitions.values().map(|it| (it.meta.id, it.meta.name.clone(), it.end())),
         );
         let own = all.iter().filter(|_| !catalog.is_shared());
-        let extents =
-            own.filter_map(|(id, name, end)| Some((name, *end, self.partition(name, *id)?.watermarks())));
+        let extents = own.filter_map(|(id, name, end)| {
+            Some((name, *end, find_partition(&self.log, name, *id)?.watermarks()))
+        });
         for (name, kept_end, extent) in Vec::from_iter(extents) {
             if let Some(log_end) = extent.await.map(|it| it.log_end()).filter(|log_end| *log_end < kept_end) {
                 return Err(TierError::Shorter {
@@ -124,7 +123,7 @@ impl Ranges {
             let _in_order = lock(in_order);
             let (name, range) =
                 catalog.read().of_id(id).map(|it| (it.meta.name.clone(), it.meta.start..it.end()))?;
-            Some(self.partition(&name, id)?.set_remote_range(range, Arc::new(reader.clone())))
+            Some(find_partition(&self.log, &name, id)?.set_remote_range(range, Arc::new(reader.clone())))
         };
         for ticket in Vec::from_iter(partitions.into_iter().filter_map(tell)) {
             ticket.await;

@@ -16,16 +16,10 @@ const OWN_STORE_NAME: &str = "BACKUP-STORE";
 /// [`StoreError`].
 pub async fn check_restored(log: &Log, store: &dyn ObjectStore, takes_over: bool) -> Result<(), StoreError> {
     let (Some(directory), url) = (log.restored_directory(), store.url()) else { return Ok(()) };
-    let refuse = |reason| StoreError {
-        store: url.to_owned(),
-        operation: Operation::Create,
-        name: VERSIONS.to_owned(),
-        failure: Failure::Refused,
-        reason,
-    };
+    let refuse = |reason: &str| StoreError::new(url, Operation::Create, VERSIONS, Failure::Refused, reason);
     if takes_over && last_number(store).await?.is_none() {
         return small_file::replace(directory, OWN_STORE_NAME, url.as_bytes())
-            .map_err(|error| refuse(format!("{}: {error}", directory.join(OWN_STORE_NAME).display())));
+            .map_err(|error| refuse(&format!("{}: {error}", directory.join(OWN_STORE_NAME).display())));
     }
     if small_file::read(directory, OWN_STORE_NAME).is_ok_and(|own| own == url.as_bytes()) {
         return Ok(());
@@ -33,5 +27,5 @@ pub async fn check_restored(log: &Log, store: &dyn ObjectStore, takes_over: bool
     let reason = "the data directory comes from a backup, and this may be the original's store. To keep \
                   the store's records, build a new directory from it with `thalweg recover`. To run without \
                   them, give this directory an empty store with `thalweg tier begin`";
-    Err(refuse(reason.to_owned()))
+    Err(refuse(reason))
 }

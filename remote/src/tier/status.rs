@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -17,6 +17,7 @@ use super::lifetime::Lifetime;
 use super::manifest::edit::TieredPartition;
 use super::manifest::root::SharedCatalog;
 use super::roles::Roles;
+use crate::mutex::lock;
 use crate::throttle::LogThrottle;
 
 /// A snapshot of the state of tiered storage.
@@ -102,6 +103,7 @@ impl Counters {
 type RetentionSource = Box<dyn Fn(&str) -> Option<Retention> + Send + Sync>;
 
 /// State that the tasks share with the handle.
+#[derive(Default)]
 pub(crate) struct Shared {
     counters: Mutex<Counters>,
     /// None unless the store is shared by a cluster.
@@ -127,29 +129,17 @@ pub(crate) struct Shared {
 
 impl Shared {
     pub(crate) fn new(roles: Option<Arc<dyn Roles>>) -> Shared {
-        Shared {
-            counters: Mutex::default(),
-            roles,
-            refreshes: AtomicU64::new(0),
-            outdated: SetOnce::new(),
-            metadata: OnceLock::new(),
-            metadata_prefix: OnceLock::new(),
-            retention_source: Mutex::default(),
-            refreshes_awaited: AtomicU64::new(0),
-            fatal: SetOnce::new(),
-            many_runs: Notify::new(),
-            health: Health::default(),
-        }
+        Shared { roles, ..Shared::default() }
     }
 
     /// Whether this log uploads the partition of that name.
     pub(crate) fn uploads(&self, partition: &str) -> bool {
         self.roles.as_ref().is_none_or(|roles| roles.leads(partition))
-            || self.lock().adopted.contains(partition)
+            || lock(&self.counters).adopted.contains(partition)
     }
 
     pub(crate) fn set_adopted(&self, partition: &str, is_adopted: bool) {
-        let adopted = &mut self.lock().adopted;
+        let adopted = &mut lock(&self.counters).adopted;
         if is_adopted {
             adopted.insert(partition.to_owned())
         } else {
@@ -158,39 +148,35 @@ impl Shared {
     }
 
     pub(crate) fn borrowed(&self) -> Option<PartitionId> {
-        self.lock().borrowed
+        lock(&self.counters).borrowed
     }
 
     pub(crate) fn set_borrowed(&self, partition: Option<PartitionId>) {
-        self.lock().borrowed = partition;
+        lock(&self.counters).borrowed = partition;
     }
 
     pub(crate) fn set_apart(&self, partition: PartitionId) {
-        self.lock().apart.insert(partition);
+        lock(&self.counters).apart.insert(partition);
     }
 
     /// Whether a start or a recovery needs the partition's records.
     pub(crate) fn is_metadata(&self, meta: &TieredPartition) -> bool {
         self.metadata_prefix.get().is_some_and(|prefix| meta.name.starts_with(prefix))
-            || self.lock().apart.contains(&meta.id)
+            || lock(&self.counters).apart.contains(&meta.id)
     }
 
     /// `stored` is the partition's entry in the manifest, if it has one.
     pub(crate) fn lifetime(&self, id: PartitionId, stored: Option<&TieredPartition>) -> Lifetime {
-        let counted = self.lock();
+        let counted = lock(&self.counters);
         let retention = counted.retentions.get(&id).copied().or(stored.map(|meta| meta.retention));
         let is_compacted =
             counted.compactions.contains_key(&id) || stored.is_some_and(|it| it.config.compact);
         Lifetime::new(retention.unwrap_or_default(), is_compacted, counted.apart.contains(&id))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Counters> {
-        self.counters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records a shard's upload backlog.
     pub(crate) fn measured(&self, shard: usize, untiered: &[UploadBacklog]) {
-        let (mut counted, now) = (self.lock(), Instant::now());
+        let (mut counted, now) = (lock(&self.counters), Instant::now());
         if counted.waiting.len() <= shard {
             counted.waiting.resize(shard + 1, Waiting::default());
         }
@@ -203,24 +189,24 @@ impl Shared {
 
     /// The time since the backlog was last measured.
     pub(crate) fn age_of_backlog(&self) -> Duration {
-        self.lock().measured.map_or(Duration::MAX, |measured| measured.elapsed())
+        lock(&self.counters).measured.map_or(Duration::MAX, |measured| measured.elapsed())
     }
 
     /// How long the oldest record of a shard has waited, ms.
     pub(crate) fn waited_ms(&self, shard: usize) -> u64 {
-        let since = self.lock().waiting.get(shard).and_then(|waiting| waiting.since);
+        let since = lock(&self.counters).waiting.get(shard).and_then(|waiting| waiting.since);
         since.map_or(0, |since| since.elapsed().as_millis() as u64)
     }
 
     /// Restarts the age of a shard's backlog, after an upload.
     pub(crate) fn reset_age(&self, shard: usize) {
-        if let Some(waiting) = self.lock().waiting.get_mut(shard) {
+        if let Some(waiting) = lock(&self.counters).waiting.get_mut(shard) {
             waiting.since = None;
         }
     }
 
     pub(crate) fn uploaded(&self, objects: usize, bytes: u64) {
-        let Counters { status, has_warned, .. } = &mut *self.lock();
+        let Counters { status, has_warned, .. } = &mut *lock(&self.counters);
         if std::mem::take(has_warned) {
             tracing::info!("uploads to the object store succeed again");
         }
@@ -230,28 +216,28 @@ impl Shared {
     }
 
     pub(crate) fn retain(&self, partition: PartitionId, retention: Retention) {
-        self.lock().retentions.insert(partition, retention);
+        lock(&self.counters).retentions.insert(partition, retention);
     }
 
     pub(crate) fn retention(&self, partition: PartitionId) -> Option<Retention> {
-        self.lock().retentions.get(&partition).copied()
+        lock(&self.counters).retentions.get(&partition).copied()
     }
 
     pub(crate) fn set_retention_source(&self, source: RetentionSource) {
-        *self.retention_source.lock().unwrap_or_else(PoisonError::into_inner) = Some(source);
+        *lock(&self.retention_source) = Some(source);
     }
 
     /// The retention that a partition has now. None if that is unknown, so that nothing may be deleted.
     pub(crate) fn present_retention(&self, meta: &TieredPartition) -> Option<Retention> {
         let given = self.retention(meta.id);
-        match &*self.retention_source.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*lock(&self.retention_source) {
             Some(source) => source(&meta.name).or(given),
             None => given.or(Some(meta.retention)),
         }
     }
 
     pub(crate) fn set_compaction(&self, partition: PartitionId, compaction: Option<KeyCompaction>) {
-        let compactions = &mut self.lock().compactions;
+        let compactions = &mut lock(&self.counters).compactions;
         match compaction {
             Some(compaction) => compactions.insert(partition, compaction),
             None => compactions.remove(&partition),
@@ -259,46 +245,46 @@ impl Shared {
     }
 
     pub(crate) fn compaction(&self, partition: PartitionId) -> Option<KeyCompaction> {
-        self.lock().compactions.get(&partition).copied()
+        lock(&self.counters).compactions.get(&partition).copied()
     }
 
     /// Forgets the settings of all partitions but the `existing` ones. It lists those last, so that a
     /// partition that is created meanwhile keeps its settings.
     pub(crate) fn forget_deleted(&self, existing: impl FnOnce() -> BTreeSet<PartitionId>) {
-        let mut configured = BTreeSet::from_iter(self.lock().retentions.keys().copied());
-        configured.extend(self.lock().compactions.keys());
+        let mut configured = BTreeSet::from_iter(lock(&self.counters).retentions.keys().copied());
+        configured.extend(lock(&self.counters).compactions.keys());
         for id in configured.difference(&existing()) {
-            let mut counters = self.lock();
+            let mut counters = lock(&self.counters);
             counters.retentions.remove(id);
             counters.compactions.remove(id);
         }
     }
 
     pub(crate) fn merged(&self, objects: usize) {
-        self.lock().status.merged_objects += objects as u64;
+        lock(&self.counters).status.merged_objects += objects as u64;
     }
 
     pub(crate) fn copied(&self, bytes: u64) {
-        self.lock().status.copied_bytes += bytes;
+        lock(&self.counters).status.copied_bytes += bytes;
     }
 
     pub(crate) fn collected(&self, bytes: u64) {
-        self.lock().status.collected_bytes += bytes;
+        lock(&self.counters).status.collected_bytes += bytes;
     }
 
     pub(crate) fn scrubbed(&self, is_intact: bool) {
-        let status = &mut self.lock().status;
+        let status = &mut lock(&self.counters).status;
         status.scrubbed_objects += 1;
         status.damaged_objects += u64::from(!is_intact);
     }
 
     pub(crate) fn set_corrupt_segments(&self, count: u64) {
-        self.lock().status.damaged_segments = count;
+        lock(&self.counters).status.damaged_segments = count;
     }
 
     /// Counts a failure and logs it, rate-limited.
     pub(crate) fn failed(&self, error: &dyn std::error::Error) {
-        let Counters { status, warnings, has_warned, .. } = &mut *self.lock();
+        let Counters { status, warnings, has_warned, .. } = &mut *lock(&self.counters);
         status.failures += 1;
         if warnings.allows() {
             *has_warned = true;
@@ -314,7 +300,8 @@ impl Shared {
 
     /// Stops uploads and maintenance for good.
     pub(crate) fn stop(&self, fatal: &TierError) {
-        self.lock().status.fenced |= matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_));
+        lock(&self.counters).status.fenced |=
+            matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_));
         if self.fatal.set(fatal.clone()).is_ok() {
             tracing::error!(error = %fatal, "uploads have stopped; new records stay on disk only");
         }
@@ -322,7 +309,7 @@ impl Shared {
 
     /// The backlog as a fraction of its limit. Backpressure starts at 0.95.
     pub(crate) fn pressure(&self, config: &TierConfig) -> f64 {
-        let counted = self.lock();
+        let counted = lock(&self.counters);
         let part = |have: u64, most: u64| have as f64 / most as f64;
         part(counted.status.backlog_bytes, config.backlog_bytes_max)
             .max(part(counted.backlog_age_ms(), config.backlog_age_max_ms))
@@ -331,7 +318,7 @@ impl Shared {
     pub(crate) fn status(&self, store: &str, catalog: &SharedCatalog, config: &TierConfig) -> TierStatus {
         let pressure = self.pressure(config);
         let catalog = catalog.read();
-        let counted = self.lock();
+        let counted = lock(&self.counters);
         TierStatus {
             store: store.to_owned(),
             partitions: catalog.partitions.len() as u64,

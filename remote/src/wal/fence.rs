@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
@@ -17,6 +17,7 @@ use super::format::{
 };
 use super::planted::{Planted, planted};
 use crate::backoff::Backoff;
+use crate::mutex::lock;
 use crate::store::confirmed::{CONFIRMED_READS_MAX, read_confirmed};
 use crate::store::{Created, Failure, ObjectStore, Operation, StoreError};
 
@@ -29,11 +30,6 @@ const WINDOW_MAX: u64 = 256;
 /// The batches in a stream that are not known to be merged, by partition.
 pub(super) type Contents = BTreeMap<String, Vec<StoredBatch>>;
 
-fn error(store: &dyn ObjectStore, name: &str, failure: Failure, reason: String) -> StoreError {
-    let (store, name) = (store.url().to_owned(), name.to_owned());
-    StoreError { store, operation: Operation::Get, name, failure, reason }
-}
-
 /// Reads an object, or a range of it, and decodes that.
 pub(super) async fn download<T>(
     store: &dyn ObjectStore,
@@ -43,7 +39,7 @@ pub(super) async fn download<T>(
 ) -> Result<T, StoreError> {
     read_confirmed(store, name, range, decode)
         .await?
-        .map_err(|reason| error(store, name, Failure::Damaged, reason))
+        .map_err(|reason| StoreError::new(store.url(), Operation::Get, name, Failure::Damaged, &reason))
 }
 
 /// Repeats a step that lists a prefix, until it has a result. An object that is listed but not found was
@@ -53,8 +49,8 @@ pub(super) async fn until_consistent<T, F: Future<Output = Result<Option<T>, Sto
     prefix: &str,
     step: impl Fn() -> F,
 ) -> Result<T, StoreError> {
-    let reason = "the objects keep changing while they are read".to_owned();
-    let mut last = error(store, prefix, Failure::Other, reason);
+    let reason = "the objects keep changing while they are read";
+    let mut last = StoreError::new(store.url(), Operation::Get, prefix, Failure::Other, reason);
     for round in 1..=ROUNDS_MAX {
         match step().await {
             Ok(Some(result)) => return Ok(result),
@@ -126,10 +122,6 @@ async fn fence(store: &dyn ObjectStore, id: StreamId, slots: &Semaphore) -> Resu
         Ok(Some(contents))
     };
     until_consistent(store, &id.prefix(), step).await
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The streams that this process has fenced, kept until they are deleted from the store.

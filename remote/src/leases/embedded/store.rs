@@ -1,6 +1,6 @@
 //! The handle of the embedded metadata store.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use super::watch::EmbeddedWatch;
 use crate::leases::{
     Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, MetadataFuture, Put, Revision, Watch,
 };
+use crate::mutex::lock;
 
 /// Requests that wait for the thread; who asks then waits too.
 const QUEUE_MAX: usize = 1024;
@@ -55,7 +56,7 @@ impl Embedded {
     /// [`OpenError`].
     pub fn open(log: &Log) -> Result<Embedded, OpenError> {
         let opened = log.extension::<Mutex<Option<Opened>>>();
-        let mut opened = opened.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut opened = lock(&opened);
         if let Some(store) = opened.as_ref().and_then(Opened::share) {
             return Ok(store);
         }

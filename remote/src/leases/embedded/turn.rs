@@ -1,6 +1,6 @@
 //! The thread that applies all changes.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use thalweg::AppendError;
@@ -13,6 +13,7 @@ use super::journal::Journal;
 use super::leases::Leases;
 use super::table::Table;
 use crate::leases::{LeaseId, MetadataError, Revision};
+use crate::mutex::lock;
 
 /// The store's name in errors.
 const STORE: &str = "the metadata log";
@@ -55,7 +56,7 @@ impl Published {
         self.check_process()?;
         match self.ended.get() {
             Some(reason) => Err(unavailable(reason)),
-            None => Ok(at(&self.table.lock().unwrap_or_else(PoisonError::into_inner))),
+            None => Ok(at(&lock(&self.table))),
         }
     }
 
@@ -143,7 +144,7 @@ impl Turns {
         let now = Instant::now();
         let (answers, (changes, unfinished)) = {
             // Nobody else changes it, so what is decided here still holds when it is flushed.
-            let table = self.shown.table.lock().unwrap_or_else(PoisonError::into_inner);
+            let table = lock(&self.shown.table);
             let mut staged = Staged::over(&table);
             let answers: Vec<_> = requests.iter().map(|request| staged.decide(&request.ask)).collect();
             for (request, answer) in requests.iter().zip(&answers) {
@@ -166,7 +167,7 @@ impl Turns {
             self.leases.follow(&changes, Instant::now());
             self.ending = unfinished;
             if !changes.is_empty() {
-                self.shown.table.lock().unwrap_or_else(PoisonError::into_inner).apply(changes);
+                lock(&self.shown.table).apply(changes);
                 self.changed.send_replace(());
             }
             // Who asked may have gone.

@@ -13,14 +13,15 @@
 //!
 //! A client that finds its own attempt number in the mark knows the outcome. Marks expire with a lease.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
 
 use super::store::entry;
 use crate::leases::{Condition, Entry, Revision, keys};
+use crate::mutex::lock;
 
 /// How long a mark stays when nobody uses it: far longer than anybody asks for it.
 pub(super) const MARK_TTL: Duration = Duration::from_secs(600);
@@ -145,29 +146,29 @@ pub(super) struct Marks {
 impl Marks {
     /// A mark for a write, if there is one, or a lease to make it with.
     pub(super) fn take(&self) -> Option<Mark> {
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = lock(&self.free);
         free.retain(|mark| mark.lease.is_fresh());
         free.pop().or_else(|| {
-            let lease = *self.lease.lock().unwrap_or_else(PoisonError::into_inner);
+            let lease = *lock(&self.lease);
             lease.filter(MarkLease::is_fresh).map(|lease| self.make(lease))
         })
     }
 
     /// Goes on with a new lease.
     pub(super) fn renew(&self, lease: MarkLease) -> Mark {
-        *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = Some(lease);
+        *lock(&self.lease) = Some(lease);
         self.make(lease)
     }
 
     /// Forgets leases and marks, which etcd has forgotten.
     pub(super) fn clear(&self) {
-        *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = None;
-        self.free.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        *lock(&self.lease) = None;
+        lock(&self.free).clear();
     }
 
     /// Takes back a mark whose last write is decided.
     pub(super) fn give_back(&self, mark: Mark) {
-        let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut free = lock(&self.free);
         if free.len() < MARKS_KEPT_MAX {
             free.push(mark);
         }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::credentials::{Source, is_retryable, transient};
 use super::one_line;
+use crate::mutex::lock;
 use crate::throttle::LogThrottle;
 
 /// Longest time that a source may take. A helper program may wait for a person to confirm a login.
@@ -133,7 +134,7 @@ impl<K: Expiring> Cache<K> {
 
     /// Whether it was not running. It ends with its runtime, which the store may outlive.
     fn start_renewer(&self) -> bool {
-        let mut renewer = self.renewer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut renewer = lock(&self.renewer);
         let is_stopped = renewer.as_ref().is_none_or(JoinHandle::is_finished);
         if is_stopped {
             *renewer = Some(tokio::spawn(self.shared.clone().renew()));

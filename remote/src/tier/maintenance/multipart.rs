@@ -16,6 +16,7 @@ use crate::store::{Failure, Multipart, ObjectStore, PART_BYTES, StoreError, UPLO
 use crate::stretches;
 use crate::tier::error::TierError;
 use crate::tier::manifest::edit::{object_file, object_name};
+use crate::tier::manifest::file_set::epoch_of;
 
 const VERSION: u32 = 1;
 
@@ -134,9 +135,6 @@ pub(crate) struct Session {
 impl Session {
     /// Goes on with an upload that has this intent and a usable number, or else begins one for the object
     /// `new`.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub(crate) async fn open(
         store: &Arc<dyn ObjectStore>,
         intent: &Intent,
@@ -145,7 +143,7 @@ impl Session {
     ) -> Result<Session, StoreError> {
         let session =
             |file, notes, id| Session { file, notes, id, receipts: Vec::new(), sending: JoinSet::new() };
-        for file in unfinished(&**store, (new.0 >> 32) as u32).await? {
+        for file in unfinished(&**store, epoch_of(new)).await? {
             let notes = Notes::of(store, file);
             if is_usable(file)
                 && notes.read("intent").await?.as_ref() == Some(intent)
@@ -186,9 +184,6 @@ impl Session {
     }
 
     /// Assembles the object from its parts, unless an earlier process did.
-    ///
-    /// # Errors
-    /// [`TierError`].
     pub(crate) async fn complete(&mut self) -> Result<(), TierError> {
         self.wait_for_fewer(1).await?;
         let Notes { store, object } = &self.notes;
@@ -199,9 +194,6 @@ impl Session {
     }
 
     /// Prevents the upload from being resumed. [`close`] deletes its leftovers.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub(crate) async fn end(self) -> Result<(), StoreError> {
         self.notes.store.delete(&self.notes.name("intent")).await
     }
@@ -213,9 +205,6 @@ impl Session {
 }
 
 /// The objects of which an upload has left something, of owners up to this epoch.
-///
-/// # Errors
-/// [`StoreError`].
 pub(crate) async fn unfinished(
     store: &dyn ObjectStore,
     epoch: u32,
@@ -223,22 +212,16 @@ pub(crate) async fn unfinished(
     let object = UPLOADS.len()..UPLOADS.len() + object_name(FileNumber(0)).len();
     let all = store.list(UPLOADS, "", usize::MAX).await?;
     let files = all.iter().filter_map(|each| object_file(each.name.get(object.clone())?));
-    Ok(files.filter(|file| file.0 >> 32 <= u64::from(epoch)).collect())
+    Ok(files.filter(|file| epoch_of(*file) <= epoch).collect())
 }
 
 /// Ends the upload for an object, complete or not, and deletes what it has left.
-///
-/// # Errors
-/// [`StoreError`].
 pub(crate) async fn close(store: &Arc<dyn ObjectStore>, file: FileNumber) -> Result<(), StoreError> {
     Notes::of(store, file).close().await
 }
 
 /// Ends all uploads of owners up to this epoch. None can be resumed afterwards, so a caller that is still the
 /// owner may delete unreferenced objects.
-///
-/// # Errors
-/// [`StoreError`].
 pub(crate) async fn close_all(store: &Arc<dyn ObjectStore>, epoch: u32) -> Result<(), StoreError> {
     let mut outcome = Ok(());
     for file in unfinished(&**store, epoch).await? {

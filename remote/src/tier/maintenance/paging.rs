@@ -12,16 +12,17 @@ use super::gc;
 use super::key_compaction::Compactions;
 use super::layout::{Item, Kind, Layout};
 use super::policy::wanted;
-use crate::store::{CONCURRENT_REQUESTS, PutOutcome, put_if_absent};
+use crate::store::CONCURRENT_REQUESTS;
 use crate::tier::config::TierConfig;
 use crate::tier::context::Context;
-use crate::tier::error::{TierError, corrupt};
+use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::file_set::epoch_start;
 use crate::tier::manifest::op::Op;
 use crate::tier::manifest::page::{self, PAGE_RUNS_MAX, Page, PagedRun, page_name, summarize};
 use crate::tier::manifest::proposal::Proposal;
 use crate::tier::names::ObjectNames;
+use crate::tier::upload::object::create_new;
 
 /// A partition's oldest runs stay in the root, because retention needs them next.
 const FRONT_RUNS: usize = 8;
@@ -141,15 +142,7 @@ async fn write_page(
     }
     let Some(summary) = summarize(&runs) else { return Ok(None) };
     let (meta, bytes) = page::encode(names.next_file(), &runs);
-    let name = page_name(meta.file);
-    if let PutOutcome::Theirs(_) = put_if_absent(&*cx.store, &name, bytes).await? {
-        return Err(corrupt(
-            &*cx.store,
-            &name,
-            "an object with this name and different contents already exists",
-        )
-        .into());
-    }
+    create_new(&*cx.store, &page_name(meta.file), bytes).await?;
     // The page is about to be the only record of its runs.
     // From the cache it can be written again if the store loses it.
     cx.index.page(&Page::new(meta, partition)).await?;

@@ -25,9 +25,6 @@ pub(crate) struct CatalogCopy {
 
 impl CatalogCopy {
     /// Looks at what is there.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub(crate) async fn open(folder: Arc<dyn ObjectStore>) -> Result<CatalogCopy, StoreError> {
         let last = last_number(&*folder).await?.unwrap_or(0);
         Ok(CatalogCopy { folder, last, noted: BTreeMap::new() })
@@ -38,9 +35,6 @@ impl CatalogCopy {
     }
 
     /// The catalog, if it is that of the store at `url`.
-    ///
-    /// # Errors
-    /// [`TierError`].
     pub(crate) async fn load(&self, url: &str) -> Result<Option<Catalog>, TierError> {
         if self.last == 0 || !self.is_of(url).await? {
             return Ok(None);
@@ -53,9 +47,6 @@ impl CatalogCopy {
     }
 
     /// Remembers where the store is from now on.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub(crate) async fn belongs_to(&self, url: &str) -> Result<(), StoreError> {
         if !self.is_of(url).await? {
             self.folder.delete(PLACE).await?;
@@ -65,9 +56,6 @@ impl CatalogCopy {
     }
 
     /// Deletes all versions, to start on another manifest.
-    ///
-    /// # Errors
-    /// [`StoreError`].
     pub(crate) async fn clear(&mut self) -> Result<(), StoreError> {
         for step in self.folder.list(VERSIONS, "", usize::MAX).await? {
             self.folder.delete(&step.name).await?;
@@ -89,9 +77,6 @@ impl CatalogCopy {
 
     /// Copies the missing versions up to `number`. Returns whether the copy has moved to a new snapshot, so
     /// that the versions before it can be deleted.
-    ///
-    /// # Errors
-    /// [`TierError`].
     pub(crate) async fn follow(
         &mut self,
         store: &dyn ObjectStore,

@@ -198,9 +198,6 @@ impl ManifestLog {
 
     /// Commits a new epoch with this directory as the owner, which fences all earlier writers. `changes`
     /// computes further changes for the same version.
-    ///
-    /// # Errors
-    /// [`TierError`].
     pub(crate) async fn take_ownership(
         &mut self,
         changes: impl Fn(&Catalog) -> Vec<Change>,
@@ -274,9 +271,6 @@ impl ManifestLog {
     }
 
     /// Commits a version that makes `owner` the owner.
-    ///
-    /// # Errors
-    /// [`TierError`].
     pub(crate) async fn transfer_to(&mut self, owner: u128, changes: Vec<Change>) -> Result<(), TierError> {
         self.owner = owner;
         self.commit_with(|_| changes, false).await

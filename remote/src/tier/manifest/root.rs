@@ -10,6 +10,7 @@ use super::edit::{Change, TieredPartition};
 use super::forward::Head;
 use super::op::Op;
 use super::version::{Body, Version};
+use crate::mutex::lock;
 
 /// How many of the latest versions are remembered, to recognize the head of a forwarded commit.
 const HEADS_MAX: usize = 1024;
@@ -46,14 +47,14 @@ impl SharedCatalog {
     }
 
     pub(super) fn remember(&self, head: Head) {
-        let mut heads = self.heads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut heads = lock(&self.heads);
         heads.push_front(head);
         heads.truncate(HEADS_MAX);
     }
 
     /// Whether this is a recent version of this manifest.
     pub(crate) fn has_had(&self, head: Head) -> bool {
-        self.heads.lock().unwrap_or_else(PoisonError::into_inner).contains(&head)
+        lock(&self.heads).contains(&head)
     }
 
     fn localize(&self, catalog: &mut Catalog) {

@@ -36,9 +36,6 @@ pub(crate) struct Check {
 
 impl Check {
     /// Reads the index.
-    ///
-    /// # Errors
-    /// As [`check`].
     pub(crate) async fn begin(
         store: &dyn ObjectStore,
         object: ObjectMeta,
@@ -65,9 +62,6 @@ impl Check {
     }
 
     /// Reads about so many bytes more. Returns whether that was all.
-    ///
-    /// # Errors
-    /// As [`check`].
     pub(crate) async fn go_on(&mut self, store: &dyn ObjectStore, bytes: u64) -> Result<bool, StoreError> {
         let (object, enough) = (self.object, self.position.saturating_add(bytes));
         while self.position < enough.min(object.bytes) {

@@ -3,10 +3,12 @@
 //! These reads do not use the disk, but receiving and checking their bytes takes cores that producers need.
 //! The engine's I/O scheduler decides when the limit applies, and the rate below which it may not go.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
+
+use crate::mutex::lock;
 
 /// Unused time that readers may make up for, because timers fire late.
 const CATCH_UP: Duration = Duration::from_millis(2);
@@ -33,7 +35,7 @@ impl ReadLimit {
 
     /// Takes the engine's guaranteed rate from the newest fetch; none means that no commits are active.
     pub(crate) fn set_guaranteed(&self, bytes_per_s_min: Option<u64>) {
-        self.queue().bytes_per_s = bytes_per_s_min.map(|least| least.max(self.bytes_per_s));
+        lock(&self.queue).bytes_per_s = bytes_per_s_min.map(|least| least.max(self.bytes_per_s));
     }
 
     /// Waits until `bytes` may be read, behind all who asked before.
@@ -45,21 +47,17 @@ impl ReadLimit {
 
     /// Whether so much is waiting that read-ahead would only delay what others need now.
     pub(crate) fn is_crowded(&self) -> bool {
-        let queue = self.queue();
+        let queue = lock(&self.queue);
         queue.bytes_per_s.is_some() && queue.end > Instant::now() + CROWDED
     }
 
     /// Returns when a read of `bytes` may begin; none if there is no limit.
     fn reserve(&self, bytes: u64) -> Option<Instant> {
-        let (mut queue, now) = (self.queue(), Instant::now());
+        let (mut queue, now) = (lock(&self.queue), Instant::now());
         let duration = Duration::from_secs_f64(bytes as f64 / queue.bytes_per_s? as f64);
         let at = if now - queue.end > CATCH_UP { now } else { queue.end };
         queue.end = at + duration;
         Some(at)
-    }
-
-    fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

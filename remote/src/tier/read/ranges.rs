@@ -64,9 +64,6 @@ pub(crate) fn is_corrupt(error: &StoreError) -> bool {
 }
 
 /// The entries of a run.
-///
-/// # Errors
-/// [`StoreError`].
 pub(crate) async fn index(
     store: &dyn ObjectStore,
     object: &ObjectMeta,
@@ -84,9 +81,6 @@ pub(crate) fn index_range(object: &ObjectMeta, run: &Run) -> Range<u64> {
 
 /// The entries of a run, out of the bytes of its object from `start` on. They must add up to the run, because
 /// their checksums also hold if a faulty store has returned them from another place.
-///
-/// # Errors
-/// What is wrong with them.
 pub(crate) fn cut_index(
     bytes: &[u8],
     start: u64,
@@ -132,9 +126,6 @@ pub(crate) fn are_near(a: &IndexEntry, b: &IndexEntry) -> bool {
 }
 
 /// The batches of entries that follow each other, each checked.
-///
-/// # Errors
-/// [`StoreError`].
 pub(crate) async fn batches(
     store: &dyn ObjectStore,
     file: FileNumber,
@@ -161,9 +152,6 @@ pub(crate) fn cut_all(
 }
 
 /// The batches of an entry, out of the bytes of an object from `start` on.
-///
-/// # Errors
-/// What is wrong with them.
 pub(crate) fn cut(
     bytes: &[u8],
     start: u64,

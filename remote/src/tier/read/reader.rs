@@ -6,7 +6,7 @@
 //! once for all of them.
 
 use std::ops::Range;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -18,6 +18,7 @@ use super::cache::{Index, Need, ObjectCache, ReadError};
 use super::demand::{Ahead, Demand};
 use super::limit::ReadLimit;
 use super::ranges::{self, bytes_of};
+use crate::mutex::lock;
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
 use crate::tier::error::corrupt;
@@ -117,7 +118,7 @@ impl Reader {
     }
 
     fn demand(&self) -> MutexGuard<'_, Demand> {
-        self.0.demand.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.demand)
     }
 
     fn piece_bytes(&self) -> u64 {

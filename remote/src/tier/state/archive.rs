@@ -1,12 +1,13 @@
 //! The bundles in the store, and the latest snapshot of each partition among them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use thalweg::{Offset, StateSnapshot};
 
 use super::bundle::{Bundle, Entry, decode, encode};
+use crate::mutex::lock;
 use crate::store::confirmed::{CONFIRMED_READS_MAX, read_confirmed};
 use crate::store::{Deleter, Deletion, Failure, ObjectStore, StoreError};
 
@@ -46,12 +47,8 @@ impl Archive {
         Archive { store, known: Mutex::default(), refreshed: Default::default() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn entry(&self, name: &str) -> Entry {
-        self.lock().latest.get(name).cloned().unwrap_or_default()
+        lock(&self.known).latest.get(name).cloned().unwrap_or_default()
     }
 
     pub(crate) fn snapshot(&self, name: &str) -> Option<StateSnapshot> {
@@ -64,7 +61,7 @@ impl Archive {
     }
 
     fn include(&self, bundles: Vec<(String, Bundle)>) {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         known.objects.extend(bundles.iter().map(|(object, _)| object.clone()));
         for (name, entry) in bundles.into_iter().flat_map(|(_, bundle)| bundle) {
             if known.latest.get(&name).is_none_or(|latest| entry.replaces(latest)) {
@@ -76,23 +73,23 @@ impl Archive {
     /// Reads the bundles, unless this process has done so before.
     pub(crate) async fn load(&self) -> Result<(), StoreError> {
         // The uploader must not wait for a later refresh.
-        let is_loaded = self.lock().is_loaded;
+        let is_loaded = lock(&self.known).is_loaded;
         if is_loaded { Ok(()) } else { self.refresh_after(0).await }
     }
 
     /// Reads the bundles that are new. Concurrent callers share the requests.
     pub(crate) async fn refresh(&self) -> Result<(), StoreError> {
-        let started = self.lock().refreshes;
+        let started = lock(&self.known).refreshes;
         self.refresh_after(started).await
     }
 
     async fn refresh_after(&self, started: u64) -> Result<(), StoreError> {
         let (mut refreshed, mut listings) = (self.refreshed.lock().await, 0);
         while *refreshed <= started {
-            self.lock().refreshes += 1;
+            lock(&self.known).refreshes += 1;
             listings += 1;
             match self.read_new().await {
-                Ok(()) => *refreshed = self.lock().refreshes,
+                Ok(()) => *refreshed = lock(&self.known).refreshes,
                 Err(error) if error.failure == Failure::NotFound && listings < LISTINGS_MAX => {}
                 Err(error) => return Err(error),
             }
@@ -101,11 +98,11 @@ impl Archive {
     }
 
     async fn read_new(&self) -> Result<(), StoreError> {
-        let earlier = self.lock().objects.clone();
+        let earlier = lock(&self.known).objects.clone();
         let listed = self.store.list(PREFIX, "", usize::MAX).await?;
         let mut new = BTreeSet::from_iter(listed.into_iter().map(|info| info.name));
         {
-            let mut known = self.lock();
+            let mut known = lock(&self.known);
             known.archived.retain(|name| new.contains(name));
             known.may_be_lost |= !earlier.intersection(&known.objects).all(|name| new.contains(name));
             known.objects.retain(|name| new.remove(name) || !earlier.contains(name));
@@ -116,14 +113,14 @@ impl Archive {
         // All at once, or the snapshot of a deleted partition could seem to be the latest.
         let bundles: Vec<_> = reading.try_collect().await?;
         self.include(bundles.into_iter().flatten().collect());
-        self.lock().is_loaded = true;
+        lock(&self.known).is_loaded = true;
         Ok(())
     }
 
     async fn read(&self, object: String) -> Result<Option<(String, Bundle)>, StoreError> {
         let bundle = match read_confirmed(&*self.store, &object, None, |bytes| decode(bytes)).await {
             Err(error) if error.is_archived() => {
-                if self.lock().archived.insert(object.clone()) {
+                if lock(&self.known).archived.insert(object.clone()) {
                     tracing::error!(object, %error, "ignoring archived snapshots of derived state");
                 }
                 return Ok(None);
@@ -133,7 +130,7 @@ impl Archive {
         };
         if let Err(error) = &bundle {
             tracing::error!(object, %error, "ignoring snapshots of derived state that cannot be decoded");
-            self.lock().undecodable.insert(object.clone());
+            lock(&self.known).undecodable.insert(object.clone());
         }
         Ok(bundle.ok().map(|bundle| (object, bundle)))
     }
@@ -171,7 +168,7 @@ impl Archive {
         is_needed: impl Fn(&str, &Entry) -> bool,
     ) -> Result<(), StoreError> {
         let (mut merged, inputs, may_be_lost) = {
-            let known = &mut *self.lock();
+            let known = &mut *lock(&self.known);
             for (object, deletion) in known.merged.iter_mut().filter(|(_, it)| it.is_dropped()) {
                 *deletion = deleter.delete(object.clone());
             }
@@ -181,20 +178,20 @@ impl Archive {
         if inputs.len() <= BUNDLES_MAX && dropped.is_empty() && !may_be_lost {
             return Ok(());
         }
-        self.write(merged).await.inspect_err(|_| self.lock().may_be_lost |= may_be_lost)?;
+        self.write(merged).await.inspect_err(|_| lock(&self.known).may_be_lost |= may_be_lost)?;
         for object in inputs {
-            let mut known = self.lock();
+            let mut known = lock(&self.known);
             known.objects.remove(&object);
             known.merged.insert(object.clone(), deleter.delete(object));
         }
-        self.lock().latest.retain(|name, entry| is_needed(name, entry));
+        lock(&self.known).latest.retain(|name, entry| is_needed(name, entry));
         Ok(())
     }
 
     /// For a node that leaves the merges to another. It rarely lists the bundles, so it would never learn
     /// that its own are gone.
     pub(crate) fn forget(&self, is_needed: impl Fn(&str, &Entry) -> bool) {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         known.latest.retain(|name, entry| is_needed(name, entry));
         known.objects.clear();
     }
@@ -288,7 +285,7 @@ mod tests {
             write(&archive, "a", 0, end).await;
         }
         archive.forget(|_, _| true);
-        assert!(archive.lock().objects.is_empty() && archive.end("a") == Offset(20));
+        assert!(lock(&archive.known).objects.is_empty() && archive.end("a") == Offset(20));
         // It becomes the node that merges.
         archive.refresh().await.unwrap();
         merge(&archive, |_| true).await;

@@ -1,5 +1,6 @@
 //! Builds one object from the log, uploads it and verifies it.
 
+use bytes::Bytes;
 use thalweg::segment::{Run, SegmentImage};
 use thalweg::{FetchError, FetchOptions, Log, Partition, PartitionId};
 
@@ -8,6 +9,7 @@ use crate::store::{ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::error::corrupt;
 use crate::tier::manifest::edit::{ObjectMeta, object_name};
 use crate::tier::names::ObjectIdentity;
+use crate::tier::ranges::find_partition;
 use crate::{memory, stretches};
 
 /// Bytes per fetch. A shard returns fewer while commits are in flight.
@@ -44,8 +46,7 @@ pub(crate) async fn build_object(log: &Log, plan: &Plan, bytes_max: u64) -> Buil
     let mut unfinished = Vec::new();
     for part in plan {
         // The partition may have been deleted and recreated since planning.
-        let found = log.partition(&part.name).ok().filter(|found| found.id() == part.partition);
-        let Some(partition) = found else {
+        let Some(partition) = find_partition(log, &part.name, part.partition) else {
             // In a cluster it lives on, and a later part must not cover this one's offsets.
             unfinished.push((part.partition, None));
             continue;
@@ -136,16 +137,23 @@ pub(crate) async fn send(
         crc,
         created_ms,
     };
-    if let PutOutcome::Theirs(_) = put_if_absent(store, &name, bytes).await? {
-        return Err(corrupt(store, &name, "an object with this name and different contents already exists"));
-    }
+    create_new(store, &name, bytes).await?;
     if store.attest(&name).await? != Some((object.bytes, object.crc)) {
         verify(store, &object).await?;
     }
     Ok(Uploaded { object, written_runs: footer.runs.len(), runs: footer.runs })
 }
 
-/// Reads an object back and compares its checksum. It fails with a [loss](StoreError::is_loss) if they differ.
+/// Creates an object with a new number, which no other writer can have used.
+pub(crate) async fn create_new(store: &dyn ObjectStore, name: &str, bytes: Bytes) -> Result<(), StoreError> {
+    let reason = "an object with this name and different contents already exists";
+    match put_if_absent(store, name, bytes).await? {
+        PutOutcome::Ours => Ok(()),
+        PutOutcome::Theirs(_) => Err(corrupt(store, name, reason)),
+    }
+}
+
+/// Reads an object back and compares its checksum. A mismatch is a [loss](StoreError::is_loss).
 pub(crate) async fn verify(store: &dyn ObjectStore, object: &ObjectMeta) -> Result<(), StoreError> {
     const READS: u32 = 2;
     let name = object_name(object.file);

@@ -91,10 +91,8 @@ impl Staged {
 
     /// Writes the staged snapshots whose records are in the manifest.
     pub(super) async fn upload(&mut self, cx: &Context) -> Result<(), TierError> {
-        let (log, shared) = (&cx.log, &cx.shared);
-        self.snapshots.retain(|id, (it, _)| {
-            shared.uploads(it.name()) && log.partition(it.name()).is_ok_and(|found| found.id() == *id)
-        });
+        self.snapshots
+            .retain(|id, (it, _)| cx.shared.uploads(it.name()) && cx.partition(it.name(), *id).is_some());
         if self.snapshots.is_empty() {
             return Ok(());
         }
