@@ -36,7 +36,7 @@ pub enum Benchmark {
     Strategies,
     /// The broker, by its clients.
     Kafka,
-    /// A history in an object store.
+    /// Tiered storage in an object store.
     Tier,
     /// Other embedded engines under the same load; not among [`Benchmark::ALL`], and by itself only.
     #[cfg(feature = "peers")]

@@ -1,5 +1,5 @@
-//! The history of topics in an object store: those with `remote.storage.enable` leave the disk when they are
-//! old. The broker's own metadata goes with them, so that the store alone is enough to begin again.
+//! Tiered storage in the broker. The old records of topics with `remote.storage.enable` move to an object
+//! store. The broker uploads its own metadata too, so that the store alone is enough for a recovery.
 
 mod gate;
 mod last_store;
@@ -34,7 +34,7 @@ use crate::config::{BrokerConfig, ConfigError};
 use crate::log_format::engine_config;
 use crate::metadata::{JournalError, PARTITION};
 
-/// The copy of the history's catalog, below the data directory.
+/// The folder in the data directory that has the local copy of the remote manifest.
 const COPY: &str = "history";
 /// The metadata log and a cluster's group partitions have names that begin so.
 const INTERNAL_PREFIX: &str = "broker/";
@@ -44,13 +44,13 @@ const WARN_FROM: f64 = 0.8;
 /// The wait of each produce request, from the first of these up to the second when the backlog is full.
 const WAIT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// Why the history did not start.
+/// Why tiered storage did not start.
 #[derive(Debug, thiserror::Error)]
 pub enum HistoryError {
-    /// The store can't be had, or a setting can't work.
+    /// The store cannot be opened, or a setting is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The place for the catalog's copy.
+    /// The folder for the local copy of the remote manifest cannot be used.
     #[error("cannot use {path} for the local copy of the remote manifest: {source}")]
     Copy {
         /// The folder.
@@ -58,10 +58,10 @@ pub enum HistoryError {
         /// What the file system said.
         source: std::io::Error,
     },
-    /// The history itself.
+    /// The tier did not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// A step of it.
+    /// An operation of the tier failed.
     #[error(transparent)]
     Tier(#[from] TierError),
     /// The metadata partition could not be changed.
@@ -72,9 +72,9 @@ pub enum HistoryError {
     Journal(#[from] JournalError),
 }
 
-/// Where the history is: the store that settings name, and the copy of its catalog.
+/// The object store that the settings name, and the local copy of its manifest.
 pub struct Places {
-    /// The store, asked with patience.
+    /// The store, with retries.
     pub store: Arc<dyn ObjectStore>,
     /// The copy.
     pub copy: Arc<dyn ObjectStore>,
@@ -84,7 +84,7 @@ impl Places {
     /// What `store.url` names; none if it is not set.
     ///
     /// # Errors
-    /// [`HistoryError`]. The store is not asked yet.
+    /// [`HistoryError`]. This call sends no request to the store.
     pub fn open(config: &BrokerConfig) -> Result<Option<Places>, HistoryError> {
         let Some(store) = open_store(config)? else { return Ok(None) };
         Ok(Some(Places { store, copy: copy(&config.engine.data_dir)? }))
@@ -126,7 +126,7 @@ fn with_retries(
     Ok(Arc::new(retrying))
 }
 
-/// The copy of the history's catalog that a data directory has.
+/// Opens a data directory's local copy of the remote manifest.
 ///
 /// # Errors
 /// [`HistoryError::Copy`].
@@ -140,7 +140,7 @@ pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
     Ok(Arc::new(opened?))
 }
 
-/// The history of an open log.
+/// The tiered storage of an open log.
 pub struct History {
     tier: Arc<Tier>,
     store: Arc<RetryingStore>,
@@ -171,7 +171,8 @@ impl History {
         }
     }
 
-    /// Starts it, before anybody reads from the log: until then old records seem to be gone.
+    /// Starts tiered storage. Call it before any read: until then the records in the store seem to be
+    /// deleted.
     ///
     /// # Errors
     /// [`HistoryError`].
@@ -189,7 +190,7 @@ impl History {
             return Ok(None);
         };
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
-        let history = match &config.store.etcd[..] {
+        let tiering = match &config.store.etcd[..] {
             #[cfg(feature = "etcd")]
             members @ [_, ..] => {
                 let (etcd, terms) = in_etcd(members).await?;
@@ -202,13 +203,13 @@ impl History {
             }
         };
         // Nothing expires until the topics are loaded.
-        history.tier.set_retention_source(|_| None);
+        tiering.tier.set_retention_source(|_| None);
         keep_metadata(log).await?;
-        history.tier.set_metadata(log.partition(PARTITION)?.id());
-        Ok(Some(Arc::new(history)))
+        tiering.tier.set_metadata(log.partition(PARTITION)?.id());
+        Ok(Some(Arc::new(tiering)))
     }
 
-    /// Starts it for a node of a cluster, whose nodes share the store as `owner`.
+    /// Starts tiered storage for a node of a cluster, whose nodes share the store as `owner`.
     pub(crate) async fn start_shared(
         log: &Log,
         config: &BrokerConfig,
@@ -257,7 +258,7 @@ impl History {
         RemoteStats { store: self.store.stats(), etcd }
     }
 
-    /// How it is doing.
+    /// See [`Tier::status`].
     #[must_use]
     pub fn status(&self) -> TierStatus {
         self.tier.status()
@@ -269,7 +270,7 @@ impl History {
         self.tier.manifest_status()
     }
 
-    /// Says how much of a partition is kept in all.
+    /// Sets a partition's total retention, on disk and in the store.
     pub fn retain(&self, partition: PartitionId, retention: Retention) {
         self.tier.retain(partition, retention);
     }
@@ -279,7 +280,7 @@ impl History {
         self.tier.refreshes()
     }
 
-    /// Drops records below `to`, for good.
+    /// Permanently drops the records below `to` from the store.
     ///
     /// # Errors
     /// [`TierError`]: they are still there.
@@ -298,7 +299,7 @@ impl History {
         wait_of(self.tier.pressure())
     }
 
-    /// Says it once when much of the backlog that is allowed is there.
+    /// Warns once when the upload backlog approaches its limit.
     pub fn watch(&self) {
         use std::sync::atomic::Ordering::Relaxed;
         let pressure = self.tier.pressure();
@@ -317,7 +318,7 @@ impl History {
     }
 }
 
-/// A lease in this etcd, which is not asked yet. It needs a tokio runtime.
+/// The terms of an upload lease in this etcd. The call sends no request, but needs a tokio runtime.
 #[cfg(feature = "etcd")]
 async fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
     /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
@@ -330,7 +331,7 @@ async fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::Leas
     Ok((etcd.clone(), thalweg_remote::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
 }
 
-/// None below the bound; from there on the longer the fuller.
+/// The wait of a produce request: none below `SLOW_FROM`, and then longer as the backlog grows.
 fn wait_of(pressure: f64) -> Option<Duration> {
     let part = ((pressure - SLOW_FROM) / (1.0 - SLOW_FROM)).min(1.0);
     (part >= 0.0).then(|| WAIT.0 + (WAIT.1 - WAIT.0).mul_f64(part))
@@ -349,7 +350,7 @@ async fn leave_metadata(log: &Log) -> Result<(), ControlError> {
     Ok(())
 }
 
-/// The metadata log is a part of the history too.
+/// Makes the metadata log a tiered partition.
 async fn keep_metadata(log: &Log) -> Result<(), ControlError> {
     let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
     match log.partition(PARTITION) {

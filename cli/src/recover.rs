@@ -1,4 +1,4 @@
-//! `thalweg recover`: a log from its history alone, when its disk is gone.
+//! `thalweg recover`: rebuilds a log from its object store after the disk is lost.
 
 use std::fs;
 use std::io::Write;
@@ -45,7 +45,7 @@ struct JsonReport<'a> {
     unreadable_partitions: Vec<String>,
 }
 
-/// Makes a data directory with every partition of a history.
+/// Makes a data directory with every partition in the store.
 pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCode> {
     let mut config = open::config(global)?;
     // Topics have longer names, and larger batches, than an engine takes by itself.

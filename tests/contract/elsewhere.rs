@@ -13,7 +13,7 @@ use thalweg_tests::{Host, HostExt, Row};
 
 use crate::contract::storing::{check_filled, fill, seal, value};
 
-/// A history in memory.
+/// A remote log in memory.
 #[derive(Default)]
 pub(crate) struct Shelf {
     batches: Mutex<BTreeMap<(PartitionId, Offset), Vec<u8>>>,
@@ -164,7 +164,7 @@ pub(crate) async fn what_was_kept_before_a_gap_is_gone(mut host: impl Host) {
     assert_eq!(reader.skipped(), 50);
 }
 
-pub(crate) async fn a_history_that_fails_can_be_asked_again(mut host: impl Host) {
+pub(crate) async fn a_failed_remote_fetch_can_be_retried(mut host: impl Host) {
     let p = tiered(&mut host).await;
     fill(&mut host, std::slice::from_ref(&p), 0, 60).await;
     let shelf = Arc::new(Shelf::default());
@@ -179,7 +179,7 @@ pub(crate) async fn a_history_that_fails_can_be_asked_again(mut host: impl Host)
     check_filled(&mut host, "p", 0, 600).await;
 }
 
-pub(crate) async fn a_partition_can_begin_where_its_history_ends(mut host: impl Host) {
+pub(crate) async fn a_partition_can_begin_where_its_remote_range_ends(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
     let refused = host.drive(p.begin_at(Offset(u64::MAX - 1))).await.unwrap_err();
@@ -297,12 +297,12 @@ pub(crate) async fn tombstones_stay_that_are_kept_nowhere_else(mut host: impl Ho
     check_left(&mut host, 10..21).await;
 }
 
-pub(crate) async fn a_history_without_records_keeps_no_tombstones(mut host: impl Host) {
+pub(crate) async fn an_empty_remote_range_keeps_no_tombstones(mut host: impl Host) {
     compact_no_longer_tiered(&mut host, 0).await;
     check_left(&mut host, 20..21).await;
 }
 
-pub(crate) async fn tombstones_wait_for_whoever_tells_of_a_history(mut host: impl Host) {
+pub(crate) async fn tombstones_wait_until_the_remote_range_is_set(mut host: impl Host) {
     let p = deleted(&mut host, Retention::default()).await;
     host.drive(p.trim(Offset(10))).await.unwrap();
     leave(&mut host, &p, 86_400_000).await;
@@ -313,7 +313,7 @@ pub(crate) async fn tombstones_wait_for_whoever_tells_of_a_history(mut host: imp
     check_left(&mut host, 10..21).await;
 }
 
-pub(crate) async fn a_trim_waits_for_whoever_tells_of_a_history(mut host: impl Host) {
+pub(crate) async fn a_trim_waits_until_the_remote_range_is_set(mut host: impl Host) {
     let p = deleted(&mut host, Retention::default()).await;
     let shelf = Arc::new(Shelf::default());
     let end = shelf.copy(&mut host, &p, 0).await;
@@ -370,5 +370,5 @@ pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(
     dropped(&mut host, &p, 0).await;
     let rows = host.read(&p, ReadFrom::Earliest).await;
     let last = rows.iter().rfind(of_gone).map(|row| row.record.value.clone());
-    assert_eq!(last, Some(None), "the history has its value, and its tombstone");
+    assert_eq!(last, Some(None), "the remote log has its value, and its tombstone");
 }

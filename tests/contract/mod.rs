@@ -116,15 +116,15 @@ macro_rules! contract {
                 elsewhere::a_time_is_found_wherever_its_record_is
                 elsewhere::retention_drops_nothing_that_is_kept_nowhere_else
                 elsewhere::what_was_kept_before_a_gap_is_gone
-                elsewhere::a_history_that_fails_can_be_asked_again
-                elsewhere::a_partition_can_begin_where_its_history_ends
+                elsewhere::a_failed_remote_fetch_can_be_retried
+                elsewhere::a_partition_can_begin_where_its_remote_range_ends
                 elsewhere::compaction_waits_until_records_are_kept_elsewhere_too
                 elsewhere::what_is_uploaded_is_as_compaction_has_left_it
                 elsewhere::tombstones_stay_where_the_disk_begins_behind_what_they_delete
                 elsewhere::tombstones_stay_that_are_kept_nowhere_else
-                elsewhere::a_history_without_records_keeps_no_tombstones
-                elsewhere::tombstones_wait_for_whoever_tells_of_a_history
-                elsewhere::a_trim_waits_for_whoever_tells_of_a_history
+                elsewhere::an_empty_remote_range_keeps_no_tombstones
+                elsewhere::tombstones_wait_until_the_remote_range_is_set
+                elsewhere::a_trim_waits_until_the_remote_range_is_set
                 elsewhere::what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later
                 limits::a_batch_over_the_limit_is_refused
                 limits::an_empty_batch_is_refused

@@ -1,4 +1,4 @@
-//! An open log with a history that uploads only when it is told to.
+//! An open log with a tier that uploads only when it is told to.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,7 +16,7 @@ const CACHE_BYTES: u64 = 16 << 20;
 /// Records of an append that fills a partition.
 const FILL_RECORDS: usize = 64;
 
-/// The log, its history, and where that is kept.
+/// The log, its tier and the store.
 pub(super) struct Bed {
     pub engine: Engine,
     pub store: Arc<dyn ObjectStore>,
@@ -26,7 +26,7 @@ pub(super) struct Bed {
 }
 
 impl Bed {
-    /// Opens one in `folder`, whose history keeps `cache_bytes` of what it reads.
+    /// Opens a log in `folder`, whose tier caches `cache_bytes` of what it reads.
     pub(super) fn open(
         bench: &Bench<'_>,
         runtime: &Runtime,

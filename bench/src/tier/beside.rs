@@ -1,4 +1,4 @@
-//! What uploads and readers of the history do to appends beside them.
+//! What uploads and reads from the store do to concurrent appends.
 //!
 //! Appends come by the clock. In a turn they have each [`Company`] for some tenths of a second, in an order
 //! that changes: a shared host is another one a few seconds later. A p99 of so short a time says something

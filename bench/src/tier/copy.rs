@@ -39,7 +39,7 @@ pub(super) struct PlainCopy {
 }
 
 impl PlainCopy {
-    /// Writes the objects of a history into files in `folder`, to be copied to `store`.
+    /// Writes a tier's objects into files in `folder`, to be copied to `store`.
     pub(super) fn of_objects(bed: &Bed, store: Arc<dyn ObjectStore>, folder: &Path) -> Result<PlainCopy> {
         fs::create_dir(folder)?;
         let mut files = Vec::new();

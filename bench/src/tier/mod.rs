@@ -1,5 +1,5 @@
-//! The history of a log in an object store: uploads, against a plain copy of the same bytes to the same
-//! store, alternating in one run; reading back; and what both do to appends beside them.
+//! Tiered storage: uploads, against a plain copy of the same bytes to the same store, alternating in one run;
+//! reading back; and what both do to appends beside them.
 //!
 //! Unless one is named, the store is a folder on the log's own disk, so nothing of a network is in the
 //! figures.
@@ -28,7 +28,7 @@ use crate::result::{Loop, Target, Unit, over};
 /// Bytes that go to the store in one measurement, and in one of a quick run.
 const BYTES: u64 = 512 << 20;
 const BYTES_QUICK: u64 = 16 << 20;
-/// One part in so many of them fits into the cache of the history.
+/// One part in so many of them fits into the tier's cache.
 const CACHED_ONE_IN: u64 = 8;
 /// So long after the last commit, a trim too, readers are no longer held back for the next.
 const QUIET_AFTER: Duration = Duration::from_millis(1100);
@@ -37,7 +37,7 @@ const FETCHES: u64 = 32;
 /// The folder of the files that the plain copies are made of.
 const FILES: &str = "tier-files";
 
-/// A history, and the same objects as plain files.
+/// A tier's objects, and the same objects as plain files.
 struct Race {
     bed: Bed,
     copy: PlainCopy,

@@ -41,7 +41,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(groups(&survey.groups));
     families.extend(transactions::producers(survey.producers));
     families.extend(transactions::families(&survey.transactions));
-    families.extend(survey.history.as_ref().map(history).into_iter().flatten());
+    families.extend(survey.tiering.as_ref().map(tiered_storage).into_iter().flatten());
     families.extend(survey.remote.iter().flat_map(remote::families));
     families.extend(modes::families(&survey.modes));
     families.extend(manifests::families(&survey.manifests));
@@ -54,7 +54,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     }));
     let help = "Partitions that are not in their topic's storage mode yet.";
     let to_move = gauge("storage_partitions_to_move", help, None, [(Vec::new(), survey.partitions_to_move)]);
-    families.extend(survey.history.as_ref().map(|_| to_move));
+    families.extend(survey.tiering.as_ref().map(|_| to_move));
     families.extend(survey.cluster.iter().flat_map(cluster::families));
     families
 }
@@ -398,7 +398,7 @@ fn groups(groups: &[GroupFigures]) -> Vec<Family> {
     ]
 }
 
-fn history(status: &TierStatus) -> Vec<Family> {
+fn tiered_storage(status: &TierStatus) -> Vec<Family> {
     let bytes = || Some(Unit::Bytes);
     vec![
         gauge("history_objects", "Objects in tiered storage.", None, one(status.objects)),

@@ -44,9 +44,9 @@ impl ManifestFigures {
             status.overdue_deletions += wals.map(|it| it.wal.overdue_deletions).sum::<u64>();
             status
         };
-        let disk = broker.history.as_ref().zip(disk).map(|(history, tier)| ManifestFigures {
+        let disk = broker.history.as_ref().zip(disk).map(|(tiering, tier)| ManifestFigures {
             name: "disk",
-            status: with_wal(history.tier().manifest_status(), StorageMode::Hybrid),
+            status: with_wal(tiering.tier().manifest_status(), StorageMode::Hybrid),
             tier: tier.clone(),
         });
         let diskless = modes.iter().filter(|it| it.mode == StorageMode::Diskless);

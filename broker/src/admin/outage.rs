@@ -28,7 +28,7 @@ struct Attempts {
 impl Attempts {
     fn of(broker: &Broker) -> Attempts {
         let mut attempts = Attempts::default();
-        broker.history.iter().for_each(|history| attempts.add(&history.remote_stats().store));
+        broker.history.iter().for_each(|tiering| attempts.add(&tiering.remote_stats().store));
         for mode in broker.modes.iter().flat_map(|modes| modes.storage.stats()) {
             attempts.add(&mode.wal_requests);
             mode.tier_requests.iter().for_each(|(requests, _)| attempts.add(requests));

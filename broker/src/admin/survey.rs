@@ -41,7 +41,7 @@ pub(super) struct Survey {
     pub transactions: TransactionFigures,
     /// The producers in all replicas, and those that were evicted.
     pub producers: (u64, u64),
-    pub history: Option<TierStatus>,
+    pub tiering: Option<TierStatus>,
     pub remote: Option<RemoteStats>,
     pub modes: Vec<ModeStats>,
     pub manifests: Vec<ManifestFigures>,
@@ -160,7 +160,7 @@ impl Survey {
     /// What is wrong beside `problems`, in sentences for the page. None of it demotes a node.
     pub(super) fn warnings(&self) -> Vec<String> {
         let segments = self.shards.iter().map(|it| it.corrupt_segments).sum();
-        let objects = self.history.as_ref().map_or(0, |it| it.damaged_objects);
+        let objects = self.tiering.as_ref().map_or(0, |it| it.damaged_objects);
         // A single broker's count as offline.
         let unopened = self.cluster.as_ref().map_or(0, |_| self.partitions_not_led);
         let counts = [
@@ -169,7 +169,7 @@ impl Survey {
             (self.manifests.iter().map(|it| it.overdue_deletions()).sum(), "objects that it cannot delete"),
             (unopened, "partitions that it leads and has not opened"),
         ];
-        let is_behind = self.history.as_ref().is_some_and(|it| it.pressure >= 1.0);
+        let is_behind = self.tiering.as_ref().is_some_and(|it| it.pressure >= 1.0);
         let found = counts.iter().filter(|it| it.0 > 0).map(|(count, what)| format!("{what}: {count}"));
         found.chain(is_behind.then(|| "the upload backlog is over its limit".to_owned())).collect()
     }
@@ -189,12 +189,12 @@ impl Survey {
         // There may be very many, and clients are not to wait for that.
         let counting = spawn_blocking(move || TransactionFigures::of(&asked.transactions));
         let transactions = counting.await.unwrap_or_default();
-        let history = broker.history.as_ref().map(|history| history.status());
-        let remote = broker.history.as_ref().map(|history| history.remote_stats());
+        let tiering = broker.history.as_ref().map(|tiering| tiering.status());
+        let remote = broker.history.as_ref().map(|tiering| tiering.remote_stats());
         let cluster = ClusterFigures::of(broker, deadline).await;
         let groups = groups(broker).await;
         let modes = broker.modes.as_ref().map(|modes| modes.storage.stats()).unwrap_or_default();
-        let manifests = ManifestFigures::of(broker, history.as_ref(), &modes);
+        let manifests = ManifestFigures::of(broker, tiering.as_ref(), &modes);
         let store_waits = broker.modes.as_ref().map(|_| broker.topics.producers.store_waits.waits());
         let producers = (broker.topics.producers.count() as u64, broker.topics.producers.evicted());
         let partitions_to_move = broker
@@ -209,7 +209,7 @@ impl Survey {
             groups,
             transactions,
             producers,
-            history,
+            tiering,
             remote,
             modes,
             manifests,

@@ -75,11 +75,11 @@ impl Catalog {
         let modes = self.local.get().and_then(|local| local.reconciler.modes.as_ref());
         let Some((modes, topic)) = modes.zip(self.topic(name)) else { return Ok(()) };
         let why = "the object store does not respond; the topic exists, and is available when it does";
-        let history = self.local.get().and_then(|local| local.reconciler.history.get());
+        let tiering = self.local.get().and_then(|local| local.reconciler.tiering.get());
         let opening = timeout(STORE_TIMEOUT, async {
             // Upload the topic's record now, together with all other pending records.
-            if let Some(history) = history.filter(|_| topic.settings.commits_to_store()) {
-                let _ = history.flush().await;
+            if let Some(tiering) = tiering.filter(|_| topic.settings.commits_to_store()) {
+                let _ = tiering.flush().await;
             }
             modes.opened(&topic).await;
         });

@@ -75,11 +75,11 @@ impl Catalog {
     pub(crate) async fn lead_all(
         &self,
         log: &Log,
-        history: Option<Arc<History>>,
+        tiering: Option<Arc<History>>,
         modes: Option<Arc<Modes>>,
         groups: Option<Groups>,
     ) -> Result<(), TopicError> {
-        let local = LocalPartitions::open(Reconciler::new(self, log, (history, modes), groups, None)).await?;
+        let local = LocalPartitions::open(Reconciler::new(self, log, (tiering, modes), groups, None)).await?;
         self.journal.subscribe(self.local.get_or_init(|| Arc::new(local)));
         Ok(())
     }
@@ -94,11 +94,11 @@ impl Catalog {
     /// Attaches tiered storage.
     ///
     /// # Errors
-    /// [`TopicError::NoStore`] if `history` is none, but a topic has records in an object store.
-    pub fn with_history(mut self, history: Option<Arc<History>>) -> Result<Catalog, TopicError> {
-        if let Some((local, history)) = self.local.get().zip(history) {
-            self.producers.tier.connect(history.tier());
-            local.use_history(history);
+    /// [`TopicError::NoStore`] if `tiering` is none, but a topic has records in an object store.
+    pub fn with_history(mut self, tiering: Option<Arc<History>>) -> Result<Catalog, TopicError> {
+        if let Some((local, tiering)) = self.local.get().zip(tiering) {
+            self.producers.tier.connect(tiering.tier());
+            local.use_tiering(tiering);
             self.policy.has_store = true;
         }
         self.check_store().map(|()| self)

@@ -37,7 +37,7 @@ impl LocalPartitions {
     pub(super) async fn open(reconciler: Arc<Reconciler>) -> Result<LocalPartitions, ControlError> {
         let (begun_anew, pending) = Default::default();
         let mut local = LocalPartitions { reconciler: reconciler.clone(), begun_anew, pending };
-        reconciler.history.get().into_iter().for_each(|history| local.use_history(history.clone()));
+        reconciler.tiering.get().into_iter().for_each(|tiering| local.use_tiering(tiering.clone()));
         for name in reconciler.strays() {
             tracing::info!(partition = name, "removing a leftover partition that belongs to no topic");
             reconciler.delete([name]).await?;
@@ -58,9 +58,9 @@ impl LocalPartitions {
         Ok(local)
     }
 
-    pub(super) fn use_history(&self, history: Arc<History>) {
+    pub(super) fn use_tiering(&self, tiering: Arc<History>) {
         let (reconciler, registry) = (&self.reconciler, Arc::downgrade(&self.reconciler.registry));
-        let tier = reconciler.history.get_or_init(|| history).tier();
+        let tier = reconciler.tiering.get_or_init(|| tiering).tier();
         tier.set_retention_source(move |replica| registry.upgrade()?.retention_of(replica));
         // The engine has its settings already.
         reconciler.select(|key, _| Some(key)).into_iter().for_each(|key| drop(reconciler.configure(key)));

@@ -71,7 +71,7 @@ pub(crate) struct Reconciler {
     pub(super) journal: Journal,
     pub(super) registry: Arc<Registry>,
     pub producers: Arc<ProducerStates>,
-    pub(super) history: OnceLock<Arc<History>>,
+    pub(super) tiering: OnceLock<Arc<History>>,
     pub(super) modes: Option<Arc<Modes>>,
     groups: Option<Groups>,
     /// None on a single broker.
@@ -85,7 +85,7 @@ impl Reconciler {
     pub(crate) fn new(
         catalog: &Catalog,
         log: &Log,
-        (history, modes): (Option<Arc<History>>, Option<Arc<Modes>>),
+        (tiering, modes): (Option<Arc<History>>, Option<Arc<Modes>>),
         groups: Option<Groups>,
         node: Option<Node>,
     ) -> Arc<Reconciler> {
@@ -94,7 +94,7 @@ impl Reconciler {
             journal: catalog.journal.clone(),
             registry: catalog.registry.clone(),
             producers: catalog.producers.clone(),
-            history: history.map(OnceLock::from).unwrap_or_default(),
+            tiering: tiering.map(OnceLock::from).unwrap_or_default(),
             modes,
             groups,
             node,
@@ -126,7 +126,7 @@ impl Reconciler {
     /// None if the partition's topic is not known.
     pub(crate) fn wanted(&self, key: PartitionKey) -> Option<Wanted> {
         let internal = |name| {
-            let tiered = self.history.get().is_some();
+            let tiered = self.tiering.get().is_some();
             let config = PartitionConfig { compact: true, tiered, ..PartitionConfig::default() };
             Wanted { name, config, ..Wanted::default() }
         };
@@ -182,10 +182,10 @@ impl Reconciler {
         let mut all = lock(&self.open);
         let open = all.get_mut(&key)?;
         let Wanted { name, config, trigger, retention, compaction } = self.wanted(key)?;
-        if let Some(history) = self.history.get() {
+        if let Some(tiering) = self.tiering.get() {
             // The store keeps its records after tiering is turned off.
-            history.retain(open.partition.id(), retention);
-            history.tier().set_compaction(open.partition.id(), compaction);
+            tiering.retain(open.partition.id(), retention);
+            tiering.tier().set_compaction(open.partition.id(), compaction);
         }
         let triggering = (open.trigger != trigger).then(|| open.partition.set_compaction_trigger(trigger));
         let is_retry = std::mem::take(&mut open.is_misconfigured);

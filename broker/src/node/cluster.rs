@@ -141,9 +141,9 @@ async fn open(
     let (node, config, led) = (admission.node(), &options.config, Arc::new(Led::default()));
     let producers = ProducerStates::open(log).await;
     producers.join_cluster(led.clone());
-    let (store, history) = open_store(admission, log, config, led.clone()).await?;
-    let modes = history.as_ref().map(|history| {
-        Modes::new(history.storage(config, log, Some(led.clone())), Some(MetadataUploads::new(log, history)))
+    let (store, tiering) = open_store(admission, log, config, led.clone()).await?;
+    let modes = tiering.as_ref().map(|tiering| {
+        Modes::new(tiering.storage(config, log, Some(led.clone())), Some(MetadataUploads::new(log, tiering)))
     });
     let policy = TopicPolicy {
         replication_factor: node.config().replication_factor.into(),
@@ -156,7 +156,7 @@ async fn open(
         log: log.clone(),
         metadata: Journal::of_cluster(node.clone()),
         producers,
-        history,
+        tiering,
         modes,
     };
     let (id, topology) = (node.cluster_id().to_owned(), Arc::new(node.clone()));
@@ -195,8 +195,8 @@ async fn open(
 }
 
 async fn back_up(broker: &Broker, request: &[u8]) -> Option<Bytes> {
-    let Broker { log, transactions, history, .. } = broker;
-    let store_url = history.as_ref().map(|it| it.raw_store().url().to_owned());
+    let Broker { log, transactions, history: tiering, .. } = broker;
+    let store_url = tiering.as_ref().map(|it| it.raw_store().url().to_owned());
     let host = backups::Host { node: broker.topology.node().ok()?, log, transactions, store_url };
     broker.backups.respond(host, request).await
 }

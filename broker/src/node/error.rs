@@ -21,7 +21,7 @@ pub enum BrokerError {
     /// The metadata log can't be read or written.
     #[error(transparent)]
     Journal(#[from] JournalError),
-    /// The history of topics did not start.
+    /// Tiered storage did not start.
     #[error(transparent)]
     History(#[from] HistoryError),
     /// Topics could not be brought in order.

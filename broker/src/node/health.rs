@@ -86,8 +86,8 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
         }
     };
     let probing = async {
-        if let (Ok(node), Some(history)) = (broker.topology.node(), &broker.history) {
-            probe_store(node, &*history.raw_store()).await;
+        if let (Ok(node), Some(tiering)) = (broker.topology.node(), &broker.history) {
+            probe_store(node, &*tiering.raw_store()).await;
         }
     };
     let storing = async {

@@ -110,9 +110,9 @@ impl BrokerHost {
             });
         }
         // The refresh in progress may have begun before this replica was reset to its leader's start.
-        let history = self.broker.history.as_ref().filter(|_| is_tiered);
+        let tiering = self.broker.history.as_ref().filter(|_| is_tiered);
         let storage = self.broker.topics.producers.tier.components(Replicated(leadership));
-        Some(self.replicas.leader(key, storage, marks, history.map_or(0, |it| it.refreshes() + 2)))
+        Some(self.replicas.leader(key, storage, marks, tiering.map_or(0, |it| it.refreshes() + 2)))
     }
 
     /// Loads the groups and transactions of a partition, once all that earlier leaders wrote is committed.
@@ -157,8 +157,8 @@ impl Replicas for BrokerHost {
             // This node's remote manifest may not have the copy yet.
             let start =
                 Offset(host.log_start(key).max(host.broker.topics.registry.copied_to(key)).unwrap_or(0));
-            let Some(history) = &host.broker.history else { return start };
-            history.attach(&partition).await.max(start)
+            let Some(tiering) = &host.broker.history else { return start };
+            tiering.attach(&partition).await.max(start)
         })
     }
 

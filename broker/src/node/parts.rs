@@ -33,7 +33,7 @@ pub(super) struct Parts {
     pub log: Log,
     pub metadata: Journal,
     pub producers: Arc<ProducerStates>,
-    pub history: Option<Arc<History>>,
+    pub tiering: Option<Arc<History>>,
     pub modes: Option<Arc<Modes>>,
 }
 
@@ -47,9 +47,9 @@ impl Parts {
         group_partitions: usize,
         found: &mut Found,
     ) -> Result<Arc<Broker>, BrokerError> {
-        let Parts { options, policy, log, metadata, producers, history, modes } = self;
+        let Parts { options, policy, log, metadata, producers, tiering, modes } = self;
         let config = options.config;
-        history.iter().for_each(|history| producers.tier.connect(history.tier()));
+        tiering.iter().for_each(|tiering| producers.tier.connect(tiering.tier()));
         let topics = Catalog::load(metadata.clone(), found, policy, producers)?;
         let groups = Groups::with_partitions(config.groups, group_partitions, Some(log.clock()));
         groups.use_topics(Box::new(topics.registry.clone()));
@@ -84,7 +84,7 @@ impl Parts {
             cluster_id,
             log,
             topics,
-            history,
+            history: tiering,
             groups,
             producer_ids,
             modes,

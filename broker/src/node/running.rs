@@ -231,7 +231,7 @@ impl Running {
 /// Resolves when the object store has another owner, which would lack whatever this broker acknowledged.
 async fn taken_over(broker: &Broker) -> BrokerError {
     match &broker.history {
-        Some(history) => BrokerError::History(history.fenced().await.into()),
+        Some(tiering) => BrokerError::History(tiering.fenced().await.into()),
         None => stateless::fenced(broker).await,
     }
 }
@@ -263,9 +263,9 @@ fn gave_up(ended: tokio::task::JoinError) -> BrokerError {
 
 async fn maintain(broker: Arc<Broker>, host: Option<BrokerHost>, admission: Arc<Admission>) {
     let watching = async {
-        while let Some(history) = &broker.history {
+        while let Some(tiering) = &broker.history {
             tokio::time::sleep(WATCH_EVERY).await;
-            history.watch();
+            tiering.watch();
         }
     };
     let topics = &broker.topics;

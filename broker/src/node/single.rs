@@ -52,13 +52,13 @@ async fn start_broker(
     check_start(&config, store.clone()).await?;
     let store = if store.is_some() { store } else { open_raw_store(&config).map_err(HistoryError::from)? };
     let producers = ProducerStates::open(&engine).await;
-    let history = History::start_on(&engine, &config, store).await?;
-    let modes = history.as_ref().map(|history| {
-        Modes::new(history.storage(&config, &engine, None), Some(MetadataUploads::new(&engine, history)))
+    let tiering = History::start_on(&engine, &config, store).await?;
+    let modes = tiering.as_ref().map(|tiering| {
+        Modes::new(tiering.storage(&config, &engine, None), Some(MetadataUploads::new(&engine, tiering)))
     });
     let (policy, log) = (TopicPolicy::of(&config, options.topic_defaults.clone()), engine.log().clone());
     let (metadata, found) = Journal::load(&log).await?;
-    let broker = open(Parts { options, policy, log, metadata, producers, history, modes }, found).await?;
+    let broker = open(Parts { options, policy, log, metadata, producers, tiering, modes }, found).await?;
     Ok(Running::new(broker, engine, ports, None))
 }
 
@@ -67,7 +67,7 @@ pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, 
     let (node_id, (id, new_id)) = (parts.options.config.node_id, cluster_id(&mut found)?);
     let has_groups = found.has_key(|key| group_of_key(key).is_some());
     let broker = parts.assemble(id, Arc::new(Single(node_id)), 1, &mut found)?;
-    let Broker { log, metadata, topics, groups, history, modes, .. } = &*broker;
+    let Broker { log, metadata, topics, groups, history: tiering, modes, .. } = &*broker;
     metadata.set_node_id(node_id);
     topics.check_store()?;
     topics.add_offsets_topic(log, has_groups).await?;
@@ -78,12 +78,12 @@ pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, 
         return Err(JournalError::Malformed { key: key.to_owned(), reason }.into());
     }
     metadata.write(new_id.into_iter().collect()).await?;
-    topics.lead_all(log, history.clone(), modes.clone(), Some(groups.clone())).await?;
+    topics.lead_all(log, tiering.clone(), modes.clone(), Some(groups.clone())).await?;
     broker.monitor.check_clock(log);
     groups.forget_gone(|topic| topics.readable(topic).is_some() && !topics.has_begun_anew(topic)).await;
     broker.security.initialize(SecurityError::unconfirmed).await?;
     if let Some(modes) = modes {
-        let is_store_down = history.as_ref().is_some_and(|it| it.tier().started_offline());
+        let is_store_down = tiering.as_ref().is_some_and(|it| it.tier().started_offline());
         modes.start_single(&topics.topics(), is_store_down).await;
     }
     Ok(broker)

@@ -62,7 +62,7 @@ async fn start_broker(mut options: BrokerOptions) -> Result<Running, BrokerError
     let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, options.topic_defaults.clone()) };
     let (log, (metadata, found)) = (engine.log().clone(), Journal::of_table(table));
     let producers = ProducerStates::open(&log).await;
-    let parts = Parts { options, policy, log, metadata, producers, history: None, modes: Some(modes) };
+    let parts = Parts { options, policy, log, metadata, producers, tiering: None, modes: Some(modes) };
     Ok(Running::new(single::open(parts, found).await?, engine, ports, None))
 }
 

@@ -108,7 +108,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
     let (now, timeout) =
         (Instant::now(), Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)));
     // The response is delayed while the object store has to catch up.
-    let wait = call.broker.history.as_ref().and_then(|history| history.wait());
+    let wait = call.broker.history.as_ref().and_then(|tiering| tiering.wait());
     let mut producing = Producing {
         response: Response::new(request, wait.map_or(0, |wait| wait.as_millis() as i32)),
         unvalidated: Vec::new(),

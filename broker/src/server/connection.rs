@@ -233,8 +233,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     async fn write(&mut self, response: Response) -> Result<(), End> {
         self.note_activity();
-        if let Some(history) = &self.broker.history
-            && !history.may_respond(self.active_at.into()).await
+        if let Some(tiering) = &self.broker.history
+            && !tiering.may_respond(self.active_at.into()).await
         {
             return Err(End::Stopping);
         }

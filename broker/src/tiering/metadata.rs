@@ -21,8 +21,8 @@ pub(crate) struct MetadataUploads {
 }
 
 impl MetadataUploads {
-    pub(crate) fn new(log: &Log, history: &History) -> MetadataUploads {
-        MetadataUploads { log: log.clone(), tier: history.tier.clone(), turn: Mutex::default() }
+    pub(crate) fn new(log: &Log, tiering: &History) -> MetadataUploads {
+        MetadataUploads { log: log.clone(), tier: tiering.tier.clone(), turn: Mutex::default() }
     }
 
     /// An offset after all changes that this broker has applied.

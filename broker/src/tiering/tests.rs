@@ -40,7 +40,7 @@ impl Hook for Silent {
     }
 }
 
-/// A log on a simulated disk, on the test's own thread, as its history is.
+/// A log on a simulated disk, on the test's own thread, as its tier is.
 struct World {
     disk: SimDisk,
     shard: OwnedShard,
@@ -85,13 +85,13 @@ impl World {
 
     /// Sends a record as a producer does that waits for its answer, which is held back where it has to be.
     /// Returns how long the append took.
-    async fn produce(&mut self, to: &Partition, history: &History, number: u64) -> Duration {
+    async fn produce(&mut self, to: &Partition, tiering: &History, number: u64) -> Duration {
         let began = Instant::now();
         let appended = self.until_done(to.append(format!("{number:01000}"))).await;
         assert_eq!(appended.unwrap().base_offset, Offset(number));
         let took = began.elapsed();
-        history.watch();
-        let answered = took + history.wait().unwrap_or_default();
+        tiering.watch();
+        let answered = took + tiering.wait().unwrap_or_default();
         while began.elapsed() < answered.max(EVERY) {
             self.pass(REST).await;
         }
@@ -110,48 +110,48 @@ async fn two_hours_without_the_store_slow_producers_down_and_lose_nothing() {
     let creating = log.start_create("p", config);
     let p = world.until_done(creating).await.unwrap();
     let store = Arc::new(Hooked::<Silent>::default());
-    let patient = Arc::new(RetryingStore::new(store.clone(), RetryConfig::default()).unwrap());
+    let retrying = Arc::new(RetryingStore::new(store.clone(), RetryConfig::default()).unwrap());
     let config = TierConfig {
         backlog_bytes_max: BACKLOG_BYTES_MAX,
         object_bytes_max: 1 << 20,
         ..TierConfig::default()
     };
-    let starting = Tier::start_within(&log, patient.clone(), Arc::new(Memory::default()), config, false);
-    let history = History::new(world.until_done(starting).await.unwrap(), patient);
+    let starting = Tier::start_within(&log, retrying.clone(), Arc::new(Memory::default()), config, false);
+    let tiering = History::new(world.until_done(starting).await.unwrap(), retrying);
     let mut next = 0;
     while next < 100 {
-        world.produce(&p, &history, next).await;
+        world.produce(&p, &tiering, next).await;
         next += 1;
     }
-    world.until_done(history.tier.flush()).await.unwrap();
+    world.until_done(tiering.tier.flush()).await.unwrap();
 
     store.away.store(true, Ordering::Relaxed);
-    let (kept, went) = (history.end(p.id()).unwrap(), Instant::now());
+    let (kept, went) = (tiering.end(p.id()).unwrap(), Instant::now());
     let (mut warned_at, mut slowed_at) = (None, None);
     while went.elapsed() < AWAY {
-        world.produce(&p, &history, next).await;
+        world.produce(&p, &tiering, next).await;
         next += 1;
-        let (found, waits) = (history.tier.pressure(), (next - kept.0) * RECORD_BYTES);
+        let (found, waits) = (tiering.tier.pressure(), (next - kept.0) * RECORD_BYTES);
         let computed = waits as f64 / BACKLOG_BYTES_MAX as f64;
         assert!((found - computed).abs() < 0.01, "{found}, and {computed} after {:?}", went.elapsed());
-        warned_at = warned_at.or(history.warned.load(Ordering::Relaxed).then_some(found));
-        slowed_at = slowed_at.or(history.wait().map(|_| found));
+        warned_at = warned_at.or(tiering.warned.load(Ordering::Relaxed).then_some(found));
+        slowed_at = slowed_at.or(tiering.wait().map(|_| found));
     }
     let is_in = |range: Range<f64>, at: Option<f64>| at.is_some_and(|at| range.contains(&at));
     assert!(is_in(0.80..0.81, warned_at) && is_in(0.95..0.96, slowed_at), "{warned_at:?} {slowed_at:?}");
-    assert_eq!(history.wait(), Some(WAIT.1), "more waits than should, and nobody is refused");
+    assert_eq!(tiering.wait(), Some(WAIT.1), "more waits than should, and nobody is refused");
     let info = world.until_done(p.describe()).await.unwrap();
     assert!(info.local_start <= kept, "what is on disk only stays there: {info:?}");
 
     store.away.store(false, Ordering::Relaxed);
     let back = Instant::now();
-    while history.tier.pressure() > 0.05 {
-        let took = world.produce(&p, &history, next).await;
+    while tiering.tier.pressure() > 0.05 {
+        let took = world.produce(&p, &tiering, next).await;
         next += 1;
         assert!(took < Duration::from_millis(100), "an append took {took:?} beside the uploads");
-        assert!(back.elapsed() < AWAY / 4, "it does not drain: {:?}", history.status());
+        assert!(back.elapsed() < AWAY / 4, "it does not drain: {:?}", tiering.status());
     }
-    assert_eq!(history.wait(), None);
+    assert_eq!(tiering.wait(), None);
     check(&mut world, &p, kept, next).await;
 }
 

@@ -1,5 +1,5 @@
-//! Whether an object store can be trusted with a history: asked, timed, and raced for. A host's checks read
-//! files; this one needs the store itself.
+//! Checks that an object store is suitable for tiered storage: its operations, its latency and its
+//! conditional create. Unlike the checks of the host, this one sends requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::tier::{advice, open, runtime};
 
 /// Objects written, read and deleted one after the other.
 pub(super) const TRIES: u32 = 10;
-/// Their length: about that of a catalog's step.
+/// Their length: about that of a manifest version.
 const BYTES: usize = 4 << 10;
 /// Longest that one of them may take with all its tries, ms.
 const DEADLINE_MS: u64 = 15_000;
@@ -56,7 +56,7 @@ fn failed(error: &StoreError) -> Finding {
     finding(Verdict::Fail, found, error.to_string(), Some(advice(error.failure)))
 }
 
-/// Whether it does everything a history needs, and how fast.
+/// Checks that the store supports every operation that tiered storage needs, and times them.
 async fn ask(store: &RetryingStore) -> Finding {
     if let Err(error) = write_and_read(store).await {
         return failed(&error);

@@ -41,7 +41,7 @@ pub(crate) struct BeginArgs {
 struct JsonReport {
     uploaded_objects: u64,
     uploaded_bytes: u64,
-    /// Offsets that only the history before had, by partition.
+    /// Offsets that only the previous store had, by partition.
     left_behind: BTreeMap<String, u64>,
 }
 

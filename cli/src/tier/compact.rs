@@ -38,12 +38,12 @@ struct JsonReport {
     object_bytes: u64,
 }
 
-/// Uploads the rest, merges, and deletes what was merged.
+/// Uploads the remaining records, merges small objects, and deletes the objects that were merged.
 pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCode> {
     let (runtime, store) = (runtime()?, args.from.open()?);
     let known = runtime.block_on(catalog(&*store))?;
     let (engine, copy) = owner::open(global, &*store, &known)?;
-    // Clearing up would end an upload that this is to go on with.
+    // Garbage collection would abort a multipart upload that this command should resume.
     let config = TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() };
     let tier = Tier::start(engine.log(), store.clone(), copy.clone(), config, false)?;
     let mut progress = Progress::start(args.progress, Unit::Bytes, None);
@@ -62,7 +62,7 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
         if args.single_object { tier.make_single_objects().await } else { tier.compact_objects().await }
     };
     let merged = match runtime.block_on(watched(&tier, merging, &mut look)) {
-        // The rest was merged, and the next run would not know what that has replaced.
+        // The other objects were merged, and the next run would not know which objects they replaced.
         Err(TierError::Store(error)) if error.is_loss() => Err(TierError::Store(error)),
         merged => Ok(merged.map_err(explain)?),
     };

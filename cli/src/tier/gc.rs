@@ -33,10 +33,10 @@ struct JsonReport {
     bytes: u64,
 }
 
-/// Lists what nothing refers to, asks, and deletes it.
+/// Lists the unreferenced objects, asks for confirmation, and deletes them.
 pub(super) fn run(global: &Global, args: &GcArgs) -> anyhow::Result<ExitCode> {
     let (runtime, store) = (runtime()?, args.from.open()?);
-    // What a running log has on its way looks unused too: so it is opened here before anything is listed.
+    // A running log's uploads in flight look unused too, so lock its directory before the listing.
     let catalog_before = runtime.block_on(catalog(&*store))?;
     let config = open::config(global)?;
     let data_dir = config.data_dir.clone();

@@ -1,4 +1,4 @@
-//! `thalweg tier`: the history that a log keeps in an object store.
+//! `thalweg tier`: inspects and maintains a log's tiered storage.
 
 mod begin;
 mod compact;

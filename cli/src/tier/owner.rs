@@ -1,4 +1,4 @@
-//! The closed data directory whose history it is.
+//! Opens the closed data directory that owns a store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use crate::Global;
 use crate::errors::WithHint;
 use crate::open;
 
-/// The copy of the catalog in a data directory.
+/// A data directory's local copy of the remote manifest.
 pub(crate) fn copy_in(data_dir: &Path) -> anyhow::Result<Arc<dyn ObjectStore>> {
     Ok(thalweg_broker::history::copy(data_dir)?)
 }
 
-/// Opens the data directory, if the history of `catalog` is its own.
+/// Opens the data directory, if it owns the tiered storage of `catalog`.
 pub(super) fn open(
     global: &Global,
     store: &dyn ObjectStore,
@@ -38,7 +38,7 @@ pub(super) fn open_as_owner(
     catalog: &Catalog,
 ) -> anyhow::Result<Engine> {
     let data_dir = config.data_dir.clone();
-    // Even its first node holds only some of the partitions, and would take the others for deleted.
+    // Even a cluster's first node holds only some of the partitions, and would take the others for deleted.
     let is_node = thalweg_cluster::node::is_node(&data_dir);
     anyhow::ensure!(
         !is_node,

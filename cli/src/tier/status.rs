@@ -58,7 +58,7 @@ impl<'a> JsonPartition<'a> {
     }
 }
 
-/// Shows the catalog, from the store alone.
+/// Shows the remote manifest. It needs no data directory.
 pub(super) fn run(global: &Global, args: &StatusArgs) -> anyhow::Result<ExitCode> {
     let (store, catalog) = args.from.find(&runtime()?)?;
     let mut partitions: Vec<JsonPartition<'_>> =

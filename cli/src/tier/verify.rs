@@ -35,7 +35,7 @@ struct JsonReport<'a> {
     damage: &'a [CorruptObject],
 }
 
-/// Reads every object and says what is damaged.
+/// Reads every object and reports the corrupt objects.
 pub(super) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode> {
     let runtime = runtime()?;
     let (store, catalog) = args.from.find(&runtime)?;

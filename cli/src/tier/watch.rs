@@ -1,4 +1,4 @@
-//! Looking on while a history works.
+//! Shows the progress of a tier's work.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -6,10 +6,10 @@ use std::time::Duration;
 use thalweg_remote::tier::{Tier, TierError, TierStatus};
 use tokio::time::timeout;
 
-/// Pause between two looks at how far it is.
+/// The interval between two updates of the progress.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// Waits for the history to do something, and looks at it meanwhile.
+/// Awaits a tier's work, and reports the tier's status meanwhile.
 pub(super) async fn watched(
     tier: &Tier,
     work: impl Future<Output = Result<(), TierError>>,

@@ -32,7 +32,7 @@ pub(crate) fn expand_text(text: &str) -> Result<String, String> {
     expanded.map_err(|path| format!("the path {path:?} is not valid UTF-8"))
 }
 
-/// Expands the home directory in a URL such as `file://~/history`.
+/// Expands the home directory in a URL such as `file://~/store`.
 pub(crate) fn expand_url(url: &str) -> Result<String, String> {
     let url = url.trim();
     let Some(path) = url.strip_prefix("file://") else { return Ok(url.to_owned()) };

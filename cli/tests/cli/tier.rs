@@ -1,4 +1,4 @@
-//! The history of a log in a folder: looked at, checked, cleared up, and made a log again.
+//! The commands that show, verify, clean up and recover a log's tiered storage in a folder.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,8 +13,8 @@ use crate::home::Home;
 /// An object that an upload has left which ended in the middle.
 const LEFT: &str = "store/segment/0000000100000fff.log";
 
-/// A closed log with a history of six objects: 60 records of `a`, 30 of `b`.
-fn with_history() -> Home {
+/// A closed log with six objects in its store: 60 records of `a`, 30 of `b`.
+fn with_store() -> Home {
     let home = Home::new();
     let mut config: Config = toml::from_str(std::str::from_utf8(&home.read("config.toml")).unwrap()).unwrap();
     config.threads.pin = false;
@@ -51,8 +51,8 @@ fn objects(home: &Home) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_history_is_shown_from_the_store_alone() {
-    let home = with_history();
+fn the_status_is_shown_from_the_store_alone() {
+    let home = with_store();
     fs::remove_dir_all(home.path("data")).unwrap();
     let from = url(&home);
     let shown = home.run(&format!("tier status {from}"));
@@ -70,7 +70,7 @@ fn a_history_is_shown_from_the_store_alone() {
 
 #[test]
 fn damage_is_named_with_its_place_and_what_it_hits() {
-    let home = with_history();
+    let home = with_store();
     let verify = format!("tier verify {}", url(&home));
     assert!(home.run(&verify).quiet().ends_with("\nno corruption found\n"));
     let files = objects(&home);
@@ -96,7 +96,7 @@ fn damage_is_named_with_its_place_and_what_it_hits() {
 
 #[test]
 fn small_objects_become_one_and_what_nobody_needs_goes() {
-    let home = with_history();
+    let home = with_store();
     let from = url(&home);
     home.write(LEFT, "half of an object");
     assert!(home.run(&format!("tier gc {from} --dry-run")).quiet().starts_with("would delete 1 objects"));
@@ -119,7 +119,7 @@ fn small_objects_become_one_and_what_nobody_needs_goes() {
 
 #[test]
 fn what_was_merged_is_deleted_also_if_another_partition_is_damaged() {
-    let home = with_history();
+    let home = with_store();
     let first = objects(&home).remove(0);
     let mut bytes = fs::read(&first).unwrap();
     let of_b = memchr::memmem::find(&bytes, b"b-0-0").unwrap();
@@ -131,8 +131,8 @@ fn what_was_merged_is_deleted_also_if_another_partition_is_damaged() {
 }
 
 #[test]
-fn a_lost_log_comes_back_and_the_old_one_has_no_history_any_more() {
-    let home = with_history();
+fn a_lost_log_is_recovered_and_the_old_log_is_fenced() {
+    let home = with_store();
     let from = url(&home);
     home.run(&format!("recover {from}")).fails(1, &["data is not empty", "new --data-dir"]);
     let recovered = home.run(&format!("recover {from} --data-dir new --json")).json().remove(0);
@@ -149,8 +149,8 @@ fn a_lost_log_comes_back_and_the_old_one_has_no_history_any_more() {
 }
 
 #[test]
-fn a_new_history_begins_with_what_is_on_disk() {
-    let home = with_history();
+fn a_new_store_begins_with_what_is_on_disk() {
+    let home = with_store();
     home.run(&format!("tier begin --to file://{}", home.path("store").display()))
         .fails(1, &["already contains a tiered log", "give a new prefix"]);
     home.run("log trim a --before 20").quiet(); // from the disk only
@@ -166,7 +166,7 @@ fn a_new_history_begins_with_what_is_on_disk() {
 }
 
 #[test]
-fn a_store_without_a_history_is_refused_and_nothing_is_made() {
+fn a_store_without_a_manifest_is_refused_and_nothing_is_made() {
     let home = Home::new();
     let from = url(&home);
     for command in ["tier status", "recover", "tier compact", "tier gc"] {

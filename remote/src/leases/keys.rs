@@ -54,8 +54,8 @@ pub fn owner(thing: &Resource) -> String {
 
 /// The key that records the version of a remote manifest.
 #[must_use]
-pub fn manifest(history: &str) -> String {
-    format!("{STORAGE}manifests/{history}")
+pub fn manifest(store: &str) -> String {
+    format!("{STORAGE}manifests/{store}")
 }
 
 /// A writer that is alive: ends with its lease.

@@ -35,8 +35,8 @@ macro_rules! contract {
                 owners::an_owner_keeps_others_out_until_it_lets_go
                 owners::who_lost_its_lease_is_fenced_whether_somebody_came_or_not
                 owners::a_session_gets_anew_what_it_had
-                uploads::a_history_goes_on_only_under_its_lease
-                uploads::who_has_lost_a_history_does_not_take_its_lease
+                uploads::uploads_continue_only_under_the_lease
+                uploads::a_fenced_owner_does_not_take_the_lease
             );
         }
     };

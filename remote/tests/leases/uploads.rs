@@ -1,4 +1,4 @@
-//! A history under a lease.
+//! Uploads under a lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ async fn end_leases(metadata: &Shared) {
     }
 }
 
-/// A log with a partition for the history.
+/// A log with a tiered partition.
 async fn log() -> (TempDir, Engine, Partition) {
     let dir = tempfile::tempdir().unwrap();
     let mut config = Config::new(dir.path());
@@ -39,7 +39,7 @@ async fn log() -> (TempDir, Engine, Partition) {
     (dir, engine, a)
 }
 
-/// Its history, which goes on when it is told to.
+/// The log's tier, which uploads only on request.
 fn leased(engine: &Engine, store: &Arc<Memory>, metadata: &Shared) -> Tier {
     let config =
         TierConfig { upload_age_max_ms: u64::MAX, check_interval_ms: u64::MAX, ..Default::default() };
@@ -47,7 +47,7 @@ fn leased(engine: &Engine, store: &Arc<Memory>, metadata: &Shared) -> Tier {
     Tier::start_leased(engine.log(), store.clone(), Arc::new(Memory::default()), config, terms).unwrap()
 }
 
-pub(crate) async fn who_has_lost_a_history_does_not_take_its_lease(metadata: &Shared) {
+pub(crate) async fn a_fenced_owner_does_not_take_the_lease(metadata: &Shared) {
     let store = Arc::new(Memory::default());
     let ((_dir, engine, a), (_other_dir, other, b)) = (log().await, log().await);
     let (owner, loser) = (leased(&engine, &store, metadata), leased(&other, &store, metadata));
@@ -60,7 +60,7 @@ pub(crate) async fn who_has_lost_a_history_does_not_take_its_lease(metadata: &Sh
     owner.flush().await.unwrap();
 }
 
-pub(crate) async fn a_history_goes_on_only_under_its_lease(metadata: &Shared) {
+pub(crate) async fn uploads_continue_only_under_the_lease(metadata: &Shared) {
     let ((_dir, engine, a), store) = (log().await, Arc::new(Memory::default()));
     let tier = leased(&engine, &store, metadata);
     let one_more = async || {

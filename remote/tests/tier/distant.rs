@@ -87,14 +87,14 @@ fn a_long_catalog_works_on_azurite_without_start_after() {
 }
 
 #[test]
-fn a_history_with_unordered_listings_is_whole() {
+fn tiered_data_is_intact_with_unordered_listings() {
     let runtime = Runtime::new().unwrap();
     let store = runtime.block_on(Distant::unordered(4));
     put_through_everything(0, store.far.clone(), &store.near, || {});
 }
 
 #[test]
-fn a_history_on_a_distant_azurite_is_whole() {
+fn tiered_data_on_a_distant_azurite_is_intact() {
     let runtime = Runtime::new().unwrap();
     let Some(store) = runtime.block_on(Distant::azure()) else { return };
     put_through_everything(1, store.far.clone(), &store.near, || {});

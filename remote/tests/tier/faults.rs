@@ -24,7 +24,7 @@ struct Seed(u64);
 impl Drop for Seed {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("THALWEG_HISTORY_SEED={} does it again", self.0);
+            eprintln!("THALWEG_TIER_SEED={} does it again", self.0);
         }
     }
 }
@@ -89,8 +89,8 @@ fn ask_from_outside(store: &Arc<dyn ObjectStore>, world: &World) {
     assert_eq!(wait(verify(store, &catalog, |_| {})).unwrap(), []);
 }
 
-/// A log whose history goes through `way` to a store, and is looked at there in `truth`. Whatever is wrong
-/// with the way is so from the start, until `heal` is called.
+/// A log whose tier goes through `way` to a store, and is looked at there in `truth`. Whatever is wrong with
+/// the way is so from the start, until `heal` is called.
 pub(crate) fn put_through_everything(
     seed: u64,
     way: Arc<dyn ObjectStore>,
@@ -157,7 +157,7 @@ fn with_a_bad_store(seed: u64) {
 
 #[test]
 fn nothing_is_lost_or_there_twice_whatever_the_store_does() {
-    if let Ok(seed) = std::env::var("THALWEG_HISTORY_SEED") {
+    if let Ok(seed) = std::env::var("THALWEG_TIER_SEED") {
         return with_a_bad_store(seed.parse().unwrap());
     }
     // Most of the time each of them waits for the store.

@@ -196,7 +196,7 @@ fn a_repair_from_a_compacted_disk_keeps_a_key_whose_last_value_was_not_uploaded(
 }
 
 #[test]
-fn the_history_of_a_compacted_partition_does_not_grow_for_ever() {
+fn the_stored_data_of_a_compacted_partition_is_bounded() {
     let mut world = World::new();
     let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
     let keys = world.log().create("keys", config).unwrap();

@@ -1,4 +1,4 @@
-//! The owner of a history dies at any moment, and the next one goes on.
+//! The owner of a store is killed at any moment, and the next owner continues.
 //!
 //! It is this program, once more, in a process of its own.
 

@@ -28,7 +28,7 @@ fn is_told(world: &World, done: Result<(), TierError>) {
 }
 
 #[test]
-fn a_history_that_panics_says_so_until_the_log_is_opened_again() {
+fn a_tier_reports_its_panic_until_the_log_is_reopened() {
     let faulty = Faulty::new(0);
     let mut world = obedient(&faulty);
     let a = world.create("a", 100 << 10);

@@ -1,4 +1,4 @@
-//! The history of a log in an object store, with the real engine on a real disk.
+//! Tiered storage, with the real engine on a real disk.
 
 mod afterwards;
 mod away;

@@ -1,4 +1,4 @@
-//! One log at a time has a history.
+//! One log at a time owns a store.
 
 use std::fs;
 use std::path::Path;
@@ -83,7 +83,7 @@ fn partitions_of_another_log_are_others_whatever_their_names_are() {
 }
 
 #[test]
-fn a_recovery_that_ended_in_the_middle_leaves_the_history_alone() {
+fn an_interrupted_recovery_leaves_the_stored_records_alone() {
     let lost = World::new();
     lost.create("a", 1 << 30);
     lost.create("b", 1 << 30);
@@ -112,7 +112,7 @@ fn a_recovery_that_ended_in_the_middle_leaves_the_history_alone() {
 }
 
 #[test]
-fn a_history_starts_and_ends_where_nobody_may_wait() {
+fn a_tier_starts_and_stops_inside_an_async_runtime() {
     let mut world = World::new();
     let other = World::new();
     other.create("a", 1 << 30);
@@ -129,7 +129,7 @@ fn a_history_starts_and_ends_where_nobody_may_wait() {
 }
 
 #[test]
-fn a_log_comes_back_from_its_history_alone() {
+fn a_log_is_recovered_from_its_store_alone() {
     let mut lost = World::new();
     for name in ["a", "b", "c"] {
         lost.create(name, 300 << 10);
@@ -179,7 +179,7 @@ fn the_log_opens_without_the_store() {
     world.close();
     store.go(true);
     world.open();
-    assert_eq!(world.info("a").log_start, Offset(0), "nobody is told that the history is gone");
+    assert_eq!(world.info("a").log_start, Offset(0), "readers are not told that the stored records are gone");
     world.fill("a", 3000, 3100);
     let local = world.info("a").local_start.0;
     world.check("a", local, 3100);
@@ -214,7 +214,7 @@ fn an_older_copy_of_the_directory_is_refused_before_it_appends() {
 }
 
 #[test]
-fn a_store_that_is_away_is_not_taken_for_the_one_that_had_the_history() {
+fn an_unreachable_store_is_not_taken_for_the_previous_store() {
     let store = Away::at("away:");
     let mut world = World::on(store.clone());
     world.create("a", 1 << 30);
@@ -243,7 +243,7 @@ fn a_store_that_is_away_is_not_taken_for_the_one_that_had_the_history() {
 }
 
 #[test]
-fn a_new_history_that_does_not_begin_leaves_the_old_one() {
+fn a_failed_start_on_a_new_store_keeps_the_old_store() {
     let mut world = World::new();
     world.create("a", 1 << 30);
     for round in 0..3 {

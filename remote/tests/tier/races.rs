@@ -1,4 +1,4 @@
-//! Two who want one history: one line of steps, and the loser knows.
+//! Two logs race for one store. The manifest has one sequence of versions, and the loser is fenced.
 
 use std::io::{BufRead, BufReader};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::tier::world::{World, new_folder, small, wait};
 /// Steps that two owners take in the everyday run.
 const STEPS: u64 = 2000;
 
-/// Whether it was done. All that may go wrong is that another one has the history.
+/// Whether it was done. All that may go wrong is that another log owns the store.
 #[track_caller]
 fn won(done: Result<(), TierError>) -> bool {
     match done {
@@ -26,8 +26,8 @@ fn won(done: Result<(), TierError>) -> bool {
     }
 }
 
-/// Takes the history over each time that it is lost. Returns how often it was. It goes on until both
-/// owners are among the `losers`.
+/// Takes the store over each time that it is lost. Returns how often it was. It goes on until both owners are
+/// among the `losers`.
 fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64, losers: &AtomicU64) -> u64 {
     let dir = new_folder();
     let mut world = World::closed(dir.path(), store.clone());
@@ -50,7 +50,7 @@ fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64, losers: &AtomicU64) -
         world.fill("a", end, end + 100);
         end += 100;
         let mut has_it = won(wait(tier.flush()));
-        // Each of these takes a step, up to the end of what is in the history.
+        // Each of these takes a step, up to the end of what is in the store.
         let start = tier.catalog().of_id(a.id()).map_or(0, |kept| kept.meta.start.0);
         for at in start + 1..end.min(start + 1 + fastrand::u64(..100)) {
             has_it = has_it && won(wait(tier.trim(a.id(), Offset(at))));

@@ -1,4 +1,4 @@
-//! Whole lives of a log whose history is on S3, Azure or Google: real requests, over lines that break.
+//! A log whose store is on S3, Azure or Google: real requests, over connections that break.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -49,8 +49,8 @@ fn over_a_line_that_breaks(seed: u64) -> (BTreeSet<Fault>, u64) {
 }
 
 #[test]
-fn a_history_on_s3_is_whole_whatever_happens_on_the_way() {
-    if let Ok(seed) = std::env::var("THALWEG_HISTORY_SEED") {
+fn tiered_data_on_s3_is_intact_despite_network_faults() {
+    if let Ok(seed) = std::env::var("THALWEG_TIER_SEED") {
         println!("{:?}", over_a_line_that_breaks(seed.parse().unwrap()));
         return;
     }
@@ -65,19 +65,19 @@ fn a_history_on_s3_is_whole_whatever_happens_on_the_way() {
 }
 
 #[test]
-fn a_history_on_minio_is_whole() {
+fn tiered_data_on_minio_is_intact() {
     let Some((_minio, store)) = elsewhere::minio() else { return };
     put_through_everything(0, store.clone(), &store, || {});
 }
 
 #[test]
-fn a_history_on_azurite_is_whole() {
+fn tiered_data_on_azurite_is_intact() {
     let Some((_azurite, store)) = elsewhere::azurite() else { return };
     put_through_everything(0, store.clone(), &store, || {});
 }
 
 #[test]
-fn a_history_on_the_gcs_emulator_is_whole() {
+fn tiered_data_on_the_gcs_emulator_is_intact() {
     let runtime = Runtime::new().unwrap();
     let Some((_emulator, store)) = runtime.block_on(google::start()) else { return };
     put_through_everything(0, store.clone(), &store, || {});

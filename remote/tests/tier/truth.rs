@@ -12,7 +12,7 @@ use crate::tier::world::{World, wait};
 
 /// How many times as much as in the everyday run the longer tests do.
 pub(crate) fn rounds() -> u64 {
-    std::env::var("THALWEG_HISTORY_ROUNDS").map_or(1, |rounds| rounds.parse().expect("a number"))
+    std::env::var("THALWEG_TIER_ROUNDS").map_or(1, |rounds| rounds.parse().expect("a number"))
 }
 
 /// All names that begin like this.

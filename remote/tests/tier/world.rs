@@ -14,7 +14,7 @@ use thalweg_remote::tier::{StartError, Tier, TierConfig, TierError};
 /// How long something in the background may take on a busy machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
 
-/// A log with its history.
+/// A log with its tier.
 pub(crate) struct World {
     root: PathBuf,
     _dir: Option<TempDir>,
@@ -85,7 +85,7 @@ impl World {
         self.root.join("data")
     }
 
-    /// Opens the log, without its history.
+    /// Opens the log, without its tier.
     pub(crate) fn open_log(&mut self) {
         let mut config = Config::new(self.folder());
         (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// Ends the history's threads; the log goes on.
+    /// Ends the tier's threads; the log goes on.
     pub(crate) fn leave(&mut self) {
         self.tier = None;
     }

@@ -117,14 +117,14 @@ pub(in crate::node) async fn open_store(
         tier: Weak::new(),
     };
     let mut refusal = check.recall(&*copy).await.map_err(TierError::from)?;
-    let mut history = None;
+    let mut tiering = None;
     if refusal.is_none() {
         roles.store.get_or_init(|| check.verdict.subscribe());
         let gated = Arc::new(GatedStore { store: raw, verdict: check.verdict.subscribe() });
         match History::start_shared(log, config, gated, admission.node().founder(), roles).await {
             Ok(started) => {
                 (check.tier, check.has_started) = (Arc::downgrade(started.tier()), true);
-                history = Some(started);
+                tiering = Some(started);
             }
             Err(HistoryError::Start(StartError::Tier(TierError::Behind { found, copied, .. }))) => {
                 let why = format!(
@@ -138,7 +138,7 @@ pub(in crate::node) async fn open_store(
         }
     }
     refusal.into_iter().for_each(|verdict| drop(check.verdict.send_replace(verdict)));
-    Ok((Some(Arc::new(check)), history))
+    Ok((Some(Arc::new(check)), tiering))
 }
 
 fn proof_name(id: Uuid) -> String {

@@ -309,7 +309,7 @@ impl Edit {
             return Err(Malformed::Impossible { field: "remote manifest magic", value: u64::from(magic[0]) });
         }
         if magic[7] != EDIT_MAGIC[7] {
-            return Err(Malformed::Version { what: "history", found: u16::from(magic[7]), known: 1 });
+            return Err(Malformed::Version { what: "remote manifest", found: u16::from(magic[7]), known: 1 });
         }
         let crc = fields.u32("remote manifest crc32c")?;
         check_crc("remote manifest version", crc, crc32c::crc32c(&bytes[12..]))?;

@@ -25,8 +25,8 @@ pub struct LeaseTerms {
 /// The upload lease, whether or not it is currently held.
 pub(crate) struct UploadLease {
     terms: LeaseTerms,
-    /// The history's name: the URL of its store.
-    history: String,
+    /// The URL of the object store, which names the lease.
+    url: String,
     /// The identity of the data directory, with which the names of its sessions begin.
     owner: String,
     shards: usize,
@@ -43,9 +43,9 @@ pub(crate) fn head(catalog: &Catalog) -> String {
 }
 
 impl UploadLease {
-    pub(crate) fn new(terms: LeaseTerms, history: &str, owner: u128, shards: usize) -> UploadLease {
+    pub(crate) fn new(terms: LeaseTerms, url: &str, owner: u128, shards: usize) -> UploadLease {
         let owner = format!("{owner:032x}");
-        UploadLease { terms, history: history.to_owned(), owner, shards, session: None, held: Vec::new() }
+        UploadLease { terms, url: url.to_owned(), owner, shards, session: None, held: Vec::new() }
     }
 
     /// Asks the store of metadata whether the shards are ours. Not if the lease has ended with nobody
@@ -84,7 +84,7 @@ impl UploadLease {
     /// # Errors
     /// As [`take`](Self::take).
     pub(crate) async fn publish(&mut self, head: String) -> Result<(), TierError> {
-        self.as_owner(Some(Put::new(keys::manifest(&self.history), head))).await
+        self.as_owner(Some(Put::new(keys::manifest(&self.url), head))).await
     }
 
     async fn as_owner(&mut self, put: Option<Put>) -> Result<(), TierError> {
@@ -116,8 +116,8 @@ impl UploadLease {
             }
         };
         for shard in self.held.len()..self.shards {
-            let thing = Resource::Shard { directory: self.history.clone(), shard: shard as u16 };
-            self.held.push(session.claim(thing).await?);
+            let resource = Resource::Shard { directory: self.url.clone(), shard: shard as u16 };
+            self.held.push(session.claim(resource).await?);
         }
         Ok(session.writer().to_owned())
     }

@@ -47,7 +47,7 @@ impl Header {
             return Err(Malformed::Impossible { field: "remote manifest magic", value: magic[0].into() });
         } else if !(1..=MAGIC[7]).contains(&magic[7]) {
             return Err(Malformed::Version {
-                what: "history",
+                what: "remote manifest",
                 found: magic[7].into(),
                 known: MAGIC[7].into(),
             });

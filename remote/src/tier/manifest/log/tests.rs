@@ -1,4 +1,4 @@
-//! The line of steps, with owners who lose it.
+//! Commits to the manifest, and the fencing of its owners.
 
 use std::any::Any;
 
@@ -52,7 +52,7 @@ async fn a_long_line_is_loaded_as_it_was_left_from_the_store_and_from_the_copy()
 }
 
 #[tokio::test]
-async fn who_lost_the_history_is_refused_by_the_store() {
+async fn a_fenced_owner_is_refused_by_the_store() {
     let (store, copy) = stores();
     let mut first = open(&store, &copy, 1).await;
     first.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();

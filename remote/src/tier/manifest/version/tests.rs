@@ -99,5 +99,5 @@ fn corruption_is_noticed_and_wrong_bytes_with_a_right_checksum_cause_no_panic() 
 #[test]
 fn the_reader_of_format_1_names_the_newer_format() {
     let refused = Edit::decode(&samples().1.encode().0).unwrap_err();
-    assert_eq!(refused, Malformed::Version { what: "history", found: 2, known: 1 });
+    assert_eq!(refused, Malformed::Version { what: "remote manifest", found: 2, known: 1 });
 }
