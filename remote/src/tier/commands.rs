@@ -52,7 +52,8 @@ impl<J: Copy> Commands<J> {
         (Submitter(sender), Commands { arriving, waiting: VecDeque::new() })
     }
 
-    /// The first command, with all that can share its store requests. Empty if none waits.
+    /// Takes the first command, and all commands that can share its store requests. Empty if no command
+    /// waits.
     pub(crate) fn take(&mut self, are_alike: impl Fn(J, J) -> bool) -> Vec<Command<J>> {
         self.waiting.extend(std::iter::from_fn(|| self.arriving.try_recv().ok()));
         let Some(first) = self.waiting.front().map(|command| command.job) else { return Vec::new() };

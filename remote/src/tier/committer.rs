@@ -1,4 +1,5 @@
-//! The task that commits the proposals of all jobs. Those that arrive during one commit share the next.
+//! The task that commits the proposals of all jobs. Proposals that arrive during one commit share the next
+//! commit.
 //!
 //! In a cluster, nodes forward their proposals to one node's committer, so that they do not race for
 //! versions. That is only a matter of speed: a node that gets no response commits by itself, and a proposal
@@ -43,14 +44,14 @@ pub(crate) struct Manifest {
     direct_until: Mutex<Option<Instant>>,
     /// How many refreshes have begun.
     refreshes: AtomicU64,
-    /// The number and the outcome of the last one.
+    /// The number and the outcome of the last refresh.
     last_refresh: tokio::sync::Mutex<(u64, Result<(), TierError>)>,
     deleter: Arc<Deleter>,
     deletions: Mutex<JoinSet<()>>,
 }
 
 impl Manifest {
-    /// Returns it with the committer's task.
+    /// Returns the manifest and the committer's task.
     pub(crate) fn new(
         log: ManifestLog,
         shared: Arc<Shared>,
@@ -73,12 +74,12 @@ impl Manifest {
         (manifest.clone(), manifest.run(waiting))
     }
 
-    /// Commits wait while this is held.
+    /// Commits wait while the returned guard is held.
     pub(crate) async fn lock(&self) -> MutexGuard<'_, ManifestLog> {
         self.log.lock().await
     }
 
-    /// Call it after the root has advanced.
+    /// Releases the guard after the root has advanced, and starts to delete the obsolete versions.
     fn unlock(&self, mut log: MutexGuard<'_, ManifestLog>) {
         self.shared.health.set_root_bytes(log.root_bytes());
         if let Some(deleting) = log.delete_obsolete(&self.deleter) {
@@ -103,7 +104,7 @@ impl Manifest {
     /// Checks that an exclusive owner has not been fenced.
     pub(crate) async fn check_owner(&self) -> Result<(), TierError> {
         let mut log = self.lock().await;
-        // Its own commit, whose response was lost, would look like a successor's.
+        // The owner's own commit would look like a successor's if its response was lost.
         log.settle().await?;
         log.check_owner().await
     }
@@ -160,11 +161,11 @@ impl Manifest {
         Response::decode(&response?).ok().filter(|it| it.verdicts.len() == proposals.len())
     }
 
-    /// Commits the proposals that still fit, and returns for each of those the epoch after it. The root in
-    /// memory then includes them.
+    /// Commits the proposals that still fit, and returns the epoch after each committed proposal. The root in
+    /// memory then includes the changes.
     ///
     /// # Errors
-    /// [`TierError`]. They may still be committed.
+    /// [`TierError`]. The proposals may still be committed.
     pub(crate) async fn commit_all(&self, proposals: Vec<Proposal>) -> Result<Vec<Option<u32>>, TierError> {
         if proposals.is_empty() {
             return Ok(Vec::new());
@@ -182,8 +183,7 @@ impl Manifest {
         response.map(|it| it.verdicts)
     }
 
-    /// As [`commit_all`](Self::commit_all). It fails as [outdated](super::manifest::log::is_outdated) if the proposal
-    /// no longer fits.
+    /// As [`commit_all`](Self::commit_all). It fails as [`outdated`] if the proposal no longer fits.
     pub(crate) async fn commit(&self, proposal: Proposal) -> Result<u32, TierError> {
         self.commit_all(vec![proposal]).await?.pop().flatten().ok_or_else(|| outdated(&self.catalog.read()))
     }

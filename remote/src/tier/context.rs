@@ -31,7 +31,7 @@ pub(crate) struct Standing {
     owns: AtomicBool,
     /// Set after a failure: a commit may have succeeded without the shards knowing.
     in_doubt: AtomicBool,
-    /// Held while either of them changes.
+    /// Held while `owns` or `in_doubt` changes.
     changing: tokio::sync::Mutex<()>,
 }
 
@@ -120,7 +120,8 @@ impl Context {
         published
     }
 
-    /// Names for a job's objects. It takes a new epoch if the manifest accepts none of the present one.
+    /// Names for a job's objects. The process takes a new epoch if the manifest accepts no more numbers of
+    /// its present epoch.
     pub(crate) async fn object_names(&self) -> Result<ObjectNames, TierError> {
         self.take_ownership().await?;
         let is_usable = || self.names.peek().is_some_and(|next| self.catalog().accepts(next));
@@ -196,7 +197,7 @@ impl Context {
         commands.into_iter().for_each(|command| drop(command.reply.send(done.clone())));
     }
 
-    /// Records a job's failure, and returns it with its cause. A fatal one stops all tasks.
+    /// Records a job's failure, and returns it with its cause. A fatal error stops all tasks.
     pub(crate) async fn report(&self, error: TierError) -> TierError {
         let error = self.explain(error).await;
         if !is_outdated(&error) {

@@ -147,7 +147,7 @@ pub enum Conflict {
     Order {
         /// The current version.
         last: u64,
-        /// The one refused.
+        /// The version that was refused.
         found: u64,
     },
     /// An object is added twice, or removed without being there.
@@ -156,7 +156,7 @@ pub enum Conflict {
     /// A partition is changed without being there.
     #[error("a change to the remote manifest conflicts with the state of partition {0}")]
     Partition(u32),
-    /// Offsets would be missing, or there twice.
+    /// Offsets would be missing, or stored twice.
     #[error(
         "{name}: the records in object {file} begin at offset {base}, but the previous ones end at {end}"
     )]
@@ -167,7 +167,7 @@ pub enum Conflict {
         file: FileNumber,
         /// Where the run begins.
         base: Offset,
-        /// Where it should.
+        /// Where the run should begin.
         end: Offset,
     },
 }

@@ -46,7 +46,7 @@ pub struct Tier {
     index: Arc<Index>,
     publisher: Arc<Publisher>,
     archive: Arc<Archive>,
-    /// The tasks own it, so that it ends on their threads.
+    /// The tasks own the manifest, so that it is dropped on their threads.
     manifest: Weak<Manifest>,
     commands: ProcessLocal<(Submitter<Job>, Submitter<maintenance::Job>)>,
     started_offline: bool,
@@ -58,8 +58,8 @@ pub struct Tier {
 }
 
 impl Tier {
-    /// Connects a replica to what a shared store has under its name. Returns the end of that, as far as this
-    /// log knows. It does not wait for the store.
+    /// Connects a replica to what a shared store has under its name. Returns the partition's end offset in
+    /// the store, as far as this log knows. The call does not wait for the store.
     pub async fn attach(&self, partition: &Partition) -> Offset {
         self.publisher.attach(partition).await
     }
@@ -75,7 +75,7 @@ impl Tier {
     #[must_use]
     pub fn refreshes(&self) -> u64 {
         let count = self.shared.refreshes.load(Ordering::Acquire);
-        // The next one may have begun before this call.
+        // The next refresh may have begun before this call, so await two.
         self.shared.refreshes_awaited.fetch_max(count + 2, Ordering::AcqRel);
         count
     }
@@ -106,12 +106,12 @@ impl Tier {
         self.shared.set_apart(partition);
     }
 
-    /// The end of what a replica has been told that a shared store has.
+    /// The end of the remote range that a replica of a shared store was last given.
     pub(crate) fn published_end(&self, partition: PartitionId) -> Offset {
         self.publisher.published_end(partition)
     }
 
-    /// Has this log upload a partition that no node leads yet, or no longer.
+    /// Sets whether this log uploads a partition that no node leads yet.
     pub(crate) fn set_adopted(&self, partition: &str, is_adopted: bool) {
         self.shared.set_adopted(partition, is_adopted);
     }
@@ -151,7 +151,8 @@ impl Tier {
         self.on_own_threads(async move { owner.check().await }).await.unwrap_or(Err(TierError::Stopped))
     }
 
-    /// Connections stay on the threads that open them, and later carry uploads.
+    /// Runs `work` on the tier's runtime. A connection stays on the threads that opened it, and later carries
+    /// uploads.
     async fn on_own_threads<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -162,9 +163,9 @@ impl Tier {
         task.join_next().await?.ok()
     }
 
-    /// Names the partition in which the caller records what its other partitions are. That one is then
-    /// uploaded before the first records of a new partition, and a deleted partition leaves the manifest with
-    /// its next upload. Only the first call counts, and none for a shared store.
+    /// Names the partition in which the caller records what its other partitions are. This metadata partition
+    /// is then uploaded before the first records of a new partition, and a deleted partition leaves the
+    /// manifest with its next upload. Only the first call counts, and none for a shared store.
     pub fn set_metadata(&self, partition: PartitionId) {
         self.shared.set_apart(*self.shared.metadata.get_or_init(|| partition));
     }
@@ -233,8 +234,9 @@ impl Tier {
         self.shared.set_retention_source(Box::new(source));
     }
 
-    /// Has a partition compacted by key in the store, or no longer. It is not saved: set it after each start.
-    /// Unless the partition is also compacted on disk, the compacted records are then read from the store.
+    /// Turns a partition's key compaction in the store on or off. The setting is not saved: set it after each
+    /// start. Unless the partition is also compacted on disk, the compacted records are then read from the
+    /// store.
     pub fn set_compaction(&self, partition: PartitionId, compaction: Option<KeyCompaction>) {
         self.shared.set_compaction(partition, compaction);
     }
@@ -242,7 +244,7 @@ impl Tier {
     /// Uploads all records that are flushed now, even if they are not due.
     ///
     /// # Errors
-    /// [`TierError`]. [`TierError::Unread`] if some of it can't be read: the rest has been uploaded.
+    /// [`TierError`]. [`TierError::Unread`] if some records cannot be read; all others have been uploaded.
     pub async fn flush(&self) -> Result<(), TierError> {
         self.submit(Job::Flush).await
     }

@@ -1,4 +1,4 @@
-//! The size of the remote manifest, how commits to it fare, and what maintenance has left to do.
+//! The size of the remote manifest, the latency and failures of commits, and the backlog of maintenance.
 
 use std::sync::Mutex;
 
@@ -26,7 +26,7 @@ pub struct ManifestStatus {
     pub commit_wait_us: u64,
     /// How long the slowest took, µs.
     pub commit_wait_max_us: u64,
-    /// Those that failed. They are retried.
+    /// The commits that failed. They are retried.
     pub commit_failures: u64,
     /// How long commits have waited or failed without one succeeding, ms.
     pub stalled_ms: u64,

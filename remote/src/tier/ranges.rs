@@ -20,12 +20,12 @@ pub(crate) fn find_partition(log: &Log, name: &str, id: PartitionId) -> Option<P
     log.partition(name).ok().filter(|found| found.id() == id)
 }
 
-/// The part of [`Ranges`] that the handle has too.
+/// The part of [`Ranges`] that the handle shares with the tasks.
 pub(crate) struct Publisher {
     catalog: SharedCatalog,
     reader: Reader,
-    /// Held from reading a range until it is sent to its shard, which keeps the last. A stale one would hide
-    /// stored records from readers.
+    /// Held from reading a range until it is sent to its shard, which keeps the last. A stale range would
+    /// hide stored records from readers.
     in_order: Mutex<()>,
     /// In a cluster, the range that each replica was last told.
     published: Mutex<BTreeMap<PartitionId, Range<Offset>>>,
@@ -40,16 +40,17 @@ impl Publisher {
         lock(&self.published).get(&partition).map_or(Offset(0), |range| range.end)
     }
 
-    /// Connects a replica to what the store has under its name, and returns the end of that.
+    /// Connects a replica to the stored partition of its name, and returns that partition's end offset.
     pub(crate) async fn attach(&self, partition: &Partition) -> Offset {
         let (stored, _) = self.tell_replica(partition).await;
         lock(&self.published).remove(&partition.id());
         stored.end
     }
 
-    /// Tells a replica what the store has of it, and returns that and what it was told. It is told no more
-    /// than its high watermark, or it would take records for committed that differ from those in the store.
-    /// That holds for a leader too, which may have been deposed.
+    /// Gives a replica its remote range. Returns the range in the store, and the range that the replica was
+    /// given. The given range ends at the replica's high watermark: its later records may differ from those
+    /// in the store, and must not count as committed. That holds for a leader too, because the leader may
+    /// have been deposed.
     async fn tell_replica(&self, partition: &Partition) -> (Range<Offset>, Range<Offset>) {
         self.catalog.bind(partition);
         let watermarks = partition.watermarks().await;
@@ -72,7 +73,8 @@ impl Publisher {
 pub(crate) struct Ranges {
     log: Log,
     pub publisher: Arc<Publisher>,
-    /// One task tells the replicas at a time, so that what is remembered is what they were told last.
+    /// One task tells the replicas at a time, so that `published` has the range that each replica was told
+    /// last.
     turn: tokio::sync::Mutex<()>,
 }
 

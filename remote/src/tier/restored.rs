@@ -10,7 +10,8 @@ use crate::store::{Failure, ObjectStore, Operation, StoreError};
 /// Holds the URL of the store that a restored directory has been given. No backup has this file.
 const OWN_STORE_NAME: &str = "BACKUP-STORE";
 
-/// Lets such a log only take over an empty store, and return to that store. It writes nothing there.
+/// Allows a log from a backup only to take over an empty store, and to return to that store later. The check
+/// writes nothing to the store.
 ///
 /// # Errors
 /// [`StoreError`].

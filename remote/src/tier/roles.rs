@@ -20,7 +20,7 @@ pub trait Roles: Send + Sync + 'static {
     /// Whether this node applies retention, finds garbage, and commits for the others.
     fn maintains(&self) -> bool;
 
-    /// The retention that these partitions have now. One that is left out loses no records.
+    /// The retention that these partitions have now. A partition that the result lacks loses no records.
     fn retentions(&self, partitions: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>>;
 
     /// Those of the partitions that have certainly been deleted.
@@ -45,8 +45,8 @@ pub trait Roles: Send + Sync + 'static {
     }
 
     /// Passes a request to [`Tier::commit_forwarded`](super::Tier::commit_forwarded) on the node that
-    /// maintains the store, and returns the response. Without one this node commits by itself, and races
-    /// with the others.
+    /// maintains the store, and returns the response. Without a response this node commits by itself, and
+    /// races with the others.
     fn forward_commit(&self, _request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async { None })
     }

@@ -23,11 +23,11 @@ use crate::throttle::LogThrottle;
 /// A snapshot of the state of tiered storage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct TierStatus {
-    /// Where it is kept.
+    /// The URL of the store.
     pub store: String,
-    /// Partitions in it.
+    /// The partitions in the store.
     pub partitions: u64,
-    /// Objects in it.
+    /// The objects in the store.
     pub objects: u64,
     /// Their bytes.
     pub object_bytes: u64,
@@ -68,7 +68,7 @@ pub struct TierStatus {
 #[derive(Clone, Copy, Default)]
 struct Waiting {
     bytes: u64,
-    /// Since when the oldest of it waits.
+    /// Since when the oldest of these bytes has waited.
     since: Option<Instant>,
 }
 
@@ -77,9 +77,9 @@ struct Counters {
     status: TierStatus,
     /// By shard.
     waiting: Vec<Waiting>,
-    /// When that was last measured.
+    /// When the backlog was last measured.
     measured: Option<Instant>,
-    /// How much of partitions is to be kept in all.
+    /// Each partition's total retention, on disk and in the store.
     retentions: BTreeMap<PartitionId, Retention>,
     compactions: BTreeMap<PartitionId, KeyCompaction>,
     /// The partitions with the owner's metadata, whose records share objects with no others.
@@ -248,8 +248,8 @@ impl Shared {
         lock(&self.counters).compactions.get(&partition).copied()
     }
 
-    /// Forgets the settings of all partitions but the `existing` ones. It lists those last, so that a
-    /// partition that is created meanwhile keeps its settings.
+    /// Forgets the settings of all partitions but the `existing` ones. `existing` is called after the
+    /// settings are listed, so that a partition that is created meanwhile keeps its settings.
     pub(crate) fn forget_deleted(&self, existing: impl FnOnce() -> BTreeSet<PartitionId>) {
         let mut configured = BTreeSet::from_iter(lock(&self.counters).retentions.keys().copied());
         configured.extend(lock(&self.counters).compactions.keys());
@@ -298,7 +298,7 @@ impl Shared {
         status.last_failure = Some(error.to_string());
     }
 
-    /// Stops uploads and maintenance for good.
+    /// Stops uploads and maintenance permanently.
     pub(crate) fn stop(&self, fatal: &TierError) {
         lock(&self.counters).status.fenced |=
             matches!(fatal, TierError::Fenced { .. } | TierError::LeaseLost(_));

@@ -135,7 +135,8 @@ impl Tier {
     }
 
     /// The store's latest snapshot of a partition's [derived state](thalweg::DerivedState), or a cached one
-    /// that reaches `wanted`. If it ends earlier, the partition can read what the store has after it.
+    /// that reaches `wanted`. If the snapshot ends earlier, the partition can read the later records from the
+    /// store.
     ///
     /// # Errors
     /// [`TierError`].

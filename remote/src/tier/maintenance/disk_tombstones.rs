@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use crate::tier::context::Context;
 
-/// For each compacted partition, an end that the store has had since that time.
+/// For each compacted partition, its end offset in the store at an earlier time, and that time.
 #[derive(Default)]
 pub(super) struct DiskTombstones(BTreeMap<PartitionId, (Offset, Instant)>);
 
@@ -37,7 +37,8 @@ impl DiskTombstones {
     }
 }
 
-/// The records before `end` have at least this `age`. Returns false if they have to go later.
+/// Trims the disk to `end` if it has tombstones to bound. The records before `end` have at least this `age`.
+/// Returns false if the trim must be retried later.
 async fn trim_if_needed(cx: &Context, partition: &Partition, end: Offset, age: Duration) -> bool {
     let Some(PartitionInfo { config, log_start, local_start, .. }) = partition.describe().await else {
         return true;

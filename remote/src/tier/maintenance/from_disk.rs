@@ -34,7 +34,7 @@ pub(super) async fn replace_large(cx: &Context, compactions: &mut Compactions) -
 }
 
 /// Replaces a partition's remote data, if all of it is on disk and `is_due` accepts the remote and local
-/// sizes. Returns false if it must be retried.
+/// sizes. Returns false if the caller must retry.
 pub(super) async fn replace(
     cx: &Context,
     id: PartitionId,

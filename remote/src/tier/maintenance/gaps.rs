@@ -1,7 +1,8 @@
 //! Lists the objects whose numbers are in given ranges, and few others.
 //!
-//! A range is listed by the digits that its names share, from its start on. Other names may share them too,
-//! and Azure cannot start after a name. So a range is split when its listing runs into a page of others.
+//! A range is listed by the digits that its names share, from its start on. Names outside the range may share
+//! those digits, and Azure cannot start after a name. So a range is split when its listing returns a page
+//! that has only such names.
 
 use std::ops::Range;
 
@@ -30,7 +31,7 @@ fn split(range: &Range<u64>) -> Vec<Range<u64>> {
     std::iter::successors(part(range.start), |last| part(last.end)).collect()
 }
 
-/// Shows all segments and pages.
+/// Calls `each` for every segment and page.
 pub(super) async fn for_each_file(
     store: &dyn ObjectStore,
     mut each: impl FnMut(FileNumber, Garbage),
@@ -42,7 +43,7 @@ pub(super) async fn for_each_file(
     Ok(())
 }
 
-/// Shows the segments and pages in these ranges, some of them twice. No range is empty.
+/// Calls `each` for the segments and pages in these ranges, possibly twice. No range may be empty.
 pub(super) async fn for_each_file_in(
     store: &dyn ObjectStore,
     ranges: &[Range<u64>],

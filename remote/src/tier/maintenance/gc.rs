@@ -28,7 +28,7 @@ const DELETIONS_PER_COMMIT: usize = 8192;
 
 struct Known {
     garbage: Garbage,
-    /// When this process first saw it.
+    /// When this process first saw the garbage in the manifest.
     since: Instant,
     deletion: Option<Deletion>,
 }
@@ -38,7 +38,8 @@ pub(super) struct Collector {
     known: BTreeMap<FileNumber, Known>,
     sweep: Sweep,
     lost_pages: LostPages,
-    /// The dead page that was released last. The next pass begins after it, in case it cannot be read.
+    /// The dead page that was released last. The next pass begins after that page, so that an unreadable page
+    /// does not block the others.
     released: FileNumber,
 }
 
@@ -68,7 +69,7 @@ impl Collector {
         searched.and(released).and(self.sweep.run(cx, is_requested).await)
     }
 
-    /// Without `waits`, a later pass records the deletions.
+    /// Deletes the garbage whose grace period has ended. Without `waits`, a later pass records the deletions.
     pub(super) async fn collect(&mut self, cx: &Context, waits: bool) -> Result<(), TierError> {
         if !cx.is_shared() {
             cx.manifest.check_owner().await?;
@@ -92,7 +93,7 @@ impl Collector {
         paging::page_in(cx, pages, |_, _| usize::MAX).await
     }
 
-    /// Deletes the garbage that this process has written, or all of it if it maintains the store.
+    /// Deletes the garbage that this process has written, or all garbage if this process maintains the store.
     fn delete_due(&mut self, cx: &Context) {
         let (grace, own_epoch) = (Duration::from_millis(cx.config.linger_ms), cx.names.peek().map(epoch_of));
         {

@@ -25,7 +25,7 @@ pub(super) struct IndexCheck {
     page: FileNumber,
 }
 
-/// Creates a missing page again from the cache. Returns whether it could.
+/// Creates a missing page again from the cache. Returns false if the cache lacks the page.
 pub(super) async fn restore_page(cx: &Context, page: &Page) -> Result<bool, StoreError> {
     let cached = cx.index.cached(page).map(|runs| page::encode(page.meta.file, &runs));
     let Some((_, bytes)) = cached.filter(|(meta, _)| *meta == page.meta) else { return Ok(false) };
@@ -53,7 +53,7 @@ impl IndexCheck {
         if lost.is_none() && count > 0 {
             let from = Some(self.version + 1).filter(|it| (first..=last).contains(it)).unwrap_or(first);
             self.version = last.min(from + count - 1);
-            // The version before shows whether these follow it.
+            // Include the preceding version, to check that the first new version follows it.
             lost = find_lost(&*cx.store, first.max(from.saturating_sub(1))..=self.version, true).await?;
         }
         if let Some(lost) = lost {

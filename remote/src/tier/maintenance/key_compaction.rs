@@ -1,8 +1,9 @@
-//! Compacts partitions by key in the store, from its objects alone. The log that uploads a partition does so.
+//! Compacts partitions by key in the store, from its objects alone. The log that uploads a partition also
+//! compacts it.
 //!
-//! It scans the keys of the records that are new since the last compaction, and then rewrites the partition
-//! from its start, an object at a time. An old value therefore leaves the store before its tombstone does,
-//! and an interruption loses nothing but work.
+//! A compaction scans the keys of the records that are new since the last compaction, and then rewrites the
+//! partition from its start, an object at a time. An old value therefore leaves the store before its
+//! tombstone does, and an interruption loses nothing but work.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::ControlFlow;
@@ -32,17 +33,19 @@ const DIRTY_BYTES_MIN: u64 = 1 << 20;
 /// Partitions are compacted side by side while their new bytes stay below this, which bounds their keys.
 const DIRTY_BYTES_AT_ONCE: u64 = 32 << 20;
 
-/// What this process remembers of a partition. Without it, all records count as new.
+/// What this process remembers of a partition. After a restart, all records count as new.
 #[derive(Default)]
 struct Progress {
     compacted_to: Offset,
-    /// The records in the runs that start before it. A repair from a disk may bring old values back.
+    /// The number of records in the runs that start before `compacted_to`. If it grows, a repair from a disk
+    /// has brought old values back.
     records: u64,
     /// A transaction has no marker before this offset, so the next compaction needs later records.
     searched_to: Offset,
-    /// Tombstones before it have been in a compacted log for long enough that readers have seen them.
+    /// Tombstones before this offset have been in a compacted log for long enough that readers have seen
+    /// them.
     seen_to: Offset,
-    /// The values that those before this offset delete were gone at that time.
+    /// The next value of `seen_to`, and the time when the values that its tombstones delete were removed.
     next_seen: Option<(Offset, Instant)>,
 }
 
@@ -68,15 +71,15 @@ struct Running {
     id: PartitionId,
     /// The lock only makes the task's state `Sync`.
     filter: tokio::sync::Mutex<KeyFilter>,
-    /// The filter changes nothing from here on.
+    /// The filter changes no record from this offset on.
     end: Offset,
-    /// The records before it have passed the filter.
+    /// The records before this offset have passed the filter.
     next: Offset,
     scanned_to: Offset,
-    /// The records in the runs that start before that. Another node's repair may bring old values back, which
-    /// the filter would keep while it drops their tombstones.
+    /// The number of records in the runs that start before `scanned_to`. Another node's repair may bring old
+    /// values back, which the filter would keep while it drops their tombstones.
     records: u64,
-    /// What the filter was made with.
+    /// The settings that the filter was made with.
     settings: KeyCompaction,
 }
 
@@ -107,8 +110,8 @@ impl Compactions {
     }
 }
 
-/// Consecutive runs from the first on, as many as become one of at most `bytes_max`, and at least one.
-/// None at an index page.
+/// The first runs that together fit into `bytes_max`, and at least one run. None if they include an index
+/// page.
 fn first_stretch(
     catalog: &Catalog,
     kept: &PartitionEntry,
@@ -123,7 +126,7 @@ fn first_stretch(
     Stretch::current(catalog, kept.meta.number, runs.get(..runs.iter().take_while(fits).count().max(1))?)
 }
 
-/// All of these runs. None if another node has moved some of them to a page.
+/// Splits these runs into stretches. None if another node has moved some of the runs to a page.
 fn stretches(
     catalog: &Catalog,
     kept: &PartitionEntry,
@@ -138,7 +141,7 @@ fn stretches(
     runs.is_empty().then_some(stretches)
 }
 
-/// Shows the batches from `from` on to `visit`, until that has enough.
+/// Calls `visit` for each batch from the offset `from` on, until `visit` breaks.
 async fn visit_from(
     store: &dyn ObjectStore,
     stretches: &[Stretch],
@@ -179,8 +182,8 @@ async fn scan(
     Ok(keys)
 }
 
-/// Has the filter remove what has expired. Retention drops whole runs, and a compaction joins old records to
-/// new ones.
+/// Makes the filter remove expired records too. Retention drops whole runs, and a compaction joins old
+/// records to new ones.
 async fn add_expiry(cx: &Context, id: PartitionId, filter: &mut KeyFilter, before_ms: i64) -> Option<()> {
     let (mut scan, all, start) = {
         let catalog = cx.catalog();
@@ -193,14 +196,14 @@ async fn add_expiry(cx: &Context, id: PartitionId, filter: &mut KeyFilter, befor
         let all = stretches(&catalog, kept, runs, cx.config.object_bytes_max)?;
         (cx.log.expiry_scan(&kept.meta.name, before_ms), all, kept.meta.start)
     };
-    // What was read before an error has expired all the same, and the rewrite reports the error.
+    // After a read error, the scan still holds for the batches before it. The rewrite reports the error.
     let _ = visit_from(&*cx.store, &all, start, |batch| Ok(scan.note(batch))).await;
     filter.expire_to(scan.end());
     Some(())
 }
 
 impl Compactions {
-    /// The runs that may be compacted, split into those that were and those that are new.
+    /// The runs that may be compacted, split into the compacted runs and the new runs.
     fn ripe_runs<'a>(
         &self,
         cx: &Context,
@@ -251,7 +254,8 @@ impl Compactions {
             || age_ms >= settings.dirty_age_max_ms
     }
 
-    /// Queues the partitions that are due for [`step`](Self::step), behind those that wait.
+    /// Queues the partitions that are due for [`step`](Self::step), after the partitions that are queued
+    /// already.
     pub(super) fn find_due(&mut self, cx: &Context, corrupt: &BTreeSet<FileNumber>) {
         let catalog = cx.catalog();
         let Compactions { due, running, .. } = &*self;
@@ -263,7 +267,8 @@ impl Compactions {
         self.progress.retain(|id, _| catalog.of_id(*id).is_some());
     }
 
-    /// Scans the next partitions, or rewrites a part of each that was scanned. False if there are none.
+    /// Scans the next partitions, or rewrites one stretch of each scanned partition. Returns false if there
+    /// is nothing to do.
     pub(super) async fn step(&mut self, cx: &Context) -> Result<bool, TierError> {
         if !self.running.is_empty() {
             self.rewrite_running(cx).await?;
@@ -306,7 +311,8 @@ impl Compactions {
             scans.push(scan(cx.store.clone(), stretches, from.max(kept.meta.start), cx.log.key_scan()));
         }
         let scanned = join_all(scans).await;
-        // A retention may be raised at any time, so only what had expired before it was read may go.
+        // A retention may be raised at any time, so only the records that had expired before the retention
+        // was read may be removed.
         let now_ms = cx.log.clock().expiry_ms();
         let before = |age_ms| now_ms.saturating_sub_unsigned(age_ms);
         let retentions = present_retentions(cx, expiring).await;
@@ -365,7 +371,7 @@ impl Compactions {
         outcome
     }
 
-    /// Whether no records have come back. Otherwise all count as new.
+    /// Whether no repair has brought records back since the scan. If one has, all records count as new again.
     fn is_unrepaired(&mut self, cx: &Context, running: &Running) -> bool {
         let records = cx.catalog().of_id(running.id).map(|kept| records_before(kept, running.scanned_to));
         let is_unrepaired = records.is_some_and(|records| records <= running.records);
@@ -398,7 +404,7 @@ impl Compactions {
             progress.records = cx.catalog().of_id(id).map_or(0, |it| records_before(it, end));
         }
         cx.ranges.publish(vec![id]).await;
-        // Readers get the engine's copy while it has one, so one that is not compacted has to go.
+        // Readers get the disk's copy while it exists, so drop that copy unless the disk is compacted too.
         let name = cx.catalog().of_id(id).map(|kept| kept.meta.name.clone());
         if let Some(partition) = name.and_then(|name| cx.partition(&name, id))
             && partition.describe().await.is_some_and(|info| !info.config.compact && info.local_start < end)

@@ -1,4 +1,4 @@
-//! A partition's runs in the root, with all that decides whether they are rewritten or move to a page.
+//! A partition's runs in the root, with the facts that decide whether they are rewritten or move to a page.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -13,11 +13,11 @@ use crate::tier::lifetime::Lifetime;
 use crate::tier::manifest::catalog::{Catalog, Object, PartitionEntry, Placed};
 use crate::tier::upload::plan::OWN_ONE_IN;
 
-/// Retention drops whole runs, so a run joins at most one part in so many of what is retained,
+/// Retention drops whole runs, so a joined run spans at most the retention divided by this number.
 const RETENTION_ONE_IN: u64 = 8;
-/// and of a week, since a retention may be set later.
+/// A joined run spans at most a week, because a retention may be set later.
 const WINDOW_MS_MAX: u64 = 7 * 86_400_000;
-/// Releases with format 1 left a run as it was if it filled one part in so many of an object.
+/// Releases with format 1 left a run as it was if it had at least an object's size divided by this number.
 const LEGACY_ONE_IN: u64 = 32;
 
 /// What may happen to a run.
@@ -64,7 +64,7 @@ pub(super) struct Layout {
     pub lifetime: Lifetime,
     /// Whether its records expire by age.
     pub expires: bool,
-    /// The most that runs are joined to.
+    /// The size limit of a joined run.
     pub run_bytes_max: u64,
     pub items: Vec<Item>,
 }
@@ -111,7 +111,8 @@ impl Layout {
         Layout { number: meta.number, id: meta.id, lifetime, expires, run_bytes_max, items }
     }
 
-    /// Those of the partitions that this log leads. It locks the root for one at a time.
+    /// The layouts of the partitions that this log leads. The iterator locks the root for one partition at a
+    /// time.
     pub(super) fn of_led<'a>(
         cx: &'a Context,
         corrupt: &'a BTreeSet<FileNumber>,
@@ -125,14 +126,14 @@ impl Layout {
         })
     }
 
-    /// The items, with short runs that may become one in a group.
+    /// Divides the items into groups. Short runs that may be joined share a group; any other item is alone.
     pub(super) fn groups(&self) -> Vec<Range<usize>> {
         let is_short = |it: &Item| it.kind == Kind::Short;
         let groups = self.items.chunk_by(|a, b| is_short(a) && is_short(b) && a.window == b.window);
         groups.scan(0, |end, group| Some(std::mem::replace(end, *end + group.len())..*end)).collect()
     }
 
-    /// How many items, from the first, no new run can join.
+    /// The number of items before the last group. No new run can be joined to them.
     pub(super) fn closed(&self) -> usize {
         self.groups().last().map_or(0, |last| last.start)
     }

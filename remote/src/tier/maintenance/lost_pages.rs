@@ -1,7 +1,9 @@
-//! Finds the objects of deleted records whose index page is lost: the committed ones that nothing else lists.
+//! Finds the objects of deleted records whose index page is lost. These objects were committed, but neither
+//! the root nor another page lists them.
 //!
-//! That takes every other page and a listing of the whole store, so it runs beside the passes. A file number
-//! is committed only once, so an object that one version of the root does not lead to is never used again.
+//! The search reads every other page and lists the whole store, so it runs concurrently with the passes. A
+//! file number is committed only once, so an object that one version of the root does not lead to is never
+//! used again.
 
 use std::sync::Arc;
 
@@ -23,7 +25,7 @@ use crate::tier::manifest::page::{Page, PagedRun};
 
 const PASSES_PER_SEARCH: u64 = 60;
 
-/// The dead pages that are lost, and the objects that only they can have listed.
+/// The dead pages that are lost, and the objects that only those pages can have listed.
 type Found = (Vec<Page>, Vec<PagedRun>);
 
 #[derive(Default)]
@@ -49,7 +51,7 @@ fn placeholder(file: FileNumber, bytes: u64) -> PagedRun {
     PagedRun { object: ObjectMeta { file, bytes, footer_position: 0, crc: 0, created_ms: 0 }, run }
 }
 
-/// The arguments are from one version of the root. It fails if a page that is in use cannot be read.
+/// The arguments are from one version of the root. The search fails if a page that is in use cannot be read.
 async fn search(
     store: Arc<dyn ObjectStore>,
     pages: Vec<Page>,

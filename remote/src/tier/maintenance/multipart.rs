@@ -20,7 +20,7 @@ use crate::tier::manifest::file_set::epoch_of;
 
 const VERSION: u32 = 1;
 
-/// What an object is made of: noted before the upload begins.
+/// The source of an object's records. It is stored before the upload begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Intent {
@@ -28,7 +28,7 @@ pub(crate) struct Intent {
     /// Only the same data directory may resume the upload: another one might still be running.
     owner: String,
     partition: u32,
-    /// The object that has its first run.
+    /// The object that has the partition's first run.
     first: u64,
 }
 
@@ -76,15 +76,16 @@ impl Notes {
         self.store.create(&self.name(note), bytes.into()).await.map(drop)
     }
 
-    /// Ends the upload, complete or not. Its id goes last.
+    /// Ends the upload, complete or not. The note with the upload's id is deleted last.
     async fn close(&self) -> Result<(), StoreError> {
         let id: Option<String> = self.read("id").await?;
-        // Without an id nobody can go on, and the intent is all that tells of it.
+        // An upload without an id cannot be resumed. Its intent stays, as the only sign that the upload
+        // exists.
         if id.is_some() {
             self.store.delete(&self.name("intent")).await?;
         }
         self.delete_below(&self.name("sent/")).await?;
-        // The store would, but has the time of one request for all of them.
+        // Closing would delete the parts too, but all of them within the timeout of one request.
         self.delete_below(&parts_of(&self.object)).await?;
         match self.store.multipart(&self.object, Multipart::Close { id: id.as_deref() }).await {
             Ok(_) => self.delete_below(&self.name("")).await,
@@ -110,7 +111,7 @@ impl Notes {
         let (note, len, crc32c) = (format!("sent/{number:05}"), bytes.len(), stretches::checksum(&bytes));
         match self.read::<Sent>(&note).await? {
             Some(sent) if (sent.bytes, sent.crc32c) == (len, crc32c) => return Ok((number, sent.receipt)),
-            // It was the last one, and the partition has grown.
+            // This was the last part, and the partition has grown since.
             Some(_) => self.store.delete(&self.name(&note)).await?,
             None => {}
         }
@@ -121,19 +122,19 @@ impl Notes {
     }
 }
 
-/// An upload that is under way.
+/// A multipart upload in progress.
 pub(crate) struct Session {
-    /// The object that it makes.
+    /// The object that the upload creates.
     pub file: FileNumber,
     notes: Notes,
     id: String,
-    /// Empty for a part that is on its way.
+    /// The store's receipt for each part; empty while the part is in flight.
     receipts: Vec<String>,
     sending: JoinSet<Result<(u32, String), StoreError>>,
 }
 
 impl Session {
-    /// Goes on with an upload that has this intent and a usable number, or else begins one for the object
+    /// Resumes an upload that has this intent and a usable number, or else begins an upload for the object
     /// `new`.
     pub(crate) async fn open(
         store: &Arc<dyn ObjectStore>,
@@ -159,10 +160,10 @@ impl Session {
         Ok(session(new, notes, id))
     }
 
-    /// Sends the next parts, and after each waits until fewer than `at_once` are on their way.
+    /// Sends the next parts, and after each waits until fewer than `at_once` are in flight.
     ///
     /// # Errors
-    /// [`TierError`], of any of them.
+    /// [`TierError`] if any part fails.
     pub(crate) async fn send(&mut self, mut bytes: Bytes, at_once: usize) -> Result<(), TierError> {
         while !bytes.is_empty() {
             let part = bytes.split_to(PART_BYTES.min(bytes.len()));
@@ -204,7 +205,7 @@ impl Session {
     }
 }
 
-/// The objects of which an upload has left something, of owners up to this epoch.
+/// The objects that have notes or parts left from an upload, by owners up to this epoch.
 pub(crate) async fn unfinished(
     store: &dyn ObjectStore,
     epoch: u32,
@@ -215,13 +216,13 @@ pub(crate) async fn unfinished(
     Ok(files.filter(|file| epoch_of(*file) <= epoch).collect())
 }
 
-/// Ends the upload for an object, complete or not, and deletes what it has left.
+/// Ends the upload for an object, complete or not, and deletes its notes and parts.
 pub(crate) async fn close(store: &Arc<dyn ObjectStore>, file: FileNumber) -> Result<(), StoreError> {
     Notes::of(store, file).close().await
 }
 
-/// Ends all uploads of owners up to this epoch. None can be resumed afterwards, so a caller that is still the
-/// owner may delete unreferenced objects.
+/// Ends all uploads of owners up to this epoch. No upload can be resumed afterwards, so a caller that is
+/// still the owner may delete unreferenced objects.
 pub(crate) async fn close_all(store: &Arc<dyn ObjectStore>, epoch: u32) -> Result<(), StoreError> {
     let mut outcome = Ok(());
     for file in unfinished(&**store, epoch).await? {

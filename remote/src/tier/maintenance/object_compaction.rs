@@ -18,7 +18,7 @@ pub(super) async fn merge_neighbours(cx: &Context) -> Result<(), TierError> {
     Ok(())
 }
 
-/// What each partition has in these objects, in the order of their ids. None if that is not consecutive.
+/// Each partition's runs in these objects, by partition id. None if a partition's runs are not consecutive.
 fn stretches_in(catalog: &Catalog, files: &[FileNumber]) -> Option<Vec<Stretch>> {
     let mut all = Vec::new();
     for (number, kept) in &catalog.partitions {
@@ -31,7 +31,7 @@ fn stretches_in(catalog: &Catalog, files: &[FileNumber]) -> Option<Vec<Stretch>>
     all.is_sorted_by(|a, b| a.id < b.id).then_some(all)
 }
 
-/// Rows of small objects, each as long as one object can take.
+/// Groups of consecutive small objects. Each group fits into one object.
 fn pick_all(catalog: &Catalog, bytes_max: u64) -> Vec<Vec<FileNumber>> {
     let mut objects: Vec<_> = catalog.objects.values().filter(|object| object.live_runs > 0).collect();
     // A merged object takes the position of its first input.

@@ -18,10 +18,10 @@ use crate::tier::manifest::log::ManifestLog;
 use crate::tier::manifest::op::{Garbage, Op};
 use crate::tier::restored::check_restored;
 
-/// An object that no partition refers to: replaced, trimmed, or left by an upload that ended in the middle.
+/// An object that no partition refers to: replaced, trimmed, or left by an interrupted upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnusedObject {
-    /// Names it.
+    /// The object's number.
     pub file: FileNumber,
     /// Its length; 0 if there are only parts of it, or notes of its upload.
     pub bytes: u64,
@@ -57,7 +57,7 @@ async fn list_unused(
     Ok(unused)
 }
 
-/// Lists what a catalog has no use for. What a later owner has written is not among it.
+/// Lists the objects that `catalog` does not refer to, except those that a later owner has written.
 ///
 /// # Errors
 /// [`TierError`].
@@ -85,8 +85,8 @@ pub async fn delete_unused(
 ) -> Result<u64, TierError> {
     check_restored(log, &*store, false).await?;
     let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), false).await?;
-    // A commit from the previous process may still be in flight and refer to one of them. A new epoch fences
-    // it.
+    // A commit from the previous process may still be in flight and refer to an unused object. A new epoch
+    // fences that commit.
     manifest.take_ownership(|_| Vec::new()).await?;
     let epoch = manifest.catalog().read().epoch;
     close_all(&store, epoch).await?;

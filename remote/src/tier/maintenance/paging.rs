@@ -28,8 +28,8 @@ use crate::tier::upload::object::create_new;
 const FRONT_RUNS: usize = 8;
 /// Fewer runs are not worth writing a page.
 const RUNS_MIN: usize = 16;
-/// Beyond this many runs, the older half moves even if it is unfinished. That bounds the root while
-/// rewriting is behind.
+/// Beyond this many runs, the older half moves to pages even if those runs are unfinished. That bounds the
+/// root while rewriting is behind.
 const ROOT_RUNS_MAX: usize = 512;
 /// Pages that share a commit.
 const PAGES_PER_COMMIT: usize = 128;
@@ -107,7 +107,7 @@ pub(super) async fn page_out(
     }
 }
 
-/// Commits the proposals that are made. Returns the loss of a page or the like, which concerns only one.
+/// Runs the steps, and commits their proposals. The inner error concerns only one step, as a lost page does.
 async fn commit_each(
     cx: &Context,
     steps: Vec<impl Future<Output = Result<Option<Proposal>, TierError>>>,
@@ -143,8 +143,8 @@ async fn write_page(
     let Some(summary) = summarize(&runs) else { return Ok(None) };
     let (meta, bytes) = page::encode(names.next_file(), &runs);
     create_new(&*cx.store, &page_name(meta.file), bytes).await?;
-    // The page is about to be the only record of its runs.
-    // From the cache it can be written again if the store loses it.
+    // The page is about to be the only record of its runs. Read it into the cache, from where it can be
+    // written again if the store loses it.
     cx.index.page(&Page::new(meta, partition)).await?;
     let catalog = cx.catalog();
     let now = catalog.partitions.get(&partition).map(|kept| &kept.runs[kept.covered_by(&summary)]);
@@ -154,7 +154,7 @@ async fn write_page(
     Ok(Some(Proposal::new(&catalog, vec![Op::PageOut { partition, page: meta, summary }], None)?))
 }
 
-/// Moves as many runs of each page to the root as `count` says. It gets the runs that the page still has.
+/// Moves as many runs of each page to the root as `count` returns, given the runs that the page still has.
 pub(super) async fn page_in(
     cx: &Context,
     pages: Vec<Page>,

@@ -21,7 +21,7 @@ use crate::tier::lifetime::Lifetime;
 use crate::tier::manifest::catalog::Placed;
 use crate::tier::upload::plan::OWN_ONE_IN;
 
-/// An object is emptied once one part in so many of it is dead.
+/// An object is emptied once its dead bytes reach its size divided by this number.
 const DEAD_ONE_IN: u64 = 5;
 /// A partition with this many finished runs, or groups of them, needs an index page.
 const PAGED_RUNS_MIN: usize = 32;
@@ -40,7 +40,7 @@ impl Piece {
     }
 }
 
-/// What the policy wants for one partition, whatever the others need.
+/// What the policy wants for one partition, regardless of the other partitions.
 pub(super) struct Wanted {
     /// For each item, whether it is rewritten.
     pub moves: Vec<bool>,
@@ -48,7 +48,7 @@ pub(super) struct Wanted {
     own_before: usize,
 }
 
-/// From which of these short runs on they are worth joining.
+/// The index of the first of these short runs that is worth joining with all later ones.
 fn worth_joining(items: &[Item], run_bytes_max: u64, config: &TierConfig) -> Option<usize> {
     let (target, mut total, mut largest, mut first) = (run_bytes_max / 2, 0, 0, None);
     // Copying small objects costs little, and saves requests sooner.
@@ -85,8 +85,9 @@ pub(super) fn wanted(layout: &Layout, config: &TierConfig) -> Wanted {
     Wanted { moves, own_before: if is_paged { closed } else { 0 } }
 }
 
-/// The new objects, each as its pieces in the order of their ids. It walks the `layouts` twice, so that it
-/// holds only one. `purges` says whether a run must move because of any deleted record in its object.
+/// The new objects, each as its pieces in the order of their ids. The function walks the `layouts` twice, so
+/// that only one layout is in memory. `purges` says whether a run must move because of any deleted record in
+/// its object.
 pub(super) fn plan<I: Iterator<Item = Layout>>(
     layouts: impl Fn() -> I,
     config: &TierConfig,

@@ -1,4 +1,5 @@
-//! Finds the runs whose objects hold deleted records, so that those leave the store within a bounded time.
+//! Finds the runs whose objects hold deleted records, so that the deleted records leave the store within a
+//! bounded time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -20,8 +21,8 @@ use crate::tier::manifest::op::Op;
 use crate::tier::manifest::page::Page;
 use crate::tier::read::ranges;
 
-/// One maintenance pass in so many purges. Retention deletes some records in every pass, and most of their
-/// objects are empty a few passes later.
+/// The number of maintenance passes between two purges. Retention deletes some records in every pass, and
+/// most of their objects are empty a few passes later.
 pub(super) const PURGE_EVERY: u64 = 20;
 /// The most trailers that one purge reads: about two minutes of requests.
 const TRAILERS_MAX: usize = 64 << 10;
@@ -37,11 +38,11 @@ pub(super) struct Purge {
     pages: Vec<FileNumber>,
     /// The numbers of each page's objects, once it has been read.
     page_files: BTreeMap<FileNumber, RangeInclusive<FileNumber>>,
-    /// The bytes of batches in objects of format 1. Its manifest has them only rounded up to a block, which
-    /// can hide a short run that is deleted.
+    /// The bytes of batches in objects of format 1. That format records the size only rounded up to a block,
+    /// which can hide a short deleted run.
     batch_bytes: BTreeMap<FileNumber, u64>,
-    /// The start of each partition when the purge began, unless its first run has been copied since that
-    /// start. Only a partly deleted batch precedes it then.
+    /// The start of each partition when the purge began, unless its first run has been copied since the start
+    /// last moved. Such a copy has no deleted records, except in a partly deleted batch.
     starts: BTreeMap<u32, Offset>,
     copied_at: BTreeMap<u32, Offset>,
 }
@@ -105,7 +106,7 @@ impl Purge {
         let (unknown, is_recorded) = {
             let catalog = cx.catalog();
             self.batch_bytes.retain(|file, _| catalog.objects.contains_key(file));
-            // In format 2 one node reads them, and records what it finds.
+            // In format 2 one node reads the trailers, and records what it finds.
             let is_recorded = catalog.first_epoch.is_some();
             let led = root_runs(&catalog, |name| !is_recorded && cx.shared.uploads(name), |_| true);
             let is_own = |file| if is_recorded { cx.maintains() } else { led.contains_key(&file) };
@@ -156,7 +157,8 @@ impl Purge {
         self.copied_at.insert(partition, start);
     }
 
-    /// Searches the next pages, and moves those with runs to rewrite into the root. False if none was left.
+    /// Searches the next pages, and moves the pages that have runs to rewrite into the root. Returns false if
+    /// no page was left to search.
     pub(super) async fn load_pages(&mut self, cx: &Context) -> Result<bool, TierError> {
         let files = self.pages.split_off(self.pages.len().saturating_sub(PAGES_PER_STEP));
         let pages =

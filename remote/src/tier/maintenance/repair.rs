@@ -31,7 +31,8 @@ pub(super) async fn replace(
     file: FileNumber,
     compactions: &mut Compactions,
 ) -> Result<bool, TierError> {
-    // A disk that has all of a compacted partition may lack tombstones of what is in other objects.
+    // Replace a compacted partition as a whole: the disk may have dropped the tombstones of values that are
+    // still in other objects.
     let runs = runs_in(&cx.catalog(), file);
     for (id, _) in runs.iter().filter(|(_, (meta, _))| meta.config.compact) {
         if !from_disk::replace(cx, *id, compactions, |_, _| true).await? {
@@ -86,7 +87,8 @@ async fn send_instead(cx: &Context, file: FileNumber, mut plan: Plan, old: &Runs
             .filter_map(|&run| Some(TieredRun { partition: old.get(&run.partition)?.0.number, run }));
         changes.push(Change::Added { object: made.object, runs: runs.collect(), replaces: vec![file] });
     }
-    // Deleted keys could come back. A trim inside a compacted run would hide that.
+    // A copy with more records than the original could bring deleted keys back. After a trim inside a
+    // compacted run the counts cannot be compared, so refuse that case too.
     let may_add = |(id, (meta, Placed { run, .. })): (&PartitionId, &(TieredPartition, Placed))| {
         let is_compacted = cx.shared.compaction(*id).is_some() || meta.config.compact;
         records.get(id).is_some_and(|new| *new > run.records) || is_compacted && run.base_offset < meta.start

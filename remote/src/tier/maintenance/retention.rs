@@ -12,12 +12,12 @@ use crate::tier::manifest::catalog::{Catalog, PartitionEntry};
 use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::page::{Page, PagedRun};
 
-/// The unexpired runs that leave a page together with the expired ones, so that the next passes need not
-/// read it.
+/// How many unexpired runs move from a page to the root with the expired runs, so that the next passes need
+/// not read the page.
 const RUNS_AHEAD: usize = 4;
 
-/// How many runs retention drops, oldest first. Each comes with the time of its newest record. The
-/// partition has `bytes` in all.
+/// How many runs retention drops, oldest first. `runs` pairs each run with the time of its newest record, and
+/// `bytes` is the size of the partition.
 fn expired_count(
     retention: Retention,
     runs: impl Iterator<Item = (Run, i64)>,
@@ -26,7 +26,7 @@ fn expired_count(
 ) -> usize {
     let is_expired = |(run, newest_ms): &(Run, i64)| {
         bytes = bytes.saturating_sub(run.bytes);
-        // A time ahead of the clock keeps its run no longer than one of now would.
+        // A timestamp in the future counts as age 0.
         let age_ms = now_ms.saturating_sub(now_ms.min(*newest_ms)) as u64;
         retention.bytes_max.is_some_and(|max| bytes >= max)
             || retention.age_max_ms.is_some_and(|max| age_ms > max)
@@ -49,16 +49,18 @@ fn advanced(
     (start > kept.meta.start).then(|| TieredPartition { start, ..kept.meta.clone() })
 }
 
-/// Where a partition's oldest open transaction starts, if that is before the removable records end.
+/// The first offset of the partition's oldest open transaction. None if the removable records have no open
+/// transaction.
 async fn first_open(cx: &Context, meta: &TieredPartition) -> Option<Offset> {
     if meta.config.tiered {
         return cx.log.first_open_in(&cx.archive.snapshot(&meta.name)?);
     }
-    // The stored snapshot is no longer kept up to date.
+    // The stored snapshot of a partition that is no longer tiered is stale.
     cx.partition(&meta.name, meta.id)?.derived_state().await?.first_open()
 }
 
-/// The retention that these partitions have now, by name. One that is left out must lose no records.
+/// The retention that these partitions have now, by name. The caller must delete no record of a partition
+/// that the result lacks.
 pub(super) async fn present_retentions(
     cx: &Context,
     partitions: Vec<TieredPartition>,
@@ -108,12 +110,13 @@ pub(super) async fn enforce(cx: &Context) -> Result<(), TierError> {
 }
 
 async fn advance_starts(cx: &Context) -> Result<(), TierError> {
-    // The uploader keeps the manifest's retention up to date, so it serves to find the candidates.
+    // The uploader keeps the manifest's retention up to date, so that retention is good enough to find the
+    // candidates.
     let (now_ms, mut moved) = (cx.log.clock().expiry_ms(), Vec::<TieredPartition>::new());
     let mut candidates = {
         let catalog = cx.catalog();
         let limited = catalog.partitions.values().filter(|kept| kept.meta.retention != Retention::default());
-        // The entry of a deleted partition is about to be dropped, and its name is another's.
+        // The entry of a deleted partition is about to be dropped, and a newer partition has its name.
         let is_latest = |meta: &TieredPartition| {
             catalog.of_name(&meta.name).is_some_and(|it| it.meta.number == meta.number)
         };
@@ -133,7 +136,8 @@ async fn advance_starts(cx: &Context) -> Result<(), TierError> {
         return Ok(());
     }
     let present = present_retentions(cx, candidates.clone()).await;
-    // The retention may be raised before the commit. So only what had expired before it was read may go.
+    // The retention may be raised before the commit. So only the records that had expired before the
+    // retention was read may be dropped.
     let changes = |catalog: &Catalog| {
         let confirmed = |candidate: &TieredPartition| {
             let kept =
@@ -163,7 +167,8 @@ async fn advance_starts(cx: &Context) -> Result<(), TierError> {
     Ok(())
 }
 
-/// Drops the entries of a cluster's deleted partitions. One that this node lacks may well be on another.
+/// Drops the entries of a cluster's deleted partitions. It asks the cluster, because a partition that this
+/// node lacks may be on another node.
 pub(super) async fn drop_deleted(cx: &Context) -> Result<(), TierError> {
     let Some(roles) = &cx.shared.roles else { return Ok(()) };
     let names = Vec::from_iter(cx.catalog().partitions.values().map(|it| it.meta.name.clone()));

@@ -1,5 +1,5 @@
-//! Copies runs into new objects, and commits those in their place. Joining, purging and key compaction differ
-//! only in the runs that they choose.
+//! Copies runs into new objects, and commits the copies in place of the runs. Joining, purging and key
+//! compaction differ only in the runs that they choose.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -24,17 +24,19 @@ use crate::tier::upload::object::{Uploaded, empty_image, send};
 pub(super) struct Stretch {
     /// The partition's number in the manifest.
     pub partition: u32,
-    /// Its id on this node, which the copied batches get.
+    /// The partition's id on this node, which the copied batches get.
     pub id: PartitionId,
     pub runs: Vec<(ObjectMeta, Placed)>,
-    /// What a run in their place must cover: also the gaps that compaction has left beside them.
+    /// The offsets that a replacement must cover, including the gaps that compaction has left beside the
+    /// runs.
     pub offsets: Range<Offset>,
-    /// Records before it are deleted.
+    /// The partition's start. Earlier records are deleted.
     pub start: Offset,
 }
 
-/// The creation time of an object that replaces these runs. The oldest one keeps its place in the order of
-/// objects; but batches without a timestamp age by it, and must not become older than they are.
+/// The creation time of an object that replaces these runs. It is that of the oldest source, which keeps the
+/// order of objects. But a batch without a timestamp ages by its object's creation time, so with such a batch
+/// it is that of the newest source.
 pub(super) fn merged_created_ms<'a>(
     runs: impl Iterator<Item = &'a (ObjectMeta, Placed)> + Clone,
 ) -> Option<i64> {
@@ -43,7 +45,8 @@ pub(super) fn merged_created_ms<'a>(
 }
 
 impl Stretch {
-    /// Those of these runs that no trim has dropped. None if something else has changed them.
+    /// The stretch of these runs, without the runs that a trim has dropped. None if any other commit has
+    /// changed the runs.
     pub(super) fn current(catalog: &Catalog, partition: u32, runs: &[Placed]) -> Option<Stretch> {
         let kept = catalog.partitions.get(&partition)?;
         let runs = &runs[runs.partition_point(|it| it.run.end_offset <= kept.meta.start)..];
@@ -57,8 +60,8 @@ impl Stretch {
         Some(Stretch { partition, id: kept.meta.id, runs, offsets: start..end, start: kept.meta.start })
     }
 
-    /// Whether its runs are unchanged, except by a trim, and a change that names these files replaces no
-    /// others. In format 1, that would replace all that the partition has in them.
+    /// Whether a commit that replaces `files` would replace exactly the untrimmed runs of this stretch. In
+    /// format 1, such a commit replaces every run that the partition has in those files.
     fn is_replaceable(&self, catalog: &Catalog, files: &BTreeSet<FileNumber>) -> bool {
         let Some(kept) = catalog.partitions.get(&self.partition) else { return false };
         let is_within = |run: &Run| run.base_offset < self.offsets.end && run.end_offset > self.offsets.start;
@@ -73,7 +76,7 @@ impl Stretch {
             .filter(|it| it.run.end_offset > kept.meta.start))
     }
 
-    /// Whether it begins with deleted records.
+    /// Whether the first run begins with deleted records.
     pub(super) fn is_cut(&self) -> bool {
         self.runs[0].1.run.base_offset < self.start
     }
@@ -90,7 +93,7 @@ impl Stretch {
 /// New objects that the manifest does not refer to yet.
 pub(super) struct Rewritten {
     stretches: Vec<Stretch>,
-    /// Each with the partition of each of its runs.
+    /// Each object, with the partition numbers of its runs.
     objects: Vec<(Uploaded, Vec<u32>)>,
 }
 
@@ -105,7 +108,8 @@ pub(super) struct Rewrite<'a> {
     made: Rewritten,
 }
 
-/// The batch with another partition id. Each node has its own, and the batches of a run must agree.
+/// The batch with another partition id. Each node has its own ids, and all batches of a run must have the
+/// same id.
 fn with_id(batch: &BatchView, id: PartitionId) -> BatchView {
     let (mut header, mut bytes) = (*batch.header(), batch.bytes().to_vec());
     header.partition = id;
@@ -136,8 +140,9 @@ impl<'a> Rewrite<'a> {
         self.finish().await
     }
 
-    /// Copies what the filter leaves of a stretch. None if that is all of a single run. The batches before
-    /// `from` have passed the filter already, and a merge has joined them to the others since.
+    /// Copies what the filter leaves of a stretch. None if the stretch is one run and the filter changes
+    /// nothing. The batches before `from` have passed the filter already, but a merge has since joined them
+    /// to unfiltered batches.
     pub(super) async fn compact(
         mut self,
         stretch: Stretch,
@@ -150,7 +155,7 @@ impl<'a> Rewrite<'a> {
         if is_single && !has_changed { Ok(None) } else { self.finish().await.map(Some) }
     }
 
-    /// Returns whether anything was left out.
+    /// Returns whether the copy lacks any record of the stretch.
     async fn add_stretch(
         &mut self,
         stretch: Stretch,
@@ -240,7 +245,7 @@ impl Rewritten {
                 .collect(),
             replaces: files.iter().copied().collect(),
         });
-        // The commit leaves out the removal of those that have other runs.
+        // The commit skips the removal of a source object that still has other runs.
         Some(added.chain(files.iter().copied().map(Change::Removed)).collect())
     }
 
@@ -261,7 +266,8 @@ pub(super) async fn rewrite(cx: &Context, mut stretches: Vec<Stretch>) -> Result
     else {
         return Ok(false);
     };
-    // In format 1 not all go together. The others are planned again.
+    // In format 1, one commit cannot always replace all stretches. Rewrite only the first partition then; a
+    // later plan includes the others.
     if !stretches.iter().all(|it| it.is_replaceable(&cx.catalog(), &files)) {
         stretches.retain(|it| it.id == first);
     }

@@ -21,7 +21,7 @@ const OBJECTS_PER_SLOT: usize = 4;
 pub(super) struct Rewrites {
     /// The objects that are planned.
     queue: VecDeque<Vec<Piece>>,
-    /// Whether one of them has been committed. If none is, planning again at once would not help.
+    /// Whether an object of this plan has been committed. Otherwise, planning again at once would not help.
     has_progressed: bool,
     purge: Purge,
     passes: u64,

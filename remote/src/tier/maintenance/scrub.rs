@@ -1,5 +1,5 @@
 //! The scrub reads objects to detect corruption, at a pace that covers the store in the log's scrub period if
-//! it can. The manifest keeps its positions, so another process continues from there.
+//! it can. The manifest keeps the scrub's positions, so another process continues from there.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,8 @@ use crate::tier::upload::object::verify;
 const TURN_BYTES: u64 = 64 << 20;
 /// Objects per pass at most, from the root and from pages each. That bounds the cost of requests and traffic.
 const OBJECTS_MAX: u64 = 4;
-/// A position is saved after so many objects, or those of so long a time. A restart may read them again.
+/// A position is saved after this many objects, or after the objects that are due in `SAVE_EVERY_MS`. A
+/// restart reads the objects since the saved position again.
 const SAVE_EVERY: u64 = 64;
 const SAVE_EVERY_MS: u64 = 3_600_000;
 
@@ -38,15 +39,15 @@ impl Default for Pace {
     }
 }
 
-/// How many reads of so many objects fall between two times. The clock decides when, and not the process's
-/// start, so a process that lives shorter than the pause between two reads does its share too.
+/// How many reads are due between two times, if `objects` are read in each period. The schedule follows the
+/// wall clock, so that a process that runs for less than the pause between two reads does its share too.
 fn reads_between(from_ms: u64, to_ms: u64, objects: u64, period_ms: u64) -> u64 {
     let reads_until = |ms: u64| u128::from(ms) * u128::from(objects) / u128::from(period_ms);
     (reads_until(to_ms) - reads_until(from_ms)).min(OBJECTS_MAX.into()) as u64
 }
 
 impl Pace {
-    /// How many of so many objects are due since the last call.
+    /// How many of `objects` have become due since the last call.
     pub(super) fn due(&mut self, cx: &Context, objects: u64, is_requested: bool) -> u64 {
         let elapsed_ms = std::mem::replace(&mut self.0, Instant::now()).elapsed().as_millis() as u64;
         let (now_ms, period_ms) = (cx.log.clock().now_ms().unsigned_abs(), scrub_period_ms(&cx.log));
@@ -69,7 +70,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Reads an object, or more of it. None if that was not all.
+    /// Verifies an object, or the next part of a large object. None if a part is left for the next pass.
     async fn read(&mut self, cx: &Context, object: ObjectMeta) -> Option<Result<(), StoreError>> {
         let begun = self.checking.take().filter(|check| check.object == object);
         if object.bytes <= TURN_BYTES {
@@ -87,12 +88,12 @@ impl Cursor {
         read.map(|is_all| is_all.then_some(())).transpose()
     }
 
-    /// How many of so many objects this pass reads, or continues to read.
+    /// How many of `objects` this pass reads, or continues to read.
     fn due(&mut self, cx: &Context, objects: u64, is_requested: bool) -> u64 {
         self.pace.due(cx, objects, is_requested || self.checking.is_some())
     }
 
-    /// Counts one of so many objects. Returns whether to save the position.
+    /// Counts one scrubbed object, out of `objects` in all. Returns whether to save the position.
     fn count(&mut self, cx: &Context, objects: u64) -> bool {
         let every = objects.saturating_mul(SAVE_EVERY_MS) / scrub_period_ms(&cx.log).max(1);
         self.unsaved = (self.unsaved + 1) % every.clamp(1, SAVE_EVERY);
@@ -143,7 +144,7 @@ impl Scrub {
             // An object that cannot be read must not keep the scrub from the others.
             self.next_object = Some(FileNumber(object.file.0 + 1));
             let judged = self.judge(cx, object.file, read, compactions).await;
-            // A request has no schedule to keep.
+            // A requested pass is outside the schedule, so it does not save the position.
             if self.in_root.count(cx, count) && !is_requested && cx.catalog().first_epoch.is_some() {
                 cx.commit(None, |_| vec![Op::Scrubbed { page: None, next: object.file.0 + 1 }]).await?;
             }
@@ -215,7 +216,7 @@ impl Scrub {
         if self.next_run.is_none() { save(0).await.map(drop) } else { Ok(()) }
     }
 
-    /// Scrubs the objects of failed rewrites. Returns whether it has found new corrupt ones; if not, an
+    /// Scrubs the objects of failed rewrites. Returns whether it has found new corrupt ones; otherwise an
     /// immediate retry would fail again.
     pub(super) async fn find_corrupt(
         &mut self,

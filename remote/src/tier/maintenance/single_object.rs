@@ -21,16 +21,16 @@ use crate::tier::read::ranges;
 use crate::tier::upload::object::{Uploaded, empty_image, send};
 use crate::{memory, stretches};
 
-/// The size at which a partition gets a further object. Writing or checking one holds its index in memory: 12
-/// MiB at this size.
+/// The size at which a partition gets a further object. Writing or checking an object holds its index in
+/// memory: 12 MiB at this size.
 const SINGLE_BYTES_MAX: u64 = 16 << 30;
 
-/// What becomes one object: runs of a partition that follow each other, one at least.
+/// The consecutive runs of a partition that become one object. There is at least one run.
 struct Single {
     partition: u32,
     runs: Vec<(ObjectMeta, Placed)>,
     bytes: u64,
-    /// What the object covers.
+    /// The offsets that the object covers.
     offsets: Range<Offset>,
 }
 
@@ -40,13 +40,14 @@ impl Single {
     }
 }
 
-/// All of these partitions that is not in an object of its own yet. It stops at an index page.
+/// Plans objects for these partitions' runs, except for a run that has its own object already. Runs from a
+/// partition's first index page on are left out.
 fn pick(catalog: &Catalog, partitions: RangeInclusive<u32>, bytes_max: u64) -> Vec<Single> {
     let mut singles: Vec<Single> = Vec::new();
     for (partition, kept) in catalog.partitions.range(partitions) {
         for placed in kept.runs.iter().take_while(|it| !catalog.is_page(it)) {
             let (run, bytes) = ((catalog.objects[&placed.file].meta, *placed), placed.run.bytes);
-            // After a recovery the batches of a partition have another id, and a run has one.
+            // A partition gets a new id in a recovery, and all batches of a run must have the same id.
             let takes_it = |last: &&mut Single| {
                 (last.partition, last.runs[0].1.run.partition) == (*partition, placed.run.partition)
                     && last.bytes + bytes <= bytes_max
@@ -70,7 +71,8 @@ fn pick(catalog: &Catalog, partitions: RangeInclusive<u32>, bytes_max: u64) -> V
     singles
 }
 
-/// The offsets of the new object: also gaps that compaction has left beside it, which only old ones may have.
+/// The offsets of the new object, including the gaps that compaction has left beside its runs. A new run must
+/// leave no gap.
 fn covered(catalog: &Catalog, single: &Single) -> Range<Offset> {
     let (kept, first) = (&catalog.partitions[&single.partition], single.runs[0].1.run);
     let (before, rest) =
@@ -80,7 +82,7 @@ fn covered(catalog: &Catalog, single: &Single) -> Range<Offset> {
     start.min(first.base_offset)..end
 }
 
-/// What was missing or damaged, if that is why there is no object.
+/// The error, if the copy failed because an object was missing or corrupt.
 fn loss(made: &Result<Uploaded, TierError>) -> Option<&StoreError> {
     match made {
         Err(TierError::Store(error)) if error.is_loss() => Some(error),
@@ -104,7 +106,7 @@ pub(super) async fn make_singles(cx: &Context) -> Result<(), TierError> {
                 made = make_single(cx, &names, &single).await;
             }
             if loss(&made).is_some() {
-                // The other partitions get theirs all the same.
+                // Continue with the other partitions.
                 outcome = made.map(drop);
             } else if commit(cx, &names, &single, made?).await? {
                 cx.shared.merged(single.runs.iter().filter(|(object, _)| merged.insert(object.file)).count());

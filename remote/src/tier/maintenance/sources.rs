@@ -1,4 +1,5 @@
-//! Reads the runs that maintenance copies: short ones with a few requests per object, long ones as a stream.
+//! Reads the runs that maintenance copies: short runs with a few requests per object, and long runs as a
+//! stream.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -13,7 +14,7 @@ use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
 use crate::tier::manifest::edit::ObjectMeta;
 use crate::tier::read::ranges::{self, cut, cut_index, index_range};
 
-/// Parts of an object that are so near to each other are read together.
+/// Parts of an object with at most this gap between them are read together.
 const GAP_BYTES: u64 = 64 << 10;
 /// A longer run is not held in memory as a whole.
 const RUN_BYTES_MAX: u64 = 8 << 20;
@@ -23,7 +24,7 @@ const RUN_BYTES_MAX: u64 = 8 << 20;
 pub(super) struct Sources(BTreeMap<(FileNumber, u32), Vec<BatchView>>);
 
 impl Sources {
-    /// Reads the short runs among these, from several objects at a time.
+    /// Reads the short runs of these stretches, from several objects at a time.
     pub(super) async fn read(store: &dyn ObjectStore, stretches: &[Stretch]) -> Result<Sources, StoreError> {
         let mut by_object: BTreeMap<FileNumber, (ObjectMeta, Vec<Run>)> = BTreeMap::new();
         for (object, placed) in stretches.iter().flat_map(|stretch| &stretch.runs) {
@@ -75,7 +76,7 @@ impl RunReader<'_> {
     }
 }
 
-/// Reads runs of one object, though others may lie between them.
+/// Reads runs of one object, which need not be adjacent.
 async fn read_runs(
     store: &dyn ObjectStore,
     object: ObjectMeta,

@@ -15,7 +15,8 @@ use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::edit::{ObjectMeta, SPARES, object_name, spare_file, spare_name};
 
 const PASSES_PER_LISTING: u64 = 30;
-/// Objects per pass at most, and at a time, and the bytes of one. Each is held in memory.
+/// The limits on copies per pass, on concurrent copies, and on an object's size. A copy holds its object in
+/// memory.
 const COPIES_MAX: usize = 64;
 const COPIES_AT_ONCE: usize = 4;
 const OBJECT_BYTES_MAX: u64 = 64 << 20;
@@ -24,7 +25,7 @@ const OBJECT_BYTES_MAX: u64 = 64 << 20;
 pub(super) struct Spares {
     /// The objects that have a spare copy.
     stored: BTreeSet<FileNumber>,
-    /// Those that could not be copied since the last listing.
+    /// The objects that could not be copied since the last listing.
     failed: BTreeSet<FileNumber>,
     passes_until_listing: u64,
 }
@@ -88,7 +89,7 @@ impl Spares {
         Ok(outcome?)
     }
 
-    /// A copy goes only after its original, because another node may know a newer manifest.
+    /// A spare copy is deleted only after its original, because another node may know a newer manifest.
     async fn delete_unwanted(
         &mut self,
         cx: &Context,

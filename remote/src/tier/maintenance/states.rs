@@ -11,7 +11,7 @@ const IDLE_PASSES: u64 = 30;
 
 #[derive(Default)]
 pub(super) struct Refresher {
-    /// The manifest's version at the last pass, and for how many passes it has had that.
+    /// The manifest's version at the last pass, and the number of passes since that version changed.
     unchanged: (u64, u64),
 }
 

@@ -1,8 +1,8 @@
 //! Finds the objects that were uploaded but never committed, without listing a large store.
 //!
-//! The manifest knows which file numbers are settled. When a gap among them has lasted, the sweep lists only
-//! the names in it, and settles it: what it has found is garbage, and no later commit can add it. A writer
-//! that was merely idle takes a new epoch.
+//! The manifest knows which file numbers are settled. When a gap among those numbers has lasted for the grace
+//! period, the sweep lists only the names in the gap, and settles the gap. The listed objects become garbage,
+//! and no later commit can add them. A writer that was merely idle takes a new epoch.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -19,7 +19,8 @@ use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::file_set::{epoch_of, epoch_start};
 use crate::tier::manifest::op::Op;
 
-/// Another node may be uploading into a gap, so it lasts at least this long, whatever the grace period.
+/// Another node may be uploading into a gap, so the sweep leaves the gap open at least this long, whatever
+/// the grace period.
 const FOREIGN_WAIT_MIN: Duration = Duration::from_secs(60);
 /// A store without index pages is listed whole, which also finds uploads that arrived after their gap was
 /// settled. That happens this many passes apart.
@@ -27,10 +28,11 @@ const PASSES_PER_LISTING: u64 = 30;
 
 #[derive(Default)]
 pub(super) struct Sweep {
-    /// Since when each gap has been as it is.
+    /// When each gap last changed.
     gaps: BTreeMap<(u64, u64), Instant>,
     passes_until_listing: u64,
-    /// The gaps that this process has settled, and when. An upload may have been on its way into one.
+    /// The gaps that this process has settled, and when. An upload into such a gap may still have been in
+    /// flight.
     settled: VecDeque<(Range<u64>, Instant)>,
 }
 
@@ -95,7 +97,7 @@ impl Sweep {
         Ok(closed?)
     }
 
-    /// Lists settled gaps once more, when their writers have learned of that.
+    /// Lists settled gaps once more, after their writers have learned that the gaps are settled.
     async fn delete_late_uploads(&mut self, cx: &Context) -> Result<(), TierError> {
         let wait = Duration::from_millis(cx.config.linger_ms).max(FOREIGN_WAIT_MIN);
         let due = self.settled.iter().take_while(|(_, at)| at.elapsed() >= wait);

@@ -37,7 +37,7 @@ pub(crate) enum Job {
     SingleObjects,
 }
 
-/// The failures of one pass. A job that fails skips no other.
+/// The failures of one pass. The remaining jobs still run after a failure.
 #[derive(Default)]
 struct Failures(Option<TierError>);
 
@@ -135,8 +135,8 @@ impl Maintainer {
         }
     }
 
-    /// Runs each job once. One that `is_requested` also looks for garbage that no commit has announced, waits
-    /// for the deletions, and scrubs ahead of the schedule.
+    /// Runs each job once. A pass that `is_requested` also looks for garbage that no commit has announced,
+    /// waits for the deletions, and scrubs ahead of the schedule.
     async fn pass(&mut self, is_requested: bool) -> Result<(), TierError> {
         let (cx, mut failures) = (&*self.cx.clone(), Failures::default());
         count_corrupt_segments(cx).await;
@@ -200,7 +200,7 @@ async fn count_corrupt_segments(cx: &Context) {
     cx.shared.set_corrupt_segments(stats.into_iter().flatten().map(|it| it.corruptions).sum());
 }
 
-/// Moves an idle cluster's manifest to format 2. Any other commit does that too.
+/// Moves an idle cluster's manifest to format 2. A busy cluster's next commit does that anyway.
 async fn upgrade_format(cx: &Context) -> Result<(), TierError> {
     if cx.catalog().first_epoch.is_none()
         && cx.shared.roles.as_ref().is_some_and(|it| it.allows_format_upgrade())

@@ -94,7 +94,8 @@ impl Catalog {
         Ok(root)
     }
 
-    /// Enters format 2, if that is new. What was only in memory so far is reset, so that all nodes agree.
+    /// Enters format 2, if that is new. The state that format 1 keeps only in memory is reset, so that all
+    /// nodes agree.
     pub(super) fn enter_format(&mut self, first_epoch: Option<u32>) {
         let Some(first) = first_epoch.filter(|_| self.first_epoch.is_none()) else { return };
         self.first_epoch = first_epoch;
@@ -226,7 +227,7 @@ impl Catalog {
         self.partitions.insert(meta.number, PartitionEntry { meta, runs });
     }
 
-    /// After a recovery ids are others, and may be those that neighbours had.
+    /// A recovery assigns new ids, so another partition may have taken this partition's id.
     fn unbind(&mut self, meta: &TieredPartition) {
         if self.by_id.get(&meta.id) == Some(&meta.number) {
             self.by_id.remove(&meta.id);
@@ -327,7 +328,7 @@ impl Catalog {
                 (self.paged_objects, self.paged_bytes) =
                     (self.paged_objects + 1, self.paged_bytes + object.meta.bytes);
                 self.objects.remove(&file);
-                // One of format 1 is not settled yet, and a listing must not take it for garbage.
+                // An object of format 1 is not settled yet, and a listing must not take it for garbage.
                 self.settled.insert(file.0..file.0.saturating_add(1));
             } else {
                 has_shared = true;

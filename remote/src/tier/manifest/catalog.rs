@@ -25,14 +25,14 @@ pub struct Placed {
 /// A partition and its runs, in offset order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionEntry {
-    /// What is known of it.
+    /// Its description.
     pub meta: TieredPartition,
     /// Its runs.
     pub runs: Vec<Placed>,
 }
 
 impl PartitionEntry {
-    /// The offset after the last one kept.
+    /// The offset after the last stored record.
     #[must_use]
     pub fn end(&self) -> Offset {
         self.runs.last().map_or(self.meta.start, |last| last.run.end_offset.max(self.meta.start))
@@ -48,9 +48,9 @@ impl PartitionEntry {
 /// An object, and how many of its runs partitions still refer to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Object {
-    /// What is known of it.
+    /// Its description.
     pub meta: ObjectMeta,
-    /// Runs that are wanted.
+    /// The number of its runs that partitions refer to.
     pub live_runs: u32,
     /// Their bytes.
     pub live_bytes: u64,
@@ -80,7 +80,7 @@ pub struct Catalog {
     /// The epoch in which the manifest entered format 2. None in format 1.
     pub(crate) first_epoch: Option<u32>,
     pub(crate) pages: BTreeMap<FileNumber, Page>,
-    /// The objects that only pages know, and their bytes. Each has one run.
+    /// The number of objects that only pages list, and their bytes. Each such object has one run.
     pub(super) paged_objects: u64,
     pub(super) paged_bytes: u64,
     /// The objects that hold dead runs beside live ones.
@@ -183,7 +183,7 @@ impl Catalog {
         kept.runs.get(at).copied()
     }
 
-    /// The whole state as changes of an empty one.
+    /// The whole state, as the changes that build it from an empty catalog.
     #[must_use]
     pub fn as_changes(&self) -> Vec<Change> {
         let partitions = self.partitions.values().map(|kept| Change::Partition(kept.meta.clone()));
@@ -208,7 +208,7 @@ impl Catalog {
         self.advance(Version::of(edit.clone())?, crc)
     }
 
-    /// Whether these changes can be made: tried on a copy of what they touch.
+    /// Checks that these changes can be applied, by trying them on a copy of the entries that they touch.
     ///
     /// # Errors
     /// [`Conflict`] if they break a rule.

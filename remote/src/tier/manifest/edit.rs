@@ -5,13 +5,13 @@
 //! |---------|------------|-----------------------------------------------------------------------|
 //! | 0..8    | magic      | `TLWHIS` 0 1 (the last byte is the version)                           |
 //! | 8..12   | `crc32c`   | over bytes `12..`                                                     |
-//! | 12..16  | `previous` | `crc32c` of the step before, 0 for the first                          |
-//! | 16..24  | `number`   | place in the line of steps: dense from 1                              |
-//! | 24..32  | `snapshot` | the newest step, up to this one, that says everything by itself       |
+//! | 12..16  | `previous` | `crc32c` of the version before, 0 for the first                       |
+//! | 16..24  | `number`   | the version number: dense from 1                                      |
+//! | 24..32  | `snapshot` | the newest version, up to this one, that is a snapshot                |
 //! | 32..36  | `epoch`    | the owner's, grows with each owner                                    |
 //! | 36..40  | `count`    | changes                                                               |
 //! | 40..56  | `owner`    | identity of the data directory that writes                            |
-//! | 56..72  | `attempt`  | random: tells this step from any other that wanted its number         |
+//! | 56..72  | `attempt`  | random: tells this attempt from any other at the same version         |
 //! | 72..    | changes    | see `push_change`                                                     |
 //!
 //! Source: `docs/internals/format.md`, "History in an object store".
@@ -28,7 +28,7 @@ const EDIT_MAGIC: [u8; 8] = *b"TLWHIS\x00\x01";
 /// A partition, as the catalog knows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TieredPartition {
-    /// Its number in this catalog: another one each time a partition of the name is made.
+    /// Its number in this catalog: a partition that is created again under the same name gets a new number.
     pub number: u32,
     /// Its id in the owner's data directory.
     pub id: PartitionId,
@@ -36,9 +36,9 @@ pub struct TieredPartition {
     pub name: String,
     /// Its settings in the engine: how much stays on disk.
     pub config: PartitionConfig,
-    /// How much is kept in all.
+    /// Its total retention, on disk and in the store.
     pub retention: Retention,
-    /// First offset kept.
+    /// Its first offset in the store.
     pub start: Offset,
 }
 
@@ -57,8 +57,8 @@ pub struct ObjectMeta {
     pub created_ms: i64,
 }
 
-/// A partition's part of an object. `run.partition` is the id that its batches say, which was the
-/// partition's when they were written.
+/// A partition's part of an object. `run.partition` is the id in its batches' headers, which the partition
+/// had when the batches were written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TieredRun {
     /// The partition's number in the catalog.
@@ -80,7 +80,7 @@ pub enum Change {
         object: ObjectMeta,
         /// What is in it.
         runs: Vec<TieredRun>,
-        /// Objects whose runs of the same partitions it takes the place of.
+        /// The objects in which the new runs replace runs of the same partitions.
         replaces: Vec<FileNumber>,
     },
     /// Removes an object that no partition refers to.
@@ -241,7 +241,8 @@ fn read_run(fields: &mut Fields<'_>) -> Result<TieredRun, Malformed> {
     Ok(TieredRun { partition, run })
 }
 
-/// A count, and so many things of `bytes` each: compared with what is there before anything is allocated.
+/// Reads a count, and that many items of `bytes` each. The count is checked against the remaining input
+/// before anything is allocated.
 fn read_list<T>(
     fields: &mut Fields<'_>,
     field: &'static str,
@@ -301,7 +302,7 @@ impl Edit {
     /// Decodes a version, and returns it with its checksum.
     ///
     /// # Errors
-    /// [`Malformed`] if it is not a whole, undamaged one of format 1.
+    /// [`Malformed`] unless the bytes are a complete and intact version in format 1.
     pub fn decode(bytes: &[u8]) -> Result<(Edit, u32), Malformed> {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8, "remote manifest magic")?;

@@ -49,7 +49,7 @@ pub(crate) fn live_pages<'a>(
         .buffered(CONCURRENT_REQUESTS)
 }
 
-/// Moves the runs of all pages into a copy of the root. The pages stay known, as if nothing referred to them.
+/// Moves the runs of all pages into a copy of the root. The copy keeps the pages as dead pages.
 pub(crate) async fn expand(store: &dyn ObjectStore, catalog: &mut Catalog) -> Result<(), TierError> {
     let mut pages = live_pages(store, catalog);
     while let Some((page, runs)) = pages.next().await {
@@ -149,7 +149,7 @@ impl Index {
             };
             match self.page(&page).await {
                 Ok(runs) => read.push((page.meta.file, runs)),
-                // Another page has replaced it meanwhile.
+                // Another page has replaced this page meanwhile.
                 Err(_) if !self.catalog.read().pages.contains_key(&page.meta.file) => {}
                 Err(error) => return Err(error),
             }

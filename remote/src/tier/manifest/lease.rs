@@ -31,11 +31,11 @@ pub(crate) struct UploadLease {
     owner: String,
     shards: usize,
     session: Option<Session>,
-    /// From the first shard on.
+    /// The claims that are held, in the order of the shards.
     held: Vec<Ownership>,
 }
 
-/// What others are told of a catalog.
+/// The summary of a manifest version that is published in the metadata store.
 pub(crate) fn head(catalog: &Catalog) -> String {
     let Catalog { number, crc, epoch, owner, .. } = catalog;
     serde_json::json!({ "step": number, "crc32c": crc, "epoch": epoch, "owner": format!("{owner:032x}") })
@@ -48,11 +48,12 @@ impl UploadLease {
         UploadLease { terms, url: url.to_owned(), owner, shards, session: None, held: Vec::new() }
     }
 
-    /// Asks the store of metadata whether the shards are ours. Not if the lease has ended with nobody
-    /// coming: it may be [taken](Self::take) anew.
+    /// Asks the metadata store whether this log holds all shards. Returns false if the lease has expired and
+    /// no other owner has claimed it, so that it may be [taken](Self::take) again.
     ///
     /// # Errors
-    /// [`TierError::Lease`] if that is not known, [`TierError::LeaseLost`].
+    /// [`TierError::Lease`] if the outcome is unknown, and [`TierError::LeaseLost`] if another owner has the
+    /// lease.
     pub(crate) async fn is_held(&mut self) -> Result<bool, TierError> {
         if self.held.len() < self.shards {
             return Ok(false);
@@ -63,12 +64,12 @@ impl UploadLease {
     /// Takes the lease.
     ///
     /// # Errors
-    /// [`TierError::Lease`] while it can't be had, [`TierError::LeaseLost`].
+    /// [`TierError::Lease`] while the lease is unavailable, and [`TierError::LeaseLost`].
     pub(crate) async fn take(&mut self) -> Result<(), TierError> {
         if self.confirm().await? { Ok(()) } else { self.as_owner(None).await }
     }
 
-    /// False if the session is over: it is forgotten.
+    /// Confirms the claims. If the session has expired, it forgets the session and returns false.
     async fn confirm(&mut self) -> Result<bool, TierError> {
         match self.as_owner(None).await {
             Err(TierError::Lease(ClaimError::SessionOver { .. })) => {
@@ -94,7 +95,8 @@ impl UploadLease {
             Some(put) => self.held[0].put_if(put, &[]).await.map(drop),
             None => self.held[0].confirm().await,
         };
-        // An earlier process of this directory, in metadata that was restored from a backup.
+        // Metadata that was restored from a backup may name an earlier process of this directory as the
+        // owner.
         let is_ours = |by: &Owner| by.writer.as_ref().is_some_and(|writer| writer.starts_with(&self.owner));
         done.map_err(|error| match error {
             OwnedError::Fenced { by, .. } if by.as_ref().is_none_or(is_ours) => {
@@ -105,7 +107,7 @@ impl UploadLease {
         })
     }
 
-    /// Claims the shards that are not held yet. Returns under which name.
+    /// Claims the shards that are not held yet. Returns the session's name.
     async fn claim(&mut self) -> Result<String, ClaimError> {
         let LeaseTerms { metadata, ttl } = &self.terms;
         let session = match &mut self.session {

@@ -17,14 +17,15 @@ const PLACE: &str = "store";
 
 pub(crate) struct CatalogCopy {
     pub(super) folder: Arc<dyn ObjectStore>,
-    /// The last version in it, 0 if there is none.
+    /// The last version in the copy, or 0.
     last: u64,
-    /// Versions that it may lack, so that they need not be read again.
+    /// Recent versions that the copy may lack. They are kept so that they need not be read from the store
+    /// again.
     noted: BTreeMap<u64, Bytes>,
 }
 
 impl CatalogCopy {
-    /// Looks at what is there.
+    /// Opens the copy, and finds its last version.
     pub(crate) async fn open(folder: Arc<dyn ObjectStore>) -> Result<CatalogCopy, StoreError> {
         let last = last_number(&*folder).await?.unwrap_or(0);
         Ok(CatalogCopy { folder, last, noted: BTreeMap::new() })
@@ -34,7 +35,7 @@ impl CatalogCopy {
         self.last
     }
 
-    /// The catalog, if it is that of the store at `url`.
+    /// Loads the root, if the copy belongs to the store at `url`.
     pub(crate) async fn load(&self, url: &str) -> Result<Option<Catalog>, TierError> {
         if self.last == 0 || !self.is_of(url).await? {
             return Ok(None);
@@ -46,7 +47,7 @@ impl CatalogCopy {
         Ok(self.folder.info(PLACE).await?.is_some() && self.folder.get(PLACE).await? == url.as_bytes())
     }
 
-    /// Remembers where the store is from now on.
+    /// Records that the copy belongs to the store at `url`.
     pub(crate) async fn belongs_to(&self, url: &str) -> Result<(), StoreError> {
         if !self.is_of(url).await? {
             self.folder.delete(PLACE).await?;
@@ -57,8 +58,8 @@ impl CatalogCopy {
 
     /// Deletes all versions, to start on another manifest.
     pub(crate) async fn clear(&mut self) -> Result<(), StoreError> {
-        for step in self.folder.list(VERSIONS, "", usize::MAX).await? {
-            self.folder.delete(&step.name).await?;
+        for version in self.folder.list(VERSIONS, "", usize::MAX).await? {
+            self.folder.delete(&version.name).await?;
         }
         self.last = 0;
         Ok(())
@@ -70,7 +71,7 @@ impl CatalogCopy {
         self.noted.insert(header.number, bytes);
     }
 
-    /// Forgets the noted versions that it has.
+    /// Forgets the noted versions that the copy already has.
     pub(super) fn forget_copied(&mut self) {
         self.noted = self.noted.split_off(&(self.last + 1));
     }
@@ -90,7 +91,7 @@ impl CatalogCopy {
         for at in from..=number {
             let (name, bytes) = (edit_name(at), self.noted[&at].clone());
             if let PutOutcome::Theirs(_) = put_if_absent(&*self.folder, &name, bytes.clone()).await? {
-                // Of another manifest, or corrupt.
+                // The existing version belongs to another manifest, or is corrupt.
                 self.folder.delete(&name).await?;
                 put_if_absent(&*self.folder, &name, bytes).await?;
             }

@@ -62,7 +62,7 @@ pub(crate) struct ManifestLog {
     /// Bytes of the last snapshot, and of the versions since.
     snapshot_bytes: usize,
     delta_bytes: usize,
-    /// The stores with versions that nobody needs any more, each with the first one that stays.
+    /// The stores that have obsolete versions, each with the first version that is still needed.
     pub(super) obsolete: Vec<(Arc<dyn ObjectStore>, u64)>,
     /// The current version, and the last one that the store has [lost](super::repair).
     pub(super) newest: Option<Stored>,
@@ -291,7 +291,7 @@ impl ManifestLog {
         verdict.map(drop).ok_or_else(|| outdated(&self.catalog.read()))
     }
 
-    /// Commits the proposals that fit, as an exclusive owner, and says which those are.
+    /// Commits the proposals that fit, as an exclusive owner, and returns a verdict for each proposal.
     ///
     /// # Errors
     /// [`TierError`]. If the outcome is unknown, the commit is retried before the next one.
@@ -300,7 +300,7 @@ impl ManifestLog {
         self.write(proposals).await
     }
 
-    /// Makes sure of the lease, if one is needed.
+    /// Confirms or takes the upload lease, if the log uses a lease.
     ///
     /// # Errors
     /// As [`UploadLease::take`], and [`TierError::Fenced`].
@@ -342,7 +342,7 @@ impl ManifestLog {
         let verdicts = self.begin(proposals, true, true)?;
         self.settle().await?;
         if let Err(error) = self.update_copy().await {
-            // The commit stands. On a full disk, it is what allows space to be freed.
+            // Do not fail the commit: on a full disk, the commit allows the log to free space.
             tracing::warn!(
                 %error,
                 "cannot update the local copy of the remote manifest; retrying before the next commit"
@@ -357,7 +357,8 @@ impl ManifestLog {
         Ok(verdicts)
     }
 
-    /// Other nodes leave a snapshot to the committer for longer, because it may be busy writing that.
+    /// Other nodes leave a snapshot to the committer for longer, because the committer may be writing a
+    /// snapshot already.
     fn is_snapshot_due(&self, catalog: &Catalog, is_committer: bool) -> bool {
         let (root_bytes, patience) = (snapshot::estimate(catalog), if is_committer { 1 } else { 2 });
         let deltas_max = DELTAS_MAX * (patience * (1 + root_bytes / ROOT_BYTES_USUAL)) as u64;
@@ -410,7 +411,7 @@ impl ManifestLog {
     /// Resolves a pending commit, retrying it if necessary.
     ///
     /// # Errors
-    /// [`TierError`]: it is still not known.
+    /// [`TierError`]: the outcome is still unknown.
     pub(crate) async fn settle(&mut self) -> Result<(), TierError> {
         let Some(Stored { header, bytes, .. }) = self.pending.as_ref().map(|it| &it.stored) else {
             return Ok(());

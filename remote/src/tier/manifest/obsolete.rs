@@ -14,8 +14,8 @@ async fn versions_before(store: &dyn ObjectStore, first: u64) -> Result<Vec<Obje
 }
 
 impl ManifestLog {
-    /// Deletes the versions that nobody needs any more. Commits need not wait for it. After a failure they
-    /// go with the next snapshot.
+    /// Returns a future that deletes the obsolete versions. Commits need not wait for that future. After a
+    /// failure, the versions are deleted after the next snapshot.
     pub(crate) fn delete_obsolete(
         &mut self,
         deleter: &Arc<Deleter>,

@@ -32,7 +32,7 @@ pub(crate) enum Op {
         page: PageMeta,
         summary: Run,
     },
-    /// Moves a page's runs from its `first` on back to the root. `rest` sums up those that stay.
+    /// Moves a page's runs from its `first` on back to the root. `rest` is the summary of the runs that stay.
     PageIn {
         page: FileNumber,
         first: u32,

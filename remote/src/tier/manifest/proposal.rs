@@ -19,13 +19,14 @@ pub(super) type Replaced = (u32, FileNumber, Offset);
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Proposal {
     pub(super) ops: Vec<Op>,
-    /// The entries that it changes, as they were. Any other that it describes is new.
+    /// The entries that the proposal changes, as the proposer saw them. Any other entry in `ops` is new.
     pub(super) seen: BTreeMap<u32, TieredPartition>,
-    /// The runs that it expects to replace.
+    /// The runs that the proposal expects to replace.
     pub(super) replaced: BTreeSet<Replaced>,
     /// Whether the proposer wants an epoch to name its objects by.
     pub(super) takes_epoch: bool,
-    /// The epoch before its objects were written. In format 1, a later one may mean that they are deleted.
+    /// The epoch before the proposal's objects were written. In format 1, a later epoch may mean that garbage
+    /// collection has deleted those objects.
     pub(super) planned_epoch: Option<u32>,
 }
 
@@ -93,7 +94,8 @@ impl Proposal {
         let seen = numbers.into_iter().filter_map(|it| Some((it, catalog.partitions.get(&it)?.meta.clone())));
         let (seen, replaced) = (seen.collect(), replaced_by(catalog, &ops));
         let proposal = Proposal { ops, seen, replaced, takes_epoch: false, planned_epoch };
-        // Garbage collection may have given up its objects. That is no mistake, and the commit finds it.
+        // Garbage collection may have abandoned the proposal's objects. That is not a bug in the proposer,
+        // and the commit refuses the proposal later.
         let mut excerpt = catalog.excerpt(&proposal.ops);
         if proposal.new_files().all(|file| excerpt.accepts(file)) {
             proposal.fit(&mut excerpt, |_| false)?;
@@ -114,7 +116,8 @@ impl Proposal {
         })
     }
 
-    /// Checks that what it relies on has not changed. Runs that a trim has dropped need no replacement.
+    /// Checks that the entries and runs that the proposal relies on have not changed. Runs that a trim has
+    /// dropped need no replacement.
     fn check_unchanged(&self, state: &Catalog) -> Result<(), Conflict> {
         let is_gone = |it: &&TieredPartition| {
             state.partitions.get(&it.number).is_none_or(|now| now.meta.name != it.name)
@@ -183,7 +186,7 @@ impl Proposal {
             fitted[first..].iter().try_for_each(|op| state.apply_op(op))?;
         }
         state.check_seams(&fitted)?;
-        // An upload that is under way would take a lower end for a trim.
+        // An upload in flight would take a lower end for a trim.
         match ends.iter().find(|(number, end)| state.partitions.get(number).is_some_and(|it| it.end() < *end))
         {
             Some((number, _)) => Err(Conflict::Partition(*number)),
@@ -218,7 +221,7 @@ impl Draft {
             draft.epoch += u32::from(fitted.is_some() && proposal.takes_epoch);
             draft.verdicts.push(fitted.as_ref().map(|_| draft.epoch));
             for op in fitted.into_iter().flatten() {
-                // It has succeeded on the excerpt, and the version is checked again as a whole.
+                // The change has succeeded on the excerpt, and the version is checked again as a whole.
                 let _ = state.apply_op(&op);
                 draft.ops.push(op);
             }

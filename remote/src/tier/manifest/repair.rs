@@ -1,7 +1,7 @@
 //! Makes up for versions of the root that the store has lost or corrupted.
 //!
 //! A running owner commits a snapshot, after which nothing needs the earlier versions. That is an ordinary
-//! commit, and is fenced as any other. A starting one takes what it cannot read from its local copy.
+//! commit, and is fenced as any other. A starting owner takes the unreadable versions from its local copy.
 //!
 //! Only the newest version is created again under its own name, and by a conditional create: while that name
 //! is free another writer can take it, and a later snapshot would undo that writer's commit.
@@ -31,7 +31,7 @@ pub(super) fn is_lost(error: &TierError) -> bool {
     }
 }
 
-/// None if it is missing or corrupt.
+/// Reads a version. None if the version is missing or corrupt.
 async fn read(store: &dyn ObjectStore, number: u64) -> Result<Option<Stored>, TierError> {
     for _ in 0..READS {
         match Stored::read(store, number).await {
@@ -94,7 +94,8 @@ async fn complete_from(store: &dyn ObjectStore, copy: &dyn ObjectStore) -> Resul
     Ok(Some(loaded))
 }
 
-/// Creates the version after `root` again, if the copy's continues it and the store has what that adds.
+/// Creates the version after `root` again, if the copy's version continues `root` and the store has the
+/// objects that this version adds.
 async fn restore_newest(
     store: &dyn ObjectStore,
     copy: &dyn ObjectStore,
@@ -121,8 +122,9 @@ async fn create_again(store: &dyn ObjectStore, version: &Stored) -> Result<bool,
     Ok(put_if_absent(store, &name, version.bytes.clone()).await? == PutOutcome::Ours)
 }
 
-/// The first of these versions that the store lacks. With `reads` they are read, and otherwise listed.
-/// Reads also find one that the next does not follow: a node that was behind has taken a lost version's name.
+/// The first of these versions that the store lacks. With `reads` they are read, and otherwise listed. Reads
+/// also find a version that its successor does not follow: a node that was behind has taken a lost version's
+/// name.
 pub(crate) async fn find_lost(
     store: &dyn ObjectStore,
     mut numbers: RangeInclusive<u64>,

@@ -24,7 +24,7 @@ pub(crate) struct SharedCatalog {
     node: Option<Log>,
 }
 
-/// The id of a partition in this node's directory, or one that none has there.
+/// The id of a partition in this node's directory, or an unused id if the node lacks the partition.
 fn local_id(log: &Log, meta: &TieredPartition) -> PartitionId {
     log.partition(&meta.name).map_or(PartitionId(u32::MAX - meta.number), |partition| partition.id())
 }
@@ -89,7 +89,7 @@ impl SharedCatalog {
         self.localize(&mut catalog);
     }
 
-    /// In a cluster, connects a replica to the entry of its name, if that is older than the replica.
+    /// In a cluster, connects a replica to the entry of its name, if the entry is older than the replica.
     pub(crate) fn bind(&self, partition: &Partition) {
         if self.is_shared() && self.read().of_id(partition.id()).is_none() {
             let mut catalog = self.write();

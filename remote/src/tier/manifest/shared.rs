@@ -99,7 +99,7 @@ impl ManifestLog {
         Ok(continues(crc, &versions).then_some(versions))
     }
 
-    /// Reads the versions up to one that another node has reported, usually without a listing.
+    /// Reads the versions up to the version that another node has reported, usually without a listing.
     pub(crate) async fn reach(&mut self, (number, crc): Head) -> Result<(), TierError> {
         let (known, previous) = self.head();
         if known >= number {
@@ -115,7 +115,7 @@ impl ManifestLog {
         self.refresh().await.map(drop)
     }
 
-    /// Commits the proposals that fit, and says which those are.
+    /// Commits the proposals that fit, and returns a verdict for each proposal.
     pub(crate) async fn commit_shared(
         &mut self,
         proposals: &[Proposal],

@@ -30,7 +30,7 @@ pub(super) enum ReadError {
     TooLarge(FetchError),
 }
 
-/// The entries of a run, in the pieces that are read as one.
+/// The index entries of a run, grouped into pieces. One request reads a piece.
 pub(super) type Index = Arc<[Vec<IndexEntry>]>;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -62,7 +62,7 @@ impl Weighter<Key, Cached> for ByBytes {
     }
 }
 
-/// Who needs bytes of an object.
+/// The fetch or the read-ahead on whose behalf an object is read.
 #[derive(Clone, Copy)]
 pub(super) struct Need<'a> {
     /// Checked just before a request, because a fetch may have been cancelled while it waited.
@@ -80,7 +80,7 @@ pub(super) struct ObjectCache {
 impl ObjectCache {
     pub(super) fn new(store: Arc<dyn ObjectStore>, bytes: u64, limit: ReadLimit) -> ObjectCache {
         let (mut options, items) = (OptionsBuilder::new(), (bytes / (64 << 10)).max(64) as usize);
-        // Undivided: two threads use it, and an entry may have some MiB.
+        // Use one shard: only two threads use the cache, and an entry may have several MiB.
         options.shards(1).hot_allocation(HOT_PART).estimated_items_capacity(items).weight_capacity(bytes);
         let options = options.build().expect("both capacities are given");
         // The cache drops a heavy entry at once. A large batch must stay, because its download may outlast
@@ -149,8 +149,9 @@ impl ObjectCache {
         }
     }
 
-    /// What `check` decodes from `wanted`, which lies in these consecutive ranges. If they are corrupt or cut
-    /// off, `wanted` alone is read again: it may be intact, and so may the stored object.
+    /// Decodes the bytes `wanted` with `check`, from the consecutive ranges `within` that contain them. If
+    /// those ranges are corrupt or truncated, only `wanted` is read again, because the fault may be outside
+    /// it or in transit.
     pub(super) async fn decode<T>(
         &self,
         file: FileNumber,

@@ -13,7 +13,7 @@ use crate::tier::manifest::edit::{ObjectMeta, object_name};
 /// Reads all of an object, which should have these runs.
 ///
 /// # Errors
-/// [`StoreError`], a [loss](StoreError::is_loss) if it is not what was written.
+/// [`StoreError`], a [loss](StoreError::is_loss) if the object differs from what was written.
 pub(crate) async fn check(
     store: &dyn ObjectStore,
     object: &ObjectMeta,
@@ -61,7 +61,7 @@ impl Check {
         Ok(Check { object, entries: entries.collect(), done: 0, position: 0, crc: 0 })
     }
 
-    /// Reads about so many bytes more. Returns whether that was all.
+    /// Checks about `bytes` more. Returns whether the whole object is checked.
     pub(crate) async fn go_on(&mut self, store: &dyn ObjectStore, bytes: u64) -> Result<bool, StoreError> {
         let (object, enough) = (self.object, self.position.saturating_add(bytes));
         while self.position < enough.min(object.bytes) {

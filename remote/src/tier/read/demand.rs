@@ -8,21 +8,21 @@ use tokio::time::Instant;
 
 /// A reader is forgotten after one or two such periods without a fetch.
 const PERIOD: Duration = Duration::from_secs(15);
-/// A period ends early when it has so many entries of one kind.
+/// A period ends early when it has this many entries of one kind.
 const ENTRIES_MAX: usize = 64 << 10;
-/// An object is read for all its partitions if one in so many has a reader,
+/// An object is read for all its partitions only if at least one partition in this many has a reader.
 const SHARED_ONE_IN: u64 = 8;
-/// and if so many of those have come to it, or to the object before it.
+/// In addition, this many readers must have reached the object, or the object before it.
 const SHARED_READERS: usize = 4;
 
 /// The read-ahead of a sequential reader.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Ahead {
-    /// How far it has come: the first offset of a run, and bytes of that run.
+    /// How far the requests have come: the first offset of a run, and bytes of that run.
     pub requested: (Offset, u64),
     /// The first offset of the last run whose index was requested before its records.
     pub indexed: Offset,
-    /// How many bytes it may be ahead.
+    /// How many bytes the requests may be ahead of the reader.
     pub window: u64,
 }
 
@@ -33,7 +33,7 @@ struct Period {
     objects: HashMap<FileNumber, Vec<PartitionId>>,
     /// Where fetches would continue.
     positions: HashMap<(PartitionId, Offset), Ahead>,
-    /// How many of those have read ahead.
+    /// How many of those positions have a read-ahead.
     sequential: usize,
 }
 
@@ -64,13 +64,13 @@ impl Demand {
         }
     }
 
-    /// How many readers share the cache, about.
+    /// An estimate of how many readers share the cache.
     pub(super) fn readers(&self) -> u64 {
         let partitions = self.current.partitions.len().max(self.previous.partitions.len());
         partitions.max(self.current.sequential + self.previous.sequential).max(1) as u64
     }
 
-    /// Whether other readers are likely to want the neighbours of a run, in an object with so many runs.
+    /// Whether other readers are likely to want the neighbours of a run, in an object that has `runs` runs.
     pub(super) fn is_shared(&self, file: FileNumber, runs: u32) -> bool {
         let readers = |file| self.current.objects.get(&file).map_or(0, Vec::len);
         // A replay reads objects in order, and its partitions reach the next one at different times.

@@ -24,7 +24,7 @@ pub(crate) struct ReadLimit {
 struct Queue {
     /// None while there is no limit.
     bytes_per_s: Option<u64>,
-    /// When all who wait have had their time.
+    /// When the time that the queued reads have reserved ends.
     end: Instant,
 }
 
@@ -38,14 +38,14 @@ impl ReadLimit {
         lock(&self.queue).bytes_per_s = bytes_per_s_min.map(|least| least.max(self.bytes_per_s));
     }
 
-    /// Waits until `bytes` may be read, behind all who asked before.
+    /// Waits until `bytes` may be read, after all earlier callers.
     pub(crate) async fn take(&self, bytes: u64) {
         if let Some(at) = self.reserve(bytes).filter(|at| *at > Instant::now()) {
             sleep_until(at).await;
         }
     }
 
-    /// Whether so much is waiting that read-ahead would only delay what others need now.
+    /// Whether the queue is so long that read-ahead would only delay the fetches that are waiting.
     pub(crate) fn is_crowded(&self) -> bool {
         let queue = lock(&self.queue);
         queue.bytes_per_s.is_some() && queue.end > Instant::now() + CROWDED

@@ -29,7 +29,7 @@ async fn get(store: &dyn ObjectStore, file: FileNumber, range: Range<u64>) -> Re
 /// Reads a range, and returns what `check` decodes from it.
 ///
 /// # Errors
-/// [`StoreError`]; with what `check` says, as [`Failure::Damaged`].
+/// [`StoreError`]. An error of `check` becomes [`Failure::Damaged`].
 pub(crate) async fn read<T>(
     store: &dyn ObjectStore,
     file: FileNumber,
@@ -120,7 +120,7 @@ fn are_consecutive(a: &IndexEntry, b: &IndexEntry) -> bool {
     a.end_offset <= b.base_offset && a.position.checked_add(a.bytes.into()) == Some(b.position)
 }
 
-/// Whether two entries, one behind the other, are read together.
+/// Whether two entries, one after the other, are read in one request.
 pub(crate) fn are_near(a: &IndexEntry, b: &IndexEntry) -> bool {
     a.position / WINDOW_BYTES == b.position / WINDOW_BYTES
 }
@@ -163,7 +163,7 @@ pub(crate) fn cut(
     read_entry(entry, partition, piece).map_err(|error| error.to_string())
 }
 
-/// A range of an object, if it is among its bytes from `start` on.
+/// A range of an object, cut from `bytes`, which begin at position `start` in the object.
 fn within(bytes: &[u8], start: u64, range: Range<u64>) -> Option<&[u8]> {
     bytes.get(range.start.checked_sub(start)? as usize..range.end.checked_sub(start)? as usize)
 }

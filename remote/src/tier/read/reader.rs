@@ -28,22 +28,23 @@ use crate::tier::manifest::index::{self, Located};
 
 /// The size of a block, and of a piece unless a single index entry has more. A consumer's fetch takes 1 MiB.
 const PIECE_BYTES_MAX: u64 = 960 << 10;
-/// Nor are they more than one part in so many of the cache.
+/// A block or a piece is also at most the cache's size divided by this number.
 const PIECE_ONE_IN: u64 = 16;
 /// What is read of a piece for a fetch that may need no more: four entries of small batches.
 const SMALL_BYTES_MAX: u64 = 320 << 10;
 /// Bytes of an index that are read and cached as one; with a small piece, under 1 MiB. They cover 768 MiB.
 const INDEX_BYTES_MAX: u64 = 576 << 10;
-/// Nor are they more than one part in so many of the cache: what does not stay is read for each fetch.
+/// Those bytes are also at most the cache's size divided by this number, because an index that does not stay
+/// in the cache is read for each fetch.
 const INDEX_ONE_IN: u64 = 8;
 /// Read-ahead starts at this size, and doubles with each sequential fetch.
 const AHEAD_BYTES_MIN: u64 = 2 << 20;
-/// All readers together are ahead by at most one part in so many of the cache.
+/// All readers together are ahead by at most the cache's size divided by this number.
 const AHEAD_ONE_IN: u64 = 4;
-/// One reader is ahead by at most so many runs.
+/// One reader is ahead by at most this many runs.
 const AHEAD_RUNS_MAX: usize = 16;
 
-/// If a request for it fails, the fetch that needs the bytes repeats it.
+/// If a read-ahead request fails, the fetch that needs the bytes repeats the request.
 const READ_AHEAD: Need<'static> = Need { is_wanted: &|| true, is_limited: true };
 
 /// Reads from the store on behalf of the shards. Clones share their state.
@@ -159,8 +160,8 @@ impl Reader {
     async fn locate(&self, mut fetch: RemoteFetch) -> Option<(RemoteFetch, Located)> {
         let (id, mut start) = (fetch.partition(), self.start_of(fetch.partition()));
         let found = loop {
-            // The log learns of a trim after the manifest. The first run that is left must not pass for the
-            // next.
+            // The log learns of a trim after the manifest. A fetch of trimmed offsets must fail instead of
+            // getting the first remaining run.
             fetch = fetch.trimmed_to(start.unwrap_or(Offset(0)))?;
             let found = self.0.runs.locate(id, fetch.from()).await;
             if std::mem::replace(&mut start, self.start_of(id)) == start {
@@ -189,7 +190,7 @@ impl Reader {
         if is_corrupt { fetch.fail_corrupt(error) } else { fetch.fail(error) }
     }
 
-    /// The batches from the fetch's start on that lie in one piece, and where to go on.
+    /// The batches from the fetch's start on that lie in one piece, and the offset of the next fetch.
     async fn read(
         &self,
         &Located { placed, object }: &Located,
@@ -230,7 +231,7 @@ impl Reader {
         let entries = if is_whole { piece } else { small };
         let batches = self.batches(&object, &part.run, entries, from, fetch.bytes_max(), need).await?;
         let last = batches.last().map_or(part.run.end_offset, BatchView::end_offset);
-        // Behind the last batch a run may cover offsets without records.
+        // After the last batch a run may cover offsets without records.
         let ends = index.iter().flatten().next_back().is_none_or(|entry| entry.end_offset <= last);
         let next = if ends { part.run.end_offset.max(last) } else { last };
         self.demand().remember(id, next, ahead.unwrap_or_default());
@@ -375,7 +376,7 @@ impl Reader {
     }
 
     /// Requests what follows a sequential reader's piece, from the piece `first` of its run on. Each piece is
-    /// requested once: when readers evict each other's pieces, repeating makes it worse.
+    /// requested once: when readers evict each other's pieces, repeated requests would only evict more.
     fn read_ahead(
         &self,
         id: PartitionId,
@@ -384,7 +385,7 @@ impl Reader {
         first: usize,
         ahead: &mut Ahead,
     ) {
-        // Blocks also bring the runs of partitions that nobody reads.
+        // Blocks also contain the runs of partitions that have no reader.
         let is_shared = self.demand().is_shared(part.file, object.live_runs);
         let takers = self.demand().readers().max(if is_shared { object.live_runs.into() } else { 0 });
         ahead.window =

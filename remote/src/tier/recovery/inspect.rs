@@ -67,12 +67,12 @@ pub struct CorruptObject {
     pub object: String,
     /// What is wrong, and where.
     pub reason: String,
-    /// What it should hold: some of it may be readable.
+    /// The records that the object should hold. Some of them may still be readable.
     pub holds: Vec<Held>,
 }
 
 /// Reads every object of a catalog, and compares it with its checksum, with its index, and with what the
-/// catalog says is in it. `progress` hears of the bytes done so far.
+/// catalog says is in it. `progress` is called with the bytes that are verified so far.
 ///
 /// # Errors
 /// [`TierError`] if the store fails. Corruption is reported in the result instead.
@@ -120,7 +120,7 @@ pub async fn verify(
     if corrupt.is_empty() && checks.found.is_empty() {
         return Ok(Vec::new());
     }
-    // The owner may have replaced some meanwhile.
+    // The owner may have replaced some of these objects meanwhile.
     let now = load(&**store).await?;
     corrupt.retain(|(file, _)| now.pages.get(file).is_some_and(|page| page.is_live));
     for (file, (reason, runs)) in checks.found {

@@ -15,26 +15,26 @@ use crate::tier::roles::OBJECT_WAL_OWNER;
 /// Why a recovery failed.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// There are partitions already.
+    /// The log already has partitions.
     #[error("the data directory already has {0} partitions: recover into a new one")]
     NotEmpty(usize),
-    /// Nothing was ever kept there.
+    /// The store has no remote manifest.
     #[error("{0}: the store contains no tiered data; check the URL and its prefix")]
     Nothing(String),
-    /// The store, or what is in it.
+    /// The store failed, or its manifest cannot be used.
     #[error(transparent)]
     Tier(#[from] TierError),
-    /// The log took no partition.
+    /// The log could not create a partition.
     #[error("cannot create partition {name}: {source}")]
     Create {
         /// The partition.
         name: String,
-        /// What the log said.
+        /// The log's error.
         source: ControlError,
     },
 }
 
-/// What came back.
+/// What a recovery has restored.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Recovered {
     /// Partitions.
@@ -50,7 +50,7 @@ pub struct Recovered {
 /// gets the number of partitions created and the total.
 ///
 /// # Errors
-/// [`RecoverError`]. What was made so far stays: begin again with a new directory.
+/// [`RecoverError`]. The partitions that were created remain, so retry with a new directory.
 pub async fn recover(
     log: &Log,
     store: Arc<dyn ObjectStore>,
@@ -62,8 +62,8 @@ pub async fn recover(
         return Err(RecoverError::NotEmpty(there));
     }
     let url = store.url().to_owned();
-    // Use a temporary owner until all partitions exist: a log that owned the manifest would drop those it
-    // lacks.
+    // Use a temporary owner until all partitions exist: a log that owned the manifest would drop the
+    // partitions that it lacks.
     let nobody = u128::from_le_bytes(*uuid::Uuid::new_v4().as_bytes());
     let mut manifest = ManifestLog::open(store, copy, nobody, true).await?;
     if manifest.catalog().read().number == 0 {

@@ -14,7 +14,7 @@ use crate::store::{Deleter, Deletion, Failure, ObjectStore, StoreError};
 const PREFIX: &str = "state/";
 /// More bundles than this are merged into one.
 const BUNDLES_MAX: usize = 8;
-/// Listings that a refresh tries while a merge deletes what they name.
+/// How often a refresh lists the bundles again because a merge has deleted a listed bundle.
 const LISTINGS_MAX: u32 = 4;
 
 #[derive(Default)]
@@ -188,8 +188,8 @@ impl Archive {
         Ok(())
     }
 
-    /// For a node that leaves the merges to another. It rarely lists the bundles, so it would never learn
-    /// that its own are gone.
+    /// Forgets unneeded snapshots, on a node that leaves the merges to another node. Such a node rarely lists
+    /// the bundles, so it would never learn that its own bundles are deleted.
     pub(crate) fn forget(&self, is_needed: impl Fn(&str, &Entry) -> bool) {
         let mut known = lock(&self.known);
         known.latest.retain(|name, entry| is_needed(name, entry));

@@ -1,7 +1,7 @@
 //! Keeps the manifest's partitions in step with the owner's [metadata](crate::tier::Tier::set_metadata).
 //!
 //! Shards upload on their own schedules. A partition that is deleted and created again under the same name
-//! could otherwise be recovered with the records of the one and the metadata of the other.
+//! could otherwise be recovered with the records of one incarnation and the metadata of the other.
 
 use std::collections::BTreeSet;
 
@@ -38,8 +38,8 @@ impl Uploader {
         })
     }
 
-    /// Uploads the metadata before the first records of these partitions. Returns whether it had to, which
-    /// outdates the caller's plan.
+    /// Uploads the metadata before the first records of these partitions. Returns whether an upload was
+    /// needed, which outdates the caller's plan.
     pub(super) async fn announce(
         &mut self,
         mut partitions: BTreeSet<PartitionId>,
@@ -50,7 +50,7 @@ impl Uploader {
             return Ok(false);
         }
         self.flush_metadata().await?;
-        // Those that are not in the manifest by the next maintenance pass are announced again.
+        // Partitions that are not in the manifest by the next maintenance pass are announced again.
         self.announced.extend(partitions);
         Ok(true)
     }

@@ -23,7 +23,7 @@ const OBJECT_BYTES_LIMIT: usize = 56 << 20;
 pub(crate) struct Uploaded {
     pub object: ObjectMeta,
     pub runs: Vec<Run>,
-    /// How many runs it has, including those that are of no use.
+    /// How many runs the object has, including the runs that the manifest will not refer to.
     pub written_runs: usize,
 }
 
@@ -47,7 +47,8 @@ pub(crate) async fn build_object(log: &Log, plan: &Plan, bytes_max: u64) -> Buil
     for part in plan {
         // The partition may have been deleted and recreated since planning.
         let Some(partition) = find_partition(log, &part.name, part.partition) else {
-            // In a cluster it lives on, and a later part must not cover this one's offsets.
+            // In a cluster the partition lives on elsewhere, so a later part must not cover this part's
+            // offsets.
             unfinished.push((part.partition, None));
             continue;
         };
@@ -89,7 +90,7 @@ async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) 
                 base = batch.end_offset();
                 continue;
             }
-            // Another replica has uploaded some of the offsets that this one has skipped.
+            // Another replica has uploaded some of the offsets that this replica has skipped.
             if batch.header().record_count == 0 && batch.base_offset() < part.from {
                 continue;
             }

@@ -8,10 +8,11 @@ use thalweg::{Offset, PartitionId, UploadBacklog};
 use crate::tier::config::TierConfig;
 use crate::tier::lifetime::Lifetime;
 
-/// Records get an object of their own if they fill one part in so many of it. They are then not rewritten.
+/// Records get an object of their own if they have at least an object's size divided by this number. They are
+/// then not rewritten.
 pub(crate) const OWN_ONE_IN: u64 = 4;
-/// With more lifetimes than this on a shard, similar retentions share objects. A lifetime with less than one
-/// part in so many of a backlog waits for its age.
+/// With more lifetimes than this on a shard, similar retentions share objects. A lifetime that has less than
+/// the backlog divided by this number is uploaded only when it is old enough.
 const LIFETIMES_MAX: u64 = 8;
 
 /// Records of one partition that go into an object.
@@ -43,8 +44,8 @@ pub(crate) fn classify(untiered: &[UploadBacklog], lifetime: impl Fn(PartitionId
     lifetimes
 }
 
-/// Keeps the part of a shard's backlog that is large or old enough to upload. `waited_ms` is its age.
-/// Returns whether any is left out.
+/// Keeps the part of a shard's backlog that is large or old enough to upload. `waited_ms` is its age. Returns
+/// whether any partition is left out.
 pub(crate) fn retain_due(
     untiered: &mut Vec<UploadBacklog>,
     lifetimes: &Lifetimes,
@@ -62,7 +63,8 @@ pub(crate) fn retain_due(
 }
 
 /// Distributes a shard's backlog over at most `objects_max` objects of about `bytes_max`, starting with the
-/// partition after `last`. With each object comes the `last` for the next round, should this one end there.
+/// partition after `last`. Each object comes with the value of `last` for the next round, in case this round
+/// ends with that object.
 pub(crate) fn plan(
     mut untiered: Vec<UploadBacklog>,
     lifetimes: &Lifetimes,

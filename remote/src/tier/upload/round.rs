@@ -35,7 +35,7 @@ pub(super) enum Round {
     Unreadable(FetchError, BTreeSet<PartitionId>),
 }
 
-/// What one round leaves to the next.
+/// The state that carries over from one round to the next.
 pub(super) struct Turns {
     /// The shard that was first. It rotates, so that no shard starves.
     first_shard: usize,
@@ -59,7 +59,7 @@ struct RoundPlan {
     /// For each object: its shard, and the round-robin position once it has been started.
     turns: Vec<(usize, PartitionId)>,
     partitions: Planned,
-    /// The age of a shard's backlog goes on if some of its partitions are left out.
+    /// The shards of which the round leaves some partitions out. The age of their backlog is not reset.
     incomplete: BTreeSet<usize>,
 }
 
@@ -171,7 +171,7 @@ impl Uploader {
                 self.count_runs(uploaded.iter().map(|it| it.runs.len()).sum());
                 cx.ranges.publish(ids.into_iter().collect()).await;
             } else if !uploaded.is_empty() && cx.is_shared() {
-                // If another node came first, the next round starts where that one has ended.
+                // If another node came first, the next round starts where that node's upload has ended.
                 cx.ranges.publish_changed().await;
                 failure = entries.misaligned(&cx.catalog(), uploaded).map(TierError::from).or(failure);
                 progressed |= failure.is_none();
@@ -194,7 +194,7 @@ impl Uploader {
         }
     }
 
-    /// Gives those of these tiered partitions that have never been uploaded empty entries in the manifest.
+    /// Adds an empty manifest entry for each of these partitions that is tiered and has never been uploaded.
     pub(super) async fn ensure_entries(&mut self, mut ids: BTreeSet<PartitionId>) -> Result<(), TierError> {
         let (cx, mut planned) = (self.cx.clone(), Planned::new());
         ids.retain(|id| cx.catalog().of_id(*id).is_none());
@@ -217,7 +217,8 @@ impl Uploader {
         cx.commit(None, |catalog| entries.changes(&cx, catalog, &[])).await.map(drop)
     }
 
-    /// Does what must precede the planned uploads. Returns false if they have to be planned again.
+    /// Uploads the metadata, and prepares the manifest and the snapshots for new partitions. Returns false if
+    /// the uploads must be planned again.
     async fn prepare(&mut self, planned: &Planned) -> Result<bool, TierError> {
         if self.announce(planned.keys().copied().collect()).await? {
             return Ok(false);

@@ -40,7 +40,7 @@ pub(super) async fn retire_states(
     for UploadBacklog { partition, name, .. } in planned.values() {
         let is_new = !cx.is_shared() && cx.catalog().of_id(*partition).is_none();
         if is_new && cx.log.has_derived_state(name) {
-            // Even if none is known: a write whose response was lost may have stored one.
+            // Do this even if no snapshot is known: a write whose response was lost may have stored one.
             let version = cx.catalog().number;
             bundle.insert(name.to_string(), Entry { generation: version, version, ..Entry::default() });
         }
@@ -49,7 +49,7 @@ pub(super) async fn retire_states(
 }
 
 impl Staged {
-    /// A staged snapshot is not replaced, or uploads that lag would never reach one.
+    /// A staged snapshot is not replaced. Otherwise lagging uploads would never reach the end of a snapshot.
     async fn stage(&mut self, mut partitions: Vec<Partition>) {
         partitions.retain(|partition| !self.snapshots.contains_key(&partition.id()));
         let states = join_all(partitions.iter().map(Partition::derived_state)).await;
@@ -61,7 +61,7 @@ impl Staged {
     }
 
     /// Stages an idle partition's snapshot again if it has shrunk by half. Every log of the store keeps the
-    /// stored one in memory, which would otherwise hold expired state for ever.
+    /// stored snapshot in memory, and would otherwise never free the expired state.
     async fn stage_if_shrunk(&mut self, cx: &Context, meta: &TieredPartition) {
         let stored = cx.archive.entry(&meta.name).snapshot;
         if stored.bytes.len() >= SHRINK_BYTES_MIN
@@ -75,7 +75,8 @@ impl Staged {
         }
     }
 
-    /// Stages the snapshots of a backlog that is about to be planned, and extends it to where they end.
+    /// Stages the snapshots of a backlog that is about to be planned, and extends the backlog to where the
+    /// snapshots end.
     pub(super) async fn stage_backlog(&mut self, cx: &Context, backlog: &mut [UploadBacklog]) {
         if self.paused_until.is_some_and(|until| Instant::now() < until) {
             return;
@@ -117,8 +118,8 @@ impl Staged {
         Ok(cx.archive.write(bundle).await?)
     }
 
-    /// Stages the partitions whose stored snapshots end before these offsets. Returns them, and where their
-    /// new snapshots end.
+    /// Stages the partitions whose stored snapshots end before these offsets. Returns those partitions, and
+    /// the ends of their new snapshots.
     pub(super) async fn stage_uncovered(
         &mut self,
         cx: &Context,
