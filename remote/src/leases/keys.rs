@@ -6,19 +6,19 @@ use std::fmt;
 
 use super::{Condition, Metadata, MetadataError, Put};
 
-/// Above everything that is Thalweg's.
+/// The prefix of all of Thalweg's keys.
 pub const ROOT: &str = "/thalweg/";
 /// The prefix of the keys about tiered storage.
 pub const STORAGE: &str = "/thalweg/storage/";
 /// The prefix of the cursors of subscriptions.
 pub const SUBSCRIPTIONS: &str = "/thalweg/subscriptions/";
-/// Above the leases of the embedded store, which has them as entries like any other.
+/// The prefix of the embedded store's leases, which it keeps as ordinary entries.
 pub const LEASES: &str = "/thalweg/leases/";
-/// Above the marks by which a client of etcd knows its own writes again.
+/// The prefix of the marks by which a client of etcd recognizes its own writes.
 pub const ATTEMPTS: &str = "/thalweg/attempts/";
-/// Above the keys that are raced for when a store is tried out.
+/// The prefix of the keys that the test of conditional writes races for.
 pub const RACES: &str = "/thalweg/races/";
-/// Which layout this is.
+/// The key that has the layout's version.
 pub const LAYOUT: &str = "/thalweg/layout";
 /// The layout of this version.
 pub const LAYOUT_VERSION: &str = "1";
@@ -58,7 +58,7 @@ pub fn manifest(store: &str) -> String {
     format!("{STORAGE}manifests/{store}")
 }
 
-/// A writer that is alive: ends with its lease.
+/// The key of a live writer. It expires with the writer's lease.
 #[must_use]
 pub fn writer(name: &str) -> String {
     format!("{STORAGE}writers/{name}")
@@ -75,7 +75,7 @@ pub(crate) fn subscribed(subscription: &str, partition: &str) -> String {
     format!("{ROOT}subscribed/{}/{partition}", escaped(subscription))
 }
 
-/// Above the partitions of a subscription.
+/// The prefix of a subscription's cursors.
 #[must_use]
 pub fn subscription_prefix(subscription: &str) -> String {
     format!("{SUBSCRIPTIONS}{}/", escaped(subscription))

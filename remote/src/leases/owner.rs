@@ -18,19 +18,19 @@ use super::{Condition, Entry, LeaseId, Metadata, MetadataError, Put, Revision};
 /// How often a lease is renewed within its time to live.
 const RENEWALS: u32 = 4;
 
-/// Grows with every owner of a thing. What is written outside of the metadata can carry it, so that the
-/// writes of an earlier owner are known.
+/// A fencing token that grows with every owner of a resource. Writes outside the metadata store can carry the
+/// epoch, so that an earlier owner's writes can be recognized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
 
-/// The last owner of a thing, alive or not.
+/// The last owner of a resource, alive or not.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Owner {
     /// Its epoch.
     pub epoch: Epoch,
-    /// The writer; none if it has let go.
+    /// The writer; none if the writer has released the resource.
     pub writer: Option<String>,
 }
 
@@ -40,10 +40,10 @@ impl fmt::Display for Owner {
     }
 }
 
-/// Why a thing can't be had.
+/// Why a claim failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClaimError {
-    /// Another writer has it, and is alive.
+    /// A live writer owns the resource.
     #[error("{thing} is owned by {by}")]
     Held {
         /// What was claimed.
@@ -65,10 +65,10 @@ pub enum ClaimError {
 /// Why an owner's write did not happen.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum OwnedError {
-    /// It is the owner no more, and has to stop: nothing it does for this thing counts.
+    /// The writer no longer owns the resource, and must stop: the store rejects all its writes.
     #[error("lost ownership of {thing}: {}", taken(.by.as_ref()))]
     Fenced {
-        /// What it was the owner of.
+        /// The resource.
         thing: Resource,
         /// The next owner; none if the lease has ended and no other session has claimed the resource.
         by: Option<Owner>,
@@ -142,7 +142,7 @@ impl Session {
                 Err(error) => error,
             };
             match (error, last) {
-                // Somebody else was faster; most likely it is alive now.
+                // Another session has claimed the resource first. Read its entry.
                 (MetadataError::Conflict { key: changed, .. }, _) if changed == key => {}
                 (MetadataError::Conflict { key, found: None }, _) if key == self.alive.key => {
                     return Err(ClaimError::SessionOver { writer: self.writer.clone() });
@@ -168,7 +168,7 @@ impl Drop for Session {
     }
 }
 
-/// Keeps a lease alive until it has ended all the same.
+/// Renews a lease until the store reports that it has expired.
 async fn keep(metadata: Arc<dyn Metadata>, lease: LeaseId, every: Duration) {
     loop {
         tokio::time::sleep(every).await;
@@ -187,7 +187,7 @@ async fn keep(metadata: Arc<dyn Metadata>, lease: LeaseId, every: Duration) {
     }
 }
 
-/// The right to write for a thing, as long as the store agrees.
+/// The right to write on behalf of a resource, until the store fences the owner.
 pub struct Ownership {
     metadata: Arc<dyn Metadata>,
     thing: Resource,
@@ -197,7 +197,7 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// What it is about.
+    /// The resource.
     #[must_use]
     pub fn thing(&self) -> &Resource {
         &self.thing
@@ -232,11 +232,11 @@ impl Ownership {
     /// # Errors
     /// [`OwnedError`].
     pub async fn confirm(&self) -> Result<(), OwnedError> {
-        // No writer is without a name: this deletes nothing.
+        // No writer has an empty name, so this only checks the conditions.
         self.delete_if(&keys::writer(""), &[]).await.map(drop)
     }
 
-    /// Lets go: the next one need not wait for the lease to end.
+    /// Releases the resource, so that the next owner need not wait for the lease to expire.
     ///
     /// # Errors
     /// [`OwnedError`].

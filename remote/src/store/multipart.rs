@@ -10,33 +10,35 @@ use super::{ObjectStore, StoreError, delete_all};
 /// of one size.
 pub const PART_BYTES: usize = 8 << 20;
 
-/// Above what belongs to uploads that are not over: then comes the name of the object, and a `/`.
+/// The prefix of the notes and parts of unfinished uploads. The object's name and a `/` follow it.
 pub const UPLOADS: &str = "upload/";
 
 /// A step of an upload in parts.
 #[derive(Clone, Debug)]
 pub enum Multipart<'a> {
-    /// Begins one. The response is its id.
+    /// Begins an upload. The response is the upload's id.
     Begin,
-    /// Sends a part: in any order, beside others, and again. The response is its receipt.
+    /// Sends a part. Parts may be sent in any order, concurrently, and repeatedly. The response is the part's
+    /// receipt.
     Part {
         /// The upload.
         id: &'a str,
         /// Its place in the object: from 1, and 10,000 at most.
         number: u32,
-        /// [`PART_BYTES`] of them, unless it is the last.
+        /// The part's contents: [`PART_BYTES`] long, unless this is the last part.
         bytes: Bytes,
     },
-    /// Makes the object, whole and durable, unless the name is taken: only reading it tells whose it is.
+    /// Creates the object atomically and durably, unless the name is taken. Only a read tells who wrote the
+    /// object.
     Complete {
         /// The upload.
         id: &'a str,
         /// The last receipt of each part, in order.
         receipts: &'a [String],
     },
-    /// Gives back what uploads for this name hold, complete or not. An object stays.
+    /// Frees the parts of all uploads for this name, complete or not. A completed object stays.
     Close {
-        /// One that may not be complete: not every service tells which there are.
+        /// An upload that may be incomplete. The caller names it, because not every service lists uploads.
         id: Option<&'a str>,
     },
 }
@@ -66,7 +68,7 @@ pub(super) async fn staged<'a, F: Future<Output = Result<(), StoreError>>>(
     Ok(String::new())
 }
 
-/// Above the parts of an object, where those are objects.
+/// The prefix of an object's parts, in a store that keeps parts as objects.
 pub(crate) fn parts_of(name: &str) -> String {
     format!("{UPLOADS}{name}/part/")
 }

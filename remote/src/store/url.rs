@@ -8,20 +8,20 @@ use percent_encoding::percent_decode_str;
 
 use super::{Folder, Memory, ObjectStore};
 
-/// What a URL must not hold.
+/// The options of a store that are too secret for its URL.
 #[derive(Clone, Debug, Default)]
 pub struct StoreOptions {
-    /// The keys. Without them each cloud's own ways are tried: environment variables, its settings files, and
-    /// what the machine was given.
+    /// The keys. Without keys, the client tries the cloud's usual sources: environment variables, settings
+    /// files, and the machine's identity.
     pub keys: Option<Keys>,
 }
 
 /// A name and a secret: access key of S3, account and key of Azure.
 #[derive(Clone)]
 pub struct Keys {
-    /// Whose it is.
+    /// The access key's id, or the account.
     pub id: String,
-    /// What proves it.
+    /// The secret key.
     pub secret: String,
 }
 
@@ -34,13 +34,13 @@ impl fmt::Debug for Keys {
 /// A URL that leads to no store. It is not repeated here: it may contain credentials.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// It says nothing that we know.
+    /// The scheme is unknown.
     #[error(
         "an object store URL must begin with memory:, file:///path, s3://bucket/prefix, gs://bucket/prefix \
          or azblob://container/prefix{0}"
     )]
     Scheme(String),
-    /// There is no place in it.
+    /// The URL names no valid location.
     #[error("{scheme}://: {reason}")]
     Place {
         /// What the URL begins with.
@@ -55,7 +55,7 @@ pub enum OpenError {
         scheme: &'static str,
         /// The parameter, without its value.
         name: String,
-        /// Those that there are.
+        /// The supported parameters.
         known: String,
     },
     /// This program was built for local stores only.

@@ -17,7 +17,7 @@ use crate::leases::{
 };
 use crate::mutex::lock;
 
-/// Requests that wait for the thread; who asks then waits too.
+/// The most requests that are queued for the thread. Further callers wait.
 const QUEUE_MAX: usize = 1024;
 
 /// Metadata in an engine's log. Cheap to clone. All handles on one engine share their state.

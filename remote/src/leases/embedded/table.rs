@@ -6,7 +6,7 @@ use std::ops::Bound;
 use super::leases;
 use crate::leases::{Change, Entry, LeaseId, Listing, Revision};
 
-/// Changes kept for watches; one that is further behind begins anew with a listing.
+/// Changes kept for watches; a watch that lags further restarts with a listing.
 const RECENT_MAX: usize = 4096;
 /// Most bytes of keys and values among them.
 const RECENT_BYTES_MAX: usize = 16 << 20;
@@ -65,7 +65,7 @@ impl Table {
         from.map(|(_, entry)| entry).take_while(move |entry| entry.key.starts_with(prefix))
     }
 
-    /// The same, to be given away.
+    /// A copy of the entries under `prefix`.
     pub(super) fn list(&self, prefix: &str) -> Listing {
         Listing { revision: self.revision, entries: self.below(prefix).cloned().collect() }
     }

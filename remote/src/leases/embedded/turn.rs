@@ -32,7 +32,7 @@ pub(super) struct Request {
     pub(super) reply: oneshot::Sender<Result<Revision, MetadataError>>,
 }
 
-/// What the thread shows to everybody.
+/// The state that the thread shares with all handles.
 pub(super) struct Published {
     table: Mutex<Table>,
     /// Told of each turn that changed something.
@@ -102,7 +102,7 @@ impl Turns {
         (Turns { journal, shown: shown.clone(), changed, leases, ending, inbox }, shown)
     }
 
-    /// Turns until nobody can ask any more, or the log has stopped.
+    /// Runs until the last handle is dropped, or the log has stopped.
     pub(super) async fn run(mut self) {
         let mut pause = Duration::ZERO;
         while let Some(requests) = self.gather(pause).await {
@@ -143,7 +143,7 @@ impl Turns {
     async fn turn(&mut self, requests: Vec<Request>) -> Result<(), AppendError> {
         let now = Instant::now();
         let (answers, (changes, unfinished)) = {
-            // Nobody else changes it, so what is decided here still holds when it is flushed.
+            // Only this thread changes the table, so these decisions still hold after the flush.
             let table = lock(&self.shown.table);
             let mut staged = Staged::over(&table);
             let answers: Vec<_> = requests.iter().map(|request| staged.decide(&request.ask)).collect();
@@ -159,7 +159,8 @@ impl Turns {
         if let Err(error) = &flushed {
             let reason = error.to_string();
             if is_the_end(error) {
-                // Before anybody hears of it, and the channels close: what is shown may be out of date.
+                // Set this before the replies and before the channels close: the table may be stale from now
+                // on.
                 let _ = self.shown.ended.set(reason.clone());
             }
             requests.into_iter().for_each(|request| drop(request.reply.send(Err(unavailable(&reason)))));
@@ -170,7 +171,7 @@ impl Turns {
                 lock(&self.shown.table).apply(changes);
                 self.changed.send_replace(());
             }
-            // Who asked may have gone.
+            // A caller may have stopped waiting.
             let answered = requests.into_iter().zip(answers);
             answered.for_each(|(request, answer)| drop(request.reply.send(answer)));
         }
@@ -178,8 +179,8 @@ impl Turns {
     }
 }
 
-/// Whether the log takes nothing any more, or has something that we do not know of. Otherwise nothing was
-/// written, and what comes next may be.
+/// Whether the log accepts no more appends, or may have records that the table lacks. After any other error
+/// nothing was written, and the next append may succeed.
 fn is_the_end(error: &AppendError) -> bool {
     !error.is_retryable() && !matches!(error, AppendError::BatchTooLarge { .. })
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use super::turn::Published;
 use crate::leases::{MetadataFuture, Revision, Watch, WatchEvent};
 
-/// A place in the history.
+/// A position in the sequence of changes.
 pub(super) struct EmbeddedWatch {
     pub(super) shown: Arc<Published>,
     pub(super) prefix: String,
-    /// Everything up to here has been told.
+    /// All changes up to this revision have been returned.
     pub(super) after: Option<Revision>,
 }
 
