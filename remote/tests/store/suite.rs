@@ -170,13 +170,14 @@ async fn of_many_who_create_a_name_one_does(store: &Store) {
 }
 
 async fn a_large_object_is_whole(store: &Store) {
-    let bytes: Bytes = (0..3_000_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+    // Google's client sends it in two chunks.
+    let bytes: Bytes = (0..9_000_000_u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     assert_eq!(store.create("large", bytes.clone()).await.unwrap(), Created::Yes);
     assert!(store.get("large").await.unwrap() == bytes);
     assert!(store.get_range("large", 1_000_000..2_000_001).await.unwrap() == bytes[1_000_000..2_000_001]);
-    assert_eq!(store.read_back("large").await.unwrap(), (3_000_000, crc32c::crc32c(&bytes)));
+    assert_eq!(store.read_back("large").await.unwrap(), (9_000_000, crc32c::crc32c(&bytes)));
     let attested = store.attest("large").await.unwrap();
-    assert!(attested.is_none_or(|found| found == (3_000_000, crc32c::crc32c(&bytes))), "{attested:?}");
+    assert!(attested.is_none_or(|found| found == (9_000_000, crc32c::crc32c(&bytes))), "{attested:?}");
     assert_eq!(store.list("trial/", "", 10).await.unwrap(), [], "nothing stays behind");
 }
 

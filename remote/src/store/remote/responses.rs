@@ -5,7 +5,8 @@
 //! Cloud Storage JSON API, "HTTP status and error codes".
 
 use bytes::Bytes;
-use http::{Method, Response};
+use http::header::{LOCATION, RANGE};
+use http::{Method, Response, StatusCode};
 use opendal::{Error, ErrorKind};
 use serde::Deserialize;
 
@@ -114,6 +115,11 @@ pub(super) fn error_of(method: &Method, response: &Response<Bytes>) -> Option<Er
     if method == Method::GET && status.is_success() {
         return None;
     }
+    // Google acknowledges a chunk of a resumable upload this way. An object over 8 MiB has several chunks.
+    let has = |header| response.headers().contains_key(header);
+    if method == Method::PUT && status == StatusCode::PERMANENT_REDIRECT && has(RANGE) && !has(LOCATION) {
+        return None;
+    }
     let body = ErrorBody::of(response);
     let (kind, is_transient) = match (status.as_u16(), body.code.as_str()) {
         // With a code it is a failure: S3 responds 200 before it assembles parts.
@@ -180,6 +186,13 @@ mod tests {
         assert_eq!(failure(400, "<Error><Code>InvalidPart</Code></Error>"), Some(Failure::NotFound));
         assert_eq!(failure(400, "<Error><Code>EntityTooSmall</Code></Error>"), Some(Failure::Refused));
         assert_eq!(failure(503, ""), Some(Failure::Throttled));
+    }
+
+    #[test]
+    fn a_chunk_that_google_has_stored_is_no_redirect() {
+        let response = |header| Response::builder().status(308).header(header, "x").body(Bytes::new());
+        assert!(error_of(&Method::PUT, &response(RANGE).unwrap()).is_none());
+        assert!(error_of(&Method::PUT, &response(LOCATION).unwrap()).is_some());
     }
 
     #[test]
