@@ -11,7 +11,8 @@ use thalweg::LeaderEpoch;
 use super::WalError;
 use super::fence::{download, until_consistent};
 use super::format::{CLAIMS, Claimed, MERGED, StreamId, decode_claim, encode_claim};
-use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};
+use crate::store::confirmed::CONFIRMED_READS_MAX;
+use crate::store::{ObjectStore, StoreError};
 use crate::tier::Owner;
 
 /// The name that an exclusive owner claims, which stands for all partitions. No real partition has it.
@@ -80,7 +81,7 @@ impl Claims {
             let reads = stream::iter(new).map(|(name, id)| async move {
                 download(store, &name, None, decode_claim).await.map(|claimed| (name, (id, claimed)))
             });
-            Ok(Some((listed, reads.buffer_unordered(CONCURRENT_REQUESTS).try_collect::<Vec<_>>().await?)))
+            Ok(Some((listed, reads.buffer_unordered(CONFIRMED_READS_MAX).try_collect::<Vec<_>>().await?)))
         };
         let (listed, new) = until_consistent(store, CLAIMS, list).await?;
         let gone = self.known.extract_if(.., |name, _| !listed.contains_key(name));
