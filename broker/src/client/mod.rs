@@ -20,7 +20,7 @@ pub use connection::{Connection, Settings};
 pub use consumer::{Consumer, Fetched};
 pub use error::ClientError;
 pub use login::{Login, Mechanism};
-pub use offsets::{Committed, Isolation, Lookup, Offsets, PartitionKey, PerPartition};
+pub use offsets::{Committed, Isolation, Lookup, PartitionKey, PerPartition};
 pub use partitioner::partition_for_key;
 pub use producer::{Delivery, NewRecord, Producer, ProducerOptions};
 pub use scram::{Credential, ScramError};

@@ -44,16 +44,6 @@ pub enum Lookup {
     DiskStart,
 }
 
-/// A result for each partition.
-#[derive(Debug, Default)]
-#[non_exhaustive]
-pub struct Offsets {
-    /// The offsets by partition.
-    pub found: BTreeMap<i32, i64>,
-    /// The other partitions, with the error that they share.
-    pub failed: Vec<(Vec<i32>, ClientError)>,
-}
-
 /// A group's commit for one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -188,52 +178,17 @@ fn results(
     keys.iter().map(result).collect()
 }
 
-#[derive(Clone, Copy)]
-enum Query {
-    List(Lookup),
-    DeleteBefore(i64),
-}
-
 impl TopicClient {
     /// One offset of a partition.
     ///
     /// # Errors
     /// An error that is not transient, or has lasted too long.
     pub async fn offset(&mut self, partition: i32, lookup: Lookup) -> Result<i64, ClientError> {
-        self.ask(partition, Query::List(lookup)).await
-    }
-
-    /// As [`offset`](Self::offset), for one partition after another.
-    pub async fn offsets(&mut self, partitions: &[i32], lookup: Lookup) -> Offsets {
-        self.ask_each(partitions.iter().map(|partition| (*partition, Query::List(lookup))).collect()).await
-    }
-
-    /// Deletes each partition's records before an offset. Returns the new log start offsets.
-    pub async fn delete_records(&mut self, before: BTreeMap<i32, i64>) -> Offsets {
-        self.ask_each(before.into_iter().map(|(at, offset)| (at, Query::DeleteBefore(offset))).collect())
-            .await
-    }
-
-    async fn ask_each(&mut self, queries: Vec<(i32, Query)>) -> Offsets {
-        let mut offsets = Offsets::default();
-        for (partition, query) in queries {
-            match self.ask(partition, query).await {
-                Ok(offset) => _ = offsets.found.insert(partition, offset),
-                Err(error) => offsets.failed.push((vec![partition], error)),
-            }
-        }
-        offsets
-    }
-
-    async fn ask(&mut self, partition: i32, query: Query) -> Result<i64, ClientError> {
         let keys = [(self.name().to_owned(), partition)];
         loop {
-            let results = match (self.leader(partition), query) {
-                (Ok(leader), Query::List(lookup)) => self.cluster.list_offsets(leader, &keys, lookup).await,
-                (Ok(leader), Query::DeleteBefore(offset)) => {
-                    self.cluster.delete_records(leader, &keys, move |_| offset).await
-                }
-                (Err(error), _) => Err(error),
+            let results = match self.leader(partition) {
+                Ok(leader) => self.cluster.list_offsets(leader, &keys, lookup).await,
+                Err(error) => Err(error),
             };
             match results.and_then(|mut results| results.remove(0).1) {
                 Ok(offset) => {

@@ -221,7 +221,7 @@ impl FetchRequest {
 
     /// Where the fetch starts in tiered storage, if it needs offsets that exist only there: from `start`, the
     /// first offset anywhere, up to `log_start`, the first on disk.
-    pub(crate) fn in_history(&self, start: Offset, log_start: Offset) -> Option<RemoteFrom> {
+    pub(crate) fn in_tiered_range(&self, start: Offset, log_start: Offset) -> Option<RemoteFrom> {
         let from = match self.from {
             ReadFrom::Earliest => RemoteFrom::Offset(start),
             ReadFrom::Offset(wanted) if wanted < log_start => RemoteFrom::Offset(wanted),

@@ -170,7 +170,7 @@ impl RemoteRange {
         rate_min: Option<u64>,
     ) -> Result<RemoteFetch, FetchRequest> {
         let start = self.first(log_start);
-        match request.in_history(start, log_start) {
+        match request.in_tiered_range(start, log_start) {
             Some(from) => Ok(RemoteFetch {
                 request,
                 mailbox: mailbox.clone(),

@@ -25,7 +25,7 @@ const RETRIES_MAX: u32 = 8;
 /// The most tail batches in one response, because collecting them delays the next commit.
 const LENT_MAX: usize = 4096;
 /// The same limit for an upload to tiered storage, which sends its next fetch at once.
-const LENT_HISTORY_MAX: usize = 1024;
+const LENT_TO_UPLOAD_MAX: usize = 1024;
 
 /// What a disk fetch reads. It is copied from the state, so that nothing is borrowed during the I/O.
 enum Plan {
@@ -342,7 +342,7 @@ fn lend<'a>(
 ) -> Option<Found> {
     let mut fits = byte_limit(request);
     let fitting = entries.clone().take_while(|entry| fits(entry.len));
-    let count_max = if request.for_history { LENT_HISTORY_MAX } else { LENT_MAX };
+    let count_max = if request.for_history { LENT_TO_UPLOAD_MAX } else { LENT_MAX };
     let lent = cache.lend(fitting.take(count_max).map(|entry| (entry.position, entry.len as usize)));
     if request.for_history && !request.check {
         let lent: Vec<_> = lent.collect();

@@ -55,9 +55,9 @@ impl Folder {
         Self::with(root, Arc::new(FileStore::open(root)?))
     }
 
-    /// The same for a folder on a log's own disk, where each flush may hold a commit up: a small object takes
-    /// one, not three, and is no file of its own. What [`open`](Self::open) has left there is found; from
-    /// then on only this finds all.
+    /// Opens a store on a log's own disk, where each sync may delay a commit. A small object becomes a record
+    /// in a journal, which takes one sync instead of three. This store also finds the files that
+    /// [`open`](Self::open) has written, but `open` does not find the journal's objects.
     ///
     /// # Errors
     /// What the file system says.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use thalweg::{LeaderEpoch, Replica};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
@@ -16,6 +16,7 @@ use super::partition::{Attached, Attachment};
 use super::unmerged::Object;
 use super::writer::Writer;
 use super::{BufferStrategy, WalError, WalPartition, cleanup, takeover};
+use crate::mutex::lock;
 use crate::store::{Deleter, ObjectStore, require_conditional_create};
 use crate::throttle::LogThrottle;
 use crate::tier::{Owner, Roles, Tier};
@@ -100,10 +101,6 @@ pub(super) struct Shared {
     /// This process has lost the store.
     pub is_fenced: watch::Sender<bool>,
     warnings: LogThrottle,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Shared {

@@ -10,12 +10,8 @@ use thalweg::{FetchOptions, Offset, Replica, ReplicaInfo};
 
 use super::WalError;
 use super::replay::extends;
-use crate::store::{Failure, StoreError};
+use crate::store::StoreError;
 use crate::tier::Tier;
-
-fn is_lost(error: &StoreError) -> bool {
-    matches!(error.failure, Failure::NotFound | Failure::Short | Failure::Damaged)
-}
 
 /// `error` is that of reading the last segment. Goes back over lost runs, until one can be read and has the
 /// replica's epoch, or the rest is known to be committed.
@@ -26,7 +22,7 @@ pub(super) async fn has_lost_records(
     error: &StoreError,
 ) -> Result<bool, WalError> {
     let id = replica.partition().id();
-    let Some(stored) = tier.remote_range(id).filter(|_| is_lost(error)) else { return Ok(false) };
+    let Some(stored) = tier.remote_range(id).filter(|_| error.is_loss()) else { return Ok(false) };
     let mut start = stored.end;
     while let Some(run) =
         tier.run_at(id, Offset(start.0.saturating_sub(1))).await?.filter(|it| it.base_offset < start)
@@ -38,7 +34,7 @@ pub(super) async fn has_lost_records(
             return Ok(true);
         }
         match tier.epoch_before(id, start).await {
-            Err(error) if is_lost(&error) => {}
+            Err(error) if error.is_loss() => {}
             last => return Ok(extends(own, start, last?)),
         }
     }

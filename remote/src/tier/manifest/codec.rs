@@ -1,7 +1,7 @@
 //! The parts of format 2 of the remote manifest. A number is stored as its difference from a similar one,
 //! so a run takes about 17 bytes.
 //!
-//! Source: `docs/internals/format.md`, "History in an object store".
+//! Source: `docs/internals/format.md`, "Tiered storage in an object store".
 
 use std::ops::Range;
 

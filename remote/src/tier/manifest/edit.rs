@@ -14,7 +14,7 @@
 //! | 56..72  | `attempt`  | random: tells this attempt from any other at the same version         |
 //! | 72..    | changes    | see `push_change`                                                     |
 //!
-//! Source: `docs/internals/format.md`, "History in an object store".
+//! Source: `docs/internals/format.md`, "Tiered storage in an object store".
 
 use thalweg::segment::Run;
 use thalweg::wal::control::{push_settings, read_name, read_settings};
