@@ -26,16 +26,21 @@ impl DisconnectLog {
             limit.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now())
         };
         match end {
-            End::Refused(_) | End::Slow(_) | End::Frame(FrameError::Length { .. })
-                if let Some(suppressed) = admit(&self.errors) =>
-            {
-                tracing::warn!(%peer, reason = end.to_string(), suppressed, "closed a connection");
+            End::Refused(_) | End::Slow(_) | End::Frame(FrameError::Length { .. }) => {
+                if let Some(suppressed) = admit(&self.errors) {
+                    tracing::warn!(%peer, reason = end.to_string(), suppressed, "closed a connection");
+                    return;
+                }
             }
-            End::Idle(_) | End::Stalled if let Some(suppressed) = admit(&self.idle) => {
-                tracing::info!(%peer, reason = end.to_string(), suppressed, "closed an idle connection");
+            End::Idle(_) | End::Stalled => {
+                if let Some(suppressed) = admit(&self.idle) {
+                    tracing::info!(%peer, reason = end.to_string(), suppressed, "closed an idle connection");
+                    return;
+                }
             }
-            _ => tracing::debug!(%peer, reason = end.to_string(), "connection ended"),
+            _ => {}
         }
+        tracing::debug!(%peer, reason = end.to_string(), "connection ended");
     }
 }
 
