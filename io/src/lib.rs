@@ -17,82 +17,89 @@
 //! [`Reactor`] turns a backend into futures and [`boot`] chooses a backend for this host.
 //! Besides the C binding, this is the only crate of the workspace that contains `unsafe`.
 
-pub mod allocations;
-mod any_backend;
-mod arena;
-pub mod backend;
-pub mod blocking;
-pub mod boot;
-mod buffer;
-mod clock;
-mod copied;
-pub mod descriptors;
-pub mod device;
-#[doc(hidden)]
-pub mod exiting;
-pub mod extents;
-pub mod fork;
-#[cfg(feature = "glommio")]
-pub mod glommio;
-#[doc(hidden)]
-pub mod heap;
-mod in_memory;
-#[doc(hidden)]
-pub mod isolation;
-mod lazy_map;
-pub mod lock;
-pub mod memory;
-mod owner;
-#[doc(hidden)]
-pub mod parker;
-pub mod pin;
-#[cfg(not(feature = "planted"))]
-mod planted;
-#[cfg(feature = "planted")]
-#[doc(hidden)]
-pub mod planted;
-pub mod pool;
-pub mod power;
-pub mod priority;
-mod pwrite;
-pub mod reactor;
-mod real_files;
-pub mod shared;
-mod shared_file;
-pub mod signals;
-pub mod sim;
-#[doc(hidden)]
-pub mod slow_disk;
-pub mod small_file;
-pub mod spin;
-#[doc(hidden)]
-pub mod staging;
-mod stat;
-pub mod time_sync;
-#[cfg(feature = "tokio-uring")]
-pub mod tokio_uring;
-mod transfer;
-pub mod uring;
-pub mod wake;
+// The compiler continues after `compile_error!`, so the modules are left out too: their errors would hide it.
+cfg_if::cfg_if! {
+    if #[cfg(not(target_os = "linux"))] {
+        compile_error!("Thalweg runs only on Linux. Build it in a Linux container or virtual machine.");
+    } else {
+        pub mod allocations;
+        mod any_backend;
+        mod arena;
+        pub mod backend;
+        pub mod blocking;
+        pub mod boot;
+        mod buffer;
+        mod clock;
+        mod copied;
+        pub mod descriptors;
+        pub mod device;
+        #[doc(hidden)]
+        pub mod exiting;
+        pub mod extents;
+        pub mod fork;
+        #[cfg(feature = "glommio")]
+        pub mod glommio;
+        #[doc(hidden)]
+        pub mod heap;
+        mod in_memory;
+        #[doc(hidden)]
+        pub mod isolation;
+        mod lazy_map;
+        pub mod lock;
+        pub mod memory;
+        mod owner;
+        #[doc(hidden)]
+        pub mod parker;
+        pub mod pin;
+        #[cfg(not(feature = "planted"))]
+        mod planted;
+        #[cfg(feature = "planted")]
+        #[doc(hidden)]
+        pub mod planted;
+        pub mod pool;
+        pub mod power;
+        pub mod priority;
+        mod pwrite;
+        pub mod reactor;
+        mod real_files;
+        pub mod shared;
+        mod shared_file;
+        pub mod signals;
+        pub mod sim;
+        #[doc(hidden)]
+        pub mod slow_disk;
+        pub mod small_file;
+        pub mod spin;
+        #[doc(hidden)]
+        pub mod staging;
+        mod stat;
+        pub mod time_sync;
+        #[cfg(feature = "tokio-uring")]
+        pub mod tokio_uring;
+        mod transfer;
+        pub mod uring;
+        pub mod wake;
 
-#[cfg(feature = "glommio")]
-pub use crate::glommio::GlommioBackend;
-#[cfg(feature = "tokio-uring")]
-pub use crate::tokio_uring::TokioUringBackend;
-pub use any_backend::AnyBackend;
-pub use backend::{
-    BLOCK, Backend, Buffer, CommitStrategy, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode,
-    Presence, Reply, Tag,
-};
-pub use blocking::BlockingBackend;
-pub use clock::Clock;
-pub use device::{Device, WriteCache};
-pub use in_memory::MemoryBackend;
-pub use lock::DirLock;
-pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
-pub use reactor::{Bell, Pending, Reactor};
-pub use real_files::{monotonic, wall_ms};
-pub use shared_file::SharedFile;
-pub use stat::DirIdentity;
-pub use uring::UringBackend;
-pub use wake::Wake;
+        #[cfg(feature = "glommio")]
+        pub use crate::glommio::GlommioBackend;
+        #[cfg(feature = "tokio-uring")]
+        pub use crate::tokio_uring::TokioUringBackend;
+        pub use any_backend::AnyBackend;
+        pub use backend::{
+            BLOCK, Backend, Buffer, CommitStrategy, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode,
+            Presence, Reply, Tag,
+        };
+        pub use blocking::BlockingBackend;
+        pub use clock::Clock;
+        pub use device::{Device, WriteCache};
+        pub use in_memory::MemoryBackend;
+        pub use lock::DirLock;
+        pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
+        pub use reactor::{Bell, Pending, Reactor};
+        pub use real_files::{monotonic, wall_ms};
+        pub use shared_file::SharedFile;
+        pub use stat::DirIdentity;
+        pub use uring::UringBackend;
+        pub use wake::Wake;
+    }
+}
