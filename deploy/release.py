@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
-"""Builds a release for this machine's architecture: a tarball, a Debian package, and their checksums.
+"""Builds a release for one architecture: a tarball, a Debian package, and their checksums.
 
 It needs a git checkout and dpkg-dev. DEBFULLNAME and DEBEMAIL name the package's maintainer.
+To build for aarch64 on x86-64, it also needs Rust's target aarch64-unknown-linux-gnu, and Debian's packages
+gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and qemu-user.
 """
 
 import argparse
@@ -26,11 +28,41 @@ COMPLETIONS = {
     "fish": "fish/vendor_completions.d/thalweg.fish",
     "zsh": "zsh/site-functions/_thalweg",
 }
+#: Debian's name for each architecture.
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
+#: The architectures by their number in an ELF header.
+ELF_MACHINES = {62: "x86_64", 183: "aarch64"}
+HOST = os.uname().machine
 NOTICE = re.compile(r"(licen[cs]e|copying|copyright|notice)(?!.*\.rs$)", re.I)
 
 
 def run(*command: str | Path, cwd: Path = ROOT) -> str:
     return subprocess.run(command, cwd=cwd, check=True, stdout=subprocess.PIPE, text=True).stdout
+
+
+def architecture_of(binary: Path) -> str:
+    with binary.open("rb") as file:
+        header = file.read(20)
+    machine = int.from_bytes(header[18:], "little")
+    if not header.startswith(b"\x7fELF") or machine not in ELF_MACHINES:
+        sys.exit(f"{binary} is not a program for Linux on {' or '.join(ARCHITECTURES)}")
+    return ELF_MACHINES[machine]
+
+
+def run_binary(binary: Path, *arguments: str | Path) -> str:
+    """Runs it under emulation if it is for another architecture."""
+    arch = architecture_of(binary)
+    emulator = [] if arch == HOST else [f"qemu-{arch}", "-L", f"/usr/{arch}-linux-gnu"]
+    return run(*emulator, binary, *arguments)
+
+
+def select(arch: str, features: str) -> list[str]:
+    """Cargo's arguments. For a cross build it also sets the linker."""
+    selection = ["--locked", "--package=thalweg-cli", f"--features={features}"]
+    if arch == HOST:
+        return selection
+    os.environ.setdefault(f"CARGO_TARGET_{arch.upper()}_UNKNOWN_LINUX_GNU_LINKER", f"{arch}-linux-gnu-gcc")
+    return [*selection, f"--target={arch}-unknown-linux-gnu"]
 
 
 def write(path: Path, content: str | bytes) -> None:
@@ -79,9 +111,9 @@ def stage(binary: Path, prefix: Path, licences: str) -> None:
     # It is not stripped, so that backtraces and profiles have line numbers.
     copy(binary, thalweg)
     for shell, path in COMPLETIONS.items():
-        write(prefix / "share" / path, run(thalweg, "completions", shell))
+        write(prefix / "share" / path, run_binary(thalweg, "completions", shell))
     pages.mkdir(parents=True)
-    run(thalweg, "man", "--out", pages)
+    run_binary(thalweg, "man", "--out", pages)
     for page in list(pages.iterdir()):
         copy(page, pages / f"{page.name}.gz")
         page.unlink()
@@ -99,7 +131,7 @@ def tarball(prefix: Path, out: Path) -> Path:
     return archive
 
 
-def debian_package(prefix: Path, version: str, out: Path) -> Path:
+def debian_package(prefix: Path, version: str, architecture: str, out: Path) -> Path:
     """Consumes `prefix`."""
     root = prefix.parent / "debian/thalweg"
     control, share = root / "DEBIAN", root / "usr/share"
@@ -117,12 +149,15 @@ def debian_package(prefix: Path, version: str, out: Path) -> Path:
 
     # dpkg-shlibdeps runs only in a source package.
     write(root.parent / "control", "Source: thalweg\n")
-    libraries = run("dpkg-shlibdeps", "-O", root / "usr/bin/thalweg", cwd=prefix.parent)
+    libraries = run("env", f"DEB_HOST_ARCH={architecture}", "dpkg-shlibdeps", "-O", root / "usr/bin/thalweg",
+                    cwd=prefix.parent)
+    # The libraries of a cross compiler name their architecture.
+    libraries = libraries.replace(f":{architecture}", "")
     maintainer = os.environ.get("DEBFULLNAME", "Thalweg")
     if address := os.environ.get("DEBEMAIL"):
         maintainer += f" <{address}>"
     # Debian sorts a version with a tilde before the release.
-    version, architecture = version.replace("-", "~"), run("dpkg", "--print-architecture").strip()
+    version = version.replace("-", "~")
     write(control / "control", (DEBIAN / "control").read_text().format(
         version=version, architecture=architecture, maintainer=maintainer,
         libraries=libraries.strip().removeprefix("shlibs:Depends="),
@@ -135,7 +170,9 @@ def debian_package(prefix: Path, version: str, out: Path) -> Path:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, help="package this build of the checkout, instead of building")
+    source = parser.add_mutually_exclusive_group()
+    source.add_argument("--binary", type=Path, help="package this build of the checkout, instead of building")
+    source.add_argument("--arch", choices=ARCHITECTURES, default=HOST, help="default: %(default)s")
     parser.add_argument("--features", default="", help="further Cargo features of the binary, such as etcd")
     parser.add_argument("--out", type=Path, default=ROOT / "target/artifacts", help="default: %(default)s")
     asked = parser.parse_args()
@@ -145,15 +182,20 @@ def main() -> None:
     os.environ.setdefault("SOURCE_DATE_EPOCH", run("git", "log", "-1", "--format=%ct").strip())
     out = asked.out.resolve()
     out.mkdir(parents=True, exist_ok=True)
-    selection = ["--locked", "--package=thalweg-cli", f"--features={asked.features}"]
+    arch = architecture_of(asked.binary) if asked.binary else asked.arch
+    selection = select(arch, asked.features)
+    if arch != HOST and not shutil.which(f"qemu-{arch}"):
+        sys.exit(f"qemu-{arch} is missing: install qemu-user")
     binary = asked.binary.resolve() if asked.binary else build(selection)
-    if not (version := re.match(r"thalweg (\d\S+)", run(binary, "--version"))):
+    if not (version := re.match(r"thalweg (\d\S+)", run_binary(binary, "--version"))):
         sys.exit(f"{binary} is not a thalweg binary")
     with tempfile.TemporaryDirectory(dir=out) as scratch:
-        prefix = Path(scratch, f"thalweg-{version[1]}-{os.uname().machine}-linux")
+        prefix = Path(scratch, f"thalweg-{version[1]}-{arch}-linux")
         stage(binary, prefix, third_party_licences(selection))
-        files = [tarball(prefix, out), debian_package(prefix, version[1], out)]
-    sums = (f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in files)
+        files = [tarball(prefix, out), debian_package(prefix, version[1], ARCHITECTURES[arch], out)]
+    # The checksums also cover this version's files for the other architecture.
+    release = [*out.glob(f"thalweg-{version[1]}-*.tar.gz"), *out.glob(files[1].name.rsplit("_", 1)[0] + "_*")]
+    sums = (f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in sorted(release))
     write(out / "SHA256SUMS", "".join(sums))
     print(*files, out / "SHA256SUMS", sep="\n")
 
