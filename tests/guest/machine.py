@@ -50,34 +50,41 @@ class Gone(Exception):
 class Guest:
     """Runs until the end of a `with`. `home` has what `install` put there, and takes what is made for it."""
 
+    #: In the order in which they are loaded.
+    modules = MODULES
+    #: What runs a program of the guest on this host.
+    emulator = []
+
     def __init__(self, home, programs, files):
         self.folder = home / "machine"
         shutil.rmtree(self.folder, ignore_errors=True)
         root = self.folder / "root"
         (root / "bin").mkdir(parents=True)
         shutil.copy(installed(home, "busybox"), root / "bin")
-        for program in [program_of_host("dash"), *programs]:
-            add_program(root, Path(program), home)
+        self.add_programs(root, programs, home)
         for path, text in {**files, "/init": INIT}.items():
             add_file(root, path, text.encode())
-        for module in MODULES:
+        for number, module in enumerate(self.modules):
             packed = next((home / "root").rglob(f"kernel/{module}.ko.xz"))
-            add_file(root, f"/modules/{packed.stem}", lzma.decompress(packed.read_bytes()))
-        pack(root, self.folder / "initrd")
-        for disk in ("nvme", "virtio"):
-            with open(self.folder / disk, "wb") as image:
-                image.truncate(DISK_BYTES)
-            # All of it now: the guest's kernel would write the rest some seconds after its start, and doctor see that.
-            options = "nodiscard,lazy_itable_init=0"
-            make = ["mkfs.ext4", "-q", "-F", "-E", options, self.folder / disk, f"{DISK_BYTES >> 11}k"]
-            subprocess.run(make, check=True)
-        table = [installed(home, "iasl"), "-p", self.folder / "cores", Path(__file__).with_name("cores.asl")]
-        subprocess.run(table, stdout=subprocess.DEVNULL, check=True)
-        kernel = next((home / "root/boot").glob("vmlinuz-*"))
-        self.process = subprocess.Popen(qemu(self.folder, kernel), stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+            add_file(root, f"/modules/{number}-{packed.stem}", lzma.decompress(packed.read_bytes()))
+        pack(root, self.folder / "initrd", self.emulator)
+        command = self.prepare_hardware(home, next((home / "root/boot").glob("vmlinuz-*")))
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         # Whoever waits for an answer then gets the end of the pipe.
         self.watchdog = threading.Timer(PATIENCE, self.process.kill)
         self.watchdog.start()
+
+    def add_programs(self, root, programs, home):
+        for program in [program_of_host("dash"), *programs]:
+            add_program(root, Path(program), home)
+
+    def prepare_hardware(self, home, kernel):
+        """Returns QEMU's command."""
+        for disk in ("nvme", "virtio"):
+            make_disk(self.folder / disk)
+        table = [installed(home, "iasl"), "-p", self.folder / "cores", Path(__file__).with_name("cores.asl")]
+        subprocess.run(table, stdout=subprocess.DEVNULL, check=True)
+        return qemu(self.folder, kernel)
 
     def __enter__(self):
         return self
@@ -107,6 +114,14 @@ class Guest:
         code, out, errors = self.try_to(script)
         assert code == 0, f"{script!r} ended with {code}: {out[-500:]}{errors[-1000:]}"
         return out
+
+
+def make_disk(path):
+    with open(path, "wb") as image:
+        image.truncate(DISK_BYTES)
+    # All of it now: the guest's kernel would write the rest some seconds after its start, and doctor see that.
+    options = "nodiscard,lazy_itable_init=0"
+    subprocess.run(["mkfs.ext4", "-q", "-F", "-E", options, path, f"{DISK_BYTES >> 11}k"], check=True)
 
 
 def qemu(folder, kernel):
@@ -165,9 +180,9 @@ def add_program(root, program, home):
             add_file(root, path if not name else f"/usr/lib/{name}", Path(path).read_bytes())
 
 
-def pack(root, archive):
+def pack(root, archive, emulator):
     """The folder in the form that the kernel unpacks, by the guest's own busybox."""
     names = "\n".join(str(path.relative_to(root)) for path in sorted(root.rglob("*")))
     with open(archive, "wb") as out:
-        command = [root / "bin/busybox", "cpio", "-o", "-H", "newc"]
+        command = [*emulator, root / "bin/busybox", "cpio", "-o", "-H", "newc"]
         subprocess.run(command, input=names.encode(), stdout=out, stderr=subprocess.DEVNULL, cwd=root, check=True)

@@ -24,6 +24,7 @@ RUST_PARTS = {
 #: These test the release build, or the binary that --thalweg names.
 BINARY_PARTS = [
     "clients", "operations", "failover", "modes", "transactions", "banks", "upgrade", "guest", "installed",
+    "arm",
 ]
 #: These have their own builds. They come last, because `features` and `packages` replace the debug binary.
 BUILDING_PARTS = ["dependencies", "features", "packages"]
