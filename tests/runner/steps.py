@@ -150,6 +150,7 @@ class Steps:
                    "dpkg-shlibdeps", "ip", "kcat")
         yield step("aarch64 under emulation", "arm", ["tests/arm/run", self.binary], "aarch64-linux-gnu-gcc",
                    "qemu-aarch64", "qemu-system-aarch64", "dpkg-shlibdeps", "kcat", "mkfs.ext4")
+        yield step("security advisories", "dependencies", ["tests/advisories"])
         # openraft 0.9 changes the features of serde and tokio, so the engine is compiled again.
         old = "-p thalweg-raft --no-default-features --features openraft-0-9 --test=openraft_0_9".split()
         yield replace(self.nextest("openraft 0.9", "full", "all()", old), part="dependencies")
