@@ -32,6 +32,7 @@ HEAVY_CLIENT_SUITES = [
 CLIENT_SUITES = [
     ("a cluster under faults", "failover", "failover", "cluster.py"),
     ("the consumer group protocol", "groups", "operations", "consumer_protocol.py"),
+    ("Kafka Connect", None, "clients", "connect.py"),
     ("tiered topics", "modes", "modes", "tiered.py"),
     ("kill -9 under Kafka clients", "failover", "modes", "kills.py"),
     ("producing, consuming and forwarding", "clients", "operations", "commands.py"),
