@@ -131,9 +131,9 @@ def tarball(prefix: Path, out: Path) -> Path:
     return archive
 
 
-def debian_package(prefix: Path, version: str, architecture: str, out: Path) -> Path:
+def debian_package(prefix: Path, version: str, arch: str, out: Path) -> Path:
     """Consumes `prefix`."""
-    root = prefix.parent / "debian/thalweg"
+    root, architecture = prefix.parent / "debian/thalweg", ARCHITECTURES[arch]
     control, share = root / "DEBIAN", root / "usr/share"
     control.mkdir(parents=True)
     prefix.rename(root / "usr")
@@ -149,10 +149,11 @@ def debian_package(prefix: Path, version: str, architecture: str, out: Path) -> 
 
     # dpkg-shlibdeps runs only in a source package.
     write(root.parent / "control", "Source: thalweg\n")
-    libraries = run("env", f"DEB_HOST_ARCH={architecture}", "dpkg-shlibdeps", "-O", root / "usr/bin/thalweg",
-                    cwd=prefix.parent)
-    # The libraries of a cross compiler name their architecture.
-    libraries = libraries.replace(f":{architecture}", "")
+    cross = [] if arch == HOST else [f"-l/usr/{arch}-linux-gnu/lib"]
+    libraries = run("env", f"DEB_HOST_ARCH={architecture}", "dpkg-shlibdeps", *cross, "-O",
+                    root / "usr/bin/thalweg", cwd=prefix.parent)
+    # The packages of a cross compiler's libraries have a suffix.
+    libraries = re.sub(f":{architecture}|-{architecture}-cross", "", libraries)
     maintainer = os.environ.get("DEBFULLNAME", "Thalweg")
     if address := os.environ.get("DEBEMAIL"):
         maintainer += f" <{address}>"
@@ -192,7 +193,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=out) as scratch:
         prefix = Path(scratch, f"thalweg-{version[1]}-{arch}-linux")
         stage(binary, prefix, third_party_licences(selection))
-        files = [tarball(prefix, out), debian_package(prefix, version[1], ARCHITECTURES[arch], out)]
+        files = [tarball(prefix, out), debian_package(prefix, version[1], arch, out)]
     # The checksums also cover this version's files for the other architecture.
     release = [*out.glob(f"thalweg-{version[1]}-*.tar.gz"), *out.glob(files[1].name.rsplit("_", 1)[0] + "_*")]
     sums = (f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in sorted(release))
