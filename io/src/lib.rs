@@ -86,8 +86,8 @@ cfg_if::cfg_if! {
         pub use crate::tokio_uring::TokioUringBackend;
         pub use any_backend::AnyBackend;
         pub use backend::{
-            BLOCK, Backend, Buffer, CommitStrategy, Completion, Durability, Entry, FileId, Nanos, Op, OpenMode,
-            Presence, Reply, Tag,
+            BLOCK, Backend, Buffer, CommitStrategy, Completion, Durability, Entry, FileId, Nanos, Op,
+            OpenMode, Presence, Reply, Tag,
         };
         pub use blocking::BlockingBackend;
         pub use clock::Clock;

@@ -32,7 +32,6 @@ HEAVY_CLIENT_SUITES = [
 CLIENT_SUITES = [
     ("a cluster under faults", "failover", "failover", "cluster.py"),
     ("the consumer group protocol", "groups", "operations", "consumer_protocol.py"),
-    ("Kafka Connect", None, "clients", "connect.py"),
     ("tiered topics", "modes", "modes", "tiered.py"),
     ("kill -9 under Kafka clients", "failover", "modes", "kills.py"),
     ("producing, consuming and forwarding", "clients", "operations", "commands.py"),
@@ -210,6 +209,7 @@ class Steps:
         yield replace(hosts, in_ci=True)
         yield from (replace(step(*suite), is_heavy=True) for suite in HEAVY_CLIENT_SUITES)
         yield from (step(*suite) for suite in CLIENT_SUITES)
+        yield step("Kafka Connect", None, "clients", "connect.py")
         yield step("a rolling upgrade", None, "upgrade", "upgrade.py")
         yield step("transactions [banks]", None, "banks", f"transactions.py --only={BANK}")
 
