@@ -56,8 +56,9 @@ async fn a_consumer_learns_where_a_recovered_log_diverged() {
     assert_eq!(Vec::from_iter(created.iter().map(|topic| topic.partitions.len())), [3, 3]);
     assert_eq!(client.call(&about(&[TOPIC]), 12).await.topics[0].partitions[0].leader_epoch, 2);
     for (epoch, end_offset) in [(0_i32, 1), (1, 2), (2, 4)] {
-        let offset = i64::from(epoch);
-        assert_eq!(found(&mut client, &fetch(offset, 1)).await[12..16], epoch.to_be_bytes());
+        // A read from the store may outlast a short wait, and the response is then empty.
+        let request = fetch(epoch.into(), 1).with_max_wait_ms(20_000);
+        assert_eq!(found(&mut client, &request).await[12..16], epoch.to_be_bytes());
         let partition =
             OffsetForLeaderPartition::default().with_current_leader_epoch(2).with_leader_epoch(epoch);
         let topic =

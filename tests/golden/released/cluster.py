@@ -17,7 +17,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from deployment import TIMEOUT_S, Deployment, settings, use_own_network, wait_until
 
 HERE = Path(__file__).resolve().parent
@@ -114,9 +114,20 @@ def read(brokers):
 
 def committed_offset(brokers, group):
     consumer = Consumer({**brokers.client, "group.id": group})
-    [found] = consumer.committed([TopicPartition("diskless", 0)], TIMEOUT_S)
+    found = []
+
+    def is_fetched():
+        try:
+            found.extend(consumer.committed([TopicPartition("diskless", 0)], TIMEOUT_S))
+        except KafkaException as error:
+            # A coordinator can move just after a start, and this call of librdkafka does not retry.
+            if error.args[0].code() != KafkaError.NOT_COORDINATOR:
+                raise
+        return found
+
+    wait_until("the coordinator responds", is_fetched)
     consumer.close()
-    return found.offset
+    return found[0].offset
 
 
 def metadata(brokers):
