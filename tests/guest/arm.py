@@ -34,6 +34,7 @@ class ArmGuest(Guest):
     modules = ["drivers/block/virtio_blk", "crypto/crc32c_generic", "lib/crc16", "fs/mbcache", "fs/jbd2/jbd2",
                "fs/ext4/ext4"]
     emulator = ["qemu-aarch64"]
+    seconds_max = 3600
 
     def add_programs(self, root, programs, home):
         (root / "usr/bin").mkdir(parents=True)

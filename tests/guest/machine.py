@@ -54,6 +54,7 @@ class Guest:
     modules = MODULES
     #: What runs a program of the guest on this host.
     emulator = []
+    seconds_max = PATIENCE
 
     def __init__(self, home, programs, files):
         self.folder = home / "machine"
@@ -71,7 +72,7 @@ class Guest:
         command = self.prepare_hardware(home, next((home / "root/boot").glob("vmlinuz-*")))
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         # Whoever waits for an answer then gets the end of the pipe.
-        self.watchdog = threading.Timer(PATIENCE, self.process.kill)
+        self.watchdog = threading.Timer(self.seconds_max, self.process.kill)
         self.watchdog.start()
 
     def add_programs(self, root, programs, home):
