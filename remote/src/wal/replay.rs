@@ -1,6 +1,7 @@
 //! Brings a replica to the end of what earlier writers have committed.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use thalweg::{BatchView, LeaderEpoch, Offset, ReplicaError, ReplicaInfo};
@@ -18,7 +19,8 @@ use super::unmerged::Run;
 /// The batches that continue the segments, which end at `merged`. A batch that was sent twice counts once.
 ///
 /// If the store has lost a stream's claim, a successor may have reused that stream's offsets. The claim can
-/// then reappear, so a later epoch replaces the earlier ones from its first offset on.
+/// then reappear, so a higher epoch replaces a lower one from the first offset that both have. A lower epoch
+/// that only continues the log stays: an exclusive owner's generation falls if it finds no claim.
 fn chain<'a>(
     name: &str,
     merged: Offset,
@@ -26,12 +28,15 @@ fn chain<'a>(
 ) -> Result<Vec<&'a StoredBatch>, WalError> {
     let mut all = Vec::from_iter(streams.iter().filter_map(|contents| contents.get(name)).flatten());
     all.sort_by_key(|batch| (batch.header.base_offset, Reverse(batch.header.leader_epoch)));
-    let (mut chain, mut end, mut epoch) = (Vec::new(), merged, LeaderEpoch(0));
+    let (mut chain, mut end) = (Vec::new(), merged);
+    let (mut highest, mut highest_end, mut replaced) = (LeaderEpoch(0), Offset(0), BTreeSet::new());
     for batch in all {
-        if batch.header.leader_epoch < epoch {
+        let epoch = batch.header.leader_epoch;
+        if replaced.contains(&epoch) || (epoch < highest && batch.header.base_offset < highest_end) {
+            replaced.insert(epoch);
             continue;
         }
-        epoch = batch.header.leader_epoch;
+        (highest, highest_end) = (highest, highest_end).max((epoch, batch.header.end_offset()));
         if batch.header.base_offset == end {
             end = batch.header.end_offset();
             chain.push(batch);
@@ -155,5 +160,11 @@ mod tests {
             assert_eq!(replayed(0), [(1, 0), (2, 10), (2, 12)]);
             assert_eq!(replayed(20), []);
         }
+    }
+
+    #[test]
+    fn a_lower_epoch_that_continues_the_log_is_replayed() {
+        let streams = [stream(&[(5, 0, 10)]), stream(&[(1, 10, 5), (1, 15, 5)])];
+        assert_eq!(chain("orders", Offset(10), &streams).unwrap().len(), 2);
     }
 }
