@@ -40,7 +40,12 @@ pub(super) async fn s3_bucket_url(operator: &Operator) -> Result<String> {
 /// Any response but a success.
 pub(super) async fn send(operator: &Operator, request: Builder, body: Bytes) -> Result<Response<Bytes>> {
     let request = request.header(CONTENT_LENGTH, body.len()).body(body.into()).map_err(unexpected)?;
-    Ok(operator.context().http_transport().send(request).await?.map(|body| body.to_bytes()))
+    let response = operator.context().http_transport().send(request).await?;
+    // The transport lets Google's 308 through, which only opendal's resumable upload expects.
+    match response.status() {
+        status if status.is_success() => Ok(response.map(|body| body.to_bytes())),
+        status => Err(unexpected(status)),
+    }
 }
 
 /// Deletes an object, if it exists.

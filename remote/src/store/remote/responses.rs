@@ -1,5 +1,5 @@
 //! What a store's HTTP response means. The transport passes every response of every operation through
-//! [`error_of`], so opendal sees only successes.
+//! [`error_of`], so opendal sees only successes, and the progress of Google's resumable uploads.
 //!
 //! Sources: Amazon S3 API, "Error responses"; Azure Storage REST API, "Common REST API error codes"; Google
 //! Cloud Storage JSON API, "HTTP status and error codes".
