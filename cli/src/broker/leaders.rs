@@ -24,6 +24,7 @@ pub(crate) type Logs = BTreeMap<Key, Range<i64>>;
 /// Where a partition is stored.
 #[derive(Clone)]
 pub(crate) struct Partition {
+    topic_id: u128,
     /// -1 if it is offline.
     pub(crate) leader: i32,
     pub(crate) replicas: Vec<i32>,
@@ -37,7 +38,7 @@ pub(crate) struct Partition {
 }
 
 impl Partition {
-    fn of(metadata: &MetadataResponsePartition) -> Partition {
+    fn of(topic_id: u128, metadata: &MetadataResponsePartition) -> Partition {
         let ids = |nodes: &[BrokerId]| Vec::from_iter(nodes.iter().map(|node| node.0));
         let (leader, down) = (metadata.leader_id.0, ids(&metadata.offline_replicas));
         let error = (leader < 0).then(|| match down.is_empty() {
@@ -47,7 +48,7 @@ impl Partition {
         let (replicas, in_sync) = (ids(&metadata.replica_nodes), ids(&metadata.isr_nodes));
         let awaits_election = leader < 0 && in_sync.iter().any(|node| !down.contains(node));
         let code = (leader < 0).then_some(ResponseError::LeaderNotAvailable);
-        Partition { leader, replicas, in_sync, awaits_election, error, code }
+        Partition { topic_id, leader, replicas, in_sync, awaits_election, error, code }
     }
 }
 
@@ -63,7 +64,8 @@ impl Leaders {
     pub(crate) fn of(topics: &[MetadataResponseTopic]) -> Leaders {
         let partitions = topics.iter().flat_map(|topic| {
             let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
-            topic.partitions.iter().map(move |it| ((name.clone(), it.partition_index), Partition::of(it)))
+            let id = topic.topic_id.as_u128();
+            topic.partitions.iter().map(move |it| ((name.clone(), it.partition_index), Partition::of(id, it)))
         });
         Leaders { partitions: partitions.collect(), retry_for: RETRY_FOR }
     }
@@ -177,11 +179,7 @@ impl Leaders {
                 anyhow::Ok(found)
             };
             match found.await {
-                Ok(found) => {
-                    let present = Leaders::of(&found).partitions.into_iter();
-                    self.partitions.extend(present.filter(|(key, _)| keys.contains(key)));
-                    return true;
-                }
+                Ok(found) => return self.update(Leaders::of(&found), keys),
                 // The broker that was connected to first may be the one that has failed.
                 Err(error) if error.downcast_ref().is_some_and(is_transient) => {
                     _ = timeout(self.retry_for.saturating_sub(since.elapsed()), cluster.reconnect()).await;
@@ -190,6 +188,24 @@ impl Leaders {
             }
         }
         false
+    }
+
+    /// Takes the present leaders of these partitions. Returns false if one's topic was created again, so that
+    /// no retry applies the old topic's offsets to the new one.
+    fn update(&mut self, present: Leaders, keys: &BTreeSet<Key>) -> bool {
+        let mut present = present.partitions;
+        present.retain(|key, _| keys.contains(key));
+        let mut are_same = true;
+        for (key, known) in &mut self.partitions {
+            if present.get(key).is_some_and(|it| it.topic_id != known.topic_id) {
+                known.error = Some("the topic was deleted and created again".to_owned());
+                are_same = false;
+            }
+        }
+        if are_same {
+            self.partitions.extend(present);
+        }
+        are_same
     }
 
     /// Each error with the partitions that have it.
@@ -232,5 +248,26 @@ pub(crate) fn partition_list(keys: &[Key]) -> String {
     match keys.len().saturating_sub(NAMED_MAX) {
         0 => named,
         more => format!("{named} and {more} more"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leaders(topic_id: u128, leader: i32) -> Leaders {
+        let partition = MetadataResponsePartition::default().with_leader_id(leader.into());
+        let partitions = BTreeMap::from([(("t".to_owned(), 0), Partition::of(topic_id, &partition))]);
+        Leaders { partitions, retry_for: RETRY_FOR }
+    }
+
+    #[test]
+    fn a_retry_follows_a_new_leader_but_not_a_topic_that_was_created_again() {
+        let (mut known, key) = (leaders(7, 1), ("t".to_owned(), 0));
+        let keys = BTreeSet::from([key.clone()]);
+        assert!(known.update(leaders(7, 2), &keys));
+        assert_eq!((known.partitions[&key].leader, known.error(&key)), (2, None));
+        assert!(!known.update(leaders(8, 3), &keys));
+        assert!(known.error(&key).is_some_and(|error| error.contains("created again")));
     }
 }
