@@ -142,6 +142,12 @@ fn revive(sim: &Sim) {
         match sim.state(node) {
             State::Starting | State::Serving | State::Stopping => {}
             State::Down => sim.launch(node),
+            // A refusal is not retried, and a stateless broker cannot start without its metadata.
+            State::Failed(error)
+                if error.contains("cannot load the metadata") && error.contains("a simulated refusal") =>
+            {
+                sim.launch(node);
+            }
             State::Failed(error) => promise!(false, "node {node} has exited: {error}"),
         }
     }
