@@ -183,7 +183,8 @@ pub(crate) fn set_read_only(machines: &[IpAddr]) {
 
 /// Makes an operation fail on the objects whose names `applies` accepts.
 pub(crate) fn refuse(operation: Operation, failure: Failure, applies: impl Fn(&str) -> bool + 'static) {
-    let refusal = Refusal { operation, applies: Box::new(applies), failure, reason: "a simulated refusal" };
+    let reason = if failure == Failure::Refused { "a simulated refusal" } else { "a simulated failure" };
+    let refusal = Refusal { operation, applies: Box::new(applies), failure, reason };
     REFUSALS.with_borrow_mut(|all| all.push(refusal));
 }
 
