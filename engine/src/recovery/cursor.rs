@@ -371,13 +371,13 @@ impl Cursor {
 
     /// A killed writer leaves no proof for its last groups, which it may have acknowledged. Recovery keeps
     /// them if they are intact, so a sync makes them safe to read. That needs no write permission.
+    ///
+    /// A read can also see a write that is still in flight, which a sync does not cover. So each group first
+    /// waits for its write to end. Its timestamp cannot shorten that: the writer may have paused after it.
     async fn sync_if_unproven(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
-        let Some((group, file)) = self.first_unproven().zip(self.file) else { return Ok(()) };
-        let age_ms = u64::try_from(reactor.wall_ms().saturating_sub(group.found.header.written_ms));
-        let waited_ms = reactor.now().since(group.read_at) / 1_000_000;
-        if waited_ms.max(age_ms.unwrap_or(0)) < PROOF_WAIT_MS {
-            return Ok(());
-        }
+        let has_waited = |group: &&ReadGroup| reactor.now().since(group.read_at) >= PROOF_WAIT_MS * 1_000_000;
+        let Some(file) = self.first_unproven().filter(has_waited).and(self.file) else { return Ok(()) };
+        let last = self.pending.iter().take_while(has_waited).last().map(|it| it.found.header.number);
         let sync = async |file, _| match reactor.run(Op::Sync { file }).await {
             // A read-only file system has nothing to flush.
             Err(it)
@@ -389,7 +389,7 @@ impl Cursor {
         };
         self.with_file(reactor, file.number, sync).await?;
         self.check_last(reactor).await?;
-        self.durable = GroupNumber(self.next.0 - 1);
+        self.durable = self.durable.max(last.unwrap_or_default());
         Ok(())
     }
 

@@ -127,8 +127,9 @@ fn a_follower_crosses_files_by_itself_and_an_idle_poll_reads_a_few_blocks_of_eac
     }
     // The last poll may have come too soon after the one before it.
     disk.advance_us(50_000);
+    disk.shift_wall_ms(60_000);
     observer.poll(&disk);
-    // Nothing proves the last one durable, until the follower syncs it.
+    // Nothing proves the last one durable, however old its timestamp is, until the follower syncs it.
     assert_eq!(observer.seen.len(), 199);
     disk.kill();
     disk.advance_us(250_000);
