@@ -174,9 +174,12 @@ fn another_file_system_gets_only_new_segments_and_keeps_its_backup_when_it_is_fu
     let (engine, target) = (open(&log.path()), disk.path("backup"));
     let refused = engine.backup(disk.0.path()).wait().unwrap_err();
     assert!(refused.to_string().contains("mount point"), "{refused}");
-    let (end, sealed_bytes) = (fill(&engine), stats(&engine).segment_bytes);
+    let end = fill(&engine);
     let first = engine.backup(&target).wait().unwrap();
     assert_eq!(first.copied_bytes, first.total_bytes);
+    // The log may still seal a file at any moment, so only the backup knows which segments it has got.
+    let sealed_bytes = stats(&Engine::open_read_only(config(&target)).unwrap()).segment_bytes;
+    assert!(sealed_bytes >= 2 * small().wal.file_bytes, "{sealed_bytes}");
 
     let new_end = fill(&engine);
     disk.leave_free(600 << 10);
