@@ -22,11 +22,12 @@ from runner import count
 from soak_load import MODES, Churn, Clients, Steady
 from soak_trend import FENCES, QUARANTINE
 
-#: With these, caches fill and state expires during the warm-up.
-SETTINGS = ["engine.cache.bytes=16MiB", "engine.limits.batch_bytes_max=2MiB", "tier.cache_bytes=4MiB",
-            "topic_defaults.remote_storage_read_cache_size=4194304", "engine.segment.seal_age_max_ms=1min",
-            "maintenance.purge_within_ms=5min", "groups.offsets_retention_ms=1min",
-            "transactions.id_retention_ms=5min", "tier.gc_grace_ms=1min", "tier.check_interval_ms=15s"]
+#: With these, caches fill and state expires during the warm-up, so that a small leak stands out.
+ACCELERATED = ["engine.cache.bytes=16MiB", "engine.wal.file_bytes=8MiB", "engine.limits.batch_bytes_max=2MiB",
+               "tier.cache_bytes=4MiB", "topic_defaults.remote_storage_read_cache_size=4194304",
+               "engine.segment.seal_age_max_ms=1min", "maintenance.purge_within_ms=5min",
+               "groups.offsets_retention_ms=1min", "transactions.id_retention_ms=5min",
+               "tier.gc_grace_ms=1min", "tier.check_interval_ms=15s"]
 #: Node 1 is the first controller. Node 3 is never killed, because a restart hides leaks.
 VICTIMS = [1, 2]
 #: The first is longer than the failure timeout, and the second shorter.
@@ -124,12 +125,14 @@ class Deployment(Cluster):
     def __init__(self, name, arguments, bucket, results):
         (folder := arguments.out / name).mkdir()
         self.name, self.results, self.backups = name, results, arguments.out / "data/backups"
-        super().__init__(arguments.thalweg, folder, [*SETTINGS, f"store.url={bucket.url(name)}",
-                                                     f"backup_dir={self.backups}", *arguments.set])
+        super().__init__(arguments.thalweg, folder)
+        # These replace the settings that the other tests share.
+        self.common = [f"store.url={bucket.url(name)}", f"backup_dir={self.backups}",
+                       *(ACCELERATED if arguments.accelerated else []), *arguments.set]
         self.disks, self.objects = arguments.out / "data" / name, arguments.out / "data/store/bucket" / name
         self.admins, self.log_positions = {node: free_address() for node in self.own}, Counter()
         for node, own in self.own.items():
-            own += ["admin.enabled=true", f"admin.address={self.admins[node]}"]
+            own += [f"admin.address={self.admins[node]}"]
         self.kills = itertools.cycle(itertools.product(DOWN_SECONDS, VICTIMS))
         self.backup_names = itertools.cycle(["even", "odd"])
 
@@ -260,9 +263,9 @@ def soak(cluster, single, arguments, results):
         deployment.watch()
 
 
-def conclude(out, results):
+def conclude(out, results, is_accelerated):
     samples = soak_trend.read(out / "soak.csv")
-    for series in soak_trend.judge(samples):
+    for series in soak_trend.judge(samples, is_accelerated):
         results.fail("a series does not level off", series)
     for measure, subject in ("bucket objects", FENCES), ("files", QUARANTINE):
         _, left = samples[measure][subject][-1]
@@ -288,6 +291,7 @@ def parse():
                         help="a new folder for the data, logs and results")
     parser.add_argument("--rate", type=int, default=10, help="records a second in each partition, up to 15")
     parser.add_argument("--kill-every", type=int, default=240, metavar="SECONDS")
+    parser.add_argument("--accelerated", action="store_true", help="use small caches and short retentions")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker setting")
     arguments = parser.parse_args()
     if min(arguments.minutes, arguments.rate, arguments.kill_every) < 1:
@@ -319,7 +323,7 @@ def main():
         single.single()
         logging.info("soaking for %d minutes in %s", arguments.minutes, arguments.out)
         soak(cluster, single, arguments, results)
-    conclude(arguments.out, results)
+    conclude(arguments.out, results, arguments.accelerated)
 
 
 if __name__ == "__main__":

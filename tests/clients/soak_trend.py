@@ -24,13 +24,19 @@ SEGMENTS_WAITING = 2 * 2 * WAITING
 #: Each run may keep an object. A cluster has the metadata log and 16 partitions of groups. Two hours have at
 #: most 720 uploads, 10 s apart, which fill two size tiers and leave at most two runs in the third.
 OBJECTS_WAITING = (1 + 16) * (2 * WAITING + 2)
-#: A measure may rise by this share or by this amount, whichever is more.
-TOLERANCES = {"anonymous memory (MB)": (0.05, 4), "resident memory (MB)": (0.05, 4), "descriptors": (0.1, 8),
-              "threads": (0.1, 2), "files": (0.1, 10), "disk (MB)": (0.1, 20), "backups (MB)": (0.1, 60),
-              "metric series": (0.1, 20), "bucket objects": (0.1, 150), "bucket (MB)": (0.1, 20),
-              "segments": (0.1, SEGMENTS_WAITING), "segment objects of cluster": (0.1, OBJECTS_WAITING),
-              "segment objects of single": (0.1, 150),
-              "p99 of cluster (ms)": (1, 50), "p99 of single (ms)": (1, 50)}
+#: With `--accelerated`, a measure may rise by this share or by this amount, whichever is more.
+ACCELERATED = {"anonymous memory (MB)": (0.05, 4), "resident memory (MB)": (0.05, 4), "descriptors": (0.1, 8),
+               "threads": (0.1, 2), "files": (0.1, 10), "disk (MB)": (0.1, 20), "backups (MB)": (0.1, 60),
+               "metric series": (0.1, 20), "bucket objects": (0.1, 150), "bucket (MB)": (0.1, 20),
+               "segments": (0.1, SEGMENTS_WAITING), "segment objects of cluster": (0.1, OBJECTS_WAITING),
+               "segment objects of single": (0.1, 150),
+               "p99 of cluster (ms)": (1, 50), "p99 of single (ms)": (1, 50)}
+#: At their default sizes these are still filling after the warm-up: the block caches of tiered and of diskless
+#: topics, 72 MiB each, and 100 MiB of merged diskless records.
+FILLING_MB = (2 * 72 + 100) * 2**20 / 1e6
+#: Disk space comes and goes in WAL files, whose default size is four times the accelerated one.
+TOLERANCES = {**ACCELERATED, "anonymous memory (MB)": (0, FILLING_MB), "resident memory (MB)": (0, FILLING_MB),
+              "disk (MB)": (0.1, 4 * 20), "backups (MB)": (0.1, 4 * 60)}
 LEVEL, GROWS, MISSING = "level", "GROWS", "NO SAMPLES"
 #: These are parts of other series, which are judged. soak.py also limits them per kill.
 PER_KILL = FENCES, QUARANTINE = "fences", "quarantine"
@@ -65,15 +71,16 @@ def verdict(parts, share, amount):
     return GROWS if rises(*map(median, parts)) and rises(*troughs) else LEVEL
 
 
-def judge(measures):
+def judge(measures, is_accelerated):
     """Prints a table, and returns the series that do not level off."""
     end = max((points[-1][0] for subjects in measures.values() for points in subjects.values()), default=0)
     is_judged, wrong = end >= JUDGED_MINUTES_MIN, []
+    tolerances = ACCELERATED if is_accelerated else TOLERANCES
     print("| Measure | Of | First third | Second | Last | Peak | Verdict |\n|---|---|--:|--:|--:|--:|---|")
     for measure, subjects in measures.items():
         for subject, points in sorted(subjects.items()) or [("all", [])]:
             parts = thirds(points, WARM_UP_MINUTES if is_judged else 0, end)
-            found = verdict(parts, *TOLERANCES[measure]) if is_judged and subject not in PER_KILL else "-"
+            found = verdict(parts, *tolerances[measure]) if is_judged and subject not in PER_KILL else "-"
             medians = " | ".join(f"{median(part):,.0f}" if part else "-" for part in parts)
             peak = max((value for _, value in points), default=0)
             print(f"| {measure} | {subject} | {medians} | {peak:,.0f} | {found} |")
@@ -123,10 +130,11 @@ if __name__ == "__main__":
     task = parser.add_mutually_exclusive_group(required=True)
     task.add_argument("samples", nargs="?", type=Path, help="the CSV file of a run")
     task.add_argument("--install", action="store_true", help="only install matplotlib")
+    parser.add_argument("--accelerated", action="store_true", help="the run had this flag")
     arguments = parser.parse_args()
     if arguments.install:
         install_matplotlib()
     else:
-        growing = judge(samples := read(arguments.samples))
+        growing = judge(samples := read(arguments.samples), arguments.accelerated)
         plot(samples, arguments.samples.with_suffix(".svg"))
         sys.exit(bool(growing))

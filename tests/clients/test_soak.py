@@ -3,14 +3,14 @@
 import unittest
 
 from soak_audit import ABORTED, ACKNOWLEDGED, IN_DOUBT, OPEN, Audit
-from soak_trend import GROWS, LEVEL, MISSING, TOLERANCES, WARM_UP_MINUTES, thirds, verdict
+from soak_trend import ACCELERATED, GROWS, LEVEL, MISSING, TOLERANCES, WARM_UP_MINUTES, thirds, verdict
 
 
 class Trend(unittest.TestCase):
-    def check(self, wanted, value, minutes=120, measure="anonymous memory (MB)"):
+    def check(self, wanted, value, minutes=120, measure="anonymous memory (MB)", tolerances=ACCELERATED):
         points = [(it / 4, value(it / 4)) for it in range(4 * minutes)]
         parts = thirds(points, WARM_UP_MINUTES, 120)
-        self.assertEqual(verdict(parts, *TOLERANCES[measure]), wanted)
+        self.assertEqual(verdict(parts, *tolerances[measure]), wanted)
 
     def test_a_leak_fails_even_if_it_is_late_or_under_a_sawtooth(self):
         self.check(GROWS, lambda minute: 80 + minute / 10)
@@ -33,6 +33,10 @@ class Trend(unittest.TestCase):
                                         ("segment objects of cluster", 550, GROWS),
                                         ("files", 20, GROWS), ("bucket objects", 160, GROWS)]:
             self.check(wanted, lambda minute, hourly=hourly: 50 + hourly * minute / 60, measure=measure)
+
+    def test_default_settings_allow_for_the_caches_and_no_more(self):
+        self.check(LEVEL, lambda minute: 200 + 250 * minute / 60, tolerances=TOLERANCES)
+        self.check(GROWS, lambda minute: 200 + 260 * minute / 60, tolerances=TOLERANCES)
 
     def test_a_series_that_ends_early_fails(self):
         self.check(MISSING, lambda _: 80, minutes=80)
