@@ -171,7 +171,8 @@ pub struct GroupConfig {
     pub linger_us: u32,
     /// The size of a full group, a multiple of 4,096 bytes. Devices get no faster beyond the default, 1 MiB.
     pub bytes_max: u32,
-    /// The most groups in flight. With 2, the next group is built and submitted during the current write.
+    /// The most groups in flight. With 2 or more, commits overlap if they are large, or if that lowers the
+    /// latency on this disk. With 1, each commit waits for the previous one.
     pub in_flight_max: u32,
 }
 

@@ -161,8 +161,8 @@ impl BrokerArgs {
                 .hint("--ca takes a PEM file with the CA certificate of the broker");
         };
         Tls::with_certificate(ca, cert, key.unwrap_or(cert)).map(Some).context("cannot set up TLS").hint(
-            "--cert takes a PEM file with the client's certificate, --key one with its private key, and \
-             --ca one with the CA certificate of the broker",
+            "--cert takes a PEM file with the client's certificate, --tls-key one with its private key, \
+             and --ca one with the CA certificate of the broker",
         )
     }
 

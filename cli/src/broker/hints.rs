@@ -93,7 +93,7 @@ fn hint(error: &ClientError) -> Option<&'static str> {
         }
         ClientError::Tls { source, .. } if source.to_string().contains("received fatal alert") => {
             "the listener may require a client certificate from a CA that it trusts: give one with --cert \
-             and --key"
+             and --tls-key"
         }
         ClientError::Tls { .. } => {
             "omit --tls if the listener does not use TLS; otherwise give the broker's CA \

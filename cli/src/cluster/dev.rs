@@ -13,7 +13,7 @@ pub(crate) struct DevArgs {
     /// The number of nodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
-    /// The first node's port for clients; replication, Raft and the admin page are 100, 200 and 552 higher
+    /// The first node's port for clients; the replication, Raft and admin ports are 100, 200 and 552 higher
     #[arg(long, default_value_t = 9092, value_parser = clap::value_parser!(u16).range(1..=64_000))]
     port: u16,
 }

@@ -26,7 +26,8 @@ pub struct MaintenanceConfig {
     /// The bytes of deleted, trimmed and expired records leave the log's files within this time. A shorter
     /// time rewrites shared segments and replaces the WAL files more often.
     pub purge_within_ms: u64,
-    /// The scrub reads and checks every segment once in this period. 0 turns it off.
+    /// The scrub reads and checks every segment once in this period, and also a broker's objects in its
+    /// object store. 0 turns it off.
     pub scrub_period_ms: u64,
     /// The memory that a shard uses to locate records in segments. Beyond it, older locations move to index
     /// files. A shard with many active partitions takes up to 2 KiB for each.
