@@ -33,7 +33,10 @@ fn chain<'a>(
     for batch in all {
         let epoch = batch.header.leader_epoch;
         if replaced.contains(&epoch) || (epoch < highest && batch.header.base_offset < highest_end) {
-            replaced.insert(epoch);
+            if replaced.insert(epoch) {
+                let (epoch, offset) = (epoch.0, batch.header.base_offset.0);
+                tracing::warn!(partition = name, epoch, offset, "discarding the batches of a replaced epoch");
+            }
             continue;
         }
         (highest, highest_end) = (highest, highest_end).max((epoch, batch.header.end_offset()));
