@@ -156,7 +156,7 @@ struct Answers {
 struct Answered {
     latency: Histogram<u64>,
     failed: Option<KafkaError>,
-    /// Whether the sender has to be woken: that is a system call, whether he sleeps or not.
+    /// Whether the sender waits. A notification costs a system call even if it does not.
     is_awaited: bool,
 }
 

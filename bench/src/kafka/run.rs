@@ -34,8 +34,8 @@ const ENOUGH: Target = Target::AtLeast(0.6);
 const DELIVERED_PER_S: u32 = 1000;
 /// A latency measurement lasts so many times longer than others: it is about one in a hundred.
 const LONGER: u32 = 4;
-/// Those whose medians are subtracted take turns of this length within a round. The device drifts by more
-/// than their difference within a second, and who came last had the upkeep of all before him beside it.
+/// Measurements whose medians are subtracted alternate at this interval. The device drifts by more than their
+/// difference within a second, and the last one would otherwise bear the background work of the others.
 const TURN: Duration = Duration::from_millis(23);
 
 /// Runs it all.

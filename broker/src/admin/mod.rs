@@ -1,5 +1,4 @@
-//! The port for people and monitoring: health, metrics, and a page to look at. It only shows, and it asks
-//! nobody who he is.
+//! The admin port: health checks, metrics and the status page. It is read-only, and has no authentication.
 
 mod bounded;
 mod cluster;

@@ -1,4 +1,4 @@
-//! Saying who one is (SASL).
+//! The client's SASL authentication.
 
 use std::fmt;
 
@@ -11,12 +11,12 @@ use crate::client::scram::Begun;
 use crate::client::{ClientError, Connection};
 use crate::security::Hash;
 
-/// How a user proves who he is.
+/// A SASL mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mechanism {
-    /// By knowing the password, which is not sent; the broker proves that it knows him too.
+    /// The client proves that it knows the password without sending it, and authenticates the broker too.
     Scram(Hash),
-    /// By sending the password. Whoever reads the connection has it, unless there is TLS.
+    /// The client sends the password, which only TLS protects from eavesdroppers.
     Plain,
 }
 
@@ -30,14 +30,14 @@ impl fmt::Display for Mechanism {
     }
 }
 
-/// A user, and what proves that it is he.
+/// A user's credentials.
 #[derive(Clone)]
 pub struct Login {
-    /// How.
+    /// The SASL mechanism.
     pub mechanism: Mechanism,
-    /// His name.
+    /// The user's name.
     pub user: String,
-    /// His password.
+    /// The user's password.
     pub password: String,
 }
 
@@ -48,7 +48,7 @@ impl fmt::Debug for Login {
 }
 
 impl Login {
-    /// Says to the broker who we are, and has it prove itself where the mechanism can.
+    /// Authenticates the connection. With SCRAM, it also verifies the broker's signature.
     pub(super) async fn run(&self, connection: &mut Connection) -> Result<(), ClientError> {
         let request =
             SaslHandshakeRequest::default().with_mechanism(StrBytes::from_string(self.mechanism.to_string()));

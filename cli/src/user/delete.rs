@@ -32,7 +32,7 @@ struct Deleted<'a> {
     deleted: bool,
 }
 
-/// Deletes a user. What access lists say of him stays.
+/// Deletes a user. The user's ACLs remain.
 pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DeleteArgs) -> anyhow::Result<ExitCode> {
     let name = &args.name;
     broker.run(async |cluster| {

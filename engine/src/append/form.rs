@@ -23,8 +23,8 @@ enum Taken {
 }
 
 impl Pipeline {
-    /// Steps 1 and 2 for as many queued requests as one group takes, while `is_ready` accepts the next.
-    /// Space must be reserved. None if they leave nothing to write.
+    /// Admits queued requests and assigns their offsets, until the group is full or `is_ready` returns false.
+    /// The caller must have reserved space. Returns `None` if there is nothing to write.
     pub(super) fn form(
         &mut self,
         state: &mut State,

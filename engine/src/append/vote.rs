@@ -1,8 +1,8 @@
 //! Expected offsets in an atomic append across shards.
 //!
-//! Once one shard has written its part, no other may refuse. So each shard checks its part when that is first
-//! in its queue, and then takes nothing until all have voted. Atomic appends have the same order on every
-//! shard, so no two wait for each other.
+//! Once one shard has written its part, no other may refuse. So the shards vote first: each checks its part
+//! when that reaches the head of its queue, and processes no later request until all have voted. Atomic
+//! appends have the same order on every shard, so the votes cannot deadlock.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The pieces of a dump that format version 2 adds.
+//! The entries of a dump, including those that format version 2 adds for replicas.
 
 use serde::Serialize;
 
@@ -6,19 +6,18 @@ use crate::inspect::dump::Dumped;
 use crate::manifest::ReplicaChange;
 use crate::wal::replica::ReplicaControl;
 
-/// One piece of a file of any format version.
+/// One entry in the dump of a file of any format version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 #[non_exhaustive]
 pub enum DumpedPiece {
-    /// A piece that version 1 has too.
+    /// An entry that exists in all format versions.
     Common(Dumped),
-    /// A piece that only a directory with replicas has.
+    /// An entry that occurs only in a data directory with replicas.
     Replica(DumpedReplica),
 }
 
-/// A piece that only a directory with replicas has. It belongs to the superblock, edit, group or batch before
-/// it.
+/// A dump entry about replicas. It adds to the preceding superblock, manifest edit, commit group or batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 #[allow(missing_docs)] // the fields are those of `docs/internals/format.md`

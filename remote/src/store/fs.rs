@@ -31,10 +31,10 @@ pub struct Folder {
     place: Arc<dyn Objects>,
 }
 
-/// What a store does in its folder, one call after the other: as [`ObjectStore`] says, with good names.
+/// The blocking form of [`ObjectStore`]'s operations. The caller has validated the names.
 trait Objects: Send + Sync {
     fn create(&self, name: &str, bytes: &[u8]) -> io::Result<Created>;
-    /// Makes an object of others, one at a time in memory.
+    /// Concatenates `parts` into a new object, with one part in memory at a time.
     fn compose(&self, name: &str, parts: &[String]) -> io::Result<()>;
     /// Length and checksum of an object.
     fn read_back(&self, name: &str) -> io::Result<(u64, u32)>;
@@ -46,11 +46,10 @@ trait Objects: Send + Sync {
 }
 
 impl Folder {
-    /// Opens the store in `root`, makes the folder if it is missing, and removes what writers left there
-    /// that no longer live.
+    /// Opens or creates the store in `root`, and removes the temporary files of crashed writers.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any error of the file system.
     pub fn open(root: &Path) -> io::Result<Self> {
         Self::with(root, Arc::new(FileStore::open(root)?))
     }
@@ -60,7 +59,7 @@ impl Folder {
     /// [`open`](Self::open) has written, but `open` does not find the journal's objects.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any error of the file system.
     pub fn open_journaled(root: &Path) -> io::Result<Self> {
         Self::with(root, Arc::new(Journaled::open(root)?))
     }
@@ -69,8 +68,8 @@ impl Folder {
         Ok(Self { url: format!("file://{}", std::path::absolute(root)?.display()), place })
     }
 
-    /// Does `work` on a thread that may block: a flush takes as long as the disk likes, and the runtime's own
-    /// threads have other requests to go on with. A caller who stops waiting does not stop the work.
+    /// Runs `work` on a blocking thread, so that a slow sync does not stall the runtime. Dropping the future
+    /// does not cancel the work.
     fn blocking<'a, T: Send + 'static>(
         &'a self,
         operation: Operation,

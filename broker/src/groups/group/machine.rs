@@ -20,9 +20,9 @@ pub enum State {
     Empty,
     /// Members are asked to join the next generation.
     PreparingRebalance,
-    /// They know their generation and wait for the leader to assign.
+    /// The members have joined, and wait for the leader's assignment.
     CompletingRebalance,
-    /// Everybody has his part.
+    /// The leader's assignment is in effect.
     Stable,
     /// Deleted.
     Dead,

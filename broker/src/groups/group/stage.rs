@@ -108,7 +108,7 @@ impl Stage {
         self.now_ms = end_ms;
     }
 
-    /// Brings these clients to a stable generation; the first leads, everybody gets his own id.
+    /// Brings these clients to a stable generation. The first leads, and each is assigned its own id.
     pub(super) fn settle(&mut self, joinings: Vec<Joining>) {
         let ids: Vec<_> = joinings.iter().map(|joining| joining.fresh_id.to_string()).collect();
         let parts: Vec<_> = ids.iter().map(|id| (id.as_str(), id.as_str())).collect();

@@ -1,4 +1,4 @@
-//! The leader assigns; when that is durable everybody hears of his part.
+//! SyncGroup: the leader sends the assignment, and each member receives its share once that is durable.
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
@@ -8,7 +8,7 @@ use super::machine::{Group, State};
 use super::member::{Refused, SyncCaller, Synced, Syncing};
 
 impl Group {
-    /// A member asks for its part. The answer may take until the leader has assigned.
+    /// Handles a member's SyncGroup. The response may wait for the leader's assignment.
     pub(crate) fn sync(&mut self, now_ms: u64, syncing: Syncing, caller: SyncCaller) {
         if let Err(error) = self.may_sync(&syncing) {
             let _ = caller.send(Err(error));
@@ -28,7 +28,7 @@ impl Group {
             && self.assigned_by.is_none()
             && let Err(error) = self.assign(&syncing)
         {
-            // Nobody else hears of it: a leader that can't be served is out when its time to sync is up.
+            // Only the leader gets the error. The sync timeout removes it unless it retries in time.
             let _ = caller.send(Err(error));
             return;
         }

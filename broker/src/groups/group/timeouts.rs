@@ -33,8 +33,7 @@ impl Group {
         self.wake_ms = self.first_deadline_ms();
     }
 
-    /// The time for syncing is up: who has not asked for his part is out, above all a leader that does not
-    /// assign.
+    /// At the sync timeout, removes the members that still owe a SyncGroup, such as a stuck leader.
     fn syncing_ends(&mut self, now_ms: u64) {
         self.phase_ends_ms = None;
         let late = self.members.values().filter(|member| member.owes_sync);

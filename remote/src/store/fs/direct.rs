@@ -14,9 +14,9 @@ use thalweg_io::{AlignedBuf, BLOCK};
 
 use crate::{memory, stretches};
 
-/// Smaller pieces go the usual way.
+/// Smaller transfers use buffered I/O.
 const DIRECT_BYTES_MIN: usize = 256 << 10;
-/// Bytes of a request.
+/// The size of one direct read or write.
 const REQUEST_BYTES: usize = 1 << 20;
 
 /// Writes `bytes` into a file that ends at `position`.
@@ -26,7 +26,7 @@ pub(super) fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> 
         for piece in bytes.chunks(REQUEST_BYTES) {
             match file.write_all_at(&AlignedBuf::padded(piece), position + done as u64) {
                 Ok(()) => done += piece.len(),
-                // Some file systems have the flag, and not what it means.
+                // Some file systems accept `O_DIRECT`, but refuse direct writes.
                 Err(error) if error.kind() == ErrorKind::InvalidInput => break,
                 Err(error) => return Err(error),
             }
@@ -38,26 +38,26 @@ pub(super) fn write(file: &File, position: u64, bytes: &[u8]) -> io::Result<()> 
     file.write_all_at(&bytes[done..], position + done as u64)
 }
 
-/// Reads a range of a file, which has to have all of it.
+/// Reads a range of a file. Fails if the file is too short.
 pub(super) fn read(file: &File, range: Range<u64>) -> io::Result<Bytes> {
     let length = range.end.saturating_sub(range.start) as usize;
     let mut bytes = memory::take(length);
     read_direct(file, &range, |piece| stretches::append(&mut bytes, piece))?;
-    // What is missing comes the usual way, or the error that says why it does not.
+    // A buffered read gets the rest, or reports the error.
     let done = bytes.len();
     bytes.resize(length, 0);
     file.read_exact_at(&mut bytes[done..], range.start + done as u64)?;
     Ok(memory::share(bytes))
 }
 
-/// The CRC-32C of a file of this length. To put it together in memory would take longer than to read it.
+/// The CRC-32C of a file of this length. It streams, because buffering costs more than the read.
 pub(super) fn checksum(file: &File, length: u64) -> io::Result<u32> {
     let mut crc = 0;
     let done = read_direct(file, &(0..length), |piece| crc = stretches::checksum_on(crc, piece))?;
     Ok(stretches::checksum_on(crc, &read(file, done..length)?))
 }
 
-/// Reads whole blocks of a large range for as long as all of them come. Returns how far it got.
+/// Reads a large range with direct I/O, up to the first short read. Returns the position that it reached.
 fn read_direct(file: &File, range: &Range<u64>, mut take: impl FnMut(&[u8])) -> io::Result<u64> {
     if range.end.saturating_sub(range.start) < DIRECT_BYTES_MIN as u64 || set_direct(file, true).is_err() {
         return Ok(range.start);
@@ -86,7 +86,7 @@ fn read_direct(file: &File, range: &Range<u64>, mut take: impl FnMut(&[u8])) -> 
     Ok(at)
 }
 
-/// Whether requests go past the page cache.
+/// Sets or clears `O_DIRECT`.
 fn set_direct(file: &File, direct: bool) -> rustix::io::Result<()> {
     let mut flags = fcntl_getfl(file)?;
     flags.set(OFlags::DIRECT, direct);

@@ -14,12 +14,12 @@ use thalweg_io::descriptors::reserve_stdio;
 
 use super::folders::FolderChain;
 
-/// The folder's name: it begins with a dot, as no object's does.
+/// The directory's name. No object's name begins with a dot.
 pub(super) const FOLDER: &str = ".drafts";
 
 const DRAFT: OFlags = OFlags::RDWR.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// A whole object on the disk, without its name.
+/// A complete, synced object under a temporary name.
 pub(super) struct Draft<'a> {
     drafts: &'a OwnedFd,
     name: String,
@@ -28,7 +28,7 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// Has `fill` write one, and flushes it.
+    /// Creates a draft, writes it with `fill`, and syncs it.
     pub(super) fn write(drafts: &'a OwnedFd, fill: impl Fn(&File) -> io::Result<()>) -> io::Result<Self> {
         loop {
             let name = format!("{:016x}", fastrand::u64(..));
@@ -39,7 +39,7 @@ impl<'a> Draft<'a> {
                 file => File::from(file?),
             };
             retry_on_intr(|| flock(&file, FlockOperation::LockExclusive))?;
-            // `tidy` may have come between the two calls; what it locks it removes.
+            // `tidy` may have removed the file between its creation and the lock.
             if fstat(&file)?.st_nlink == 0 {
                 continue;
             }
@@ -50,11 +50,11 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Gives it a name. False if the name is taken.
+    /// Moves the draft to `name`. Returns false if that exists.
     pub(super) fn publish(&self, way: &FolderChain<'_>, name: &str) -> io::Result<bool> {
         let moved = renameat_with(self.drafts, &self.name, way.last(), name, RenameFlags::NOREPLACE);
         let named = match moved {
-            // NFS and some others can't move without replacing; a link never replaces.
+            // NFS and some other file systems lack `RENAME_NOREPLACE`. A link never replaces either.
             Err(Errno::INVAL | Errno::NOSYS | Errno::NOTSUP) => {
                 linkat(self.drafts, &self.name, way.last(), name, AtFlags::empty())
             }
@@ -70,12 +70,12 @@ impl<'a> Draft<'a> {
 
 impl Drop for Draft<'_> {
     fn drop(&mut self) {
-        // Gone already if it was moved. If this fails, `tidy` does it another time.
+        // A renamed draft is already gone. After any other failure, `tidy` removes it later.
         let _ = unlinkat(self.drafts, &self.name, AtFlags::empty());
     }
 }
 
-/// Removes the drafts of writers that no longer live.
+/// Removes the drafts of crashed writers.
 pub(super) fn tidy(drafts: &OwnedFd) -> io::Result<()> {
     for entry in Dir::read_from(drafts.as_fd())? {
         let entry = entry?;

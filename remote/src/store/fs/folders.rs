@@ -9,7 +9,7 @@ use thalweg_io::descriptors::reserve_stdio;
 
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// Opens a folder right below another one. A link is not followed: it could lead out of the store.
+/// Opens a subdirectory. Refuses a symbolic link, which could lead out of the store.
 pub(super) fn open(above: BorrowedFd<'_>, part: &str) -> io::Result<OwnedFd> {
     reserve_stdio();
     Ok(retry_on_intr(|| openat(above, part, FOLDER, Mode::empty()))?)
@@ -22,12 +22,12 @@ pub(super) struct FolderChain<'a> {
 }
 
 impl<'a> FolderChain<'a> {
-    /// The folders `parts`, each in the one before.
+    /// Opens the nested directories `parts`.
     pub(super) fn open(root: &'a OwnedFd, parts: &[&str]) -> io::Result<Self> {
         Self::walk(root, parts, open)
     }
 
-    /// The same; those that are missing are made.
+    /// Like `open`, but creates missing directories.
     pub(super) fn make(root: &'a OwnedFd, parts: &[&str]) -> io::Result<Self> {
         Self::walk(root, parts, |above, part| match mkdirat(above, part, Mode::from_raw_mode(0o777)) {
             Ok(()) | Err(Errno::EXIST) => open(above, part),
@@ -48,13 +48,13 @@ impl<'a> FolderChain<'a> {
         Ok(way)
     }
 
-    /// The folder the object is in.
+    /// The directory that contains the object.
     pub(super) fn last(&self) -> BorrowedFd<'_> {
         self.below.last().unwrap_or(self.root).as_fd()
     }
 
-    /// Flushes all of them. Not only those made here: another writer may have made one a moment ago, and what
-    /// he has not flushed yet would take our object with it.
+    /// Syncs every directory, including those that already existed. Another writer may have just created one
+    /// without syncing it yet, and a power cut would then lose the object with it.
     pub(super) fn sync(&self) -> io::Result<()> {
         for folder in self.below.iter().rev().chain([self.root]) {
             retry_on_intr(|| fsync(folder))?;
@@ -62,7 +62,7 @@ impl<'a> FolderChain<'a> {
         Ok(())
     }
 
-    /// Removes those that are empty, from the last one up. If a power cut brings one back it is empty still.
+    /// Removes empty directories, deepest first. It needs no sync: one that reappears is still empty.
     pub(super) fn prune(&self, parts: &[&str]) {
         for at in (0..parts.len()).rev() {
             let above = if at == 0 { self.root } else { &self.below[at - 1] };

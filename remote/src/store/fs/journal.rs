@@ -12,30 +12,29 @@ use thalweg_io::BLOCK;
 
 use super::record::{self, MAGIC, Object};
 
-/// The file's name, and that of the next while it is written. No object's begins with a dot.
+/// The names of the journal, and of its replacement during a rewrite. No object's name begins with a dot.
 const FILE: &str = ".journal";
 const NEXT: &str = ".journal.next";
-/// Zeros that go with a record at the end of the file, bytes: 64 more find room, and a commit behind them is
-/// not held up for long.
+/// The zeros that are appended when the file grows: room for 64 small records, yet a short write.
 const ROOM_BYTES: usize = 256 << 10;
-/// The file is written anew when it is twice as long as it was then, and so many bytes more.
+/// The file is rewritten once it exceeds twice its length after the last rewrite by this much.
 const GROWTH_BYTES: u64 = 2 << 20;
 
-/// A journal as far as it has been read. Whoever uses it keeps others out meanwhile.
+/// The journal's contents, as far as they have been read. The caller must hold the directory's lock.
 pub(super) struct Journal {
     folder: PathBuf,
-    /// None if there is none yet. While it is open no other file has its inode.
+    /// `None` until the file exists. Keeping it open prevents the reuse of its inode number.
     file: Option<File>,
     objects: BTreeMap<String, Object>,
-    /// Behind the last record, and where it was when the file was written anew, if that was here.
+    /// The end of the last record. `first_end` is its value after this instance's last rewrite, or 0.
     end: u64,
     first_end: u64,
-    /// A write or a flush has failed: what is read from the file may not be on the disk.
+    /// Whether a write or sync has failed, so that the file's cached contents may not be on the disk.
     in_doubt: bool,
 }
 
 impl Journal {
-    /// The journal in `folder`, of which nothing has been read.
+    /// The journal in `folder`. Call `catch_up` to read it.
     pub(super) fn new(folder: &Path) -> Journal {
         let (folder, objects) = (folder.to_owned(), BTreeMap::new());
         Journal { folder, file: None, objects, end: 0, first_end: 0, in_doubt: false }
@@ -45,7 +44,7 @@ impl Journal {
         &self.objects
     }
 
-    /// Reads what others have written since it was last looked at.
+    /// Reads the records that other writers have appended since the last call.
     pub(super) fn catch_up(&mut self) -> io::Result<()> {
         let file = match File::options().read(true).write(true).open(self.folder.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -67,14 +66,13 @@ impl Journal {
         let mut bytes = vec![0; found.len().saturating_sub(self.end) as usize];
         file.read_exact_at(&mut bytes, self.end)?;
         self.replay(&bytes)?;
-        // Who wrote it may have been killed before his flush, and what is found here is built on.
+        // The writer may have been killed before its sync, and callers rely on these records.
         self.in_doubt |= file.sync_data().and_then(|()| File::open(&self.folder)?.sync_all()).is_err();
         self.file = Some(file);
         Ok(())
     }
 
-    /// Takes the records in `bytes`, which are behind the last that is known. One that is torn or damaged
-    /// costs no others.
+    /// Applies the records in `bytes`, which follow the last known one. Skips torn and corrupt records.
     fn replay(&mut self, bytes: &[u8]) -> io::Result<()> {
         let (begin, mut at) = (self.end, 0);
         while at < bytes.len() {
@@ -101,16 +99,15 @@ impl Journal {
         self.end = end;
     }
 
-    /// Makes sure that all which it shows is on the disk. A second flush would not: the kernel tells of a
-    /// failed write once.
+    /// Rewrites the file after a failure. Another sync is not enough: the kernel reports an error only once.
     pub(super) fn settle(&mut self) -> io::Result<()> {
-        if self.in_doubt { self.write_anew() } else { Ok(()) }
+        if self.in_doubt { self.rewrite() } else { Ok(()) }
     }
 
-    /// Says durably what `name` is from now on.
+    /// Durably creates the object `name`, or deletes it if `object` is `None`.
     pub(super) fn append(&mut self, name: &str, object: Option<Object>) -> io::Result<()> {
         if self.file.is_none() || self.end > 2 * self.first_end + GROWTH_BYTES {
-            self.write_anew()?;
+            self.rewrite()?;
         }
         let file = self.file.as_ref().ok_or(ErrorKind::NotFound)?;
         let mut blocks = record::encode(self.end, name, object.as_ref());
@@ -124,8 +121,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Replaces the file by one that has the objects and nothing else.
-    fn write_anew(&mut self) -> io::Result<()> {
+    /// Replaces the file with one that has only the live objects.
+    fn rewrite(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
         for (name, object) in &self.objects {
             bytes.extend(record::encode(bytes.len() as u64, name, Some(object)));
@@ -208,11 +205,11 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_write_all_is_written_anew() {
+    fn the_file_is_rewritten_after_a_failed_write() {
         let (folder, mut journal) = three();
         journal.file = Some(File::open(folder.path().join(FILE)).unwrap());
         journal.append("d", object(1)).unwrap_err();
-        // As if the kernel had given up on a block.
+        // As if the kernel had dropped a dirty page.
         overwrite(folder.path(), 0, &[0; BLOCK]);
         journal.catch_up().unwrap();
         journal.settle().unwrap();

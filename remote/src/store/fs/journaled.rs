@@ -17,9 +17,9 @@ use super::place::{FileStore, within};
 use super::record::Object;
 use crate::stretches::checksum;
 
-/// Largest object in the journal, bytes: a step of a catalog with a thousand runs.
+/// The largest object in the journal. A version of the remote manifest with a thousand runs fits.
 const OBJECT_BYTES_MAX: usize = 64 << 10;
-/// Bytes of all objects in it, which are in memory too.
+/// The limit on the total size of the journal's objects, which are also kept in memory.
 const ALL_BYTES_MAX: usize = 2 << 20;
 
 /// An open store.
@@ -35,14 +35,14 @@ impl Journaled {
         Ok(Self { journal: Mutex::new(Journal::new(&root)), root, files })
     }
 
-    /// Does `work` with the journal as it is now, and keeps other threads and processes out meanwhile.
+    /// Runs `work` on the up-to-date journal, under a lock that excludes other threads and processes.
     fn alone<T>(&self, work: impl FnOnce(&mut Journal) -> io::Result<T>) -> io::Result<T> {
         let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
         reserve_stdio();
         let folder = File::open(&self.root)?;
         folder.lock()?;
         let done = journal.catch_up().and_then(|()| work(&mut journal));
-        // Closing it would not do: a child that is being started has it too.
+        // Closing may not release the lock: a child shares the descriptor between fork and exec.
         folder.unlock()?;
         done
     }
@@ -66,7 +66,7 @@ impl Journaled {
         Ok(found)
     }
 
-    /// Refuses a name that is the folder of another, or has one for its folder.
+    /// Refuses a name that is another object's directory, or whose path goes through another object.
     fn check_folders(&self, journal: &Journal, name: &str) -> io::Result<()> {
         let mut clashes = !self.list_in(journal, (&format!("{name}/"), ""), 1)?.is_empty();
         for above in name.match_indices('/').map(|(at, _)| &name[..at]) {

@@ -17,7 +17,7 @@ use super::folders::{self, FolderChain};
 use super::walk::Walk;
 use super::{Objects, direct};
 
-/// How often a folder may vanish below a writer, because its last object was deleted, before he gives up.
+/// The most attempts to create an object whose directory concurrent deletes keep removing.
 const VANISHED_MAX: u32 = 100;
 
 /// An open store.
@@ -39,14 +39,14 @@ impl FileStore {
         Ok(Self { root, drafts })
     }
 
-    /// Makes an object of others, one at a time in memory. `elsewhere` has those that are no files.
+    /// Concatenates `parts` into a new object. `elsewhere` returns the parts that are not files.
     pub(super) fn compose_with(
         &self,
         name: &str,
         parts: &[String],
         elsewhere: impl Fn(&str) -> Option<Bytes>,
     ) -> io::Result<()> {
-        // Below, whatever is not found is taken for a folder that has vanished.
+        // Check the parts first, because `create_by` retries `NotFound` as a removed directory.
         for part in parts.iter().filter(|part| elsewhere(part).is_none()) {
             self.info(part)?.ok_or(ErrorKind::NotFound)?;
         }
@@ -79,7 +79,7 @@ impl FileStore {
         draft: &mut Option<Draft<'a>>,
     ) -> io::Result<Created> {
         let way = FolderChain::make(&self.root, parts)?;
-        // Nothing is written for a name that is taken, which is what most find who come second.
+        // Look before writing a draft: the loser of a race usually finds that the name exists.
         let mut free = find(&way, last)?.is_none();
         if free {
             if draft.is_none() {
@@ -93,12 +93,12 @@ impl FileStore {
                 "this name is the directory of other objects",
             ));
         }
-        // Also for who comes second: he builds on what he finds, so it must not go with the power.
+        // Sync an existing object's path too: the caller relies on it to survive a power cut.
         way.sync()?;
         Ok(if free { Created::Yes } else { Created::Exists })
     }
 
-    /// The folders to an object, none if it can't be there.
+    /// Opens the directories on an object's path. `None` if one is missing.
     fn way(&self, parts: &[&str]) -> io::Result<Option<FolderChain<'_>>> {
         match FolderChain::open(&self.root, parts) {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
@@ -106,7 +106,7 @@ impl FileStore {
         }
     }
 
-    /// An object, and its length.
+    /// Opens an object's file, and returns it with its length.
     fn file(&self, name: &str) -> io::Result<(File, u64)> {
         let (parts, last) = split(name);
         let way = self.way(&parts)?.ok_or(ErrorKind::NotFound)?;
@@ -165,7 +165,7 @@ impl Objects for FileStore {
     }
 }
 
-/// A range of an object of this length; all of it if none is given.
+/// Checks `range` against an object's length. `None` selects the whole object.
 pub(super) fn within(range: Option<Range<u64>>, length: u64) -> io::Result<Range<u64>> {
     let range = range.unwrap_or(0..length);
     if range.end > length {
@@ -176,7 +176,7 @@ pub(super) fn within(range: Option<Range<u64>>, length: u64) -> io::Result<Range
     Ok(range)
 }
 
-/// Makes a folder and those above it, each of them durable.
+/// Creates a directory and its missing parents durably.
 fn make_durable(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
@@ -190,7 +190,7 @@ fn make_durable(folder: &Path) -> io::Result<()> {
     File::open(above)?.sync_all()
 }
 
-/// The folders of a name, and the file's name in the last of them.
+/// Splits an object's name into its directories and its file name.
 fn split(name: &str) -> (Vec<&str>, &str) {
     let mut parts: Vec<&str> = name.split('/').collect();
     let last = parts.pop().expect("split gives one part at least");

@@ -6,10 +6,10 @@
 //! | 0..8   | magic         | `TLWJRN` 0 1 (the last byte is the version)                    |
 //! | 8..12  | `crc32c`      | over the `length` bytes from 16 on                             |
 //! | 12..16 | `length`      | of what follows, without the zeros that fill the last block    |
-//! | 16..24 | `position`    | where it begins in the file: one within an object is not taken |
-//! | 24..32 | `modified_ms` | when the object came; 0 if it goes                             |
+//! | 16..24 | `position`    | in the file, so that a record inside an object is not replayed |
+//! | 24..32 | `modified_ms` | when the object was created; 0 for a delete                    |
 //! | 32     | `operation`   | 1: create, 0: delete                                           |
-//! | 33..   | name          | prefixed; behind it the object's bytes                         |
+//! | 33..   | name          | length-prefixed, and followed by the object's bytes            |
 //!
 //! Source: `docs/internals/format.md`, "The copy of the catalog".
 
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use thalweg::wire::{Fields, Malformed, check_crc, push_prefixed};
 use thalweg_io::BLOCK;
 
-/// What each begins with.
+/// The first bytes of every record.
 pub(super) const MAGIC: [u8; 8] = *b"TLWJRN\0\x01";
 /// Bytes before those that the checksum covers.
 const HEADER_BYTES: usize = 16;
@@ -29,7 +29,7 @@ pub(super) struct Object {
     pub modified_ms: i64,
 }
 
-/// The blocks that say what `name` is from now on, for `position` in the file.
+/// Encodes a record for `position` in the file. It deletes `name` if `object` is `None`.
 pub(super) fn encode(position: u64, name: &str, object: Option<&Object>) -> Vec<u8> {
     let mut body = position.to_le_bytes().to_vec();
     body.extend_from_slice(&object.map_or(0, |object| object.modified_ms).to_le_bytes());
@@ -42,10 +42,10 @@ pub(super) fn encode(position: u64, name: &str, object: Option<&Object>) -> Vec<
     blocks
 }
 
-/// The record that `bytes` begin with, which are at `position` in the file, and the bytes of its blocks.
+/// Decodes the record at the start of `bytes`, read from `position`. Also returns its padded length.
 ///
 /// # Errors
-/// [`Malformed`] if none begins there that is whole, and of a version this build knows.
+/// [`Malformed`] if the record is missing, corrupt or of an unknown version.
 pub(super) fn decode(position: u64, bytes: &[u8]) -> Result<(String, Option<Object>, usize), Malformed> {
     let mut header = Fields::new(bytes);
     let magic = header.take(MAGIC.len(), "journal magic")?;
@@ -77,7 +77,7 @@ mod tests {
         Object { bytes: Bytes::from("a step"), modified_ms: 1_700_000_000_123 }
     }
 
-    /// `THALWEG_BLESS=1` writes the file anew, and fails, so that it can't pass unseen.
+    /// `THALWEG_BLESS=1` rewrites the golden file, and fails so that the change is noticed.
     #[test]
     fn records_are_what_they_were() {
         let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/store/journal_v1.bin");

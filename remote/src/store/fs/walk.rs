@@ -10,7 +10,7 @@ use super::super::ObjectInfo;
 use super::folders;
 use super::place::{describe, is_object};
 
-/// A walk through the folders that can hold what is looked for.
+/// A listing, which visits only the directories that can contain matching objects.
 pub(super) struct Walk<'a> {
     prefix: &'a str,
     after: &'a str,
@@ -33,7 +33,7 @@ impl<'a> Walk<'a> {
             if name.ends_with('/') {
                 match folders::open(folder.as_fd(), part) {
                     Ok(below) => self.visit(&below, &name)?,
-                    // It went when its last object did.
+                    // A concurrent delete of its last object has removed the directory.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 }
@@ -48,8 +48,8 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// What is in a folder and may be wanted, in order. Folders end with `/`, as it is in the names below
-    /// them: `a-b` comes before `a/b`, and that before `ab`.
+    /// The sorted entries of a directory that may match. A subdirectory ends with `/`, so that it sorts like
+    /// its objects: `a-b`, then `a/b`, then `ab`.
     fn names(&self, folder: &OwnedFd, above: &str) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in Dir::read_from(folder)? {
@@ -74,7 +74,7 @@ impl<'a> Walk<'a> {
         Ok(names)
     }
 
-    /// Whether this object, or one below this folder, is looked for.
+    /// Whether this object matches, or an object below this directory can.
     fn wants(&self, name: &str) -> bool {
         if name.ends_with('/') {
             let prefixed = name.starts_with(self.prefix) || self.prefix.starts_with(name);
