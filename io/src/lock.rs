@@ -152,16 +152,16 @@ impl std::error::Error for LockError {
 }
 
 impl DirLock {
-    /// Locks the data directory `root`, which must exist. Retries for up to `patience`.
+    /// Locks the data directory `root`, which must exist. Retries for up to `timeout`.
     ///
     /// # Errors
     /// [`LockError::Held`] names the holder; [`LockError::Io`] is anything else.
-    pub fn acquire(root: &Path, patience: Duration) -> Result<DirLock, LockError> {
+    pub fn acquire(root: &Path, timeout: Duration) -> Result<DirLock, LockError> {
         let fail = |source| LockError::Io { root: root.to_owned(), source };
         let dir = open_dir(root).map_err(fail)?;
         let file = open_or_create(dir.as_fd()).map_err(fail)?;
         let lock = DirLock { file: Some(file), dir };
-        lock.wait(root, FlockOperation::NonBlockingLockExclusive, patience)?;
+        lock.wait(root, FlockOperation::NonBlockingLockExclusive, timeout)?;
         if let Err(error) = write_holder(lock.as_fd(), &Holder::this_process()) {
             // A full disk must not prevent the owner from opening the directory.
             tracing::warn!(
@@ -177,7 +177,7 @@ impl DirLock {
     ///
     /// # Errors
     /// As [`acquire`](Self::acquire).
-    pub fn acquire_shared(root: &Path, patience: Duration) -> Result<DirLock, LockError> {
+    pub fn acquire_shared(root: &Path, timeout: Duration) -> Result<DirLock, LockError> {
         let fail = |source| LockError::Io { root: root.to_owned(), source };
         let dir = open_dir(root).map_err(fail)?;
         let file = match open_lock(dir.as_fd(), OFlags::RDONLY) {
@@ -186,21 +186,21 @@ impl DirLock {
             Err(errno) => return Err(fail(errno.into())),
         };
         let lock = DirLock { file, dir };
-        lock.wait(root, FlockOperation::NonBlockingLockShared, patience)?;
+        lock.wait(root, FlockOperation::NonBlockingLockShared, timeout)?;
         Ok(lock)
     }
 
-    fn wait(&self, root: &Path, how: FlockOperation, patience: Duration) -> Result<(), LockError> {
+    fn wait(&self, root: &Path, how: FlockOperation, timeout: Duration) -> Result<(), LockError> {
         let start = Instant::now();
         while !self.try_lock(how).map_err(|source| LockError::Io { root: root.to_owned(), source })? {
             let waited = start.elapsed();
-            if waited >= patience {
+            if waited >= timeout {
                 // If a shared lock succeeds, readers hold the lock, and `LOCK` names an earlier writer.
                 let is_writer = |file: &&OwnedFd| flock(file, FlockOperation::NonBlockingLockShared).is_err();
                 let holder = self.file.as_deref().filter(is_writer).and_then(read_holder);
                 return Err(LockError::Held { root: root.to_owned(), holder, waited });
             }
-            std::thread::sleep(RETRY_PAUSE.min(patience - waited));
+            std::thread::sleep(RETRY_PAUSE.min(timeout - waited));
         }
         Ok(())
     }
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patient_owner_gets_the_lock_when_it_is_free() {
+    fn a_waiting_owner_gets_the_lock_when_it_is_free() {
         let dir = tempfile::tempdir().unwrap();
         let first = DirLock::acquire(dir.path(), Duration::ZERO).unwrap();
         let root = dir.path().to_owned();

@@ -26,12 +26,12 @@ fn own(root: &std::path::Path) {
         let position = at % 64 * 64 * BLOCK as u64;
         reactor.start(Op::Write { file, position, buf, durability: Durability::Durable })
     };
-    let mut flying: std::collections::VecDeque<_> = (0..16).map(write).collect();
+    let mut in_flight: std::collections::VecDeque<_> = (0..16).map(write).collect();
     println!("\nowned");
     for at in 16..200_000 {
-        let first = flying.pop_front().unwrap();
+        let first = in_flight.pop_front().unwrap();
         reactor.block_on(first).result.unwrap();
-        flying.push_back(write(at));
+        in_flight.push_back(write(at));
     }
 }
 

@@ -178,7 +178,7 @@ impl Log {
             let reply = AppendReply::Atomic(AtomicPart { atomic: atomic.clone(), indexes: indexes.into() });
             let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
             match link(shard).mailbox.send(Request::Append(request)) {
-                Ok(in_line) => waiting.extend(in_line),
+                Ok(waiter) => waiting.extend(waiter),
                 Err((request, error)) => request.refuse(error),
             }
         }

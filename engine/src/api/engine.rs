@@ -28,7 +28,7 @@ use crate::scheduler::Device;
 use crate::shard::thread::{Channels, Opened, ThreadStart, run};
 
 /// How long to wait for the previous owner's writes to complete before reporting the directory as locked.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open data directory, with a pinned thread for each shard.
 ///
@@ -147,10 +147,10 @@ impl Engine {
         let writes = mode != OpenMode::Read;
         let lock = Arc::new(if writes {
             boot::create_data_dir(&root).map_err(io)?;
-            DirLock::acquire(&root, LOCK_PATIENCE)?
+            DirLock::acquire(&root, LOCK_TIMEOUT)?
         } else {
             boot::device_of(&root).map_err(io)?; // reports a missing directory, not its lock file
-            DirLock::acquire_shared(&root, LOCK_PATIENCE)?
+            DirLock::acquire_shared(&root, LOCK_TIMEOUT)?
         });
         let chosen = boot::choose(config.threads.backend.into())?;
         if let Some(reason) = &chosen.reason {

@@ -244,31 +244,27 @@ impl Partition {
         self.link.send_control(control, true, None)
     }
 
-    /// Registers that `history` durably holds `range` of the partition. Retention may then drop those
-    /// records from disk if the partition is `tiered`, and fetches that begin there go to `history`. Call
+    /// Registers that `remote` durably holds `range` of the partition. Retention may then drop those
+    /// records from disk if the partition is `tiered`, and fetches that begin there go to `remote`. Call
     /// it after every open, and whenever the range changes. Resolves to the first offset on disk; none if
     /// the partition was deleted or the engine is closed.
     #[doc(hidden)]
     pub fn set_remote_range(
         &self,
         range: Range<Offset>,
-        history: Arc<dyn RemoteLog>,
+        remote: Arc<dyn RemoteLog>,
     ) -> Ticket<Option<Offset>> {
         let slot = Arc::new(Slot::new());
-        let kept = RemoteRange { range, by: history };
-        let request = Request::Query(QueryRequest::RemoteRange(self.id, kept, slot.clone()));
+        let remote_range = RemoteRange { range, by: remote };
+        let request = Request::Query(QueryRequest::RemoteRange(self.id, remote_range, slot.clone()));
         Ticket::send(&self.link.mailbox, slot, None, request)
     }
 
     /// The former name of [`set_remote_range`](Self::set_remote_range).
     #[doc(hidden)]
     #[deprecated(note = "use `set_remote_range`")]
-    pub fn kept_elsewhere(
-        &self,
-        range: Range<Offset>,
-        history: Arc<dyn RemoteLog>,
-    ) -> Ticket<Option<Offset>> {
-        self.set_remote_range(range, history)
+    pub fn kept_elsewhere(&self, range: Range<Offset>, remote: Arc<dyn RemoteLog>) -> Ticket<Option<Offset>> {
+        self.set_remote_range(range, remote)
     }
 
     /// Changes the partition's settings.

@@ -111,8 +111,8 @@ impl Committer {
         self.core.halt(reason);
         let Some(error) = self.core.state().halt_error() else { return };
         let mut budget = 0;
-        let flying = self.in_flight.drain(..).map(|flight| flight.formed);
-        for formed in std::iter::once(formed).chain(self.durable.drain(..)).chain(flying) {
+        let in_flight = self.in_flight.drain(..).map(|flight| flight.formed);
+        for formed in std::iter::once(formed).chain(self.durable.drain(..)).chain(in_flight) {
             budget += formed.budget;
             formed.fail(&error);
         }

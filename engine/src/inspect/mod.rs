@@ -91,7 +91,7 @@ pub struct Progress {
 }
 
 /// How long to wait for the lock. The last writes of a killed process may still be in flight.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What a directory is opened for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,8 +115,8 @@ fn open(data_dir: &Path, access: Access) -> Result<(DirLock, Reactor), InspectEr
         });
     }
     let lock = match access {
-        Access::Look => DirLock::acquire_shared(data_dir, LOCK_PATIENCE)?,
-        Access::Change => DirLock::acquire(data_dir, LOCK_PATIENCE)?,
+        Access::Look => DirLock::acquire_shared(data_dir, LOCK_TIMEOUT)?,
+        Access::Change => DirLock::acquire(data_dir, LOCK_TIMEOUT)?,
     };
     let backend = BlockingBackend::open(data_dir, CommitStrategy::Dsync).map_err(io)?;
     Ok((lock, Reactor::new(backend).erased()))

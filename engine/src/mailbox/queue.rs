@@ -60,7 +60,7 @@ const ABANDONED_BYTES_MAX: u64 = 1 << 30;
 /// The memory that a waiting request takes besides its records, bytes.
 const WAITING_BYTES: u64 = (size_of::<Waiting>() + 128) as u64;
 
-/// A request that found the queue full, and waits in its lane's `line`.
+/// A request that found the queue full, and waits in its lane's `waiters`.
 pub(crate) struct Waiting {
     request: Mutex<Option<Request>>,
     /// The mailbox's total for dropped tickets. `charged` is this request's share of it.
@@ -93,30 +93,30 @@ impl Drop for Waiting {
     }
 }
 
-/// A bounded queue, and a FIFO `line` of the requests that wait for space in it.
+/// A bounded queue, and the requests that wait for space in it, in FIFO order.
 struct Lane {
     queue: ArrayQueue<Request>,
-    line: Mutex<VecDeque<Arc<Waiting>>>,
-    /// The length of `line`, readable without the lock.
-    in_line: AtomicUsize,
+    waiters: Mutex<VecDeque<Arc<Waiting>>>,
+    /// The length of `waiters`, readable without the lock.
+    waiter_count: AtomicUsize,
 }
 
 impl Lane {
     fn new(requests_max: u32) -> Lane {
         Lane {
             queue: ArrayQueue::new(requests_max as usize),
-            line: Mutex::new(VecDeque::new()),
-            in_line: AtomicUsize::new(0),
+            waiters: Mutex::new(VecDeque::new()),
+            waiter_count: AtomicUsize::new(0),
         }
     }
 
-    fn has_line(&self) -> bool {
-        self.in_line.load(Ordering::Acquire) > 0
+    fn has_waiters(&self) -> bool {
+        self.waiter_count.load(Ordering::Acquire) > 0
     }
 
     fn is_empty(&self) -> bool {
-        // Check the line first, so that a request that is moving to the queue is not missed.
-        !self.has_line() && self.queue.is_empty()
+        // Check the waiters first, so that a request that is moving to the queue is not missed.
+        !self.has_waiters() && self.queue.is_empty()
     }
 }
 
@@ -242,7 +242,7 @@ impl Mailbox {
             burst::flush();
             Refused::Full(request)
         };
-        if lane.has_line() {
+        if lane.has_waiters() {
             return Err(full(request));
         }
         let is_in_burst = std::ptr::eq(lane, &self.arrivals) && burst::join(self);
@@ -255,7 +255,7 @@ impl Mailbox {
         Ok(())
     }
 
-    /// Queues a request. If the queue is full, the request waits in line until there is space.
+    /// Queues a request. If the queue is full, the request waits until there is space.
     ///
     /// # Errors
     /// The request and the reason, if the shard no longer accepts requests.
@@ -275,11 +275,11 @@ impl Mailbox {
             charged: AtomicU64::new(0),
         });
         {
-            let mut line = lock(&lane.line);
-            line.push_back(waiting.clone());
-            lane.in_line.fetch_add(1, Ordering::SeqCst);
+            let mut waiters = lock(&lane.waiters);
+            waiters.push_back(waiting.clone());
+            lane.waiter_count.fetch_add(1, Ordering::SeqCst);
         }
-        // The shard may have freed space since `try_send`, before it could see this request in the line.
+        // The shard may have freed space since `try_send`, before it could see this waiter.
         fence(Ordering::SeqCst);
         self.admit_waiting(lane);
         self.wake();
@@ -330,13 +330,13 @@ impl Mailbox {
         }
     }
 
-    /// Moves waiting requests from the line to the queue, in order, while there is space.
+    /// Moves waiting requests to the queue, in order, while there is space.
     fn admit_waiting(&self, lane: &Lane) {
-        if !lane.has_line() {
+        if !lane.has_waiters() {
             return;
         }
-        let mut line = lock(&lane.line);
-        while let Some(first) = line.front() {
+        let mut waiters = lock(&lane.waiters);
+        while let Some(first) = waiters.front() {
             let mut request = lock(&first.request);
             if let Some(waiting) = request.take()
                 && let Err(back) = self.push(lane, waiting)
@@ -345,8 +345,8 @@ impl Mailbox {
                 return;
             }
             drop(request);
-            line.pop_front();
-            lane.in_line.fetch_sub(1, Ordering::Release);
+            waiters.pop_front();
+            lane.waiter_count.fetch_sub(1, Ordering::Release);
         }
     }
 
@@ -374,9 +374,9 @@ impl Mailbox {
         self.arrivals.queue.len()
     }
 
-    /// Whether a new append would have to wait in line, whatever its size.
+    /// Whether a new append would have to wait for space, whatever its size.
     pub(crate) fn is_queue_full(&self) -> bool {
-        self.arrivals.has_line() || self.arrivals.queue.is_full()
+        self.arrivals.has_waiters() || self.arrivals.queue.is_full()
     }
 
     /// Whether no request is queued or waiting for space.
@@ -467,9 +467,9 @@ impl Mailbox {
             while let Some(request) = lane.queue.pop() {
                 request.refuse(error.clone());
             }
-            let line = std::mem::take(&mut *lock(&lane.line));
-            lane.in_line.fetch_sub(line.len(), Ordering::Release);
-            for request in line.iter().filter_map(|waiting| lock(&waiting.request).take()) {
+            let waiters = std::mem::take(&mut *lock(&lane.waiters));
+            lane.waiter_count.fetch_sub(waiters.len(), Ordering::Release);
+            for request in waiters.iter().filter_map(|waiting| lock(&waiting.request).take()) {
                 request.refuse(error.clone());
             }
         }

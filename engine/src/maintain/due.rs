@@ -35,7 +35,7 @@ pub(super) fn due(stand_alone: impl Iterator<Item = bool>, outlook: &Outlook) ->
 mod tests {
     use super::*;
 
-    const PATIENT: Outlook = Outlook { files_max: 3, old: false, short: false };
+    const NOT_URGENT: Outlook = Outlook { files_max: 3, old: false, short: false };
 
     /// Full files, oldest first: `p` can be promoted, `s` is shared by many partitions.
     #[track_caller]
@@ -45,26 +45,26 @@ mod tests {
 
     #[test]
     fn shared_files_wait_for_each_other() {
-        check("", PATIENT, 0);
-        check("s", PATIENT, 0);
-        check("ss", PATIENT, 0);
-        check("sss", PATIENT, 3);
-        check("ssss", PATIENT, 3);
-        check("s", Outlook { files_max: 1, ..PATIENT }, 1);
+        check("", NOT_URGENT, 0);
+        check("s", NOT_URGENT, 0);
+        check("ss", NOT_URGENT, 0);
+        check("sss", NOT_URGENT, 3);
+        check("ssss", NOT_URGENT, 3);
+        check("s", Outlook { files_max: 1, ..NOT_URGENT }, 1);
     }
 
     #[test]
     fn a_file_to_promote_waits_for_nobody_and_is_alone() {
-        check("p", PATIENT, 1);
-        check("ps", PATIENT, 1);
-        check("sp", PATIENT, 1);
-        check("ssps", PATIENT, 2);
-        check("sssp", PATIENT, 3);
+        check("p", NOT_URGENT, 1);
+        check("ps", NOT_URGENT, 1);
+        check("sp", NOT_URGENT, 1);
+        check("ssps", NOT_URGENT, 2);
+        check("sssp", NOT_URGENT, 3);
     }
 
     #[test]
     fn nobody_waits_when_files_are_old_or_room_is_short() {
-        for outlook in [Outlook { old: true, ..PATIENT }, Outlook { short: true, ..PATIENT }] {
+        for outlook in [Outlook { old: true, ..NOT_URGENT }, Outlook { short: true, ..NOT_URGENT }] {
             check("", outlook, 0);
             check("s", outlook, 1);
             check("ss", outlook, 2);

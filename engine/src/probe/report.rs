@@ -19,7 +19,7 @@ use crate::probe::slice::PROBE_NAME;
 use crate::superblock;
 
 /// How long to wait for the lock. The last writes of a killed process may still be in flight.
-const LOCK_PATIENCE: Duration = Duration::from_secs(2);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a directory's device could not be measured.
 #[derive(Debug, thiserror::Error)]
@@ -130,7 +130,7 @@ pub(super) fn hold(root: &Path) -> Result<(Reactor, Option<DirLock>), ProbeError
     let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync).map_err(failed)?).erased();
     // A corrupt superblock also marks a data directory: a log is stored here.
     let is_data_dir = !matches!(reactor.block_on(superblock::read(&reactor)), Ok(None));
-    let lock = if is_data_dir { Some(DirLock::acquire(root, LOCK_PATIENCE)?) } else { None };
+    let lock = if is_data_dir { Some(DirLock::acquire(root, LOCK_TIMEOUT)?) } else { None };
     Ok((reactor, lock))
 }
 

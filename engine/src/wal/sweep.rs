@@ -29,23 +29,23 @@ pub(super) struct Sweep {
     file: FileId,
     next: u64,
     end: u64,
-    flying: VecDeque<(u64, Pending)>,
+    in_flight: VecDeque<(u64, Pending)>,
 }
 
 impl Sweep {
     /// Starts to read from `start` to the last whole block before `end`.
     pub(super) fn new(reactor: &Reactor, file: FileId, start: u64, end: u64) -> Sweep {
         let end = end / BLOCK as u64 * BLOCK as u64;
-        Sweep { reactor: reactor.clone(), file, next: start, end, flying: VecDeque::new() }
+        Sweep { reactor: reactor.clone(), file, next: start, end, in_flight: VecDeque::new() }
     }
 
     /// Starts requests until `DEPTH` of them are in flight.
     fn start(&mut self) {
-        while self.flying.len() < DEPTH && self.next < self.end {
+        while self.in_flight.len() < DEPTH && self.next < self.end {
             let len = (self.next / DEPTH as u64).next_multiple_of(BLOCK as u64);
             let len = len.clamp(REQUEST_BYTES.0, REQUEST_BYTES.1).min(self.end - self.next) as usize;
             let op = Op::Read { file: self.file, position: self.next, buf: AlignedBuf::to_fill(len) };
-            self.flying.push_back((self.next, self.reactor.start(op)));
+            self.in_flight.push_back((self.next, self.reactor.start(op)));
             self.next += len as u64;
         }
     }
@@ -53,7 +53,7 @@ impl Sweep {
     /// The next piece, or none at the end.
     pub(super) async fn next(&mut self) -> Option<Piece> {
         self.start();
-        let (at, pending) = self.flying.pop_front()?;
+        let (at, pending) = self.in_flight.pop_front()?;
         let done = pending.await;
         let Some(Buffer::Aligned(buf)) = done.buffer else { unreachable!("a read gives its buffer back") };
         let read = done.result.map(|reply| if let Reply::Read(len) = reply { len } else { 0 });
@@ -63,7 +63,7 @@ impl Sweep {
     /// Waits for the requests in flight, so that the file can be closed.
     pub(super) async fn stop(&mut self) {
         self.next = self.end;
-        while let Some((_, pending)) = self.flying.pop_front() {
+        while let Some((_, pending)) = self.in_flight.pop_front() {
             pending.await;
         }
     }

@@ -145,12 +145,12 @@ impl UringBackend {
 
     fn send(&mut self, key: usize, entry: squeue::Entry) {
         let op = &mut self.ops[key];
-        let entry = if op.patient { entry.flags(squeue::Flags::ASYNC) } else { entry };
+        let entry = if op.force_async { entry.flags(squeue::Flags::ASYNC) } else { entry };
         // SAFETY: the request refers to the buffer, paths or region of `ops[key]`. They are on the heap,
-        // so they stay where they are when the slab grows; they are not touched while `flying` is
+        // so they stay where they are when the slab grows; they are not touched while `in_flight` is
         // set, and are freed only after the completion (or never, if the ring breaks).
-        op.flying = unsafe { self.ring.push(&entry, key) };
-        if !op.flying {
+        op.in_flight = unsafe { self.ring.push(&entry, key) };
+        if !op.in_flight {
             self.queue.push_front(key);
         }
     }
@@ -167,7 +167,7 @@ impl UringBackend {
         }
         for (key, result) in answers.drain(..) {
             let result = ops::answer(result);
-            self.ops[key].flying = false;
+            self.ops[key].in_flight = false;
             match self.judge(key, result) {
                 Fate::Again => self.queue.push_back(key),
                 Fate::Later => self.later.push((self.now().plus_us(RETRY_PAUSE_US), key)),
@@ -209,7 +209,7 @@ impl UringBackend {
         for mut op in mem::take(&mut self.ops) {
             let (op, result) = (&mut op.1, Err(io::Error::other(reason.clone())));
             let mut buffer = op.buffer.take();
-            if op.flying {
+            if op.in_flight {
                 let substitute = buffer.as_ref().map(substitute);
                 mem::forget(mem::replace(&mut buffer, substitute));
                 mem::forget(mem::replace(&mut op.work, Work::Refused(None)));
@@ -367,7 +367,7 @@ impl Backend for UringBackend {
             && region.make_accessible(bytes.end).is_ok()
         {
             let work = Work::Prefault { region: region.clone(), bytes };
-            let op = InFlight { tag: None, buffer: None, work, patient: false, flying: false };
+            let op = InFlight { tag: None, buffer: None, work, force_async: false, in_flight: false };
             self.queue.push_back(self.ops.insert(op));
         }
     }
@@ -424,7 +424,7 @@ impl Backend for UringBackend {
 impl Drop for UringBackend {
     fn drop(&mut self) {
         // Drop the queued operations, but wait for the requests that are already in the ring.
-        while self.ring.flying() > 0 && self.broken.is_none() {
+        while self.ring.in_flight() > 0 && self.broken.is_none() {
             if !self.enter(1, None) {
                 std::thread::sleep(Duration::from_micros(RETRY_PAUSE_US));
             }

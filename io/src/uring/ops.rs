@@ -99,9 +99,9 @@ pub(super) struct InFlight {
     pub(super) buffer: Option<Buffer>,
     pub(super) work: Work,
     /// Whether to run the request on a kernel worker that may block. Set after `EAGAIN`.
-    pub(super) patient: bool,
+    pub(super) force_async: bool,
     /// Whether a request of this operation is in flight.
-    pub(super) flying: bool,
+    pub(super) in_flight: bool,
 }
 
 impl InFlight {
@@ -109,7 +109,7 @@ impl InFlight {
     pub(super) fn new(op: Op, tag: Tag, strategy: CommitStrategy, supported: &Supported) -> InFlight {
         let (buffer, work) = prepare(op, strategy, supported);
         let work = work.unwrap_or_else(|error| Work::Refused(Some(error)));
-        InFlight { tag: Some(tag), buffer, work, patient: false, flying: false }
+        InFlight { tag: Some(tag), buffer, work, force_async: false, in_flight: false }
     }
 }
 

@@ -33,8 +33,8 @@ pub(super) struct Ring {
     ring: CloseOnFork<IoUring>,
     enter_flags: EnterFlags,
     /// The requests that were pushed and have not completed, excluding the wake-up request.
-    flying: usize,
-    flying_max: usize,
+    in_flight: usize,
+    in_flight_max: usize,
     wake_armed: bool,
 }
 
@@ -42,10 +42,10 @@ impl Ring {
     pub(super) fn new(built: Built) -> Ring {
         let completions = built.ring.params().cq_entries() as usize;
         Ring {
-            flying_max: completions.saturating_sub(SPARE_COMPLETIONS).max(1),
+            in_flight_max: completions.saturating_sub(SPARE_COMPLETIONS).max(1),
             ring: built.ring,
             enter_flags: built.enter_flags,
-            flying: 0,
+            in_flight: 0,
             wake_armed: false,
         }
     }
@@ -63,18 +63,18 @@ impl Ring {
     }
 
     /// The requests that were pushed and have not completed, excluding the wake-up request.
-    pub(super) fn flying(&self) -> usize {
-        self.flying
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
     }
 
     /// Whether both the submission queue and the completion queue have space for another request.
     pub(super) fn has_room(&mut self) -> bool {
-        self.flying < self.flying_max && !self.ring.submission().is_full()
+        self.in_flight < self.in_flight_max && !self.ring.submission().is_full()
     }
 
     /// Whether [`has_room`](Self::has_room) stays false until a request completes, even after an enter.
     pub(super) fn is_saturated(&self) -> bool {
-        self.flying >= self.flying_max
+        self.in_flight >= self.in_flight_max
     }
 
     /// Requests that the kernel has not taken yet.
@@ -91,7 +91,7 @@ impl Ring {
         let entry = entry.clone().user_data(key as u64);
         // SAFETY: as promised by the caller.
         let pushed = unsafe { self.ring.submission().push(&entry) }.is_ok();
-        self.flying += usize::from(pushed);
+        self.in_flight += usize::from(pushed);
         pushed
     }
 
@@ -149,7 +149,7 @@ impl Ring {
                 self.wake_armed = false;
                 woken = true;
             } else {
-                self.flying -= 1;
+                self.in_flight -= 1;
                 out.push((entry.user_data() as usize, entry.result()));
             }
         }

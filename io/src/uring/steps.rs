@@ -107,7 +107,7 @@ impl UringBackend {
             }
             (_, Err(Errno::INTR)) => Fate::Again,
             (_, Err(Errno::AGAIN)) => {
-                op.patient = true;
+                op.force_async = true;
                 Fate::Later
             }
             (Work::Read { transfer, .. }, Ok(bytes)) => {

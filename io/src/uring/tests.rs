@@ -118,10 +118,10 @@ fn an_interrupted_write_is_repeated_at_once_and_a_refused_one_after_a_pause() {
     let mut life = Life::new(CommitStrategy::Dsync);
     let key = life.durable_write();
     life.answer(key, Err(Errno::INTR));
-    assert!(!life.backend.ops[key].patient);
+    assert!(!life.backend.ops[key].force_async);
     life.backend.queue.clear();
     life.answer(key, Err(Errno::AGAIN));
-    assert!(life.backend.queue.is_empty() && life.backend.ops[key].patient);
+    assert!(life.backend.queue.is_empty() && life.backend.ops[key].force_async);
     let before = life.backend.now();
     end(&mut life.backend).result.unwrap();
     assert!(life.backend.now().since(before) >= RETRY_PAUSE_US / 2 * 1000);
@@ -181,7 +181,7 @@ fn a_failed_sync_after_a_write_is_final() {
 fn a_broken_ring_fails_what_is_in_flight_and_all_that_follows() {
     let mut life = Life::new(CommitStrategy::Dsync);
     let key = life.durable_write();
-    life.backend.ops[key].flying = true;
+    life.backend.ops[key].in_flight = true;
     life.backend.fail_all(&Errno::PERM.into());
     let done = end(&mut life.backend);
     assert!(done.result.unwrap_err().to_string().contains("no longer usable"));
@@ -204,10 +204,10 @@ fn a_broken_ring_keeps_the_lock_until_it_has_ended() {
             life.backend.fail_all(&Errno::PERM.into());
         }
         // Keep the ring alive, as a write still in flight in the kernel would.
-        let flying = life.backend.ring.keep();
+        let in_flight = life.backend.ring.keep();
         drop((lock, life.backend));
         assert_eq!(DirLock::acquire(&root, Duration::ZERO).is_err(), broken);
-        drop(flying);
+        drop(in_flight);
         DirLock::acquire(&root, Duration::from_secs(120)).unwrap();
     }
 }

@@ -26,13 +26,13 @@ const IDLE_VIEWS_MAX: usize = 2;
 static VIEWS: ProcessMutex<Vec<Entry>> = ProcessMutex::new();
 
 /// A view's cached contents. Its thread holds the lock while it runs, so the next thread waits for them.
-type Kept = Arc<Mutex<Option<Contents>>>;
+type Cache = Arc<Mutex<Option<Contents>>>;
 type Job = Box<dyn FnOnce(&mut Server, &Progress) + Send>;
 
 struct Entry {
     root: PathBuf,
     running: Weak<ProcessLocal<Running>>,
-    kept: Kept,
+    cache: Cache,
 }
 
 /// The view's progress, which readers load without asking its thread.
@@ -65,9 +65,9 @@ impl Running {
         if let Some(running) = at.and_then(|at| views[at].running.upgrade()) {
             return Ok(running);
         }
-        let (root, kept) = (directory.root.clone(), at.map(|at| views.remove(at).kept).unwrap_or_default());
-        let running = Arc::new(ProcessLocal::new(Running::start(Arc::new(directory), kept.clone())?));
-        views.push(Entry { root, running: Arc::downgrade(&running), kept });
+        let (root, cache) = (directory.root.clone(), at.map(|at| views.remove(at).cache).unwrap_or_default());
+        let running = Arc::new(ProcessLocal::new(Running::start(Arc::new(directory), cache.clone())?));
+        views.push(Entry { root, running: Arc::downgrade(&running), cache });
         Ok(running)
     }
 
@@ -76,17 +76,17 @@ impl Running {
         VIEWS.lock().retain(|entry| entry.running.as_ptr() != Arc::as_ptr(running));
     }
 
-    fn start(directory: Arc<DataDirectory>, kept: Kept) -> Result<Running, OpenError> {
+    fn start(directory: Arc<DataDirectory>, cache: Cache) -> Result<Running, OpenError> {
         let ((jobs, queue), (report, reported)) = (mpsc::channel(), mpsc::channel());
         let progress = Arc::new(Progress::default());
         let (own, shown) = (directory.clone(), progress.clone());
         let run = move || {
-            let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
-            match open(own, kept.take()) {
+            let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+            match open(own, cache.take()) {
                 Ok((mut server, wake)) => {
                     let _ = report.send(Ok(wake));
                     serve(&mut server, &queue, &shown);
-                    *kept = Some(server.close());
+                    *cache = Some(server.close());
                 }
                 Err(error) => _ = report.send(Err(error)),
             }
@@ -150,10 +150,10 @@ fn ended(directory: &DataDirectory) -> OpenError {
     OpenError::Io { path: directory.root.clone(), source: io::Error::other("the reader's thread has ended") }
 }
 
-fn open(directory: Arc<DataDirectory>, kept: Option<Contents>) -> Result<(Server, Arc<Wake>), OpenError> {
+fn open(directory: Arc<DataDirectory>, cache: Option<Contents>) -> Result<(Server, Arc<Wake>), OpenError> {
     let (root, superblock) = (&directory.root, directory.superblock);
     let new = || LiveLog::new(Arc::new(Config::small(root)), superblock);
-    let contents = kept.filter(|(live, _)| live.superblock == superblock).map_or_else(new, Ok);
+    let contents = cache.filter(|(live, _)| live.superblock == superblock).map_or_else(new, Ok);
     let contents = contents.map_err(|source| OpenError::Io { path: root.clone(), source })?;
     let reactor = reactor(root)?;
     let wake = reactor.wake();

@@ -13,12 +13,12 @@ fn an_earlier_life_can_change_nothing() {
     let old = Life::new(&disk);
     let file = old.create("wal");
     old.write(file, 0, 1, 1, Durable).unwrap();
-    let flying =
+    let in_flight =
         old.0.start(Op::Write { file, position: 0, buf: Buffer::Aligned(filled(1, 2)), durability: Durable });
     disk.crash();
     assert_eq!(disk.incarnation(), 1);
     let new = Life::new(&disk);
-    let done = old.0.block_on(flying);
+    let done = old.0.block_on(in_flight);
     assert_eq!(done.result.unwrap_err().kind(), ErrorKind::BrokenPipe);
     assert!(matches!(done.buffer, Some(Buffer::Aligned(buf)) if buf[0] == 2));
     let late = old.write(file, 0, 1, 3, Durable).unwrap_err();
