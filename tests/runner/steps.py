@@ -37,7 +37,7 @@ CLIENT_SUITES = [
     ("producing, consuming and forwarding", "clients", "operations", "commands.py"),
     ("tokens and client certificates", "clients", "operations", "authentication.py", "openssl"),
     ("quotas and __consumer_offsets", "groups", "operations", "quotas_and_offsets.py"),
-    ("the admin page in a browser", "broker", "operations", "page.py", "chromium", "kcat"),
+    ("the status page in a browser", "broker", "operations", "page.py", "chromium", "kcat"),
     ("container manifests", "deploy", "operations", "manifests.py", "bwrap", "curl", "kcat", "openssl"),
     ("alerts and the dashboard", "deploy", "operations", "monitoring.py", "prometheus", "promtool"),
 ]
