@@ -12,6 +12,7 @@ mod fuzz;
 mod golden;
 mod kills;
 mod model;
+mod probe;
 mod recovery;
 mod sampling;
 mod scale;

@@ -147,14 +147,29 @@ fn a_data_directory_keeps_the_probe_unless_somebody_has_it_open() {
 }
 
 #[test]
-fn without_room_a_probe_says_so_and_an_engine_does_without() {
+fn without_room_a_probe_says_so_and_a_log_still_opens() {
     // One that opens with files of 1.2 MiB, where no file may have 4 MiB.
     let home = automatic(1_228_800);
     let limited = |args: &str| home.run_within("trap '' XFSZ; ulimit -f 3072", args);
     let created = limited("log append a --create one");
     assert_eq!(created.code, Some(0), "{}", created.stderr);
-    assert!(created.stderr.contains("the device can't be measured; commits use dsync"), "{}", created.stderr);
     limited("probe --seconds 1").fails(1, &["cannot measure the device", "PROBE.tmp", "File too large"]);
     assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
     home.run("probe absent").fails(1, &["absent", "create the directory first"]);
+}
+
+#[test]
+fn a_log_opens_although_its_device_cannot_be_measured() {
+    let home = automatic(4 << 20);
+    home.run("log create a").quiet();
+    fs::remove_file(home.path("data/DEVICE")).unwrap();
+    fs::create_dir(home.path("data/PROBE.tmp")).unwrap();
+    let appended = home.run("log append a one");
+    assert_eq!(appended.code, Some(0), "{}", appended.stderr);
+    assert!(
+        appended.stderr.contains("the device can't be measured; commits use dsync"),
+        "{}",
+        appended.stderr
+    );
+    assert_eq!(home.run("log read a").quiet(), "one\n");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use thalweg_io::{CommitStrategy, Nanos, Reactor};
 
-use crate::probe::choose::{DECIDING, Figures, Load, Way, choose, starved};
+use crate::probe::choose::{Choice, DECIDING, Figures, Load, Way, choose, starved};
 use crate::probe::doubt::doubt;
 use crate::probe::slice::{Bench, Slice, percentile};
 use crate::probe::stats::Estimate;
@@ -105,6 +105,14 @@ impl<'a> Rounds<'a> {
             ways.extend(asleep);
         }
         self.add_rounds(&mut ways)?;
+        // The winner may have been dropped early, or the time may have run out before its other loads.
+        if let Some(Choice { way, .. }) = choose(&self.figures()).filter(|_| all_loads) {
+            for load in OTHERS {
+                if !self.cells.iter().any(|cell| (cell.way, cell.load) == (way, load)) {
+                    self.turn(&mut vec![way], 0, load, 0, OTHER_COMMITS_MIN)?;
+                }
+            }
+        }
         Ok(self.figures())
     }
 
