@@ -11,8 +11,8 @@ use thalweg_remote::leases::{Etcd, Metadata};
 
 use crate::port::Port;
 
-/// Shorter than etcd's own, so that elections and leases take a second.
-const TIMES: [&str; 4] = ["--heartbeat-interval", "50", "--election-timeout", "500"];
+/// Elections and leases take a second, and a busy machine checks a password within a request's timeout.
+const TIMES: [&str; 3] = ["--heartbeat-interval=50", "--election-timeout=500", "--bcrypt-cost=4"];
 const READY_WITHIN: Duration = Duration::from_secs(120);
 
 /// Members of one cluster. They end when this is dropped.
