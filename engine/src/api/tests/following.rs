@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
 
 use super::atomics::{SHARDS, Threadless};
-use super::viewing::{Undisturbed, new_contents, resume, serve};
+use super::viewing::{new_contents, resume, serve};
 use crate::api::shared::server::Contents;
+use crate::ids::GroupNumber;
+use crate::recovery::live::Host;
 use crate::{BatchView, FetchOptions, Offset, Partition, ReadFrom};
 
 /// Opens a log with one partition on each shard.
@@ -27,6 +29,21 @@ fn values(batch: &BatchView) -> Values {
     batch.records().map(Result::unwrap).map(|it| (it.offset, it.value().unwrap().to_vec())).collect()
 }
 
+/// Completes the writer's requests while an update waits or retries. The guarantees exclude a device that
+/// shows an unfinished write for 200 ms.
+struct WorkingDevice(SimDisk);
+
+impl Host for WorkingDevice {
+    fn published(&self) -> Option<Vec<GroupNumber>> {
+        None
+    }
+
+    fn is_replaced(&self) -> bool {
+        self.0.complete_due();
+        false
+    }
+}
+
 /// Reads the partition of one shard.
 struct Observer {
     shard: usize,
@@ -42,7 +59,7 @@ impl Observer {
     }
 
     fn poll(&mut self, disk: &SimDisk) {
-        let mut view = resume(disk, Undisturbed, self.contents.take().unwrap());
+        let mut view = resume(disk, WorkingDevice(disk.clone()), self.contents.take().unwrap());
         view.poll().unwrap();
         let next = self.seen.last_key_value().map_or(Offset(0), |(last, _)| last.plus(1));
         let partition = view.find(&format!("p{}", self.shard), None).unwrap().partition;

@@ -23,7 +23,7 @@ use crate::{
 const KEYS: u64 = 80;
 
 /// A host on which nothing happens during an update.
-pub(super) struct Undisturbed;
+struct Undisturbed;
 
 impl Host for Undisturbed {
     fn published(&self) -> Option<Vec<GroupNumber>> {
