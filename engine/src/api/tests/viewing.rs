@@ -22,19 +22,6 @@ use crate::{
 
 const KEYS: u64 = 80;
 
-/// A host on which nothing happens during an update.
-struct Undisturbed;
-
-impl Host for Undisturbed {
-    fn published(&self) -> Option<Vec<GroupNumber>> {
-        None
-    }
-
-    fn is_replaced(&self) -> bool {
-        false
-    }
-}
-
 pub(super) fn new_contents(disk: &SimDisk) -> Contents {
     let reactor = Reactor::new(disk.backend()).erased();
     let superblock = reactor.block_on(superblock::read(&reactor)).unwrap().unwrap();
