@@ -154,7 +154,7 @@ fn without_room_a_probe_says_so_and_a_log_still_opens() {
     let created = limited("log append a --create one");
     assert_eq!(created.code, Some(0), "{}", created.stderr);
     limited("probe --seconds 1").fails(1, &["cannot measure the device", "PROBE.tmp", "File too large"]);
-    assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
+    assert_eq!(names(&home, "data"), ["DEVICE", "LOCK", "SUPERBLOCK", "shard-0"]);
     home.run("probe absent").fails(1, &["absent", "create the directory first"]);
 }
 
