@@ -89,7 +89,8 @@ fn single_objects_are_whole_whatever_happens_on_the_way() {
     for seed in 0..rounds() {
         let (server, truth) = runtime.block_on(server::start(&[]));
         let bad = server::url(&runtime.block_on(server.listen(&FAULTS, 30, seed)));
-        let config = RetryConfig { answer_ms: 1000, pause_ms: 5, ..RetryConfig::default() };
+        // On a busy machine, a dozen attempts at one part outlast the default deadline.
+        let config = RetryConfig { answer_ms: 1000, deadline_ms: 600_000, pause_ms: 5, ..Default::default() };
         let way = RetryingStore::new(with_keys(&bad, (KEY, SECRET)), config).unwrap();
         single::by_way_of(Arc::new(way), with_keys(&truth, (KEY, SECRET)));
     }

@@ -34,7 +34,11 @@ fn the_next_object_is_read_while_the_store_has_as_many_as_it_may() {
     const OBJECT_BYTES: u64 = 4 << 20;
     let (world, faulty) = with_backlog(20_000, OBJECT_BYTES, Fate::Hangs);
     let stats = || (0..world.log().shards()).map(|shard| world.log().stats(shard).wait().unwrap());
-    let read = || stats().map(|stats| stats.background_bytes).sum::<u64>();
+    let background = || stats().map(|stats| stats.background_bytes).sum::<u64>();
+    // Sealing and prewriting count too, and follow the opening.
+    world.until("the log is idle", |_| stats().all(|stats| stats.background_jobs == 0));
+    let before = background();
+    let read = || background() - before;
     let flush_for = |ms| wait(async { Ok(timeout(Duration::from_millis(ms), world.tier().flush()).await) });
     assert!(flush_for(1).unwrap().is_err());
     world.until("two are being sent", |_| faulty.still_planned() <= FATES - 2);
