@@ -11,12 +11,12 @@ import contract
 ENVIRONMENT = {"RUSTC_WORKSPACE_WRAPPER": "clippy-driver", "CLIPPY_ARGS": "--cap-lints=warn"}
 #: What its Rust tests start.
 USES = "kcat minio mkfs.ext4 openssl pkg-config strace xz"
-SLOW_SCENARIOS = re.findall(r"^\w\S*", (Path(__file__).parent / "slow-scenarios").read_text(), re.M)
+SLOW_TESTS = re.findall(r"^\w\S*", (Path(__file__).parent / "slow-tests").read_text(), re.M)
 #: Only their area and the full tier run these.
 LEFT_OUT = [
     "test(planted)",
     "test(/^scale::|^scenarios::(weeks|busy_bucket)::/)",
-    f"test(/^scenarios::({'|'.join(SLOW_SCENARIOS)})$/)",
+    f"test(/^({'|'.join(SLOW_TESTS)})$/)",
     "test(/^campaign::/)",  # apart from the seeds of the quick tier, it tests the simulator
     "test(/^crash::.*(_xfs_|live_power_cut)/)",  # both need XFS
     "binary(cli) & test(/^(bench|crowd|experiment|probe|soak)::/)",  # they generate load
