@@ -38,7 +38,7 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "AnyStoreAdmitted",
-        seed: 23434,
+        seed: 879,
         plant: || broker::plant(Some(broker::Planted::AnyStoreAdmitted)),
         can_show: |plan| {
             plan.faults.len() == 4
@@ -54,13 +54,13 @@ const BUGS: &[Bug] = &[
     },
     Bug {
         name: "RestoredReplicaTrusted",
-        seed: 15483,
+        seed: 26036,
         plant: || cluster::plant(Some(cluster::Planted::RestoredReplicaTrusted)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::RestoreDisk) > 2,
     },
     Bug {
         name: "OwnClockTrusted",
-        seed: 18793,
+        seed: 9004,
         plant: || cluster::plant(Some(cluster::Planted::OwnClockTrusted)),
         can_show: |plan| {
             plan.kind == Kind::Cluster && plan.faults.len() == 4 && plan.count(Fault::WrongClock) > 2
