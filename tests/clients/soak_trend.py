@@ -31,19 +31,8 @@ ACCELERATED = {"anonymous memory (MB)": (0.05, 4), "resident memory (MB)": (0.05
                "segments": (0.1, SEGMENTS_WAITING), "segment objects of cluster": (0.1, OBJECTS_WAITING),
                "segment objects of single": (0.1, 150),
                "p99 of cluster (ms)": (1, 50), "p99 of single (ms)": (1, 50)}
-#: At their default sizes these are still filling after the warm-up: the block caches of tiered and of
-#: diskless topics, 72 MiB each, and 100 MiB of merged diskless records.
-FILLING_MB = (2 * 72 + 100) * 2**20 / 1e6
 #: Each of the two remote manifests keeps up to 256 versions, which take half an hour at the default interval.
-VERSIONS_WAITING = 2 * 256
-#: After a kill of the controller, garbage may wait for a second grace period. In those 600 s, nine partitions
-#: send ten records a second to the bucket.
-GARBAGE_WAITING_MB = 600 * 9 * 10 * 2000 / 1e6
-#: Disk space comes and goes in WAL files, whose default size is four times the accelerated one.
-TOLERANCES = {**ACCELERATED, "anonymous memory (MB)": (0, FILLING_MB),
-              "resident memory (MB)": (0, FILLING_MB), "disk (MB)": (0.1, 4 * 20),
-              "backups (MB)": (0.1, 4 * 60), "bucket objects": (0.1, VERSIONS_WAITING),
-              "bucket (MB)": (0.1, GARBAGE_WAITING_MB)}
+TOLERANCES = {**ACCELERATED, "bucket objects": (0.1, 2 * 256)}
 LEVEL, GROWS, MISSING = "level", "GROWS", "NO SAMPLES"
 #: These are parts of other series, which are judged. soak.py also limits them per kill.
 PER_KILL = FENCES, QUARANTINE = "fences", "quarantine"

@@ -34,9 +34,10 @@ class Trend(unittest.TestCase):
                                         ("files", 20, GROWS), ("bucket objects", 160, GROWS)]:
             self.check(wanted, lambda minute, hourly=hourly: 50 + hourly * minute / 60, measure=measure)
 
-    def test_default_settings_allow_for_the_caches_and_no_more(self):
-        self.check(LEVEL, lambda minute: 200 + 250 * minute / 60, tolerances=TOLERANCES)
-        self.check(GROWS, lambda minute: 200 + 260 * minute / 60, tolerances=TOLERANCES)
+    def test_default_settings_allow_only_for_the_versions_of_the_manifests(self):
+        self.check(LEVEL, lambda minute: 500 * minute / 60, measure="bucket objects", tolerances=TOLERANCES)
+        self.check(GROWS, lambda minute: 520 * minute / 60, measure="bucket objects", tolerances=TOLERANCES)
+        self.check(GROWS, lambda minute: 80 + minute / 10, tolerances=TOLERANCES)
 
     def test_a_series_that_ends_early_fails(self):
         self.check(MISSING, lambda _: 80, minutes=80)
