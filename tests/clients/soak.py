@@ -30,9 +30,6 @@ ACCELERATED = ["engine.cache.bytes=16MiB", "engine.wal.file_bytes=8MiB", "engine
                "tier.gc_grace_ms=1min", "tier.check_interval_ms=15s"]
 #: Node 1 is the first controller. Node 3 is never killed, because a restart hides leaks.
 VICTIMS = [1, 2]
-#: A victim lives for two of these periods. A controller deletes garbage only once it has run for the grace
-#: period and a check interval, which is 11 minutes by default.
-KILL_SECONDS, KILL_SECONDS_ACCELERATED = 450, 240
 #: The first is longer than the failure timeout, and the second shorter.
 DOWN_SECONDS = [20, 1]
 SAMPLE_SECONDS, REPLAY_SECONDS, TRANSACTION_SECONDS, RETRY_SECONDS = 15, 30, 3, 2
@@ -293,12 +290,10 @@ def parse():
     parser.add_argument("--out", type=path, default=soak_trend.TARGET / time.strftime("soak/%Y%m%d-%H%M%S"),
                         help="a new folder for the data, logs and results")
     parser.add_argument("--rate", type=int, default=10, help="records a second in each partition, up to 15")
-    parser.add_argument("--kill-every", type=int, metavar="SECONDS")
+    parser.add_argument("--kill-every", type=int, default=240, metavar="SECONDS")
     parser.add_argument("--accelerated", action="store_true", help="use small caches and short retentions")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker setting")
     arguments = parser.parse_args()
-    if arguments.kill_every is None:
-        arguments.kill_every = KILL_SECONDS_ACCELERATED if arguments.accelerated else KILL_SECONDS
     if min(arguments.minutes, arguments.rate, arguments.kill_every) < 1:
         parser.error("the minutes, --rate and --kill-every must be positive")
     if arguments.rate > 15:

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -92,6 +93,13 @@ impl Roles for Led {
 
     fn maintains(&self) -> bool {
         self.leads(METADATA_NAME) && self.trusts_store()
+    }
+
+    /// Only voters do, so that the requests do not grow with the cluster.
+    fn replaces_new_maintainer(&self, wait: Duration) -> bool {
+        let broker = self.broker.get().filter(|_| self.trusts_store()).and_then(Weak::upgrade);
+        let Some(node) = broker.as_ref().and_then(|it| it.topology.node().ok()) else { return false };
+        node.is_voter() && node.controller().is_some_and(|id| node.alive_for(id) < wait)
     }
 
     fn trusts_store(&self) -> bool {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::calls;
 use crate::config::ClusterConfig;
 use crate::error::{ChangeError, NodeError};
-use crate::health::{Health, Monitor};
+use crate::health::{Health, Liveness, Monitor};
 use crate::ids::Member;
 use crate::image::{Assignment, NodeId, PartitionKey};
 use crate::local::Local;
@@ -102,6 +102,18 @@ impl Node {
     #[must_use]
     pub fn controller(&self) -> Option<NodeId> {
         self.local().controller()
+    }
+
+    /// Whether this node votes in Raft.
+    #[must_use]
+    pub fn is_voter(&self) -> bool {
+        self.local().quorum.voters().contains(&self.id())
+    }
+
+    /// How long a member's process has responded to this node without a break.
+    #[must_use]
+    pub fn alive_for(&self, id: NodeId) -> Duration {
+        if let Liveness::Alive(_, time) = self.0.health.liveness(id) { time } else { Duration::ZERO }
     }
 
     /// The members, including those that have never started.

@@ -90,6 +90,10 @@ impl Roles for Guarded {
         self.roles.maintains()
     }
 
+    fn replaces_new_maintainer(&self, wait: Duration) -> bool {
+        self.roles.replaces_new_maintainer(wait)
+    }
+
     fn allows_format_upgrade(&self) -> bool {
         self.roles.allows_format_upgrade()
     }

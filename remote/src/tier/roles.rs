@@ -4,6 +4,7 @@
 //! entries the ids of its own partitions, in memory.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -19,6 +20,12 @@ pub trait Roles: Send + Sync + 'static {
 
     /// Whether this node applies retention, finds garbage, and commits for the others.
     fn maintains(&self) -> bool;
+
+    /// Whether this node deletes garbage in place of the one that maintains the store, because that one has
+    /// run for less than `wait`. Each process counts the grace period itself, so a new one deletes nothing.
+    fn replaces_new_maintainer(&self, _wait: Duration) -> bool {
+        false
+    }
 
     /// The retention that these partitions have now. A partition that the result lacks loses no records.
     fn retentions(&self, partitions: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>>;

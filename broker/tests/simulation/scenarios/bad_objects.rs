@@ -87,6 +87,30 @@ fn a_held_object_is_counted_and_keeps_no_other_in_the_bucket() {
 }
 
 #[test]
+fn garbage_is_deleted_although_no_controller_outlives_the_grace_period() {
+    simulate(quick(Setup::cluster(3)).with(|it| it.broker.tier.linger_ms = 30_000), async |sim| {
+        fill(&sim, "first", 3).await;
+        // The process that has written an object would delete it too.
+        sim.restart_all().await;
+        delete(&sim, "first").await;
+        let deleted_at = std::time::Instant::now();
+        for victim in [1, 2].into_iter().cycle() {
+            pass(3000).await;
+            if store::holding("FIRST").is_empty() {
+                break;
+            }
+            assert!(deleted_at.elapsed() < Duration::from_secs(50));
+            sim.kill(victim);
+            let has_moved = async || sim.status(3).await.is_ok_and(|it| it.controller == Some(3 - victim));
+            until("the other victim is the controller", has_moved).await;
+            sim.start(victim).await;
+            sim.healthy().await;
+        }
+        assert!(deleted_at.elapsed() >= Duration::from_secs(30));
+    });
+}
+
+#[test]
 fn a_lost_index_page_is_written_again_or_else_costs_only_its_records() {
     simulate(quick(Setup::single()), async |old| {
         fill(&old, "paged", 40).await;

@@ -93,7 +93,7 @@ impl Collector {
         paging::page_in(cx, pages, |_, _| usize::MAX).await
     }
 
-    /// Deletes the garbage that this process has written, or all garbage if this process maintains the store.
+    /// Deletes the garbage that this process has written, or all garbage if its role is to do so.
     fn delete_due(&mut self, cx: &Context) {
         let (grace, own_epoch) = (Duration::from_millis(cx.config.linger_ms), cx.names.peek().map(epoch_of));
         {
@@ -104,10 +104,13 @@ impl Collector {
                 self.known.entry(file).or_insert(Known { garbage, since: Instant::now(), deletion: None });
             }
         }
-        let maintains = cx.maintains();
+        // A process first sees garbage in one pass, and deletes it in another.
+        let wait = grace.saturating_add(Duration::from_millis(cx.config.check_interval_ms.saturating_mul(2)));
+        let deletes_all =
+            cx.maintains() || cx.shared.roles.as_ref().is_some_and(|it| it.replaces_new_maintainer(wait));
         for (&file, known) in &mut self.known {
             if known.since.elapsed() >= grace
-                && (maintains || Some(epoch_of(file)) == own_epoch)
+                && (deletes_all || Some(epoch_of(file)) == own_epoch)
                 && known.deletion.as_ref().is_none_or(Deletion::is_dropped)
             {
                 known.deletion = Some(cx.deleter.delete(known.garbage.name(file)));
