@@ -18,7 +18,7 @@ const LEARNER_TIMEOUTS: u32 = 5;
 const TEST_ROUND_TRIPS: u32 = 4;
 const RETEST_TICKS: u32 = 3;
 /// A link loses too many packets if so many of its last eight tests are late.
-const LATE_TESTS_MIN: u32 = 3;
+const LATE_TESTS_MIN: u32 = 4;
 /// A link that loses packets fails on and off. So a fault that returns within 30 s counts for 10 s more.
 const RELAPSE_TICKS: u32 = 300;
 const HOLD_TICKS: u32 = 100;

@@ -95,7 +95,9 @@ impl Delivery {
             self.silent_ticks = self.silent_ticks.saturating_add(1);
             self.responses = self.responses.saturating_add(has_responded.into());
         }
-        let is_overdue = self.waited_ticks > timeout / 4 && self.responses >= RESPONSES_MIN;
+        // A narrow link delays heartbeats too, so one is enough while an earlier step was overdue.
+        let responses_min = if self.strikes > 0 { 1 } else { RESPONSES_MIN };
+        let is_overdue = self.waited_ticks > timeout / 4 && self.responses >= responses_min;
         // One stall that a new connection ends stays below this.
         let slow_strikes = STRIKES_PER_TICK * timeout;
         self.strikes = match is_overdue {
@@ -145,6 +147,14 @@ mod tests {
         assert_eq!(run(true, |_| (20, false)), (None, vec![]));
         assert_eq!(run(true, |tick| (if tick < 18 { 0 } else { 100 }, false)), (None, vec![]));
         assert_eq!(run(true, |_| (7, false)), (Some((Fault::Slow, 37)), vec![]));
+    }
+
+    #[test]
+    fn one_heartbeat_is_enough_only_after_an_overdue_step() {
+        for (strikes, fault) in [(0, None), (10, Some(Fault::Stalled))] {
+            let mut delivery = Delivery { strikes, ..Delivery::new(100) };
+            assert_eq!((1..=20).filter_map(|tick| delivery.tick(20, tick == 1).0).last(), fault);
+        }
     }
 
     #[test]

@@ -31,7 +31,10 @@ fn is_routed_around(sick: i32, fault: LinkFault, reason: &'static str) {
     simulate(Setup::cluster(3), async move |sim| {
         prepare(&sim).await;
         sim.break_links(sick, fault);
-        assert_writes_resume(&sim, RESUME_WITHIN).await;
+        // The first writes may pass a narrow link before a queue has built up.
+        for _ in 0..if matches!(fault, Narrow(_)) { 2 } else { 1 } {
+            assert_writes_resume(&sim, RESUME_WITHIN).await;
+        }
         let status = sim.status(2).await.unwrap();
         let node = &status.nodes[sick as usize - 1];
         assert!(node.is_demoted && node.leaders == 0, "{status:?}");
