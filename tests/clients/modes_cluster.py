@@ -72,6 +72,7 @@ def a_killed_leader_loses_nothing(rig):
     """The second victim is the controller too."""
     loads = start_loads(rig, "killed")
     for is_controller in False, True:
+        rig.await_no_demotion()
         controller = rig.healthy()["controller"]
         victim = controller if is_controller else min(set(NODES) - {controller})
         rig.ask("cluster", "elect")

@@ -108,9 +108,17 @@ class Operated(Cluster):
         self.elect(topic, replicas[0])
 
     def elect(self, topic, preferred):
+        self.await_no_demotion()
         with self.admin() as admin:
             admin.elect_leaders(0, {topic: [0]})
         until(f"node {preferred} to lead {topic}", lambda: self.partition(topic)["leader"] == preferred)
+
+    def await_no_demotion(self):
+        """A demoted node cannot be elected. On a busy machine, a slow response of the store demotes one."""
+        def look():
+            status = self.status()
+            return status and not any(it["is_demoted"] for it in status["nodes"] if it["id"] in self.running)
+        until("no node to be demoted", look)
 
     def create_with_flags(self, topic, *flags):
         """The broker waits only 10 s for the store. After that the topic exists, and opens later."""
