@@ -156,11 +156,12 @@ fn a_write_takes_one_round_trip_between_nodes_and_a_transaction_at_most_six() {
 fn slow_lookups_delay_only_a_start() {
     simulate(Setup::cluster(3).with(|it| (it.seeds, it.has_names) = (3, true)), async |sim| {
         sim.create_topic("t", 3, &[]).await;
-        network::delay_lookups(SLOW_LOOKUP_MS);
+        network::delay_lookups(RESUME_WITHIN.as_millis() as u64);
         let leader = sim.status(1).await.unwrap().raft_leader.unwrap();
         sim.kill(leader);
         // A failover that waited for even one lookup would take longer.
-        assert_writes_resume(&sim, Duration::from_millis(SLOW_LOOKUP_MS)).await;
+        assert_writes_resume(&sim, RESUME_WITHIN).await;
+        network::delay_lookups(SLOW_LOOKUP_MS);
         sim.relocate(leader);
         sim.start(leader).await;
         sim.healthy().await;
@@ -179,6 +180,8 @@ fn a_quiet_topic_does_not_wait_for_a_node_that_catches_up() {
         for partition in 0..PARTITIONS {
             sim.produce("busy", partition, &["x".repeat(RECORD_BYTES)]).await;
         }
+        // A leader drops the live frames for a stopped node at its next attempt to connect.
+        pass(200).await;
         // The copy takes 12 s, and its window several times as long as a leader waits for an acknowledgement.
         sim.break_links(3, Narrow(1_000_000));
         let before = network::bytes_sent();
