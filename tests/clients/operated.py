@@ -116,8 +116,12 @@ class Operated(Cluster):
     def await_no_demotion(self):
         """A demoted node cannot be elected. On a busy machine, a slow response of the store demotes one."""
         def look():
-            status = self.status()
-            return status and not any(it["is_demoted"] for it in status["nodes"] if it["id"] in self.running)
+            if not (status := self.status()):
+                return False
+            demoted = [it for it in status["nodes"] if it["id"] in self.running and it["is_demoted"]]
+            problems = [problem for it in demoted for problem in it["problems"]]
+            assert not any("cannot reach node" in it or "failing link" in it for it in problems), problems
+            return not demoted
         until("no node to be demoted", look)
 
     def create_with_flags(self, topic, *flags):

@@ -95,7 +95,7 @@ impl Roles for Led {
         self.leads(METADATA_NAME) && self.trusts_store()
     }
 
-    /// Only voters do, so that the requests do not grow with the cluster.
+    /// Only voters replace it, so that the DELETE requests do not grow with the cluster.
     fn replaces_new_maintainer(&self, wait: Duration) -> bool {
         let broker = self.broker.get().filter(|_| self.trusts_store()).and_then(Weak::upgrade);
         let Some(node) = broker.as_ref().and_then(|it| it.topology.node().ok()) else { return false };

@@ -156,15 +156,14 @@ impl Triage {
     /// Whether moving roles would not help against a problem.
     fn is_shared(&self, problem: Problem, view: &View) -> bool {
         let is_recent = |at: &Duration| self.now < *at + DOUBT_FOR;
-        let is_free = |it: &&History| match problem {
-            // While a node's links fail one at a time, each of its peers may be blamed in turn. One that has
-            // a sound link is still better off.
-            Problem::Peer => {
-                let broken =
-                    it.broken_at.iter().filter(|(peer, at)| view.contains_key(peer) && is_recent(at));
-                broken.count() + 1 < view.len()
-            }
-            _ => !it.seen_at.get(&problem).is_some_and(is_recent),
+        let has_sound_link = |it: &History| {
+            let broken = it.broken_at.iter().filter(|(peer, at)| view.contains_key(peer) && is_recent(at));
+            broken.count() + 1 < view.len()
+        };
+        // While a node's links fail one at a time, each of its peers may be blamed in turn. One that has a
+        // sound link is still better off.
+        let is_free = |it: &&History| {
+            !it.seen_at.get(&problem).is_some_and(is_recent) || problem == Problem::Peer && has_sound_link(it)
         };
         let free = view.keys().filter_map(|id| self.nodes.get(id)).filter(is_free).count();
         // Without a majority that can write, the decision would be committed only after the fault.

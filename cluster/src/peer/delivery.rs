@@ -93,11 +93,12 @@ impl Delivery {
         if self.goal_bytes.is_some() && !self.is_encoding {
             self.waited_ticks = self.waited_ticks.saturating_add(1);
             self.silent_ticks = self.silent_ticks.saturating_add(1);
-            self.responses = self.responses.saturating_add(has_responded.into());
+            // A narrow link delays heartbeats too, so one is enough while strikes remain. An early response
+            // may have been sent before the peer paused.
+            let weight = if self.strikes > 0 && self.is_waiting() { RESPONSES_MIN } else { 1 };
+            self.responses = self.responses.saturating_add(weight * u32::from(has_responded));
         }
-        // A narrow link delays heartbeats too, so one is enough while an earlier step was overdue.
-        let responses_min = if self.strikes > 0 { 1 } else { RESPONSES_MIN };
-        let is_overdue = self.waited_ticks > timeout / 4 && self.responses >= responses_min;
+        let is_overdue = self.waited_ticks > timeout / 4 && self.responses >= RESPONSES_MIN;
         // One stall that a new connection ends stays below this.
         let slow_strikes = STRIKES_PER_TICK * timeout;
         self.strikes = match is_overdue {
@@ -150,10 +151,10 @@ mod tests {
     }
 
     #[test]
-    fn one_heartbeat_is_enough_only_after_an_overdue_step() {
-        for (strikes, fault) in [(0, None), (10, Some(Fault::Stalled))] {
+    fn one_heartbeat_is_enough_only_if_it_is_late_and_strikes_remain() {
+        for (strikes, response_at, fault) in [(0, 5, None), (90, 1, None), (10, 5, Some(Fault::Stalled))] {
             let mut delivery = Delivery { strikes, ..Delivery::new(100) };
-            assert_eq!((1..=20).filter_map(|tick| delivery.tick(20, tick == 1).0).last(), fault);
+            assert_eq!((1..=20).filter_map(|tick| delivery.tick(20, tick == response_at).0).last(), fault);
         }
     }
 

@@ -22,7 +22,8 @@ pub trait Roles: Send + Sync + 'static {
     fn maintains(&self) -> bool;
 
     /// Whether this node deletes garbage in place of the one that maintains the store, because that one has
-    /// run for less than `wait`. Each process counts the grace period itself, so a new one deletes nothing.
+    /// responded for less than `wait`. Each process counts the grace period itself, so a new one deletes
+    /// nothing.
     fn replaces_new_maintainer(&self, _wait: Duration) -> bool {
         false
     }

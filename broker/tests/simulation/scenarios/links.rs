@@ -58,6 +58,18 @@ fn a_node_that_loses_large_packets_hands_over() {
 }
 
 #[test]
+fn a_fault_between_its_peers_does_not_excuse_a_node_whose_links_all_fail() {
+    simulate(Setup::cluster(3), async |sim| {
+        prepare(&sim).await;
+        sim.break_links(3, WrongMtu);
+        network::lose_large_packets((sim.address(1), sim.address(2)));
+        sim.check_writes_resume_or_say_why("t").await.unwrap();
+        let is_demoted = async || sim.status(1).await.is_ok_and(|it| it.nodes[2].is_demoted);
+        until("node 3 is demoted", is_demoted).await;
+    });
+}
+
+#[test]
 fn a_controller_with_a_narrow_link_hands_over() {
     is_routed_around(1, Narrow(10_000), "check the");
 }
