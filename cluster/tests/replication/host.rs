@@ -55,6 +55,10 @@ fn engine_config() -> Config {
     config
 }
 
+fn compacted() -> PartitionConfig {
+    PartitionConfig { compact: true, ..PartitionConfig::default() }
+}
+
 impl Host {
     pub(crate) fn new(id: NodeId, random: &mut SimRandom) -> Host {
         let (disk, directory) =
@@ -124,8 +128,14 @@ impl Host {
     /// Stops tombstones from expiring, as a broker does while a replica is out of sync.
     pub(crate) fn keep_tombstones(&mut self, key: PartitionKey) {
         self.tombstone_age_ms.store(u64::MAX, Ordering::Relaxed);
-        let config =
-            PartitionConfig { compact: true, tombstone_age_ms: u64::MAX, ..PartitionConfig::default() };
+        self.configure(key, PartitionConfig { tombstone_age_ms: u64::MAX, ..compacted() });
+    }
+
+    pub(crate) fn stop_compaction(&mut self, key: PartitionKey) {
+        self.configure(key, PartitionConfig { compact_lag_ms: u64::MAX, ..compacted() });
+    }
+
+    fn configure(&mut self, key: PartitionKey, config: PartitionConfig) {
         let (replica, _) = self.replica(key).unwrap();
         self.running.as_mut().unwrap().shard.block_on(replica.partition().configure(config)).unwrap();
     }

@@ -91,7 +91,7 @@ fn planted_bugs_are_caught() {
     // Each search starts at a seed that is known to work, because some bugs show in few runs.
     let bugs = [
         (IsrWithoutCompare, 16),
-        (JoinerCountsLate, 23),
+        (JoinerCountsLate, 35),
         (LeaverLeavesEarly, 3),
         (JoinerBehindWatermark, 0),
         (JoinerBehindEpoch, 16),
@@ -100,9 +100,9 @@ fn planted_bugs_are_caught() {
         (NewDirectoryStaysInSync, 0),
         (ActsBeforeRegistration, 19),
         (AckBeforeFlush, 2),
-        (LeaderFlushIgnored, 17),
+        (LeaderFlushIgnored, 87),
         (DivergenceKept, 0),
-        (RestoredReplicaTrusted, 12),
+        (RestoredReplicaTrusted, 18),
     ];
     let scripted: [(_, fn()); 2] = [
         (MissedTombstonesIgnored, || proofs::miss_a_tombstone(false)),

@@ -372,7 +372,9 @@ fn a_crashed_replica_is_copied_again_only_if_it_ends_before_the_tombstones_that_
 /// Node 1 copies a long gap and then leads. The log of node 2, which was shut down, ends inside that gap.
 pub(crate) fn return_inside_a_gap() {
     let mut script = Script::new(COMPACTED, &[0, 1, 2], 1);
-    let before = script.replica_id(2);
+    let (key, before) = (script.key, script.replica_id(2));
+    // Compaction would remove the batch that stands for the gap.
+    script.host(1).stop_compaction(key);
     for node in [1, 2] {
         script.host(node).close();
         script.fail(node);
