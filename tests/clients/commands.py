@@ -201,9 +201,14 @@ def the_commands_follow_a_leader_whose_node_was_their_only_address(rig):
     rig.place("events", [leader, *(node for node in rig.running if node != leader)])
     connect, output = ["--broker", rig.address(leader), "--timeout=2min"], rig.folder / "consumed"
 
+    # `read` would not return: librdkafka reports a partition's end only after a fetch without records.
+    def forwarded():
+        [status] = rig.run("log", "forward", "events", LOG, "--status", "--broker", rig.bootstrap())
+        return status["position"] or 0
+
     def await_more():
-        size, forwarded = output.stat().st_size, len(read(rig, "events"))
-        until("more records", lambda: output.stat().st_size > size and len(read(rig, "events")) > forwarded)
+        size, position = output.stat().st_size, forwarded()
+        until("more records", lambda: output.stat().st_size > size and forwarded() > position)
 
     with processes(rig) as start, open(output, "wb") as consumed:
         start("consumer", "topic", "consume", "moved", "-f", *connect, stdout=consumed)
