@@ -309,6 +309,9 @@ def run_matrix(known, folder, asked, mode, settings):
             cluster.spread_leaders()
         else:
             cluster.single()
+            # A mode's first topic needs many requests to the store within 10 s, so it is created before all
+            # clients start at once.
+            cluster.ask("topic", "create", "first")
         try:
             main = {start(client): [it for it in names
                                     if it not in WAITING and CLUSTER_FEATURES[it] not in KILLING]
