@@ -43,6 +43,8 @@ FENCE = (Path(__file__).parents[2] / "remote/golden/wal-fence").read_bytes()
 #: A failover and the return of the leaders end two streams on each node, and a stream keeps two fences. The
 #: limit doubles that, for retries and for the churn. A kill during a merge sets a few segments aside.
 LEFT_PER_KILL_MAX = {FENCES: 24, QUARANTINE: 6}
+#: A shard keeps so many quarantined files, and more only within these bytes. A node has one shard.
+QUARANTINE_FILES_KEPT, QUARANTINE_BYTES_MAX = 5, 64 << 20
 
 
 class Results:
@@ -169,7 +171,14 @@ class Deployment(Cluster):
                 self.starters[node]()
 
     def quarantined(self, node):
-        return sum("/quarantine/" in path for path, _ in files(self.data(node)))
+        """The sizes of the files."""
+        return [size for path, size in files(self.data(node)) if "/quarantine/" in path]
+
+    def check_quarantine(self):
+        for node in self.running:
+            sizes = self.quarantined(node)
+            if len(sizes) > QUARANTINE_FILES_KEPT and sum(sizes) > QUARANTINE_BYTES_MAX:
+                self.results.fail("the quarantine exceeds its bound", f"{self.label(node)}: {sizes}")
 
     def measure_node(self, node, pid):
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
@@ -177,7 +186,8 @@ class Deployment(Cluster):
         yield "resident memory (MB)", int(status["VmRSS"].split()[0]) * 1024 / MB
         yield "threads", int(status["Threads"])
         yield "descriptors", len(os.listdir(f"/proc/{pid}/fd"))
-        sizes = dict(files(self.data(node)))
+        # One kill can fill most of the quarantine, so `check_quarantine` judges that by its own bound.
+        sizes = {path: size for path, size in files(self.data(node)) if "/quarantine/" not in path}
         segments = sum(map(is_segment, sizes))
         yield "segments", segments
         yield "files", len(sizes) - segments
@@ -202,7 +212,7 @@ class Deployment(Cluster):
         yield "bucket (MB)", self.name, sum(size for _, size in stored) / MB
         if self.is_cluster:
             yield "bucket objects", FENCES, sum(itertools.starmap(is_fence, stored))
-            yield "files", QUARANTINE, sum(map(self.quarantined, VICTIMS))
+            yield "files", QUARANTINE, sum(len(self.quarantined(node)) for node in VICTIMS)
             yield "backups (MB)", self.name, sum(size for _, size in files(self.backups)) / MB
 
 
@@ -261,6 +271,7 @@ def soak(cluster, single, arguments, results):
     for deployment, load in loads.items():
         load.consumer.close()
         deployment.watch()
+        deployment.check_quarantine()
 
 
 def conclude(out, results, is_accelerated):

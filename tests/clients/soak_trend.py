@@ -34,7 +34,7 @@ ACCELERATED = {"anonymous memory (MB)": (0.05, 4), "resident memory (MB)": (0.05
 #: Each of the two remote manifests keeps up to 256 versions, which take half an hour at the default interval.
 TOLERANCES = {**ACCELERATED, "bucket objects": (0.1, 2 * 256)}
 LEVEL, GROWS, MISSING = "level", "GROWS", "NO SAMPLES"
-#: These are parts of other series, which are judged. soak.py also limits them per kill.
+#: These grow with the kills, and soak.py limits them per kill.
 PER_KILL = FENCES, QUARANTINE = "fences", "quarantine"
 PLOTTED_POINTS = 60
 
