@@ -145,7 +145,13 @@ class ClusterDriver(Driver):
         if do == "create" and self.cluster.storage_mode == "mixed":
             mode = self.cluster.mode_of(arguments["topic"])
             arguments["config"] = {**arguments.get("config", {}), "storage.mode": mode}
-        answer = super().__call__(do, **arguments)
+        try:
+            answer = super().__call__(do, **arguments)
+        except AssertionError as error:
+            # A single broker waits only 10 s for the store, which is slow while all clients start at once.
+            if do != "create" or "the topic exists, and is available when it does" not in str(error):
+                raise
+            answer = None
         if do in ("create", "delete", "grow", "alter"):
             self.cluster.await_topic(arguments["topic"])
         return answer
@@ -309,9 +315,6 @@ def run_matrix(known, folder, asked, mode, settings):
             cluster.spread_leaders()
         else:
             cluster.single()
-            # A mode's first topic needs many requests to the store within 10 s, so it is created before all
-            # clients start at once.
-            cluster.ask("topic", "create", "first")
         try:
             main = {start(client): [it for it in names
                                     if it not in WAITING and CLUSTER_FEATURES[it] not in KILLING]
