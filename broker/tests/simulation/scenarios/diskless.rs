@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use futures_util::future::join_all;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -62,6 +63,21 @@ fn the_first_batches_of_many_partitions_share_their_uploads() {
         pass(2000).await;
         let ((), again) = seconds(send_all(&sim, &batches(&mut producer, 100, "after a start"))).await;
         assert!(first < 1.0 && again < 1.0, "{first} s and {again} s");
+    });
+}
+
+#[test]
+fn topics_that_are_created_together_share_their_requests_to_the_store() {
+    simulate(single(), async |sim| {
+        sim.create_topic("first", 1, &[DISKLESS]).await;
+        use_s3_latency();
+        let ((), one) = seconds(sim.create_topic("alone", 1, &[DISKLESS])).await;
+        let create = async |number: u64| {
+            pass(10 * number).await;
+            sim.new_client().create_topic(&format!("t{number}"), 1, &[DISKLESS]).await;
+        };
+        let (_, many) = seconds(join_all((0..30).map(create))).await;
+        assert!(many < 5.0 * one, "{many} s for 30 topics, and {one} s for one");
     });
 }
 
