@@ -145,13 +145,7 @@ class ClusterDriver(Driver):
         if do == "create" and self.cluster.storage_mode == "mixed":
             mode = self.cluster.mode_of(arguments["topic"])
             arguments["config"] = {**arguments.get("config", {}), "storage.mode": mode}
-        try:
-            answer = super().__call__(do, **arguments)
-        except AssertionError as error:
-            # A single broker waits only 10 s for the store, which is slow while all clients start at once.
-            if do != "create" or "the topic exists, and is available when it does" not in str(error):
-                raise
-            answer = None
+        answer = super().__call__(do, **arguments)
         if do in ("create", "delete", "grow", "alter"):
             self.cluster.await_topic(arguments["topic"])
         return answer

@@ -35,15 +35,14 @@ fn no_node_waits_a_second_for_its_commit() {
         cluster(nodes).with(|it| (it.seeds, it.broker.tier.upload_age_max_ms) = (3, 80)),
         async move |sim| {
             sim.create_topic("t", nodes, &[TIERED]).await;
-            // Nodes forward their commits only once they have read a version. Until then they would race.
-            load(&sim, ("t", 1), "alone", 0, 1).await;
-            until("all have read it", async || sim.nodes().all(|it| sim.manifest(it).format > 0)).await;
             load(&sim, ("t", nodes), "first", 500, 4).await;
             store::set_cloud_latency();
             let (before, earlier) = (
                 Vec::from_iter(sim.nodes().map(|node| sim.manifest(node))),
                 store::creates("catalog/").len(),
             );
+            let at_start_ms = before.iter().map(|it| it.commit_wait_max_us / 1000).max().unwrap();
+            println!("the longest of the first commits to the empty bucket took {at_start_ms} ms");
             load(&sim, ("t", nodes), "record", 200, 100).await;
             let after = Vec::from_iter(sim.nodes().map(|node| sim.manifest(node)));
             let commits = Vec::from_iter(

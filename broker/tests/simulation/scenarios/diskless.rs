@@ -171,9 +171,7 @@ fn a_replay_of_many_partitions_reads_each_object_once() {
         .await;
         let gets = store::requests(Operation::GetRange) - before;
         let bytes = store::range_bytes() - bytes_before;
-        // An object also costs its index, and the runs of three readers: it counts as shared from the fourth.
-        let objects = store::sizes("segment/").len();
-        assert!(gets <= 12 + 4 * objects, "{gets} GETs for 12 MB in {objects} objects");
+        assert!(gets <= 2 * 12, "{gets} GETs for 12 MB");
         assert!(bytes < 13_500_000, "{bytes} bytes were read for 12 MB");
     });
 }
