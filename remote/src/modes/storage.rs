@@ -20,8 +20,9 @@ use crate::wal::{CLAIMS, Ownership, Wal, WalError, WalLimits, WalPartition, WalS
 /// Threads for the WALs' uploads. Unlike those of tiered storage they keep their priority, because producers
 /// wait for them.
 const THREADS: usize = 2;
-/// Partitions whose last records are read into the cache at once.
-const WARMING_MAX: usize = 4;
+/// Partitions whose last records are read into the cache at once. They share their requests only if four of
+/// them are in one object, so leave room for some that are in another.
+const WARMING_MAX: usize = 8;
 
 /// What a [`Storage`] works with.
 #[derive(Clone)]
