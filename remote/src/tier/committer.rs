@@ -143,10 +143,11 @@ impl Manifest {
     /// The committer's response, unless this node must commit by itself.
     async fn forward(&self, proposals: &[Proposal]) -> Option<Response> {
         let direct_until = || lock(&self.direct_until);
-        let roles = self.shared.roles.as_ref().filter(|it| !it.maintains())?;
+        let roles =
+            self.shared.roles.as_ref().filter(|it| !it.maintains() && self.catalog.is_forwardable())?;
         let head = {
             let catalog = self.catalog.read();
-            catalog.first_epoch.map(|_| (catalog.number, catalog.crc))?
+            (catalog.number, catalog.crc)
         };
         if direct_until().is_some_and(|until| Instant::now() < until) {
             return None;
@@ -161,6 +162,13 @@ impl Manifest {
         Response::decode(&response?).ok().filter(|it| it.verdicts.len() == proposals.len())
     }
 
+    async fn submit(&self, proposals: Vec<Proposal>) -> Result<Response, TierError> {
+        match self.forward(&proposals).await {
+            Some(response) => self.reach(response.head).await.map(|()| response),
+            None => self.commit_here(proposals).await,
+        }
+    }
+
     /// Commits the proposals that still fit, and returns the epoch after each committed proposal. The root in
     /// memory then includes the changes.
     ///
@@ -173,9 +181,11 @@ impl Manifest {
         // A commit that waits for the node's admission says nothing about the store or the committer.
         let is_admitted = self.shared.roles.as_ref().is_none_or(|roles| roles.trusts_store());
         let waiting = is_admitted.then(|| self.shared.health.begin_commit());
-        let response = match self.forward(&proposals).await {
-            Some(response) => self.reach(response.head).await.map(|()| response),
-            None => self.commit_here(proposals).await,
+        let retry = (!self.catalog.is_forwardable()).then(|| proposals.clone());
+        let response = match (self.submit(proposals).await, retry) {
+            // This node may have lost the race for the first version of format 2.
+            (Ok(lost), Some(retry)) if lost.verdicts.iter().all(Option::is_none) => self.submit(retry).await,
+            (response, _) => response,
         };
         if let Some(waiting) = waiting {
             waiting.end(response.is_ok());

@@ -43,6 +43,8 @@ fn no_node_waits_a_second_for_its_commit() {
             );
             let at_start_ms = before.iter().map(|it| it.commit_wait_max_us / 1000).max().unwrap();
             println!("the longest of the first commits to the empty bucket took {at_start_ms} ms");
+            let lost = store::creates("catalog/").iter().filter(|(_, has_won)| !has_won).count() as i32;
+            assert!(lost <= 2 * nodes, "the first commits have lost {lost} races");
             load(&sim, ("t", nodes), "record", 200, 100).await;
             let after = Vec::from_iter(sim.nodes().map(|node| sim.manifest(node)));
             let commits = Vec::from_iter(

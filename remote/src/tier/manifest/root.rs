@@ -38,6 +38,11 @@ impl SharedCatalog {
         self.node.is_some()
     }
 
+    /// Only a manifest of format 2 takes forwarded proposals.
+    pub(crate) fn is_forwardable(&self) -> bool {
+        self.read().first_epoch.is_some()
+    }
+
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Catalog> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -121,6 +121,7 @@ impl ManifestLog {
         proposals: &[Proposal],
         roles: &dyn Roles,
     ) -> Result<Vec<Option<u32>>, TierError> {
+        let was_forwardable = self.catalog.is_forwardable();
         self.check_store().await?;
         if self.pending.is_some() {
             self.refresh().await?;
@@ -132,6 +133,10 @@ impl ManifestLog {
             let verdicts = self.begin(proposals, roles.allows_format_upgrade(), roles.maintains())?;
             if self.pending.is_none() || self.refresh().await? {
                 return Ok(verdicts);
+            }
+            // The caller can forward its proposals now, which is quicker than racing on.
+            if !was_forwardable && self.catalog.is_forwardable() && !roles.maintains() {
+                break;
             }
         }
         Ok(vec![None; proposals.len()])
