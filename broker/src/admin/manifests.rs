@@ -117,6 +117,12 @@ pub(super) fn families(manifests: &[ManifestFigures]) -> Vec<Family> {
         gauge("manifest_index_pages", "Index pages of the manifest.", None, each(|it| it.index_pages)),
         gauge("manifest_objects_size", "Bytes of the manifest's objects.", bytes(), objects),
         gauge(
+            "manifest_cached",
+            "Memory of cached blocks and index pages.",
+            bytes(),
+            each(|it| it.cached_bytes),
+        ),
+        gauge(
             "manifest_rewrite_backlog",
             "Bytes in the store that this broker has planned to rewrite.",
             bytes(),

@@ -210,7 +210,8 @@ impl Tier {
     #[must_use]
     pub fn manifest_status(&self) -> ManifestStatus {
         let status = self.shared.health.status(&self.catalog.read());
-        ManifestStatus { overdue_deletions: self.deleter.overdue(), ..status }
+        let cached_bytes = self.publisher.reader.cached_bytes();
+        ManifestStatus { overdue_deletions: self.deleter.overdue(), cached_bytes, ..status }
     }
 
     /// Permanently drops the records below `to` from the store. The caller must also trim the partition.

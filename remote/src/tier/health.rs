@@ -36,6 +36,8 @@ pub struct ManifestStatus {
     pub garbage_bytes: u64,
     /// The objects that this log has failed to delete. It keeps trying.
     pub overdue_deletions: u64,
+    /// The memory that cached blocks and index pages take.
+    pub cached_bytes: u64,
 }
 
 #[derive(Default)]

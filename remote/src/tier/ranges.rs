@@ -23,7 +23,7 @@ pub(crate) fn find_partition(log: &Log, name: &str, id: PartitionId) -> Option<P
 /// The part of [`Ranges`] that the handle shares with the tasks.
 pub(crate) struct Publisher {
     catalog: SharedCatalog,
-    reader: Reader,
+    pub reader: Reader,
     /// Held from reading a range until it is sent to its shard, which keeps the last. A stale range would
     /// hide stored records from readers.
     in_order: Mutex<()>,

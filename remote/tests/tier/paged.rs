@@ -105,6 +105,17 @@ fn retention_and_trims_reach_into_pages_and_their_records_leave_the_store() {
 }
 
 #[test]
+fn the_status_counts_cached_blocks_up_to_the_size_of_the_cache() {
+    let mut world = paged(Arc::new(Memory::default()), &["a"]);
+    world.config.cache_bytes = 1 << 20;
+    world.reopen();
+    let before = world.tier().manifest_status().cached_bytes;
+    world.check("a", 0, END);
+    let after = world.tier().manifest_status().cached_bytes;
+    assert!(before < 100_000 && (500_000..=3 << 19).contains(&after), "{before} B, and then {after} B");
+}
+
+#[test]
 fn pages_grow_and_are_recovered() {
     let mut world = paged(Arc::new(Memory::default()), &["a"]);
     world.fill("a", END, 2 * END);

@@ -101,6 +101,10 @@ impl Index {
         self.cache.peek(&page.meta.file)
     }
 
+    pub(crate) fn cached_bytes(&self) -> u64 {
+        self.cache.weight()
+    }
+
     /// Searches the current root, and the pages that `runs_of` has.
     fn search(
         &self,

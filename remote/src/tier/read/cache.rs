@@ -99,6 +99,10 @@ impl ObjectCache {
         self.entries.capacity()
     }
 
+    pub(super) fn bytes(&self) -> u64 {
+        self.entries.weight()
+    }
+
     pub(super) async fn index(
         &self,
         placed: &Placed,

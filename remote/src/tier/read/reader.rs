@@ -118,6 +118,10 @@ impl Reader {
         Reader(Arc::new(Inner { runtime, runs, cache, demand, warnings: LogThrottle::default() }))
     }
 
+    pub(crate) fn cached_bytes(&self) -> u64 {
+        self.0.cache.bytes() + self.0.runs.cached_bytes()
+    }
+
     fn demand(&self) -> MutexGuard<'_, Demand> {
         lock(&self.0.demand)
     }
