@@ -20,7 +20,7 @@ from bucket import KEYS, Bucket, program
 from nodes import TIMEOUT_SECONDS, Cluster, free_address
 from runner import count
 from soak_load import MODES, Churn, Clients, Steady
-from soak_trend import FENCES, QUARANTINE
+from soak_trend import FENCES, QUARANTINE, VICTIMS
 
 #: With these, caches fill and state expires during the warm-up, so that a small leak stands out.
 ACCELERATED = ["engine.cache.bytes=16MiB", "engine.wal.file_bytes=8MiB", "engine.limits.batch_bytes_max=2MiB",
@@ -28,8 +28,6 @@ ACCELERATED = ["engine.cache.bytes=16MiB", "engine.wal.file_bytes=8MiB", "engine
                "engine.segment.seal_age_max_ms=1min", "maintenance.purge_within_ms=5min",
                "groups.offsets_retention_ms=1min", "transactions.id_retention_ms=5min",
                "tier.gc_grace_ms=1min", "tier.check_interval_ms=15s"]
-#: Node 1 is the first controller. Node 3 is never killed, because a restart hides leaks.
-VICTIMS = [1, 2]
 #: The first is longer than the failure timeout, and the second shorter.
 DOWN_SECONDS = [20, 1]
 SAMPLE_SECONDS, REPLAY_SECONDS, TRANSACTION_SECONDS, RETRY_SECONDS = 15, 30, 3, 2
@@ -45,6 +43,8 @@ FENCE = (Path(__file__).parents[2] / "remote/golden/wal-fence").read_bytes()
 LEFT_PER_KILL_MAX = {FENCES: 24, QUARANTINE: 6}
 #: A shard keeps so many quarantined files, and more only within these bytes. A node has one shard.
 QUARANTINE_FILES_KEPT, QUARANTINE_BYTES_MAX = 5, 64 << 20
+#: The blocks and index pages that one manifest's caches hold with the default `tier.cache_bytes`.
+CACHED_BYTES_MAX = 96 << 20
 
 
 class Results:
@@ -180,10 +180,22 @@ class Deployment(Cluster):
             if len(sizes) > QUARANTINE_FILES_KEPT and sum(sizes) > QUARANTINE_BYTES_MAX:
                 self.results.fail("the quarantine exceeds its bound", f"{self.label(node)}: {sizes}")
 
+    def metrics(self, node):
+        with closing(http.client.HTTPConnection(self.admins[node], timeout=SAMPLE_SECONDS)) as admin:
+            admin.request("GET", "/metrics")
+            if (response := admin.getresponse()).status != http.HTTPStatus.OK:
+                raise http.client.HTTPException(response.status)
+            return [it for it in response.read().splitlines() if not it.startswith(b"#")]
+
     def measure_node(self, node, pid):
+        series = self.metrics(node)
+        yield "metric series", len(series)
+        # The replays take hours to fill these caches, so the memory counts without what they may hold.
+        caches = [float(it.split()[-1]) for it in series if it.startswith(b"thalweg_manifest_cached_bytes")]
+        cached = sum(min(it, CACHED_BYTES_MAX) for it in caches)
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-        yield "anonymous memory (MB)", int(status["RssAnon"].split()[0]) * 1024 / MB
-        yield "resident memory (MB)", int(status["VmRSS"].split()[0]) * 1024 / MB
+        yield "anonymous memory (MB)", (int(status["RssAnon"].split()[0]) * 1024 - cached) / MB
+        yield "resident memory (MB)", (int(status["VmRSS"].split()[0]) * 1024 - cached) / MB
         yield "threads", int(status["Threads"])
         yield "descriptors", len(os.listdir(f"/proc/{pid}/fd"))
         # One kill can fill most of the quarantine, so `check_quarantine` judges that by its own bound.
@@ -192,10 +204,6 @@ class Deployment(Cluster):
         yield "segments", segments
         yield "files", len(sizes) - segments
         yield "disk (MB)", sum(sizes.values()) / MB
-        with closing(http.client.HTTPConnection(self.admins[node], timeout=SAMPLE_SECONDS)) as admin:
-            admin.request("GET", "/metrics")
-            if (response := admin.getresponse()).status == http.HTTPStatus.OK:
-                yield "metric series", sum(not it.startswith(b"#") for it in response.read().splitlines())
 
     def measure(self):
         for node, process in list(self.running.items()):

@@ -36,6 +36,10 @@ TOLERANCES = {**ACCELERATED, "bucket objects": (0.1, 2 * 256)}
 LEVEL, GROWS, MISSING = "level", "GROWS", "NO SAMPLES"
 #: These grow with the kills, and soak.py limits them per kill.
 PER_KILL = FENCES, QUARANTINE = "fences", "quarantine"
+#: Node 1 is the first controller. Node 3 is never killed, because a restart hides leaks.
+VICTIMS = [1, 2]
+#: These series start again after each kill.
+RESTARTING = {(f"{kind} memory (MB)", f"node {it}") for kind in ("anonymous", "resident") for it in VICTIMS}
 PLOTTED_POINTS = 60
 
 
@@ -56,15 +60,20 @@ def thirds(points, start, end):
     return parts
 
 
-def verdict(parts, share, amount):
-    """A leak raises the troughs too, unlike a sawtooth, and goes on in the last third, unlike a step."""
+def verdict(parts, share, amount, is_restarting=False):
+    """A leak raises the troughs too, unlike a sawtooth, and goes on in the last third, unlike a step.
+
+    A third may hold little more than one life of a killed node, so only its peaks are sure to be alike.
+    """
     def rises(first, second, third):
         tolerance = max(share * first, amount)
         return third - first > tolerance and third - second > tolerance / 4
     if not all(parts):
         return MISSING
     troughs = [sorted(part)[len(part) // 10] for part in parts]
-    return GROWS if rises(*map(median, parts)) and rises(*troughs) else LEVEL
+    peaks = [sorted(part)[len(part) * 9 // 10] for part in parts]
+    grows = rises(*peaks) if is_restarting else rises(*map(median, parts)) and rises(*troughs)
+    return GROWS if grows else LEVEL
 
 
 def judge(measures, is_accelerated):
@@ -76,7 +85,9 @@ def judge(measures, is_accelerated):
     for measure, subjects in measures.items():
         for subject, points in sorted(subjects.items()) or [("all", [])]:
             parts = thirds(points, WARM_UP_MINUTES if is_judged else 0, end)
-            found = verdict(parts, *tolerances[measure]) if is_judged and subject not in PER_KILL else "-"
+            found = "-"
+            if is_judged and subject not in PER_KILL:
+                found = verdict(parts, *tolerances[measure], (measure, subject) in RESTARTING)
             medians = " | ".join(f"{median(part):,.0f}" if part else "-" for part in parts)
             peak = max((value for _, value in points), default=0)
             print(f"| {measure} | {subject} | {medians} | {peak:,.0f} | {found} |")

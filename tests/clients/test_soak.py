@@ -21,6 +21,13 @@ class Trend(unittest.TestCase):
         for period in range(2, 31):
             self.check(LEVEL, lambda minute, period=period: 80 + 50 * (minute % period) / period)
 
+    def test_a_killed_node_is_judged_by_its_peaks_in_a_run_of_an_hour(self):
+        for offset in range(8):
+            for wanted, growth in (LEVEL, 0), (GROWS, 1):
+                lives = [(it / 4, min(220, 50 + 30 * ((it / 4 + offset) % 8))) for it in range(240)]
+                parts = thirds([(at, value + growth * at) for at, value in lives], WARM_UP_MINUTES, 60)
+                self.assertEqual(verdict(parts, *TOLERANCES["anonymous memory (MB)"], True), wanted)
+
     def test_a_warm_up_a_step_and_a_spike_pass(self):
         self.check(LEVEL, lambda minute: 3 * min(minute, 30))
         self.check(LEVEL, lambda minute: 80 if minute < 60 else 120)
