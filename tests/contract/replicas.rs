@@ -165,11 +165,12 @@ pub(crate) async fn a_write_to_several_replicas_is_refused_whole(mut host: impl 
     assert!(matches!(refuse(a.write(FIRST)).await, ReplicaError::Invalid(_)));
     let large = refuse(b.write(SECOND).append(vec![0; 1 << 20])).await;
     assert!(matches!(large, ReplicaError::Append(AppendError::BatchTooLarge { .. })));
-    let groups = host.stats().await.groups;
+    let before = host.stats().await;
     let both =
         ReplicaWrite::submit_all([a.write(FIRST).append("a"), b.write(SECOND).if_version(1).append("b")]);
     assert_eq!(host.drive(both).await.unwrap(), [Offset(0)..Offset(1), Offset(0)..Offset(1)]);
-    assert_eq!(host.stats().await.groups, groups + 1);
+    let after = host.stats().await;
+    assert_eq!(after.groups - after.markers, before.groups - before.markers + 1);
 }
 
 pub(crate) async fn a_feed_follows_the_writes_and_says_what_it_missed(mut host: impl Host) {
