@@ -43,8 +43,8 @@ FENCE = (Path(__file__).parents[2] / "remote/golden/wal-fence").read_bytes()
 LEFT_PER_KILL_MAX = {FENCES: 24, QUARANTINE: 6}
 #: A shard keeps so many quarantined files, and more only within these bytes. A node has one shard.
 QUARANTINE_FILES_KEPT, QUARANTINE_BYTES_MAX = 5, 64 << 20
-#: The blocks and index pages that one manifest's caches hold with the default `tier.cache_bytes`.
-CACHED_BYTES_MAX = 96 << 20
+#: One manifest's caches hold 1.5 times `tier.cache_bytes`: by default, and with `--accelerated`.
+CACHED_BYTES_MAX, ACCELERATED_CACHED_BYTES_MAX = 96 << 20, 6 << 20
 
 
 class Results:
@@ -136,6 +136,7 @@ class Deployment(Cluster):
         for node, own in self.own.items():
             own += [f"admin.address={self.admins[node]}"]
         self.kills = itertools.cycle(itertools.product(DOWN_SECONDS, VICTIMS))
+        self.cached_bytes_max = ACCELERATED_CACHED_BYTES_MAX if arguments.accelerated else CACHED_BYTES_MAX
         self.backup_names = itertools.cycle(["even", "odd"])
 
     def label(self, node):
@@ -192,7 +193,7 @@ class Deployment(Cluster):
         yield "metric series", len(series)
         # The replays take hours to fill these caches, so the memory counts without what they may hold.
         caches = [float(it.split()[-1]) for it in series if it.startswith(b"thalweg_manifest_cached_bytes")]
-        cached = sum(min(it, CACHED_BYTES_MAX) for it in caches)
+        cached = sum(min(it, self.cached_bytes_max) for it in caches)
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
         yield "anonymous memory (MB)", (int(status["RssAnon"].split()[0]) * 1024 - cached) / MB
         yield "resident memory (MB)", (int(status["VmRSS"].split()[0]) * 1024 - cached) / MB
