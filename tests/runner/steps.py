@@ -156,7 +156,7 @@ class Steps:
         yield replace(self.nextest("openraft 0.9", "full", "all()", old), part="dependencies")
         yield step("all features without the lock file", "dependencies",
                    ["tests/compat/unlocked.py", "--full"])
-        optional = [*self.selection(BENCHMARKS), OPTIONAL_FEATURES, BENCHMARKS.targets]
+        optional = [*self.selection(BENCHMARKS), OPTIONAL_FEATURES, *BENCHMARKS.targets.split()]
         with_features = [
             self.nextest("Rust tests [optional features]", "full", "package(thalweg-bench)", optional),
             *(self.bench(name, "--rounds=1") for name in ("peers", "waiting", "raft", "kafka")),
