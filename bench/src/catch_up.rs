@@ -24,7 +24,7 @@ pub(crate) const INGEST_MB_PER_S: [u32; 2] = [20, 100];
 /// Partitions that are read one after the other.
 const PARTITIONS: usize = 1000;
 /// A load's duration is divided among at most so many trials.
-const TRIALS_MAX: usize = 3;
+const TRIALS_MAX: usize = 5;
 
 /// How much is measured.
 #[derive(Clone, Copy)]
