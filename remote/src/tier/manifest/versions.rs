@@ -8,6 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::catalog::Catalog;
 use super::edit::edit_name;
 use super::version::{Header, Version};
+use crate::backoff::Backoff;
 use crate::store::{CONCURRENT_REQUESTS, Failure, ObjectStore, StoreError};
 use crate::tier::error::TierError;
 
@@ -82,13 +83,15 @@ pub(crate) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> 
 
 pub(super) async fn load_with_versions(store: &dyn ObjectStore) -> Result<Loaded, TierError> {
     const TRIES_MAX: u32 = 5;
-    for last_try in (0..TRIES_MAX).map(|at| at + 1 == TRIES_MAX) {
+    for tries in 1..=TRIES_MAX {
         let Some(last) = last_number(store).await? else { return Ok(Loaded::default()) };
         match load_to(store, last).await {
-            // The owner committed a new snapshot and deleted the versions that were being read.
-            Err(TierError::Store(error)) if error.failure == Failure::NotFound && !last_try => {}
+            // A new snapshot has replaced the versions that were being read, or the last is not visible yet.
+            Err(TierError::Store(error)) if error.failure == Failure::NotFound && tries < TRIES_MAX => {
+                tokio::time::sleep(Backoff::NOT_FOUND.delay(tries)).await;
+            }
             // The bytes may have been corrupted in transit.
-            Err(TierError::Damaged { .. }) if !last_try => {}
+            Err(TierError::Damaged { .. }) if tries < TRIES_MAX => {}
             loaded => return loaded,
         }
     }

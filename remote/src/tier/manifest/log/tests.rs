@@ -3,7 +3,7 @@
 use std::any::Any;
 
 use super::*;
-use crate::store::{Deleter, Hook, Hooked, Memory, ObjectInfo, Request, StoreError, StoreFuture};
+use crate::store::{Deleter, Hook, Hooked, Memory, ObjectInfo, Operation, Request, StoreError, StoreFuture};
 use crate::tier::manifest::edit::tests::{object, partition, run};
 use crate::tier::manifest::file_set::epoch_start;
 use crate::tier::manifest::repair::find_lost;
@@ -196,4 +196,39 @@ async fn a_version_counts_as_lost_if_a_node_that_was_behind_has_taken_its_name()
     behind.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap_err();
     assert!(store.info(&edit_name(lost)).await.unwrap().is_some());
     assert_eq!(find_lost(&*store, 1..=lost + 1, true).await.unwrap(), Some(lost));
+}
+
+/// Lists every object, but serves none until this time.
+struct InvisibleUntil(tokio::time::Instant);
+
+impl Hook for InvisibleUntil {
+    async fn handle<T: Any + Send>(
+        &self,
+        request: Request<'_>,
+        send: StoreFuture<'_, T>,
+    ) -> Result<T, StoreError> {
+        if request.operation == Operation::Get && tokio::time::Instant::now() < self.0 {
+            return Err(StoreError::new(
+                "memory:",
+                Operation::Get,
+                request.name,
+                Failure::NotFound,
+                "too new",
+            ));
+        }
+        send.await
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_load_waits_briefly_for_a_listed_version_to_become_visible() {
+    let (store, copy) = stores();
+    let manifest = open(&store, &copy, 1).await;
+    let invisible_for = |seconds| {
+        let until = tokio::time::Instant::now() + std::time::Duration::from_secs(seconds);
+        Hooked::new(store.clone(), InvisibleUntil(until))
+    };
+    assert_eq!(load(&*invisible_for(1)).await.unwrap(), *manifest.catalog().read());
+    let missing = load(&*invisible_for(3)).await.unwrap_err();
+    assert!(matches!(&missing, TierError::Store(error) if error.failure == Failure::NotFound), "{missing}");
 }
