@@ -10,10 +10,6 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Between reads of an object that a listing or the manifest names, but that is not found. It was either
-    /// deleted meanwhile, or is so new that the store does not serve it yet.
-    pub(crate) const NOT_FOUND: Backoff = Backoff { first_ms: 100, max_ms: 800 };
-
     /// The delay after this many consecutive failures, counted from 1.
     pub(crate) fn delay(self, failures: u32) -> Duration {
         Duration::from_millis(self.delay_ms(failures))

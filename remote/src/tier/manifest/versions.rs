@@ -76,19 +76,27 @@ pub(super) struct Loaded {
     pub lost: Option<u64>,
 }
 
-/// Loads the root that a store has. An empty store has an empty one.
+/// Loads the root that a store has. An empty store has an empty one. It retries without a delay, because
+/// some callers have no timer.
 pub(crate) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> {
-    Ok(load_with_versions(store).await?.root)
+    Ok(load_retrying(store, None).await?.root)
 }
 
+/// Loads for a writer, whose predecessor may have committed a version that the store does not serve yet.
 pub(super) async fn load_with_versions(store: &dyn ObjectStore) -> Result<Loaded, TierError> {
+    load_retrying(store, Some(Backoff { first_ms: 100, max_ms: 800 })).await
+}
+
+async fn load_retrying(store: &dyn ObjectStore, backoff: Option<Backoff>) -> Result<Loaded, TierError> {
     const TRIES_MAX: u32 = 5;
     for tries in 1..=TRIES_MAX {
         let Some(last) = last_number(store).await? else { return Ok(Loaded::default()) };
         match load_to(store, last).await {
             // A new snapshot has replaced the versions that were being read, or the last is not visible yet.
             Err(TierError::Store(error)) if error.failure == Failure::NotFound && tries < TRIES_MAX => {
-                tokio::time::sleep(Backoff::NOT_FOUND.delay(tries)).await;
+                if let Some(backoff) = backoff {
+                    tokio::time::sleep(backoff.delay(tries)).await;
+                }
             }
             // The bytes may have been corrupted in transit.
             Err(TierError::Damaged { .. }) if tries < TRIES_MAX => {}

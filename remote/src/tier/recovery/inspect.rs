@@ -9,7 +9,6 @@ use thalweg::segment::Run;
 use thalweg::{FileNumber, Offset};
 use tokio::task::JoinSet;
 
-use crate::backoff::Backoff;
 use crate::store::{Failure, ObjectStore, StoreError};
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry};
@@ -29,15 +28,13 @@ const RELOADS_MAX: u32 = 4;
 /// # Errors
 /// [`TierError`].
 pub async fn read_catalog(store: &dyn ObjectStore) -> Result<Catalog, TierError> {
-    let mut reloads = 0;
+    let mut retries = 0..RELOADS_MAX;
     loop {
         let mut catalog = load(store).await?;
         match expand(store, &mut catalog).await {
-            // The owner has replaced a page meanwhile, or a new page is not visible yet.
-            Err(TierError::Store(error)) if error.failure == Failure::NotFound && reloads < RELOADS_MAX => {
-                reloads += 1;
-                tokio::time::sleep(Backoff::NOT_FOUND.delay(reloads)).await;
-            }
+            // The owner has replaced a page meanwhile.
+            Err(TierError::Store(error))
+                if error.failure == Failure::NotFound && retries.next().is_some() => {}
             expanded => return expanded.map(|()| catalog),
         }
     }

@@ -7,7 +7,6 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use thalweg::{Offset, StateSnapshot};
 
 use super::bundle::{Bundle, Entry, decode, encode};
-use crate::backoff::Backoff;
 use crate::mutex::lock;
 use crate::store::confirmed::{CONFIRMED_READS_MAX, read_confirmed};
 use crate::store::{Deleter, Deletion, Failure, ObjectStore, StoreError};
@@ -91,9 +90,7 @@ impl Archive {
             listings += 1;
             match self.read_new().await {
                 Ok(()) => *refreshed = lock(&self.known).refreshes,
-                Err(error) if error.failure == Failure::NotFound && listings < LISTINGS_MAX => {
-                    tokio::time::sleep(Backoff::NOT_FOUND.delay(listings)).await;
-                }
+                Err(error) if error.failure == Failure::NotFound && listings < LISTINGS_MAX => {}
                 Err(error) => return Err(error),
             }
         }

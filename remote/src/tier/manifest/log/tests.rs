@@ -221,14 +221,27 @@ impl Hook for InvisibleUntil {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_load_waits_briefly_for_a_listed_version_to_become_visible() {
+async fn a_writer_waits_briefly_for_a_listed_version_to_become_visible() {
     let (store, copy) = stores();
     let manifest = open(&store, &copy, 1).await;
     let invisible_for = |seconds| {
         let until = tokio::time::Instant::now() + std::time::Duration::from_secs(seconds);
         Hooked::new(store.clone(), InvisibleUntil(until))
     };
-    assert_eq!(load(&*invisible_for(1)).await.unwrap(), *manifest.catalog().read());
-    let missing = load(&*invisible_for(3)).await.unwrap_err();
+    let loaded = load_with_versions(&*invisible_for(1)).await.unwrap();
+    assert_eq!(loaded.root, *manifest.catalog().read());
+    let missing = load_with_versions(&*invisible_for(3)).await.err().unwrap();
     assert!(matches!(&missing, TierError::Store(error) if error.failure == Failure::NotFound), "{missing}");
+}
+
+#[test]
+fn a_reader_without_a_timer_gets_an_error_for_a_missing_version() {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
+        let (store, copy) = stores();
+        let mut manifest = open(&store, &copy, 1).await;
+        manifest.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();
+        store.delete(&edit_name(1)).await.unwrap();
+        let missing = crate::tier::read_catalog_root(&*store).await.unwrap_err();
+        assert!(matches!(&missing, TierError::Store(it) if it.failure == Failure::NotFound), "{missing}");
+    });
 }
