@@ -80,10 +80,16 @@ fn check(path: &Path, offsets: std::ops::Range<u64>) {
 
 /// All files below a directory.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
-    paths
-        .flat_map(|it| fs::read(&it).map_or_else(|_| files(&it), |bytes| [(it.clone(), bytes)].into()))
-        .collect()
+    let mut all = BTreeMap::new();
+    for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+        match fs::read(&path) {
+            Ok(bytes) => _ = all.insert(path, bytes),
+            // A running log has renamed or deleted the file since the listing.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return files(dir),
+            Err(_) => all.extend(files(&path)),
+        }
+    }
+    all
 }
 
 /// A file system of 8 MiB.
