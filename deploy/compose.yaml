@@ -3,7 +3,7 @@
 name: thalweg
 
 x-node: &node
-  image: thalweg:0.1.3
+  image: thalweg:0.1.4
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 60s
