@@ -6,6 +6,8 @@
 The cargo arguments select the test build (see tests/selection). Additions pass. An item may move if its old
 path remains as a `pub use` or a type alias, also to another crate of the workspace. The items behind the
 feature `etcd` are checked only with that feature. With --release, a passing check rewrites the list.
+
+The list of the crates in CLOSED does not grow: their new types and functions must be private or hidden.
 """
 
 import json
@@ -29,6 +31,9 @@ LIST = HERE / "rust-api.txt"
 FORMAT_VERSION = 57
 #: The test suites' own support code, which no program can depend on.
 EXCLUDED = "thalweg_tests"
+#: The statuses of the C API, which gains new ones. Its hidden module is public only for the Python module.
+C_STATUS = "thalweg_c::status::Status"
+CLOSED = ("thalweg_bench::", "thalweg_broker::", "thalweg_cluster::", "thalweg_tuning::")
 TYPES = ("struct", "enum", "trait")
 #: Compiler-internal traits, which stable Rust cannot name.
 UNSTABLE = {"Freeze", "UnsafeUnpin", "StructuralPartialEq", "TrivialClone"}
@@ -230,7 +235,7 @@ def type_facts(item: Item, name: str, render: Renderer) -> Iterator[str]:
         yield from trait_facts(item, render)
     elif item.kind == "enum":
         variants = item.children(item.inner["variants"])
-        if item.exhaustive:
+        if item.exhaustive and name != C_STATUS:
             yield f"exhaustive {' | '.join(sorted(variant.name for variant in variants))}"
         for variant in variants:
             yield f"variant {variant.name}"
@@ -310,6 +315,26 @@ def compare(listed: set[Fact], crates: list[Json], features: set[Fact]) -> list[
     return sorted(breaks)
 
 
+def additions(listed: set[Fact], crates: list[Json], closed: tuple[str, ...]) -> tuple[set[Fact], set[Fact]]:
+    """What the `closed` crates have gained: all facts, and those that the API reference shows."""
+    def without_hidden(crate: Json) -> Json:
+        shown = {id: data for id, data in crate["index"].items() if "doc(hidden)" not in str(data["attrs"])}
+        return {**crate, "index": shown}
+
+    subjects = {subject for subject, _ in listed}
+    new = {fact for fact in Api(crates, subjects).facts() if fact[0].startswith(closed)} - listed
+    shown = Api([without_hidden(crate) for crate in crates], subjects).facts()
+    return new, {fact for fact in shown if fact in new and "::_::" not in fact[0]}
+
+
+def must_hide(listed: set[Fact], shown: set[Fact]) -> list[str]:
+    """A listed type may still gain the field of a setting, the variant of an error, or a trait."""
+    subjects = {subject for subject, _ in listed}
+    items = {subject for subject, _ in shown} - subjects
+    items |= {f"{subject}: {fact}" for subject, fact in shown if subject in subjects and "fn " in fact[:9]}
+    return [f"{item}: is new, so make it private or #[doc(hidden)]" for item in sorted(items)]
+
+
 def main() -> int:
     arguments = [argument for argument in sys.argv[1:] if argument != "--release"]
     listed, features = listing.read(LIST), set(feature_facts())
@@ -318,9 +343,11 @@ def main() -> int:
             sys.exit("--release needs the feature thalweg-cli/etcd")
         listed = {fact for fact in listed if not any("::Etcd" in text for text in fact)}
     crates = document(arguments)
-    code = listing.report("Rust API", listed, compare(listed, crates, features))
+    new, shown = additions(listed, crates, CLOSED)
+    code = listing.report("Rust API", listed, compare(listed, crates, features) + must_hide(listed, shown))
     if code == 0 and "--release" in sys.argv:
-        listing.write(LIST, {*Api(crates, set()).facts(), *features})
+        names = {subject for subject, _ in listed}
+        listing.write(LIST, {*Api(crates, names).facts(), *features} - (new - shown))
     return code
 
 

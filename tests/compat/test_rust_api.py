@@ -50,6 +50,18 @@ class Changes(unittest.TestCase):
         planted = "pub mod planted { pub enum Planted { NoSalt } pub fn plant(_: Planted) {} }"
         self.assertEqual(set(rust_api.Api(document(RELEASED + planted), set()).facts()), self.listed)
 
+    def test_a_closed_crate_may_gain_only_hidden_items(self):
+        for addition, errors in [
+            ("pub struct New;", 1),
+            ("impl Log { pub fn new() {} }", 1),
+            ("#[doc(hidden)] pub mod new { pub struct New; }", 0),
+            ("mod new { pub struct New; } #[doc(hidden)] pub use new::New;", 0),
+            ("impl Log { #[doc(hidden)] pub fn new() {} }", 0),
+        ]:
+            new, shown = rust_api.additions(self.listed, document(RELEASED + addition), ("lib::",))
+            self.assertTrue(new)
+            self.assertEqual((len(rust_api.must_hide(self.listed, shown)), bool(shown)), (errors, bool(errors)))
+
     def breaks(self, old, new):
         self.assertIn(old, RELEASED)
         return rust_api.compare(self.listed, document(RELEASED.replace(old, new)), set())
