@@ -140,6 +140,8 @@ pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
 pub use mailbox::request::ControlError;
 #[doc(hidden)]
 pub use mailbox::slot::block_on;
+#[doc(hidden)]
+pub use mailbox::unreported::{CallerThread, Unreported};
 pub use mailbox::watermarks::Watermarks;
 pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 #[doc(hidden)]

@@ -63,6 +63,12 @@ bugs! {
     JointPartUnmarked,
     /// The active WAL file takes further groups when it is full.
     WalFileOverfilled,
+    /// Once an append has reported a loss, no flush does.
+    AppendHidesLossFromFlush,
+    /// A refusal that is harmless for one partition of an atomic append counts as harmless for all.
+    AtomicRefusalHarmless,
+    /// An atomic append that reports a loss lifts only the fence of its first partition.
+    OnlyFirstFenceLifted,
 
     // Reading.
 

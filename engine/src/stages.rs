@@ -95,6 +95,7 @@ impl Letter {
             reply,
             budget,
             loss_epoch: 0,
+            thread: crate::mailbox::unreported::CallerThread::current(),
         }))
     }
 }

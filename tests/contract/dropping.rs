@@ -16,6 +16,7 @@ fn too_large() -> Record {
 
 #[track_caller]
 fn cause(error: AppendError) -> AppendError {
+    assert!(!error.is_retryable() && error.to_string().contains("`resume`"), "{error}");
     let AppendError::EarlierAppendLost { cause, .. } = error else { panic!("{error}") };
     AppendError::clone(&cause)
 }
@@ -86,6 +87,17 @@ pub(crate) async fn a_dropped_atomic_append_fences_all_its_partitions(mut host: 
         assert!(matches!(cause(error), AppendError::BatchTooLarge { .. }));
         assert_eq!(host.append(&p, "after the report").await, 0);
     }
+}
+
+pub(crate) async fn a_partition_of_another_log_fails_the_flushes_of_an_atomic_append(mut host: impl Host) {
+    host.open().await;
+    let ours = host.create("p").await;
+    let mut other = simulated::open(&SimDisk::new(1), &small()).unwrap();
+    let foreign = other.block_on(other.log().start_create("p", PartitionConfig::default())).unwrap();
+    assert_eq!(ours.id(), foreign.id());
+    drop(host.log().append_atomic(vec![(ours.clone(), "a".into()), (foreign.clone(), "b".into())]));
+    host.drive(ours.flush()).await.unwrap_err();
+    other.block_on(foreign.flush()).unwrap_err();
 }
 
 pub(crate) async fn a_failed_condition_is_no_loss(mut host: impl Host) {

@@ -136,6 +136,7 @@ macro_rules! contract {
                 dropping::one_report_covers_all_tickets_refused_before_it
                 dropping::a_dropped_atomic_append_fences_all_its_partitions
                 dropping::a_failed_condition_is_no_loss
+                dropping::a_partition_of_another_log_fails_the_flushes_of_an_atomic_append
                 dropping::flush_fails_until_a_caller_has_read_the_refusal
                 latest::latest_is_the_moment_of_read
                 latest::latest_keeps_its_place_among_queued_appends

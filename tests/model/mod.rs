@@ -3,6 +3,9 @@
 //!
 //! `THALWEG_MODEL_SEEDS=from..to` runs other seeds; a failure prints its seed and its last steps.
 
+pub(crate) mod flush;
+mod history;
+
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -18,6 +18,7 @@ THALWEG_BROKER_JOBS      2       of those at once
 THALWEG_LARGE_MIB        64      MiB of the large records in simulated brokers
 THALWEG_SIM_SAME         +200    worlds that are run twice and compared
 THALWEG_MODEL_SEEDS      +2000   runs against the model
+THALWEG_FLUSH_SEEDS      +1000   runs against the contract of flush
 THALWEG_POINTS           100000  simulated power cuts
 THALWEG_CUT_EVERY        1       one case in so many is tried, in sweeps of power cuts and corruption
 THALWEG_PLANTED          all     planted bugs that are searched for

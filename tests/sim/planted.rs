@@ -30,6 +30,7 @@ use thalweg::planted::Planted;
 use thalweg_tests::scoreboard;
 
 use crate::failures::regressions;
+use crate::model::flush::flush_keeps_its_contract;
 use crate::sim::run;
 use crate::sim::shrink::{Failure, keep_panics, live};
 use crate::sim::swarm::{Kind, Swarm};
@@ -48,7 +49,10 @@ const SAMPLE: [&str; 8] = [
     "NoReserve",
 ];
 /// Fixed bugs that few worlds show, each with its regression test.
-const REGRESSIONS: [(Planted, fn()); 4] = [
+const REGRESSIONS: [(Planted, fn()); 7] = [
+    (Planted::AppendHidesLossFromFlush, flush_keeps_its_contract),
+    (Planted::AtomicRefusalHarmless, flush_keeps_its_contract),
+    (Planted::OnlyFirstFenceLifted, flush_keeps_its_contract),
     (Planted::MaintenanceStoppedEarly, regressions::a_close_answers_the_appends_that_wait_for_a_wal_file),
     (Planted::SealSkipsDeleting, regressions::sealing_keeps_a_partition_until_its_deletion_is_durable),
     (Planted::RollRetriedAtOnce, regressions::a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare),

@@ -15,9 +15,10 @@ use crate::mailbox::Request;
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::atomic::{AtomicAppend, AtomicPart};
 use crate::mailbox::burst::burst_blocking;
-use crate::mailbox::loss::{Refusal, RefusedBy};
+use crate::mailbox::loss::{Destination, Refusal, RefusedBy};
 use crate::mailbox::request::{ATOMIC_OVERHEAD, AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
+use crate::mailbox::unreported::CallerThread;
 use crate::record::Batch;
 
 /// One shard's batches of an atomic append.
@@ -26,7 +27,6 @@ struct ShardParts {
     /// For each batch, its index in the append as the caller gave it.
     indexes: Vec<usize>,
     parts: SmallVec<[Part; 1]>,
-    loss_epoch: u64,
 }
 
 impl Log {
@@ -52,19 +52,19 @@ impl Log {
         }
         let split = |(partition, expected, batch)| (partition, (expected, batch));
         let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().map(split).unzip();
-        // Ids begin at 0 in each log, so another log's partition must not be mistaken for one of ours.
-        let ours = || partitions.iter().filter(|partition| self.owns(partition));
-        let all = || ours().map(|partition| (partition.link.mailbox.losses(), partition.id));
-        let refuse = |error| Ticket::refused(Refusal::new(error, RefusedBy::Caller, all()));
-        let by_shard = match self.split_by_shard(&partitions, batches) {
-            Ok(by_shard) if by_shard.is_empty() => return Ticket::ready(Ok(Vec::new())),
-            Ok(by_shard) => by_shard,
-            Err(error) => return refuse(error),
-        };
-        if let Err(refusal) = all().try_for_each(|(losses, id)| losses.check_new(id)) {
-            return Ticket::refused(refusal.also_for(RefusedBy::Caller, all()));
+        let with_records = partitions.iter().zip(&batches).filter(|(_, (_, batch))| batch.count() > 0);
+        let destinations = Vec::from_iter(with_records.map(|(partition, _)| partition.destination()));
+        let (by, thread) = (RefusedBy::Caller, CallerThread::current());
+        if let Some(foreign) = partitions.iter().find(|partition| !self.owns(partition)) {
+            // Ids begin at 0 in each log, so this error must not excuse one of our partitions.
+            let error = AppendError::NoSuchPartition(foreign.id);
+            return Ticket::refused(Refusal::losing(error, by, thread, destinations));
         }
-        self.send_atomic(&partitions, by_shard).unwrap_or_else(refuse)
+        let sent = self.split_by_shard(&partitions, batches).and_then(|by_shard| {
+            destinations.iter().try_for_each(|to| to.losses.check_new(to.partition))?;
+            self.send_atomic(&destinations, by_shard)
+        });
+        sent.unwrap_or_else(|error| Ticket::refused(Refusal::new(error, by, thread, destinations)))
     }
 
     /// As [`append_atomic_if`](Self::append_atomic_if), and waits for the result. On one shard it is as fast
@@ -102,9 +102,6 @@ impl Log {
             if total > u64::from(limit) {
                 return Err(AppendError::BatchTooLarge { partition: partition.id, size: total, limit });
             }
-            if !self.owns(partition) {
-                return Err(AppendError::NoSuchPartition(partition.id));
-            }
             let mailbox = &partition.link.mailbox;
             let part = Part { partition: partition.id, batch, expected, bytes_max };
             match by_shard.iter_mut().find(|known| known.shard == mailbox.shard()) {
@@ -116,7 +113,6 @@ impl Log {
                     shard: mailbox.shard(),
                     indexes: vec![index],
                     parts: smallvec::smallvec![part],
-                    loss_epoch: mailbox.losses().epoch(),
                 }),
             }
         }
@@ -151,9 +147,12 @@ impl Log {
 
     fn send_atomic(
         &self,
-        partitions: &[Partition],
+        destinations: &[Destination],
         by_shard: Vec<ShardParts>,
     ) -> Result<Ticket<AtomicAppendResult>, AppendError> {
+        if by_shard.is_empty() {
+            return Ok(Ticket::ready(Ok(Vec::new())));
+        }
         let slot = Arc::new(Slot::new());
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
         let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
@@ -170,13 +169,14 @@ impl Log {
         }
         let transaction = if spans { self.inner.next_atomic.fetch_add(1, Ordering::Relaxed) } else { 0 };
         let needs_votes = spans && by_shard.iter().flat_map(|it| &it.parts).any(|it| it.expected.is_some());
-        let partitions = partitions.iter().map(|it| (it.link.mailbox.losses().clone(), it.id)).collect();
-        let atomic = AtomicAppend::new(transaction, mailboxes, partitions, needs_votes, slot.clone());
-        let mut waiting = Vec::new();
-        for ShardParts { shard, indexes, parts, loss_epoch } in by_shard {
+        let atomic =
+            AtomicAppend::new(transaction, mailboxes, destinations.to_vec(), needs_votes, slot.clone());
+        let (mut waiting, thread) = (Vec::new(), CallerThread::current());
+        for ShardParts { shard, indexes, parts } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();
+            let loss_epoch = destinations[indexes[0]].epoch;
             let reply = AppendReply::Atomic(AtomicPart { atomic: atomic.clone(), indexes: indexes.into() });
-            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
+            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch, thread };
             match link(shard).mailbox.send(Request::Append(request)) {
                 Ok(waiter) => waiting.extend(waiter),
                 Err((request, error)) => request.refuse(error),

@@ -259,8 +259,9 @@ impl Engine {
     ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: appends that it had accepted may not be stored.
-    /// [`AppendError::EarlierAppendLost`] if an append whose ticket was dropped was refused, and no caller
-    /// has been told. [`AppendError::BackgroundFailed`] if a background job is failing.
+    /// [`AppendError::EarlierAppendLost`] if a lost append still fences a partition: see
+    /// [`Partition::flush`](crate::Partition::flush). [`AppendError::BackgroundFailed`] if a background job
+    /// is failing.
     pub fn close(self) -> Result<(), AppendError> {
         let log = self.log.clone();
         drop(self);

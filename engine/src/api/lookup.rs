@@ -1,4 +1,4 @@
-//! Small reads of a partition: one record, the last few records, and the end of the earlier appends.
+//! Small reads of a partition: one record, and the last few records.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -30,7 +30,7 @@ type Answer<T> = Result<T, PartitionError<FetchError>>;
 pub struct Lookup<T>(Pin<Box<dyn Future<Output = Answer<T>> + Send>>);
 
 impl<T> Lookup<T> {
-    fn new(
+    pub(super) fn new(
         partition: Partition,
         read: impl Future<Output = Result<T, FetchError>> + Send + 'static,
     ) -> Lookup<T> {
@@ -103,39 +103,8 @@ impl Partition {
         })
     }
 
-    /// Waits until the earlier appends are durable, also those with [`Ack::Accepted`], and returns the offset
-    /// after them. For a replica it returns the high watermark.
-    ///
-    /// # Errors
-    /// [`FetchError::Ended`] with [`EarlierAppendLost`], while an append was refused and no caller has read
-    /// that from a ticket. If its ticket was dropped, wait for another append: that fails with the same
-    /// error, and then the partition takes appends again.
-    ///
-    /// [`Ack::Accepted`]: crate::Ack::Accepted
-    /// [`EarlierAppendLost`]: crate::AppendError::EarlierAppendLost
-    pub fn flush(&self) -> Lookup<Offset> {
-        let this = self.clone();
-        Lookup::new(self.clone(), async move {
-            this.link.mailbox.check_process()?;
-            let losses = this.link.mailbox.losses();
-            // Another caller may receive the report of a loss while this waits.
-            let epoch = losses.epoch();
-            let missing_before = losses.missing_since(this.id, epoch);
-            let mut unflushed = this.latest().await?;
-            let missing = missing_before.or_else(|| losses.missing_since(this.id, epoch));
-            while !unflushed.is_empty() {
-                let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
-                unflushed.start = match this.fetch(unflushed.start, options).await {
-                    Err(FetchError::BelowLogStart { log_start, .. }) => log_start,
-                    fetched => fetched?.end,
-                };
-            }
-            missing.map_or(Ok(unflushed.end), |error| Err(error.into()))
-        })
-    }
-
     /// The offsets from the durable end to the end of all earlier appends.
-    async fn latest(&self) -> Result<std::ops::Range<Offset>, FetchError> {
+    pub(super) async fn latest(&self) -> Result<std::ops::Range<Offset>, FetchError> {
         let found =
             send(self.id, &self.link, ReadFrom::Latest, FetchOptions::default(), FetchKind::Plain, true)
                 .await?;

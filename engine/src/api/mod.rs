@@ -9,6 +9,7 @@ mod derived;
 pub(crate) mod engine;
 pub(crate) mod feed;
 pub(crate) mod fetching;
+mod flush;
 mod in_memory;
 pub(crate) mod log;
 pub(crate) mod lookup;

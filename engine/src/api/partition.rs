@@ -17,13 +17,14 @@ use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::burst::{burst_blocking, burst_here};
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
-use crate::mailbox::loss::{Refusal, RefusedBy};
+use crate::mailbox::loss::{Destination, Refusal, RefusedBy};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{
     AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part,
 };
 use crate::mailbox::slot::{Slot, SlotPool};
+use crate::mailbox::unreported::CallerThread;
 use crate::mailbox::watermarks::Watermarks;
 use crate::mailbox::write::WriteResult;
 use crate::mailbox::{Mailbox, Refused, Request};
@@ -132,15 +133,16 @@ impl Partition {
     /// Appends with explicit options.
     #[doc(hidden)]
     pub fn append_with(&self, batch: impl Into<Batch>, options: AppendOptions) -> Ticket<AppendResult> {
-        let backlog = |made| self.link.mailbox.check_backlog().map(|()| made);
-        let made = self.request(batch.into(), options);
-        match made.and_then(|made| backlog(made).map_err(|error| self.refusal(error))) {
+        match self
+            .request(batch.into(), options)
+            .and_then(|made| self.link.mailbox.check_backlog().map(|()| made))
+        {
             Ok((request, slot)) => {
                 let pool = Some(self.link.pool.clone());
                 let send = || Ticket::send(&self.link.mailbox, slot, pool, Request::Append(request));
                 if options.ack == Ack::Accepted { burst_here(false, send) } else { send() }
             }
-            Err(refusal) => Ticket::refused(refusal),
+            Err(error) => Ticket::refused(self.refusal(error)),
         }
     }
 
@@ -154,7 +156,8 @@ impl Partition {
         batch: impl Into<Batch>,
         options: AppendOptions,
     ) -> Result<Ticket<AppendResult>, TryAppendError> {
-        let (request, slot) = self.request(batch.into(), options).map_err(Refusal::received)?;
+        let (request, slot) =
+            self.request(batch.into(), options).map_err(|error| self.refusal(error).received())?;
         let sent = slot.clone();
         match self.link.mailbox.try_send(Request::Append(request)) {
             Ok(()) => Ok(Ticket::sent(&self.link.mailbox, sent, self.link.pool.clone())),
@@ -167,13 +170,16 @@ impl Partition {
         }
     }
 
-    fn request(&self, batch: Batch, options: AppendOptions) -> Result<(AppendRequest, AppendSlot), Refusal> {
-        self.link.mailbox.check_process().map_err(|error| self.refusal(error))?;
+    fn request(
+        &self,
+        batch: Batch,
+        options: AppendOptions,
+    ) -> Result<(AppendRequest, AppendSlot), AppendError> {
+        self.link.mailbox.check_process()?;
         let losses = self.link.mailbox.losses();
         let loss_epoch = losses.epoch();
         losses.check_new(self.id)?;
-        let checked = check_batch_shape(&self.link.limits, self.id, &batch);
-        let bytes_max = checked.map_err(|error| self.refusal(error))?;
+        let bytes_max = check_batch_shape(&self.link.limits, self.id, &batch)?;
         let slot = self.link.pool.take();
         let part = Part { partition: self.id, batch, expected: options.expected_offset, bytes_max };
         let request = AppendRequest {
@@ -182,12 +188,20 @@ impl Partition {
             reply: AppendReply::One(slot.clone()),
             budget: bytes_max,
             loss_epoch,
+            thread: CallerThread::current(),
         };
         Ok((request, slot))
     }
 
     fn refusal(&self, error: AppendError) -> Refusal {
-        Refusal::new(error, RefusedBy::Caller, [(self.link.mailbox.losses(), self.id)])
+        let destination = (error != AppendError::EmptyBatch(self.id)).then(|| self.destination());
+        Refusal::new(error, RefusedBy::Caller, CallerThread::current(), destination)
+    }
+
+    /// This partition, as the destination of an append that is made now.
+    pub(super) fn destination(&self) -> Destination {
+        let losses = self.link.mailbox.losses().clone();
+        Destination { epoch: losses.epoch(), losses, partition: self.id }
     }
 
     /// Reads durable records starting at `from`, and waits at the end for more.

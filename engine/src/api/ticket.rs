@@ -20,9 +20,9 @@ use crate::mailbox::{Mailbox, Request, Waiting};
 /// order in which they were made. [`try_submit`](crate::PreparedAppend::try_submit) refuses instead.
 ///
 /// An append whose ticket is dropped is stored all the same. If it is refused, so are later appends to its
-/// partition, with [`AppendError::EarlierAppendLost`], until a caller has received that error; `close`
-/// returns it if none has. This starts with the drop: appends made while the ticket is still held may be
-/// stored. Such appends may hold 1 GiB for each shard while they wait ([`AppendError::Backlog`]).
+/// partition, as [`Partition::flush`](crate::Partition::flush) describes. This starts with the drop: appends
+/// made while the ticket is still held may be stored. Appends with dropped tickets may hold 1 GiB for each
+/// shard while they wait ([`AppendError::Backlog`]).
 #[must_use = "await or wait for the ticket to learn whether the request succeeded"]
 pub struct Ticket<T> {
     slot: Option<Arc<Slot<T>>>,
@@ -139,6 +139,18 @@ impl<T> Ticket<T> {
         self.slot.as_ref().is_some_and(|slot| slot.is_ready() || self.inherited().is_some())
     }
 
+    /// Resolves when [`wait`](Self::wait) would not block, and leaves the result unread. The bindings read it
+    /// only when they hand it to the program, so that a refusal which never gets there counts as a loss.
+    #[doc(hidden)]
+    pub async fn finished(self) -> Self {
+        std::future::poll_fn(|context| match &self.slot {
+            Some(slot) if self.inherited().is_none() => slot.poll_ready(context),
+            _ => Poll::Ready(()),
+        })
+        .await;
+        self
+    }
+
     /// Blocks until the result is there. A caller that waits for one append after another spins first, if
     /// commits end within `threads.poll_us` and the machine has a core for it; otherwise it sleeps.
     ///
@@ -177,8 +189,7 @@ impl<T> Ticket<Result<T, AppendError>> {
     /// A ticket for an append that was refused before it was queued.
     pub(crate) fn refused(refusal: Refusal) -> Self {
         let slot = Arc::new(Slot::new());
-        slot.attach(refusal.receipts);
-        slot.fill(Err(refusal.error));
+        slot.fill_tracked(Err(refusal.error), refusal.receipt);
         Ticket::new(slot, None, Vec::new(), None)
     }
 }

@@ -87,10 +87,8 @@ impl Pipeline {
         match arrival {
             Arrival::Control(request) => take_control(self, state, request, formed),
             Arrival::Append(request) => {
-                if let Err(refusal) = self.admit(state, &request) {
-                    let budget = request.budget;
-                    request.refuse_with(refusal);
-                    return Taken::Answered { budget };
+                if let Err(error) = self.admit(state, &request) {
+                    return Taken::Answered { budget: request.reject(error, self.mailbox.losses()) };
                 }
                 take_append(&mut state.partitions, request, &mut self.assigned, formed);
             }

@@ -6,9 +6,8 @@ use crate::append::admit::admit;
 use crate::append::committer::{Admission, Committer};
 use crate::append::pipeline::Pipeline;
 use crate::mailbox::append::AppendError;
-use crate::mailbox::loss::Refusal;
 use crate::mailbox::priority::Priority;
-use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Part, Queued};
+use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Queued};
 use crate::read::wait::resolve_latest;
 use crate::state::State;
 
@@ -16,21 +15,17 @@ impl Pipeline {
     /// The report of a lost append that `arrival` was queued after, if there is one.
     pub(super) fn loss_before(&self, arrival: &Arrival) -> Option<AppendError> {
         let Arrival::Append(request) = arrival else { return None };
-        let losses = self.mailbox.losses();
-        let check = |part: &Part| losses.check_queued(part.partition, request.loss_epoch).err();
-        request.parts.iter().find_map(check).map(|refusal| refusal.error)
+        request.check_losses(self.mailbox.losses()).err()
     }
 
     /// Step 1 for the append at the head of the queue.
-    pub(super) fn admit(&self, state: &State, request: &AppendRequest) -> Result<(), Refusal> {
+    pub(super) fn admit(&self, state: &State, request: &AppendRequest) -> Result<(), AppendError> {
         // Other shards may already have stored their parts, so this shard cannot refuse its own.
         if matches!(&request.reply, AppendReply::Atomic(part) if part.atomic.spans_shards()) {
             return Ok(());
         }
-        let losses = self.mailbox.losses();
-        request.check_losses(losses)?;
-        let admitted = admit(&state.partitions, request, self.config.opaque.is_some());
-        admitted.map_err(|error| request.refusal(error, losses))
+        request.check_losses(self.mailbox.losses())?;
+        admit(&state.partitions, request, self.config.opaque.is_some())
     }
 }
 

@@ -4,12 +4,10 @@
 //! when that reaches the head of its queue, and processes no later request until all have voted. Atomic
 //! appends have the same order on every shard, so the votes cannot deadlock.
 
-use std::sync::Arc;
-
 use crate::append::admit::admit;
 use crate::append::committer::Committer;
+use crate::mailbox::append::AppendError;
 use crate::mailbox::atomic::AtomicPart;
-use crate::mailbox::loss::{Refusal, RefusedBy};
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Queued};
 use crate::state::State;
 
@@ -27,41 +25,31 @@ impl Committer {
         // The last vote may have come just now.
         let Some((request, part)) = unapproved(&state) else { return true };
         let has_voted = self.voted.as_ref().is_some_and(|it| it.transaction == part.atomic.transaction);
-        let refusal = match part.failure() {
-            Some(error) => Refusal { error, receipts: Vec::new() },
+        let error = match part.failure() {
+            Some(error) => error,
             None if has_voted => return false,
             None => {
-                let losses = core.mailbox.losses();
-                let admitted = admit(&state.partitions, request, core.config.opaque.is_some());
-                // A refusal loses the parts of the other shards too.
-                let all = || part.atomic.partitions.iter().map(|(losses, id)| (losses, *id));
-                let others = all().filter(|(other, _)| !Arc::ptr_eq(other, losses));
-                let unfenced =
-                    request.check_losses(losses).map_err(|it| it.also_for(RefusedBy::Shard, others));
-                let admit = |()| admitted.map_err(|error| Refusal::new(error, RefusedBy::Shard, all()));
-                let Err(refusal) = unfenced.and_then(admit) else {
+                let admitted = |()| admit(&state.partitions, request, core.config.opaque.is_some());
+                let Err(error) = request.check_losses(core.mailbox.losses()).and_then(admitted) else {
                     self.voted = Some(part.atomic.clone());
                     part.atomic.approve();
                     return true;
                 };
-                refusal
+                error
             }
         };
         drop(state);
         self.voted = None;
-        self.refuse_part(refusal);
+        self.refuse_part(error);
         true
     }
 
-    fn refuse_part(&self, refusal: Refusal) {
+    fn refuse_part(&self, error: AppendError) {
         let mut state = self.core.state_mut();
         let Some(Queued { arrival, .. }) = state.arrivals.pop_front() else { return };
         state.arrival_bytes -= arrival.bytes_max();
         drop(state);
-        let Arrival::Append(request) = arrival else { unreachable!("only an append gets a vote") };
-        let budget = request.budget;
-        request.refuse_with(refusal);
-        self.core.mailbox.release(budget);
+        self.core.mailbox.release(arrival.reject(error, self.core.mailbox.losses()));
     }
 
     /// Clears a finished vote before the next group starts, so that it keeps the shard awake for one turn.

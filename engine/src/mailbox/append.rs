@@ -97,13 +97,14 @@ pub enum AppendError {
     /// The engine was closed before the append was durable.
     #[error("the engine is closed")]
     Closed,
-    /// An append whose ticket was dropped was refused. To leave no gap, this append and all others to the
-    /// partition since then were refused too. Appends made after this error was received are accepted again.
+    /// An earlier append was refused, and its caller has not read that from the ticket. Retrying this call
+    /// does not store the missing records: [`resume`](crate::Partition::resume), and append them again.
     ///
-    /// [`Partition::flush`](crate::Partition::flush) also returns it, even if the ticket is merely unread.
+    /// [`Partition::flush`](crate::Partition::flush) says which calls return it.
     #[error(
-        "partition {partition}: an append whose ticket was dropped or not read was not stored, nor were \
-         those made since a drop: {cause}"
+        "partition {partition}: records are missing, because an append whose ticket was dropped or not read \
+         was refused ({cause}); to go on, read any held tickets, call `resume` or wait for one more append \
+         on each partition of the lost appends, and append the records again"
     )]
     EarlierAppendLost {
         /// The partition.
@@ -150,13 +151,10 @@ impl AppendError {
     /// Whether the same append may succeed later without reopening the engine.
     #[must_use]
     pub fn is_retryable(&self) -> bool {
-        match self {
-            AppendError::EarlierAppendLost { cause, .. } => cause.is_retryable(),
-            AppendError::OutOfSpace { .. } | AppendError::WalFull { .. } | AppendError::Backlog { .. } => {
-                true
-            }
-            _ => false,
-        }
+        matches!(
+            self,
+            AppendError::OutOfSpace { .. } | AppendError::WalFull { .. } | AppendError::Backlog { .. }
+        )
     }
 
     /// Whether the engine has to be reopened first. The append may or may not have survived.

@@ -13,11 +13,12 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::ids::{PartitionId, ShardId};
+use crate::ids::ShardId;
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::{AppendError, Appended};
-use crate::mailbox::loss::Losses;
-use crate::mailbox::slot::{Receipts, Slot};
+use crate::mailbox::loss::{Destination, Refusal, RefusedBy};
+use crate::mailbox::slot::Slot;
+use crate::mailbox::unreported::CallerThread;
 
 /// The slot for the result of an atomic append.
 pub(crate) type AtomicSlot = Arc<Slot<Result<Vec<Appended>, AppendError>>>;
@@ -30,8 +31,9 @@ pub(crate) struct AtomicAppend {
     pub shards: Vec<ShardId>,
     /// The mailboxes of those shards, which may have to be woken to publish.
     pub mailboxes: Vec<Arc<Mailbox>>,
-    /// The partition of each batch, with its shard's record of lost appends.
-    pub partitions: Vec<(Arc<Losses>, PartitionId)>,
+    /// The partition of each batch.
+    destinations: Vec<Destination>,
+    thread: CallerThread,
     state: Mutex<State>,
     /// Shards that have yet to approve their expected offsets.
     votes_left: AtomicU32,
@@ -49,7 +51,7 @@ impl AtomicAppend {
     pub(crate) fn new(
         transaction: u64,
         mailboxes: Vec<Arc<Mailbox>>,
-        partitions: Vec<(Arc<Losses>, PartitionId)>,
+        destinations: Vec<Destination>,
         needs_votes: bool,
         slot: AtomicSlot,
     ) -> Arc<AtomicAppend> {
@@ -62,11 +64,12 @@ impl AtomicAppend {
             shards,
             mailboxes,
             state: Mutex::new(State {
-                appended: vec![None; partitions.len()],
+                appended: vec![None; destinations.len()],
                 failed: None,
                 slot: Some(slot),
             }),
-            partitions,
+            destinations,
+            thread: CallerThread::current(),
         })
     }
 
@@ -103,10 +106,11 @@ impl AtomicAppend {
 
     fn answer(&self, state: &mut State) {
         let Some(slot) = state.slot.take() else { return };
-        slot.fill(match &state.failed {
-            Some(error) => Err(error.clone()),
-            None => Ok(state.appended.iter().flatten().copied().collect()),
-        });
+        let Some(error) = state.failed.clone() else {
+            return slot.fill(Ok(state.appended.iter().flatten().copied().collect()));
+        };
+        let refusal = Refusal::new(error, RefusedBy::Shard, self.thread, self.destinations.iter().cloned());
+        slot.fill_tracked(Err(refusal.error), refusal.receipt);
     }
 }
 
@@ -153,13 +157,6 @@ impl AtomicPart {
         self.atomic.answer(&mut state);
         drop(state);
         self.atomic.mailboxes.iter().for_each(|mailbox| mailbox.wake());
-    }
-
-    /// Attaches receipts to the caller's response, unless another part has already sent it.
-    pub(crate) fn attach(&self, receipts: Receipts) {
-        if let Some(slot) = &self.atomic.state().slot {
-            slot.attach(receipts);
-        }
     }
 
     /// The first error of any part.

@@ -1,15 +1,13 @@
-//! Appends that were refused after their caller had dropped the ticket.
+//! Refused appends that no caller has seen. [`Partition::flush`](crate::Partition::flush) states the
+//! contract, and `tests/model/flush.rs` checks it.
 //!
-//! No caller sees such a refusal, so storing later appends would leave an unnoticed gap. The refusal
-//! therefore fences the partition:
+//! Every refusal carries a [`Receipt`], and counts as *unread* while it waits in its ticket. If the ticket is
+//! dropped, the refusal becomes a *loss*, which has two effects that end separately:
 //!
-//! 1. Every refusal carries a [`Receipt`]. One that is dropped unread records a loss.
-//! 2. Appends made from then on, and those queued after the lost one, are refused with
-//!    [`AppendError::EarlierAppendLost`].
-//! 3. The fence is lifted when a caller has received that error. `close` returns it if none has.
-//!
-//! `flush` fails during all of that, and also while a refusal waits in a ticket that its caller still holds.
-//! It does not lift the fence, so neither a retry nor another thread's flush confirms the lost records.
+//! - A *fence* refuses later appends, so that the partition gets no unnoticed gap. It is lifted when a caller
+//!   receives such a refusal.
+//! - Flushes fail, as [`Unreported`] describes. A flush does not lift the fence, or retrying it would confirm
+//!   the lost records.
 //!
 //! While nothing is lost, an append costs three atomic loads and takes no lock.
 
@@ -17,28 +15,40 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::ids::PartitionId;
+use crate::ids::{PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
-use crate::mailbox::slot::{Receipt, Receipts};
+use crate::mailbox::slot::Receipt;
+use crate::mailbox::unreported::{CallerThread, Unreported};
+use crate::planted::{Planted, planted};
 
-/// The lost appends of one shard: at most one entry for each partition.
-#[derive(Default)]
+/// The unread refusals and the losses of one shard.
 pub(crate) struct Losses {
+    shard: ShardId,
     /// Grows with every loss. Each append records the value at the time it is made.
     epoch: AtomicU64,
-    unreported: AtomicUsize,
-    by_partition: Mutex<BTreeMap<PartitionId, Loss>>,
-    /// How many refusals are neither received nor dropped yet, and the cause of the latest.
-    unread: Mutex<BTreeMap<PartitionId, (usize, Arc<AppendError>)>>,
+    /// The number of fenced partitions.
+    fences: AtomicUsize,
+    partitions: Mutex<Partitions>,
 }
 
+#[derive(Default)]
+struct Partitions {
+    /// How many refusals are unread, and the cause of the latest.
+    unread: BTreeMap<PartitionId, (usize, Arc<AppendError>)>,
+    lost: BTreeMap<PartitionId, Loss>,
+}
+
+/// The losses of one partition.
 struct Loss {
-    /// The epoch that this loss started, which distinguishes it from the partition's earlier losses.
-    id: u64,
+    /// Why the append that raised the latest fence was refused.
     cause: Arc<AppendError>,
-    /// Queued appends made under an earlier epoch come after the lost one.
+    /// While the partition is fenced, the epoch at which that began.
+    fence: Option<u64>,
+    /// Queued appends made under an earlier epoch come after a lost one, even if the fence has been lifted.
     fences_before: u64,
-    reported: bool,
+    /// The epoch that the latest loss began.
+    epoch: u64,
+    unreported: Unreported,
 }
 
 /// Where an append was refused.
@@ -50,56 +60,80 @@ pub(crate) enum RefusedBy {
     Shard,
 }
 
-/// An error, with the receipts that track whether the caller receives it.
+/// A partition for which an append has records.
+#[derive(Clone)]
+pub(crate) struct Destination {
+    pub losses: Arc<Losses>,
+    pub partition: PartitionId,
+    /// [`Losses::epoch`] when the caller made the append.
+    pub epoch: u64,
+}
+
+impl Destination {
+    /// Whether `error` leaves this partition without records that its caller may expect. An error that is
+    /// harmless for one partition of an atomic append is not for the others.
+    fn loses_records_by(&self, error: &AppendError) -> bool {
+        match error {
+            AppendError::UnexpectedOffset { partition, .. } | AppendError::NoSuchPartition(partition) => {
+                *partition != self.partition
+            }
+            // A shard that has ended fails every later append and flush anyway.
+            AppendError::Halted { shard, .. } => *shard != self.losses.shard,
+            AppendError::Closed | AppendError::Forked => false,
+            _ => true,
+        }
+    }
+}
+
+/// An error, with the receipt that tracks whether the caller receives it.
 pub(crate) struct Refusal {
     pub error: AppendError,
-    pub receipts: Receipts,
+    pub receipt: Box<dyn Receipt>,
 }
 
 impl Refusal {
-    /// Refuses an append to `partitions`, which counts as lost if its ticket is dropped unread.
-    pub(crate) fn new<'a>(
+    /// Refuses an append that `thread` made.
+    pub(crate) fn new(
         error: AppendError,
         by: RefusedBy,
-        partitions: impl IntoIterator<Item = (&'a Arc<Losses>, PartitionId)>,
+        thread: CallerThread,
+        destinations: impl IntoIterator<Item = Destination>,
     ) -> Refusal {
-        // No record is missing if there was none, or if the caller's own condition ruled it out.
-        let harmless = matches!(error, AppendError::EmptyBatch(_) | AppendError::UnexpectedOffset { .. });
-        // A log that has ended stores no later append, so there can be no gap.
-        let harmless = harmless || error.needs_reopen();
-        let deleted = |id| error == AppendError::NoSuchPartition(id);
-        let partitions = partitions.into_iter().filter(|(_, id)| !harmless && !deleted(*id));
-        let partitions = Vec::from_iter(partitions.map(|(losses, id)| (losses.clone(), id)));
-        let cause = Arc::new(error.clone());
-        partitions.iter().for_each(|(losses, id)| losses.add_unread(*id, &cause));
-        let receipt = LostUnlessReceived { cause, by, partitions };
-        Refusal { error, receipts: vec![Box::new(receipt)] }
+        let losing = Vec::from_iter(destinations.into_iter().filter(|it| it.loses_records_by(&error)));
+        Refusal::losing(error, by, thread, losing)
     }
 
-    /// Extends a refusal for one partition's loss to the other partitions of an atomic append.
-    pub(crate) fn also_for<'a>(
-        self,
+    /// As [`new`](Self::new), where all of `destinations` lose records, whatever the error.
+    pub(crate) fn losing(
+        error: AppendError,
         by: RefusedBy,
-        partitions: impl IntoIterator<Item = (&'a Arc<Losses>, PartitionId)>,
+        thread: CallerThread,
+        destinations: Vec<Destination>,
     ) -> Refusal {
-        let AppendError::EarlierAppendLost { partition: fenced, cause } = &self.error else { return self };
-        let others = partitions.into_iter().filter(|(_, id)| id != fenced);
-        let mut others = Refusal::new(AppendError::clone(cause), by, others);
-        others.receipts.extend(self.receipts);
-        Refusal { error: self.error, receipts: others.receipts }
+        let (cause, fenced) = match &error {
+            AppendError::EarlierAppendLost { partition, cause } => (cause.clone(), Some(*partition)),
+            error => (Arc::new(error.clone()), None),
+        };
+        let unread = |to: Destination| to.losses.clone().add_unread(to, &cause, by, fenced);
+        let unread = destinations.into_iter().map(unread).collect();
+        Refusal { error, receipt: Box::new(UnreadRefusal { cause, by, thread, unread }) }
     }
 
     /// Marks the refusal as received and returns its error, for a caller that has no ticket.
-    pub(crate) fn received(self) -> AppendError {
-        self.receipts.into_iter().for_each(|mut receipt| receipt.received());
+    pub(crate) fn received(mut self) -> AppendError {
+        self.receipt.received();
         self.error
     }
 }
 
 impl Losses {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<PartitionId, Loss>> {
+    pub(crate) fn new(shard: ShardId) -> Losses {
+        Losses { shard, epoch: AtomicU64::new(0), fences: AtomicUsize::new(0), partitions: Mutex::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Partitions> {
         // Nothing panics while it holds the lock.
-        self.by_partition.lock().unwrap_or_else(PoisonError::into_inner)
+        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The epoch for a new append. Read it before [`check_new`](Self::check_new): a loss in between is then
@@ -108,82 +142,130 @@ impl Losses {
         self.epoch.load(Ordering::Acquire)
     }
 
-    /// Refuses a new append to a partition whose loss no caller knows of yet.
-    pub(crate) fn check_new(self: &Arc<Self>, partition: PartitionId) -> Result<(), Refusal> {
-        if self.unreported.load(Ordering::Acquire) == 0 {
+    /// Refuses a new append to a fenced partition.
+    pub(crate) fn check_new(&self, partition: PartitionId) -> Result<(), AppendError> {
+        if self.fences.load(Ordering::Acquire) == 0 {
             return Ok(());
         }
-        self.refuse_if(partition, |loss| !loss.reported)
+        self.refuse_if(partition, |loss| loss.fence.is_some())
     }
 
     /// Refuses an append, made under `epoch`, that was queued after a lost one.
-    pub(crate) fn check_queued(self: &Arc<Self>, partition: PartitionId, epoch: u64) -> Result<(), Refusal> {
+    pub(crate) fn check_queued(&self, partition: PartitionId, epoch: u64) -> Result<(), AppendError> {
         if epoch == self.epoch() {
             return Ok(());
         }
         self.refuse_if(partition, |loss| epoch < loss.fences_before)
     }
 
-    fn refuse_if(
-        self: &Arc<Self>,
+    fn refuse_if(&self, partition: PartitionId, fences: impl Fn(&Loss) -> bool) -> Result<(), AppendError> {
+        let partitions = self.lock();
+        let loss = partitions.lost.get(&partition).filter(|loss| fences(loss));
+        loss.map_or(Ok(()), |loss| Err(lost(partition, &loss.cause)))
+    }
+
+    /// The error of a fenced partition, if there is one.
+    pub(crate) fn any_fence(&self) -> Option<AppendError> {
+        let partitions = self.lock();
+        let fenced = partitions.lost.iter().find(|(_, loss)| loss.fence.is_some());
+        fenced.map(|(partition, loss)| lost(*partition, &loss.cause))
+    }
+
+    /// Starts a flush. Returns the epoch after which a loss fails it, even if another thread is told of that
+    /// loss while this flush waits.
+    pub(crate) fn begin_flush(&self, partition: PartitionId, thread: CallerThread) -> u64 {
+        let partitions = self.lock();
+        let is_due = |loss: &Loss| loss.fence.is_some() || loss.unreported.is_due(thread);
+        if partitions.lost.get(&partition).is_some_and(is_due) { 0 } else { self.epoch() }
+    }
+
+    /// Ends a flush that began with `since`, once the shard has stored or refused all earlier appends.
+    pub(crate) fn end_flush(
+        &self,
         partition: PartitionId,
-        fences: impl Fn(&Loss) -> bool,
-    ) -> Result<(), Refusal> {
-        let losses = self.lock();
-        let Some(loss) = losses.get(&partition).filter(|loss| fences(loss)) else { return Ok(()) };
-        let receipt = ReportedIfReceived { losses: self.clone(), partition, id: loss.id };
-        Err(Refusal { error: loss.error(partition), receipts: vec![Box::new(receipt)] })
+        thread: CallerThread,
+        since: u64,
+    ) -> Result<(), AppendError> {
+        let mut partitions = self.lock();
+        if let Some(loss) = partitions.lost.get_mut(&partition).filter(|loss| loss.epoch > since) {
+            loss.unreported.reported_to(thread);
+            return Err(lost(partition, &loss.cause));
+        }
+        partitions.unread.get(&partition).map_or(Ok(()), |(_, cause)| Err(lost(partition, cause)))
     }
 
-    /// A loss that no caller knows of, if there is one.
-    pub(crate) fn unreported(&self) -> Option<AppendError> {
-        self.lock().iter().find(|(_, loss)| !loss.reported).map(|(partition, loss)| loss.error(*partition))
-    }
-
-    /// A refusal that no caller knows of, or a loss that began after `epoch`.
-    pub(crate) fn missing_since(&self, partition: PartitionId, epoch: u64) -> Option<AppendError> {
-        // In this order, because a dropped refusal becomes a loss before it stops counting as unread.
-        let unread = self.lock_unread().get(&partition).map(|(_, cause)| cause.clone());
-        let losses = self.lock();
-        let lost = losses.get(&partition).filter(|loss| !loss.reported || loss.id > epoch);
-        let cause = lost.map(|loss| loss.cause.clone()).or(unread)?;
-        Some(AppendError::EarlierAppendLost { partition, cause })
-    }
-
-    fn lock_unread(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (usize, Arc<AppendError>)>> {
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn add_unread(&self, partition: PartitionId, cause: &Arc<AppendError>) {
-        let mut unread = self.lock_unread();
-        let count = unread.get(&partition).map_or(0, |(count, _)| *count);
-        unread.insert(partition, (count + 1, cause.clone()));
-    }
-
-    fn remove_unread(&self, partition: PartitionId) {
-        let mut unread = self.lock_unread();
-        match unread.get_mut(&partition) {
-            Some((count @ 2.., _)) => *count -= 1,
-            _ => _ = unread.remove(&partition),
+    /// Records that `thread` knows of the partition's losses, and lifts its fence.
+    pub(crate) fn resume(&self, partition: PartitionId, thread: CallerThread) {
+        if let Some(loss) = self.lock().lost.get_mut(&partition) {
+            loss.unreported.reported_to(thread);
+            self.lift_fence(loss);
         }
     }
 
-    fn record(&self, partition: PartitionId, cause: &Arc<AppendError>, by: RefusedBy) {
-        let mut losses = self.lock();
-        let id = self.epoch() + 1;
-        let none = || Loss { id, cause: cause.clone(), fences_before: 0, reported: true };
-        let loss = losses.entry(partition).or_insert_with(none);
-        let is_new = std::mem::replace(&mut loss.reported, false);
-        if is_new {
-            (loss.id, loss.cause) = (id, cause.clone());
-            self.unreported.fetch_add(1, Ordering::Release);
+    fn lift_fence(&self, loss: &mut Loss) {
+        if loss.fence.take().is_some() {
+            self.fences.fetch_sub(1, Ordering::Release);
         }
-        if by == RefusedBy::Shard {
-            loss.fences_before = id;
+    }
+
+    /// `fenced` is the partition whose earlier loss is the reason for the refusal, if that is the reason.
+    fn add_unread(
+        &self,
+        to: Destination,
+        cause: &Arc<AppendError>,
+        by: RefusedBy,
+        fenced: Option<PartitionId>,
+    ) -> Unread {
+        let mut partitions = self.lock();
+        let (count, latest) = partitions.unread.entry(to.partition).or_insert((0, cause.clone()));
+        (*count, *latest) = (*count + 1, cause.clone());
+        let earlier = partitions.lost.get(&to.partition).filter(|_| fenced.is_some());
+        let is_behind_fence = earlier.is_some_and(|loss| match by {
+            RefusedBy::Caller => loss.fence.is_some() || fenced == Some(to.partition),
+            RefusedBy::Shard => to.epoch < loss.fences_before,
+        });
+        Unread { reports_fence: earlier.and_then(|loss| loss.fence), is_behind_fence, to }
+    }
+
+    fn received(&self, unread: &Unread, thread: CallerThread) {
+        let mut partitions = self.lock();
+        partitions.remove_unread(unread.to.partition);
+        let is_reported = |loss: &&mut Loss| loss.fence.is_some() && loss.fence == unread.reports_fence;
+        if let Some(loss) = partitions.lost.get_mut(&unread.to.partition).filter(is_reported) {
+            self.lift_fence(loss);
+            if planted(Planted::AppendHidesLossFromFlush) {
+                loss.unreported.reported_to(thread);
+            }
         }
-        self.epoch.store(id, Ordering::Release);
-        drop(losses);
-        if is_new {
+    }
+
+    fn dropped(&self, unread: &Unread, refusal: &UnreadRefusal) {
+        let (mut partitions, partition, cause) = (self.lock(), unread.to.partition, &refusal.cause);
+        partitions.remove_unread(partition);
+        if planted(Planted::AtomicRefusalHarmless) && is_about_another_partition(cause) {
+            return;
+        }
+        let epoch = self.epoch() + 1;
+        let loss = partitions.lost.entry(partition).or_insert_with(|| Loss {
+            cause: cause.clone(),
+            fence: None,
+            fences_before: 0,
+            epoch,
+            unreported: Unreported::default(),
+        });
+        loss.epoch = epoch;
+        loss.unreported.add(refusal.thread);
+        let raises_fence = !unread.is_behind_fence && loss.fence.is_none();
+        if raises_fence {
+            (loss.fence, loss.cause) = (Some(epoch), cause.clone());
+            self.fences.fetch_add(1, Ordering::Release);
+        }
+        if !unread.is_behind_fence && refusal.by == RefusedBy::Shard {
+            loss.fences_before = epoch;
+        }
+        self.epoch.store(epoch, Ordering::Release);
+        drop(partitions);
+        if raises_fence {
             tracing::warn!(
                 %partition, %cause,
                 "an append whose ticket was dropped was refused; later appends to the partition are refused \
@@ -193,49 +275,53 @@ impl Losses {
     }
 }
 
-impl Loss {
-    fn error(&self, partition: PartitionId) -> AppendError {
-        AppendError::EarlierAppendLost { partition, cause: self.cause.clone() }
+impl Partitions {
+    fn remove_unread(&mut self, partition: PartitionId) {
+        match self.unread.get_mut(&partition) {
+            Some((count @ 2.., _)) => *count -= 1,
+            _ => _ = self.unread.remove(&partition),
+        }
     }
 }
 
-/// The receipt of an ordinary refusal. It records a loss if it is dropped unread.
-struct LostUnlessReceived {
+fn lost(partition: PartitionId, cause: &Arc<AppendError>) -> AppendError {
+    AppendError::EarlierAppendLost { partition, cause: cause.clone() }
+}
+
+/// Whether a loss with this cause is one that only an atomic append can have.
+fn is_about_another_partition(cause: &AppendError) -> bool {
+    use AppendError::{EmptyBatch, Halted, UnexpectedOffset};
+    matches!(cause, EmptyBatch(_) | UnexpectedOffset { .. } | Halted { .. })
+}
+
+/// The receipt of a refusal.
+struct UnreadRefusal {
     cause: Arc<AppendError>,
     by: RefusedBy,
-    partitions: Vec<(Arc<Losses>, PartitionId)>,
+    thread: CallerThread,
+    unread: Vec<Unread>,
 }
 
-impl Receipt for LostUnlessReceived {
+/// What a refusal means for one of its partitions.
+struct Unread {
+    to: Destination,
+    /// The fence that is lifted if a caller receives the refusal.
+    reports_fence: Option<u64>,
+    /// The append was refused for an earlier loss of this partition, so dropping it raises no new fence.
+    is_behind_fence: bool,
+}
+
+impl Receipt for UnreadRefusal {
     fn received(&mut self) {
-        self.partitions.drain(..).for_each(|(losses, partition)| losses.remove_unread(partition));
+        for (index, mut unread) in self.unread.drain(..).enumerate() {
+            unread.reports_fence.take_if(|_| index > 0 && planted(Planted::OnlyFirstFenceLifted));
+            unread.to.losses.received(&unread, self.thread);
+        }
     }
 }
 
-impl Drop for LostUnlessReceived {
+impl Drop for UnreadRefusal {
     fn drop(&mut self) {
-        for (losses, partition) in &self.partitions {
-            losses.record(*partition, &self.cause, self.by);
-            losses.remove_unread(*partition);
-        }
-    }
-}
-
-/// The receipt of an `EarlierAppendLost` error. Dropping it unread records no new loss, because the existing
-/// loss covers every append until a caller receives the error.
-struct ReportedIfReceived {
-    losses: Arc<Losses>,
-    partition: PartitionId,
-    id: u64,
-}
-
-impl Receipt for ReportedIfReceived {
-    fn received(&mut self) {
-        let mut losses = self.losses.lock();
-        if let Some(loss) = losses.get_mut(&self.partition).filter(|loss| loss.id == self.id)
-            && !std::mem::replace(&mut loss.reported, true)
-        {
-            self.losses.unreported.fetch_sub(1, Ordering::Release);
-        }
+        self.unread.iter().for_each(|unread| unread.to.losses.dropped(unread, self));
     }
 }

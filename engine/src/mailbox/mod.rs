@@ -19,6 +19,7 @@ mod queue;
 pub(crate) mod remote;
 pub(crate) mod request;
 pub(crate) mod slot;
+pub(crate) mod unreported;
 pub(crate) mod watermarks;
 pub(crate) mod write;
 

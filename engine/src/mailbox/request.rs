@@ -10,8 +10,9 @@ use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::atomic::AtomicPart;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::FetchRequest;
-use crate::mailbox::loss::{Losses, Refusal, RefusedBy};
+use crate::mailbox::loss::{Destination, Losses, Refusal, RefusedBy};
 use crate::mailbox::slot::Slot;
+use crate::mailbox::unreported::CallerThread;
 use crate::mailbox::write::WriteRequest;
 use crate::record::Batch;
 use crate::wal::control::Control;
@@ -47,31 +48,31 @@ pub(crate) struct AppendRequest {
     pub budget: u64,
     /// [`Losses::epoch`] when the caller made it.
     pub loss_epoch: u64,
+    pub thread: CallerThread,
 }
 
 impl AppendRequest {
     /// Refuses the append if it was queued after a lost append to one of its partitions.
-    pub(crate) fn check_losses(&self, losses: &Arc<Losses>) -> Result<(), Refusal> {
-        let check = |part: &Part| losses.check_queued(part.partition, self.loss_epoch);
-        let all = self.parts.iter().map(|part| (losses, part.partition));
-        self.parts.iter().try_for_each(check).map_err(|refusal| refusal.also_for(RefusedBy::Shard, all))
+    pub(crate) fn check_losses(&self, losses: &Losses) -> Result<(), AppendError> {
+        self.parts.iter().try_for_each(|part| losses.check_queued(part.partition, self.loss_epoch))
     }
 
-    /// Builds the refusal for a shard that keeps accepting appends.
-    pub(crate) fn refusal(&self, error: AppendError, losses: &Arc<Losses>) -> Refusal {
-        Refusal::new(error, RefusedBy::Shard, self.parts.iter().map(|part| (losses, part.partition)))
-    }
-
-    /// Ends the append with a refusal.
-    pub(crate) fn refuse_with(self, refusal: Refusal) {
-        match &self.reply {
-            AppendReply::One(slot) => slot.attach(refusal.receipts),
-            AppendReply::Atomic(part) => part.attach(refusal.receipts),
+    /// Ends the append with an error on a running shard. It counts as lost if its ticket is dropped unread.
+    /// Returns the mailbox budget that it held.
+    pub(crate) fn reject(self, error: AppendError, losses: &Arc<Losses>) -> u64 {
+        match self.reply {
+            AppendReply::One(slot) => {
+                let partition = self.parts[0].partition;
+                let destination = Destination { losses: losses.clone(), partition, epoch: self.loss_epoch };
+                let refusal = Refusal::new(error, RefusedBy::Shard, self.thread, [destination]);
+                slot.fill_tracked(Err(refusal.error), refusal.receipt);
+            }
+            AppendReply::Atomic(part) => part.fail(error),
         }
-        self.refuse(refusal.error);
+        self.budget
     }
 
-    /// Ends the append with an error.
+    /// Ends the append with an error, because its shard has ended.
     pub(crate) fn refuse(self, error: AppendError) {
         match self.reply {
             AppendReply::One(slot) => slot.fill(Err(error)),
@@ -257,10 +258,10 @@ impl Arrival {
 
     /// As [`refuse`](Self::refuse), on a running shard: an append counts as lost if its ticket was dropped.
     pub(crate) fn reject(self, error: AppendError, losses: &Arc<Losses>) -> u64 {
-        let Arrival::Append(request) = self else { return self.refuse(error) };
-        let (budget, refusal) = (request.budget, request.refusal(error, losses));
-        request.refuse_with(refusal);
-        budget
+        match self {
+            Arrival::Append(request) => request.reject(error, losses),
+            other => other.refuse(error),
+        }
     }
 }
 

@@ -21,12 +21,10 @@ pub(crate) trait Receipt: Send {
     fn received(&mut self);
 }
 
-/// The receipts of one response. Only refusals have any.
-pub(crate) type Receipts = Vec<Box<dyn Receipt>>;
-
 struct Inside<T> {
     value: Option<T>,
-    receipts: Receipts,
+    /// Only a refusal has one.
+    receipt: Option<Box<dyn Receipt>>,
     waker: Option<Waker>,
 }
 
@@ -38,7 +36,7 @@ pub(crate) struct Slot<T> {
 
 impl<T> Slot<T> {
     pub(crate) fn new() -> Slot<T> {
-        let inside = Inside { value: None, receipts: Vec::new(), waker: None };
+        let inside = Inside { value: None, receipt: None, waker: None };
         Slot { ready: AtomicBool::new(false), inside: Mutex::new(inside) }
     }
 
@@ -47,9 +45,10 @@ impl<T> Slot<T> {
         self.inside.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// Attaches receipts to the response that is about to be stored.
-    pub(crate) fn attach(&self, receipts: Receipts) {
-        self.lock().receipts.extend(receipts);
+    /// As [`fill`](Self::fill), for a response that has a receipt.
+    pub(crate) fn fill_tracked(&self, value: T, receipt: Box<dyn Receipt>) {
+        self.lock().receipt = Some(receipt);
+        self.fill(value);
     }
 
     /// Stores the response and wakes the caller. Called once per use of the slot.
@@ -81,7 +80,7 @@ impl<T> Slot<T> {
         let mut inside = self.lock();
         match inside.value.take() {
             Some(value) => {
-                inside.receipts.drain(..).for_each(|mut receipt| receipt.received());
+                inside.receipt.take().into_iter().for_each(|mut receipt| receipt.received());
                 Poll::Ready(value)
             }
             None => {
@@ -89,6 +88,16 @@ impl<T> Slot<T> {
                 Poll::Pending
             }
         }
+    }
+
+    /// As [`poll`](Self::poll), but leaves the response in the slot.
+    pub(crate) fn poll_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        let mut inside = self.lock();
+        if inside.value.is_some() {
+            return Poll::Ready(());
+        }
+        inside.waker = Some(context.waker().clone());
+        Poll::Pending
     }
 
     fn reset(&mut self) {
