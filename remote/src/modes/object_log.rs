@@ -409,7 +409,8 @@ impl ObjectPartition {
     ///
     /// # Errors
     /// Also the error of an earlier append that no caller has received. If that append's [`Pending`] was
-    /// dropped, only the first flush returns it.
+    /// dropped, the next flush returns it, and so does the next one of the thread that made the append. A
+    /// flush that follows succeeds without the records, so append them again first.
     pub fn flush(&self) -> Pending<()> {
         if self.runtime.origin.is_inherited() {
             return Pending::forked();

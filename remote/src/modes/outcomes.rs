@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use thalweg::{CallerThread, Unreported};
 use tokio::sync::watch;
 
 use crate::wal::WalError;
@@ -12,8 +13,9 @@ struct State {
     next_id: u64,
     /// The appends that are running, and those whose error waits in a `Pending`.
     open: BTreeMap<u64, Option<WalError>>,
-    /// The first error that was dropped unread, until a flush returns it.
+    /// The latest error that was dropped unread, and the flushes that have yet to return one.
     dropped: Option<WalError>,
+    unreported: Unreported,
 }
 
 /// Clones share their state.
@@ -25,6 +27,7 @@ pub(super) struct Outcomes(watch::Sender<State>);
 struct Entry {
     outcomes: Outcomes,
     id: u64,
+    thread: CallerThread,
 }
 
 /// An error on its way to a caller.
@@ -36,13 +39,13 @@ pub(super) struct Failure {
 }
 
 impl Outcomes {
-    fn begin(&self) -> Entry {
+    fn begin(&self, thread: CallerThread) -> Entry {
         let mut id = 0;
         self.0.send_modify(|state| {
             (id, state.next_id) = (state.next_id, state.next_id + 1);
             state.open.insert(id, None);
         });
-        Entry { outcomes: self.clone(), id }
+        Entry { outcomes: self.clone(), id, thread }
     }
 
     /// Tracks an append from this call on.
@@ -50,24 +53,25 @@ impl Outcomes {
         &self,
         append: F,
     ) -> impl Future<Output = Result<T, Failure>> + use<T, F> {
-        let entry = self.begin();
+        let entry = self.begin(CallerThread::current());
         async move { append.await.map_err(|error| entry.fail(error)) }
     }
 
     /// Waits for the appends before this call, and fails if one has failed without a caller knowing.
     pub(super) fn of_earlier(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
-        let (outcomes, end) = (self.clone(), self.0.borrow().next_id);
+        let (outcomes, end, thread) = (self.clone(), self.0.borrow().next_id, CallerThread::current());
         async move {
             let have_ended = |state: &State| state.open.range(..end).all(|(_, error)| error.is_some());
             drop(outcomes.0.subscribe().wait_for(have_ended).await);
             let (mut dropped, mut unread) = (None, None);
             outcomes.0.send_modify(|state| {
-                dropped = state.dropped.take();
+                dropped = state.dropped.clone().filter(|_| state.unreported.is_due(thread));
+                state.unreported.reported_to(thread);
                 unread = state.open.range(..end).find_map(|(_, error)| error.clone());
             });
             match dropped {
                 // The result of this flush may be dropped too.
-                Some(error) => Err(outcomes.begin().fail(error)),
+                Some(error) => Err(outcomes.begin(thread).fail(error)),
                 None => unread.map_or(Ok(()), |error| Err(error.into())),
             }
         }
@@ -84,8 +88,10 @@ impl Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         self.outcomes.0.send_modify(|state| {
-            let unread = state.open.remove(&self.id).flatten();
-            state.dropped = state.dropped.take().or(unread);
+            if let Some(unread) = state.open.remove(&self.id).flatten() {
+                state.dropped = Some(unread);
+                state.unreported.add(self.thread);
+            }
         });
     }
 }

@@ -150,6 +150,11 @@ fn flush_and_close_report_a_refused_append_that_no_caller_has_seen() {
     partition.flush().wait().unwrap();
     assert_eq!(values(&partition), ["stored"]);
 
+    drop(partition.append(too_large.clone()));
+    std::thread::scope(|scope| _ = scope.spawn(|| partition.flush().wait().unwrap_err()));
+    partition.flush().wait().unwrap_err();
+    partition.flush().wait().unwrap();
+
     drop(partition.append(too_large));
     log.close().unwrap_err();
 }
