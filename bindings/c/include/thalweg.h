@@ -49,6 +49,9 @@ typedef enum {
   THALWEG_STATUS_CONFLICT = -9,
   // The append would miss its deadline. Nothing was stored.
   THALWEG_STATUS_TOO_SLOW = -10,
+  // An earlier append was refused, and the program has not taken its completion. A retry does not store
+  // the missing records: call `thalweg_resume`, and append them again.
+  THALWEG_STATUS_LOST = -11,
 } ThalwegStatus;
 
 // How serious a message of the engine is. The values are those of syslog.
@@ -181,6 +184,15 @@ ThalwegStatus thalweg_append_atomic(const ThalwegLog *log,
                                     const ThalwegBatch *batches,
                                     size_t count,
                                     uint64_t *offsets);
+
+// Waits until the partition's earlier appends are durable, those of all queues included. `end` gets the
+// offset after them, and may be null. `THALWEG_STATUS_LOST` if one was refused, and its completion is still
+// in its queue or was freed with it.
+ThalwegStatus thalweg_flush(const ThalwegPartition *partition, uint64_t *end);
+
+// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It waits for the earlier
+// appends. `end` gets the offset after those that were stored, and may be null.
+ThalwegStatus thalweg_resume(const ThalwegPartition *partition, uint64_t *end);
 
 // Backs the log up while appends continue, and waits until the backup is durable. `directory` must be
 // absent, empty or an earlier backup of this log, which stays intact until the new one is complete.
@@ -333,7 +345,8 @@ ThalwegStatus thalweg_submit_trim(ThalwegQueue *queue,
 // Takes a completion, or returns `THALWEG_STATUS_AGAIN` if there is none. It does not block.
 ThalwegStatus thalweg_queue_next(ThalwegQueue *queue, ThalwegCompletion *completion);
 
-// Frees the queue. Its requests go on, and their results are lost. Null is ignored.
+// Frees the queue. Its requests go on. If one of its appends is refused, or was and the completion was not
+// taken, later calls on that partition return `THALWEG_STATUS_LOST`. Null is ignored.
 void thalweg_queue_free(ThalwegQueue *queue);
 
 // Creates a reader that starts at the offset `from`, and ends at the partition's end.

@@ -1,8 +1,8 @@
-//! Appends that block until they are durable.
+//! Appends that block until they are durable, and flushes.
 
 use std::mem::MaybeUninit;
 
-use thalweg::{AppendOptions, AtomicAppendResult, Offset, Ticket, burst_blocking};
+use thalweg::{AppendOptions, AtomicAppendResult, Lookup, Offset, Partition, Ticket, burst_blocking};
 
 use crate::log::{ThalwegLog, ThalwegPartition};
 use crate::pointers::{Out, required, slice};
@@ -116,4 +116,39 @@ pub unsafe extern "C" fn thalweg_append_atomic(
         }
         Ok(Status::Ok)
     })
+}
+
+fn wait_for_end(
+    partition: Option<&ThalwegPartition>,
+    start: fn(&Partition) -> Lookup<Offset>,
+    end: Out<'_, u64>,
+) -> Status {
+    guard(|| {
+        let offset = start(required(partition, "partition")?.0.writer()?).wait()?;
+        if let Some(end) = end {
+            end.write(offset.0);
+        }
+        Ok(Status::Ok)
+    })
+}
+
+/// Waits until the partition's earlier appends are durable, those of all queues included. `end` gets the
+/// offset after them, and may be null. `THALWEG_STATUS_LOST` if one was refused, and its completion is still
+/// in its queue or was freed with it.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_flush(
+    partition: Option<&ThalwegPartition>,
+    end: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    wait_for_end(partition, Partition::flush, end)
+}
+
+/// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It waits for the earlier
+/// appends. `end` gets the offset after those that were stored, and may be null.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_resume(
+    partition: Option<&ThalwegPartition>,
+    end: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    wait_for_end(partition, Partition::resume, end)
 }

@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::{FutureExt, StreamExt};
 use serde_json::Value;
-use thalweg::{BackupProgress, ControlError, Engine, Log, Offset, Partition, PartitionInfo, ReadFrom};
+use thalweg::{
+    AppendResult, BackupProgress, ControlError, Engine, Log, Offset, Partition, PartitionInfo, ReadFrom,
+    Ticket,
+};
 
 use crate::open::Request;
 use crate::settings;
@@ -44,6 +47,16 @@ pub async fn describe(partition: &Partition) -> Result<PartitionInfo, Failure> {
     // A read tells a deleted partition from a log that has ended.
     partition.flush().await?;
     Err(ControlError::NoSuchPartition(format!("{:?}", partition.name())).into())
+}
+
+/// Waits for an append, and returns a function that reads its first offset. Call that only to hand the result
+/// to the program: a refusal counts as seen once it is read.
+pub async fn appended(
+    partition: Partition,
+    ticket: Ticket<AppendResult>,
+) -> impl FnOnce() -> Result<u64, Failure> + Send + use<> {
+    let ticket = ticket.finished().await;
+    move || Ok(ticket.wait().map_err(|error| partition.named(error))?.base_offset.0)
 }
 
 /// Changes the named settings, and keeps the others.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use thalweg::{AppendOptions, AppendResult, Partition, Ticket, TryAppendError};
 use thalweg_io::fork::ProcessLocal;
 
@@ -21,12 +21,14 @@ use crate::record::{ThalwegRecord, copy_batch};
 use crate::status::{Failure, Status, guard};
 use crate::wait::Signal;
 
-type Done = (u64, Result<u64, Failure>);
+/// A request that has ended, with its `user_data`. Its result is read only when the program takes it, so that
+/// a refusal which never gets there counts as a loss.
+type Done = (u64, Box<dyn FnOnce() -> Result<u64, Failure> + Send>);
 
 /// Requests in flight. One thread at a time may use it.
 pub struct ThalwegQueue {
     in_flight: ProcessLocal<FuturesUnordered<BoxFuture<'static, Done>>>,
-    done: VecDeque<Done>,
+    done: ProcessLocal<VecDeque<Done>>,
     signal: Arc<Signal>,
 }
 
@@ -48,8 +50,11 @@ impl ThalwegQueue {
         Ok(queue)
     }
 
-    fn add(&mut self, user_data: u64, ending: impl Future<Output = Result<u64, Failure>> + Send + 'static) {
-        self.in_flight.push(Box::pin(async move { (user_data, ending.await) }));
+    fn add<R>(&mut self, user_data: u64, ending: impl Future<Output = R> + Send + 'static)
+    where
+        R: FnOnce() -> Result<u64, Failure> + Send + 'static,
+    {
+        self.in_flight.push(Box::pin(ending.map(move |result| -> Done { (user_data, Box::new(result)) })));
         self.collect();
         if !self.done.is_empty() {
             self.signal.notify();
@@ -57,9 +62,7 @@ impl ThalwegQueue {
     }
 
     fn add_append(&mut self, user_data: u64, partition: Partition, ticket: Ticket<AppendResult>) {
-        self.add(user_data, async move {
-            Ok(ticket.await.map_err(|error| partition.named(error))?.base_offset.0)
-        });
+        self.add(user_data, operations::appended(partition, ticket));
     }
 
     /// Takes the requests that have ended, and asks to be signalled for the others.
@@ -76,7 +79,7 @@ impl ThalwegQueue {
 pub extern "C" fn thalweg_queue_new(queue: Option<&mut MaybeUninit<*mut ThalwegQueue>>) -> Status {
     create(queue, || {
         let in_flight = ProcessLocal::new(FuturesUnordered::new());
-        Ok(ThalwegQueue { in_flight, done: VecDeque::new(), signal: Signal::new()? })
+        Ok(ThalwegQueue { in_flight, done: ProcessLocal::new(VecDeque::new()), signal: Signal::new()? })
     })
 }
 
@@ -156,7 +159,10 @@ pub unsafe extern "C" fn thalweg_submit_atomic(
         let queue = ThalwegQueue::of(queue)?;
         // SAFETY: as the caller promises.
         let ticket = unsafe { start_atomic(log, batches, count) }?;
-        queue.add(user_data, async { Ok(ticket.await?.first().map_or(0, |first| first.base_offset.0)) });
+        queue.add(user_data, async {
+            let ticket = ticket.finished().await;
+            || Ok(ticket.wait()?.first().map_or(0, |first| first.base_offset.0))
+        });
         Ok(Status::Ok)
     })
 }
@@ -172,7 +178,7 @@ pub extern "C" fn thalweg_submit_trim(
     guard(|| {
         let queue = ThalwegQueue::of(queue)?;
         let trimming = operations::trim(required(partition, "partition")?.0.writer()?, offset);
-        queue.add(user_data, async move { trimming.await.map(|()| offset) });
+        queue.add(user_data, trimming.map(move |result| move || result.map(|()| offset)));
         Ok(Status::Ok)
     })
 }
@@ -190,7 +196,7 @@ pub extern "C" fn thalweg_queue_next(
             queue.collect();
         }
         let Some((user_data, result)) = queue.done.pop_front() else { return Ok(Status::Again) };
-        let (offset, status) = match result {
+        let (offset, status) = match result() {
             Ok(offset) => (offset, Status::Ok),
             Err(failure) => (0, failure.report()),
         };
@@ -199,7 +205,8 @@ pub extern "C" fn thalweg_queue_next(
     })
 }
 
-/// Frees the queue. Its requests go on, and their results are lost. Null is ignored.
+/// Frees the queue. Its requests go on. If one of its appends is refused, or was and the completion was not
+/// taken, later calls on that partition return `THALWEG_STATUS_LOST`. Null is ignored.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_queue_free(queue: Option<Box<ThalwegQueue>>) {
     free(queue);

@@ -43,6 +43,9 @@ pub enum Status {
     Conflict = -9,
     /// The append would miss its deadline. Nothing was stored.
     TooSlow = -10,
+    /// An earlier append was refused, and the program has not taken its completion. A retry does not store
+    /// the missing records: call `thalweg_resume`, and append them again.
+    Lost = -11,
 }
 
 #[derive(Clone, Debug)]
@@ -118,6 +121,7 @@ impl Coded for AppendError {
         match self {
             error if error.is_retryable() => Status::Full,
             error if error.needs_reopen() => Status::Closed,
+            AppendError::EarlierAppendLost { .. } => Status::Lost,
             AppendError::NoSuchPartition(_) => Status::NotFound,
             AppendError::UnexpectedOffset { .. } => Status::Conflict,
             AppendError::BackgroundFailed { .. } => Status::Storage,

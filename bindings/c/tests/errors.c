@@ -52,6 +52,25 @@ int main(int argc, char **argv) {
     FAILS(thalweg_next(beyond, -1, &found), OUT_OF_RANGE, "beyond the end"); /* and not the end */
     thalweg_reader_free(beyond);
 
+    /* A refusal is seen only when its completion is taken. */
+    ThalwegQueue *queue;
+    ThalwegCompletion done;
+    ThalwegBatch refused[] = {{orders, two, 1, NULL}, {orders, two, 0, NULL}};
+    IS(thalweg_queue_new(&queue), OK);
+    IS(thalweg_submit_atomic(queue, log, refused, 2, 1), OK);
+    FAILS(thalweg_flush(orders, NULL), LOST, "empty");
+    IS(thalweg_queue_next(queue, &done), OK);
+    assert(done.status == THALWEG_STATUS_INVALID);
+    IS(thalweg_flush(orders, &offset), OK);
+    assert(offset == 2);
+    IS(thalweg_submit_atomic(queue, log, refused, 2, 2), OK);
+    thalweg_queue_free(queue);
+    FAILS(thalweg_flush(orders, NULL), LOST, "resume");
+    FAILS(thalweg_flush(orders, NULL), LOST, "resume");
+    IS(thalweg_resume(orders, &offset), OK);
+    assert(offset == 2);
+    IS(thalweg_flush(orders, NULL), OK);
+
     IS(thalweg_close(log), OK);
     FAILS(thalweg_append(orders, two, 1, NULL), CLOSED, "closed");
     FAILS(thalweg_next(reader, -1, &found), CLOSED, "closed");

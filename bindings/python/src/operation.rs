@@ -30,6 +30,9 @@ pub(crate) trait Source: Send + Sync + 'static {
     fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration);
 
     fn take(&self, py: Python<'_>) -> Poll<PyResult<Py<PyAny>>>;
+
+    /// Drops the results that have not been taken.
+    fn discard(&self) {}
 }
 
 struct Request<F: Future> {
@@ -40,7 +43,7 @@ struct Request<F: Future> {
 
 impl<F, T> Source for Request<F>
 where
-    F: Future<Output = Result<T, Failure>> + Send + 'static,
+    F: Future<Output: FnOnce() -> Result<T, Failure> + Send> + Send + 'static,
     T: for<'py> IntoPyObject<'py> + Send + 'static,
 {
     fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration) {
@@ -53,7 +56,11 @@ where
 
     fn take(&self, py: Python<'_>) -> Poll<PyResult<Py<PyAny>>> {
         let Some(result) = lock(&self.result).take() else { return Poll::Pending };
-        Poll::Ready(result.map_err(raise)?.into_py_any(py))
+        Poll::Ready(result().map_err(raise)?.into_py_any(py))
+    }
+
+    fn discard(&self) {
+        drop((lock(&self.future).take(), lock(&self.result).take()));
     }
 }
 
@@ -70,6 +77,19 @@ impl Operation {
     where
         T: for<'py> IntoPyObject<'py> + Send + 'static,
     {
+        Operation::start_deferred(async {
+            let result = request.await;
+            || result
+        })
+    }
+
+    /// As [`start`](Self::start), for a result that must be read only when Python takes it.
+    pub(crate) fn start_deferred<T>(
+        request: impl Future<Output: FnOnce() -> Result<T, Failure> + Send> + Send + 'static,
+    ) -> Operation
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
         let request = Request { future: Mutex::new(Some(Box::pin(request))), result: Mutex::default() };
         let _ = request.poll(&mut Context::from_waker(Waker::noop()));
         Operation::new(request)
@@ -83,6 +103,13 @@ impl Operation {
         match own(&self.0)?.take(py) {
             Poll::Ready(result) => result,
             Poll::Pending => Ok(py.Ellipsis()),
+        }
+    }
+
+    /// Gives up on the result now. A traceback may refer to the operation for a long time.
+    fn discard(&self) {
+        if !self.0.is_inherited() {
+            self.0.discard();
         }
     }
 

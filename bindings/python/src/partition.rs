@@ -34,7 +34,17 @@ impl Partition {
         let options = AppendOptions { expected_offset: expected.map(Offset), ..AppendOptions::default() };
         let append = || partition.append_with(batch, options);
         let ticket = if blocks { py.detach(|| burst_blocking(append)) } else { append() };
-        Ok(Operation::start(async move { Ok(ticket.await.map_err(|it| partition.named(it))?.base_offset.0) }))
+        Ok(Operation::start_deferred(operations::appended(partition, ticket)))
+    }
+
+    fn flush(&self) -> PyResult<Operation> {
+        let flushing = self.handle.writer().map_err(raise)?.flush();
+        Ok(Operation::start(async { Ok(flushing.await?.0) }))
+    }
+
+    fn resume(&self) -> PyResult<Operation> {
+        let resuming = self.handle.writer().map_err(raise)?.resume();
+        Ok(Operation::start(async { Ok(resuming.await?.0) }))
     }
 
     fn read(&self, py: Python<'_>, start: (String, i64), follow: bool) -> PyResult<Reader> {

@@ -211,6 +211,24 @@ class Asyncio(Case):
             asyncio.run(main(range(offset, offset + 1)))
         self.assertLess(len(os.listdir("/proc/self/fd")), before + 10)
 
+    def test_flush_reports_a_cancelled_append_that_was_refused(self):
+        events = self.open(settings={"group.linger_us": 500_000})
+        events.configure({"compact": True})
+
+        async def main():
+            append = asyncio.create_task(events.append_async("no key"))
+            await asyncio.sleep(0)
+            append.cancel()
+            await asyncio.wait([append])
+            for _ in range(2):
+                with self.assertRaisesRegex(thalweg.LostError, "needs a key.*resume"):
+                    await events.flush_async()
+            self.assertEqual(await events.resume_async(), 0)
+            self.assertEqual(await events.append_async(thalweg.NewRecord("a", key="k")), 0)
+            self.assertEqual((events.flush(), events.resume()), (1, 1))
+
+        asyncio.run(main())
+
     def test_a_cancelled_wait_loses_no_record_and_closing_ends_a_wait(self):
         events = self.open(share_tail=True)
 

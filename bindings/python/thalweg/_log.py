@@ -148,11 +148,38 @@ class Partition:
 
         Raises ConflictError if that would not be `expected_offset`.
         """
-        return wait(self._native.append([*map(to_fields, records)], expected_offset, True))
+        appending = self._native.append([*map(to_fields, records)], expected_offset, True)
+        try:
+            return wait(appending)
+        finally:
+            appending.discard()
 
     async def append_async(self, *records: Appendable, expected_offset: int | None = None) -> int:
         """As `append`. Concurrent appends share their syncs. One that has started cannot be taken back."""
-        return await wait_async(self._native.append([*map(to_fields, records)], expected_offset, False))
+        appending = self._native.append([*map(to_fields, records)], expected_offset, False)
+        try:
+            return await wait_async(appending)
+        finally:
+            appending.discard()
+
+    def flush(self) -> int:
+        """Waits until the appends that have started are durable, and returns the offset after them.
+
+        Raises LostError if one was refused, and its caller has not seen that.
+        """
+        return wait(self._native.flush())
+
+    async def flush_async(self) -> int:
+        """As `flush`."""
+        return await wait_async(self._native.flush())
+
+    def resume(self) -> int:
+        """Goes on after a LostError. Returns the offset after the earlier appends that were stored."""
+        return wait(self._native.resume())
+
+    async def resume_async(self) -> int:
+        """As `resume`."""
+        return await wait_async(self._native.resume())
 
     def read(self, start: Start = "earliest") -> Reader:
         """Reads to the partition's end."""

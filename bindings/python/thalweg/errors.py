@@ -21,6 +21,10 @@ class FullError(Error):
     """The disk or a queue is full. Nothing was stored, and a retry may succeed."""
 
 
+class LostError(Error):
+    """An append that was cancelled or interrupted was refused. Call `resume`, and append it again."""
+
+
 class OutOfRangeError(Error, LookupError):
     """The offset was trimmed, or lies beyond the end."""
 
