@@ -222,16 +222,16 @@ impl World {
         panic!("a call does not end");
     }
 
-    /// Frees the disk, and takes one of the ways out that the error names. Appends must then be stored.
+    /// Frees the disk, and after a flush takes one of the ways out. Appends must then be stored.
     async fn go_on(&mut self, thread: usize) {
         self.host.disk.set_capacity(DISK_BYTES);
         self.pause(3000).await;
         self.finish_calls().await;
         let way = self.below(3);
-        (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, way == 0));
+        (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, false));
         self.finish_calls().await;
         match way {
-            0 => {}
+            0 => (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, true)),
             1 => (0..PARTITIONS.len()).for_each(|partition| _ = self.append(thread, &[partition], true)),
             _ => _ = self.append(thread, &[0, 1, 2], true),
         }
@@ -289,6 +289,27 @@ pub(crate) fn flush_keeps_its_contract() {
 #[test]
 fn flush_keeps_its_contract_in_every_world() {
     flush_keeps_its_contract();
+}
+
+#[test]
+fn partitions_resume_together_while_atomic_appends_are_dropped() {
+    block_on(async {
+        let mut world = World::new(0).await;
+        let lost = Record::new(vec![0; 40_000]);
+        let (log, both) = (world.host.log(), world.partitions[..2].to_vec());
+        let append = |record: &Record| {
+            log.append_atomic(
+                both.iter().map(|partition| (partition.clone(), record.clone().into())).collect(),
+            )
+        };
+        drop(append(&lost));
+        let mut resuming = log.resume(&both);
+        while poll(Pin::new(&mut resuming)).is_pending() {
+            drop(append(&Record::new("lost too")));
+            world.pause(1).await;
+        }
+        world.host.drive(append(&Record::new("stored"))).await.unwrap();
+    });
 }
 
 /// The threads of the seeded runs take turns. These race, and each goes on after its own losses.

@@ -80,8 +80,10 @@ impl History {
                     let is_right = offset.map_or_else(|| self.was_reported(append, flush), |at| *at < end);
                     assert!(is_right, "{flush:?} confirms {append:?}");
                 }
-                if let (None, Fate::Dropped { at }) = (offset, &append.fate) {
-                    self.check_fence(append, partition, *at);
+                match (offset, &append.fate) {
+                    (None, Fate::Dropped { at }) => self.check_fence(append, partition, *at),
+                    (None, Fate::Held) => assert!(self.closed.is_none(), "close confirms {append:?}"),
+                    _ => {}
                 }
             }
         }
@@ -99,8 +101,11 @@ impl History {
                 let has_reported = |it: &Wait| {
                     it.partition == flush.partition
                         && (*at..flush.ended).contains(&it.ended)
-                        && matches!(it.outcome, Outcome::Lost(_) | Outcome::Resumed)
-                        && (it.thread == flush.thread || append.thread != flush.thread)
+                        && match it.outcome {
+                            Outcome::Lost(_) => it.thread == append.thread || flush.thread != append.thread,
+                            Outcome::Resumed => it.thread == append.thread,
+                            _ => false,
+                        }
                 };
                 self.waits.iter().any(has_reported) && self.lifts(flush.partition, append.made..flush.ended)
             }

@@ -346,7 +346,7 @@ ThalwegStatus thalweg_submit_trim(ThalwegQueue *queue,
 ThalwegStatus thalweg_queue_next(ThalwegQueue *queue, ThalwegCompletion *completion);
 
 // Frees the queue. Its requests go on. If one of its appends is refused, or was and the completion was not
-// taken, later calls on that partition return `THALWEG_STATUS_LOST`. Null is ignored.
+// taken, that partition reports `THALWEG_STATUS_LOST`. Null is ignored.
 void thalweg_queue_free(ThalwegQueue *queue);
 
 // Creates a reader that starts at the offset `from`, and ends at the partition's end.

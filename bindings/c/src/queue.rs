@@ -206,7 +206,7 @@ pub extern "C" fn thalweg_queue_next(
 }
 
 /// Frees the queue. Its requests go on. If one of its appends is refused, or was and the completion was not
-/// taken, later calls on that partition return `THALWEG_STATUS_LOST`. Null is ignored.
+/// taken, that partition reports `THALWEG_STATUS_LOST`. Null is ignored.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_queue_free(queue: Option<Box<ThalwegQueue>>) {
     free(queue);

@@ -60,7 +60,10 @@ impl Log {
             let error = AppendError::NoSuchPartition(foreign.id);
             return Ticket::refused(Refusal::losing(error, by, thread, destinations));
         }
-        let sent = self.split_by_shard(&partitions, batches).and_then(|by_shard| {
+        let by_shard = self.split_by_shard(&partitions, batches);
+        // It also keeps `Log::resume` from lifting only some of the fences that this append meets.
+        let _one_order = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
+        let sent = by_shard.and_then(|by_shard| {
             destinations.iter().try_for_each(|to| to.losses.check_new(to.partition))?;
             self.send_atomic(&destinations, by_shard)
         });
@@ -145,6 +148,7 @@ impl Log {
         partitions.iter().find(|partition| spans && !known(partition)).map(|partition| partition.id)
     }
 
+    /// The caller holds `atomic_order`, so that atomic appends have the same order on every shard.
     fn send_atomic(
         &self,
         destinations: &[Destination],
@@ -156,7 +160,6 @@ impl Log {
         let slot = Arc::new(Slot::new());
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
         let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
-        let _one_order = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
         // Check all shards first: once one part is sent, all parts must be.
         if let Some(error) = mailboxes.iter().find_map(|mailbox| mailbox.refusal()) {
             return Err(error);

@@ -259,7 +259,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: appends that it had accepted may not be stored.
-    /// [`AppendError::EarlierAppendLost`] if a lost append still fences a partition: see
+    /// [`AppendError::EarlierAppendLost`] if no caller has been told of a refused append: see
     /// [`Partition::flush`](crate::Partition::flush). [`AppendError::BackgroundFailed`] if a background job
     /// is failing.
     pub fn close(self) -> Result<(), AppendError> {

@@ -27,7 +27,7 @@ type Answer<T> = Result<T, PartitionError<FetchError>>;
 
 /// A read that starts when it is awaited or waited for. It needs no runtime.
 #[must_use = "await or wait for it to get the result"]
-pub struct Lookup<T>(Pin<Box<dyn Future<Output = Answer<T>> + Send>>);
+pub struct Lookup<T>(pub(super) Pin<Box<dyn Future<Output = Answer<T>> + Send>>);
 
 impl<T> Lookup<T> {
     pub(super) fn new(

@@ -103,8 +103,8 @@ pub enum AppendError {
     /// [`Partition::flush`](crate::Partition::flush) says which calls return it.
     #[error(
         "partition {partition}: records are missing, because an append whose ticket was dropped or not read \
-         was refused ({cause}); to go on, read any held tickets, call `resume` or wait for one more append \
-         on each partition of the lost appends, and append the records again"
+         was refused ({cause}); to go on, read any held tickets, call `resume` for the partitions of the \
+         lost appends, and append the missing records again"
     )]
     EarlierAppendLost {
         /// The partition.

@@ -164,11 +164,12 @@ impl Losses {
         loss.map_or(Ok(()), |loss| Err(lost(partition, &loss.cause)))
     }
 
-    /// The error of a fenced partition, if there is one.
-    pub(crate) fn any_fence(&self) -> Option<AppendError> {
+    /// The error of a partition that is fenced or has an unread refusal, if there is one.
+    pub(crate) fn unseen(&self) -> Option<AppendError> {
         let partitions = self.lock();
-        let fenced = partitions.lost.iter().find(|(_, loss)| loss.fence.is_some());
-        fenced.map(|(partition, loss)| lost(*partition, &loss.cause))
+        let fenced = partitions.lost.iter().filter(|(_, loss)| loss.fence.is_some());
+        let unread = partitions.unread.iter().map(|(partition, (_, cause))| lost(*partition, cause));
+        fenced.map(|(partition, loss)| lost(*partition, &loss.cause)).chain(unread).next()
     }
 
     /// Starts a flush. Returns the epoch after which a loss fails it, even if another thread is told of that
@@ -194,10 +195,10 @@ impl Losses {
         partitions.unread.get(&partition).map_or(Ok(()), |(_, cause)| Err(lost(partition, cause)))
     }
 
-    /// Records that `thread` knows of the partition's losses, and lifts its fence.
+    /// Records that `thread` knows of its losses in the partition, and lifts the fence.
     pub(crate) fn resume(&self, partition: PartitionId, thread: CallerThread) {
         if let Some(loss) = self.lock().lost.get_mut(&partition) {
-            loss.unreported.reported_to(thread);
+            loss.unreported.forget(thread);
             self.lift_fence(loss);
         }
     }

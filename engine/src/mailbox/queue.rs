@@ -459,7 +459,7 @@ impl Mailbox {
 
     /// The error that `close` returns for a shard that did not halt, if any.
     pub(crate) fn close_error(&self) -> Option<AppendError> {
-        self.losses.any_fence().or_else(|| self.failed_at_close.get().cloned())
+        self.losses.unseen().or_else(|| self.failed_at_close.get().cloned())
     }
 
     fn refuse_all(&self, error: &AppendError) {

@@ -32,30 +32,33 @@ impl CallerThread {
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Unreported {
-    to_any_thread: bool,
-    threads: VecDeque<CallerThread>,
+    /// The threads that have lost an append, and whether another thread's flush has reported that.
+    threads: VecDeque<(CallerThread, bool)>,
 }
 
 impl Unreported {
     /// Records that an append of `thread` was lost.
     pub fn add(&mut self, thread: CallerThread) {
-        self.to_any_thread = true;
-        if !self.threads.contains(&thread) {
-            self.threads.drain(..self.threads.len().saturating_sub(THREADS_MAX - 1));
-            self.threads.push_back(thread);
-        }
+        self.forget(thread);
+        self.threads.drain(..self.threads.len().saturating_sub(THREADS_MAX - 1));
+        self.threads.push_back((thread, false));
     }
 
     /// Whether a flush of `thread` must fail.
     #[must_use]
     pub fn is_due(&self, thread: CallerThread) -> bool {
-        self.to_any_thread || self.threads.contains(&thread)
+        self.threads.iter().any(|(other, is_reported)| *other == thread || !is_reported)
     }
 
-    /// Records that `thread` has been told.
+    /// Records that a flush of `thread` has failed.
     pub fn reported_to(&mut self, thread: CallerThread) {
-        self.to_any_thread = false;
-        self.threads.retain(|other| *other != thread);
+        self.forget(thread);
+        self.threads.iter_mut().for_each(|(_, is_reported)| *is_reported = true);
+    }
+
+    /// Forgets the losses of `thread`, which knows of them.
+    pub(crate) fn forget(&mut self, thread: CallerThread) {
+        self.threads.retain(|(other, _)| *other != thread);
     }
 }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use thalweg::{Batch, Config, Engine, Offset, ReadFrom, Reader, Retention};
+use thalweg::{Batch, CallerThread, Config, Engine, Offset, ReadFrom, Reader, Retention};
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 
@@ -280,14 +280,14 @@ impl ObjectLog {
     /// [`WalError`]: appends that were not acknowledged may be lost. As with a flush, it may be the error of
     /// an append that no caller has received.
     pub fn close(self) -> Result<(), WalError> {
-        let (inner, storage) = (self.inner.clone(), self.storage.clone());
+        let (inner, storage, thread) = (self.inner.clone(), self.storage.clone(), CallerThread::current());
         let closing = async move {
             let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
             let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
             flushed.into_iter().collect::<Result<(), _>>()?;
             storage.merge().await?;
             for partition in open {
-                partition.outcomes.of_earlier().await.map_err(Failure::receive)?;
+                partition.outcomes.of_earlier(thread).await.map_err(Failure::receive)?;
             }
             Ok(())
         };
@@ -415,7 +415,8 @@ impl ObjectPartition {
         if self.runtime.origin.is_inherited() {
             return Pending::forked();
         }
-        let (wal, timeout, earlier) = (self.components.wal.clone(), self.timeout, self.outcomes.of_earlier());
+        let (wal, timeout) = (self.components.wal.clone(), self.timeout);
+        let earlier = self.outcomes.of_earlier(CallerThread::current());
         Pending::spawn_tracked(&self.runtime, async move {
             within(timeout, wal.flush()).await?;
             earlier.await

@@ -58,8 +58,11 @@ impl Outcomes {
     }
 
     /// Waits for the appends before this call, and fails if one has failed without a caller knowing.
-    pub(super) fn of_earlier(&self) -> impl Future<Output = Result<(), Failure>> + use<> {
-        let (outcomes, end, thread) = (self.clone(), self.0.borrow().next_id, CallerThread::current());
+    pub(super) fn of_earlier(
+        &self,
+        thread: CallerThread,
+    ) -> impl Future<Output = Result<(), Failure>> + use<> {
+        let (outcomes, end) = (self.clone(), self.0.borrow().next_id);
         async move {
             let have_ended = |state: &State| state.open.range(..end).all(|(_, error)| error.is_some());
             drop(outcomes.0.subscribe().wait_for(have_ended).await);

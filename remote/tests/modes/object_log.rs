@@ -156,6 +156,7 @@ fn flush_and_close_report_a_refused_append_that_no_caller_has_seen() {
     partition.flush().wait().unwrap();
 
     drop(partition.append(too_large));
+    std::thread::scope(|scope| _ = scope.spawn(|| partition.flush().wait().unwrap_err()));
     log.close().unwrap_err();
 }
 
