@@ -215,6 +215,24 @@ tests:
             exp_annotations: { summary: "a is falling behind in merging WAL objects." }
       - { alertname: ThalwegWalObjectsNotMerged, eval_time: 34m, exp_alerts: [] }
 
+  # The first partition changes its leader, and the second waits only briefly.
+  - interval: 1m
+    input_series:
+      - series: thalweg_retention_held{job="thalweg", instance="a", topic="t", partition="0", reason="clock"}
+        values: _x10 1+0x4 stale
+      - series: thalweg_retention_held{job="thalweg", instance="b", topic="t", partition="0", reason="clock"}
+        values: _x15 1+0x9 stale
+      - series: thalweg_retention_held{job="thalweg", instance="a", topic="t", partition="1", reason="upload"}
+        values: _x10 1+0x7 stale
+    alert_rule_test:
+      - { alertname: ThalwegRetentionHeld, eval_time: 19m, exp_alerts: [] }
+      - alertname: ThalwegRetentionHeld
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, topic: t, partition: "0", reason: clock }
+            exp_annotations: { summary: "Retention of t/0 is held back: clock." }
+      - { alertname: ThalwegRetentionHeld, eval_time: 26m, exp_alerts: [] }
+
   - interval: 1m
     input_series:
       - series: thalweg_manifest_overdue_deletions{job="thalweg", instance="a", manifest="diskless"}

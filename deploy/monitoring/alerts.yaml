@@ -164,6 +164,13 @@ groups:
         annotations:
           summary: "The root of the {{ $labels.manifest }} manifest is over 64 MB on {{ $labels.instance }}."
 
+      - alert: ThalwegRetentionHeld
+        expr: max by (job, topic, partition, reason) (thalweg_retention_held) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "Retention of {{ $labels.topic }}/{{ $labels.partition }} is held back: {{ $labels.reason }}."
+
       - alert: ThalwegDeletionsOverdue
         expr: thalweg_manifest_overdue_deletions > 0
         for: 10m

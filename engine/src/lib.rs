@@ -130,6 +130,8 @@ pub use mailbox::append::{Ack, AppendError, Appended};
 pub use mailbox::burst::{burst, burst_blocking};
 pub use mailbox::feed::FeedItem;
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
+#[doc(hidden)]
+pub use mailbox::hold::{RetentionHold, RetentionHolds};
 pub use mailbox::priority::Priority;
 pub use mailbox::progress::ShardProgress;
 pub use mailbox::query::PartitionInfo;

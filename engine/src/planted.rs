@@ -134,6 +134,8 @@ bugs! {
     SettingsNotInManifest,
     /// Retention keeps deleting after its limits are met.
     RetentionTakesAll,
+    /// Retention waits for a time that a wrong clock has stored, or that has the wrong unit.
+    FutureTimesBelieved,
     /// Compaction keeps the first record of a key.
     CompactionKeepsFirst,
     /// Compaction drops tombstones regardless of their age.

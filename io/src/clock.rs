@@ -9,7 +9,7 @@ use crate::real_files::wall_ms;
 
 /// The host's clock, checked against a *reference*: a time that the program trusts, advanced by the monotonic
 /// clock. If the two disagree, the later one is stored and the earlier one expires data, so a wrong clock
-/// only keeps data longer.
+/// only keeps data longer. Readers ignore a stored time that turns out to lie ahead of the clock.
 ///
 /// The default has no reference, and trusts the host. Clones share their state. All times are in milliseconds
 /// since the Unix epoch.
@@ -22,6 +22,8 @@ struct Reference {
     origin: Instant,
     origin_ms: AtomicI64,
     is_confirmed: AtomicBool,
+    /// Whether it was set while the program ran. Until then, it may lack the time that the program was down.
+    is_current: AtomicBool,
     expiry_ms_max: AtomicI64,
 }
 
@@ -47,6 +49,7 @@ impl Clock {
             origin,
             origin_ms,
             is_confirmed: false.into(),
+            is_current: false.into(),
             expiry_ms_max: 0.into(),
         })))
     }
@@ -55,6 +58,25 @@ impl Clock {
     #[must_use]
     pub fn now_ms(&self) -> i64 {
         self.now_at(wall_ms()).max(0)
+    }
+
+    /// As [`now_ms`](Self::now_ms), but it ignores a jump of the host's clock until the reference follows.
+    /// It suits a record's timestamp, which can't be corrected later.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trusted_ms(&self) -> i64 {
+        let host_ms = wall_ms();
+        let reference_ms = self.0.as_ref().map(|it| it.now_ms());
+        reference_ms.filter(|it| it.abs_diff(host_ms) > Clock::TOLERANCE_MS).unwrap_or(host_ms).max(0)
+    }
+
+    /// The time to show to users. It is the [trusted](Self::trusted_ms) one, except after a long downtime,
+    /// when the host is more likely to be right than the reference.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn likely_ms(&self) -> i64 {
+        let is_current = self.0.as_ref().is_some_and(|it| it.is_current.load(SeqCst));
+        if is_current { self.trusted_ms() } else { self.now_ms() }
     }
 
     /// A time that has certainly passed, and so is safe for expiring data. It is 0 while none is known.
@@ -88,7 +110,10 @@ impl Clock {
 
     /// Moves the reference.
     pub fn set_reference(&self, reference_ms: i64) {
-        self.0.iter().for_each(|it| it.origin_ms.store(reference_ms.saturating_sub(it.elapsed_ms()), SeqCst));
+        if let Some(reference) = &self.0 {
+            reference.origin_ms.store(reference_ms.saturating_sub(reference.elapsed_ms()), SeqCst);
+            reference.is_current.store(true, SeqCst);
+        }
     }
 
     /// Sets whether other machines confirm the reference. If so, it overrides even a fast host clock.

@@ -7,6 +7,7 @@ import contextlib
 import json
 import re
 import subprocess
+import time
 from http.client import HTTPConnection
 from pathlib import Path
 from string import Template
@@ -47,6 +48,8 @@ class Scraped(Operated):
             self.ask("topic", "create", mode, f"--storage-mode={mode}")
             self.produce(mode, range(3))
         self.check("local", range(3))
+        self.ask("topic", "create", "held")
+        self.eventually("topic", "produce", "held", "tomorrow", f"--timestamp=@{int(time.time()) + 86_400}")
         self.eventually("group", "reset-offsets", "readers", "--topic=local", "--to=earliest", "--yes")
         assert self.attempt("topic", "create", "local", "--broker", self.address()).returncode
         job = {"job_name": "thalweg", "scrape_interval": "3s", "static_configs": [{"targets": targets}]}

@@ -2,6 +2,7 @@
 
 mod aging;
 mod background;
+pub(crate) mod clocks;
 mod compacting;
 mod damage;
 mod errors;

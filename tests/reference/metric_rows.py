@@ -8,13 +8,14 @@ from cluster_scenario import ADMIN, RAFT, WAL, free_port, node_flags
 from sandbox import TIMEOUT_S, Sandbox
 from scenario import get
 
-#: The last line fails, which gives the counter of errors a series.
-WORKLOAD = """
+#: A record of tomorrow holds retention back. The last line fails, which gives the counter of errors a series.
+WORKLOAD = f"""
 topic create local --partitions 2 --replication-factor 2
 topic create hybrid --storage-mode hybrid
 topic create diskless --storage-mode diskless
 topic create tiered --set remote.storage.enable=true
 topic produce local a
+topic produce local b --timestamp @{int(time.time()) + 86_400}
 topic produce hybrid a
 topic produce diskless a
 topic produce tiered a

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use thalweg::planted::Planted;
 use thalweg_tests::scoreboard;
 
-use crate::failures::regressions;
+use crate::failures::{clocks, regressions};
 use crate::model::flush::flush_keeps_its_contract;
 use crate::sim::run;
 use crate::sim::shrink::{Failure, keep_panics, live};
@@ -49,10 +49,11 @@ const SAMPLE: [&str; 8] = [
     "NoReserve",
 ];
 /// Fixed bugs that few worlds show, each with its regression test.
-const REGRESSIONS: [(Planted, fn()); 7] = [
+const REGRESSIONS: &[(Planted, fn())] = &[
     (Planted::AppendHidesLossFromFlush, flush_keeps_its_contract),
     (Planted::AtomicRefusalHarmless, flush_keeps_its_contract),
     (Planted::OnlyFirstFenceLifted, flush_keeps_its_contract),
+    (Planted::FutureTimesBelieved, clocks::records_that_a_wrong_clock_has_dated_expire),
     (Planted::MaintenanceStoppedEarly, regressions::a_close_answers_the_appends_that_wait_for_a_wal_file),
     (Planted::SealSkipsDeleting, regressions::sealing_keeps_a_partition_until_its_deletion_is_durable),
     (Planted::RollRetriedAtOnce, regressions::a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare),
@@ -301,7 +302,7 @@ fn planted_bugs_are_found_and_nothing_where_there_is_none() {
 #[test]
 fn regression_tests_fail_with_their_bugs() {
     let mut missed = Vec::new();
-    for (bug, test) in REGRESSIONS {
+    for &(bug, test) in REGRESSIONS {
         test();
         thalweg::planted::plant(Some(bug));
         missed.extend(catch_unwind(test).ok().map(|()| bug));

@@ -9,7 +9,7 @@ use thalweg_remote::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
 use crate::admin::survey::{GroupFigures, Survey, TopicFigures};
-use crate::admin::{cluster, disk, health, manifests, modes, remote, transactions};
+use crate::admin::{cluster, disk, health, manifests, modes, remote, retention, transactions};
 use crate::metrics::{ANSWER_BOUNDS_NS, ApiFigures, Metrics};
 
 /// Series of one metric at most. Beyond that partitions are added up by topic, and topics by group: a
@@ -21,7 +21,7 @@ const GROUP_STATES: [(&str, [&str; 4]); 2] = [
     ("consumer", ["Empty", "Assigning", "Reconciling", "Stable"]),
 ];
 /// Stands for all of them, where they are added up.
-const ALL: &str = "all";
+pub(super) const ALL: &str = "all";
 
 /// All metrics of a broker.
 pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
@@ -38,6 +38,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(requests(metrics));
     families.extend(traffic(metrics));
     families.extend(topics(&survey.topics));
+    families.push(retention::family(&survey.topics));
     families.extend(groups(&survey.groups));
     families.extend(transactions::producers(survey.producers));
     families.extend(transactions::families(&survey.transactions));
@@ -444,8 +445,14 @@ mod tests {
     use crate::admin::survey::PartitionFigures;
 
     fn topic(name: &str, partitions: i32) -> TopicFigures {
-        let partition =
-            |index| PartitionFigures { index, log_start: 1, log_end: 10, bytes: None, store_bytes: None };
+        let partition = |index| PartitionFigures {
+            index,
+            log_start: 1,
+            log_end: 10,
+            bytes: None,
+            store_bytes: None,
+            retention_holds: [None; 2],
+        };
         TopicFigures {
             name: name.into(),
             mode: Default::default(),

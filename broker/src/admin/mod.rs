@@ -17,6 +17,7 @@ mod page;
 mod peers;
 mod quotas;
 mod remote;
+mod retention;
 mod rows;
 mod server;
 mod survey;

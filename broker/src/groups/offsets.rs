@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use thalweg::Clock;
+use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::memory::{Memory, Share};
@@ -51,6 +53,8 @@ pub(super) type TopicPartition = (Arc<str>, i32);
 pub(super) struct Offsets {
     topics: BTreeMap<Arc<str>, BTreeMap<i32, Committed>>,
     held: Share,
+    /// When the last offset was committed or loaded.
+    inserted_at: Instant,
 }
 
 fn topic_weight(topic: &str) -> u64 {
@@ -64,12 +68,12 @@ fn weight(committed: &Committed) -> u64 {
 impl Offsets {
     /// None yet.
     pub(super) fn new(memory: &Arc<Memory>) -> Offsets {
-        Offsets { topics: BTreeMap::new(), held: memory.share() }
+        Offsets { topics: BTreeMap::new(), held: memory.share(), inserted_at: Instant::now() }
     }
 
     /// An empty set in the same memory.
     pub(super) fn another(&self) -> Offsets {
-        Offsets { topics: BTreeMap::new(), held: self.held.another() }
+        Offsets { topics: BTreeMap::new(), held: self.held.another(), inserted_at: Instant::now() }
     }
 
     /// Memory for offsets that are to come: none yet.
@@ -93,6 +97,7 @@ impl Offsets {
     }
 
     pub(super) fn insert(&mut self, (topic, partition): TopicPartition, committed: Committed) {
+        self.inserted_at = Instant::now();
         if !self.topics.contains_key(&topic) {
             self.held.add(topic_weight(&topic));
         }
@@ -132,16 +137,22 @@ impl Offsets {
     }
 
     /// Partitions whose offsets have been kept long enough. `idle_since_ms` is when the last member left, for
-    /// a group that had some: until then nothing got old.
+    /// a group that had some: until then nothing got old. They expire by `now_ms`, and `latest_ms` is the
+    /// latest time that it may be.
     pub(super) fn expired(
         &self,
-        now_ms: u64,
+        (now_ms, latest_ms): (u64, u64),
         retention_ms: u64,
         idle_since_ms: Option<u64>,
     ) -> Vec<TopicPartition> {
+        let inserted_ms = latest_ms.saturating_sub(self.inserted_at.elapsed().as_millis() as u64);
         let old = |committed: &Committed| {
-            let since_ms = committed.committed_ms.max(idle_since_ms.unwrap_or(0));
-            committed.expires_ms.unwrap_or(since_ms.saturating_add(retention_ms)) <= now_ms
+            // A time after the last insertion comes from a clock that was ahead.
+            let ahead_ms = Some(committed.committed_ms.saturating_sub(inserted_ms));
+            let ahead_ms = ahead_ms.filter(|it| *it > Clock::TOLERANCE_MS).unwrap_or(0);
+            let since_ms = (committed.committed_ms - ahead_ms).max(idle_since_ms.unwrap_or(0));
+            let expires_ms = committed.expires_ms.map(|it| it.saturating_sub(ahead_ms));
+            expires_ms.unwrap_or(since_ms.saturating_add(retention_ms)) <= now_ms
         };
         let all = self.topics.iter().flat_map(|(topic, all)| all.iter().map(move |each| (topic, each)));
         let old = all.filter(|(_, (_, committed))| old(committed));
@@ -180,11 +191,11 @@ mod tests {
         offsets.insert(("a".into(), 0), committed_at(100));
         offsets.insert(("b".into(), 1), committed_at(300));
         offsets.insert(("b".into(), 2), Committed { expires_ms: Some(150), ..committed_at(100) });
-        assert_eq!(offsets.expired(149, 1000, None), []);
-        assert_eq!(offsets.expired(1099, 1000, None), [("b".into(), 2)]);
-        assert_eq!(offsets.expired(1100, 1000, None), [("a".into(), 0), ("b".into(), 2)]);
-        assert_eq!(offsets.expired(1100, 1000, Some(200)), [("b".into(), 2)]);
-        assert_eq!(offsets.expired(1300, 1000, Some(200)).len(), 3);
+        assert_eq!(offsets.expired((149, 149), 1000, None), []);
+        assert_eq!(offsets.expired((1099, 1099), 1000, None), [("b".into(), 2)]);
+        assert_eq!(offsets.expired((1100, 1100), 1000, None), [("a".into(), 0), ("b".into(), 2)]);
+        assert_eq!(offsets.expired((1100, 1100), 1000, Some(200)), [("b".into(), 2)]);
+        assert_eq!(offsets.expired((1300, 1300), 1000, Some(200)).len(), 3);
     }
     #[test]
     fn offsets_take_what_was_said_they_would_and_give_it_back() {

@@ -32,21 +32,22 @@ fn sweep_group(shared: &Arc<Shared>, entry: &Arc<Entry>) {
     shared.settle(entry, |kept, _| {
         // A clock that was ahead must not keep a group for ever.
         kept.group.set_since_ms(kept.group.since_ms().min(shared.clock.real_ms()));
-        let now_ms = shared.clock.expiry_ms();
-        if let Some(forget) = outdated(kept, shared.topics(), now_ms, shared.config().offsets_retention_ms) {
+        let times = (shared.clock.expiry_ms(), shared.clock.real_ms());
+        if let Some(forget) = outdated(kept, shared.topics(), times, shared.config().offsets_retention_ms) {
             kept.queue.push_back((Write::Forget(forget), None));
         }
     });
 }
 
-/// What of a group can go; all of it if nothing would be left.
-fn outdated(kept: &Kept, topics: &dyn Topics, now_ms: u64, retention_ms: u64) -> Option<Forget> {
+/// What of a group can go; all of it if nothing would be left. `times` are the time by which offsets
+/// expire, and the latest that it may be.
+fn outdated(kept: &Kept, topics: &dyn Topics, times: (u64, u64), retention_ms: u64) -> Option<Forget> {
     if !kept.pending.is_empty() {
         return None;
     }
     if kept.group.state() == State::Stable && kept.queue.is_empty() && !kept.writing {
         // Offsets of topics that the members no longer subscribe to expire on their own (KIP-496).
-        let mut expired = kept.offsets.expired(now_ms, retention_ms, None);
+        let mut expired = kept.offsets.expired(times, retention_ms, None);
         if expired.is_empty() {
             return None;
         }
@@ -59,9 +60,9 @@ fn outdated(kept: &Kept, topics: &dyn Topics, now_ms: u64, retention_ms: u64) ->
     }
     let had_members = kept.group.protocol_type().is_some();
     let idle_since_ms = had_members.then_some(kept.group.since_ms());
-    let expired = kept.offsets.expired(now_ms, retention_ms, idle_since_ms);
+    let expired = kept.offsets.expired(times, retention_ms, idle_since_ms);
     // A tool that describes or deletes a group right after its last member left expects to find it.
-    let just_left = idle_since_ms.is_some_and(|since_ms| now_ms < since_ms.saturating_add(EMPTY_GROUP_MS));
+    let just_left = idle_since_ms.is_some_and(|since_ms| times.0 < since_ms.saturating_add(EMPTY_GROUP_MS));
     if expired.len() == kept.offsets.partitions(None).len() && !just_left {
         return Some(Forget::Group);
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{Ack, Partition, PartitionInfo};
+use thalweg::{Ack, Partition, PartitionInfo, RetentionHold};
 
 use crate::batch::BatchHeader;
 use crate::clock::now_ms;
@@ -64,6 +64,16 @@ impl TopicPartition {
     pub(crate) fn store_bytes(&self) -> Option<u64> {
         let leader = self.leader.as_ref()?;
         leader.tier.get()?.remote_bytes(leader.log().id())
+    }
+
+    /// What holds back its retention on disk, and in the store if that is something else.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention_holds(&self) -> [Option<RetentionHold>; 2] {
+        let Some(leader) = &self.leader else { return [None; 2] };
+        let on_disk = leader.marks.retention_hold();
+        let in_store = leader.tier.get().and_then(|tier| tier.retention_hold(leader.log().id()));
+        [on_disk, in_store.filter(|it| Some(*it) != on_disk)]
     }
 
     /// As [`store_bytes`](Self::store_bytes), with a diskless partition's records in WAL objects. Their share

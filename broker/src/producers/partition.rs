@@ -235,6 +235,13 @@ impl Producers {
         self.producers.values_mut().for_each(|known| known.batches.may_skip = true);
     }
 
+    /// Lets the producers that were last seen by a clock that was ahead count as seen at `now_ms`.
+    pub(crate) fn correct_times(&mut self, now_ms: i64) {
+        let ahead =
+            self.producers.values_mut().filter(|known| thalweg::record::is_ahead(known.seen_ms, now_ms));
+        ahead.for_each(|known| known.seen_ms = now_ms);
+    }
+
     /// Forgets producers that were silent for [`IDLE_MS_MAX`], unless they have an open transaction.
     pub fn expire(&mut self, now_ms: i64) {
         self.producers.retain(|id, known| {

@@ -202,8 +202,8 @@ async fn offload<T: Send + 'static>(call: &Call, work: impl FnOnce() -> T + Send
 
 /// Validates a batch, however much work that is.
 async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
-    let now = call.broker.log.clock().now_ms();
-    let validating = offload(call, move || validate(&bytes, &policy, now, &mut { usize::MAX }));
+    let clock = call.broker.log.clock();
+    let validating = offload(call, move || validate(&bytes, &policy, &clock, &mut { usize::MAX }));
     validating.await.and_then(Result::transpose).unwrap_or_else(|| {
         let message = "batch validation was interrupted; send the batch again".to_owned();
         Err(Invalid { code: ResponseError::UnknownServerError, message, records: Vec::new() })
@@ -233,11 +233,7 @@ impl Producing {
         budget: &mut usize,
     ) {
         self.response.at(slot).log_start_offset = partition.log_start_min();
-        match if self.needs_turn {
-            Ok(None)
-        } else {
-            validate(&bytes, &policy, partition.clock.now_ms(), budget)
-        } {
+        match if self.needs_turn { Ok(None) } else { validate(&bytes, &policy, &partition.clock, budget) } {
             Ok(Some(batch)) => {
                 if !self.offer(call, slot, partition, &batch) {
                     self.waiting.push((slot, partition.clone(), batch));

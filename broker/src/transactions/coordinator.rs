@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use thalweg::Clock;
+use thalweg::record::is_ahead;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -230,7 +231,14 @@ impl Duty {
     fn of(current: &mut Current, clock: &Clock, retention_ms: u64) -> Option<Duty> {
         let Some(record) = &current.record else { return (!current.is_removed).then_some(Duty::Expire) };
         let expiry_ms = clock.expiry_ms();
-        let idle_ms = expiry_ms.saturating_sub(record.updated_ms);
+        let (mut idle_since_ms, now_ms) = (record.updated_ms, clock.now_ms());
+        if is_ahead(record.updated_ms, now_ms) {
+            // A clock that was ahead must not keep an id for ever.
+            current.seen_ahead.take_if(|(updated_ms, _)| *updated_ms != record.updated_ms);
+            let (_, at) = current.seen_ahead.get_or_insert((record.updated_ms, std::time::Instant::now()));
+            idle_since_ms = now_ms.saturating_sub(at.elapsed().as_millis() as i64);
+        }
+        let idle_ms = expiry_ms.saturating_sub(idle_since_ms);
         match record.state {
             State::Ending { .. } => Some(Duty::WriteMarkers),
             State::Ongoing => {
@@ -242,7 +250,7 @@ impl Duty {
                 record.has_timed_out(expiry_ms.max(reached_ms)).then_some(Duty::Abort)
             }
             _ if current.is_unsaved
-                && clock.now_ms().saturating_sub(record.updated_ms).saturating_abs() >= SAVE_AFTER_MS =>
+                && now_ms.saturating_sub(record.updated_ms).saturating_abs() >= SAVE_AFTER_MS =>
             {
                 Some(Duty::Save)
             }

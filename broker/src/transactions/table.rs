@@ -80,6 +80,8 @@ pub(crate) struct Current {
     pub connection: NewestConnection,
     /// The stored start of the last transaction that a sweep found open, and when one first did.
     pub seen_open: Option<(i64, std::time::Instant)>,
+    /// The record's `updated_ms` if a sweep found it ahead of the clock, and when one first did.
+    pub seen_ahead: Option<(i64, std::time::Instant)>,
 }
 
 /// Numbers for stamps. They keep rising when an id is removed and used again.

@@ -28,7 +28,7 @@ impl Log {
     #[doc(hidden)]
     #[must_use]
     pub fn expiry_scan(&self, name: &str, before_ms: i64) -> ExpiryScan {
-        ExpiryScan::new(self.format().cloned(), self.age_rule(name), before_ms)
+        ExpiryScan::new(self.format().cloned(), self.age_rule(name), before_ms, self.clock().now_ms())
     }
 
     /// As [`DerivedState::first_open`](crate::DerivedState::first_open), for a snapshot.

@@ -11,6 +11,7 @@ pub(crate) mod directory;
 pub(crate) mod feed;
 pub(crate) mod fetch;
 pub(crate) mod forecast;
+pub(crate) mod hold;
 pub(crate) mod loss;
 pub(crate) mod priority;
 pub(crate) mod progress;

@@ -1,9 +1,10 @@
 //! A partition's start and end offsets, shared so that frequent readers need not query the shard.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
 use crate::ids::Offset;
+use crate::mailbox::hold::RetentionHold;
 
 /// Where a partition's log starts and ends, kept up to date by its shard. Reading an offset costs an atomic
 /// load. It takes 64 B for each partition whose watermarks were requested. The offsets stop changing when the
@@ -25,6 +26,8 @@ struct Ends {
     /// The first offset on disk or in tiered storage, if the partition has a remote range.
     first: AtomicU64,
     is_unreadable: AtomicBool,
+    /// An index into [`RetentionHold::ALL`], or past its end.
+    hold: AtomicU8,
 }
 
 impl Watermarks {
@@ -32,7 +35,8 @@ impl Watermarks {
     pub(crate) fn new(offsets: [Offset; 4]) -> Watermarks {
         let [log_start, high_watermark, flushed, log_end] = offsets.map(|at| AtomicU64::new(at.0));
         let (first, is_unreadable) = (AtomicU64::new(u64::MAX), AtomicBool::new(false));
-        Watermarks(Arc::new(Ends { log_start, high_watermark, flushed, log_end, first, is_unreadable }))
+        let hold = AtomicU8::new(u8::MAX);
+        Watermarks(Arc::new(Ends { log_start, high_watermark, flushed, log_end, first, is_unreadable, hold }))
     }
 
     /// First offset kept.
@@ -75,6 +79,21 @@ impl Watermarks {
 
     pub(crate) fn show_read_failure(&self) {
         self.0.is_unreadable.store(true, Ordering::Relaxed);
+    }
+
+    /// What holds back the partition's retention on disk, if that has lasted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention_hold(&self) -> Option<RetentionHold> {
+        RetentionHold::ALL.get(usize::from(self.0.hold.load(Ordering::Relaxed))).copied()
+    }
+
+    pub(crate) fn show_retention_hold(&self, hold: Option<RetentionHold>) {
+        let index = hold.map_or(u8::MAX, |hold| hold as u8);
+        // Other threads read the offsets in this cache line, and the hold seldom changes.
+        if self.0.hold.load(Ordering::Relaxed) != index {
+            self.0.hold.store(index, Ordering::Relaxed);
+        }
     }
 
     /// Publishes the first offset on disk or in tiered storage.

@@ -142,6 +142,10 @@ pub(super) struct Rule {
     /// Records before this offset expire in the same way.
     pub expired_to: Offset,
     pub age: AgeRule,
+    /// The latest time that it may be now, ms. It decides which stored times are usable.
+    pub now_ms: i64,
+    /// Whether `seen_to` alone suffices to remove a tombstone that has no usable time.
+    pub trusts_seen_to: bool,
 }
 
 impl Rule {
@@ -154,27 +158,40 @@ impl Rule {
         self.unread_from.set(self.unread_from.get().min(batch.base_offset()));
     }
 
+    /// The time from which a record of this batch ages, if that is known.
+    fn since_ms(&self, header: &BatchHeader, timestamp_ms: i64) -> Option<i64> {
+        let timestamp_ms =
+            if self.age == AgeRule::Timestamp { timestamp_ms } else { header.max_timestamp_ms };
+        self.age.known_since_ms(timestamp_ms, header.arrival_ms(), self.now_ms)
+    }
+
+    /// Whether a tombstone or marker that lies before `seen_to` is old enough to be removed.
+    fn is_old(&self, since_ms: Option<i64>) -> bool {
+        since_ms.map_or(self.trusts_seen_to, |it| it < self.tombstones_before_ms)
+    }
+
     /// Whether to drop a whole batch: it was aborted, or it is a transaction marker that is no longer needed.
     fn drops(&self, batch: &BatchView, part: OpaqueTransaction) -> bool {
-        let (offset, timestamp_ms) = (batch.base_offset(), batch.header().max_timestamp_ms);
-        let is_old = timestamp_ms < self.tombstones_before_ms
+        let (offset, header) = (batch.base_offset(), batch.header());
+        let is_old = self.is_old(self.since_ms(header, header.max_timestamp_ms))
             && offset < self.unread_from.get().min(self.seen_to)
             && batch.end_offset() < self.log_end;
         (self.transactions.is_unused_marker(part) && is_old) || self.transactions.is_aborted(part, offset)
     }
 
     /// Whether to keep a record. Expired records, superseded values and old tombstones are removed.
-    fn keeps(&self, key: Option<&[u8]>, offset: Offset, timestamp_ms: i64, tombstone: bool) -> bool {
+    fn keeps(&self, key: Option<&[u8]>, offset: Offset, since_ms: Option<i64>, tombstone: bool) -> bool {
         if offset.plus(1) == self.log_end {
             return true;
         }
         let is_needed = tombstone && offset >= self.unread_from.get().min(self.seen_to);
         // A record without a timestamp expires with its run.
-        if (offset < self.expired_to || (0..self.records_before_ms).contains(&timestamp_ms)) && !is_needed {
+        let has_expired = since_ms.is_some_and(|it| (0..self.records_before_ms).contains(&it));
+        if (offset < self.expired_to || has_expired) && !is_needed {
             return false;
         }
         let Some(key) = key else { return true };
-        let old = timestamp_ms < self.tombstones_before_ms && !is_needed;
+        let old = self.is_old(since_ms) && !is_needed;
         let of_age = old || planted(Planted::TombstonesDroppedAtOnce);
         self.keys.is_last(key, offset) && !(tombstone && of_age)
     }
@@ -220,7 +237,7 @@ fn compact_opaque(batch: &BatchView, rule: &Rule, format: &dyn OpaqueRecords) ->
         let offset = header.base_offset.plus(u64::from(delta));
         let timestamp_ms =
             if record.timestamp_ms < 0 { header.max_timestamp_ms } else { record.timestamp_ms };
-        let since_ms = if rule.age == AgeRule::Timestamp { timestamp_ms } else { rule.age.of_batch(header) };
+        let since_ms = rule.since_ms(header, timestamp_ms);
         if delta >= header.offset_span {
             beyond = Some(offset);
         } else if rule.keeps(record.key, offset, since_ms, record.tombstone) {
@@ -263,7 +280,8 @@ fn compact_records(batch: &BatchView, rule: &Rule) -> Result<Keep, ReadError> {
         let record = record.map_err(|error| ReadError::new(batch.base_offset().0, error))?;
         let (raw, behind) = rest.split_at(record.encoded_len());
         rest = behind;
-        if rule.keeps(record.key(), record.offset, record.timestamp_ms, record.value().is_none()) {
+        let since_ms = rule.since_ms(header, record.timestamp_ms);
+        if rule.keeps(record.key(), record.offset, since_ms, record.value().is_none()) {
             bytes.extend_from_slice(raw);
             kept += 1;
             max_timestamp_ms = max_timestamp_ms.max(record.timestamp_ms);
@@ -352,6 +370,8 @@ mod tests {
             records_before_ms: i64::MIN,
             expired_to: Offset(0),
             age: AgeRule::Timestamp,
+            now_ms: i64::MAX,
+            trusts_seen_to: false,
         }
     }
 

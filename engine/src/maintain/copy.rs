@@ -107,6 +107,8 @@ fn into_rule(core: &Core, stretch: &Stretch, scan: KeyScan) -> Rule {
     let before = |age_ms| now_ms.saturating_sub_unsigned(age_ms);
     let mut filter = scan.into_filter(stretch.log_end, seen_to, before(tombstone_age_ms));
     filter.set_age_rule(stretch.age);
+    let has_waited = core.state().compaction.get(&stretch.partition).is_some_and(|it| it.has_waited);
+    filter.ignore_unusable_times(core.now_ms(), has_waited);
     filter.expire_before(age_max_ms.map_or(i64::MIN, before));
     filter.rule
 }

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use crate::config::PartitionConfig;
 use crate::config::trigger::Backlog;
 use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::maintain::ages::Ages;
 use crate::maintain::keys::KEYS_MAX;
 use crate::maintain::policy::{Job, Reason};
 use crate::maintain::space::Space;
 use crate::maintain::walk::walk_partitions;
+use crate::record::is_ahead;
 use crate::state::partitions::Partition;
 use crate::state::runs::{RunKind, RunRef};
 use crate::state::{Core, SegmentState, State};
@@ -30,10 +32,9 @@ pub(super) fn ripe_runs<'a>(
         return &[];
     }
     let (retention_limit, expiry_ms) = (state.retention_limit(id, partition), state.clock.expiry_at(now_ms));
-    let rule = state.age_rule(&partition.name, now_ms);
+    let ages = Ages::new(state, partition, now_ms);
     let is_ripe = |run: &&RunRef| {
-        let old =
-            || state.newest_ms(run, rule, expiry_ms) <= expiry_ms.saturating_sub_unsigned(compact_lag_ms);
+        let old = || ages.of_run(run) <= expiry_ms.saturating_sub_unsigned(compact_lag_ms);
         (compact_lag_ms == 0 || old()) && run.end_offset <= retention_limit && !run.is_page()
     };
     let runs = &partition.runs[..partition.runs.iter().take_while(is_ripe).count()];
@@ -55,7 +56,10 @@ fn backlog(state: &State, runs: &[RunRef], compacted_to: Offset, now_ms: i64) ->
         RunKind::Merged => Some(run.oldest_ms),
         _ => state.segments.get(run.file).map(|segment| segment.created_ms),
     };
-    let age_ms = dirty.first().and_then(dirty_since_ms).map_or(0, |since_ms| now_ms.saturating_sub(since_ms));
+    // A time from a clock that was ahead must not postpone the compaction.
+    let age_of =
+        |since_ms| if is_ahead(since_ms, now_ms) { i64::MAX } else { now_ms.saturating_sub(since_ms) };
+    let age_ms = dirty.first().and_then(dirty_since_ms).map_or(0, age_of);
     Backlog {
         clean_bytes: bytes(clean),
         dirty_bytes: bytes(dirty),

@@ -18,7 +18,7 @@ pub struct ExpiryScan {
     format: Option<OpaqueFormat>,
     rule: AgeRule,
     before_ms: i64,
-    /// The segment's creation time and the current time, for [`AgeRule::Timestamp`].
+    /// The segment's creation time, if that is known, and the latest time that it may be now.
     created_ms: i64,
     now_ms: i64,
     transactions: Transactions,
@@ -28,28 +28,30 @@ pub struct ExpiryScan {
 }
 
 impl ExpiryScan {
-    pub(crate) fn new(format: Option<OpaqueFormat>, rule: AgeRule, before_ms: i64) -> ExpiryScan {
+    pub(crate) fn new(
+        format: Option<OpaqueFormat>,
+        rule: AgeRule,
+        before_ms: i64,
+        now_ms: i64,
+    ) -> ExpiryScan {
         let (transactions, end, oldest_ms) = Default::default();
-        ExpiryScan {
-            format,
-            rule,
-            before_ms,
-            created_ms: i64::MAX,
-            now_ms: i64::MAX,
-            transactions,
-            end,
-            oldest_ms,
-        }
+        ExpiryScan { format, rule, before_ms, created_ms: i64::MAX, now_ms, transactions, end, oldest_ms }
     }
 
     /// Takes the next batch, and breaks at one that has not expired.
     pub fn note(&mut self, batch: &BatchView) -> ControlFlow<()> {
-        let since_ms = match (self.rule, self.rule.of_batch(batch.header())) {
+        let (timestamp_ms, arrival_ms) = (batch.header().max_timestamp_ms, batch.header().arrival_ms());
+        let mut is_dated = true;
+        let since_ms = match self.rule {
             // A batch without a plausible timestamp counts from its segment, as a whole run does.
-            (AgeRule::Timestamp, ms) if !(0..=self.now_ms).contains(&ms) => self.created_ms,
+            AgeRule::Timestamp if !(0..=self.now_ms).contains(&timestamp_ms) => self.created_ms,
             // A gap expires with the next batch. Its segment's time won't do: rewrites keep renewing that.
-            (_, ..0) => return ControlFlow::Continue(()),
-            (_, ms) => ms,
+            _ if timestamp_ms < 0 && arrival_ms.is_none() => return ControlFlow::Continue(()),
+            // So does a batch whose arrival is unknown, unless its timestamp keeps it.
+            rule => rule.since_or(timestamp_ms, arrival_ms, self.now_ms, || {
+                is_dated = false;
+                i64::MIN
+            }),
         };
         if since_ms >= self.before_ms {
             self.oldest_ms = Some(since_ms);
@@ -59,14 +61,16 @@ impl ExpiryScan {
         if let Some(part) = transaction_of(batch, format.map(OpaqueFormat::records)) {
             self.transactions.note(part, batch.base_offset());
         }
-        self.end = batch.end_offset();
+        if is_dated {
+            self.end = batch.end_offset();
+        }
         ControlFlow::Continue(())
     }
 
     /// The records before this offset have expired. Those of a transaction wait for their marker.
     #[must_use]
     pub fn end(&self) -> Offset {
-        self.transactions.first_open().unwrap_or(self.end)
+        self.transactions.first_open().map_or(self.end, |open| open.min(self.end))
     }
 }
 
@@ -88,8 +92,8 @@ pub(super) async fn find_unexpired(core: &Core, id: PartitionId, run: RunRef, no
         let (retention, rule) =
             (partition.config.retention, state.age_rule(&partition.name, core.reactor.wall_ms()));
         let before_ms = now_ms.saturating_sub_unsigned(retention.age_max_ms?);
-        let scan = ExpiryScan::new(core.config.opaque.clone(), rule, before_ms);
-        let scan = ExpiryScan { created_ms: segment.created_ms, now_ms, ..scan };
+        let scan = ExpiryScan::new(core.config.opaque.clone(), rule, before_ms, core.now_ms());
+        let scan = ExpiryScan { created_ms: segment.created_ms, ..scan };
         (retention, partition.log_start, state.retention_limit(id, partition), scan)
     };
     let visit = async |batch: BatchView| {

@@ -13,6 +13,7 @@
 //! - A job that keeps failing is reported to the appends that wait for it, and by `close`.
 
 mod adopt;
+mod ages;
 pub(crate) mod backlog;
 mod compact;
 mod copy;
@@ -51,7 +52,7 @@ use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
 use crate::maintain::remove::{remove_left_over, remove_unpinned};
-use crate::maintain::retain::{drop_dead_segments, enforce_retention, recycle};
+use crate::maintain::retain::{RetentionState, drop_dead_segments, enforce_retention, recycle};
 use crate::maintain::rewrite::keep_rewriting;
 use crate::maintain::schedule::keep_schedule;
 use crate::maintain::seal::{request_roll_by_age, seal_due};
@@ -255,9 +256,9 @@ async fn keep_sealed(core: Rc<Core>) {
 
 /// Enforces retention, and measures the backlog that this and the merge task leave.
 async fn keep_retention(core: Rc<Core>) {
-    let mut warned = std::collections::BTreeSet::new();
+    let mut retention = RetentionState::default();
     while !core.is_stopping() {
-        enforce_retention(&core, &mut warned).await;
+        enforce_retention(&core, &mut retention).await;
         update_segment_backlog(&core).await;
         let interval_us = core.config.segment.check_interval_ms * 1000;
         let is_behind = core.scheduler.backpressure.slows_for_segments();

@@ -10,6 +10,7 @@ use crate::maintain::walk::walk_partitions;
 use crate::maintain::{MaintainError, record_failure, wait_for_work};
 use crate::paging::format::index_path;
 use crate::paging::{choose_segments, load_index, load_page, store_index};
+use crate::record::is_ahead;
 use crate::scheduler::Class;
 use crate::state::Core;
 use crate::state::failures::Job;
@@ -88,7 +89,9 @@ async fn load_wanted(core: &Core) -> Result<bool, MaintainError> {
         return Ok(false);
     }
     let (mut wanted, now_ms) = (Vec::new(), core.expiry_ms());
-    walk_partitions(core, |id, it| wanted.extend(wanted_page(it, now_ms).map(|page| (id, page)))).await;
+    let latest_ms = core.now_ms();
+    walk_partitions(core, |id, it| wanted.extend(wanted_page(it, now_ms, latest_ms).map(|page| (id, page))))
+        .await;
     let mut loaded = Ok(false);
     for (id, page) in wanted.iter().take_while(|_| !core.is_stopping()) {
         loaded = load_page(core, Class::Maintenance, *id, page).await.and(loaded).map(|_| true);
@@ -96,14 +99,16 @@ async fn load_wanted(core: &Core) -> Result<bool, MaintainError> {
     Ok(loaded?)
 }
 
-/// A page that must be loaded, because trimming, retention or compaction needs its runs.
-fn wanted_page(partition: &Partition, now_ms: i64) -> Option<RunRef> {
+/// A page that must be loaded, because trimming, retention or compaction needs its runs. Records
+/// expire by `now_ms`, and `latest_ms` is the latest time that it may be.
+fn wanted_page(partition: &Partition, now_ms: i64, latest_ms: i64) -> Option<RunRef> {
     if partition.config.compact {
         return partition.runs.iter().find(|run| run.is_page()).copied();
     }
     let (retention, page) =
         (&partition.config.retention, partition.runs.first().filter(|run| run.is_page())?);
     let is_too_large = retention.bytes_max.is_some_and(|bytes_max| partition.runs.bytes() > bytes_max);
-    let is_due = is_too_large || is_expired(retention, page.oldest_ms, now_ms);
+    let is_undated = retention.age_max_ms.is_some() && is_ahead(page.oldest_ms, latest_ms);
+    let is_due = is_too_large || is_undated || is_expired(retention, page.oldest_ms, now_ms);
     (is_due || page.base_offset < partition.log_start).then_some(*page)
 }

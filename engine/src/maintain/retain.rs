@@ -1,6 +1,6 @@
 //! Retention: trims expired records, and removes or recycles the segments that have no live records left.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -8,20 +8,22 @@ use thalweg_io::{Op, OpenMode, Reactor};
 
 use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::mailbox::hold::{RetentionHold, RetentionHolds};
 use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued};
 use crate::mailbox::slot::Slot;
 use crate::maintain::MaintainError;
+use crate::maintain::ages::{Ages, FirstSeen};
 use crate::maintain::expire::{find_unexpired, overdue_run};
 use crate::maintain::prepare::{awaits_recycling, reserve, takes_dead};
 use crate::maintain::remove::{remove_file, remove_segment};
 use crate::maintain::walk::walk_partitions;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
-use crate::record::AgeRule;
+use crate::record::is_ahead;
 use crate::state::partitions::Partition;
 use crate::state::runs::{RunRef, Runs};
 use crate::state::segments::Queue;
-use crate::state::{Core, StateCell};
+use crate::state::{Core, State, StateCell};
 use crate::wal::control::Control;
 use crate::wal::ring::SpareFile;
 
@@ -30,8 +32,13 @@ type TrimSlot = Arc<Slot<Result<PartitionId, ControlError>>>;
 
 /// The most retention trims in flight at once. They share commit groups with appends, and so delay them.
 const TRIMS_MAX: usize = 256;
-/// A record that is this far ahead of the clock is worth a warning, ms.
-const FAR_AHEAD_MS: i64 = 3_600_000;
+
+/// What retention remembers between its passes.
+#[derive(Default)]
+pub(super) struct RetentionState {
+    holds: RetentionHolds,
+    first_seen: BTreeMap<PartitionId, FirstSeen>,
+}
 
 /// The new log start offset that `retention` allows, at most `retention_limit`. Removes whole runs, oldest
 /// first. `newest_ms` gives the time of a run's newest record.
@@ -65,12 +72,13 @@ pub(super) fn is_expired(retention: &Retention, timestamp_ms: i64, now_ms: i64) 
 
 /// The new log start offset that a partition's retention allows. If its newest record has expired, that
 /// includes the unsealed records, because an idle partition may not be sealed for a long time.
+/// `since_ms` gives the time of an unsealed batch from its timestamp.
 fn allowed_start(
     partition: &Partition,
-    rule: AgeRule,
     retention_limit: Offset,
     now_ms: i64,
     newest_ms: impl Fn(&RunRef) -> i64,
+    since_ms: impl Fn(i64) -> i64,
 ) -> Option<Offset> {
     let retention = &partition.config.retention;
     let start = retained_start(retention, &partition.runs, retention_limit, now_ms, newest_ms);
@@ -81,54 +89,113 @@ fn allowed_start(
         && partition.flushed <= retention_limit;
     let runs_go = start.unwrap_or(partition.log_start) >= sealed_end;
     // A batch without a timestamp has no age until it is sealed.
-    let since_ms = |timestamp_ms| rule.since_ms(timestamp_ms, Some(partition.arrival_ms));
     let expired = |timestamp_ms| timestamp_ms >= 0 && is_expired(retention, since_ms(timestamp_ms), now_ms);
     // Newest first, so that one check suffices for a partition with recent records.
     let all_go = idle && runs_go && rest.all(|entry| expired(entry.max_timestamp_ms));
     if all_go { Some(partition.flushed) } else { start }
 }
 
-/// Trims the partitions that exceed their retention, and waits for the trims. `warned` holds the partitions
-/// for which a timestamp in the future was already reported.
-pub(super) async fn enforce_retention(core: &Core, warned: &mut BTreeSet<PartitionId>) {
-    let (now_ms, host_ms) = (core.expiry_ms(), core.reactor.wall_ms());
+/// One partition in a pass of retention.
+struct Review<'a> {
+    state: &'a State,
+    id: PartitionId,
+    partition: &'a Partition,
+    ages: Ages<'a>,
+    expiry_ms: i64,
+}
+
+impl Review<'_> {
+    /// The later log start offset that the retention allows at `now_ms`, at most `limit`.
+    fn start(&self, limit: Offset, now_ms: i64) -> Option<Offset> {
+        let (partition, ages) = (self.partition, &self.ages);
+        allowed_start(partition, limit, now_ms, |run| ages.of_local_run(run), |ms| ages.of_unsealed(ms))
+            .filter(|start| *start > partition.log_start)
+    }
+
+    /// How far the start may move towards `wanted`, and what keeps it from getting there.
+    fn allowed(&self, wanted: Offset) -> (Option<Offset>, Option<RetentionHold>) {
+        let Review { state, id, partition, expiry_ms, .. } = *self;
+        let (limit, is_tiered) = (state.retention_limit(id, partition), partition.config.tiered);
+        let awaits_upload = is_tiered && limit < partition.high_watermark();
+        let by_limit = if awaits_upload { RetentionHold::Upload } else { RetentionHold::Replication };
+        let Some(within_limit) = self.start(limit, expiry_ms) else { return (None, Some(by_limit)) };
+        let removable = state.derived.removable_to(id, &partition.name, within_limit);
+        // Query this after `removable_to`, so that the derived state covers all removable records.
+        let first_open = state.derived.get(id).filter(|_| !is_tiered).and_then(|it| it.first_open());
+        let (end, hold) = match first_open.filter(|it| *it < removable) {
+            Some(first_open) => (first_open, Some(RetentionHold::OpenTransaction)),
+            None if removable < within_limit => (removable, Some(RetentionHold::Snapshot)),
+            None => (removable, (within_limit < wanted).then_some(by_limit)),
+        };
+        (self.start(end, expiry_ms), hold)
+    }
+
+    /// Whether a timestamp from the future keeps the first records after `start`.
+    fn waits_for_timestamp(&self, start: Offset) -> bool {
+        let Review { partition, ages, expiry_ms, .. } = self;
+        let retention = &partition.config.retention;
+        let Some(age_max_ms) = retention.age_max_ms else { return false };
+        let (since_ms, sealed_ms) = match partition.runs.iter().find(|run| run.end_offset > start) {
+            Some(run) if run.is_page() => return false,
+            Some(run) => (Some(ages.of_local_run(run)), ages.sealed_ms(run)),
+            None => {
+                let unsealed = partition.tail.iter().rev().take_while(|entry| entry.end_offset() > start);
+                let mut times = unsealed.map(|entry| ages.of_unsealed(entry.max_timestamp_ms));
+                (times.find(|it| *it < 0 || !is_expired(retention, *it, *expiry_ms)), None)
+            }
+        };
+        since_ms
+            .is_some_and(|it| RetentionHold::is_long_delay(it, sealed_ms.unwrap_or(ages.now_ms), age_max_ms))
+    }
+
+    /// The new log start offset, if there is one. Also returns what retention would wait for if the start did
+    /// not move, and the offset whose arrival at the start would end that wait.
+    fn decide(&self) -> (Option<Offset>, Option<(RetentionHold, Offset)>) {
+        const NO_LIMIT: Offset = Offset(u64::MAX);
+        let wanted = self.start(NO_LIMIT, self.expiry_ms);
+        let (start, hold) = wanted.map_or((None, None), |wanted| self.allowed(wanted));
+        let by_timestamp = || {
+            let waits = self.waits_for_timestamp(wanted.unwrap_or(self.partition.log_start));
+            waits.then_some((RetentionHold::FutureTimestamp, NO_LIMIT))
+        };
+        let by_clock = || {
+            let latest_ms = Some(self.ages.now_ms).filter(|it| is_ahead(*it, self.expiry_ms))?;
+            self.start(NO_LIMIT, latest_ms)
+                .filter(|it| Some(*it) > wanted)
+                .map(|it| (RetentionHold::Clock, it))
+        };
+        let by_disk = wanted.map(|wanted| (RetentionHold::Disk, wanted));
+        (start, hold.zip(wanted).or_else(by_timestamp).or_else(by_clock).or(by_disk))
+    }
+}
+
+/// Trims the partitions that exceed their retention, and waits for the trims. Publishes what holds retention
+/// back in the others.
+pub(super) async fn enforce_retention(core: &Core, kept: &mut RetentionState) {
+    let (now_ms, host_ms, now) = (core.expiry_ms(), core.reactor.wall_ms(), core.reactor.now());
     let (mut due, mut overdue) = (Vec::new(), Vec::new());
     let purge_within_ms = core.mailbox.maintenance().purge_within_ms;
+    let first_seen = std::mem::take(&mut kept.first_seen);
     walk_partitions(core, |id, partition| {
-        let state = core.state();
+        let state = &*core.state();
         let is_allowed =
             || partition.config.tiered || state.derived.get(id).is_none_or(|it| it.allows_retention());
         if partition.config.retention == Retention::default() || !is_allowed() {
-            return;
+            return partition.show_retention_hold(None);
         }
         overdue.extend(overdue_run(partition, now_ms, purge_within_ms).map(|run| (id, run)));
-        let rule = state.age_rule(&partition.name, host_ms);
-        let newest_ms = |run: &RunRef| state.newest_ms(run, rule, now_ms);
-        let is_far_ahead =
-            |run: &RunRef| !run.is_page() && newest_ms(run) > host_ms.saturating_add(FAR_AHEAD_MS);
-        if partition.config.retention.age_max_ms.is_some()
-            && partition.runs.first().is_some_and(is_far_ahead)
-            && warned.insert(id)
-        {
-            tracing::warn!(
-                partition = &*partition.name,
-                "a record's time is in the future, and retention by age waits for it; check the clocks, \
-                 or remove it with DeleteRecords"
-            );
-        }
-        let start_within = |limit| {
-            allowed_start(partition, rule, limit, now_ms, newest_ms)
-                .filter(|start| *start > partition.log_start)
-        };
-        let Some(wanted) = start_within(state.retention_limit(id, partition)) else { return };
-        let removable = state.derived.removable_to(id, &partition.name, wanted);
-        // Query this after `removable_to`, so that the derived state covers all removable records.
-        let first_open =
-            state.derived.get(id).filter(|_| !partition.config.tiered).and_then(|it| it.first_open());
-        let start = start_within(first_open.map_or(removable, |it| it.min(removable)));
+        let ages = Ages::new(state, partition, host_ms).resume(first_seen.get(&id).copied(), now);
+        let review = Review { state, id, partition, ages, expiry_ms: now_ms };
+        let (start, hold) = review.decide();
         due.extend(start.map(|start| (id, start)));
+        kept.first_seen.extend(review.ages.first_seen().map(|it| (id, it)));
+        partition.show_retention_hold(hold.and_then(|(hold, wanted)| {
+            let (offsets, patience_ms) = (partition.log_start..wanted, RetentionHold::PATIENCE_MS);
+            kept.holds.note((id, &partition.name), hold, offsets, now.0 / 1_000_000, patience_ms)
+        }));
     })
     .await;
+    kept.holds.end_pass();
     // A run that expires as a whole need not be read.
     overdue.retain(|(id, _)| due.binary_search_by_key(id, |(id, _)| *id).is_err());
     for (id, run) in overdue.into_iter().take(TRIMS_MAX) {
@@ -314,10 +381,9 @@ mod tests {
         partition.tail = [entry(15, 2000), entry(20, 9000), entry(25, 3000)].into();
         (partition.flushed, partition.log_end) = (Offset(30), Offset(30));
         let start_of = |partition: &Partition, retention_limit, now_ms| {
-            allowed_start(partition, AgeRule::Arrival { now_ms }, Offset(retention_limit), now_ms, |run| {
-                run.max_timestamp_ms
-            })
-            .map(|start| start.0)
+            let since_ms = |timestamp_ms: i64| timestamp_ms.max(partition.arrival_ms);
+            allowed_start(partition, Offset(retention_limit), now_ms, |run| run.max_timestamp_ms, since_ms)
+                .map(|start| start.0)
         };
         let start = |partition: &Partition, now_ms| start_of(partition, u64::MAX, now_ms);
         assert_eq!(start(&partition, 1400), None);

@@ -78,6 +78,8 @@ impl KeyScan {
             records_before_ms,
             expired_to: Offset(0),
             age: AgeRule::Timestamp,
+            now_ms: i64::MAX,
+            trusts_seen_to: false,
         };
         KeyFilter { format, rule }
     }
@@ -110,6 +112,12 @@ impl KeyFilter {
     /// Sets what the age of tombstones counts from.
     pub fn set_age_rule(&mut self, rule: AgeRule) {
         self.rule.age = rule;
+    }
+
+    /// Ignores the stored times that are unusable at `now_ms`. A tombstone without a usable time is removed
+    /// only if `has_waited`, that is, if this process has itself seen it for the whole grace period.
+    pub fn ignore_unusable_times(&mut self, now_ms: i64, has_waited: bool) {
+        (self.rule.now_ms, self.rule.trusts_seen_to) = (now_ms, has_waited);
     }
 
     /// The compacted batch, or None if nothing remains. A batch that can't be decoded stays unchanged.

@@ -303,7 +303,7 @@ fn segment_identity(core: &Core, file: FileNumber, kind: SegmentKind, job: &Job)
         directory: core.directory,
         shard: core.shard,
         kind,
-        created_ms: core.config.clock().now_at(core.reactor.wall_ms()),
+        created_ms: core.now_ms(),
         sequence_end: job.sequence_end.0,
     }
 }

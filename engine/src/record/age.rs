@@ -4,12 +4,34 @@
 //! A batch that arrives long after its timestamps stores its arrival time in `base_timestamp_ms`, which an
 //! opaque batch does not otherwise use. Replication, uploads and rewrites copy the header, so they never
 //! reset an age. `max_timestamp_ms` remains the records' own timestamp, and searches by time use it.
+//!
+//! Two kinds of stored time are *unusable*, and are replaced by a time by which the records had arrived:
+//!
+//! - A timestamp more than ten years ahead, which has the wrong unit. Its batch stores its arrival too.
+//! - An arrival that lies ahead of the clock. While a broker doubts its clock, it can't know whether the
+//!   clock has jumped or has just been set right. The earlier time could expire the records at once, so it
+//!   stores the later one, and that counts only when the trusted time has reached it.
 
+use thalweg_io::Clock;
+
+use crate::planted::{Planted, planted};
 use crate::record::{BatchHeader, BatchKind};
 
 /// An arrival time is recorded only if it is more than this after the batch's timestamps. Most batches
 /// therefore have none, and their runs store the timestamp of the oldest batch instead.
 const LATE_MS: i64 = 1000;
+/// A timestamp that is further ahead than these ten years is not in milliseconds.
+const WRONG_UNIT_MS: i64 = 3653 * 86_400_000;
+
+/// Whether a stored time is too late to have come from a clock that agrees with `now_ms`.
+#[must_use]
+pub fn is_ahead(stored_ms: i64, now_ms: i64) -> bool {
+    stored_ms > now_ms.saturating_add_unsigned(Clock::TOLERANCE_MS)
+}
+
+fn has_wrong_unit(timestamp_ms: i64, now_ms: i64) -> bool {
+    timestamp_ms > now_ms.saturating_add(WRONG_UNIT_MS) && !planted(Planted::FutureTimesBelieved)
+}
 
 /// What the age of a partition's records counts from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,27 +50,49 @@ pub enum AgeRule {
 impl AgeRule {
     /// The `base_timestamp_ms` of an opaque batch that arrives now.
     pub(crate) fn stamp(self, max_timestamp_ms: i64) -> i64 {
-        match self {
-            AgeRule::Arrival { now_ms }
-                if (0..now_ms.saturating_sub(LATE_MS)).contains(&max_timestamp_ms) =>
-            {
-                now_ms
-            }
-            _ => max_timestamp_ms,
-        }
+        let AgeRule::Arrival { now_ms } = self else { return max_timestamp_ms };
+        let is_late = (0..now_ms.saturating_sub(LATE_MS)).contains(&max_timestamp_ms);
+        if is_late || has_wrong_unit(max_timestamp_ms, now_ms) { now_ms } else { max_timestamp_ms }
     }
 
     /// The time from which records age, given their newest timestamp and their latest recorded arrival.
     #[must_use]
     pub fn since_ms(self, timestamp_ms: i64, arrival_ms: Option<i64>) -> i64 {
-        // Even a future arrival counts: a run stores only its latest arrival, which covers all its batches.
         let arrival_ms = arrival_ms.filter(|_| self != AgeRule::Timestamp);
         arrival_ms.map_or(timestamp_ms, |arrival_ms| arrival_ms.max(timestamp_ms))
     }
 
-    /// As [`since_ms`](Self::since_ms), for a batch.
-    pub(crate) fn of_batch(self, header: &BatchHeader) -> i64 {
-        self.since_ms(header.max_timestamp_ms, header.arrival_ms())
+    /// As [`since_ms`](Self::since_ms), but without the times that are unusable at `now_ms`. If that leaves
+    /// the arrival unknown, `arrived_by_ms` must return a time by which the records had arrived.
+    #[must_use]
+    pub fn since_or(
+        self,
+        timestamp_ms: i64,
+        arrival_ms: Option<i64>,
+        now_ms: i64,
+        arrived_by_ms: impl FnOnce() -> i64,
+    ) -> i64 {
+        if planted(Planted::FutureTimesBelieved) {
+            return self.since_ms(timestamp_ms, arrival_ms);
+        }
+        let timestamp_ms = Some(timestamp_ms).filter(|it| !has_wrong_unit(*it, now_ms));
+        let arrival_ms = match (arrival_ms.filter(|_| self != AgeRule::Timestamp), timestamp_ms) {
+            (Some(arrival_ms), _) if !is_ahead(arrival_ms, now_ms) => arrival_ms,
+            (None, Some(timestamp_ms)) => timestamp_ms,
+            _ => arrived_by_ms(),
+        };
+        timestamp_ms.map_or(arrival_ms, |it| it.max(arrival_ms))
+    }
+
+    /// As [`since_or`](Self::since_or). None if the arrival is unknown.
+    #[must_use]
+    pub fn known_since_ms(self, timestamp_ms: i64, arrival_ms: Option<i64>, now_ms: i64) -> Option<i64> {
+        let mut is_known = true;
+        let since_ms = self.since_or(timestamp_ms, arrival_ms, now_ms, || {
+            is_known = false;
+            now_ms
+        });
+        is_known.then_some(since_ms)
     }
 }
 
@@ -56,7 +100,7 @@ impl BatchHeader {
     /// When the batch arrived, if that was recorded.
     pub(crate) fn arrival_ms(&self) -> Option<i64> {
         Some(self.base_timestamp_ms)
-            .filter(|it| self.kind == BatchKind::Opaque && *it > self.max_timestamp_ms)
+            .filter(|it| self.kind == BatchKind::Opaque && *it != self.max_timestamp_ms)
     }
 }
 
@@ -79,12 +123,26 @@ impl RunTimes {
         }
     }
 
-    /// The run's `min_timestamp_ms` and `max_timestamp_ms`. If a batch arrived after all timestamps,
-    /// `min_timestamp_ms` holds the latest arrival time instead.
+    /// The values of the run's fields `min_timestamp_ms` and `max_timestamp_ms`.
+    ///
+    /// A run has no field for an arrival, so the first field has two meanings. Readers tell them apart by
+    /// comparing it with the second:
+    ///
+    /// | first field | meaning | reader |
+    /// |---|---|---|
+    /// | at most the second | the time of the oldest batch, negative if one has none | `Run::has_untimed` |
+    /// | above the second | the latest arrival, which is after all timestamps | `Run::arrival_ms` |
     #[must_use]
     pub fn finish(self) -> (i64, i64) {
-        let (min_ms, max_ms) = (self.min_ms.unwrap_or(0), self.max_ms.unwrap_or(i64::MIN));
-        (self.arrival_ms.filter(|it| *it > max_ms && min_ms >= 0).unwrap_or(min_ms), max_ms)
+        let (oldest_ms, newest_ms) = (self.min_ms.unwrap_or(0), self.max_ms.unwrap_or(i64::MIN));
+        // Such a run ages from its segment's creation, which is after every arrival.
+        let has_untimed = oldest_ms < 0;
+        match self.arrival_ms {
+            Some(latest_arrival_ms) if latest_arrival_ms > newest_ms && !has_untimed => {
+                (latest_arrival_ms, newest_ms)
+            }
+            _ => (oldest_ms, newest_ms),
+        }
     }
 }
 
@@ -112,16 +170,26 @@ mod tests {
 
     #[test]
     fn a_batch_counts_from_the_later_of_its_timestamp_and_its_arrival() {
-        let since =
-            |rule: AgeRule, timestamp_ms| rule.of_batch(&header(RULE.stamp(timestamp_ms), timestamp_ms));
+        let since = |rule: AgeRule, timestamp_ms| {
+            let arrival_ms = header(RULE.stamp(timestamp_ms), timestamp_ms).arrival_ms();
+            rule.known_since_ms(timestamp_ms, arrival_ms, 50_000).unwrap()
+        };
+        let last_ms = 50_000 + WRONG_UNIT_MS;
+        assert_eq!([last_ms, last_ms + 1, i64::MAX].map(|it| since(RULE, it)), [last_ms, 50_000, 50_000]);
         assert_eq!([0, 48_999, 49_000, 90_000].map(|it| since(RULE, it)), [50_000, 50_000, 49_000, 90_000]);
         assert_eq!(since(AgeRule::Timestamp, 7), 7);
         assert_eq!(AgeRule::Timestamp.stamp(7), 7);
     }
 
     #[test]
-    fn an_arrival_by_a_clock_that_was_ahead_counts() {
-        assert_eq!(RULE.since_ms(7, Some(900_000)), 900_000);
+    fn an_unusable_time_gives_way_to_one_by_which_the_records_had_arrived() {
+        let since = |timestamp_ms, arrival_ms| RULE.since_or(timestamp_ms, arrival_ms, 50_000, || 40_000);
+        assert_eq!(since(7, Some(60_000)), 60_000, "clocks may differ by this much");
+        assert_eq!(since(7, Some(60_001)), 40_000);
+        assert_eq!(since(90_000, Some(900_000)), 90_000, "the timestamp still counts");
+        assert_eq!(since(i64::MAX, None), 40_000, "release 0.1.3 stored no arrival with it");
+        assert_eq!(since(i64::MAX, Some(900_000)), 40_000);
+        assert_eq!(AgeRule::Timestamp.known_since_ms(i64::MAX, None, 50_000), None);
     }
 
     #[test]

@@ -10,7 +10,7 @@ mod opaque;
 mod view;
 
 #[doc(hidden)]
-pub use age::{AgeRule, RunTimes};
+pub use age::{AgeRule, RunTimes, is_ahead};
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
 pub use derived::{DerivedState, StateSnapshot};

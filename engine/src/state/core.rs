@@ -69,6 +69,11 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    /// The latest time that it may be now.
+    pub(crate) fn now_ms(&self) -> i64 {
+        self.config.clock().now_at(self.reactor.wall_ms())
+    }
+
     /// The time by which records expire.
     pub(crate) fn expiry_ms(&self) -> i64 {
         self.config.clock().expiry_at(self.reactor.wall_ms())

@@ -15,6 +15,8 @@ pub(crate) struct CompactionState {
     seen_to: Offset,
     /// The next value of `seen_to`, and when its grace period started.
     next: (Offset, Nanos),
+    /// Whether a grace period has passed since the log was opened.
+    pub has_waited: bool,
 }
 
 impl CompactionState {
@@ -25,6 +27,7 @@ impl CompactionState {
             searched_to: Offset(0),
             seen_to: compacted_to,
             next: (log_end, now),
+            has_waited: false,
         }
     }
 
@@ -32,11 +35,12 @@ impl CompactionState {
     /// timestamps do not tell this, because a producer may backdate a record.
     pub(crate) fn seen_to(&mut self, log_end: Offset, now: Nanos, age_ms: u64) -> Offset {
         if age_ms == 0 {
+            self.has_waited = true;
             return log_end;
         }
         let (end, since) = self.next;
         if now.since(since) / 1_000_000 >= age_ms {
-            self.seen_to = end;
+            (self.seen_to, self.has_waited) = (end, true);
             self.next = (log_end, now);
         }
         self.seen_to

@@ -10,6 +10,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId, WalPosition, WalSequence};
+use crate::mailbox::hold::RetentionHold;
 use crate::mailbox::watermarks::Watermarks;
 use crate::state::replica::ReplicaState;
 use crate::state::runs::{RunRef, Runs};
@@ -139,6 +140,12 @@ impl Partition {
     pub(crate) fn show_first(&self, first: Offset) {
         if let Some(shown) = &self.shown {
             shown.show_first(first);
+        }
+    }
+
+    pub(crate) fn show_retention_hold(&self, hold: Option<RetentionHold>) {
+        if let Some(shown) = &self.shown {
+            shown.show_retention_hold(hold);
         }
     }
 

@@ -24,7 +24,6 @@ use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
 use crate::state::partitions::Partitions;
 use crate::state::removal::Indexes;
-use crate::state::runs::RunRef;
 use crate::state::scattered::Scattered;
 use crate::state::segments::Segments;
 use crate::state::view::ViewState;
@@ -143,19 +142,6 @@ impl State {
     /// The rule for the partition of this name.
     pub(crate) fn age_rule(&self, name: &str, host_ms: i64) -> AgeRule {
         if self.derived.is_announced(name) { self.arrival_rule(host_ms) } else { AgeRule::Timestamp }
-    }
-
-    /// The time from which the age of a run's newest record counts, ms.
-    pub(crate) fn newest_ms(&self, run: &RunRef, rule: AgeRule, now_ms: i64) -> i64 {
-        match rule {
-            // No record is younger than its segment.
-            AgeRule::Timestamp if run.max_timestamp_ms > now_ms => {
-                self.segments.get(run.file).map_or(now_ms, |segment| segment.created_ms.min(now_ms))
-            }
-            // A page lacks the arrivals. It is loaded when its oldest record expires.
-            AgeRule::Arrival { .. } if run.is_page() => i64::MAX,
-            _ => rule.since_ms(run.max_timestamp_ms, run.arrival_ms()),
-        }
     }
 
     /// Allocates a file number that has never been used.

@@ -6,6 +6,7 @@ use thalweg_io::{BLOCK, FileId};
 
 use crate::ids::{FileNumber, GroupNumber, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::planted::{Planted, planted};
+use crate::record::is_ahead;
 use crate::wal::file_header::FileHeader;
 
 /// A device that spends over one part in this many of its time on large groups is too busy to copy them too.
@@ -111,9 +112,12 @@ impl WalFile {
     }
 
     /// Whether the file is due for sealing by age: it has reached a partition's deadline or `age_max_ms`.
+    /// A file that was begun while the clock was ahead has no known age, and is due too.
     pub(crate) fn is_old(&self, now_ms: i64, age_max_ms: u64) -> bool {
         let age_max_ms = i64::try_from(age_max_ms).unwrap_or(i64::MAX);
-        now_ms >= self.seal_at_ms || now_ms.saturating_sub(self.since_ms) >= age_max_ms
+        now_ms >= self.seal_at_ms
+            || now_ms.saturating_sub(self.since_ms) >= age_max_ms
+            || is_ahead(self.since_ms, now_ms)
     }
 }
 

@@ -125,6 +125,9 @@ pub(crate) struct Shared {
     /// Uploads have added so many runs to the root that rewriting should not wait for the next pass.
     pub many_runs: Notify,
     pub health: Health,
+    /// When the objects whose runs have no usable time were written, ms.
+    pub written_ms: Mutex<BTreeMap<thalweg::FileNumber, i64>>,
+    pub holds: Mutex<thalweg::RetentionHolds>,
 }
 
 impl Shared {

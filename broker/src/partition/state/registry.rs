@@ -186,6 +186,7 @@ impl ProducerStates {
             yield_now().await;
             let (mut committed, now_ms) = (state.committed(), self.clock.expiry_ms());
             let all = committed.table.count();
+            committed.table.correct_times(self.clock.now_ms());
             committed.table.expire(now_ms);
             let before = committed.table.count();
             forget(&mut committed.table);

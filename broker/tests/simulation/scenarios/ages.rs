@@ -11,16 +11,16 @@ use crate::world::{Setup, Sim, pass, simulate, store, until};
 
 type Setting = (&'static str, &'static str);
 
-const OLD_MS: i64 = -3 * 86_400_000;
+pub(super) const OLD_MS: i64 = -3 * 86_400_000;
 const LOCAL: Setting = ("storage.mode", "local");
-const TIERED: Setting = ("remote.storage.enable", "true");
-const DISKLESS: Setting = ("storage.mode", "diskless");
+pub(super) const TIERED: Setting = ("remote.storage.enable", "true");
+pub(super) const DISKLESS: Setting = ("storage.mode", "diskless");
 const STORAGES: [Setting; 4] = [LOCAL, TIERED, ("storage.mode", "hybrid"), DISKLESS];
 const RETENTION: Setting = ("retention.ms", "12000");
-const SEALED_SOON: Setting = ("segment.ms", "1000");
+pub(super) const SEALED_SOON: Setting = ("segment.ms", "1000");
 const COMPACTED_SOON: Setting = ("max.compaction.lag.ms", "2000");
 
-fn with_bucket(setup: Setup) -> Setup {
+pub(super) fn with_bucket(setup: Setup) -> Setup {
     setup.with_store().with(|it| {
         let tier = &mut it.broker.tier;
         (tier.upload_age_max_ms, tier.check_interval_ms, tier.linger_ms) = (500, 1000, 1000);
@@ -28,7 +28,7 @@ fn with_bucket(setup: Setup) -> Setup {
 }
 
 /// Creates a topic for each kind of storage, and returns their names.
-async fn create_all(sim: &Sim, prefix: &str, settings: &[Setting]) -> Vec<String> {
+pub(super) async fn create_all(sim: &Sim, prefix: &str, settings: &[Setting]) -> Vec<String> {
     let mut topics = Vec::new();
     for storage in STORAGES {
         topics.push(format!("{prefix}-{}", if storage == TIERED { "tiered" } else { storage.1 }));
@@ -37,7 +37,7 @@ async fn create_all(sim: &Sim, prefix: &str, settings: &[Setting]) -> Vec<String
     topics
 }
 
-async fn write(sim: &Sim, topics: &[String], shift_ms: i64, record: &str) {
+pub(super) async fn write(sim: &Sim, topics: &[String], shift_ms: i64, record: &str) {
     let mut producer = Producer::plain(sim);
     producer.shift_ms = shift_ms;
     for topic in topics {
@@ -50,7 +50,12 @@ async fn has(sim: &Sim, topic: &str, record: &str) -> bool {
 }
 
 #[track_caller]
-fn check_all<'a>(sim: &'a Sim, topics: &'a [String], record: &'a str, wanted: bool) -> impl Future + 'a {
+pub(super) fn check_all<'a>(
+    sim: &'a Sim,
+    topics: &'a [String],
+    record: &'a str,
+    wanted: bool,
+) -> impl Future + 'a {
     let caller = std::panic::Location::caller();
     async move {
         for topic in topics {
@@ -60,7 +65,7 @@ fn check_all<'a>(sim: &'a Sim, topics: &'a [String], record: &'a str, wanted: bo
 }
 
 /// Keeps compaction and merges busy with old events, until `seconds` after `start`.
-async fn stay_busy(sim: &Sim, topics: &[String], start: Instant, seconds: u64) {
+pub(super) async fn stay_busy(sim: &Sim, topics: &[String], start: Instant, seconds: u64) {
     while start.elapsed().as_secs() < seconds {
         write(sim, topics, OLD_MS, "busy=1").await;
         pass(500).await;

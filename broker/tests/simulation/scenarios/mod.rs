@@ -18,6 +18,7 @@ mod fetch_sessions;
 mod follower_reads;
 mod full_disks;
 mod half_dead;
+mod held_retention;
 mod issuer_keys;
 mod kafka_tools;
 mod large_records;

@@ -56,6 +56,13 @@ impl Tier {
         self.catalog.read().of_id(partition).map(|kept| kept.bytes())
     }
 
+    /// What holds back retention in the store, for a partition that this log leads, if that has lasted.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention_hold(&self, partition: PartitionId) -> Option<thalweg::RetentionHold> {
+        crate::mutex::lock(&self.shared.holds).get(partition)
+    }
+
     /// The stored run that has `offset`, or else the next one.
     ///
     /// # Errors

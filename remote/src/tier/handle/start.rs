@@ -18,6 +18,7 @@ use crate::tier::committer::Manifest;
 use crate::tier::config::{TierConfig, TierConfigError};
 use crate::tier::context::{Context, Standing};
 use crate::tier::error::TierError;
+use crate::tier::maintenance::holds::keep_finding_holds;
 use crate::tier::maintenance::task::Maintainer;
 use crate::tier::manifest::index::Index;
 use crate::tier::manifest::lease::{LeaseTerms, UploadLease};
@@ -249,6 +250,7 @@ impl Tier {
         tasks.spawn(committer);
         tasks.spawn(keep_deleting(cx.deleter.clone(), cx.shared.clone()));
         tasks.spawn(keep_measuring(cx.log.clone(), cx.shared.clone()));
+        tasks.spawn(keep_finding_holds(cx.clone()));
         tasks.spawn(Uploader::new(cx.clone()).run(uploads));
         tasks.spawn(Maintainer::new(cx.clone()).run(passes));
         Ok(Tier {

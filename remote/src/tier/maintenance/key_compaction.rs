@@ -11,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::record::AgeRule;
+use thalweg::record::{AgeRule, is_ahead};
 use thalweg::segment::ReadError;
 use thalweg::{BatchView, FileNumber, KeyFilter, KeyScan, Offset, PartitionId};
 use tokio::time::Instant;
 
+use super::ages::Ages;
 use super::disk_tombstones::trim_stored;
 use super::paging;
 use super::retention::present_retentions;
@@ -215,12 +216,11 @@ impl Compactions {
             cx.log.clock().expiry_ms().saturating_sub_unsigned(settings.lag_ms),
             cx.removable_to(&kept.meta),
         );
-        let rule = cx.log.age_rule(&kept.meta.name);
-        let is_ripe = |placed: &&Placed| {
-            placed.run.end_offset <= end
-                && (settings.lag_ms == 0 || catalog.since_ms(placed, rule) <= newest_ms)
+        let ages = Ages::new(cx, catalog, kept);
+        let is_ripe = |(at, placed): &(usize, &Placed)| {
+            placed.run.end_offset <= end && (settings.lag_ms == 0 || ages.of_run(*at) <= newest_ms)
         };
-        let ripe = &kept.runs[..kept.runs.iter().take_while(is_ripe).count()];
+        let ripe = &kept.runs[..kept.runs.iter().enumerate().take_while(is_ripe).count()];
         let compacted_to = self.progress.get(&kept.meta.id).map_or(Offset(0), |it| it.compacted_to);
         ripe.split_at(ripe.partition_point(|placed| placed.run.end_offset <= compacted_to))
     }
@@ -247,7 +247,10 @@ impl Compactions {
             .objects
             .get(&dirty[0].file)
             .map_or(dirty[0].run.max_timestamp_ms, |it| it.meta.created_ms);
-        let age_ms = cx.log.clock().now_ms().saturating_sub(first).max(0) as u64;
+        let now_ms = cx.log.clock().now_ms();
+        // A time from a clock that was ahead must not postpone the compaction.
+        let age_ms =
+            if is_ahead(first, now_ms) { i64::MAX } else { now_ms.saturating_sub(first).max(0) } as u64;
         let is_dirty =
             100 * dirty_bytes >= u64::from(settings.dirty_percent_min) * (clean_bytes + dirty_bytes);
         is_dirty && (dirty_bytes >= DIRTY_BYTES_MIN || age_ms >= settings.dirty_age_min_ms)
@@ -321,6 +324,8 @@ impl Compactions {
             let seen_to = self.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
             let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
             filter.set_age_rule(cx.log.age_rule(&name));
+            // Here, `seen_to` always comes from this process.
+            filter.ignore_unusable_times(cx.log.clock().now_ms(), true);
             if let Some(age_ms) = retentions.get(&name).and_then(|it| it.age_max_ms) {
                 add_expiry(cx, id, &mut filter, before(age_ms)).await;
             }

@@ -92,7 +92,9 @@ impl Layout {
         // Retention drops a run only after all before it.
         let mut newest_ms = i64::MIN;
         let item = |&placed: &Placed| {
-            newest_ms = newest_ms.max(catalog.since_ms(&placed, rule));
+            let since_ms =
+                catalog.since_ms(&placed, rule, now_ms).or_else(|| catalog.created_ms(&placed, now_ms));
+            newest_ms = since_ms.map_or(newest_ms, |it| it.max(newest_ms));
             let object = catalog.objects.get(&placed.file).copied();
             let kind = match placed.run.bytes {
                 _ if object.is_none() => Kind::Page,

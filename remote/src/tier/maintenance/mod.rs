@@ -1,7 +1,7 @@
 //! The jobs that keep the remote data small and intact. `task` runs them beside the uploads.
 //!
 //! - Each partition's leader runs `rewrites` (by `layout` and `policy`), `key_compaction`, `from_disk`,
-//!   `paging`, and the `scrub` of paged objects.
+//!   `paging`, and the `scrub` of paged objects. It also reports the `holds` of its retention.
 //! - Each node deletes the garbage that it has written (`gc`), and runs `disk_tombstones`.
 //! - The node that maintains the store applies `retention`, finds garbage (`sweep`, `lost_pages`), keeps
 //!   `spares` of the metadata, reads the snapshots of derived `states`, and runs the `index_check` and the
@@ -10,10 +10,12 @@
 //! In a cluster, that node is the controller, which also deletes the garbage that no other node does. Key
 //! compaction uses the engine's `KeyScan` and `KeyFilter`, so it has the same rules as on disk.
 
+mod ages;
 mod disk_tombstones;
 mod from_disk;
 mod gaps;
 mod gc;
+pub(crate) mod holds;
 mod index_check;
 mod key_compaction;
 mod layout;

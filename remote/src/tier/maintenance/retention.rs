@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use thalweg::segment::Run;
 use thalweg::{Offset, Retention};
 
+use super::ages::Ages;
 use super::paging;
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
@@ -34,6 +35,17 @@ fn expired_count(
     runs.take_while(is_expired).count()
 }
 
+/// How many of a partition's runs in the root exceed this retention.
+pub(super) fn expired_runs(
+    ages: &Ages<'_>,
+    kept: &PartitionEntry,
+    retention: Retention,
+    now_ms: i64,
+) -> usize {
+    let runs = kept.runs.iter().enumerate().map(|(at, placed)| (placed.run, ages.of_run(at)));
+    expired_count(retention, runs, kept.bytes(), now_ms)
+}
+
 /// The entry with its new start, if the partition exceeds this retention.
 fn advanced(
     cx: &Context,
@@ -42,16 +54,14 @@ fn advanced(
     retention: Retention,
     now_ms: i64,
 ) -> Option<TieredPartition> {
-    let rule = cx.log.age_rule(&kept.meta.name);
-    let runs = kept.runs.iter().map(|placed| (placed.run, catalog.since_ms(placed, rule)));
-    let last = kept.runs[..expired_count(retention, runs, kept.bytes(), now_ms)].last()?;
+    let last = kept.runs[..expired_runs(&Ages::new(cx, catalog, kept), kept, retention, now_ms)].last()?;
     let start = last.run.end_offset.min(cx.removable_to(&kept.meta));
     (start > kept.meta.start).then(|| TieredPartition { start, ..kept.meta.clone() })
 }
 
 /// The first offset of the partition's oldest open transaction. None if the removable records have no open
 /// transaction.
-async fn first_open(cx: &Context, meta: &TieredPartition) -> Option<Offset> {
+pub(super) async fn first_open(cx: &Context, meta: &TieredPartition) -> Option<Offset> {
     if meta.config.tiered {
         return cx.log.first_open_in(&cx.archive.snapshot(&meta.name)?);
     }
@@ -96,10 +106,14 @@ pub(super) async fn enforce(cx: &Context) -> Result<(), TierError> {
     let count = |page: &Page, runs: &[PagedRun]| {
         let catalog = cx.catalog();
         let Some(kept) = catalog.partitions.get(&page.partition) else { return 0 };
-        let rule = cx.log.age_rule(&kept.meta.name);
+        let (rule, now_ms) = (cx.log.age_rule(&kept.meta.name), cx.log.clock().now_ms());
+        // The object's creation is only an estimate, but that decides nothing except where the run is listed.
+        let since_ms = |it: &PagedRun| {
+            rule.since_or(it.newest_ms(), it.run.arrival_ms(), now_ms, || it.object.created_ms)
+        };
         let expired = expired_count(
             kept.meta.retention,
-            runs.iter().map(|it| (it.run, rule.since_ms(it.newest_ms(), it.run.arrival_ms()))),
+            runs.iter().map(|it| (it.run, since_ms(it))),
             kept.bytes(),
             cx.log.clock().expiry_ms(),
         );

@@ -14,7 +14,7 @@ use super::rewrites::Rewrites;
 use super::scrub::Scrub;
 use super::spares::Spares;
 use super::states::Refresher;
-use super::{from_disk, object_compaction, paging, retention, single_object};
+use super::{ages, from_disk, object_compaction, paging, retention, single_object};
 use crate::tier::commands::{Commands, Job as UploadJob};
 use crate::tier::context::{Context, RETRIES_MAX};
 use crate::tier::error::TierError;
@@ -152,6 +152,7 @@ impl Maintainer {
         failures.note(cx, self.index_check.run(cx, is_requested).await).await?;
         failures.note(cx, self.states.run(cx).await).await?;
         failures.note(cx, cx.uploader.submit(UploadJob::Sync).await).await?;
+        failures.note(cx, ages::date_objects(cx).await).await?;
         if cx.maintains() {
             failures.note(cx, upgrade_format(cx).await).await?;
             failures.note(cx, retention::drop_deleted(cx).await).await?;

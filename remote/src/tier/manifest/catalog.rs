@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::record::AgeRule;
+use thalweg::record::{AgeRule, is_ahead};
 use thalweg::segment::Run;
 use thalweg::{FileNumber, Offset, PartitionId, RemoteFrom};
 
@@ -165,9 +165,14 @@ impl Catalog {
         placed.run.newest_ms(self.objects.get(&placed.file).map_or(i64::MAX, |object| object.meta.created_ms))
     }
 
-    /// The time from which the age of a run's newest record counts, ms.
-    pub(crate) fn since_ms(&self, placed: &Placed, rule: AgeRule) -> i64 {
-        rule.since_ms(self.newest_ms(placed), placed.run.arrival_ms())
+    /// The time from which the age of a run's newest record counts, ms. None if it is unusable at `now_ms`.
+    pub(crate) fn since_ms(&self, placed: &Placed, rule: AgeRule, now_ms: i64) -> Option<i64> {
+        rule.known_since_ms(self.newest_ms(placed), placed.run.arrival_ms(), now_ms)
+    }
+
+    /// The creation time of a run's object, unless the clock was ahead then. None for a page.
+    pub(crate) fn created_ms(&self, placed: &Placed, now_ms: i64) -> Option<i64> {
+        Some(self.objects.get(&placed.file)?.meta.created_ms).filter(|it| !is_ahead(*it, now_ms))
     }
 
     /// Where a fetch begins: the first run that may hold it.
