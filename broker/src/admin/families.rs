@@ -38,7 +38,7 @@ pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     families.extend(requests(metrics));
     families.extend(traffic(metrics));
     families.extend(topics(&survey.topics));
-    families.push(retention::family(&survey.topics));
+    families.push(retention::family(&survey.retention_holds));
     families.extend(groups(&survey.groups));
     families.extend(transactions::producers(survey.producers));
     families.extend(transactions::families(&survey.transactions));
@@ -445,14 +445,8 @@ mod tests {
     use crate::admin::survey::PartitionFigures;
 
     fn topic(name: &str, partitions: i32) -> TopicFigures {
-        let partition = |index| PartitionFigures {
-            index,
-            log_start: 1,
-            log_end: 10,
-            bytes: None,
-            store_bytes: None,
-            retention_holds: [None; 2],
-        };
+        let partition =
+            |index| PartitionFigures { index, log_start: 1, log_end: 10, bytes: None, store_bytes: None };
         TopicFigures {
             name: name.into(),
             mode: Default::default(),

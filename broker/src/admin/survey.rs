@@ -37,6 +37,7 @@ pub(super) struct Survey {
     pub problems: Vec<Problem>,
     pub set_aside: u64,
     pub topics: Vec<TopicFigures>,
+    pub retention_holds: BTreeSet<(String, u32, RetentionHold)>,
     pub groups: Vec<GroupFigures>,
     pub transactions: TransactionFigures,
     /// The producers in all replicas, and those that were evicted.
@@ -73,8 +74,6 @@ pub(super) struct PartitionFigures {
     pub bytes: Option<u64>,
     /// Bytes in the store's segments; none if it has none there.
     pub store_bytes: Option<u64>,
-    /// What holds back its retention on disk, and in the store.
-    pub retention_holds: [Option<RetentionHold>; 2],
 }
 
 #[derive(Debug)]
@@ -165,14 +164,12 @@ impl Survey {
         let objects = self.tiering.as_ref().map_or(0, |it| it.damaged_objects);
         // A single broker's count as offline.
         let unopened = self.cluster.as_ref().map_or(0, |_| self.partitions_not_led);
-        let partitions = self.topics.iter().flat_map(|topic| &topic.partitions);
-        let held = partitions.filter(|it| it.retention_holds != [None; 2]).count() as u64;
         let counts = [
             (segments, "corrupt segments on the disk"),
             (objects, "corrupt objects found in the store since the start"),
             (self.manifests.iter().map(|it| it.overdue_deletions()).sum(), "objects that it cannot delete"),
             (unopened, "partitions that it leads and has not opened"),
-            (held, "partitions whose retention is held back"),
+            (self.retention_holds.len() as u64, "holds on the retention of its partitions"),
         ];
         let is_behind = self.tiering.as_ref().is_some_and(|it| it.pressure >= 1.0);
         let found = counts.iter().filter(|it| it.0 > 0).map(|(count, what)| format!("{what}: {count}"));
@@ -211,6 +208,7 @@ impl Survey {
         Survey {
             shards,
             topics,
+            retention_holds: broker.topics.retention_holds(),
             groups,
             transactions,
             producers,
@@ -251,7 +249,6 @@ async fn topics(topics: &[Arc<Topic>], deadline: Instant) -> Vec<TopicFigures> {
                 log_end: partition.high_watermark(),
                 bytes: info.map(|info| partition.disk_bytes(&info)),
                 store_bytes: partition.store_bytes(),
-                retention_holds: partition.retention_holds(),
             });
         }
         figures.push(TopicFigures { name: topic.name.clone(), mode: topic.settings.mode(), partitions });

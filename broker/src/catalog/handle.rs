@@ -1,8 +1,9 @@
 //! Looks up topics.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use thalweg::{Log, block_on};
+use thalweg::{Log, RetentionHold, block_on};
 use uuid::Uuid;
 
 use crate::catalog::local::LocalPartitions;
@@ -15,7 +16,7 @@ use crate::config::TopicDefaults;
 use crate::groups::Groups;
 use crate::metadata::{Found, Journal, JournalError, terms};
 use crate::partition::ProducerStates;
-use crate::settings::{Settings, check_name};
+use crate::settings::{Settings, check_name, of_replica};
 use crate::tiering::History;
 
 /// All topics of a broker. Its clones share them.
@@ -138,6 +139,24 @@ impl Catalog {
     #[must_use]
     pub fn topics(&self) -> Vec<Arc<Topic>> {
         self.registry.topics()
+    }
+
+    /// The topics and partitions whose retention is held back, and why: on this broker's disk, or in the
+    /// store if this broker leads them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn retention_holds(&self) -> BTreeSet<(String, u32, RetentionHold)> {
+        let mut holds = BTreeSet::new();
+        for (replica, hold) in self.producers.retention_holds() {
+            holds.extend(of_replica(replica.name()).map(|(topic, index, _)| (topic.to_owned(), index, hold)));
+        }
+        for topic in self.topics() {
+            for partition in &topic.partitions {
+                let (hold, index) = (partition.retention_hold_in_store(), partition.index.cast_unsigned());
+                holds.extend(hold.map(|hold| (topic.name.to_string(), index, hold)));
+            }
+        }
+        holds
     }
 
     /// Whether a topic of this name with so many partitions could be made, as far as this broker knows.

@@ -66,14 +66,10 @@ impl TopicPartition {
         leader.tier.get()?.remote_bytes(leader.log().id())
     }
 
-    /// What holds back its retention on disk, and in the store if that is something else.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn retention_holds(&self) -> [Option<RetentionHold>; 2] {
-        let Some(leader) = &self.leader else { return [None; 2] };
-        let on_disk = leader.marks.retention_hold();
-        let in_store = leader.tier.get().and_then(|tier| tier.retention_hold(leader.log().id()));
-        [on_disk, in_store.filter(|it| Some(*it) != on_disk)]
+    /// What holds back its retention in the store. None if it is led elsewhere.
+    pub(crate) fn retention_hold_in_store(&self) -> Option<RetentionHold> {
+        let leader = self.leader.as_ref()?;
+        leader.tier.get()?.retention_hold(leader.log().id())
     }
 
     /// As [`store_bytes`](Self::store_bytes), with a diskless partition's records in WAL objects. Their share

@@ -125,6 +125,9 @@ impl Process {
         all.retain_mut(|shards| {
             loop {
                 align_clocks(&shards.disk);
+                // A shard in memory has a disk of its own, but the same time of day.
+                let wall_shift_ms = self.disk.state.borrow().wall_shift_ms;
+                shards.disk.state.borrow_mut().wall_shift_ms = wall_shift_ms;
                 shards.disk.state.borrow_mut().alarm = Some(0);
                 let step = (shards.step)();
                 shards.wakes_at = Nanos(shards.disk.state.borrow_mut().alarm.take().unwrap_or(0));

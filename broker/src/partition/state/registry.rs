@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::{Clock, ControlError, Log, Partition, Watermarks};
+use thalweg::{Clock, ControlError, Log, Partition, RetentionHold, Watermarks};
 use thalweg_remote::tier::{Roles, Tier};
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
@@ -133,6 +133,13 @@ impl ProducerStates {
         let mut replicas = lock(&self.replicas);
         replicas.retain(|_, state| !state.is_deleted.load(Relaxed));
         replicas.values().cloned().collect()
+    }
+
+    /// The replicas whose retention on disk is held back.
+    pub(crate) fn retention_holds(&self) -> Vec<(Partition, RetentionHold)> {
+        let hold_of =
+            |state: &Arc<ReplicaState>| state.marks.retention_hold().map(|it| (state.log.clone(), it));
+        self.all().iter().filter_map(hold_of).collect()
     }
 
     /// The producers in all replicas.

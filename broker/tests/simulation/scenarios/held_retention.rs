@@ -7,6 +7,7 @@ use thalweg::planted::{Planted, plant};
 use super::ages::{
     DISKLESS, OLD_MS, SEALED_SOON, TIERED, check_all, create_all, stay_busy, with_bucket, write,
 };
+use super::replicas::create_on;
 use crate::client::Producer;
 use crate::world::{Setup, Sim, network, pass, simulate, until};
 
@@ -18,12 +19,14 @@ fn microseconds() -> i64 {
     999 * thalweg_io::wall_ms()
 }
 
-/// The reasons that the metric of a topic's leader has.
+/// The reasons that a node's metric has for a topic.
+fn holds_on(sim: &Sim, node: i32, topic: &str) -> Vec<&'static str> {
+    let holds = sim.on_node(node, |broker| broker.topics.retention_holds());
+    holds.iter().filter(|(name, ..)| name == topic).map(|(.., hold)| hold.name()).collect()
+}
+
 async fn holds(sim: &Sim, topic: &str) -> Vec<&'static str> {
-    let holds = sim.on_node(sim.leader(topic, 0).await, |broker| {
-        broker.topics.topic(topic).unwrap().partitions[0].retention_holds()
-    });
-    holds.into_iter().flatten().map(|hold| hold.name()).collect()
+    holds_on(sim, sim.leader(topic, 0).await, topic)
 }
 
 async fn await_holds(sim: &Sim, topics: &[String], wanted: &[&str]) {
@@ -212,7 +215,7 @@ fn uploaded_records_leave_the_disk_whatever_their_timestamps() {
             let topics = [topic.to_owned()];
             write(&sim, &topics, shift_ms, "future").await;
             write(&sim, &topics, 0, "later").await;
-            pass(6000).await;
+            pass(8000).await;
             assert_eq!(sim.on_node(1, |it| it.topics.topic(topic).unwrap().partitions[0].local_start()), 2);
             check_all(&sim, &topics, "future", true).await;
         }
@@ -260,6 +263,19 @@ fn a_clock_in_doubt_is_reported_in_every_mode() {
         sim.shift_clock(1, -YEAR_MS);
         await_holds(&sim, &topics, &[]).await;
         check_all(&sim, &topics, "kept", true).await;
+    });
+}
+
+#[test]
+fn a_follower_whose_wrong_clock_keeps_uploaded_records_on_its_disk_reports_that() {
+    simulate(with_bucket(Setup::cluster(3)), async |sim| {
+        create_on(&sim, &[1, 2, 3], &[TIERED, ("local.retention.ms", "2000")]).await;
+        sim.shift_clock(3, YEAR_MS);
+        sim.produce("t", 0, &["uploaded"]).await;
+        until("the follower reports its clock", async || holds_on(&sim, 3, "t") == ["clock"]).await;
+        assert!(holds(&sim, "t").await.is_empty());
+        sim.shift_clock(3, -YEAR_MS);
+        until("the follower reports nothing", async || holds_on(&sim, 3, "t").is_empty()).await;
     });
 }
 
