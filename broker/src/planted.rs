@@ -17,6 +17,9 @@ pub enum Planted {
     // Recovery from a bucket.
     /// A transaction that is open in a hybrid or diskless partition gets the outcome of the one before it.
     RecoveryTrustsEarlierCommit,
+    // Full disks.
+    /// A full disk refuses a transaction's marker as it does records.
+    MarkersLackReserve,
 }
 
 thalweg_io::planted_switch!(feature = "planted");

@@ -28,6 +28,7 @@ pub use consumer::ConsumerGroupsConfig;
 pub(crate) use consumer::Topics;
 pub use group::State;
 pub use lag::lag;
+pub(crate) use pending::PENDING;
 pub(crate) use recovery::{drop_pending, reconcile, topic_of_offset_key};
 pub(crate) use requests::find_coordinator_among;
 pub use requests::{PartitionExists, find_coordinator, sync_again};

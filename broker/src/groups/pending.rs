@@ -12,7 +12,7 @@ use super::table::{Groups, Shared, durable};
 use crate::metadata::Change;
 use crate::producers::{Fences, Marker, NewestConnection};
 
-pub(super) const PENDING: &str = "pending-offset/";
+pub(crate) const PENDING: &str = "pending-offset/";
 
 fn key(producer: i64, (topic, partition): &TopicPartition, group: &str) -> String {
     format!("{PENDING}{producer}/{topic}/{partition}/{group}")

@@ -11,7 +11,7 @@ use thalweg::{
     AppendError, AppendResult, Log, Offset, Partition, PartitionConfig, ReadFrom, Record, Replica, Ticket,
     block_on,
 };
-use thalweg_cluster::node::Node;
+use thalweg_cluster::node::{Node, Problem};
 use thalweg_cluster::replication::Leadership;
 use thalweg_remote::modes::{Table, WalError};
 use tokio::time::{sleep, timeout};
@@ -153,9 +153,27 @@ impl Journal {
 
     /// As [`write`](Self::write), with the cause of a failure.
     pub(crate) async fn store(&self, changes: Vec<Change>) -> Result<(), CommitError> {
+        self.in_time(self.write_without_timeout(changes)).await
+    }
+
+    /// As [`store`](Self::store), for the end of a transaction. Followers with full disks catch up once they
+    /// see it, so it is appended even if they lag.
+    pub(crate) async fn store_urgent(&self, changes: Vec<Change>) -> Result<(), CommitError> {
+        match &self.target {
+            Target::Led(leadership, node) if node.has_peer_with(Problem::DiskFull) && !node.is_isolated() => {
+                self.in_time(commit(leadership, node, changes)).await
+            }
+            _ => self.store(changes).await,
+        }
+    }
+
+    async fn in_time(
+        &self,
+        writing: impl Future<Output = Result<(), CommitError>>,
+    ) -> Result<(), CommitError> {
         tokio::select! {
             biased;
-            written = self.write_without_timeout(changes) => written,
+            written = writing => written,
             () = self.overdue() => Err(CommitError::Unknown("the write was not confirmed in time".into())),
         }
     }
@@ -250,6 +268,10 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
         let why = "too few replicas are in sync, or this node is cut off from them";
         return Err(CommitError::Refused(Refusal::new(ResponseError::NotEnoughReplicas, why)));
     }
+    commit(leadership, node, changes).await
+}
+
+async fn commit(leadership: &Leadership, node: &Node, changes: Vec<Change>) -> Result<(), CommitError> {
     let batch = thalweg::Batch::from(records(changes));
     let (size, limit) = (batch.encoded_len_max(), node.batch_bytes_max());
     if size > u64::from(limit) {

@@ -15,6 +15,8 @@ use crate::metadata::{LOG_STARTS, PARTITION, terms};
 use crate::server::Admission;
 use crate::services::Broker;
 use crate::tiering::roll_call;
+use crate::topology::GROUPS_PREFIX;
+use crate::transactions::ends_transaction;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
 const PROBE_EVERY: Duration = Duration::from_secs(2);
@@ -31,13 +33,13 @@ pub(super) fn priority_on_single_broker(partition: &str, records: &[Record]) -> 
         record.value.is_none() || [KEYS, LOG_STARTS].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     };
     match priority_on_node(partition, records) {
-        Priority::Essential if !records.iter().any(frees_space) => Priority::Normal,
+        Priority::Essential if !records.iter().any(|it| frees_space(it) || is_ending(it)) => Priority::Normal,
         priority => priority,
     }
 }
 
 /// To learn of a deletion, a node has to follow Raft and all of the metadata log.
-pub(super) fn priority_on_node(partition: &str, _: &[Record]) -> Priority {
+pub(super) fn priority_on_node(partition: &str, records: &[Record]) -> Priority {
     if partition.starts_with(TOPICS_PREFIX) {
         Priority::Bulk
     } else if partition == PARTITION {
@@ -45,9 +47,16 @@ pub(super) fn priority_on_node(partition: &str, _: &[Record]) -> Priority {
     } else if partition.starts_with("raft/") {
         // Raft stops at a refused write, and the node with it.
         Priority::Critical
+    } else if partition.starts_with(GROUPS_PREFIX) && records.iter().any(is_ending) {
+        Priority::Essential
     } else {
         Priority::Normal
     }
+}
+
+/// Retention waits for open transactions, so a full disk must not keep them open.
+fn is_ending(record: &Record) -> bool {
+    ends_transaction(record.key.as_deref().unwrap_or_default(), record.value.as_deref())
 }
 
 /// Resolves when a shard has stopped. Only a new start recovers from that.

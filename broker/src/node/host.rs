@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
-use thalweg::{LeaderEpoch, Offset, PartitionConfig, Replica};
+use thalweg::{BatchView, LeaderEpoch, Offset, PartitionConfig, Priority, Replica};
 use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Host, METADATA, Node, NodeError, Proposal, Record};
 use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};
 use uuid::Uuid;
 
+use crate::batch::{BatchHeader, is_kafka_batch};
 use crate::catalog::{Followed, Prepared, Reconciler};
 use crate::metadata::{
     Change, CommitError, Journal, JournalError, LOG_STARTS, partition_of_record, partition_record_key,
@@ -22,6 +23,7 @@ use crate::partition::{Replicated, TopicPartition};
 use crate::services::Broker;
 use crate::settings::of_replica;
 use crate::topology::GROUPS;
+use crate::transactions::ends_transaction;
 
 /// How often the replicas are checked for failures in the background.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -187,6 +189,19 @@ impl Replicas for BrokerHost {
             of_replica(log.name()).is_none()
                 || producers.follow(&log, &node, (leader, epoch), replicas.seed(key)).await
         })
+    }
+
+    fn ends_transaction(&self, key: PartitionKey, batch: &BatchView) -> bool {
+        if key.topic == GROUPS {
+            batch.records().flatten().any(|it| ends_transaction(it.key().unwrap_or_default(), it.value()))
+        } else {
+            is_kafka_batch(batch) && BatchHeader::read(batch.body()).is_ok_and(|it| it.is_control())
+        }
+    }
+
+    /// One step above that of the partition's ordinary batches, so a topic's records never take the reserve.
+    fn catch_up_priority(&self, key: PartitionKey) -> Priority {
+        if key.topic == GROUPS { Priority::Essential } else { Priority::Normal }
     }
 }
 

@@ -28,7 +28,10 @@ impl Leader {
     /// Appends a marker, and waits for its commit. It has no timeout.
     pub(crate) async fn write_marker(self: &Arc<Self>, marker: &Marker) -> Result<(), ResponseError> {
         self.load().await?;
-        self.check_can_commit()?;
+        // Retention waits for this marker, and the followers may be behind because their disks are full.
+        if !self.producers()?.has_open(marker.producer.id) {
+            self.check_can_commit()?;
+        }
         let appending = self.until_decided(|| self.submit_marker(marker).transpose()).await??;
         self.committed(appending.await?.base_offset + 1).await
     }

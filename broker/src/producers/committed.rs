@@ -65,7 +65,13 @@ impl Producers {
 
     /// Where the oldest transaction without a marker starts.
     pub(crate) fn first_open(&self) -> Option<thalweg::Offset> {
-        self.open_transactions().map(|(_, open)| thalweg::Offset(open.first)).min()
+        self.first_open_except(|_| false)
+    }
+
+    /// As [`first_open`](Self::first_open), without the transactions of some producers.
+    pub(crate) fn first_open_except(&self, is_exempt: impl Fn(i64) -> bool) -> Option<thalweg::Offset> {
+        let others = self.open_transactions().filter(|(producer, _)| !is_exempt(**producer));
+        others.map(|(_, open)| thalweg::Offset(open.first)).min()
     }
 
     fn with_transactions_of(mut self, other: &Producers) -> Producers {

@@ -79,6 +79,11 @@ impl Producers {
         self.transactions.as_ref()?.open.get(&producer)
     }
 
+    /// Whether the producer has records here that no stored marker ends.
+    pub(crate) fn has_open(&self, producer: i64) -> bool {
+        self.open(producer).is_some()
+    }
+
     /// Whether a batch continues an open transaction, so that the coordinator need not verify it.
     pub(crate) fn is_in_transaction(&self, header: &BatchHeader) -> bool {
         self.open(header.producer_id).is_some_and(|it| it.epoch == header.producer_epoch && !it.is_closed)

@@ -24,4 +24,6 @@ pub(crate) use figures::TransactionFigures;
 pub(crate) use participants::{Participant, Participants};
 pub(crate) use pause::pause_commits;
 pub(crate) use peers::{respond_to_peer, verify};
-pub(crate) use table::{KEYS as TRANSACTIONAL_IDS, Services, Transactions, transactional_id_of_key};
+pub(crate) use table::{
+    KEYS as TRANSACTIONAL_IDS, Services, Transactions, ends_transaction, transactional_id_of_key,
+};

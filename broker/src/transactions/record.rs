@@ -159,6 +159,16 @@ impl Record {
         if let State::Ending { is_commit: true, marker } = self.state { Some(marker) } else { None }
     }
 
+    /// Whether it is the decision about a transaction that has begun, or its completion. These may use the
+    /// disk's reserve. Each follows one record that may not, so clients cannot repeat them on a full disk.
+    pub(crate) fn ends_transaction(&self) -> bool {
+        match self.state {
+            State::Ending { .. } => self.participants != Participants::default(),
+            State::Ended { .. } => true,
+            State::Empty | State::Ongoing => false,
+        }
+    }
+
     /// Whether `next` may replace this state.
     pub(crate) fn allows(&self, next: &Record) -> bool {
         let (before, after) = (self.producer, next.producer);

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use kafka_protocol::ResponseError;
 
 use crate::catalog::Catalog;
-use crate::groups::Groups;
+use crate::groups::{Groups, PENDING};
 use crate::metadata::{
     Change, CommitError, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View,
 };
@@ -22,6 +22,17 @@ use crate::transactions::usage::{Usage, Weight};
 pub(crate) const KEYS: &str = "txn/";
 pub(crate) fn transactional_id_of_key(key: &str) -> Option<&str> {
     key.strip_prefix(KEYS)
+}
+
+/// Whether a record of the coordinator's log is one of those that end a transaction.
+pub(crate) fn ends_transaction(key: &[u8], value: Option<&[u8]>) -> bool {
+    match value {
+        Some(value) if key.starts_with(KEYS.as_bytes()) => {
+            serde_json::from_slice(value).is_ok_and(|it| Record::ends_transaction(&it))
+        }
+        Some(_) => false,
+        None => key.starts_with(PENDING.as_bytes()),
+    }
 }
 
 /// The parts of the broker that the coordinator uses.
@@ -205,7 +216,10 @@ impl Partition {
     pub(super) async fn write(&self, entry: &Entry, record: Option<Record>) -> Result<(), CommitError> {
         let key = format!("{KEYS}{}", entry.id);
         let change = record.as_ref().map_or_else(|| Change::delete(&key), |record| Change::put(&key, record));
-        self.journal.store(vec![change]).await?;
+        match record.as_ref().is_some_and(Record::ends_transaction) {
+            true => self.journal.store_urgent(vec![change]).await?,
+            false => self.journal.store(vec![change]).await?,
+        }
         if record.is_none() {
             self.remove(entry);
         }

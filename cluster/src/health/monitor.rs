@@ -86,7 +86,8 @@ impl Monitor {
         self.set(Problem::DiskStalled, stalled);
         let shortages = || shards.iter().filter_map(|it| it.shortage.as_ref());
         let is_full = |error: &AppendError| matches!(error, AppendError::OutOfSpace { .. });
-        let full = "the disk is full; delete a topic, lower its retention, or add space";
+        let full = "the disk is full; delete or trim a topic, lower its retention, or add space; retention \
+            waits for an open transaction until that ends or times out";
         self.set(Problem::DiskFull, shortages().any(is_full).then(|| full.to_owned()));
         self.set(Problem::DiskFailing, shortages().find(|it| !is_full(it)).map(ToString::to_string));
     }

@@ -1,7 +1,8 @@
 //! A follower of one partition: it appends what the leader sends, and acknowledges what is flushed.
 
 use thalweg::{
-    BatchView, LeaderEpoch, Offset, Replica, ReplicaError, ReplicaInfo, ReplicaWrite, WriteResult,
+    AppendError, BatchView, LeaderEpoch, Offset, Replica, ReplicaError, ReplicaInfo, ReplicaWrite,
+    WriteResult,
 };
 
 use crate::image::PartitionKey;
@@ -9,6 +10,7 @@ use crate::planted::{Planted, planted};
 use crate::replication::context::{Completion, Context};
 use crate::replication::frame::{Address, Body, Handshake, Message};
 use crate::replication::position::Shape;
+use crate::replication::shortage::Shortage;
 
 /// While its disk lags, a replicator buffers at most this many windows of batches from all leaders together.
 const WINDOWS_UNFLUSHED_MAX: u64 = 8;
@@ -70,6 +72,7 @@ pub(super) struct Follower {
     pub need: Option<Need>,
     owes_ack: bool,
     is_probed: bool,
+    shortage: Option<Shortage>,
 }
 
 impl Follower {
@@ -90,6 +93,7 @@ impl Follower {
             need: None,
             is_probed: false,
             owes_ack,
+            shortage: None,
         }
     }
 
@@ -189,6 +193,9 @@ impl Follower {
 
     /// Drops what does not continue the log. The leader then gets no acknowledgement, and starts over.
     fn append(&mut self, context: &mut Context, body: Body) {
+        if let (Some(shortage), Body::Batch(batch)) = (&mut self.shortage, &body) {
+            shortage.note(context, self.key, self.epoch, batch);
+        }
         let has_room = context.unflushed_bytes < WINDOWS_UNFLUSHED_MAX * context.config.window_bytes;
         let Some(copy) = self.copy.as_ref().filter(|_| has_room) else { return };
         let (write, own_end) = (copy.replica.write(self.epoch), copy.end);
@@ -219,7 +226,7 @@ impl Follower {
         }
     }
 
-    fn submit(&mut self, context: &mut Context, write: ReplicaWrite, end: Offset, skips: bool) {
+    fn submit(&mut self, context: &mut Context, mut write: ReplicaWrite, end: Offset, skips: bool) {
         let Some(copy) = &mut self.copy else { return };
         copy.end = end;
         if skips {
@@ -227,6 +234,9 @@ impl Follower {
         }
         if planted(Planted::AckBeforeFlush) {
             (copy.flushed, self.owes_ack) = (end, true);
+        }
+        if let Some(priority) = self.shortage.as_ref().and_then(|it| it.priority(context, self.key, end)) {
+            write = write.with_priority(priority);
         }
         // A batch may exceed its leader's window. It must not take the room of the other leaders too.
         let (generation, bytes) = (self.generation, write.encoded_len_max().min(context.config.window_bytes));
@@ -271,17 +281,21 @@ impl Follower {
         (self.generation, self.need, self.owes_ack) = (self.generation + 1, None, true);
     }
 
-    pub(super) fn written(&mut self, generation: u64, result: WriteResult) {
+    pub(super) fn written(&mut self, generation: u64, bytes: u64, result: WriteResult) {
         let Some(copy) = self.copy.as_mut().filter(|_| generation == self.generation) else { return };
         match result {
             Ok(offsets) => {
                 copy.flushed = offsets.iter().fold(copy.flushed, |flushed, range| flushed.max(range.end));
+                self.shortage = self.shortage.take().and_then(|it| it.after_write(copy.flushed, bytes));
                 self.owes_ack = true;
             }
             // An unclean leader has older epochs where this replica has trimmed newer ones.
             Err(ReplicaError::BatchEpoch { .. }) => self.rebuild(None),
             Err(error) => {
                 tracing::warn!(partition = %self.key, %error, "a follower cannot append");
+                if matches!(error, ReplicaError::Append(AppendError::OutOfSpace { .. })) {
+                    self.shortage.get_or_insert_default();
+                }
                 self.copy = None;
             }
         }

@@ -31,6 +31,7 @@ mod reassignment;
 mod registration;
 mod replicator;
 mod setup;
+mod shortage;
 mod slot;
 mod stream;
 mod tombstones;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use thalweg::{
-    AppendError, BatchView, ControlError, LeaderEpoch, Log, Offset, PartitionConfig, Replica, ReplicaError,
-    ReplicaInfo,
+    AppendError, BatchView, ControlError, LeaderEpoch, Log, Offset, PartitionConfig, Priority, Replica,
+    ReplicaError, ReplicaInfo,
 };
 
 use crate::image::{NodeId, PartitionKey};
@@ -60,6 +60,19 @@ pub trait Replicas: Send + Sync + 'static {
         _epoch: LeaderEpoch,
     ) -> BoxFuture<'static, bool> {
         Box::pin(async { true })
+    }
+
+    /// Whether a batch ends a transaction. A follower with a full disk then catches up to it. It is asked
+    /// only while the disk is full.
+    #[doc(hidden)]
+    fn ends_transaction(&self, _key: PartitionKey, _batch: &BatchView) -> bool {
+        false
+    }
+
+    /// The priority with which such a follower catches up.
+    #[doc(hidden)]
+    fn catch_up_priority(&self, _key: PartitionKey) -> Priority {
+        Priority::Bulk
     }
 }
 

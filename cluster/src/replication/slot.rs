@@ -195,8 +195,8 @@ impl Slot {
                     }
                 }
             }
-            (Completion::Written { generation, result, .. }, Role::Follower(follower)) => {
-                follower.written(generation, result);
+            (Completion::Written { generation, bytes, result }, Role::Follower(follower)) => {
+                follower.written(generation, bytes, result);
             }
             (Completion::Restored { generation, end }, Role::Follower(follower)) => {
                 follower.restored(generation, end)

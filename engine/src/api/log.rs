@@ -173,6 +173,7 @@ impl Log {
 
     /// Reserves the last free disk space for the most important writes. While space is short, the shards call
     /// `classify` with the name of a write's partition and its records; an opaque or copied batch has none.
+    /// The marker of a transaction gets a higher priority than `classify` gives it.
     /// Only the first call has an effect, and it is not stored.
     #[doc(hidden)]
     pub fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority) {

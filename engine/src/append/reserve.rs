@@ -2,11 +2,21 @@
 
 use crate::append::pipeline::Pipeline;
 use crate::config::CONTROL_RESERVE;
+use crate::ids::PartitionId;
 use crate::mailbox::priority::Priority;
 use crate::mailbox::request::{Arrival, Part};
-use crate::record::{Batch, Record};
+use crate::record::{Batch, MarkerEffect, Record};
 use crate::state::State;
 use crate::state::failures::Job;
+
+/// The priority of an opaque batch, if it is a transaction's marker. Clients cannot drain the reserve with
+/// markers, because an essential one follows records that had to find space first.
+fn marker_priority(state: &State, partition: PartitionId, body: &[u8]) -> Option<Priority> {
+    Some(match state.derived.get(partition)?.marker_effect(body)? {
+        MarkerEffect::EndsRecords => Priority::Essential,
+        MarkerEffect::Nothing => Priority::Normal,
+    })
+}
 
 impl Pipeline {
     /// The priority of a request, which is the highest priority of its parts.
@@ -22,7 +32,9 @@ impl Pipeline {
         let of_part = |part: &Part| match &part.batch {
             Batch::One(record) => of(part.partition, std::slice::from_ref(record)),
             Batch::Many(records) => of(part.partition, records),
-            Batch::Opaque { .. } => of(part.partition, &[]),
+            Batch::Opaque { bytes, .. } => {
+                of(part.partition, &[]).max(marker_priority(state, part.partition, bytes))
+            }
         };
         let highest = match arrival {
             Arrival::Append(request) => request.parts.iter().filter_map(of_part).max(),

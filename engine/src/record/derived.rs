@@ -25,6 +25,16 @@ impl StateSnapshot {
     }
 }
 
+/// What a transaction's marker does in its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum MarkerEffect {
+    /// It ends a transaction that has records here, so consumers and retention wait for it.
+    EndsRecords,
+    /// The transaction has no records here, or has a marker already.
+    Nothing,
+}
+
 /// State that a program derives from the batches of one partition, such as its producers' sequence numbers.
 /// The program stores the snapshots, and the engine removes no record until a snapshot covers it.
 ///
@@ -52,6 +62,13 @@ pub trait DerivedState: Send + Sync {
     /// Where the oldest open transaction starts. Retention deletes nothing from there on, except the local
     /// copy of what tiered storage has.
     fn first_open(&self) -> Option<Offset> {
+        None
+    }
+
+    /// What a batch that is about to be appended would do, if it is a transaction's marker. The shard asks on
+    /// its own thread while space is short, so this must not block.
+    #[doc(hidden)]
+    fn marker_effect(&self, _body: &[u8]) -> Option<MarkerEffect> {
         None
     }
 

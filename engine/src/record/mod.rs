@@ -13,6 +13,8 @@ mod view;
 pub use age::{AgeRule, RunTimes, is_ahead};
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
+#[doc(hidden)]
+pub use derived::MarkerEffect;
 pub use derived::{DerivedState, StateSnapshot};
 pub use given::{Batch, Header, Record};
 pub use opaque::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};

@@ -9,14 +9,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError, Weak};
 
 use futures_util::future::BoxFuture;
+use thalweg::record::MarkerEffect;
 use thalweg::{Clock, ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateSnapshot, Watermarks};
 use thalweg_remote::tier::Roles;
 use tokio::time::Instant;
 
+use crate::batch::BatchHeader;
 use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::snapshots::Snapshots;
 use crate::partition::state::tail::Tail;
+use crate::planted::{Planted, planted};
 use crate::producers::{AbortScans, Producers, ProducersSnapshot, split_snapshot};
 
 /// The shard moves batches to the table in steps of this many. The background task moves the rest.
@@ -156,6 +159,17 @@ impl ReplicaState {
         let mut committed = lock(&self.committed);
         self.commit(&mut committed.table, self.marks.high_watermark().0);
         committed
+    }
+
+    /// As [`committed`](Self::committed), for the shard's thread. None while another thread has the lock.
+    fn try_committed(&self) -> Option<MutexGuard<'_, Committed>> {
+        let mut committed = match self.committed.try_lock() {
+            Ok(committed) => committed,
+            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
+            Err(TryLockError::WouldBlock) => return None,
+        };
+        self.commit(&mut committed.table, self.marks.high_watermark().0);
+        Some(committed)
     }
 
     pub(super) fn commit(&self, table: &mut Producers, end: u64) {
@@ -354,13 +368,23 @@ impl DerivedState for ReplicaState {
 
     fn first_open(&self) -> Option<Offset> {
         // The shard must not wait for the lock, so retention waits for its next pass.
-        let mut committed = match self.committed.try_lock() {
-            Ok(committed) => committed,
-            Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            Err(TryLockError::WouldBlock) => return Some(Offset(0)),
-        };
-        self.commit(&mut committed.table, self.marks.high_watermark().0);
-        committed.table.first_open()
+        let Some(committed) = self.try_committed() else { return Some(Offset(0)) };
+        committed.table.first_open()?;
+        // A marker that is not committed counts too. Its outcome is final, and followers with full disks may
+        // have no space for it until retention has freed some.
+        let ended = self.tail().producers_with_markers();
+        committed.table.first_open_except(|producer| ended.contains(&producer))
+    }
+
+    fn marker_effect(&self, body: &[u8]) -> Option<MarkerEffect> {
+        let is_marker = |it: &BatchHeader| it.is_control() && !planted(Planted::MarkersLackReserve);
+        let producer = BatchHeader::read(body).ok().filter(is_marker)?.producer_id;
+        // A marker that is refused because another thread has the lock is sent again.
+        let is_open = self.try_committed().is_some_and(|committed| match self.tail().last_of(producer) {
+            Some(last) => last.is_transactional() && !last.is_control(),
+            None => committed.table.has_open(producer),
+        });
+        Some(if is_open { MarkerEffect::EndsRecords } else { MarkerEffect::Nothing })
     }
 
     fn save(&self, end: Offset) -> BoxFuture<'_, bool> {

@@ -1,7 +1,7 @@
 //! The batches of a replica that are not in its table of committed batches yet. A truncation can still remove
 //! them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
 use thalweg::OpaqueTransaction::Abort;
@@ -29,6 +29,15 @@ pub(super) struct Tail {
 impl Tail {
     pub(super) fn end(&self) -> u64 {
         self.offsets.end
+    }
+
+    /// The header of a producer's last batch.
+    pub(super) fn last_of(&self, producer: i64) -> Option<&BatchHeader> {
+        self.batches.iter().map(|(_, header, _)| header).rfind(|it| it.producer_id == producer)
+    }
+
+    pub(super) fn producers_with_markers(&self) -> BTreeSet<i64> {
+        self.batches.iter().filter(|(_, it, _)| it.is_control()).map(|(_, it, _)| it.producer_id).collect()
     }
 
     pub(super) fn restart_at(&mut self, offset: u64) {

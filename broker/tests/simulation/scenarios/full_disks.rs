@@ -5,18 +5,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::client::Isolation::Committed;
-use crate::client::{Producer, retry};
-use crate::world::{Setup, Sim, State, pass, simulate, until};
-
-/// Writes until not even a small record fits.
-async fn fill(sim: &Sim) {
-    for bytes in [500_000, 10] {
-        let (mut producer, record) = (Producer::plain(sim), ["x".repeat(bytes)]);
-        while timeout(Duration::from_secs(3), producer.send("big", 0, &record)).await.is_ok() {
-            pass(30).await;
-        }
-    }
-}
+use crate::client::retry;
+use crate::world::{Setup, State, pass, simulate, until};
 
 /// Unless the topic fills the disks by itself, another program takes their last bytes.
 fn deletes_a_topic(setup: Setup, is_filled_by_topic: bool) {
@@ -25,7 +15,7 @@ fn deletes_a_topic(setup: Setup, is_filled_by_topic: bool) {
         sim.create_topic("kept", 1, &[]).await;
         sim.produce("kept", 0, &["before"]).await;
         sim.nodes().for_each(|node| sim.disk(node).leave_free(28 << 20));
-        fill(&sim).await;
+        sim.fill("big").await;
         for node in sim.nodes().filter(|_| !is_filled_by_topic) {
             sim.disk(node).repair();
             sim.disk(node).leave_free(0);

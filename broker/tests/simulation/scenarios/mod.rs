@@ -36,6 +36,7 @@ mod racks;
 mod rebuilt_quorum;
 mod recovery;
 mod replicas;
+mod reserve;
 mod restarts;
 mod retention;
 mod set_aside;

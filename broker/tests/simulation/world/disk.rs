@@ -1,11 +1,15 @@
 //! A node's data directory.
 
 use std::io::BufRead;
+use std::time::Duration;
 
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions, system};
 use thalweg_remote::store::{Memory, ObjectStore};
+use tokio::time::timeout;
 
 use super::store::at_once;
+use super::{Sim, pass};
+use crate::client::Producer;
 
 /// Clones share it.
 #[derive(Clone)]
@@ -65,6 +69,18 @@ impl Disk {
             }
         }
         flipped
+    }
+}
+
+impl Sim {
+    /// Writes to a topic's first partition until not even a small record fits.
+    pub(crate) async fn fill(&self, topic: &str) {
+        for bytes in [500_000, 10] {
+            let (mut producer, record) = (Producer::plain(self), ["x".repeat(bytes)]);
+            while timeout(Duration::from_secs(3), producer.send(topic, 0, &record)).await.is_ok() {
+                pass(30).await;
+            }
+        }
     }
 }
 
