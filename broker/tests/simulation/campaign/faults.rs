@@ -137,7 +137,7 @@ pub(super) async fn settle(run: &Run) {
 }
 
 /// Starts the nodes that are down, as a service manager would.
-fn revive(sim: &Sim) {
+pub(super) fn revive(sim: &Sim) {
     for node in sim.nodes() {
         match sim.state(node) {
             State::Starting | State::Serving | State::Stopping => {}

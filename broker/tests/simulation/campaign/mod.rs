@@ -6,6 +6,7 @@
 //! | `phases` | The course of one run. |
 //! | `workloads` | The clients. |
 //! | `faults`, `links`, `drill` | Failures and operators' actions. |
+//! | `space` | Small disks and what holds retention back, and the rule that both pass. |
 //! | `history` | What the clients saw, and the rules for it. |
 //! | `audit` | The reads after the faults, and after `recover`. |
 //! | `seeds` | The tests, which run each seed in a process of its own. |
@@ -25,6 +26,7 @@ mod links;
 mod phases;
 mod plan;
 mod seeds;
+mod space;
 mod workloads;
 
 const VIOLATION: &str = "violation";

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use super::history::{History, Time, now};
 use super::plan::Plan;
-use super::{audit, chance, faults, workloads};
+use super::{audit, chance, faults, space, workloads};
 use crate::client::{Client, retry};
 use crate::world::{Kind, Sim, pass, until};
 
@@ -136,6 +136,9 @@ pub(super) async fn run(plan: Plan) -> String {
         workloads::start(&run);
     }
     faults::inject(&run, after).await;
+    if let Some(pressure) = &plan.pressure {
+        Box::pin(space::check(&run, pressure)).await;
+    }
     run.finish().await;
     run.history().summary()
 }

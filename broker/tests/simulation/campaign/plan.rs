@@ -5,6 +5,7 @@ use std::fmt;
 use fastrand::Rng;
 
 use super::faults::Fault;
+use super::space::Pressure;
 use crate::client::To;
 use crate::world::{Kind, Setup};
 
@@ -114,6 +115,8 @@ pub(super) struct Plan {
     pub has_volume: bool,
     /// Whether nodes with seeds know each other by name.
     has_names: bool,
+    /// What follows the faults, to fill the disks or to hold retention back.
+    pub pressure: Option<Pressure>,
 }
 
 impl Plan {
@@ -159,6 +162,7 @@ impl Plan {
             spreads: false,
             has_volume: false,
             has_names: false,
+            pressure: None,
         };
         let possible = Vec::from_iter(Fault::ALL.iter().filter(|fault| fault.applies_to(&plan)));
         plan.faults = (0..random.usize(4..9)).map(|_| **random.choice(&possible).unwrap()).collect();
@@ -170,6 +174,7 @@ impl Plan {
         plan.spreads = has_store && random.u32(..4) == 0;
         plan.has_volume = random.u32(..4) == 0;
         plan.has_names = plan.has_seeds && random.bool();
+        plan.pressure = (seed % 4 == 2).then(|| Pressure::new(&plan, &mut random));
         plan
     }
 

@@ -11,6 +11,7 @@ use thalweg_cluster::planted as cluster;
 use super::faults::Fault;
 use super::history::now;
 use super::plan::Plan;
+use super::space::Pressure;
 use super::{VIOLATION, phases};
 use crate::world::{self, Kind, network, number_from_env};
 
@@ -75,6 +76,15 @@ const BUGS: &[Bug] = &[
                 && plan.recovers_after == Some(0)
                 && !plan.changes_modes
                 && !plan.has_topic(|topic| !topic.commits_to_store())
+        },
+    },
+    Bug {
+        name: "MarkersLackReserve",
+        seed: 46,
+        plant: || broker::plant(Some(broker::Planted::MarkersLackReserve)),
+        can_show: |plan| {
+            plan.kind == Kind::Single
+                && plan.pressure.as_ref().is_some_and(Pressure::fills_behind_transaction)
         },
     },
 ];
