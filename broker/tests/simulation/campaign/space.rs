@@ -4,10 +4,12 @@
 //! why not. The disks stay small, and no operator acts unless an alert names a cause that lasts.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures_util::future::join;
+use thalweg::RetentionHold;
 use tokio::time::timeout;
 
 use super::chance;
@@ -172,11 +174,18 @@ pub(super) async fn check(run: &Run, pressure: &Pressure) {
         false => sim.end_offset(TOPIC, 0).await,
     };
     if pressure.timestamp == Timestamp::Tomorrow && !pressure.is_by_size {
-        sim.delete_records(TOPIC, 0, first + 1).await.unwrap();
+        eventually(sim, async || check_alert(sim, &[RetentionHold::FutureTimestamp])).await;
+        if pressure.storage != Topic::Local {
+            eventually(sim, async || check_disks(sim, start).await).await;
+        }
+        // An object keeps the timestamp of a trimmed record until the next purge has rewritten it.
+        let before = if pressure.storage == Topic::Local { first + 1 } else { start };
+        sim.delete_records(TOPIC, 0, before).await.unwrap();
     }
     eventually(sim, async || check_retention(sim, start).await).await;
     eventually(sim, async || write(sim, RECORD_BYTES).await.map(drop).ok_or("writes do not resume".into()))
         .await;
+    eventually(sim, async || check_alert(sim, &[])).await;
 }
 
 async fn eventually(sim: &Sim, check: impl AsyncFn() -> Result<(), String>) {
@@ -195,6 +204,18 @@ async fn check_retention(sim: &Sim, start: i64) -> Result<(), String> {
     if first < start {
         return Err(format!("retention keeps the offsets from {first} to {start}"));
     }
+    check_disks(sim, start).await
+}
+
+/// The nodes' metric `thalweg_retention_held` has exactly these reasons for the topic.
+fn check_alert(sim: &Sim, wanted: &[RetentionHold]) -> Result<(), String> {
+    let serving = sim.nodes().filter(|node| sim.state(*node) == State::Serving);
+    let holds = serving.flat_map(|node| sim.on_node(node, |broker| broker.topics.retention_holds()));
+    let holds = BTreeSet::from_iter(holds.filter(|(topic, ..)| topic == TOPIC).map(|(.., hold)| hold));
+    if holds.iter().eq(wanted) { Ok(()) } else { Err(format!("the alert names {holds:?}, not {wanted:?}")) }
+}
+
+async fn check_disks(sim: &Sim, start: i64) -> Result<(), String> {
     for node in sim.nodes().filter(|_| sim.kind() != Kind::Stateless) {
         if sim.state(node) != State::Serving {
             return Err(format!("node {node} does not serve"));
