@@ -52,6 +52,7 @@ pub mod openraft_0_9;
 pub mod planted;
 #[cfg(feature = "raft-rs")]
 pub mod raft_rs;
+mod sole_member;
 mod storage;
 #[cfg(feature = "raft-rs")]
 pub mod testing;

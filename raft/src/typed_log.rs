@@ -7,10 +7,11 @@ use std::marker::PhantomData;
 use std::ops::Range;
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::de::{DeserializeOwned, IgnoredAny, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::{Codec, Entry, Error, GroupLog, Result, Saving, async_log};
+use crate::sole_member::after_memberships;
+use crate::{Codec, Entry, Error, GroupLog, MessagePack, Result, Saving, async_log};
 
 const MAGIC: [u8; 4] = *b"TLWO";
 const TERM: u64 = 0;
@@ -133,6 +134,54 @@ impl<L: Serialize + DeserializeOwned + PartialEq, F: Codec> TypedLog<L, F> {
         let metadata = Metadata { purged: Some((F::encode(&leader)?.into(), index)), ..self.metadata()? };
         async_log::purge(&self.log, TERM, index, Some(self.log.encode_metadata(MAGIC, &metadata)?)).await
     }
+}
+
+/// openraft's own entry type, as far as it can be decoded without the program's types.
+#[derive(Deserialize)]
+struct AnyEntry {
+    payload: AnyPayload,
+}
+
+#[derive(Deserialize)]
+enum AnyPayload {
+    Blank,
+    Normal(IgnoredAny),
+    Membership {
+        #[serde(deserialize_with = "count_keys")]
+        nodes: usize,
+    },
+}
+
+fn count_keys<'de, D: Deserializer<'de>>(map: D) -> Result<usize, D::Error> {
+    struct Counter;
+    impl<'de> Visitor<'de> for Counter {
+        type Value = usize;
+
+        fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            f.write_str("a map of nodes")
+        }
+
+        fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<usize, M::Error> {
+            let mut count = 0;
+            while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
+                count += 1;
+            }
+            Ok(count)
+        }
+    }
+    map.deserialize_map(Counter)
+}
+
+/// Whether the last membership in the log is one node. That needs openraft's own entry type, the default
+/// codec, and a membership that is not purged: the snapshots are the program's.
+pub(crate) fn is_sole_member(log: &GroupLog) -> Result<bool> {
+    after_memberships(log, (0, false), |entry| {
+        match TypedLog::<(), MessagePack>::decode::<AnyEntry>(format_args!("an entry"), &entry.data)?.payload
+        {
+            AnyPayload::Membership { nodes } => Ok(Some(nodes)),
+            AnyPayload::Blank | AnyPayload::Normal(IgnoredAny) => Ok(None),
+        }
+    })
 }
 
 /// Declares `LogStore` for the `RaftTypeConfig` and the `LeaderOf` in scope.

@@ -14,6 +14,7 @@ use crate::log::records::{Kind, Pointer};
 use crate::log::saving::Saving;
 use crate::log::slots::Slots;
 use crate::log::state_log::StateLog;
+use crate::sole_member::is_sole_member;
 use crate::wait::{block_on, lock, wait};
 use crate::{Entry, Error, HardState, Result};
 
@@ -29,7 +30,8 @@ pub struct StoreConfig {
     pub cache_bytes: u64,
     /// Opens the store although its directory was restored from a backup. The node may then have forgotten a
     /// vote or an entry, which is safe only if it is its groups' only voter, or all nodes start over from
-    /// that state. It is needed once after each restore. Default: false.
+    /// that state. It is needed once after each restore, unless each group's log shows that the group has
+    /// only one member. Default: false.
     pub accepts_restore: bool,
 }
 
@@ -89,21 +91,12 @@ fn open_or_create(log: &Log, name: &str, shard: usize) -> OpeningReplica {
     log.partition(name).map_or_else(create, |partition| partition.to_replica())
 }
 
-/// Refuses a store that comes from a backup. One that is created after the restore has forgotten nothing.
-fn check_restore(log: &Log, config: &StoreConfig) -> Result<()> {
-    let name = format!("raft/{}", config.name);
-    if !log.has_unhandled_restore(&name).map_err(Error::Io)? {
-        return Ok(());
-    }
+/// Whether the store comes from a backup, and has to prove that it may open.
+fn needs_proof(log: &Log, config: &StoreConfig) -> Result<bool> {
     // Release 0.1.2 opened such a store, which may have been running ever since.
     let is_accepted = config.accepts_restore || log.is_from_undated_backup().map_err(Error::Io)?;
-    if log.partition(&format!("{}/state/0", config.name)).is_ok() && !is_accepted {
-        let reason = "this Raft store was restored from a backup, so its node may have forgotten a vote or \
-                      an entry; replace it with a node that has a new id and an empty directory, or set \
-                      StoreConfig::accepts_restore";
-        return Err(Error::Refused(reason.to_owned()));
-    }
-    log.set_restore_handled(&name).map_err(Error::Io)
+    // A store that is created after the restore has forgotten nothing.
+    Ok(log.partition(&format!("{}/state/0", config.name)).is_ok() && !is_accepted)
 }
 
 impl RaftStore {
@@ -114,7 +107,7 @@ impl RaftStore {
     ///
     /// # Errors
     /// [`Error::Engine`], [`Error::ChecksumMismatch`], [`Error::CorruptRecord`]; [`Error::Refused`] if the
-    /// store comes from a backup (see [`StoreConfig::accepts_restore`]).
+    /// store comes from a backup and may have other members (see [`StoreConfig::accepts_restore`]).
     pub fn open(log: &Log) -> Result<RaftStore> {
         RaftStore::open_with(log, StoreConfig::default())
     }
@@ -134,10 +127,35 @@ impl RaftStore {
             *open.0.shared.is_replaced.write().unwrap_or_else(PoisonError::into_inner) = true;
             stores.remove(&config.name);
         }
-        check_restore(log, &config)?;
+        let restore = format!("raft/{}", config.name);
+        let is_restored = log.has_unhandled_restore(&restore).map_err(Error::Io)?;
+        let needs_proof = is_restored && needs_proof(log, &config)?;
+        // Before the load, so that a crash cannot make a new store look restored.
+        if is_restored && !needs_proof {
+            log.set_restore_handled(&restore).map_err(Error::Io)?;
+        }
         let store = RaftStore::load(log, &config.name, config.cache_bytes)?;
+        if needs_proof {
+            store.check_sole_member()?;
+            log.set_restore_handled(&restore).map_err(Error::Io)?;
+        }
         stores.insert(config.name, Arc::downgrade(&store.0));
         Ok(store)
+    }
+
+    /// Refuses a restored store unless it has no other node to have promised anything to.
+    fn check_sole_member(&self) -> Result<()> {
+        let ids = self.group_ids();
+        for (id, group) in ids.iter().zip(self.groups(ids.iter().copied())?) {
+            if !is_sole_member(&group)? {
+                return Err(Error::Refused(format!(
+                    "this Raft store was restored from a backup, so its node may have forgotten a vote or an \
+                     entry, and the log of group {id} does not show it as the only member; replace it with a \
+                     node that has a new id and an empty directory, or set StoreConfig::accepts_restore"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Whether the engine has accepted all of its writes.

@@ -19,6 +19,7 @@ pub use client::{Connection, Dialer, Network};
 pub use log_store::LogStore;
 pub use server::{Server, serve};
 pub use state_machine::{SnapshotBuilder, StateMachine};
+pub(crate) use types::is_sole_member;
 pub use types::{Command, TypeConfig};
 pub use wire::Stream;
 

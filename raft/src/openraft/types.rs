@@ -9,6 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::{decode, encode};
+use crate::sole_member::after_memberships;
 use crate::{Applied, Entry, EntryType, Error, GroupLog, Result};
 
 /// The largest encoded membership: thousands of nodes.
@@ -76,6 +77,18 @@ pub(super) fn check_membership(entry: &Entry, log: &GroupLog) -> Result<()> {
 fn decode_membership<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     Error::check_size("a membership", bytes.len() as u64, MEMBERSHIP_BYTES_MAX)?;
     decode("a membership", bytes)
+}
+
+/// Whether the snapshot's members, or those of a later entry, are one node.
+pub(crate) fn is_sole_member(log: &GroupLog) -> Result<bool> {
+    let snapshot = log.snapshot().filter(|it| it.applied().index.saturating_add(1) >= log.first_index());
+    let applied = snapshot.as_ref().map(|snapshot| snapshot.applied());
+    let is_sole = to_meta(applied)?.last_membership.membership().nodes().count() == 1;
+    let first = applied.map_or(0, |applied| applied.index.saturating_add(1));
+    after_memberships(log, (first, is_sole), |entry| match from_stored(entry.clone())?.payload {
+        EntryPayload::Membership(members) => Ok(Some(members.nodes().count())),
+        _ => Ok(None),
+    })
 }
 
 /// The last log id and the members of a machine or a snapshot.

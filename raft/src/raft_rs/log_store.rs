@@ -91,7 +91,7 @@ impl LogStore {
     }
 
     /// The newer of the members that were set and those of the snapshot, with their index.
-    fn members(&self) -> Result<(u64, Bytes)> {
+    pub(super) fn members(&self) -> Result<(u64, Bytes)> {
         let set: (u64, Bytes) = self.log.decode_metadata(MAGIC)?;
         let newer = self.log.snapshot().filter(|snapshot| snapshot.applied().index > set.0);
         Ok(newer.map_or(set, |snapshot| (snapshot.applied().index, snapshot.applied().membership.clone())))

@@ -1,12 +1,16 @@
 //! A group's members: how they are stored, changed and set up.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChange, ConfChangeV2, ConfState};
+use raft::eraftpb::{ConfChange, ConfChangeType, ConfChangeV2, ConfState};
 use raft_proto::ConfChangeI;
 
 use crate::encoding::{decode, encode};
-use crate::{Application, Entry, EntryType, Error, Result, Storage};
+use crate::raft_rs::log_store::LogStore;
+use crate::sole_member::for_each_entry;
+use crate::{Application, Entry, EntryType, Error, GroupLog, Result, Storage};
 
 /// The largest change or membership: hundreds of nodes. It also bounds the recursion of protobuf 2, which has
 /// no limit of its own.
@@ -16,8 +20,7 @@ type Stored = ([Vec<u64>; 4], bool);
 
 pub(super) fn encode_members(state: &ConfState) -> Bytes {
     let lists = [&state.voters, &state.learners, &state.voters_outgoing, &state.learners_next];
-    let sorted =
-        lists.map(|list| Vec::from_iter(std::collections::BTreeSet::from_iter(list.iter().copied())));
+    let sorted = lists.map(|list| Vec::from_iter(BTreeSet::from_iter(list.iter().copied())));
     encode(&(sorted, state.auto_leave))
 }
 
@@ -52,6 +55,35 @@ pub(super) fn decode_change(entry: &Entry) -> Result<Option<ConfChangeV2>> {
         _ => ConfChangeV2::parse_from_bytes(&entry.data),
     };
     change.map(Some).map_err(|error| Error::CorruptRecord(format!("a change of members: {error}")))
+}
+
+/// Whether the stored members, with the changes that follow them in the log, are one node.
+pub(crate) fn is_sole_member(log: &GroupLog) -> Result<bool> {
+    let (index, stored) = LogStore::new(log.clone()).members()?;
+    // A compaction past the snapshot may have removed a change, unless the program stores each of them.
+    if stored.is_empty() || (log.first_index() > index.saturating_add(1) && log.metadata().is_empty()) {
+        return Ok(false);
+    }
+    let ConfState { voters, learners, voters_outgoing, .. } = decode_members(&stored)?;
+    let mut members = BTreeSet::from_iter(voters.into_iter().chain(learners));
+    let mut outgoing = BTreeSet::from_iter(voters_outgoing);
+    for_each_entry(log, index.saturating_add(1), |entry, is_committed| {
+        let Some(change) = decode_change(entry)? else { return Ok(()) };
+        if change.enter_joint().is_some() {
+            outgoing.extend(&members);
+        } else if change.leave_joint() && is_committed {
+            outgoing.clear();
+        }
+        for single in change.changes.iter().filter(|single| single.node_id != raft::INVALID_ID) {
+            if single.change_type != ConfChangeType::RemoveNode {
+                members.insert(single.node_id);
+            } else if is_committed {
+                members.remove(&single.node_id);
+            }
+        }
+        Ok(())
+    })?;
+    Ok(members.union(&outgoing).count() == 1)
 }
 
 /// Makes a new storage that of a founding member. Call it on each of them with the same `voters`, and on no

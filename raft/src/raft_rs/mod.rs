@@ -19,5 +19,6 @@ pub use ::raft as upstream;
 pub use envelope::{Envelope, Transport};
 pub use log_store::LogStore;
 pub use members::bootstrap;
+pub(crate) use members::is_sole_member;
 pub use node::{Event, Node, NodeConfig, RequestId, Status};
 pub use running::RunningNode;

@@ -24,6 +24,7 @@ mod raw_node;
 mod recovery;
 #[cfg(feature = "raft-rs")]
 mod released;
+mod restored;
 #[cfg(feature = "raft-rs")]
 mod seeded;
 mod storage;
