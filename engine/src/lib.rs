@@ -109,6 +109,8 @@ pub use api::backup::Backup;
 pub use api::deadline::DeadlineError;
 pub use api::engine::Engine;
 pub use api::feed::Feed;
+#[doc(hidden)]
+pub use api::fetching::retry_fetch;
 pub use api::fetching::{FetchOptions, Fetched, Fetching};
 pub use api::log::{AtomicAppendResult, Creating, Log};
 pub use api::lookup::{Lookup, PartitionError};

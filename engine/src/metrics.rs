@@ -30,6 +30,8 @@ pub(crate) struct Metrics {
     pub rewritten_bytes: u64,
     pub scrubbed_bytes: u64,
     pub corruptions: u64,
+    pub read_errors: u64,
+    pub read_error_logged_at: Option<Nanos>,
     pub background_errors: u64,
     appends_throttled_ns: u64,
     append_stall_ns_max: u64,
@@ -60,6 +62,8 @@ impl Default for Metrics {
             rewritten_bytes: 0,
             scrubbed_bytes: 0,
             corruptions: 0,
+            read_errors: 0,
+            read_error_logged_at: None,
             background_errors: 0,
             appends_throttled_ns: 0,
             append_stall_ns_max: 0,
@@ -128,6 +132,7 @@ impl Metrics {
             rewritten_bytes: self.rewritten_bytes,
             scrubbed_bytes: self.scrubbed_bytes,
             corruptions: self.corruptions,
+            read_errors: self.read_errors,
             background_errors: self.background_errors,
             appends_throttled_ns: self.appends_throttled_ns,
             append_stall_ns_max: self.append_stall_ns_max,
@@ -197,7 +202,7 @@ pub struct ShardStats {
     pub segments: u64,
     /// Segments that were promoted under load, and wait to be regrouped by partition.
     pub scattered_segments: u64,
-    /// Segments that the scrub has found corrupt, and that are not repaired yet.
+    /// Segments and WAL files that a read or the scrub has found corrupt, and that are not repaired yet.
     pub corrupt_segments: u64,
     /// Segments that still hold the bytes of removed records.
     pub unpurged_segments: u64,
@@ -264,8 +269,10 @@ pub struct ShardStats {
     pub rewritten_bytes: u64,
     /// Bytes of the segments that the scrub has checked.
     pub scrubbed_bytes: u64,
-    /// Corrupt segments that the scrub has found.
+    /// Corrupt segments and WAL files that reads and the scrub have found.
     pub corruptions: u64,
+    /// Reads that failed with a passing fault, and were retried.
+    pub read_errors: u64,
     /// When the log's last successful backup started, ms since the Unix epoch; 0 if it has had none.
     pub last_backup_ms: u64,
     /// Background steps that failed and were retried.

@@ -84,6 +84,10 @@ bugs! {
     IndexUnchecked,
     /// A failed read counts as the end of the log.
     ReadErrorIsEnd,
+    /// One failed read counts as corruption, whatever its cause.
+    ReadFaultIsCorruption,
+    /// A fetch that finds corruption does not mark the file.
+    CorruptReadUnmarked,
     /// Readers may hold all chunks of the tail cache.
     ViewsUnbounded,
     /// Segments that were opened for a read stay open.

@@ -1,6 +1,7 @@
 //! What programs that embed the log rely on: readers in other processes, deadlines, cores and presets.
 
 mod callers;
+mod corrupt_shards;
 mod deadlines;
 mod exit;
 mod footprint;

@@ -13,6 +13,7 @@ mod misplaced;
 mod misreads;
 mod paging;
 mod races;
+pub(crate) mod reads;
 pub(crate) mod regressions;
 mod scheduling;
 mod scrub;

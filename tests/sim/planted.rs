@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use thalweg::planted::Planted;
 use thalweg_tests::scoreboard;
 
-use crate::failures::{clocks, regressions};
+use crate::failures::{clocks, reads, regressions};
 use crate::model::flush::flush_keeps_its_contract;
 use crate::sim::run;
 use crate::sim::shrink::{Failure, keep_panics, live};
@@ -54,6 +54,9 @@ const REGRESSIONS: &[(Planted, fn())] = &[
     (Planted::AtomicRefusalHarmless, flush_keeps_its_contract),
     (Planted::OnlyFirstFenceLifted, flush_keeps_its_contract),
     (Planted::FutureTimesBelieved, clocks::records_that_a_wrong_clock_has_dated_expire),
+    (Planted::CorruptReadUnmarked, reads::corruption_that_a_reader_meets_is_marked_and_counted_once),
+    (Planted::ReadFaultIsCorruption, reads::a_lack_of_descriptors_or_memory_is_not_called_corruption),
+    (Planted::ReadFaultIsCorruption, reads::a_rewrite_that_meets_a_passing_fault_asks_for_no_other_copy),
     (Planted::MaintenanceStoppedEarly, regressions::a_close_answers_the_appends_that_wait_for_a_wal_file),
     (Planted::SealSkipsDeleting, regressions::sealing_keeps_a_partition_until_its_deletion_is_durable),
     (Planted::RollRetriedAtOnce, regressions::a_shard_sleeps_while_an_old_wal_file_waits_for_a_spare),

@@ -75,9 +75,9 @@ impl BackupSource {
         }
     }
 
-    /// Has the shard check a segment that a backup has found corrupt, so that it reports and repairs it.
+    /// Has the shard check a segment that a backup has failed on, so that it reports and repairs corruption.
     fn scrub_if_corrupt(&self, log: &Log, error: &BackupError) -> Option<()> {
-        let BackupError::Corrupt { path, .. } = error else { return None };
+        let (BackupError::Corrupt { path, .. } | BackupError::Io { path, .. }) = error else { return None };
         let (dir, name) = path.strip_prefix(&self.root).ok()?.to_str()?.split_once('/')?;
         drop(log.check_segment(dir.strip_prefix("shard-")?.parse().ok()?, file_number(name)?));
         Some(())

@@ -11,9 +11,29 @@ use crate::mailbox::Request;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
 use crate::mailbox::slot::{Slot, block_on};
 use crate::record::BatchView;
+use crate::segment::Attempts;
 
 /// The minimum size of a fetch that is skipping gap batches, so that each request skips about a thousand.
 const GAPS_BYTES_MIN: u32 = 64 << 10;
+
+/// How often [`retry_fetch`] repeats a fetch. The shard tries for a second each time.
+const RETRIES_MAX: u32 = 30;
+
+/// Repeats a fetch for about 30 s while it fails with [`FetchError::Io`]. It is for a caller that would have
+/// to stop, or to do without the records.
+///
+/// # Errors
+/// The last [`FetchError`].
+#[doc(hidden)]
+pub async fn retry_fetch(mut fetch: impl FnMut() -> Fetching) -> Result<Fetched, FetchError> {
+    let mut retries = 0;
+    loop {
+        match fetch().await {
+            Err(FetchError::Io { .. }) if retries < RETRIES_MAX => retries += 1,
+            fetched => return fetched,
+        }
+    }
+}
 
 /// The options of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,6 +183,7 @@ pub(super) fn send(
         searched_to: Offset(0),
         for_history,
         promise: None,
+        attempts: Attempts::default(),
         slot: slot.clone(),
     };
     Ticket::send(&link.mailbox, slot, None, Request::Fetch(request))

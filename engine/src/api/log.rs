@@ -420,8 +420,8 @@ impl Log {
     }
 
     /// Scrubs the shard's first sealed segment whose file is `from` or later: reads all of it at background
-    /// priority, and starts its repair if it is corrupt. None if there is no such segment, or the shard has
-    /// ended.
+    /// priority, and starts its repair if it is corrupt. None if there is no such segment, a passing fault
+    /// prevents the check, or the shard has ended.
     ///
     /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
     #[doc(hidden)]

@@ -16,6 +16,7 @@ use crate::mailbox::ahead::{AHEAD_FETCH_BYTES, AHEAD_FETCHES_MAX, Ahead, Promise
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
 use crate::mailbox::slot::{Slot, block_on};
 use crate::record::{BatchView, Record};
+use crate::segment::Attempts;
 
 /// Reads a partition batch by batch, in offset order, without a gap or a duplicate, and waits at
 /// the end. An [`Iterator`] for blocking programs; [`stream`](Reader::stream) for async ones.
@@ -179,6 +180,7 @@ impl Reader {
             searched_to: Offset(0),
             for_history: false,
             promise: promise.clone(),
+            attempts: Attempts::default(),
             slot: slot.clone(),
         };
         let ticket = Ticket::send(&self.link.mailbox, slot, None, Request::Fetch(request));

@@ -18,6 +18,7 @@ use crate::paging::load_page;
 use crate::planted::{Planted, planted};
 use crate::read::fetch::serve_fetch;
 use crate::scheduler::Class;
+use crate::segment::Attempts;
 use crate::state::State;
 use crate::state::partitions::Partition;
 use crate::state::runs::RunRef;
@@ -134,6 +135,7 @@ impl Committer {
             searched_to: Offset(0),
             for_history: false,
             promise: None,
+            attempts: Attempts::default(),
             slot: slot.clone(),
         };
         serve_fetch(&self.core, request);

@@ -13,7 +13,7 @@ use crate::inspect::{Depth, Examiner, read_wal};
 use crate::manifest::{Manifest, SegmentMeta};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{Class, Scheduler};
-use crate::segment::ReadError;
+use crate::segment::ReadFault;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide};
 
@@ -75,7 +75,7 @@ impl<'a, B: Backend> ShardCheck<'a, B> {
         &self,
         meta: &SegmentMeta,
         depth: Depth,
-    ) -> Result<Option<ReadError>, BackupError> {
+    ) -> Result<Option<ReadFault>, BackupError> {
         let is_removed = |id, end| {
             self.manifest.is_removed(id, end) || self.removed_to.get(&id).is_some_and(|start| end <= *start)
         };

@@ -13,7 +13,7 @@ use crate::manifest::{BACKUP_GENERATION, Manifest, Replicas, SegmentMeta, encode
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{Class, REQUEST_BYTES_MAX, Scheduler};
-use crate::segment::ReadError;
+use crate::segment::ReadFault;
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 
 pub(super) struct Copier<'a, B: Backend> {
@@ -34,7 +34,7 @@ impl<B: Backend> Copier<'_, B> {
         let path = Path::new(SUPERBLOCK_NAME);
         let block = self.source.last_block(path).await?;
         let decoded = Superblock::decode(&block);
-        Ok((decoded.map_err(|error| self.source.corrupt(path, ReadError::new(0, error)))?, block))
+        Ok((decoded.map_err(|error| self.source.corrupt(path, ReadFault::data(0, error)))?, block))
     }
 
     /// Checks a shard's copied WAL, which must have all groups before `end`.
@@ -106,7 +106,7 @@ impl<B: Backend> Copier<'_, B> {
             let (filled, read) = self.source.reactor.read(from, at, buf).await;
             let read = read.map_err(self.source.error(from_path))?;
             if read < filled.len() {
-                let flaw = ReadError::new(at + read as u64, format!("the file ends before its {len} B"));
+                let flaw = ReadFault::data(at + read as u64, format!("the file ends before its {len} B"));
                 return Err(self.source.corrupt(from_path, flaw));
             }
             let (back, written) = tree.reactor.write(to, at, filled, Durability::Volatile).await;

@@ -24,7 +24,7 @@ use crate::manifest::SegmentMeta;
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::Class;
-use crate::segment::{ReadError, TRAILER_BYTES, Trailer};
+use crate::segment::{ReadFault, TRAILER_BYTES, Trailer};
 use crate::superblock::SUPERBLOCK_NAME;
 
 pub(super) struct Stager<'a, B: StagingBackend> {
@@ -51,7 +51,7 @@ impl<B: StagingBackend> Stager<'_, B> {
         // The superblock is read after the cut, so its format version covers everything in the snapshot.
         let (superblock, block) = copier.read_superblock().await?;
         if superblock.directory != identity {
-            let flaw = ReadError::new(0, "it belongs to another log");
+            let flaw = ReadFault::data(0, "it belongs to another log");
             return Err(source.corrupt(SUPERBLOCK_NAME.as_ref(), flaw));
         }
         let places = (0..superblock.shards).map(|shard| ShardPlace::new(ShardId(shard), superblock));
@@ -111,16 +111,19 @@ impl<B: StagingBackend> Stager<'_, B> {
             (flaw_in_log, known_depth) = (Some(source.corrupt(path, flaw)), Depth::Records);
         }
         if self.previous_has(path, meta).await && link(None, &previous).is_ok() {
-            let flaw = check.flaw(meta, known_depth).await.unwrap_or_else(|it| Some(ReadError::new(0, it)));
+            let flaw = check
+                .flaw(meta, known_depth)
+                .await
+                .unwrap_or_else(|it| Some(ReadFault::io(0, &std::io::Error::other(it))));
             let Some(flaw) = flaw.filter(|_| !planted(Planted::BackupReusesByName)) else {
                 if let Some(error) = flaw_in_log {
-                    tracing::error!(%error, "a segment is corrupt; the backup keeps its previous copy");
+                    tracing::error!(%error, "a segment fails its check; the backup keeps its previous copy");
                 }
                 status.reused_bytes.fetch_add(meta.file_bytes, Relaxed);
                 return Ok(());
             };
             let error = target.corrupt(&previous, flaw);
-            tracing::warn!(%error, "the previous backup has a corrupt segment; check its device");
+            tracing::warn!(%error, "a segment of the previous backup fails its check");
             unlink().await?;
         }
         match flaw_in_log {

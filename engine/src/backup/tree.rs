@@ -13,7 +13,7 @@ use thalweg_io::{
 use crate::backup::BackupError;
 use crate::files::reread::read;
 use crate::scheduler::{Class, Scheduler};
-use crate::segment::ReadError;
+use crate::segment::{Origin, ReadFault};
 use crate::superblock::SUPERBLOCK_NAME;
 
 /// A data directory, or the directory above a backup's target.
@@ -43,8 +43,13 @@ pub(super) fn block_on_both<T>(
 }
 
 impl<B: Backend> Tree<B> {
-    pub(super) fn corrupt(&self, path: &Path, ReadError { position, reason }: ReadError) -> BackupError {
-        BackupError::Corrupt { path: self.root.join(path), position, reason }
+    /// The error for a failed check. One I/O error does not prove corruption.
+    pub(super) fn corrupt(&self, path: &Path, fault: ReadFault) -> BackupError {
+        let path = self.root.join(path);
+        match fault.origin {
+            Origin::Data => BackupError::Corrupt { path, position: fault.position, reason: fault.reason },
+            Origin::Device | Origin::Host => BackupError::Io { path, source: io::Error::other(fault) },
+        }
     }
 
     pub(super) fn error(&self, path: &Path) -> impl Fn(io::Error) -> BackupError {
@@ -103,7 +108,7 @@ impl<B: Backend> Tree<B> {
         let found = self.with_file(path, OpenMode::Read, read_back).await?;
         match found.iter().zip(bytes).position(|(found, written)| found != written) {
             Some(at) => {
-                Err(self.corrupt(path, ReadError::new(at as u64, "it differs from what was written")))
+                Err(self.corrupt(path, ReadFault::data(at as u64, "it differs from what was written")))
             }
             None => Ok(()),
         }

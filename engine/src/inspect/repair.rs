@@ -279,6 +279,10 @@ impl<'a> Work<'a> {
                 Ok((file, len)) => {
                     let named = Some((&meta, &self.loaded.manifest));
                     let examined = examine(self.reactor, &self.place, named, file, len).await;
+                    if let Some(error) = examined.host_error() {
+                        let _ = self.reactor.run(Op::Close { file }).await;
+                        return Err(unopened(path, &error));
+                    }
                     let (flaws, footer) = (&examined.flaws, &examined.footer);
                     if flaws.is_empty()
                         && let Some(footer) = footer

@@ -1,5 +1,7 @@
 //! Checks and salvages a segment, continuing past the first corruption.
 
+use std::io;
+
 use thalweg_io::{BLOCK, FileId, Reactor};
 
 use crate::ids::{Offset, PartitionId};
@@ -8,7 +10,9 @@ use crate::manifest::{Manifest, SegmentKind, SegmentMeta};
 use crate::record::{BatchHeader, check_batch};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{Class, Scheduler};
-use crate::segment::{Footer, IndexEntry, ReadError, Run, SegmentReader, Trailer, Window, read_trailer};
+use crate::segment::{
+    Footer, IndexEntry, Origin, ReadFault, Run, SegmentReader, Trailer, Window, load_trailer,
+};
 
 /// What reading a whole segment found.
 #[derive(Default)]
@@ -19,7 +23,14 @@ pub(super) struct Examined {
     /// The number of intact batches.
     pub batches: u64,
     /// Every corruption that could be located.
-    pub flaws: Vec<ReadError>,
+    pub flaws: Vec<ReadFault>,
+}
+
+impl Examined {
+    /// A failure that says nothing about the segment, and so leaves it unchecked.
+    pub(super) fn host_error(&self) -> Option<io::Error> {
+        self.flaws.iter().find(|flaw| flaw.origin == Origin::Host).cloned().map(io::Error::other)
+    }
 }
 
 /// Reads every run and entry of a segment, continuing past corruption. `named` is the segment's manifest
@@ -65,7 +76,7 @@ pub(crate) struct Examiner<'a> {
 
 impl Examiner<'_> {
     /// The first corruption in a segment. It reads a second time before it reports any.
-    pub(crate) async fn first_flaw(&self, meta: &SegmentMeta, file: FileId, len: u64) -> Option<ReadError> {
+    pub(crate) async fn first_flaw(&self, meta: &SegmentMeta, file: FileId, len: u64) -> Option<ReadFault> {
         self.examine(Some(meta), file, len, true).await.flaws.first()?;
         self.examine(Some(meta), file, len, false).await.flaws.into_iter().next()
     }
@@ -78,7 +89,7 @@ impl Examiner<'_> {
         reads_ahead: bool,
     ) -> Examined {
         let mut examined = Examined::default();
-        let trailer = match read_trailer(self.scheduler.reactor(), file, len).await {
+        let trailer = match load_trailer(self.scheduler.reactor(), file, len).await {
             Ok(trailer) => trailer,
             Err(error) => {
                 examined.flaws.push(first_only(error));
@@ -90,13 +101,13 @@ impl Examiner<'_> {
             (trailer.file, trailer.footer_crc, len) == (meta.file, meta.footer_crc, meta.file_bytes)
         });
         if !ours || !the_one {
-            let foreign = ReadError::new(len, "the segment does not match its manifest entry");
+            let foreign = ReadFault::data(len, "the segment does not match its manifest entry");
             examined.flaws.push(first_only(foreign));
             return examined;
         }
         examined.trailer = Some(trailer);
         let reader = SegmentReader::new(self.scheduler, self.class, file, len);
-        let footer = match reader.footer(&trailer).await {
+        let footer = match reader.load_footer(&trailer).await {
             Ok(footer) => footer,
             Err(error) => {
                 examined.flaws.push(first_only(error));
@@ -130,12 +141,12 @@ fn overlaps_hole(position: u64, bytes: &[u8]) -> bool {
 }
 
 /// Notes that checking stopped at `error`: without the index, the rest of the segment cannot be checked.
-fn first_only(error: ReadError) -> ReadError {
-    let ReadError { position, reason } = error;
-    ReadError {
-        position,
-        reason: format!("{reason} (the first corruption in this file; the rest was not read)"),
+fn first_only(error: ReadFault) -> ReadFault {
+    if error.origin != Origin::Data {
+        return error;
     }
+    let reason = format!("{} (the first corruption in this file; the rest was not read)", error.reason);
+    ReadFault { reason, ..error }
 }
 
 pub(super) fn entries<'a>(footer: &'a Footer, run: &Run) -> &'a [IndexEntry] {
@@ -150,9 +161,9 @@ pub(super) fn walk_entry(
     run: &Run,
     entry: &IndexEntry,
     whole: &mut dyn FnMut(usize, &BatchHeader),
-) -> Vec<ReadError> {
+) -> Vec<ReadFault> {
     let mut flaws = Vec::new();
-    let flaw = |at: usize, reason: String| ReadError { position: entry.position + at as u64, reason };
+    let flaw = |at: usize, reason: String| ReadFault::data(entry.position + at as u64, reason);
     let (mut at, mut found) = (0, 0);
     let mut next = entry.base_offset;
     while at < bytes.len() {

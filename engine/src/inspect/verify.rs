@@ -19,7 +19,7 @@ use crate::record::BatchKind;
 use crate::recovery::open::{AtomicsOfShard, decide_atomics};
 use crate::recovery::recover::{RecoverError, ShardPlace, atomics, dropped_from, wal_identity};
 use crate::recovery::replay::{FoundSegment, check_files};
-use crate::segment::{Run, read_trailer};
+use crate::segment::{Origin, Run, read_trailer};
 use crate::superblock::Superblock;
 use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
@@ -100,7 +100,7 @@ async fn verify_shards(
     progress: &mut dyn FnMut(&Progress),
 ) -> Result<VerifyReport, InspectError> {
     let report = VerifyReport::default();
-    let mut verifier = Verifier { reactor, progress, report, total: 0, atomics: Vec::new() };
+    let mut verifier = Verifier { reactor, progress, report, total: 0, atomics: Vec::new(), failure: None };
     let superblock = match read_superblock(reactor).await {
         Ok(superblock) => superblock,
         Err(InspectError::Superblock { path, reason }) => {
@@ -119,6 +119,7 @@ async fn verify_shards(
     }
     for place in places {
         verifier.shard(&superblock, place).await;
+        verifier.failure.take().map_or(Ok(()), Err)?;
     }
     verifier.atomics();
     Ok(verifier.report)
@@ -131,12 +132,21 @@ struct Verifier<'a> {
     total: u64,
     /// Each shard's atomic appends, and the path of the file where its WAL ends.
     atomics: Vec<(AtomicsOfShard, PathBuf)>,
+    /// The first error that says nothing about the data, and so leaves the report incomplete.
+    failure: Option<InspectError>,
 }
 
 impl Verifier<'_> {
     fn damaged(&mut self, path: PathBuf, position: u64, reason: impl ToString) {
         let (reason, copy_needed) = (reason.to_string(), false);
         self.report.damage.push(Damage { path, position, reason, copy_needed });
+    }
+
+    fn unreadable(&mut self, path: PathBuf, source: io::Error) {
+        match Origin::of(&source) {
+            Origin::Host => _ = self.failure.get_or_insert(InspectError::Io { path, source }),
+            Origin::Data | Origin::Device => self.damaged(path, 0, source),
+        }
     }
 
     fn hopeless(&mut self, path: PathBuf, position: u64, reason: String) {
@@ -202,6 +212,9 @@ impl Verifier<'_> {
             ManifestError::Io { path, source } if source.kind() == io::ErrorKind::NotFound => {
                 (path, 0, "there is no manifest".to_owned())
             }
+            ManifestError::Io { path, source } if source.raw_os_error().is_some() => {
+                return self.unreadable(path, source);
+            }
             error => return self.damaged(place.dir.clone(), 0, error),
         };
         let reason =
@@ -235,12 +248,16 @@ impl Verifier<'_> {
         let (file, len) = match self.reactor.open(&path, OpenMode::Read).await {
             Ok(opened) => opened,
             Err(error) => {
-                self.damaged(path, 0, error);
+                self.unreadable(path, error);
                 return None;
             }
         };
         let examined = examine(self.reactor, place, named, file, len).await;
         let _ = self.reactor.run(Op::Close { file }).await;
+        if let Some(error) = examined.host_error() {
+            self.unreadable(path, error);
+            return None;
+        }
         self.read(path.clone(), len);
         self.report.segments += 1;
         self.report.batches += examined.batches;
@@ -257,6 +274,10 @@ impl Verifier<'_> {
         let strays = strays(self.reactor, &place.dir, |file| manifest.knows(file)).await.unwrap_or_default();
         let (scan, gone) = match read_wal(self.reactor, place, manifest, &strays).await {
             Ok(found) => found,
+            Err(error) if error.raw_os_error().is_some() => {
+                self.unreadable(place.dir.clone(), error);
+                return None;
+            }
             Err(error) => {
                 self.damaged(place.dir.clone(), 0, error);
                 return None;

@@ -12,7 +12,7 @@ use crate::mailbox::slot::Slot;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
 use crate::record::{BATCH_HEADER_BYTES, BatchView};
 use crate::scheduler::Class;
-use crate::segment::ENTRY_BYTES_MIN;
+use crate::segment::{Attempts, ENTRY_BYTES_MIN, ReadFault};
 
 /// Where to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub enum ReadLevel {
     Accepted,
 }
 
-/// Why a fetch failed.
+/// Why a fetch failed. See [`is_corrupt`](Self::is_corrupt) and [`is_retryable`](Self::is_retryable).
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FetchError {
@@ -65,7 +65,8 @@ pub enum FetchError {
         /// The end of the log.
         end: Offset,
     },
-    /// The stored data is unreadable or corrupt. Other offsets may be fine.
+    /// The stored data is corrupt: its bytes are wrong, its file is missing or short, or the device has
+    /// failed to read it for 10 s. The shard has marked the file. Other offsets may be fine.
     #[error(
         "partition {partition}, offset {offset}: file {0:016x}.log, byte {position}: {reason}; \
          run `thalweg verify` to check for more corruption",
@@ -140,6 +141,78 @@ pub enum FetchError {
     /// A [`LogView`](crate::LogView) could not read the log's manifest or WAL. A new reader tries again.
     #[error("cannot follow the log: {0}")]
     Unreadable(String),
+    /// A file could not be read for a reason that says nothing about its data, such as a lack of file
+    /// descriptors, memory or permission. The shard has retried for a second.
+    #[error(
+        "partition {partition}, offset {offset}: cannot read file {0:016x}.log: {reason}; \
+         retry once the cause has passed",
+        .file.0
+    )]
+    #[non_exhaustive]
+    Io {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset that was wanted.
+        offset: Offset,
+        /// The file.
+        file: FileNumber,
+        /// The operating system's error.
+        reason: String,
+    },
+    /// A [`LogView`](crate::LogView) has found a shard's manifest, WAL or index corrupt. The partition is on
+    /// that shard, or its next records follow an atomic append that only that shard can prove complete.
+    #[error("cannot follow the log: {reason}")]
+    #[non_exhaustive]
+    CorruptShard {
+        /// The corrupt shard.
+        shard: ShardId,
+        /// The file, and what is wrong with it.
+        reason: String,
+    },
+}
+
+impl FetchError {
+    /// Whether the stored data is corrupt, so that only another copy or a repair helps.
+    #[must_use]
+    pub fn is_corrupt(&self) -> bool {
+        matches!(
+            self,
+            FetchError::Storage { .. }
+                | FetchError::Malformed { .. }
+                | FetchError::CorruptHistory { .. }
+                | FetchError::CorruptShard { .. }
+        )
+    }
+
+    /// Whether the fault may pass, so that the same read may succeed later. Give up no data because of it.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        matches!(
+            self,
+            FetchError::Io { .. }
+                | FetchError::History { .. }
+                | FetchError::Unreadable(_)
+                | FetchError::TooManyWaiting(_)
+        )
+    }
+
+    pub(crate) fn corrupt(
+        partition: PartitionId,
+        offset: Offset,
+        file: FileNumber,
+        fault: ReadFault,
+    ) -> Self {
+        FetchError::Storage { partition, offset, file, position: fault.position, reason: fault.reason }
+    }
+
+    pub(crate) fn passing(
+        partition: PartitionId,
+        offset: Offset,
+        file: FileNumber,
+        fault: &ReadFault,
+    ) -> Self {
+        FetchError::Io { partition, offset, file, reason: fault.reason.clone() }
+    }
 }
 
 /// Bytes read from disk that the reader has to verify itself.
@@ -200,6 +273,8 @@ pub(crate) struct FetchRequest {
     pub for_history: bool,
     /// Receives the predicted start of the next fetch, before this fetch has read its bytes.
     pub promise: Option<Arc<Promise>>,
+    /// Its reads that have failed.
+    pub attempts: Attempts,
     pub slot: Arc<Slot<Result<Found, FetchError>>>,
 }
 

@@ -70,7 +70,7 @@ impl Watermarks {
         Offset(self.0.log_end.load(Ordering::Acquire))
     }
 
-    /// Whether a merge or a compaction has failed to read the partition since the last call. The partition
+    /// Whether a rewrite has met a corrupt segment of the partition since the last call. The partition
     /// is not compacted past that place, so a replica should be copied again. Each retry reports it again.
     #[must_use]
     pub fn take_read_failure(&self) -> bool {

@@ -17,7 +17,7 @@ use crate::planted::{Planted, planted};
 use crate::record::cut::{Bounds, Piece, cut_expected};
 use crate::record::{AgeRule, BatchKind, BatchView, OpaqueFormat};
 use crate::scheduler::Class;
-use crate::segment::{IndexEntry, Pieces, ReadError, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
+use crate::segment::{IndexEntry, Pieces, ReadFault, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
 use crate::state::grace::CompactionState;
 use crate::state::runs::RunRef;
 use crate::state::{Core, StateCell};
@@ -37,7 +37,7 @@ pub(super) struct InputWindows {
 
 impl InputWindows {
     /// The bytes of the first of `entries`.
-    async fn bytes(&mut self, reader: &SegmentReader<'_>, entries: &[IndexEntry]) -> Result<View, ReadError> {
+    async fn bytes(&mut self, reader: &SegmentReader<'_>, entries: &[IndexEntry]) -> Result<View, ReadFault> {
         let entry = &entries[0];
         let held = self.whole.as_ref().and_then(|it| it.slice(entry.position as usize, entry.bytes as usize));
         match held {
@@ -233,7 +233,6 @@ pub(super) async fn for_each_batch(
 ) -> Result<(), MaintainError> {
     let failed = |partition, source| MaintainError::Segment { file: run.file, partition, source };
     let blame = |source| failed(Some(partition), source);
-    // An open also fails for lack of descriptors, which says nothing about the partition.
     let open = core.files.open(core.path(run.file), run.file).await.map_err(|it| failed(None, it))?;
     let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
     if windows.len() >= core.config.segment.merge_fan_in as usize && !windows.contains_key(&run.file) {
@@ -255,7 +254,7 @@ pub(super) async fn for_each_batch(
         let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
         let mut batches = Vec::new();
         cut_expected(&piece, &entry.expected(), &bounds, &mut batches)
-            .map_err(|flaw| blame(ReadError::new(flaw.position, flaw.reason)))?;
+            .map_err(|flaw| blame(ReadFault::from(flaw)))?;
         for batch in batches {
             if core.is_stopping() {
                 return Err(MaintainError::Closing);

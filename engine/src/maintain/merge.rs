@@ -14,7 +14,7 @@ use crate::maintain::seal::remove_built;
 use crate::manifest::{Change, SegmentKind};
 use crate::paging::load_index;
 use crate::planted::{Planted, planted};
-use crate::segment::{Built, ReadError, Run, SegmentIdentity, SegmentWriter};
+use crate::segment::{Built, ReadFault, Run, SegmentIdentity, SegmentWriter};
 use crate::state::Core;
 
 /// The output of a merge.
@@ -217,7 +217,7 @@ fn covers(stretches: &[Stretch], built: &[Built]) -> Result<(), MaintainError> {
         let matches = end == Some(last.end_offset);
         if !matches {
             let reason = format!("the merge of partition {} does not cover its inputs", stretch.partition);
-            return Err(ReadError::new(0, reason).into());
+            return Err(ReadFault::data(0, reason).into());
         }
     }
     Ok(())

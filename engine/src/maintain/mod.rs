@@ -61,8 +61,9 @@ use crate::maintain::space::{check_space, require_wal_space};
 use crate::maintain::watch::start_watching;
 use crate::manifest::{ManifestError, is_full};
 use crate::paging::PageError;
-use crate::segment::ReadError;
+use crate::segment::{Attempts, ReadError, ReadFault, Verdict};
 use crate::state::failures::{Cause, Job};
+use crate::state::read_faults::{judge, mark_corrupt};
 use crate::state::{Core, StateCell};
 
 /// The delay before a failed step is retried, µs.
@@ -78,15 +79,21 @@ pub(crate) enum MaintainError {
     #[error("{0}")]
     Manifest(#[from] ManifestError),
     #[error("{0}")]
-    Read(#[from] ReadError),
+    Read(#[from] ReadFault),
     #[error("segment {:016x}, {source}", file.0)]
-    Segment { file: FileNumber, partition: Option<PartitionId>, source: ReadError },
+    Segment { file: FileNumber, partition: Option<PartitionId>, source: ReadFault },
     #[error("{0}")]
     Page(#[from] PageError),
     #[error("the merge is outdated, or not worth its writes")]
     Outdated,
     #[error("the log is closing")]
     Closing,
+}
+
+impl From<ReadError> for MaintainError {
+    fn from(error: ReadError) -> MaintainError {
+        MaintainError::Read(error.into())
+    }
 }
 
 fn cause_of(error: &io::Error) -> Cause {
@@ -230,14 +237,19 @@ async fn keep_spares(core: Rc<Core>) {
 
 /// Seals full WAL files.
 async fn keep_sealed(core: Rc<Core>) {
-    let memory = SealMemory::default();
+    let (memory, mut attempts) = (SealMemory::default(), Attempts::default());
     while !core.is_stopping() {
         check_space(&core);
         request_roll_by_age(&core);
         memory.expire(core.reactor.now());
         // After a failure, seal one file at a time, so that a bad file does not hold up the others.
         let alone = core.state().failures.is_retrying(Job::Seal);
-        match seal_due(&core, alone, &memory).await {
+        let sealed = seal_due(&core, alone, &memory).await;
+        match &sealed {
+            Err(MaintainError::Read(fault)) if alone => judge_oldest_wal_file(&core, &mut attempts, fault),
+            _ => attempts = Attempts::default(),
+        }
+        match sealed {
             Ok(false) => wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await,
             sealed => {
                 if sealed.is_ok() {
@@ -252,6 +264,16 @@ async fn keep_sealed(core: Rc<Core>) {
         }
     }
     core.task_ended();
+}
+
+/// Marks the oldest WAL file if sealing it has failed often enough to prove it corrupt.
+fn judge_oldest_wal_file(core: &Core, attempts: &mut Attempts, fault: &ReadFault) {
+    let Some(file) = core.state().wal.full.front().map(|file| file.number) else { return };
+    match judge(core, attempts, file, fault) {
+        Verdict::Corrupt => _ = mark_corrupt(core, file, fault.clone()),
+        Verdict::Passing => *attempts = Attempts::default(),
+        Verdict::Retry { .. } => {}
+    }
 }
 
 /// Enforces retention, and measures the backlog that this and the merge task leave.

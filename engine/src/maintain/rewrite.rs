@@ -2,8 +2,6 @@
 
 use std::rc::Rc;
 
-use thalweg_io::{Backend, Presence};
-
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::dirty::Compaction;
 use crate::maintain::links::Links;
@@ -12,8 +10,10 @@ use crate::maintain::policy::{self, Reason, Survey, next_job};
 use crate::maintain::punch::punch_segment;
 use crate::maintain::regroup::propose_regrouping;
 use crate::maintain::retain::request_trims;
+use crate::maintain::scrub::scrub_segment;
 use crate::maintain::space::Space;
 use crate::maintain::{MaintainError, RETRY_AFTER_US, record_failure, wait_for_work};
+use crate::segment::Origin;
 use crate::state::failures::Job;
 use crate::state::summary::Backoff;
 use crate::state::{Core, State};
@@ -106,36 +106,33 @@ fn back_off(core: &Core, error: &MaintainError, inputs: &[FileNumber]) -> i64 {
     since_ms.saturating_add(delay_ms)
 }
 
-/// Handles a local run that can't be read. If the scrub has confirmed the corruption and the object store has
-/// the run, trims the local copy so that readers use the remote one. Otherwise notifies the partition's
-/// owner, which may be able to restore it from a replica.
+/// Handles a local run that a rewrite could not read, if its segment is corrupt. If the object store has the
+/// run, trims the local copy so that readers use the remote one. Otherwise notifies the partition's owner,
+/// which may be able to restore it from a replica.
 async fn repair_from_copies(core: &Core, error: &MaintainError) {
     let MaintainError::Segment { file, partition, source } = error else { return };
-    let is_confirmed = core.state().segments.get(*file).is_some_and(|segment| segment.is_corrupt);
-    // An open also fails for lack of descriptors, which says nothing about the file.
-    let is_file_lost = || {
-        let presence = core.reactor.with_backend(|backend| backend.presence(&core.path(*file), None));
-        let file_bytes = core.state().segments.get(*file).map(|segment| segment.meta.file_bytes);
-        let is_cut = matches!(presence, Some(Presence::Present { len }) if Some(len) != file_bytes);
-        source.position > 0 || is_cut || presence == Some(Presence::Missing)
-    };
+    if source.origin == Origin::Host {
+        return;
+    }
+    let is_marked = core.state().segments.get(*file).is_some_and(|segment| segment.is_corrupt);
+    // One failed read is no reason to give up a copy.
+    if !is_marked && !matches!(scrub_segment(core, *file).await, Some(Err(_))) {
+        return;
+    }
     let ids = match partition {
         Some(id) => vec![*id],
-        None if is_confirmed && is_file_lost() => core.state().partitions.iter().map(|(id, _)| id).collect(),
-        None => return,
+        None => core.state().partitions.iter().map(|(id, _)| id).collect(),
     };
-    let trims = ids
-        .into_iter()
-        .filter_map(|id| Some((id, give_up_run(&mut core.state_mut(), id, *file, is_confirmed)?)));
+    let trims = ids.into_iter().filter_map(|id| Some((id, give_up_run(&mut core.state_mut(), id, *file)?)));
     request_trims(core, &Vec::from_iter(trims)).await;
 }
 
 /// Returns the log start offset that drops a partition's run in `file`, if the bucket can replace it.
-fn give_up_run(state: &mut State, id: PartitionId, file: FileNumber, is_confirmed: bool) -> Option<Offset> {
+fn give_up_run(state: &mut State, id: PartitionId, file: FileNumber) -> Option<Offset> {
     let partition = state.partitions.get(id)?;
     let end = partition.runs.iter().find(|run| run.file == file)?.end_offset;
     let is_uploaded = partition.config.tiered && end <= state.retention_limit(id, partition);
-    if is_confirmed && is_uploaded && state.derived.removable_to(id, &partition.name, end) == end {
+    if is_uploaded && state.derived.removable_to(id, &partition.name, end) == end {
         let name = &*partition.name;
         tracing::warn!(partition = name, %end, "dropping a corrupt run that the object store has");
         return Some(end);

@@ -82,7 +82,9 @@ pub(super) async fn keep_schedule(core: Rc<Core>) {
         corrupt: Vec::new(),
     });
     for file in std::mem::take(&mut schedule.corrupt).into_iter().take_while(|_| !core.is_stopping()) {
-        let _ = scrub_segment(&core, file).await;
+        if scrub_segment(&core, file).await.is_none() {
+            core.state_mut().segments.update(file, |segment| segment.is_corrupt = true);
+        }
     }
     // Closing may have cut short the check of a segment that is still corrupt.
     let has_rechecked = !core.is_stopping() || stored.is_none();
@@ -184,7 +186,10 @@ impl ScrubPace {
         let next = schedule.unchecked(&core.state().segments).next().map(|it| it.meta.file);
         match next {
             Some(file) => {
-                let _ = scrub_segment(core, file).await;
+                if scrub_segment(core, file).await.is_none() {
+                    // The next step tries this segment again.
+                    return false;
+                }
                 // Closing cuts a check short.
                 schedule.scrub_next =
                     if core.is_stopping() { file } else { FileNumber(file.0.saturating_add(1)) };

@@ -10,7 +10,7 @@ use crate::ids::{PartitionId, WalSequence};
 use crate::maintain::seal::JobFile;
 use crate::record::{BatchHeader, check_batch};
 use crate::scheduler::Class;
-use crate::segment::{Pieces, ReadError, SegmentReader};
+use crate::segment::{Pieces, ReadFault, SegmentReader};
 use crate::state::Core;
 use crate::state::partitions::TailEntry;
 
@@ -36,20 +36,21 @@ impl<'a> Source<'a> {
         &mut self,
         partition: PartitionId,
         entry: &TailEntry,
-    ) -> Result<(BatchHeader, View), ReadError> {
+    ) -> Result<(BatchHeader, View), ReadFault> {
         let cached = self.core.state().cache.peek(entry.position, entry.len as usize);
         if let Some(view) = cached {
-            let header = BatchHeader::read(&view).map_err(|error| ReadError::new(entry.position.0, error))?;
+            let header =
+                BatchHeader::read(&view).map_err(|error| ReadFault::data(entry.position.0, error))?;
             return Ok((header, View::Cache(view)));
         }
         let stride = self.core.state().wal.stride();
         let (sequence, byte) = entry.position.split(stride);
         let bytes = self.whole(sequence).await?.slice(byte as usize, entry.len as usize);
-        let bytes = bytes.ok_or_else(|| ReadError::new(byte, "a batch extends past the end of the file"))?;
-        let header = check_batch(&bytes).map_err(|error| ReadError::new(byte, error))?;
+        let bytes = bytes.ok_or_else(|| ReadFault::data(byte, "a batch extends past the end of the file"))?;
+        let header = check_batch(&bytes).map_err(|error| ReadFault::data(byte, error))?;
         let found = (header.partition, header.base_offset, header.end_offset(), header.len);
         if found != (partition, entry.base_offset, entry.end_offset(), entry.len) {
-            return Err(ReadError::new(
+            return Err(ReadFault::data(
                 byte,
                 "the batch in the WAL file is not the one that was written there",
             ));
@@ -58,10 +59,10 @@ impl<'a> Source<'a> {
     }
 
     /// All of a file's groups.
-    async fn whole(&mut self, sequence: WalSequence) -> Result<&Pieces, ReadError> {
+    async fn whole(&mut self, sequence: WalSequence) -> Result<&Pieces, ReadFault> {
         let found = self.files.iter().zip(&mut self.loaded).find(|(file, _)| file.sequence == sequence);
         let Some((file, loaded)) = found else {
-            return Err(ReadError::new(0, format!("WAL file {} is not among those to seal", sequence.0)));
+            return Err(ReadFault::data(0, format!("WAL file {} is not among those to seal", sequence.0)));
         };
         if let Some(whole) = loaded {
             return Ok(whole);

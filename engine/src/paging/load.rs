@@ -9,7 +9,7 @@ use crate::mailbox::fetch::FetchError;
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::paging::format::{Header, RECORD_BYTES, index_path, read_run};
 use crate::scheduler::Class;
-use crate::segment::{ReadError, SegmentReader};
+use crate::segment::{Origin, ReadFault, SegmentReader};
 use crate::state::removal::DroppedPage;
 use crate::state::runs::{RunKind, RunRef};
 use crate::state::{Core, State};
@@ -25,13 +25,15 @@ pub(super) type RunsByPartition = BTreeMap<PartitionId, Vec<RunRef>>;
 #[error("file {:016x}, {source}", file.0)]
 pub(crate) struct PageError {
     pub file: FileNumber,
-    pub source: ReadError,
+    pub source: ReadFault,
 }
 
 impl PageError {
     pub(crate) fn of_fetch(self, partition: PartitionId, offset: Offset) -> FetchError {
-        let PageError { file, source: ReadError { position, reason } } = self;
-        FetchError::Storage { partition, offset, file, position, reason }
+        match self.source.origin {
+            Origin::Data => FetchError::corrupt(partition, offset, self.file, self.source),
+            Origin::Device | Origin::Host => FetchError::passing(partition, offset, self.file, &self.source),
+        }
     }
 }
 
@@ -41,25 +43,25 @@ async fn read_bytes(
     class: Class,
     index: FileNumber,
     part: Option<(u64, usize)>,
-) -> Result<View, ReadError> {
+) -> Result<View, ReadFault> {
     let opened = core.reactor.open(index_path(&core.dir, index), OpenMode::Read).await;
-    let (file, file_len) = opened.map_err(|error| ReadError::new(0, error))?;
+    let (file, file_len) = opened.map_err(|error| ReadFault::io(0, &error))?;
     let (position, len) = part.unwrap_or((0, file_len as usize));
-    let bytes = SegmentReader::new(&core.scheduler, class, file, file_len).bytes(position, len).await;
+    let bytes = SegmentReader::new(&core.scheduler, class, file, file_len).load(position, len).await;
     let _ = core.reactor.run(Op::Close { file }).await;
     bytes
 }
 
 /// Decodes a run of `index`.
-fn decode_run(state: &State, index: FileNumber, record: &[u8]) -> Result<(PartitionId, RunRef), ReadError> {
-    let (partition, run) = read_run(record, RunKind::Sealed).map_err(|error| ReadError::new(0, error))?;
+fn decode_run(state: &State, index: FileNumber, record: &[u8]) -> Result<(PartitionId, RunRef), ReadFault> {
+    let (partition, run) = read_run(record, RunKind::Sealed).map_err(|error| ReadFault::data(0, error))?;
     let segment = state.segments.get(run.file).filter(|segment| segment.index == Some(index));
     let is_merged = segment.is_some_and(|segment| segment.meta.kind == SegmentKind::Merged);
     Ok((partition, if is_merged { run.into_merged() } else { run }))
 }
 
 /// The part of a partition's `runs` that a page stands for, if all of it is there.
-fn runs_of<'a>(page: &RunRef, runs: &'a [RunRef]) -> Result<&'a [RunRef], ReadError> {
+fn runs_of<'a>(page: &RunRef, runs: &'a [RunRef]) -> Result<&'a [RunRef], ReadFault> {
     let first = runs.partition_point(|run| run.base_offset < page.base_offset);
     let found = runs.get(first..first + page.entry_count as usize).unwrap_or_default();
     let ends = found.first().zip(found.last()).map(|(first, last)| (first.base_offset, last.end_offset));
@@ -67,7 +69,7 @@ fn runs_of<'a>(page: &RunRef, runs: &'a [RunRef]) -> Result<&'a [RunRef], ReadEr
     let is_ordered = found.is_sorted_by(|before, after| before.end_offset <= after.base_offset);
     match is_ordered && (ends, bytes) == (Some((page.base_offset, page.end_offset)), page.bytes) {
         true => Ok(found),
-        false => Err(ReadError::new(0, format!("the runs from offset {} on are missing", page.base_offset))),
+        false => Err(ReadFault::data(0, format!("the runs from offset {} on are missing", page.base_offset))),
     }
 }
 
@@ -90,6 +92,7 @@ pub(crate) async fn read_page(
     });
     match read {
         Ok(runs) => Ok(Some(runs)),
+        Err(source) if source.origin == Origin::Host => Err(PageError { file: page.file, source }),
         Err(_) => load_index(core, page.file).await.map(|()| None),
     }
 }
@@ -135,13 +138,16 @@ pub(crate) async fn load_index(core: &Core, index: FileNumber) -> Result<(), Pag
         Err(error) => Err(error),
     };
     if let Err(error) = loaded {
+        if error.origin == Origin::Host {
+            return Err(PageError { file: index, source: error });
+        }
+        let runs = read_indexed_footers(core, index).await?;
         let (shard, file) = (core.shard.0, index_path(&core.dir, index));
         let file = file.display();
         // Don't warn in a read-only log: the writer in another process may have replaced the file.
         if !core.is_read_only {
             tracing::warn!(shard, %file, %error, "an index file is unreadable; reading the segments instead");
         }
-        let runs = read_indexed_footers(core, index).await?;
         install_all(core, index, &runs).await.map_err(|source| PageError { file: index, source })?;
     }
     Ok(())
@@ -166,9 +172,9 @@ fn indexed_segments(state: &State, index: FileNumber) -> Vec<SegmentMeta> {
     segments.filter(|it| it.index == Some(index) && it.live_runs > 0).map(|it| it.meta.clone()).collect()
 }
 
-async fn read_index(core: &Core, index: FileNumber) -> Result<RunsByPartition, ReadError> {
+async fn read_index(core: &Core, index: FileNumber) -> Result<RunsByPartition, ReadFault> {
     let bytes = read_bytes(core, Class::Maintenance, index, None).await?;
-    let header = Header::read(&bytes).map_err(|error| ReadError::new(0, error))?;
+    let header = Header::read(&bytes).map_err(|error| ReadFault::data(0, error))?;
     let records = bytes.get(header.summary_bytes() as usize..).unwrap_or_default();
     let mut runs = RunsByPartition::new();
     for step in records.chunks(STEP_RUNS * RECORD_BYTES) {
@@ -201,7 +207,7 @@ pub(super) async fn read_footers(
 }
 
 /// Installs the pages of `index` from `runs`. It may be repeated after an error.
-async fn install_all(core: &Core, index: FileNumber, runs: &RunsByPartition) -> Result<(), ReadError> {
+async fn install_all(core: &Core, index: FileNumber, runs: &RunsByPartition) -> Result<(), ReadFault> {
     // Visit every partition, because `runs` may lack one, and no page may outlive its file.
     let mut next = Some(PartitionId(0));
     while let Some(from) = next {
@@ -234,7 +240,7 @@ fn install_some(
     index: FileNumber,
     runs: &RunsByPartition,
     from: PartitionId,
-) -> Result<Option<PartitionId>, ReadError> {
+) -> Result<Option<PartitionId>, ReadFault> {
     let (mut pages, mut work, mut next) = (Vec::new(), 0, None);
     for (id, partition) in state.partitions.range(from) {
         if work >= 8 * STEP_RUNS {

@@ -11,9 +11,9 @@ use crate::planted::{Planted, planted};
 use crate::read::extents::{Extent, Place, extents};
 use crate::read::locate::{Target, may_reach};
 use crate::record::BatchView;
-use crate::record::cut::{Bounds, Expected, Flaw, Piece};
+use crate::record::cut::{Bounds, Expected, Piece};
 use crate::segment::files::OpenSegment;
-use crate::segment::{IndexEntry, ReadError, SegmentReader, read_trailer};
+use crate::segment::{IndexEntry, ReadFault, SegmentReader, load_trailer};
 use crate::state::Core;
 use crate::state::partitions::TailEntry;
 use crate::state::runs::RunRef;
@@ -35,11 +35,8 @@ impl Read {
     }
 }
 
-type Failure = (FileNumber, Flaw);
-
-fn failure(file: FileNumber, ReadError { position, reason }: ReadError) -> Failure {
-    (file, Flaw { position, reason })
-}
+/// A read that has failed, and its file.
+pub(super) type Failure = (FileNumber, ReadFault);
 
 /// Reads entries of the tail from one WAL file. The file may be recycled meanwhile, and then hold valid
 /// batches of the same partition at the same positions, so each batch is checked against its entry.
@@ -50,13 +47,13 @@ pub(super) async fn read_wal(
     bounds: &Bounds,
 ) -> Result<Read, Failure> {
     let Some(first) = entries.first() else {
-        return Err((FileNumber(0), Flaw { position: 0, reason: "nothing to read".to_owned() }));
+        return Err((FileNumber(0), ReadFault::data(0, "nothing to read")));
     };
     let found =
         core.state().wal.locate(first.position).map(|(file, byte)| (file.number, file.id, file.len, byte));
     let Some((file, id, len, byte)) = found else {
         let (_, position) = first.position.split(core.state().wal.stride());
-        return Err((FileNumber(0), Flaw { position, reason: "the WAL file is gone".to_owned() }));
+        return Err((FileNumber(0), ReadFault::data(position, "the WAL file is gone")));
     };
     let place = |entry: &TailEntry| Place {
         file,
@@ -69,7 +66,7 @@ pub(super) async fn read_wal(
     let is_view = core.state().view.is_some();
     let (id, len) = if is_view {
         let opened = core.reactor.open(core.path(file), OpenMode::Read).await;
-        opened.map_err(|error| failure(file, ReadError::new(byte, error)))?
+        opened.map_err(|error| (file, ReadFault::io(byte, &error)))?
     } else {
         (id, len)
     };
@@ -99,7 +96,7 @@ pub(super) async fn read_runs(
         }
     }
     let open = async |run: &RunRef| {
-        let failure = |error| failure(run.file, error);
+        let failure = |fault| (run.file, fault);
         let segment = core.files.open(core.path(run.file), run.file).await.map_err(failure)?;
         let reader = SegmentReader::new(&core.scheduler, request.class(), segment.id(), segment.len());
         let index = core.files.index(&segment, &reader, &run.index()).await;
@@ -122,15 +119,15 @@ pub(super) async fn read_runs(
 
 /// Fails if a writer has recycled the file: its index would be another segment's, and missing records would
 /// look compacted. Only promoted segments are recycled, and their WAL header is overwritten before the index.
-async fn check_not_recycled(core: &Core, file: FileNumber, segment: &OpenSegment) -> Result<(), ReadError> {
+async fn check_not_recycled(core: &Core, file: FileNumber, segment: &OpenSegment) -> Result<(), ReadFault> {
     let meta = core.state().segments.get(file).map(|it| (it.meta.kind, it.meta.footer_crc));
     let Some((SegmentKind::Promoted, footer_crc)) = meta else { return Ok(()) };
-    let trailer = read_trailer(&core.reactor, segment.id(), segment.len()).await?;
+    let trailer = load_trailer(&core.reactor, segment.id(), segment.len()).await?;
     let block = reread::read(&core.reactor, segment.id(), 0, BLOCK).await.unwrap_or_default();
     let is_reused = FileHeader::read(&block).is_ok_and(|header| header.sequence.0 >= trailer.sequence_end);
     match footer_crc == trailer.footer_crc && !is_reused {
         true => Ok(()),
-        false => Err(ReadError::new(segment.len(), "the segment does not match its manifest entry")),
+        false => Err(ReadFault::data(segment.len(), "the segment does not match its manifest entry")),
     }
 }
 
@@ -175,7 +172,7 @@ async fn read_places(
         let Some((_, reader)) = files.iter().find(|(number, _)| *number == file) else {
             unreachable!("the caller has opened the file of every place")
         };
-        reader.bytes(start, (end - start) as usize).await.map_err(|error| failure(file, error))
+        reader.load(start, (end - start) as usize).await.map_err(|fault| (file, fault))
     };
     let views = until_failure(join_all(extents.iter().map(read_extent)).await)?;
     for (extent, view) in extents.into_iter().zip(views) {
@@ -206,7 +203,7 @@ pub(super) async fn check_pieces(
 ) -> Result<Vec<BatchView>, Failure> {
     let mut batches = Vec::new();
     for unchecked in &read.pieces {
-        let mut found = unchecked.cut().map_err(|flaw| (read.file, flaw))?;
+        let mut found = unchecked.cut().map_err(|flaw| (read.file, flaw.into()))?;
         if let Some(Target::Timestamp(wanted, _)) = target
             && batches.is_empty()
         {

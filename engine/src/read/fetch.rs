@@ -5,18 +5,20 @@ use std::rc::Rc;
 use crate::config::ReadConfig;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
-use crate::paging::{load_page, read_page};
+use crate::paging::{PageError, load_page, read_page};
 use crate::planted::{Planted, planted};
-use crate::read::disk::{Read, check_pieces, read_runs, read_wal};
+use crate::read::disk::{Failure, Read, check_pieces, read_runs, read_wal};
 use crate::read::extents::EXTENTS_MAX;
 use crate::read::locate::{Located, Target, locate, visible_end};
 use crate::read::remote::{fetch_remote, may_be_remote};
+use crate::read::retry::retry_or_fail;
 use crate::read::wait::wait_at_end;
 use crate::record::BatchView;
 use crate::record::cut::Bounds;
 use crate::segment::files::MAINTENANCE_FILES;
 use crate::state::cache::TailCache;
 use crate::state::partitions::TailEntry;
+use crate::state::read_faults::report_success;
 use crate::state::runs::RunRef;
 use crate::state::{Core, State, StateCell};
 
@@ -42,6 +44,14 @@ enum Lookup {
     Done(Result<Found, FetchError>),
     Wait,
     Disk(Plan, Bounds),
+}
+
+/// How a read from disk has ended.
+enum Outcome {
+    Done(Result<Found, FetchError>),
+    /// The records have moved or are gone, and the fetch must start over.
+    Moved,
+    Failed(Failure),
 }
 
 /// Serves a fetch from memory, from disk, or once more records arrive. Returns false if the reader has
@@ -99,9 +109,11 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
         return Lookup::Done(Err(FetchError::NoSuchPartition(id)));
     };
     let end = visible_end(partition, request);
-    let located = match locate(id, partition, request.from, end) {
-        Ok(located) => located,
-        Err(error) => return Lookup::Done(Err(error)),
+    let located = match (locate(id, partition, request.from, end), state.view_shortfall(id)) {
+        (Ok(Located::End) | Err(FetchError::BeyondEnd { .. }), Some(error)) | (Err(error), _) => {
+            return Lookup::Done(Err(error));
+        }
+        (Ok(located), _) => located,
     };
     let from = match request.from {
         ReadFrom::Offset(offset) => offset,
@@ -172,21 +184,19 @@ fn fetch_from_disk(core: &Rc<Core>, request: FetchRequest, plan: Plan, bounds: B
     drop(state);
     let task_core = core.clone();
     core.reactor.spawn(async move {
-        let answer = read_plan(&task_core, &request, plan, bounds).await;
-        match answer {
-            Ok(Some(fetched)) => request.slot.fill(Ok(fetched)),
-            Err(_) if planted(Planted::ReadErrorIsEnd) => {
+        match read_plan(&task_core, &request, plan, bounds).await {
+            Outcome::Done(answer) => {
+                if answer.is_ok() {
+                    report_success(&task_core, &request.attempts);
+                }
+                request.slot.fill(answer);
+            }
+            Outcome::Moved => task_core.state_mut().disk_queue.push_front(request),
+            Outcome::Failed(_) if planted(Planted::ReadErrorIsEnd) => {
                 let Bounds { end, .. } = bounds;
                 request.slot.fill(Ok(Found { next: end, end, ..Found::default() }));
             }
-            Err(error) => match &mut task_core.state_mut().view {
-                Some(view) if matches!(error, FetchError::Storage { .. }) => {
-                    view.failed.push((request, error))
-                }
-                _ => request.slot.fill(Err(error)),
-            },
-            // The records were moved or deleted: retry the fetch from the start.
-            Ok(None) => task_core.state_mut().disk_queue.push_front(request),
+            Outcome::Failed(failure) => retry_or_fail(&task_core, request, bounds.from, failure),
         }
         task_core.state_mut().disk_fetches -= 1;
         fetch_queued(&task_core);
@@ -206,61 +216,46 @@ fn fetch_queued(core: &Rc<Core>) {
     }
 }
 
-/// Reads the planned batches. Returns `None` if they have moved or are gone, and the fetch must start over.
-async fn read_plan(
-    core: &Rc<Core>,
-    request: &FetchRequest,
-    mut plan: Plan,
-    bounds: Bounds,
-) -> Result<Option<Found>, FetchError> {
+/// Reads the planned batches.
+async fn read_plan(core: &Rc<Core>, request: &FetchRequest, mut plan: Plan, bounds: Bounds) -> Outcome {
+    let respond = |batches, unchecked, next| {
+        let found = build_response(&core.state, request, batches, unchecked, next, &bounds);
+        found.map_or(Outcome::Moved, |found| Outcome::Done(Ok(found)))
+    };
     for _ in 0..RETRIES_MAX {
         let read = match &plan {
             Plan::Wal(entries) => read_wal(core, request, entries, &bounds).await,
             Plan::Runs(runs, target) => read_runs(core, request, runs, *target, &bounds).await,
-            Plan::Page(page, target) => match plan_page(core, request, page, *target, &bounds).await? {
-                Some(runs) => read_runs(core, request, &runs, *target, &bounds).await,
-                None => return Ok(None),
+            Plan::Page(page, target) => match plan_page(core, request, page, *target, &bounds).await {
+                Ok(Some(runs)) => read_runs(core, request, &runs, *target, &bounds).await,
+                Ok(None) => return Outcome::Moved,
+                Err(PageError { file, source }) => Err((file, source)),
             },
         };
-        let checked = match read {
-            Ok(Read { too_large: Some(error), .. }) => return Err(error),
-            Ok(read) if !request.check => {
-                return Ok(build_response(&core.state, request, Vec::new(), read.pieces, read.next, &bounds));
-            }
-            Ok(read) => {
-                check_pieces(&core.reactor, &read, plan.target()).await.map(|batches| (batches, read.next))
-            }
-            Err(error) => Err(error),
-        };
-        let (file, flaw) = match checked {
-            Ok((batches, next)) => {
-                return Ok(build_response(&core.state, request, batches, Vec::new(), next, &bounds));
-            }
-            Err(error) => error,
+        let failure = match read {
+            Ok(Read { too_large: Some(error), .. }) => return Outcome::Done(Err(error)),
+            Ok(read) if !request.check => return respond(Vec::new(), read.pieces, read.next),
+            Ok(read) => match check_pieces(&core.reactor, &read, plan.target()).await {
+                Ok(batches) => return respond(batches, Vec::new(), read.next),
+                Err(failure) => failure,
+            },
+            Err(failure) => failure,
         };
         // Records that have left the disk meanwhile may be in tiered storage, which `lookup` ignores.
         if core.state().partitions.get(request.partition).is_some_and(|it| it.log_start > bounds.from) {
-            return Ok(None);
+            return Outcome::Moved;
         }
         // The file may have been recycled during the read. If the records have moved, read them from their
-        // new location. If the lookup gives the same location, they are corrupt.
+        // new location.
         let found = lookup(&core.config.read, &core.state(), request);
         match found {
-            Lookup::Done(answer) => return answer.map(Some),
-            Lookup::Wait => return Ok(None),
-            Lookup::Disk(again, _) if again.is(&plan) => {
-                return Err(FetchError::Storage {
-                    partition: request.partition,
-                    offset: bounds.from,
-                    file,
-                    position: flaw.position,
-                    reason: flaw.reason,
-                });
-            }
+            Lookup::Done(answer) => return Outcome::Done(answer),
+            Lookup::Wait => return Outcome::Moved,
+            Lookup::Disk(again, _) if again.is(&plan) => return Outcome::Failed(failure),
             Lookup::Disk(again, _) => plan = again,
         }
     }
-    Ok(None)
+    Outcome::Moved
 }
 
 /// The runs of a page that a fetch takes. None if the page is gone, and the fetch has to start over.
@@ -270,17 +265,13 @@ async fn plan_page(
     page: &RunRef,
     target: Target,
     bounds: &Bounds,
-) -> Result<Option<Vec<RunRef>>, FetchError> {
+) -> Result<Option<Vec<RunRef>>, PageError> {
     let id = request.partition;
-    let read = read_page(core, request.class(), id, page).await;
-    let Some(runs) = read.map_err(|error| error.of_fetch(id, bounds.from))? else { return Ok(None) };
+    let Some(runs) = read_page(core, request.class(), id, page).await? else { return Ok(None) };
     let first = target.first_run(&runs).filter(|first| runs[*first].base_offset < bounds.end);
     let Some(first) = first else {
         // The page's summary suggested a match, but that record is trimmed or not visible yet.
-        return load_page(core, request.class(), id, page)
-            .await
-            .map(|()| None)
-            .map_err(|error| error.of_fetch(id, bounds.from));
+        return load_page(core, request.class(), id, page).await.map(|()| None);
     };
     let visible = &runs[first..runs.partition_point(|run| run.base_offset < bounds.end)];
     Ok(Some(take_runs(&core.config.read, request, visible, target)))

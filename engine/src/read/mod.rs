@@ -16,4 +16,5 @@ mod extents;
 pub(crate) mod fetch;
 pub(crate) mod locate;
 mod remote;
+mod retry;
 pub(crate) mod wait;

@@ -13,6 +13,9 @@ use crate::state::{Core, State};
 /// Tells a reader from `Latest` where it starts. Every append made before it has its offsets by now, and
 /// none made after it.
 pub(crate) fn resolve_latest(state: &State, request: &FetchRequest) {
+    if let Some(error) = state.view_shortfall(request.partition) {
+        return request.slot.fill(Err(error));
+    }
     let found = state.partitions.get(request.partition).map(|partition| Found {
         // Earlier appends may not be visible yet, and a fetch beyond the visible end is refused.
         next: visible_end(partition, request),

@@ -91,6 +91,8 @@ pub(super) struct Cursor {
     end_at_mark: Option<GroupNumber>,
     /// The last group that the writer had published at the mark, if the writer shares that number.
     published: Option<GroupNumber>,
+    /// Whether the unused parts of the WAL files have been searched for signs of corruption.
+    pub is_checked: bool,
 }
 
 impl Cursor {
@@ -111,6 +113,7 @@ impl Cursor {
             newest_at_mark: WalSequence(0),
             end_at_mark: None,
             published: None,
+            is_checked: false,
         };
         cursor.rewind();
         Ok(cursor)
@@ -159,16 +162,23 @@ impl Cursor {
     }
 
     /// Whether all that was written before the mark has been read, and all that was acknowledged is durable.
-    pub(super) fn has_caught_up(&self) -> bool {
+    /// If `is_stalled`, the pending groups cannot be released.
+    pub(super) fn has_caught_up(&self, is_stalled: bool) -> bool {
         self.end_at_mark.is_some_and(|end| match self.published {
+            Some(published) if is_stalled => self.next > published,
             Some(published) => self.released() >= published,
             None => self.first_unproven().is_none_or(|it| it.found.header.number >= end),
         })
     }
 
+    /// The groups that were read and not released.
+    pub(super) fn pending(&self) -> impl Iterator<Item = &FoundGroup> {
+        self.pending.iter().map(|group| &group.found)
+    }
+
     /// The parts of cross-shard appends among the pending groups.
     pub(super) fn parts(&self) -> Vec<FoundAtomic> {
-        atomics_in(self.pending.iter().map(|group| &group.found))
+        atomics_in(self.pending())
     }
 
     /// The shard's parts of cross-shard appends that are certain to survive a crash.

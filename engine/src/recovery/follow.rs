@@ -3,12 +3,15 @@
 //! Such a *stable* group is durable, and so are all parts of the cross-shard appends up to it. The decision
 //! is recovery's own, [`decide_atomics`], made on the durable groups alone. So one poll releases all parts of
 //! such an append or none, unless a cursor has skipped one because it was sealed.
+//!
+//! A shard that is *excluded*, because it is corrupt or unreadable, still gives evidence as far as its WAL
+//! can be read. Another shard is *stalled* at its first atomic append that needs more than that.
 
 use thalweg_io::Reactor;
 
 use crate::ids::ShardId;
 use crate::recovery::cursor::{Cursor, Interrupted, ReadGroup};
-use crate::recovery::open::{OpenError, decide_atomics};
+use crate::recovery::open::{AtomicsOfShard, OpenError, decide_atomics};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::superblock::Superblock;
 
@@ -34,53 +37,102 @@ pub(super) struct Polled {
     pub groups: Vec<Vec<ReadGroup>>,
     /// Whether there is more to read at once.
     pub has_more: bool,
+    /// The same for the excluded shards alone.
+    pub has_more_evidence: bool,
 }
 
 pub(super) struct Follower {
-    /// One for each shard.
-    pub cursors: Vec<Cursor>,
-    /// Whether the unused parts of the WAL files have been searched for signs of corruption.
-    is_checked: bool,
+    superblock: Superblock,
+    /// One for each shard. None until its manifest has been read.
+    pub cursors: Vec<Option<Cursor>>,
+    /// Which shards were stalled at the last poll.
+    pub is_stalled: Vec<bool>,
 }
 
 impl Follower {
-    /// A follower at the start of each WAL.
-    pub(super) async fn open(reactor: &Reactor, superblock: Superblock) -> Result<Follower, Setback> {
-        let mut cursors = Vec::new();
-        for shard in (0..superblock.shards).map(ShardId) {
-            let place = ShardPlace::new(shard, superblock);
-            cursors.push(Cursor::open(reactor, place).await.map_err(Setback::of(shard))?);
-        }
-        Ok(Follower { cursors, is_checked: false })
+    pub(super) fn new(superblock: Superblock) -> Follower {
+        let cursors = Vec::from_iter((0..superblock.shards).map(|_| None));
+        Follower { superblock, is_stalled: vec![false; cursors.len()], cursors }
     }
 
-    pub(super) async fn poll(&mut self, reactor: &Reactor) -> Result<Polled, Setback> {
-        let mut has_more = false;
-        for cursor in &mut self.cursors {
-            has_more |= cursor.step(reactor).await.map_err(|why| set_back(cursor, why))?;
+    /// A shard's cursor. A new one is at the start of the WAL.
+    pub(super) async fn cursor(&mut self, reactor: &Reactor, shard: ShardId) -> Result<&mut Cursor, Setback> {
+        match &mut self.cursors[usize::from(shard.0)] {
+            Some(cursor) => Ok(cursor),
+            none => {
+                let opened = Cursor::open(reactor, ShardPlace::new(shard, self.superblock)).await;
+                Ok(none.insert(opened.map_err(Setback::of(shard))?))
+            }
+        }
+    }
+
+    /// The cursors, each with whether its shard is excluded.
+    fn each<'a>(&'a mut self, is_excluded: &'a [bool]) -> impl Iterator<Item = (&'a mut Cursor, bool)> {
+        self.cursors.iter_mut().zip(is_excluded).filter_map(|(cursor, is)| Some((cursor.as_mut()?, *is)))
+    }
+
+    pub(super) async fn poll(&mut self, reactor: &Reactor, is_excluded: &[bool]) -> Result<Polled, Setback> {
+        let (mut has_more, mut has_more_evidence) = (false, false);
+        for (cursor, is_excluded) in self.each(is_excluded) {
+            let stepped = cursor.step(reactor).await.map_err(|why| set_back(cursor, why));
+            match is_excluded {
+                true => has_more_evidence |= stepped.unwrap_or(false),
+                false => has_more |= stepped?,
+            }
         }
         // Check for cuts only after all evidence is collected. Otherwise:
         // 1. The writer dies with only one shard's part of append 5 written, and the cursor reads it.
         // 2. The next writer cuts that part, and completes append 6.
         // 3. The other shard now reports all appends up to 6 as resolved, so 5 wrongly appears complete.
-        let atomics = Vec::from_iter(self.cursors.iter().map(Cursor::atomics));
-        for cursor in &mut self.cursors {
-            cursor.check_not_cut(reactor).await.map_err(|why| set_back(cursor, why))?;
+        let evidence = |(cursor, shard): (&Option<Cursor>, u16)| {
+            let none = || AtomicsOfShard { shard: ShardId(shard), found: Vec::new(), resolved: 0 };
+            cursor.as_ref().map_or_else(none, Cursor::atomics)
+        };
+        let mut atomics = Vec::from_iter(self.cursors.iter().zip(0..).map(evidence));
+        for (cursor, is_excluded) in self.each(is_excluded) {
+            let checked = cursor.check_not_cut(reactor).await.map_err(|why| set_back(cursor, why));
+            if !is_excluded {
+                checked?;
+            }
         }
         let cuts = decide_atomics(&atomics);
+        self.is_stalled.fill(false);
+        if is_excluded.contains(&true) && !has_more_evidence {
+            // A shard is stalled if it would get further, had the excluded shards all their parts.
+            for (evidence, _) in atomics.iter_mut().zip(is_excluded).filter(|(_, is)| **is) {
+                evidence.resolved = u64::MAX;
+            }
+            let at_best = decide_atomics(&atomics);
+            for (shard, cut) in &cuts {
+                self.is_stalled[usize::from(shard.0)] = at_best.get(shard) != Some(cut);
+            }
+        }
         let release = |cursor: &mut Cursor| cursor.release(cuts.get(&cursor.place.shard).copied());
-        Ok(Polled { groups: self.cursors.iter_mut().map(release).collect(), has_more })
+        let groups = self.cursors.iter_mut().map(|it| it.as_mut().map(release).unwrap_or_default()).collect();
+        Ok(Polled { groups, has_more: has_more || has_more_evidence, has_more_evidence })
+    }
+
+    /// Whether each shard that is not excluded has reached its [mark](Cursor::mark), as far as it can.
+    pub(super) fn has_caught_up(&self, is_excluded: &[bool]) -> bool {
+        let mut shards = self.cursors.iter().zip(&self.is_stalled).zip(is_excluded);
+        shards.all(|((cursor, is_stalled), is_excluded)| {
+            *is_excluded || cursor.as_ref().is_some_and(|cursor| cursor.has_caught_up(*is_stalled))
+        })
     }
 
     /// Checks that each WAL really ends where its cursor stopped, and is not corrupt there.
-    pub(super) async fn check_ends(&mut self, reactor: &Reactor) -> Result<(), Setback> {
-        for cursor in &mut self.cursors {
+    pub(super) async fn check_ends(
+        &mut self,
+        reactor: &Reactor,
+        is_excluded: &[bool],
+    ) -> Result<(), Setback> {
+        for (cursor, _) in self.each(is_excluded).filter(|(_, is_excluded)| !is_excluded) {
             // If this displaces the cursor, the next poll reports it.
-            if let Err(Interrupted::Failed(error)) = cursor.check_end(reactor, !self.is_checked).await {
+            if let Err(Interrupted::Failed(error)) = cursor.check_end(reactor, !cursor.is_checked).await {
                 return Err(Setback::of(cursor.place.shard)(error));
             }
+            cursor.is_checked = true;
         }
-        self.is_checked = true;
         Ok(())
     }
 }

@@ -1,5 +1,7 @@
 //! Reads the footer of a segment that the manifest names.
 
+use std::io;
+
 use thalweg_io::{Op, OpenMode, Reactor};
 
 use crate::files::names::file_path;
@@ -7,7 +9,7 @@ use crate::manifest::SegmentMeta;
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::replay::FoundSegment;
 use crate::scheduler::{Class, Scheduler};
-use crate::segment::{ReadError, SegmentReader, read_trailer};
+use crate::segment::{Origin, ReadFault, SegmentReader, load_trailer};
 
 /// The segment's runs, checked against its manifest entry.
 pub(super) async fn read_footer(
@@ -19,13 +21,14 @@ pub(super) async fn read_footer(
     let io = |source| RecoverError::Io { path: path.clone(), source };
     let (file, len) = reactor.open(&path, OpenMode::Read).await.map_err(io)?;
     let read = async || {
-        let trailer = read_trailer(reactor, file, len).await?;
+        let trailer = load_trailer(reactor, file, len).await?;
         let ours = (trailer.directory, trailer.shard, trailer.file)
             == (place.superblock.directory, place.shard, meta.file);
         if !ours || trailer.footer_crc != meta.footer_crc || len != meta.file_bytes {
-            return Err(ReadError::new(len, "the segment does not match its manifest entry"));
+            return Err(ReadFault::data(len, "the segment does not match its manifest entry"));
         }
-        let footer = SegmentReader::new(&scheduler, Class::Maintenance, file, len).footer(&trailer).await?;
+        let footer =
+            SegmentReader::new(&scheduler, Class::Maintenance, file, len).load_footer(&trailer).await?;
         Ok(FoundSegment { file: meta.file, created_ms: trailer.created_ms, runs: footer.runs })
     };
     let found = match read().await {
@@ -34,5 +37,8 @@ pub(super) async fn read_footer(
         found => found,
     };
     reactor.run(Op::Close { file }).await.map_err(io)?;
-    found.map_err(|ReadError { position, reason }| RecoverError::Damaged { path, position, reason })
+    found.map_err(|fault| match fault.origin {
+        Origin::Data => RecoverError::Damaged { path, position: fault.position, reason: fault.reason },
+        Origin::Device | Origin::Host => RecoverError::Io { path, source: io::Error::other(fault) },
+    })
 }

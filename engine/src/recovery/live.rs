@@ -8,30 +8,39 @@
 //!
 //! A manifest may be older than its WAL, as after a crash. The writer may then have moved the records that a
 //! state points to. Checksums and offsets reveal that to a fetch, which is retried after an update.
+//!
+//! A shard that keeps failing is excluded, and the others go on without it. Each update tries it again.
 
 use std::io;
 use std::sync::Arc;
 
-use thalweg_io::{Reactor, Region};
+use rustc_hash::FxHashSet;
+use thalweg_io::{Nanos, Reactor, Region};
 
 use crate::config::Config;
 use crate::config::sizes::Sizes;
 use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::manifest::Manifest;
+use crate::read::wait::wake_from_memory;
 use crate::recovery::follow::{Follower, Setback};
 use crate::recovery::live_shard::{LiveShard, Removals, Sealed};
 use crate::recovery::open::{OpenError, existing_superblock};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::replay::empty_state;
+use crate::recovery::shard_failure::{ShardFailure, fetch_error};
 use crate::state::State;
-use crate::state::view::ViewState;
+use crate::state::view::{Outage, ViewState};
 use crate::superblock::Superblock;
+use crate::wal::control::Control;
+use crate::wal::scan::FoundGroup;
 
 /// The most attempts at one update.
 const ATTEMPTS_MAX: u32 = 200;
 /// A race with the writer gives a different error on retry, so one that repeats this often is real.
 const REPEATS_MAX: u32 = 3;
 const REPEAT_PAUSE_US: u64 = 5000;
+/// How often a poll tries an excluded shard again.
+const READMIT_EVERY_US: u64 = 1_000_000;
 /// The polling interval while an update waits for proof that the last group is durable.
 const PROOF_PAUSE_US: u64 = 4000;
 /// The cache that the shards share, in chunks. Each gets at most what its WAL fills, subject to a minimum.
@@ -74,6 +83,7 @@ pub(crate) struct LiveLog {
     shards: Vec<LiveShard>,
     /// Whether the last update has succeeded.
     is_consistent: bool,
+    updated_at: Nanos,
     /// Grows whenever a partition may have been deleted, configured, compacted or turned into a replica.
     pub revision: u64,
 }
@@ -90,8 +100,9 @@ impl LiveLog {
             states.push(State { view: Some(ViewState::default()), ..state });
             shards.push(LiveShard::new(place));
         }
+        let (is_consistent, updated_at) = (false, Nanos(0));
         Ok((
-            LiveLog { config, superblock, follower: None, shards, is_consistent: false, revision: 0 },
+            LiveLog { config, superblock, follower: None, shards, is_consistent, updated_at, revision: 0 },
             states,
         ))
     }
@@ -103,7 +114,13 @@ impl LiveLog {
 
     /// How many files a shard's WAL has.
     pub(crate) fn wal_files(&self, shard: usize) -> usize {
-        self.follower.as_ref().map_or(0, |it| it.cursors[shard].loaded.manifest.wal_files.len())
+        let cursor = self.follower.as_ref().and_then(|it| it.cursors[shard].as_ref());
+        cursor.map_or(0, |it| it.loaded.manifest.wal_files.len())
+    }
+
+    /// Why shards are excluded.
+    pub(crate) fn failures(&self) -> impl Iterator<Item = &ShardFailure> {
+        self.shards.iter().filter_map(|shard| shard.failure.as_ref())
     }
 
     /// Applies some of the groups that have become stable, without waiting for any. Unless the writer has
@@ -129,16 +146,46 @@ impl LiveLog {
         host: &dyn Host,
         states: &mut [&mut State],
     ) -> Result<Option<Activity>, Setback> {
-        let Some(follower) = self.follower.as_mut().filter(|_| self.is_consistent) else { return Ok(None) };
-        let activity = read_on(reactor, follower, &mut self.shards, states).await?;
-        let mut shards = self.shards.iter().zip(&follower.cursors);
-        if !shards.all(|(shard, cursor)| shard.can_follow(&cursor.loaded)) || host.is_replaced() {
+        let is_retry_due = || reactor.now() >= self.updated_at.plus_us(READMIT_EVERY_US);
+        let may_poll = self.is_consistent && !(self.failures().next().is_some() && is_retry_due());
+        let Some(follower) = self.follower.as_mut().filter(|_| may_poll) else { return Ok(None) };
+        let (activity, _) = read_on(reactor, follower, &mut self.shards, states).await?;
+        let mut shards = self.shards.iter().zip(&follower.cursors).filter(|(it, _)| it.failure.is_none());
+        let can_follow =
+            shards.all(|(shard, cursor)| cursor.as_ref().is_some_and(|it| shard.can_follow(&it.loaded)));
+        if !can_follow || host.is_replaced() {
             return Ok(None);
         }
-        for (shard, state) in self.shards.iter_mut().zip(states) {
+        for (shard, state) in self.shards.iter_mut().zip(&mut *states).filter(|(it, _)| it.failure.is_none())
+        {
             self.revision += u64::from(shard.apply(&self.config.read, state, Removals::AfterReaders)?);
         }
+        self.show_outages(states);
         Ok(Some(activity))
+    }
+
+    /// Tells the readers of each shard what they lack because of excluded shards.
+    fn show_outages(&mut self, states: &mut [&mut State]) {
+        for (index, state) in states.iter_mut().enumerate() {
+            let outage = self.outage(index);
+            let Some(view) = state.view.as_mut().filter(|view| view.outage != outage) else { continue };
+            view.outage = outage;
+            self.revision += 1;
+            for id in Vec::from_iter(state.waiting.keys().copied()) {
+                wake_from_memory(&self.config.read, state, id);
+            }
+        }
+    }
+
+    fn outage(&self, index: usize) -> Option<Outage> {
+        let shard = &self.shards[index];
+        if let Some(failure) = &shard.failure {
+            return Some(Outage::Own(fetch_error(&failure.open_error())));
+        }
+        let cursor = self.follower.as_ref().filter(|it| it.is_stalled[index])?.cursors[index].as_ref()?;
+        let unseen = cursor.pending().filter(|group| group.header.number >= shard.next());
+        let partitions = FxHashSet::from_iter(unseen.flat_map(changed_partitions));
+        Some(Outage::Other(fetch_error(&self.failures().next()?.open_error()), partitions))
     }
 
     /// Updates all states to one point in time, which includes all that was acknowledged before the call.
@@ -149,11 +196,42 @@ impl LiveLog {
         states: &mut [&mut State],
     ) -> Result<(), UpdateError> {
         self.is_consistent = false;
+        let excluded = self.shards.iter_mut().filter_map(|shard| shard.failure.take());
+        let known = Vec::from_iter(excluded.map(|failure| failure.open_error().to_string()));
+        loop {
+            let (shard, source) = match self.update_included(reactor, host, states, &known).await {
+                Ok(()) => break,
+                Err(UpdateError::Failed(OpenError::Shard { shard, source })) => (shard, source),
+                Err(error) => return Err(error),
+            };
+            let failure = ShardFailure { shard, source };
+            if self.failures().count() + 1 == self.shards.len() {
+                return Err(UpdateError::Failed(self.failures().next().unwrap_or(&failure).open_error()));
+            }
+            let earlier = self.shards[usize::from(shard.0)].failure.replace(failure);
+            assert!(earlier.is_none(), "an excluded shard fails no update");
+        }
+        for error in self.failures().map(|it| it.open_error().to_string()).filter(|it| !known.contains(it)) {
+            tracing::warn!(error, "a shard cannot be read; reading the other shards without it");
+        }
+        self.show_outages(states);
+        (self.is_consistent, self.updated_at) = (true, reactor.now());
+        Ok(())
+    }
+
+    /// Updates the shards that are not excluded, or returns an error that persists or is `known`.
+    async fn update_included(
+        &mut self,
+        reactor: &Reactor,
+        host: &dyn Host,
+        states: &mut [&mut State],
+        known: &[String],
+    ) -> Result<(), UpdateError> {
         let (mut last, mut repeats, mut attempts) = (String::new(), 0, 0);
         loop {
             attempts += 1;
             let error = match self.try_update(reactor, host, states).await {
-                Ok(()) => break,
+                Ok(()) => return Ok(()),
                 Err(Setback::Replaced) => return Err(UpdateError::Replaced),
                 Err(_) if host.is_replaced() => return Err(UpdateError::Replaced),
                 Err(Setback::Overtaken(_)) if attempts < ATTEMPTS_MAX => continue,
@@ -162,7 +240,7 @@ impl LiveLog {
             };
             let message = error.to_string();
             repeats = if message == last { repeats + 1 } else { 0 };
-            if repeats >= REPEATS_MAX || attempts >= ATTEMPTS_MAX {
+            if repeats >= REPEATS_MAX || attempts >= ATTEMPTS_MAX || known.contains(&message) {
                 return Err(UpdateError::Failed(error));
             }
             // The cursors may be in files that a restore has overwritten.
@@ -170,8 +248,6 @@ impl LiveLog {
             last = message;
             reactor.sleep_us(REPEAT_PAUSE_US * u64::from(repeats)).await;
         }
-        self.is_consistent = true;
-        Ok(())
     }
 
     async fn try_update(
@@ -187,7 +263,7 @@ impl LiveLog {
                 if superblock.map_err(Setback::Failed)? != self.superblock {
                     return Err(Setback::Replaced);
                 }
-                none.insert(Follower::open(reactor, self.superblock).await?)
+                none.insert(Follower::new(self.superblock))
             }
         };
         let mut sealed = read_manifests(reactor, follower, &mut self.shards).await?;
@@ -196,7 +272,7 @@ impl LiveLog {
         for (index, (shard, sealed)) in self.shards.iter().zip(&mut sealed).enumerate() {
             built.push(match sealed {
                 Some(sealed) => Some(shard.build(reactor, sealed, states[index]).await?),
-                None if shard.can_apply() => None,
+                None if shard.can_apply() || shard.failure.is_some() => None,
                 None => return Err(Setback::Overtaken(states[index].shard)),
             });
         }
@@ -211,6 +287,7 @@ impl LiveLog {
                     shard.install(&self.config.read, state, sealed, built);
                     self.revision += 1;
                 }
+                None if shard.failure.is_some() => {}
                 None => self.revision += u64::from(shard.apply(&self.config.read, state, Removals::Now)?),
             }
         }
@@ -225,8 +302,13 @@ async fn read_manifests(
     shards: &mut [LiveShard],
 ) -> Result<Vec<Option<Sealed>>, Setback> {
     let mut all = Vec::new();
-    for (shard, cursor) in shards.iter_mut().zip(&mut follower.cursors) {
-        let failed = Setback::of(cursor.place.shard);
+    for (shard, id) in shards.iter_mut().zip((0..).map(ShardId)) {
+        let cursor = follower.cursor(reactor, id).await;
+        if shard.failure.is_some() {
+            all.push(None);
+            continue;
+        }
+        let (cursor, failed) = (cursor?, Setback::of(id));
         cursor.refresh_manifest(reactor).await.map_err(&failed)?;
         if shard.restart_at(cursor.loaded.manifest.floor_group) {
             cursor.rewind();
@@ -249,14 +331,15 @@ async fn catch_up(
     shards: &mut [LiveShard],
     states: &mut [&mut State],
 ) -> Result<(), Setback> {
-    let published = host.published();
+    let (published, is_excluded) = (host.published(), exclusions(shards));
     for (index, cursor) in follower.cursors.iter_mut().enumerate() {
+        let Some(cursor) = cursor.as_mut().filter(|_| !is_excluded[index]) else { continue };
         let published = published.as_ref().map(|all| all[index]);
         cursor.mark(reactor, published).await.map_err(Setback::of(cursor.place.shard))?;
     }
     loop {
-        let activity = read_on(reactor, follower, shards, states).await?;
-        if follower.cursors.iter().all(|cursor| cursor.has_caught_up()) {
+        let (activity, has_more_evidence) = read_on(reactor, follower, shards, states).await?;
+        if !has_more_evidence && follower.has_caught_up(&is_excluded) {
             break;
         } else if host.is_replaced() {
             return Err(Setback::Replaced);
@@ -264,27 +347,51 @@ async fn catch_up(
             reactor.sleep_us(PROOF_PAUSE_US).await;
         }
     }
-    follower.check_ends(reactor).await?;
-    let has_lost = shards.iter().zip(&follower.cursors).any(|(shard, cursor)| cursor.next() < shard.next());
+    follower.check_ends(reactor, &is_excluded).await?;
+    let mut included = shards.iter().zip(&follower.cursors).filter(|(shard, _)| shard.failure.is_none());
+    let has_lost = included.any(|(shard, cursor)| cursor.as_ref().is_some_and(|it| it.next() < shard.next()));
     if has_lost { Err(Setback::Replaced) } else { Ok(()) }
 }
 
+fn exclusions(shards: &[LiveShard]) -> Vec<bool> {
+    shards.iter().map(|shard| shard.failure.is_some()).collect()
+}
+
+/// Stores the next stable groups. Also returns whether the WAL of an excluded shard has more to read.
 async fn read_on(
     reactor: &Reactor,
     follower: &mut Follower,
     shards: &mut [LiveShard],
     states: &mut [&mut State],
-) -> Result<Activity, Setback> {
-    let polled = follower.poll(reactor).await?;
+) -> Result<(Activity, bool), Setback> {
+    let polled = follower.poll(reactor, &exclusions(shards)).await?;
     let has_grown = polled.groups.iter().any(|groups| !groups.is_empty());
-    for ((shard, state), groups) in shards.iter_mut().zip(states).zip(polled.groups) {
+    for (((shard, state), groups), cursor) in
+        shards.iter_mut().zip(states).zip(polled.groups).zip(&follower.cursors)
+    {
         groups.into_iter().try_for_each(|group| shard.keep(state, group))?;
+        if let Some(cursor) = cursor.as_ref().filter(|_| shard.failure.is_some()) {
+            shard.forget_sealed(cursor.loaded.manifest.floor_group);
+        }
     }
-    Ok(match (polled.has_more, has_grown) {
+    let activity = match (polled.has_more, has_grown) {
         (true, _) => Activity::Behind,
         (false, true) => Activity::Grown,
         (false, false) => Activity::Idle,
-    })
+    };
+    Ok((activity, polled.has_more_evidence))
+}
+
+/// The partitions that a group appends to, or changes otherwise.
+fn changed_partitions(group: &FoundGroup) -> impl Iterator<Item = PartitionId> {
+    let controlled = group.controls.iter().filter_map(|control| match *control {
+        Control::Create { partition, .. }
+        | Control::Delete { partition }
+        | Control::Trim { partition, .. }
+        | Control::Configure { partition, .. } => Some(partition),
+        Control::Joint { .. } => None,
+    });
+    group.placed.iter().map(|placed| placed.partition).chain(controlled)
 }
 
 fn overtaken(place: ShardPlace) -> OpenError {

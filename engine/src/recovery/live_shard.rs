@@ -19,6 +19,7 @@ use crate::recovery::follow::Setback;
 use crate::recovery::indexes::{Footers, FoundRuns};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::replay::{check_coverage, replay_control, replay_group, sealed_state};
+use crate::recovery::shard_failure::ShardFailure;
 use crate::recovery::truncations::Truncations;
 use crate::state::State;
 use crate::wal::control::Control;
@@ -66,6 +67,8 @@ pub(super) struct LiveShard {
     footers: Footers,
     /// The partitions' ids by name. May include deleted partitions.
     pub names: FxHashMap<Arc<str>, PartitionId>,
+    /// Why the shard is excluded from the view, if it is. Its state then stays as it was.
+    pub failure: Option<ShardFailure>,
 }
 
 impl LiveShard {
@@ -82,6 +85,7 @@ impl LiveShard {
             postponed: Vec::new(),
             footers: Footers::new(),
             names: FxHashMap::default(),
+            failure: None,
         }
     }
 
@@ -109,6 +113,15 @@ impl LiveShard {
         if next > self.next {
             (self.groups, self.applied, self.next) = (Vec::new(), 0, next);
             (self.last_crc, self.base) = (None, None);
+        }
+    }
+
+    /// Drops the groups before `floor`, which no later state of an excluded shard needs.
+    pub(super) fn forget_sealed(&mut self, floor: GroupNumber) {
+        let sealed = self.groups.partition_point(|group| group.header.number < floor);
+        if sealed > 0 {
+            self.groups.drain(..sealed);
+            (self.applied, self.base) = (0, None);
         }
     }
 

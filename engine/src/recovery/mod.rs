@@ -24,4 +24,5 @@ pub(crate) mod recover;
 mod refill;
 pub(crate) mod replay;
 mod segments;
+pub(crate) mod shard_failure;
 mod truncations;

@@ -12,8 +12,9 @@ use crate::record::cut::{Bounds, Piece, cut_expected};
 use crate::record::{BatchHeader, RunTimes};
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::encode::Steps;
+use crate::segment::fault::ReadFault;
 use crate::segment::footer::{Footer, IndexEntry, Run, Trailer};
-use crate::segment::read::{ReadError, SegmentReader, Window, read_trailer};
+use crate::segment::read::{SegmentReader, Window, load_trailer};
 
 /// An index entry covers about so many bytes: one read finds a batch. A larger batch gets its own entry, so
 /// that the index tells its size, and a fetch of the batch before it does not read it.
@@ -313,22 +314,22 @@ async fn write_footer(
 }
 
 /// Reads a segment's trailer and footer, and checks that they are the ones written.
-async fn check_footer(scheduler: &Scheduler, file: FileId, trailer: &Trailer) -> Result<(), ReadError> {
+async fn check_footer(scheduler: &Scheduler, file: FileId, trailer: &Trailer) -> Result<(), ReadFault> {
     let len = trailer.file_bytes();
-    let found = read_trailer(scheduler.reactor(), file, len).await?;
+    let found = load_trailer(scheduler.reactor(), file, len).await?;
     if found != *trailer {
-        return Err(ReadError::new(len, "the trailer is not the one written"));
+        return Err(ReadFault::data(len, "the trailer is not the one written"));
     }
     let reader = SegmentReader::new(scheduler, Class::Maintenance, file, len);
     let (mut at, end) = (trailer.footer_position, trailer.footer_position + trailer.footer_bytes());
     let mut crc = 0;
     while at < end {
         let step = (end - at).min(FOOTER_STEP_BYTES as u64);
-        crc = crc32c::crc32c_append(crc, &reader.bytes(at, step as usize).await?);
+        crc = crc32c::crc32c_append(crc, &reader.load(at, step as usize).await?);
         at += step;
     }
     if crc != trailer.footer_crc {
-        return Err(ReadError::new(trailer.footer_position, "the footer is not the one written"));
+        return Err(ReadFault::data(trailer.footer_position, "the footer is not the one written"));
     }
     Ok(())
 }
@@ -336,14 +337,14 @@ async fn check_footer(scheduler: &Scheduler, file: FileId, trailer: &Trailer) ->
 /// Reads a whole segment and checks every batch against the index, except those that are removed.
 ///
 /// # Errors
-/// [`ReadError`] at the first read error or corruption.
+/// [`ReadFault`] at the first read error or corruption.
 pub(crate) async fn check_segment(
     scheduler: &Scheduler,
     file: FileId,
     trailer: &Trailer,
     footer: &Footer,
     is_removed: impl Fn(PartitionId, Offset) -> bool,
-) -> Result<(), ReadError> {
+) -> Result<(), ReadFault> {
     check_footer(scheduler, file, trailer).await?;
     let reader = SegmentReader::new(scheduler, Class::Maintenance, file, trailer.file_bytes());
     let mut window = Window::default();
@@ -352,8 +353,7 @@ pub(crate) async fn check_segment(
         let bounds = Bounds { partition: run.partition, from: Offset(0), end: Offset(u64::MAX) };
         let bytes = reader.entry_bytes(&mut window, entry, &entries[at + 1..]).await?;
         let piece = Piece { bytes, position: entry.position };
-        cut_expected(&piece, &entry.expected(), &bounds, &mut Vec::new())
-            .map_err(|flaw| ReadError::new(flaw.position, flaw.reason))?;
+        cut_expected(&piece, &entry.expected(), &bounds, &mut Vec::new()).map_err(ReadFault::from)?;
     }
     Ok(())
 }

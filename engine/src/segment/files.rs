@@ -11,8 +11,9 @@ use crate::ids::FileNumber;
 use crate::manifest::SegmentMeta;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, Scheduler};
+use crate::segment::fault::ReadFault;
 use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Trailer};
-use crate::segment::read::{ReadError, RunIndex, SegmentReader, Window, read_trailer};
+use crate::segment::read::{RunIndex, SegmentReader, Window, load_trailer};
 
 /// The most index entries cached with open files, at 40 B each. Beyond that, all are evicted.
 const INDEX_ENTRIES_MAX: usize = 100_000;
@@ -77,7 +78,7 @@ impl SegmentFiles {
     }
 
     /// The segment `number`, opened if it is not open yet.
-    pub(crate) async fn open(&self, path: PathBuf, number: FileNumber) -> Result<Rc<OpenSegment>, ReadError> {
+    pub(crate) async fn open(&self, path: PathBuf, number: FileNumber) -> Result<Rc<OpenSegment>, ReadFault> {
         self.clock.set(self.clock.get() + 1);
         if let Some(open) = self.open.borrow().get(&number) {
             open.used.set(self.clock.get());
@@ -103,14 +104,14 @@ impl SegmentFiles {
         scheduler: &Scheduler,
         path: PathBuf,
         meta: &SegmentMeta,
-    ) -> Result<(Rc<OpenSegment>, Footer), ReadError> {
+    ) -> Result<(Rc<OpenSegment>, Footer), ReadFault> {
         let open = self.open(path, meta.file).await?;
         let Trailer { file, footer_crc, .. } = open.trailer;
         if (file, footer_crc, open.len) != (meta.file, meta.footer_crc, meta.file_bytes) {
-            return Err(ReadError::new(open.len, "the segment does not match its manifest entry"));
+            return Err(ReadFault::data(open.len, "the segment does not match its manifest entry"));
         }
         let reader = SegmentReader::new(scheduler, Class::Maintenance, open.id, open.len);
-        let footer = reader.footer(&open.trailer).await?;
+        let footer = reader.load_footer(&open.trailer).await?;
         Ok((open, footer))
     }
 
@@ -120,7 +121,7 @@ impl SegmentFiles {
         opened: &OpenSegment,
         reader: &SegmentReader<'_>,
         run: &RunIndex,
-    ) -> Result<Rc<[IndexEntry]>, ReadError> {
+    ) -> Result<Rc<[IndexEntry]>, ReadFault> {
         if let Some((first, entries)) = &*opened.index.borrow()
             && (*first, entries.len()) == (run.first_entry, run.entry_count as usize)
         {
@@ -140,9 +141,9 @@ impl SegmentFiles {
         Ok(entries)
     }
 
-    async fn open_file(&self, path: PathBuf) -> Result<OpenSegment, ReadError> {
-        let (id, len) = self.reactor.open(path, OpenMode::Read).await.map_err(|e| ReadError::new(0, e))?;
-        let trailer = match read_trailer(&self.reactor, id, len).await {
+    async fn open_file(&self, path: PathBuf) -> Result<OpenSegment, ReadFault> {
+        let (id, len) = self.reactor.open(path, OpenMode::Read).await.map_err(|e| ReadFault::io(0, &e))?;
+        let trailer = match load_trailer(&self.reactor, id, len).await {
             Ok(trailer) => trailer,
             Err(error) => {
                 let _ = self.reactor.run(Op::Close { file: id }).await;
@@ -186,6 +187,11 @@ impl SegmentFiles {
     /// Closes each file as soon as it has no readers.
     pub(crate) fn close_all(&self) {
         self.open.borrow_mut().clear();
+    }
+
+    /// Closes the files that have no readers.
+    pub(crate) fn close_idle(&self) {
+        self.open.borrow_mut().retain(|_, file| Rc::strong_count(file) > 1);
     }
 
     /// Files open at present.

@@ -2,6 +2,7 @@
 
 mod build;
 mod encode;
+mod fault;
 pub(crate) mod files;
 mod footer;
 mod image;
@@ -12,8 +13,9 @@ pub use build::SegmentIdentity;
 pub use build::{Built, SegmentWriter};
 pub(crate) use build::{ENTRY_BYTES_MIN, IndexBuilder, check_segment, promote};
 pub use encode::encode_footer;
+pub(crate) use fault::{Attempts, Origin, ReadFault, Verdict};
 pub use footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
 pub use image::{SegmentImage, read_entry};
 pub(crate) use pieces::Pieces;
 pub use read::{ReadError, SegmentReader, read_trailer};
-pub(crate) use read::{RunIndex, WINDOW_BYTES, Window};
+pub(crate) use read::{RunIndex, WINDOW_BYTES, Window, load_trailer};

@@ -2,7 +2,8 @@
 
 use thalweg_io::{AlignedBuf, Reactor, View};
 
-use crate::segment::read::{ReadError, SegmentReader};
+use crate::segment::fault::ReadFault;
+use crate::segment::read::SegmentReader;
 
 /// The size of one piece. The kernel takes 20 ms to allocate memory for a whole WAL file, which would stall
 /// the shard. A piece takes 0.1 ms.
@@ -17,11 +18,11 @@ impl Pieces {
     /// Reads the first `len` bytes.
     ///
     /// # Errors
-    /// [`ReadError`] if a read fails or the file is shorter.
-    pub(crate) async fn read(reader: &SegmentReader<'_>, len: usize) -> Result<Pieces, ReadError> {
+    /// [`ReadFault`] if a read fails or the file is shorter.
+    pub(crate) async fn read(reader: &SegmentReader<'_>, len: usize) -> Result<Pieces, ReadFault> {
         let mut pieces = Vec::with_capacity(len.div_ceil(PIECE_BYTES));
         for at in (0..len).step_by(PIECE_BYTES) {
-            pieces.push(reader.bytes(at as u64, PIECE_BYTES.min(len - at)).await?);
+            pieces.push(reader.load(at as u64, PIECE_BYTES.min(len - at)).await?);
         }
         Ok(Pieces(pieces))
     }

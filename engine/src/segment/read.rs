@@ -9,6 +9,7 @@ use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Reactor, View};
 use crate::ids::Offset;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, Scheduler};
+use crate::segment::fault::ReadFault;
 use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Run, TRAILER_BYTES, Trailer, decode_footer};
 
 /// A segment is unreadable or corrupt.
@@ -36,19 +37,28 @@ pub async fn read_trailer<B: Backend>(
     file: FileId,
     len: u64,
 ) -> Result<Trailer, ReadError> {
+    Ok(load_trailer(reactor, file, len).await?)
+}
+
+/// As [`read_trailer`], with the origin of a failure.
+pub(crate) async fn load_trailer<B: Backend>(
+    reactor: &Reactor<B>,
+    file: FileId,
+    len: u64,
+) -> Result<Trailer, ReadFault> {
     if len < BLOCK as u64 || !len.is_multiple_of(BLOCK as u64) {
-        return Err(ReadError::new(0, format!("{len} B is not a valid segment length")));
+        return Err(ReadFault::data(0, format!("{len} B is not a valid segment length")));
     }
     let position = len - BLOCK as u64;
     let (buf, read) = reactor.read(file, position, AlignedBuf::zeroed(BLOCK)).await;
     let whole =
         read.and_then(|read| if read == BLOCK { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) });
-    whole.map_err(|error| ReadError::new(position, error))?;
+    whole.map_err(|error| ReadFault::io(position, &error))?;
     let trailer = Trailer::read(&buf[BLOCK - TRAILER_BYTES..])
-        .map_err(|error| ReadError::new(len - TRAILER_BYTES as u64, error))?;
+        .map_err(|error| ReadFault::data(len - TRAILER_BYTES as u64, error))?;
     if trailer.file_bytes() != len {
         let reason = format!("the file has {len} B, its trailer says {}", trailer.file_bytes());
-        return Err(ReadError::new(len - TRAILER_BYTES as u64, reason));
+        return Err(ReadFault::data(len - TRAILER_BYTES as u64, reason));
     }
     Ok(trailer)
 }
@@ -109,17 +119,22 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
     /// # Errors
     /// [`ReadError`] if a read fails or the file is shorter.
     pub async fn bytes(&self, position: u64, len: usize) -> Result<View, ReadError> {
+        Ok(self.load(position, len).await?)
+    }
+
+    /// As [`bytes`](Self::bytes), with the origin of a failure.
+    pub(crate) async fn load(&self, position: u64, len: usize) -> Result<View, ReadFault> {
         let start = position / BLOCK as u64 * BLOCK as u64;
         let lead = (position - start) as usize;
         if position.checked_add(len as u64).is_none_or(|end| end > self.len) {
-            return Err(ReadError::new(
+            return Err(ReadFault::data(
                 position,
                 format!("a read of {len} B extends past the end at byte {}", self.len),
             ));
         }
         let total = (lead + len).next_multiple_of(BLOCK);
         let read = self.scheduler.read(self.class, self.file, start, AlignedBuf::to_fill(total)).await;
-        let buf = read.map_err(|(position, error)| ReadError::new(position, error))?;
+        let buf = read.map_err(|(position, error)| ReadFault::io(position, &error))?;
         Ok(View::of(buf, lead + len).slice(lead..lead + len))
     }
 
@@ -131,7 +146,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         window_bytes: usize,
         position: u64,
         len: usize,
-    ) -> Result<View, ReadError> {
+    ) -> Result<View, ReadFault> {
         if let Some(found) = window.find(position, len) {
             return Ok(found);
         }
@@ -140,10 +155,10 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         let rest = usize::try_from(self.len.saturating_sub(start)).unwrap_or(want);
         let size = want.max(window_bytes).next_multiple_of(BLOCK).min(rest);
         if size < want {
-            return self.bytes(position, len).await; // reports the read past the end
+            return self.load(position, len).await; // reports the read past the end
         }
-        window.bytes = Some((start, self.bytes(start, size).await?));
-        window.find(position, len).ok_or_else(|| ReadError::new(position, "the window is too small"))
+        window.bytes = Some((start, self.load(start, size).await?));
+        window.find(position, len).ok_or_else(|| ReadFault::data(position, "the window is too small"))
     }
 
     /// The bytes of an index entry. Reads ahead into `window` as many of `following` as fit one request.
@@ -155,7 +170,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         window: &mut Window,
         entry: &IndexEntry,
         following: &[IndexEntry],
-    ) -> Result<View, ReadError> {
+    ) -> Result<View, ReadFault> {
         if let Some(found) = window.find(entry.position, entry.bytes as usize) {
             return Ok(found);
         }
@@ -179,7 +194,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         first: u32,
         count: u32,
     ) -> Result<Vec<IndexEntry>, ReadError> {
-        self.entries_near(&mut Window::default(), 0, trailer, first, count).await
+        Ok(self.entries_near(&mut Window::default(), 0, trailer, first, count).await?)
     }
 
     /// Reads a run's entries, and checks that they belong to it. A misdirected read returns entries with
@@ -190,7 +205,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         window_bytes: usize,
         trailer: &Trailer,
         run: &RunIndex,
-    ) -> Result<Vec<IndexEntry>, ReadError> {
+    ) -> Result<Vec<IndexEntry>, ReadFault> {
         let entries =
             self.entries_near(window, window_bytes, trailer, run.first_entry, run.entry_count).await?;
         if run.matches(&entries, run.offsets.end) || planted(Planted::IndexUnchecked) {
@@ -198,7 +213,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         }
         *window = Window::default();
         // A truncation may have shortened the run. The footer has its original end.
-        let footer = self.footer(trailer).await?;
+        let footer = self.load_footer(trailer).await?;
         let entries = &footer.entries[run.first_entry as usize..][..entries.len()];
         let is_original = |it: &Run| {
             (it.first_entry, it.base_offset) == (run.first_entry, run.offsets.start)
@@ -206,7 +221,9 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         };
         match footer.runs.iter().any(is_original) {
             true => Ok(entries.to_vec()),
-            false => Err(ReadError::new(trailer.footer_position, "the index has the entries of another run")),
+            false => {
+                Err(ReadFault::data(trailer.footer_position, "the index has the entries of another run"))
+            }
         }
     }
 
@@ -218,14 +235,14 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         trailer: &Trailer,
         first: u32,
         count: u32,
-    ) -> Result<Vec<IndexEntry>, ReadError> {
+    ) -> Result<Vec<IndexEntry>, ReadFault> {
         if u64::from(first) + u64::from(count) > u64::from(trailer.entry_count) {
-            return Err(ReadError::new(trailer.footer_position, "the index has fewer entries"));
+            return Err(ReadFault::data(trailer.footer_position, "the index has fewer entries"));
         }
         let position = trailer.footer_position + u64::from(first) * ENTRY_BYTES as u64;
         let bytes = self.bytes_near(window, window_bytes, position, count as usize * ENTRY_BYTES).await?;
         let each = bytes.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
-        each.collect::<Result<_, _>>().map_err(|error| ReadError::new(position, error))
+        each.collect::<Result<_, _>>().map_err(|error| ReadFault::data(position, error))
     }
 
     /// The whole footer.
@@ -233,9 +250,14 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
     /// # Errors
     /// [`ReadError`] if a read fails or the footer is corrupt.
     pub async fn footer(&self, trailer: &Trailer) -> Result<Footer, ReadError> {
+        Ok(self.load_footer(trailer).await?)
+    }
+
+    /// As [`footer`](Self::footer), with the origin of a failure.
+    pub(crate) async fn load_footer(&self, trailer: &Trailer) -> Result<Footer, ReadFault> {
         let len = usize::try_from(trailer.footer_bytes())
-            .map_err(|error| ReadError::new(trailer.footer_position, error))?;
-        let bytes = self.bytes(trailer.footer_position, len).await?;
-        decode_footer(&bytes, trailer).map_err(|error| ReadError::new(trailer.footer_position, error))
+            .map_err(|error| ReadFault::data(trailer.footer_position, error))?;
+        let bytes = self.load(trailer.footer_position, len).await?;
+        decode_footer(&bytes, trailer).map_err(|error| ReadFault::data(trailer.footer_position, error))
     }
 }

@@ -119,7 +119,8 @@ pub(crate) fn stats(core: &Core) -> ShardStats {
         partitions: state.partitions.len() as u64,
         segments: state.segments.len() as u64,
         scattered_segments: state.segments.queue_len(Queue::Scattered) as u64,
-        corrupt_segments: state.segments.queue_len(Queue::Corrupt) as u64,
+        corrupt_segments: (state.segments.queue_len(Queue::Corrupt) + state.wal.corrupt_files().count())
+            as u64,
         segment_bytes: totals.disk_bytes.saturating_add(totals.dead_bytes),
         live_segment_bytes: totals.kept_bytes,
         linked_waste_bytes: totals.linked_waste_bytes,

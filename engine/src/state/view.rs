@@ -1,5 +1,8 @@
 //! What a shard keeps while it only views files that another process may change.
 
+use rustc_hash::FxHashSet;
+use thalweg_io::Nanos;
+
 use crate::ids::PartitionId;
 use crate::mailbox::fetch::{FetchError, FetchRequest};
 use crate::state::State;
@@ -8,16 +11,41 @@ use crate::state::State;
 pub(crate) struct ViewState {
     /// Fetches whose reads failed. Only a newer manifest shows whether the records are corrupt or moved.
     pub failed: Vec<(FetchRequest, FetchError)>,
+    /// Fetches to retry, and when. A task that waited instead could wake up in the middle of an update.
+    pub retries: Vec<(Nanos, FetchRequest)>,
     pub is_replaced: bool,
+    pub outage: Option<Outage>,
+}
+
+/// What a shard's readers lack, because the view cannot follow one of the log's shards.
+#[derive(PartialEq)]
+pub(crate) enum Outage {
+    /// It is this shard, which serves nothing.
+    Own(FetchError),
+    /// These partitions have changed in or after an atomic append that only the other shard can prove
+    /// complete. They are served up to there.
+    Other(FetchError, FxHashSet<PartitionId>),
 }
 
 impl State {
     /// The error with which a view rejects fetches of a partition, if it does.
     pub(crate) fn view_refusal(&self, id: PartitionId) -> Option<FetchError> {
-        if self.view.as_ref()?.is_replaced {
+        let view = self.view.as_ref()?;
+        if view.is_replaced {
             return Some(FetchError::Replaced);
+        }
+        if let Some(Outage::Own(error)) = &view.outage {
+            return Some(error.clone());
         }
         // Only the writer knows its high watermark.
         self.partitions.get(id)?.replica.as_ref().map(|_| FetchError::Replica(id))
+    }
+
+    /// Why a view may not have the end of a partition. A reader that gets there must fail instead of ending.
+    pub(crate) fn view_shortfall(&self, id: PartitionId) -> Option<FetchError> {
+        match self.view.as_ref()?.outage.as_ref()? {
+            Outage::Own(error) => Some(error.clone()),
+            Outage::Other(error, partitions) => partitions.contains(&id).then(|| error.clone()),
+        }
     }
 }

@@ -77,6 +77,8 @@ pub(crate) struct WalFile {
     pub is_resized: bool,
     /// Whether the file holds batches that a truncation removed.
     pub has_truncated: bool,
+    /// Whether a read has found the file corrupt.
+    pub is_corrupt: bool,
 }
 
 impl WalFile {
@@ -101,6 +103,7 @@ impl WalFile {
             was_busy: false,
             is_resized: len != header.file_bytes,
             has_truncated: false,
+            is_corrupt: false,
         }
     }
 
@@ -215,6 +218,7 @@ impl WalRing {
             was_busy: false,
             is_resized: false,
             has_truncated: false,
+            is_corrupt: false,
         });
         self.next_sequence = WalSequence(self.next_sequence.0 + 1);
         true
@@ -254,6 +258,11 @@ impl WalRing {
     /// Bytes of groups not yet in segments.
     pub(crate) fn unsealed_bytes(&self) -> u64 {
         self.full.iter().chain(&self.active).map(|file| file.position).sum()
+    }
+
+    /// The files in use that are marked as corrupt.
+    pub(crate) fn corrupt_files(&self) -> impl Iterator<Item = FileNumber> {
+        self.full.iter().chain(&self.active).filter(|file| file.is_corrupt).map(|file| file.number)
     }
 
     /// Files in the ring.

@@ -1,5 +1,6 @@
 //! A data directory that another process may write.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -36,9 +37,13 @@ impl DataDirectory {
             std::path::absolute(root).map_err(|source| OpenError::Io { path: root.to_owned(), source })?;
         let identity = |shard| {
             let path = root.join(ShardPlace::new(ShardId(shard), superblock).dir);
-            DirIdentity::of(&path).map_err(|source| OpenError::Io { path, source })
+            match DirIdentity::of(&path) {
+                // The view reports the shard, and serves the others.
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                found => Some(found.map_err(|source| OpenError::Io { path, source })),
+            }
         };
-        let shards = (0..superblock.shards).map(identity).collect::<Result<_, _>>()?;
+        let shards = (0..superblock.shards).filter_map(identity).collect::<Result<_, _>>()?;
         Ok(DataDirectory { root, superblock, shards })
     }
 

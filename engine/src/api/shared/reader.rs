@@ -36,6 +36,8 @@ pub struct SharedReader {
     level: ReadLevel,
     /// Where a reader [`to_end`](Self::to_end) ends.
     end: Offset,
+    /// Whether a shard that cannot be read hides the records after `end`.
+    is_end_hidden: bool,
     to_end: bool,
     is_strict: bool,
     skipped: u64,
@@ -71,7 +73,7 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`].
     pub fn partitions(data_dir: impl AsRef<Path>) -> Result<Vec<PartitionInfo>, AttachError> {
-        LogView::open(data_dir)?.ask(|server| Ok(server.partitions()))
+        LogView::open(data_dir)?.ask(|server| server.check_whole().map(|()| server.partitions()))
     }
 
     /// Opens a [`LogView`] for its [`stats`](LogView::stats).
@@ -79,18 +81,18 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`].
     pub fn stats(data_dir: impl AsRef<Path>, shard: usize) -> Result<Option<ShardStats>, AttachError> {
-        LogView::open(data_dir)?.ask(move |server| Ok(server.stats(shard)))
+        LogView::open(data_dir)?.ask(move |server| server.stats(shard))
     }
 
     fn find(root: &Path, name: &str, from: ReadFrom, is_for_one_writer: bool) -> Result<Self, AttachError> {
         let attachment = Attachment::open(root, name, is_for_one_writer)?;
         let info = attachment.found.info.clone();
         let mut reader = SharedReader {
-            attachment,
             next: Offset(0),
             durable_end: info.flushed,
             level: ReadLevel::Flushed,
             end: info.flushed,
+            is_end_hidden: attachment.found.shortfall.is_some(),
             info,
             to_end: false,
             is_strict: false,
@@ -99,6 +101,7 @@ impl SharedReader {
             fetched: VecDeque::new(),
             tail: None,
             has_failed: false,
+            attachment,
         };
         reader.seek_in_view(from).map(|()| reader)
     }
@@ -180,7 +183,8 @@ impl SharedReader {
             ReadFrom::Earliest => Ok(found.info.log_start),
             ReadFrom::Latest => Ok(end),
             ReadFrom::Offset(wanted) if wanted > end => {
-                Err(FetchError::BeyondEnd { partition: found.info.id, wanted, end })
+                let beyond = FetchError::BeyondEnd { partition: found.info.id, wanted, end };
+                Err(found.shortfall.clone().unwrap_or(beyond))
             }
             ReadFrom::Offset(wanted) => Ok(wanted),
             ReadFrom::Timestamp(_) => {
@@ -197,16 +201,17 @@ impl SharedReader {
         if self.needs_refresh || self.attachment.view.running.is_inherited() {
             self.attachment.refresh(self.durable_end)?;
             self.needs_refresh = false;
-            self.follow_compaction();
+            self.move_end();
         }
         Ok(())
     }
 
-    /// Compaction may have removed values whose successors are past the reader's end.
-    fn follow_compaction(&mut self) {
+    /// Compaction may have removed values whose successors are past the reader's end. A hidden end may be
+    /// known by now.
+    fn move_end(&mut self) {
         let found = &self.attachment.found;
-        if found.is_compacted {
-            self.end = self.end.max(found.info.flushed);
+        if found.is_compacted || self.is_end_hidden {
+            (self.end, self.is_end_hidden) = (self.end.max(found.info.flushed), found.shortfall.is_some());
         }
     }
 
@@ -214,7 +219,7 @@ impl SharedReader {
     fn fetch(&mut self) -> Result<(), AttachError> {
         let fetched = self.attachment.fetch(self.next);
         if self.attachment.revise()? {
-            self.follow_compaction();
+            self.move_end();
         }
         match fetched {
             Ok(fetched) if fetched.batches.is_empty() => self.next = fetched.next,
@@ -239,14 +244,14 @@ impl SharedReader {
         } else {
             self.attachment.poll()?;
             if self.attachment.revise()? {
-                self.follow_compaction();
+                self.move_end();
             }
         }
         Ok(())
     }
 
     fn is_at_end(&self) -> bool {
-        self.to_end && self.next >= self.end
+        self.to_end && self.next >= self.end && !self.is_end_hidden
     }
 
     /// The next batch, or none if there is none yet. It may wait for the disk, but not for an append.
@@ -274,6 +279,9 @@ impl SharedReader {
             self.refresh_if_needed()?;
             if self.next < self.attachment.end() {
                 self.fetch()?;
+            } else if let Some(error) = self.attachment.found.shortfall.clone() {
+                self.needs_refresh = true;
+                return Err(self.attachment.fetch_error(error));
             } else if std::mem::replace(&mut has_polled, true) {
                 return Ok(None);
             } else {

@@ -19,11 +19,14 @@ use crate::read::fetch::serve_deferred;
 use crate::recovery::live::{Activity, Host, LiveLog, UpdateError};
 use crate::recovery::open::OpenError;
 use crate::recovery::recover::{RecoveryReport, ShardPlace, new_core};
+use crate::recovery::shard_failure::{ShardFailure, fetch_error};
 use crate::scheduler::Device;
+use crate::segment::{Attempts, ReadFault};
 use crate::shard::query::{describe, stats};
 use crate::shard::thread::Opened;
 use crate::shard::turn::Shard;
 use crate::state::core::ManifestPair;
+use crate::state::read_faults::mark_corrupt;
 use crate::state::{Core, State};
 
 /// Each poll reads from the writer's device. The pause is a quarter of the idle time, within these bounds.
@@ -41,6 +44,8 @@ pub(in crate::api) struct Described {
     pub watermarks: Watermarks,
     pub is_replica: bool,
     pub is_compacted: bool,
+    /// Why the partition may have more records than the view shows.
+    pub shortfall: Option<FetchError>,
     /// The revision of the [`LiveLog`] when the partition was described.
     pub revision: u64,
 }
@@ -101,7 +106,7 @@ impl Server {
         for state in &mut states {
             state.waiting_count = 0;
             state.deferred_fetches.clear();
-            state.view.iter_mut().for_each(|view| view.failed.clear());
+            state.view.iter_mut().for_each(|view| (view.failed, view.retries) = Default::default());
         }
         (self.live, states)
     }
@@ -121,6 +126,7 @@ impl Server {
     /// Serves fetches, and follows the writer while any of them waits. Returns whether there was work.
     pub(in crate::api) fn turn(&mut self) -> bool {
         // Serve these on the turn after an update, so that the caller publishes the new revision first.
+        self.cores().for_each(|core| defer_due_retries(&mut core.state_mut(), self.reactor.now()));
         self.cores().for_each(serve_deferred);
         let mut busy = self.shards.iter_mut().fold(false, |busy, shard| shard.turn() | busy);
         let now = self.reactor.now();
@@ -153,7 +159,9 @@ impl Server {
         wake.prepare();
         if !self.shards.iter().any(Shard::has_more) && !is_woken() {
             let poll_at = self.has_waiting().then_some(self.poll_at);
-            self.reactor.park(poll_at.into_iter().chain(self.close_files_at).min());
+            let retry_at = |core: &Rc<Core>| core.state().view.as_ref()?.retries.iter().map(|it| it.0).min();
+            let times = self.cores().filter_map(retry_at).chain(poll_at).chain(self.close_files_at);
+            self.reactor.park(times.min());
         }
         wake.finish();
     }
@@ -203,12 +211,19 @@ impl Server {
         if let Err(error) = &advanced {
             self.fail_fetches(error, failed.drain(..).map(|(_, _, request, _)| request).collect());
         }
-        for (shard, source, request, error) in failed {
-            let state = &mut *self.shards[shard].core.state_mut();
-            match Source::of(state, &error) == source {
-                true => request.slot.fill(Err(error)),
-                false => state.deferred_fetches.push(request),
+        for (shard, source, mut request, error) in failed {
+            let core = &self.shards[shard].core;
+            // An excluded shard has no newer manifest to compare with.
+            let is_excluded = self.failure_of(shard).is_some();
+            if is_excluded || Source::of(&core.state(), &error) != source {
+                request.attempts = Attempts::default();
+                core.state_mut().deferred_fetches.push(request);
+                continue;
             }
+            if let FetchError::Storage { file, position, reason, .. } = &error {
+                mark_corrupt(core, *file, ReadFault::data(*position, reason));
+            }
+            request.slot.fill(Err(error));
         }
         advanced.map(drop)
     }
@@ -231,7 +246,7 @@ impl Server {
     fn fail_fetches(&self, error: &UpdateError, mut fetches: Vec<FetchRequest>) {
         let error = match error {
             UpdateError::Replaced => FetchError::Replaced,
-            UpdateError::Failed(error) => FetchError::Unreadable(error.to_string()),
+            UpdateError::Failed(error) => fetch_error(error),
         };
         for core in self.cores() {
             let state = &mut *core.state_mut();
@@ -242,10 +257,19 @@ impl Server {
         fetches.into_iter().for_each(|request| request.slot.fill(Err(error.clone())));
     }
 
-    /// All partitions, sorted by name.
+    fn failure_of(&self, shard: usize) -> Option<&ShardFailure> {
+        self.live.failures().find(|failure| usize::from(failure.shard.0) == shard)
+    }
+
+    /// Fails if a shard is excluded, so that the view may lack partitions.
+    pub(in crate::api) fn check_whole(&self) -> Result<(), UpdateError> {
+        self.live.failures().next().map_or(Ok(()), |failure| Err(UpdateError::Failed(failure.open_error())))
+    }
+
+    /// The partitions of the shards that are not excluded, sorted by name.
     pub(in crate::api) fn partitions(&self) -> Vec<PartitionInfo> {
         let mut all = Vec::new();
-        for core in self.cores() {
+        for core in self.cores().filter(|core| self.failure_of(core.shard.0.into()).is_none()) {
             all.extend(core.state().partitions.iter().filter_map(|(id, _)| describe(&core.state, id)));
         }
         all.sort_by(|a, b| a.name.cmp(&b.name));
@@ -259,8 +283,9 @@ impl Server {
         let mut ids = self.live.ids_of(name).filter(|found| id.is_none_or(|id| id == *found));
         ids.find_map(|id| {
             let shard = id.0 as usize % self.shards.len();
-            let core = &self.shards[shard].core;
+            let core = self.failure_of(shard).is_none().then(|| &self.shards[shard].core)?;
             let (info, mut state) = (describe(&core.state, id)?, core.state_mut());
+            let shortfall = state.view_shortfall(id);
             let found = state.partitions.get_mut(id)?;
             Some(Described {
                 partition: Partition { id, name: found.name.clone(), link: self.log.links()[shard].clone() },
@@ -268,15 +293,26 @@ impl Server {
                 watermarks: found.extent(),
                 is_replica: found.replica.is_some(),
                 is_compacted: found.is_compacted(),
+                shortfall,
                 revision: self.live.revision,
             })
         })
     }
 
-    pub(in crate::api) fn stats(&self, shard: usize) -> Option<ShardStats> {
-        let stats = stats(&self.shards.get(shard)?.core);
-        Some(ShardStats { wal_files: self.live.wal_files(shard) as u64, ..stats })
+    pub(in crate::api) fn stats(&self, shard: usize) -> Result<Option<ShardStats>, UpdateError> {
+        if let Some(failure) = self.failure_of(shard) {
+            return Err(UpdateError::Failed(failure.open_error()));
+        }
+        let stats = self.shards.get(shard).map(|it| stats(&it.core));
+        Ok(stats.map(|stats| ShardStats { wal_files: self.live.wal_files(shard) as u64, ..stats }))
     }
+}
+
+fn defer_due_retries(state: &mut State, now: Nanos) {
+    let Some(view) = &mut state.view else { return };
+    state
+        .deferred_fetches
+        .extend(view.retries.extract_if(.., |(at, _)| *at <= now).map(|(_, request)| request));
 }
 
 /// What the state says about the location of a failed read. If an update changes none of this, the records

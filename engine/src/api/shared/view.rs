@@ -29,6 +29,11 @@ use crate::recovery::open::{OpenError, check_fixed};
 /// A process has one view of each log, which its `LogView`s and [`SharedReader`](crate::SharedReader)s share.
 /// The view reads each WAL once, and from then on only what is new. It does not read tiered storage.
 ///
+/// If a shard is corrupt or unreadable, the view serves the others. Whatever needs that shard fails with its
+/// error: its partitions, the list of all partitions, and the lookup of a name that is not found. A partition
+/// of another shard is served up to the first atomic append that only that shard can prove complete. If it
+/// has more records, its readers then fail instead of ending.
+///
 /// Keep a `LogView` while you read its partitions: their readers end when the last one is dropped. A forked
 /// child has to open its own.
 ///
@@ -94,7 +99,8 @@ impl LogView {
     /// tail, this waits until the last commit is proven durable.
     ///
     /// # Errors
-    /// [`AttachError`]. [`AttachError::Replaced`] is final: open a new view.
+    /// [`AttachError`], unless at least one shard can be read. [`AttachError::Replaced`] is final: open a new
+    /// view.
     pub fn refresh(&self) -> Result<(), AttachError> {
         self.ask(Server::refresh)
     }
@@ -103,18 +109,33 @@ impl LogView {
     /// includes records that may still be truncated.
     ///
     /// # Errors
-    /// As [`refresh`](Self::refresh).
+    /// As [`refresh`](Self::refresh); [`AttachError::Open`] if any shard cannot be read.
     pub fn partitions(&self) -> Result<Vec<PartitionInfo>, AttachError> {
-        self.ask(|server| server.refresh().map(|()| server.partitions()))
+        let (partitions, failure) = self.readable_partitions()?;
+        failure.map_or(Ok(partitions), Err)
+    }
+
+    /// As [`partitions`](Self::partitions), without the shards that cannot be read. If there is one, the list
+    /// is incomplete, and comes with that shard's error.
+    ///
+    /// # Errors
+    /// As [`refresh`](Self::refresh).
+    pub fn readable_partitions(&self) -> Result<(Vec<PartitionInfo>, Option<AttachError>), AttachError> {
+        let list =
+            |server: &mut Server| server.refresh().map(|()| (server.partitions(), server.check_whole()));
+        let (partitions, whole) = self.ask(list)?;
+        Ok((partitions, whole.err().map(|error| self.explain(error))))
     }
 
     /// Refreshes the view, and describes the partition `name`, which may be a replica.
     ///
     /// # Errors
-    /// As [`refresh`](Self::refresh); [`AttachError::NoSuchPartition`].
+    /// As [`refresh`](Self::refresh); [`AttachError::NoSuchPartition`]; a shard's error if it hides the
+    /// partition or its end.
     pub fn describe(&self, name: &str) -> Result<PartitionInfo, AttachError> {
         self.refresh()?;
-        Ok(self.find(name, None)?.info)
+        let Described { info, partition, shortfall, .. } = self.find(name, None)?;
+        shortfall.map_or(Ok(info), |error| Err(partition.named(error).into()))
     }
 
     /// The partition `name`. The view is refreshed only if it does not know that name.
@@ -123,7 +144,7 @@ impl LogView {
     /// As [`describe`](Self::describe); [`AttachError::Replica`].
     pub fn partition(&self, name: &str) -> Result<Partition, AttachError> {
         let found = match self.find_readable(name, None) {
-            Err(AttachError::NoSuchPartition(_)) => {
+            Err(AttachError::NoSuchPartition(_) | AttachError::Open(_)) => {
                 self.refresh().and_then(|()| self.find_readable(name, None))
             }
             found => found,
@@ -137,12 +158,16 @@ impl LogView {
     /// # Errors
     /// As [`refresh`](Self::refresh).
     pub fn stats(&self, shard: usize) -> Result<Option<ShardStats>, AttachError> {
-        self.ask(move |server| server.refresh().map(|()| server.stats(shard)))
+        self.ask(move |server| server.refresh().and_then(|()| server.stats(shard)))
     }
 
     pub(super) fn find(&self, name: &str, id: Option<PartitionId>) -> Result<Described, AttachError> {
         let owned = name.to_owned();
-        let found = self.ask(move |server| Ok(server.find(&owned, id)))?;
+        let found = self.ask(move |server| match server.find(&owned, id) {
+            // It may be on a shard that cannot be read.
+            None => server.check_whole().map(|()| None),
+            found => Ok(found),
+        })?;
         found.ok_or_else(|| AttachError::NoSuchPartition(name.to_owned()))
     }
 
@@ -159,10 +184,14 @@ impl LogView {
         &self,
         job: impl FnOnce(&mut Server) -> Result<T, UpdateError> + Send + 'static,
     ) -> Result<T, AttachError> {
-        Running::ask(&self.running, job)?.map_err(|error| match error {
+        Running::ask(&self.running, job)?.map_err(|error| self.explain(error))
+    }
+
+    fn explain(&self, error: UpdateError) -> AttachError {
+        match error {
             UpdateError::Replaced => self.replaced(),
             UpdateError::Failed(error) => error.into(),
-        })
+        }
     }
 
     pub(super) fn replaced(&self) -> AttachError {
