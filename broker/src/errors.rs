@@ -48,7 +48,7 @@ pub fn of_fetch(error: &FetchError) -> ResponseError {
         FetchError::NoSuchPartition(_) => ResponseError::UnknownTopicOrPartition,
         FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. } => ResponseError::OffsetOutOfRange,
         // Clients report this error to the application, whereas they retry a storage error forever.
-        FetchError::Malformed { .. } | FetchError::CorruptHistory { .. } => ResponseError::CorruptMessage,
+        _ if error.is_corrupt() => ResponseError::CorruptMessage,
         _ => ResponseError::KafkaStorageError,
     }
 }

@@ -126,6 +126,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: thalweg_read_errors_total{job="thalweg", instance="a", shard="0"}
+        values: 5+0x9 6+1x14 20+0x9
+    alert_rule_test:
+      - { alertname: ThalwegReadErrors, eval_time: 9m, exp_alerts: [] }
+      - alertname: ThalwegReadErrors
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a, shard: "0" }
+            exp_annotations: { summary: "Reads from the disk are failing on a. Its log has the cause." }
+      - { alertname: ThalwegReadErrors, eval_time: 34m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
       - series: thalweg_io_throttled_seconds_total{job="thalweg", instance="a", class="append"}
         values: 5+3x9 44+12x14 215+3x9
     alert_rule_test:

@@ -69,6 +69,12 @@ groups:
         annotations:
           summary: "Background work is failing on {{ $labels.instance }}. Its log has the cause."
 
+      - alert: ThalwegReadErrors
+        expr: increase(thalweg_read_errors_total[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "Reads from the disk are failing on {{ $labels.instance }}. Its log has the cause."
+
       - alert: ThalwegBackpressure
         expr: rate(thalweg_io_throttled_seconds_total{class="append"}[5m]) > 0.1
         for: 5m

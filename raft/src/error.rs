@@ -11,7 +11,7 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Stored or received bytes do not match their checksum.
+    /// Stored or received bytes do not match their checksum, or the engine has found their file corrupt.
     #[error("checksum mismatch: {0}")]
     ChecksumMismatch(String),
     /// Bytes can't be decoded, or contradict the rest of the log.
@@ -106,10 +106,8 @@ impl From<Error> for io::Error {
 impl From<FetchError> for Error {
     fn from(error: FetchError) -> Error {
         match &error {
-            FetchError::Storage { reason, .. } if reason.contains("checksum") => {
-                Error::ChecksumMismatch(error.to_string())
-            }
-            FetchError::Malformed { .. } => Error::CorruptRecord(error.to_string()),
+            FetchError::Storage { .. } => Error::ChecksumMismatch(error.to_string()),
+            _ if error.is_corrupt() => Error::CorruptRecord(error.to_string()),
             _ => Error::Engine(error.into()),
         }
     }

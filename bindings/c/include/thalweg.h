@@ -52,6 +52,8 @@ typedef enum {
   // An earlier append was refused, and the program has not taken its completion. A retry does not store
   // the missing records: call `thalweg_resume`, and append them again.
   THALWEG_STATUS_LOST = -11,
+  // A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it.
+  THALWEG_STATUS_UNAVAILABLE = -12,
 } ThalwegStatus;
 
 // How serious a message of the engine is. The values are those of syslog.

@@ -52,7 +52,7 @@ impl ReadOnlyLog {
         let io = |source| OpenError::Io { path: path.to_owned(), source };
         let directory = std::path::absolute(path).map_err(io)?;
         let view = LogView::open(path)?;
-        let (ids, shards) = (ids_of(&view.partitions()?), view.shards());
+        let (ids, shards) = (ids_of(&view.readable_partitions()?.0), view.shards());
         let state = ProcessLocal::new(Mutex::new(State { view: Some(view), ids, engine: None }));
         Ok(ReadOnlyLog { directory, shards, state, is_closed: AtomicBool::new(false) })
     }
@@ -111,10 +111,14 @@ impl ReadOnlyLog {
     }
 
     pub(crate) fn id_of(&self, name: &str) -> Result<PartitionId, Failure> {
-        if !self.state()?.ids.contains_key(name) {
-            self.partitions()?;
+        if let Some(id) = self.state()?.ids.get(name) {
+            return Ok(*id);
         }
-        self.state()?.ids.get(name).copied().ok_or_else(|| missing(name))
+        let (partitions, failure) = self.ask(LogView::readable_partitions)?;
+        let mut state = self.state()?;
+        state.ids = ids_of(&partitions);
+        // It may be on a shard that cannot be read.
+        state.ids.get(name).copied().ok_or_else(|| failure.map_or_else(|| missing(name), Failure::from))
     }
 
     pub(crate) fn describe(&self, name: &str, id: PartitionId) -> Result<PartitionInfo, Failure> {

@@ -46,6 +46,8 @@ pub enum Status {
     /// An earlier append was refused, and the program has not taken its completion. A retry does not store
     /// the missing records: call `thalweg_resume`, and append them again.
     Lost = -11,
+    /// A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it.
+    Unavailable = -12,
 }
 
 #[derive(Clone, Debug)]
@@ -157,6 +159,7 @@ impl Coded for FetchError {
             FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. } => Status::OutOfRange,
             FetchError::TooManyWaiting(_) => Status::Full,
             FetchError::Ended(error) => error.status(),
+            error if error.is_retryable() => Status::Unavailable,
             _ => Status::Storage,
         }
     }

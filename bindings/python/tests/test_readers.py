@@ -26,6 +26,19 @@ WRITERS = r"""if True:
         os.write(1, b"killed\n")"""
 
 
+class Faults(Case):
+    def test_a_read_only_log_serves_the_shard_that_is_intact(self):
+        with thalweg.open(self.data, small=True, settings={"shards": 2}) as log:
+            for name in ["saved", "lost"]:
+                log.partition(name, create=True).append(name)
+        for path in self.data.glob("shard-1/MANIFEST-*"):
+            path.unlink()
+        with thalweg.open(self.data, read_only=True) as log:
+            self.assertEqual(values(log.partition("saved").read()), [b"saved"])
+            self.assertRaises(thalweg.StorageError, log.partition, "lost")
+            self.assertRaises(thalweg.StorageError, log.partitions)
+
+
 class Kills(Case):
     def kill_writers(self, choices):
         """Returns the key of each acknowledged offset."""

@@ -16,6 +16,7 @@ from .errors import (
     NotFoundError,
     OutOfRangeError,
     StorageError,
+    UnavailableError,
 )
 
 __all__ = [
@@ -39,6 +40,7 @@ __all__ = [
     "Record",
     "StorageError",
     "Subscription",
+    "UnavailableError",
     "__version__",
     "attach",
     "open",

@@ -41,5 +41,9 @@ class StorageError(Error):
     """A file cannot be read or written, or is corrupt."""
 
 
+class UnavailableError(StorageError):
+    """A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it."""
+
+
 class InternalError(Error):
     """A bug in Thalweg."""

@@ -183,7 +183,7 @@ fn maintenance(shards: &[ShardStats]) -> Vec<Family> {
         ),
         gauge(
             "segments_corrupt",
-            "Segments that the scrub has found corrupt, and that are not repaired.",
+            "Segments and WAL files that a read or the scrub has found corrupt, and that are not repaired.",
             None,
             each(|stats| stats.corrupt_segments),
         ),
@@ -201,9 +201,15 @@ fn maintenance(shards: &[ShardStats]) -> Vec<Family> {
         ),
         counter(
             "scrub_corruptions",
-            "Corrupt segments that the scrub has found.",
+            "Corrupt segments and WAL files that reads and the scrub have found.",
             None,
             each(|it| it.corruptions),
+        ),
+        counter(
+            "read_errors",
+            "Reads from the disk that failed with a passing fault, and were retried.",
+            None,
+            each(|it| it.read_errors),
         ),
     ]
 }

@@ -1,16 +1,21 @@
 //! The probes for liveness and readiness.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use thalweg_cluster::node::{Node, Problem};
+use tokio::time::{Instant, timeout_at};
 
 use crate::admin::exposition::Family;
 use crate::admin::families::gauge;
 use crate::admin::server::{Site, Stage};
 use crate::services::Broker;
+
+/// How long a probe waits for the shards' statistics.
+const STATS_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Why clients are not served.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,8 +72,18 @@ pub(super) fn check_ready(broker: &Broker) -> Result<(), Unavailable> {
     if broker.topology.is_isolated() { Err(Unavailable::Isolated) } else { Ok(()) }
 }
 
+/// The corrupt files of the shards that respond in time. They fail no probe: the other records are served.
+async fn count_corrupt_files(broker: &Broker) -> u64 {
+    let stats = Vec::from_iter((0..broker.log.shards()).map(|shard| broker.log.stats(shard)));
+    let (deadline, mut count) = (Instant::now() + STATS_TIMEOUT, 0);
+    for stats in stats {
+        count += timeout_at(deadline, stats).await.ok().flatten().map_or(0, |it| it.corrupt_segments);
+    }
+    count
+}
+
 /// A line with the result, and one for each problem.
-fn respond(stage: &Stage, result: Result<&str, Unavailable>) -> (StatusCode, String) {
+async fn respond(stage: &Stage, result: Result<&str, Unavailable>) -> (StatusCode, String) {
     let status = if result.is_ok() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let mut lines = vec![result.map_or_else(|error| error.to_string(), str::to_owned)];
     if let Ok(broker) = serving(stage) {
@@ -76,6 +91,8 @@ fn respond(stage: &Stage, result: Result<&str, Unavailable>) -> (StatusCode, Str
             Ok(node) => lines.extend(node.problems(node.id())),
             Err(_) => lines.extend(broker.monitor.problems().into_values()),
         }
+        let corrupt = count_corrupt_files(&broker).await;
+        lines.extend((corrupt > 0).then(|| format!("corrupt segments on the disk: {corrupt}")));
     }
     (status, lines.join("\n") + "\n")
 }
@@ -84,13 +101,13 @@ fn respond(stage: &Stage, result: Result<&str, Unavailable>) -> (StatusCode, Str
 pub(super) async fn is_alive(State(site): State<Site>) -> (StatusCode, String) {
     let stage = site.stage();
     let ended = check(&stage).err().filter(|error| matches!(error, Unavailable::Ended(_)));
-    respond(&stage, ended.map_or(Ok("alive"), Err))
+    respond(&stage, ended.map_or(Ok("alive"), Err)).await
 }
 
 /// `/readyz`: 503 if clients would not be served, or if it is not safe to stop another node.
 pub(super) async fn is_ready(State(site): State<Site>) -> (StatusCode, String) {
     let stage = site.stage();
-    respond(&stage, check(&stage).map(|()| "ready"))
+    respond(&stage, check(&stage).map(|()| "ready")).await
 }
 
 pub(super) fn family(problems: &[Problem]) -> Family {

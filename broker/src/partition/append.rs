@@ -103,7 +103,11 @@ impl Leader {
         let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };
         let fetched = match self.storage.segments.fetch(self.log(), Offset(base_offset), options).await {
             Err(FetchError::BelowLogStart { .. }) => return Ok(None),
-            fetched => fetched.map_err(|error| self.read_failed(&error))?,
+            fetched => fetched.map_err(|error| match self.read_failed(&error) {
+                // The producer would conclude that its own batch is corrupt, and was not stored.
+                ResponseError::CorruptMessage => ResponseError::KafkaStorageError,
+                code => code,
+            })?,
         };
         self.check_leadership()?;
         let stored = fetched.batches.first().filter(|it| it.base_offset().0 == base_offset);

@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use thalweg::PartitionInfo;
 
 use crate::Global;
@@ -10,13 +11,13 @@ use crate::log::info::{JsonPartition, keeps, size};
 use crate::open;
 use crate::output::{Out, remark, table};
 
-/// Lists the partitions by name.
+/// Lists the partitions by name. If a shard cannot be read, lists those of the others, and then fails.
 pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
-    let found = open::view(global, |view| view.partitions())?;
+    let (found, failure) = open::view(global, |view| view.readable_partitions())?;
     let mut out = Out::new()?;
     if global.json {
         found.iter().try_for_each(|info| out.json(&JsonPartition::from(info)))?;
-    } else if found.is_empty() {
+    } else if found.is_empty() && failure.is_none() {
         remark(format_args!("no partitions yet; create one with `thalweg log create NAME`"));
     } else {
         let rows: Vec<_> = found.iter().map(row).collect();
@@ -24,7 +25,7 @@ pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
         table(&mut out, heads, &rows)?;
     }
     out.flush()?;
-    Ok(ExitCode::SUCCESS)
+    failure.map_or(Ok(ExitCode::SUCCESS), |error| Err(error).context("the list is incomplete"))
 }
 
 fn row(info: &PartitionInfo) -> [String; 7] {

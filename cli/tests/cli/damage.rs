@@ -48,6 +48,23 @@ fn a_log_without_damage_is_clean() {
 }
 
 #[test]
+fn the_partitions_of_an_intact_shard_can_be_saved_before_a_repair() {
+    let home = Home::new();
+    let config = String::from_utf8(home.read("config.toml")).unwrap();
+    home.write("config.toml", format!("shards = 2\n{config}"));
+    for (name, value) in [("lost", "damaged"), ("saved", "intact"), ("lost", "last")] {
+        home.feed(&format!("log import {name} -"), value.as_bytes()).quiet();
+    }
+    damage(&home, "damaged");
+    assert!(home.run("log read saved").succeeds().contains("intact"));
+    assert!(home.run("log export saved -").succeeds().contains("intact"));
+    home.run("log read lost").fails(1, &["shard 0", "thalweg repair"]);
+    let listed = home.run("log list");
+    listed.fails(1, &["the list is incomplete", "shard 0"]);
+    assert!(listed.text().contains("saved"), "{listed:?}");
+}
+
+#[test]
 fn damage_is_found_named_and_repaired_around() {
     let home = hundred();
     let path = damage(&home, "record 50");

@@ -39,6 +39,7 @@ async fn copy(log: &Log, source: &Partition, name: &str) -> Result<(), ReplicaEr
     while next < info.log_end {
         let fetched = match source.fetch_uncommitted(next, FetchOptions::default()).await {
             Ok(fetched) if fetched.next > next => fetched,
+            Err(error) if error.is_retryable() => return Err(error.into()),
             // Corruption may be the very reason for the rebuild.
             result => {
                 let error = result.err().map(|it| it.to_string());

@@ -46,10 +46,11 @@ pub use leadership::{Leadership, NotLeader};
 pub use replicator::{Output, Replicator, Standing};
 pub use setup::Replicas;
 
-/// Whether a read has failed because of what the local disk has, so that another replica may do better.
+/// Whether a read has found the local replica corrupt, so that another may do better. All replicas share
+/// the object store.
 #[must_use]
 pub fn is_corrupt(error: &FetchError) -> bool {
-    matches!(error, FetchError::Storage { .. } | FetchError::Malformed { .. })
+    error.is_corrupt() && !matches!(error, FetchError::CorruptHistory { .. })
 }
 
 /// The settings of a [`Replicator`].

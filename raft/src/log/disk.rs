@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use thalweg::{AppendError, FetchOptions, LeaderEpoch, Offset, PartitionId, Replica, ReplicaInfo};
+use thalweg::{
+    AppendError, FetchOptions, LeaderEpoch, Offset, PartitionId, Replica, ReplicaInfo, retry_fetch,
+};
 
 use crate::encoding::{decode, encode};
 use crate::log::records::{FRAMING_BYTES, Kind, entry_record, fields, read_entry};
@@ -38,12 +40,13 @@ pub(super) fn for_each_record(
     mut visit: impl FnMut(u64, &[u8], &[u8]) -> Result<bool>,
 ) -> Result<()> {
     let bytes_max = bytes_hint.clamp(FETCH_BYTES.0, FETCH_BYTES.1) as u32;
+    let options = FetchOptions { bytes_max, ..FetchOptions::default() };
     let missing =
         |offset| Error::CorruptRecord(format!("{}: offset {offset} is missing", replica.partition().name()));
     let mut next = range.start;
     while next < range.end {
-        let fetched =
-            block_on(replica.fetch(Offset(next), FetchOptions { bytes_max, ..FetchOptions::default() }))?;
+        // A failed read stops the node.
+        let fetched = block_on(retry_fetch(|| replica.fetch(Offset(next), options)))?;
         let before = next;
         for record in fetched.batches.iter().flat_map(fields) {
             let (offset, key, value) = record?;

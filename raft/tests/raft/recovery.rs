@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::rc::Rc;
 
 use thalweg::{Config, LeaderEpoch, Record};
-use thalweg_io::sim::{SimDisk, SimOptions};
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 use thalweg_raft::{Applied, Entry, Error, GroupLog, HardState, RaftStore, Result};
 
 use crate::hosts::{Simulated, config, entries, hostile, uncached};
@@ -278,6 +278,24 @@ fn a_flipped_bit_on_disk_is_a_checksum_mismatch() {
         }
         assert!(matches!(log.entry(7), Err(Error::ChecksumMismatch(_))), "{:?}", log.entry(7));
         assert_eq!(log.entry(600).unwrap(), entries(1, 600..=600, 3000)[0]);
+    });
+}
+
+#[test]
+fn a_read_outlasts_a_lack_of_memory_and_never_calls_it_corruption() {
+    let disk = SimDisk::new(1);
+    open(&disk)
+        .run(|log| uncached(log).unwrap().group(1).unwrap().save(None, &entries(1, 1..=600, 3000)))
+        .unwrap();
+    let engine = open(&disk);
+    engine.run(|log| {
+        let log = uncached(log).unwrap().group(1).unwrap();
+        let no_memory = || FaultRule::new(OpKind::Read, Effect::Error(12)).on(".log");
+        disk.plan(no_memory().always());
+        assert!(matches!(log.entry(7), Err(Error::Engine(_))), "{:?}", log.entry(7));
+        disk.clear_faults();
+        disk.plan(no_memory().times(40));
+        assert_eq!(log.entry(7).unwrap(), entries(1, 7..=7, 3000)[0]);
     });
 }
 

@@ -86,7 +86,7 @@ impl PartitionCopy {
                     from = log_start;
                     continue;
                 }
-                Err(FetchError::History { .. }) => {
+                Err(error) if error.is_retryable() => {
                     tokio::time::sleep(RETRY_AFTER).await;
                     continue;
                 }

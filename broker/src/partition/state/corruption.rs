@@ -2,18 +2,14 @@
 
 use thalweg::{FetchError, FetchOptions, Fetched, Offset, Partition};
 
-pub(super) fn is_corrupt(error: &FetchError) -> bool {
-    thalweg_cluster::replication::is_corrupt(error) || matches!(error, FetchError::CorruptHistory { .. })
-}
-
 async fn fetch_one(log: &Partition, from: Offset) -> Result<Fetched, FetchError> {
     log.fetch_uncommitted(from, FetchOptions { bytes_max: 1, ..FetchOptions::default() }).await
 }
 
 /// Reports corruption only if it is at `from`, and not somewhere in the rest of the read.
 pub(super) async fn fetch(log: &Partition, from: Offset) -> Result<Fetched, FetchError> {
-    match log.fetch_uncommitted(from, FetchOptions::default()).await {
-        Err(error) if is_corrupt(&error) => fetch_one(log, from).await,
+    match thalweg::retry_fetch(|| log.fetch_uncommitted(from, FetchOptions::default())).await {
+        Err(error) if error.is_corrupt() => fetch_one(log, from).await,
         fetched => fetched,
     }
 }
@@ -24,7 +20,7 @@ pub(super) async fn end_of_corruption(log: &Partition, mut corrupt: Offset, mut 
     while corrupt.plus(1) < limit {
         let probe = corrupt.plus(step.min((limit.0 - corrupt.0) / 2));
         match fetch_one(log, probe).await {
-            Err(error) if is_corrupt(&error) => (corrupt, step) = (probe, step.saturating_mul(2)),
+            Err(error) if error.is_corrupt() => (corrupt, step) = (probe, step.saturating_mul(2)),
             _ => limit = probe,
         }
     }

@@ -10,12 +10,12 @@ use thalweg::{ControlError, FetchError, Fetched, Offset};
 use thalweg_remote::tier::TierError;
 use tokio::time::Instant;
 
-use crate::partition::state::corruption::{end_of_corruption, fetch, is_corrupt};
+use crate::partition::state::corruption::{end_of_corruption, fetch};
 use crate::partition::state::replica::{Committed, ReplicaState, Role, decode};
 use crate::planted::{Planted, planted};
 use crate::producers::Producers;
 
-/// An error of the disk that lasts this long is not transient.
+/// Corrupt records are skipped only after this long, in which an intact replica can take over.
 const CORRUPT_AFTER: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -172,7 +172,7 @@ impl ReplicaState {
                 return Ok(end.map(|end| end.min(self.marks.local_start())));
             }
             (FetchError::CorruptHistory { .. }, _) => self.marks.local_start(),
-            _ if is_corrupt(error) && has_lasted() => self.marks.high_watermark(),
+            _ if error.is_corrupt() && has_lasted() => self.marks.high_watermark(),
             _ => return Ok(None),
         };
         Ok(Some(end_of_corruption(&self.log, from, limit).await))

@@ -12,7 +12,7 @@ use thalweg::{
 };
 use tokio::sync::{Mutex, MutexGuard, Notify};
 
-use crate::partition::state::corruption::{end_of_corruption, fetch, is_corrupt};
+use crate::partition::state::corruption::{end_of_corruption, fetch};
 use crate::producers::split_snapshot;
 
 pub(super) const PARTITION: &str = "broker/producers";
@@ -124,7 +124,7 @@ async fn read(log: &Log, latest: &mut Latest) -> Result<(), FetchError> {
     let mut index: Option<(PartitionId, StateSnapshot)> = None;
     while next < marks.flushed() {
         let fetched = match fetch(&partition, next).await {
-            Err(error) if is_corrupt(&error) => {
+            Err(error) if error.is_corrupt() => {
                 tracing::error!(%error, "skipping corrupt producer snapshots");
                 Fetched {
                     next: end_of_corruption(&partition, next, marks.flushed()).await,

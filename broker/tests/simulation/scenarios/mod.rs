@@ -33,6 +33,7 @@ mod other_stores;
 mod producers;
 mod progress;
 mod racks;
+mod read_faults;
 mod rebuilt_quorum;
 mod recovery;
 mod replicas;

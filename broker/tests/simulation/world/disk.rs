@@ -3,6 +3,7 @@
 use std::io::BufRead;
 use std::time::Duration;
 
+use thalweg::segment::{TRAILER_BYTES, Trailer};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions, system};
 use thalweg_remote::store::{Memory, ObjectStore};
 use tokio::time::timeout;
@@ -51,6 +52,21 @@ impl Disk {
     pub(crate) fn run_out_of_descriptors(&self) {
         let error = Effect::Error(rustix::io::Errno::MFILE.raw_os_error());
         self.files.plan(FaultRule::new(OpKind::Open, error).always());
+    }
+
+    /// The next reads of the segments that have `text` fail. Returns how many there are.
+    pub(crate) fn fail_reads(&self, text: &str, errno: rustix::io::Errno, times: u64) -> usize {
+        let is_segment =
+            |bytes: &[u8]| Trailer::read(&bytes[bytes.len().saturating_sub(TRAILER_BYTES)..]).is_ok();
+        let mut files = self.files.files();
+        files.retain(|(path, _)| {
+            self.files.contents(path).is_some_and(|it| is_segment(&it) && !positions(&it, text).is_empty())
+        });
+        for (path, _) in &files {
+            let error = Effect::Error(errno.raw_os_error());
+            self.files.plan(FaultRule::new(OpKind::Read, error).on(path.to_string_lossy()).times(times));
+        }
+        files.len()
     }
 
     /// Undoes the faults above. A hang ends by itself.

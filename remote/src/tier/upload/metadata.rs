@@ -32,7 +32,7 @@ impl Uploader {
             let Some(metadata) = self.metadata() else { return Ok(()) };
             match self.flush(Some(metadata)).await {
                 // Corrupt metadata must not keep all other records on disk.
-                Err(TierError::Unread(_)) => Ok(()),
+                Err(TierError::Unread(error)) if !error.is_retryable() => Ok(()),
                 flushed => flushed,
             }
         })

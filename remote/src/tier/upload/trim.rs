@@ -43,6 +43,7 @@ impl Uploader {
             return Ok(());
         }
         match self.flush_to(ends.clone()).await {
+            Err(TierError::Unread(error)) if error.is_retryable() => return Err(error.into()),
             // Corrupt records must not prevent their own deletion.
             Ok(()) | Err(TierError::Unread(_)) => self.staged.upload(&self.cx).await?,
             Err(error) => return Err(error),
