@@ -38,6 +38,27 @@ class Faults(Case):
             self.assertRaises(thalweg.StorageError, log.partition, "lost")
             self.assertRaises(thalweg.StorageError, log.partitions)
 
+    def test_a_lack_of_descriptors_is_not_called_corruption(self):
+        with thalweg.open(self.data, small=True) as log:
+            for _ in range(200):
+                log.partition("events", create=True).append(bytes(100_000))
+        program = """if True:
+            import contextlib, os, resource, thalweg
+            resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+            for read_only in [False, True]:
+                with thalweg.open("data", small=True, read_only=read_only) as log:
+                    reader, taken = log.partition("events").read(), []
+                    with contextlib.suppress(OSError):
+                        while True:
+                            taken.append(os.dup(1))
+                    try:
+                        [*reader]
+                    except thalweg.UnavailableError as error:
+                        print("corrupt" in str(error))
+                    [*map(os.close, taken)]
+                    print(len([*log.partition("events").read()]))"""
+        self.assertEqual(self.python(program).split(), ["False", "200"] * 2)
+
 
 class Kills(Case):
     def kill_writers(self, choices):

@@ -2,6 +2,7 @@
 
 use kafka_protocol::ResponseError::{CorruptMessage, KafkaStorageError};
 use rustix::io::Errno;
+use thalweg::Log;
 
 use crate::client::Isolation::Committed;
 use crate::client::Result;
@@ -28,9 +29,11 @@ async fn fetch(sim: &Sim, node: i32) -> Result<usize> {
 
 /// The corrupt files that the node has found, and its passing faults.
 async fn faults(sim: &Sim, node: i32) -> (u64, u64) {
-    let (log, mut sums) = (sim.on_node(node, |broker| broker.log.clone()), (0, 0));
-    for shard in 0..log.shards() {
-        let stats = log.stats(shard).await.unwrap();
+    let ask = |log: &Log| Vec::from_iter((0..log.shards()).map(|shard| log.stats(shard)));
+    let (asked, mut sums) = (sim.on_node(node, |broker| ask(&broker.log)), (0, 0));
+    pass(10).await;
+    for stats in asked {
+        let stats = stats.await.unwrap();
         sums = (sums.0 + stats.corruptions, sums.1 + stats.read_errors);
     }
     sums
