@@ -101,7 +101,7 @@ pub enum BackendSetting {
     Auto,
     /// io_uring. Opening fails where that is not permitted.
     Uring,
-    /// System calls on the shard's thread.
+    /// Blocking system calls on a few threads per shard, which start on demand and end when they are idle.
     Blocking,
 }
 

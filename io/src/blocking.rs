@@ -1,37 +1,55 @@
-//! A backend that makes blocking system calls on the shard's thread, for hosts that forbid io_uring.
+//! A backend whose worker threads make blocking system calls, for hosts that forbid io_uring.
 //!
-//! Every operation runs to completion inside [`poll`](Backend::poll), in the order of submission. A commit
-//! takes only the device's time, but the thread can do nothing else meanwhile.
+//! To its shard it behaves as a ring does: [`poll`](Backend::poll) hands the queued operations over and
+//! collects those that have ended, in any order. The shard's thread stays free to overlap commits, to serve
+//! reads from memory and to notice a hung disk.
+//!
+//! Commits, reads and all other operations each have a *lane*: a queue with threads of its own. A commit
+//! therefore never waits for a thread behind background I/O, and lagging readers do not delay the preparation
+//! of the next WAL file. Threads start on demand and end when they are idle.
+//!
+//! The threads of the commit lane inherit the shard's cores and scheduling policy. The shard of a pinned core
+//! yields or sleeps during a commit, and a switch on that core is cheaper than waking another. The threads of
+//! the other lanes move off that core, as a ring's workers do.
 //!
 //! Without a ring, only two strategies differ: [`CommitStrategy::Blocking`] behaves as `Dsync`, and
 //! [`CommitStrategy::Hybrid`] as `WriteThenSync`.
 
-use std::collections::VecDeque;
+mod job;
+mod lane;
+
 use std::io;
 use std::ops::Range;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::sync::Arc;
 
 use rustix::fs::{AtFlags, RenameFlags};
 
-use crate::backend::{
-    Backend, Buffer, CommitStrategy, Completion, Durability, FileId, Nanos, Op, Presence, Reply, Tag,
-};
-use crate::memory::{AlignedBuf, Region};
-use crate::pwrite;
+use self::job::{Finished, Job, Outbox};
+use self::lane::{Lane, Placement};
+use crate::backend::{Backend, CommitStrategy, Completion, Durability, FileId, Nanos, Op, Presence, Tag};
+use crate::fork::CloseOnFork;
+use crate::memory::Region;
 use crate::real_files::{self, RealFiles};
 use crate::shared_file::SharedFile;
 use crate::staging::StagingBackend;
-use crate::transfer::Transfer;
 use crate::wake::Wake;
 
-/// A backend of blocking system calls.
+/// A backend of blocking system calls, which a few threads of its own make. Dropping it waits for the calls
+/// that it has handed to them.
 pub struct BlockingBackend {
+    commits: Lane,
+    reads: Lane,
+    others: Lane,
+    /// Declared after the lanes, so that a lock is released only when their threads have ended.
+    held: Vec<CloseOnFork<OwnedFd>>,
+    /// The operations of a backend [without threads](Self::without_threads), in order.
+    own_jobs: Option<Vec<Job>>,
+    outbox: Arc<Outbox>,
+    in_flight: usize,
     files: RealFiles,
     strategy: CommitStrategy,
-    queue: VecDeque<(Op, Tag)>,
-    wake: Arc<Wake>,
 }
 
 impl BlockingBackend {
@@ -40,12 +58,29 @@ impl BlockingBackend {
     /// # Errors
     /// The directory cannot be opened, or the process has no descriptors left.
     pub fn open(root: &Path, strategy: CommitStrategy) -> io::Result<BlockingBackend> {
+        let (files, outbox) = (RealFiles::open_root(root)?, Arc::new(Outbox::new()?));
         Ok(BlockingBackend {
-            files: RealFiles::open_root(root)?,
+            commits: Lane::new("thalweg-commit", Placement::Urgent, &outbox),
+            reads: Lane::new("thalweg-read", Placement::Inherited, &outbox),
+            others: Lane::new("thalweg-io", Placement::Inherited, &outbox),
+            held: Vec::new(),
+            own_jobs: None,
+            outbox,
+            in_flight: 0,
+            files,
             strategy,
-            queue: VecDeque::new(),
-            wake: Arc::new(Wake::new()?),
         })
+    }
+
+    /// As [`open`](Self::open), for work that commits nothing and would only wait for each call, such as a
+    /// backup. [`poll`](Backend::poll) itself makes the calls, in order.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    #[doc(hidden)]
+    pub fn without_threads(root: &Path) -> io::Result<BlockingBackend> {
+        let backend = BlockingBackend::open(root, CommitStrategy::Dsync)?;
+        Ok(BlockingBackend { own_jobs: Some(Vec::new()), ..backend })
     }
 
     /// The commit strategy in use: the requested one, or its fallback if the kernel refused it.
@@ -59,93 +94,102 @@ impl BlockingBackend {
         self.strategy = strategy;
     }
 
-    fn run(&mut self, op: Op) -> (Option<Buffer>, io::Result<Reply>) {
-        match op {
-            Op::Read { file, position, mut buf } => {
-                let result = self.files.get(file).and_then(|fd| read(fd, position, &mut buf));
-                (Some(Buffer::Aligned(buf)), result.map(Reply::Read))
-            }
-            Op::Write { file, position, buf, durability } => {
-                let result = self.write(file, position, buf.as_slice(), durability);
-                (Some(buf), result.map(|()| Reply::Done))
-            }
-            op => (None, self.files.run(op)),
+    /// Keeps the threads for background I/O that start from now on on `cores`, unless that is empty.
+    #[doc(hidden)]
+    pub fn set_worker_cores(&mut self, cores: &[usize]) {
+        if !cores.is_empty() {
+            self.reads.placement = Placement::On(cores.into());
+            self.others.placement = Placement::On(cores.into());
         }
     }
 
-    fn write(&mut self, file: FileId, position: u64, bytes: &[u8], durability: Durability) -> io::Result<()> {
-        let fd = self.files.get(file)?;
-        match (durability, self.strategy) {
-            (Durability::Volatile, _) => pwrite::write(fd, position, bytes),
-            (Durability::Durable, CommitStrategy::WriteThenSync | CommitStrategy::Hybrid) => {
-                pwrite::write_then_sync(fd, position, bytes)
-            }
-            (Durability::Durable, CommitStrategy::Dsync | CommitStrategy::Blocking) => {
-                if let Some(refused) = pwrite::write_dsync(fd, position, bytes)? {
-                    self.strategy = CommitStrategy::WriteThenSync;
-                    real_files::say_dsync_is_refused(refused);
-                }
-                Ok(())
-            }
+    /// Starts the queued operations, commits first.
+    fn start(&mut self) {
+        for job in self.own_jobs.iter_mut().flat_map(|jobs| jobs.drain(..)) {
+            self.outbox.deliver(job.run());
         }
+        [&mut self.commits, &mut self.reads, &mut self.others].into_iter().for_each(Lane::hand_over);
     }
-}
 
-/// Reads until `buf` is full or the file ends; returns the bytes read.
-fn read(fd: BorrowedFd<'_>, position: u64, buf: &mut AlignedBuf) -> io::Result<usize> {
-    let mut transfer = Transfer::new(position, buf)?;
-    while !transfer.complete() {
-        let (at, range) = transfer.next();
-        match rustix::io::pread(fd, &mut buf[range], at) {
-            Ok(bytes) => {
-                if !transfer.moved(bytes) {
-                    break; // the end of the file
-                }
-            }
-            Err(errno) => pwrite::pause_or_fail(errno)?,
+    fn complete(&mut self, Finished { tag, buffer, result, dsync_refusal }: Finished) -> Completion {
+        if let Some(refused) = dsync_refusal
+            && matches!(self.strategy, CommitStrategy::Dsync | CommitStrategy::Blocking)
+        {
+            self.strategy = CommitStrategy::WriteThenSync;
+            real_files::say_dsync_is_refused(refused);
         }
+        self.in_flight -= 1;
+        Completion { tag, buffer, result: result.and_then(|outcome| self.files.reply(outcome)) }
     }
-    Ok(transfer.done())
 }
 
 impl Backend for BlockingBackend {
     const NAME: &'static str = "blocking";
 
     fn submit(&mut self, op: Op, tag: Tag) {
-        self.queue.push_back((op, tag));
+        let queue = match (&mut self.own_jobs, &op) {
+            (Some(jobs), _) => jobs,
+            (None, Op::Write { durability: Durability::Durable, .. }) => &mut self.commits.queued,
+            (None, Op::Read { .. }) => &mut self.reads.queued,
+            (None, _) => &mut self.others.queued,
+        };
+        let (file, dir) = (self.files.file_for(&op), Arc::clone(&self.files));
+        queue.push(Job::Op { tag, op, file, dir, strategy: self.strategy });
+        self.in_flight += 1;
     }
 
     fn poll(&mut self, out: &mut Vec<Completion>) -> usize {
-        let mut count = 0;
-        while let Some((op, tag)) = self.queue.pop_front() {
-            let (buffer, result) = self.run(op);
-            out.push(Completion { tag, buffer, result });
-            count += 1;
+        self.start();
+        // A real-time thread that only polls would keep the workers off its core for ever.
+        if self.in_flight > 0 && [&self.commits, &self.reads, &self.others].iter().any(|it| it.is_real_time) {
+            std::thread::yield_now();
         }
-        count
+        let before = out.len();
+        while let Some(finished) = self.outbox.finished.pop() {
+            out.push(self.complete(finished));
+        }
+        out.len() - before
     }
 
     fn park(&mut self, deadline: Option<Nanos>) {
-        if !self.queue.is_empty() {
-            return;
+        self.start();
+        // A completion must end the sleep even if the caller expects no other wake-up, and has not prepared.
+        self.outbox.wake.prepare();
+        if self.outbox.finished.is_empty() {
+            real_files::sleep(&self.outbox.wake, deadline.map(|at| at.since(self.now())));
         }
-        real_files::sleep(&self.wake, deadline.map(|at| at.since(self.now())));
     }
 
     fn yield_core(&self) -> bool {
-        // No I/O is in flight here, and the thread with the next request may be waiting for this core.
+        // The thread that makes the commit may be waiting for this core.
         std::thread::yield_now();
         true
     }
 
+    fn writes_aside(&self) -> bool {
+        self.own_jobs.is_none()
+    }
+
+    fn prefault_aside(&mut self, region: &Arc<Region>, bytes: Range<usize>) {
+        if self.own_jobs.is_none() {
+            self.others.queued.push(Job::Prefault { region: region.clone(), bytes });
+        }
+    }
+
     fn in_flight(&self) -> usize {
-        self.queue.len()
+        self.in_flight
+    }
+
+    /// A killed process keeps its descriptors until its last thread has left the kernel.
+    fn hold(&mut self, fd: BorrowedFd<'_>) -> io::Result<()> {
+        self.held.push(CloseOnFork::open(|| fd.try_clone_to_owned())?);
+        Ok(())
     }
 
     fn register(&mut self, _region: &Arc<Region>) {}
 
     fn wake(&self) -> Arc<Wake> {
-        self.wake.clone()
+        self.outbox.wake.clone()
     }
 
     fn now(&self) -> Nanos {

@@ -8,7 +8,7 @@
 //! | backend | what it is |
 //! |---|---|
 //! | [`UringBackend`] | our own io_uring: the default |
-//! | [`BlockingBackend`] | `pwritev2`/`fdatasync` on the shard's thread: where io_uring is forbidden |
+//! | [`BlockingBackend`] | blocking system calls on a few worker threads: where io_uring is forbidden |
 //! | `GlommioBackend` | inside a glommio executor (feature `glommio`) |
 //! | `TokioUringBackend` | inside a tokio-uring runtime (feature `tokio-uring`) |
 //! | [`MemoryBackend`] | files in memory, for a log that an object store makes durable |
@@ -31,6 +31,7 @@ cfg_if::cfg_if! {
         mod buffer;
         mod clock;
         mod copied;
+        mod data_dir;
         pub mod descriptors;
         pub mod device;
         #[doc(hidden)]

@@ -58,6 +58,23 @@ pub fn give_way() -> io::Result<()> {
     share
 }
 
+/// Gives the calling thread the shortest time slice, so that from Linux 6.12 on it preempts the running
+/// thread when it wakes. Its share of the core stays the same. A refusal is harmless, and is ignored.
+pub(crate) fn preempt_on_waking() {
+    const SLICE_NS_MIN: u64 = 100_000;
+    let Ok(mut attributes) = attributes() else { return };
+    if attributes.sched_policy.cast_signed() == libc::SCHED_OTHER {
+        attributes.sched_runtime = SLICE_NS_MIN;
+        // SAFETY: the kernel only reads `attributes`, which is of the size that it states.
+        unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+    }
+}
+
+/// Whether the calling thread has a real-time policy, under which its equals never preempt it.
+pub(crate) fn is_real_time() -> bool {
+    attributes().is_ok_and(|it| matches!(it.sched_policy.cast_signed(), libc::SCHED_FIFO | libc::SCHED_RR))
+}
+
 /// A new thread inherits its nice value, so adding [`NICE`] at each call would starve the threads that
 /// background threads start. The first caller's value is the base for all.
 fn lower_share() -> io::Result<()> {

@@ -41,6 +41,9 @@ enum Slot {
 struct Inner {
     backend: RefCell<AnyBackend>,
     slots: RefCell<Slab<Slot>>,
+    /// The serial number of the operation in each slot, and of the next one.
+    serials: RefCell<Vec<u64>>,
+    next_serial: Cell<u64>,
     reaped: RefCell<Vec<Completion>>,
     /// Keyed by deadline and timer id.
     timers: RefCell<BTreeMap<(Nanos, u64), Waker>>,
@@ -100,6 +103,8 @@ impl<B: Backend> Reactor<B> {
             inner: Rc::new(Inner {
                 backend: RefCell::new(AnyBackend::new(backend)),
                 slots: RefCell::new(Slab::new()),
+                serials: RefCell::new(Vec::new()),
+                next_serial: Cell::new(0),
                 reaped: RefCell::new(Vec::new()),
                 timers: RefCell::new(BTreeMap::new()),
                 next_timer: Cell::new(0),
@@ -127,8 +132,21 @@ impl<B: Backend> Reactor<B> {
             crate::slow_disk::delay_write();
         }
         let key = self.inner.slots.borrow_mut().insert(Slot::Waiting(None));
+        let mut serials = self.inner.serials.borrow_mut();
+        if serials.len() <= key {
+            serials.resize(key + 1, 0);
+        }
+        serials[key] = self.inner.next_serial.replace(self.inner.next_serial.get() + 1);
         self.inner.backend.borrow_mut().submit(op, Tag(key as u64));
         Pending { reactor: self.clone(), key, finished: false }
+    }
+
+    /// The serial number of the operation that has been in flight the longest.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn oldest_in_flight(&self) -> Option<u64> {
+        let (slots, serials) = (self.inner.slots.borrow(), self.inner.serials.borrow());
+        slots.iter().filter(|(_, slot)| !matches!(slot, Slot::Done(_))).map(|(key, _)| serials[key]).min()
     }
 
     /// Runs `task` in the background, a step at a time, whenever the shard turns.

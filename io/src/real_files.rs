@@ -3,24 +3,24 @@
 use std::ffi::CString;
 use std::fs::File;
 use std::io;
-use std::ops::Range;
+use std::ops::Deref;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, Path};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::event::{PollFd, PollFlags, Timespec};
-use rustix::fs::{AtFlags, Dir, FallocateFlags, FileType, Mode, OFlags};
+use rustix::fs::{Mode, OFlags};
 use rustix::io::{Errno, retry_on_intr};
 use rustix::time::ClockId;
 use slab::Slab;
 
-use crate::backend::{Entry, FileId, Nanos, Op, OpenMode, Presence, Reply};
-use crate::descriptors::{move_above_stdio, reserve_stdio};
-use crate::owner::Owner;
-use crate::stat;
+use crate::backend::{FileId, Nanos, Op, OpenMode, Reply};
+use crate::data_dir::{DataDir, Outcome};
+use crate::descriptors::reserve_stdio;
 use crate::wake::Wake;
 
 /// Permissions of new files, before the process's umask.
@@ -30,50 +30,23 @@ pub(crate) const DIR_MODE: Mode = Mode::from_raw_mode(0o750);
 
 /// The data directory and its open files.
 pub(crate) struct RealFiles {
-    root: OwnedFd,
-    /// Canonical, so that it means the same after a change of the working directory or of a symbolic link.
-    root_path: PathBuf,
-    owner: Option<Owner>,
-    files: Slab<OwnedFd>,
+    dir: Arc<DataDir>,
+    /// Shared with the calls that run on other threads, so that no descriptor closes during its call.
+    files: Slab<Arc<OwnedFd>>,
+}
+
+impl Deref for RealFiles {
+    type Target = Arc<DataDir>;
+
+    fn deref(&self) -> &Arc<DataDir> {
+        &self.dir
+    }
 }
 
 impl RealFiles {
     /// Opens the data directory, which must exist.
     pub(crate) fn open_root(root: &Path) -> io::Result<RealFiles> {
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        reserve_stdio();
-        let fd = retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?;
-        let (root_path, owner) = (std::fs::canonicalize(root)?, Owner::of(fd.as_fd()));
-        Ok(RealFiles { root: fd, root_path, owner, files: Slab::new() })
-    }
-
-    /// See [`Backend::presence`](crate::Backend::presence).
-    pub(crate) fn presence(&self, path: &Path, open: Option<BorrowedFd<'_>>) -> Presence {
-        match path.as_os_str().is_empty() {
-            true => stat::presence(rustix::fs::stat(&self.root_path), Some(self.root())),
-            false => stat::presence(rustix::fs::statat(&self.root, path, AtFlags::empty()), open),
-        }
-    }
-
-    /// Gives a file that was just created to the data directory's owner.
-    pub(crate) fn created(&self, file: BorrowedFd<'_>) {
-        if let Some(owner) = self.owner {
-            owner.give(file);
-        }
-    }
-
-    /// As [`created`](Self::created), for a directory.
-    pub(crate) fn created_dir(&self, path: &CString) -> io::Result<()> {
-        if let Some(owner) = self.owner {
-            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            owner.give(rustix::fs::openat(&self.root, path.as_c_str(), flags, Mode::empty())?.as_fd());
-        }
-        Ok(())
-    }
-
-    /// The data directory.
-    pub(crate) fn root(&self) -> BorrowedFd<'_> {
-        self.root.as_fd()
+        Ok(RealFiles { dir: Arc::new(DataDir::open(root)?), files: Slab::new() })
     }
 
     /// An open file.
@@ -82,175 +55,49 @@ impl RealFiles {
         Ok(fd.as_fd())
     }
 
-    /// Takes a file out of the table; it closes when the result is dropped.
+    /// Takes a file that no call uses out of the table; it closes when the result is dropped.
     pub(crate) fn remove(&mut self, file: FileId) -> io::Result<OwnedFd> {
-        Ok(self.files.try_remove(file.0 as usize).ok_or(Errno::BADF)?)
+        Ok(self.files.try_remove(file.0 as usize).and_then(Arc::into_inner).ok_or(Errno::BADF)?)
+    }
+
+    /// The open file that `op` needs, if there is one. A close takes its file out of the table.
+    pub(crate) fn file_for(&mut self, op: &Op) -> Option<Arc<OwnedFd>> {
+        match op {
+            Op::Close { file } => self.files.try_remove(file.0 as usize),
+            Op::Read { file, .. }
+            | Op::Write { file, .. }
+            | Op::Sync { file }
+            | Op::Allocate { file, .. }
+            | Op::Truncate { file, .. } => self.files.get(file.0 as usize).cloned(),
+            _ => None,
+        }
     }
 
     /// Runs an operation that is neither a read nor a write, on this thread.
     pub(crate) fn run(&mut self, op: Op) -> io::Result<Reply> {
-        match op {
-            Op::Open { path, mode } => {
-                return self.open(&path, mode).map(|(file, len)| Reply::Opened { file, len });
-            }
-            Op::List { path } => return self.list(&path).map(Reply::Listed),
-            Op::Close { file } => drop(self.remove(file)?),
-            Op::Sync { file } => self.sync(file)?,
-            Op::Allocate { file, len } => return self.allocate(file, len),
-            Op::Truncate { file, len } => self.truncate(file, len)?,
-            Op::Rename { from, to } => self.rename(&from, &to)?,
-            Op::Remove { path } => self.remove_path(&path)?,
-            Op::CreateDir { path } => self.create_dir(&path)?,
-            Op::SyncDir { path } => self.sync_dir(&path)?,
-            Op::Read { .. } | Op::Write { .. } => unreachable!("reads and writes have their own path"),
-        }
-        Ok(Reply::Done)
+        let file = self.file_for(&op);
+        let outcome = self.dir.call(op, file)?;
+        self.reply(outcome)
     }
 
-    /// Opens a file.
-    pub(crate) fn open(&mut self, path: &Path, mode: OpenMode) -> io::Result<(FileId, u64)> {
-        let path = file_path(path)?;
-        let flags = open_flags(mode);
-        reserve_stdio();
-        let fd = retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, FILE_MODE))?;
-        self.adopt(fd, mode)
+    /// The reply to a call. A file that the call has opened enters the table.
+    pub(crate) fn reply(&mut self, outcome: Outcome) -> io::Result<Reply> {
+        match outcome {
+            Outcome::Reply(reply) => Ok(reply),
+            Outcome::Opened(fd, len) => Ok(Reply::Opened { file: self.insert(fd)?, len }),
+        }
     }
 
     /// Adds a file that was opened with [`open_flags`] to the table. Returns its id and length.
     pub(crate) fn adopt(&mut self, fd: OwnedFd, mode: OpenMode) -> io::Result<(FileId, u64)> {
-        let fd = move_above_stdio(fd)?;
-        if mode == OpenMode::CreateNew {
-            self.created(fd.as_fd());
-        }
-        let stat = rustix::fs::fstat(&fd)?;
-        if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
-        }
-        use_direct_io(fd.as_fd())?;
+        let (fd, len) = self.dir.prepare(fd, mode)?;
+        Ok((self.insert(fd)?, len))
+    }
+
+    fn insert(&mut self, fd: OwnedFd) -> io::Result<FileId> {
         let id = u32::try_from(self.files.vacant_key()).map_err(|_| Errno::MFILE)?;
-        self.files.insert(fd);
-        Ok((FileId(id), stat.st_size.unsigned_abs()))
-    }
-
-    /// Makes a file's data, length and allocation durable.
-    pub(crate) fn sync(&self, file: FileId) -> io::Result<()> {
-        // `fdatasync` skips only metadata that is not needed to read the data, such as timestamps.
-        let fd = self.get(file)?;
-        Ok(retry_on_intr(|| rustix::fs::fdatasync(fd))?)
-    }
-
-    /// Reserves space so that a file is at least `len` bytes long.
-    pub(crate) fn allocate(&self, file: FileId, len: u64) -> io::Result<Reply> {
-        let fd = self.get(file)?;
-        if len == 0 {
-            return Ok(Reply::Done);
-        }
-        match retry_on_intr(|| rustix::fs::fallocate(fd, FallocateFlags::empty(), 0, len)) {
-            Err(Errno::OPNOTSUPP | Errno::NOSYS) => extend(fd, len),
-            result => Ok(result.map(|()| Reply::Done)?),
-        }
-    }
-
-    /// Whether the file has another hard link. Also true if `stat` fails.
-    pub(crate) fn has_other_links(&self, path: &Path) -> bool {
-        !rustix::fs::statat(&self.root, path, AtFlags::empty()).is_ok_and(|stat| stat.st_nlink <= 1)
-    }
-
-    /// Frees a range of a file's blocks.
-    pub(crate) fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
-        let (path, flags) = (file_path(path)?, open_flags(OpenMode::ReadWrite));
-        reserve_stdio();
-        let fd = retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, FILE_MODE))?;
-        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-        Ok(retry_on_intr(|| rustix::fs::fallocate(&fd, flags, range.start, range.end - range.start))?)
-    }
-
-    /// Sets the length of a file.
-    pub(crate) fn truncate(&self, file: FileId, len: u64) -> io::Result<()> {
-        let fd = self.get(file)?;
-        Ok(retry_on_intr(|| rustix::fs::ftruncate(fd, len))?)
-    }
-
-    /// Renames a file or directory, replacing the target.
-    pub(crate) fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let (from, to) = (file_path(from)?, file_path(to)?);
-        Ok(retry_on_intr(|| rustix::fs::renameat(&self.root, from.as_c_str(), &self.root, to.as_c_str()))?)
-    }
-
-    /// Removes a file.
-    pub(crate) fn remove_path(&self, path: &Path) -> io::Result<()> {
-        let path = file_path(path)?;
-        Ok(retry_on_intr(|| rustix::fs::unlinkat(&self.root, path.as_c_str(), AtFlags::empty()))?)
-    }
-
-    /// Creates a directory, if there is none.
-    pub(crate) fn create_dir(&self, path: &Path) -> io::Result<()> {
-        let path = file_path(path)?;
-        match retry_on_intr(|| rustix::fs::mkdirat(&self.root, path.as_c_str(), DIR_MODE)) {
-            Err(Errno::EXIST) => self.is_dir(&path),
-            Err(errno) => Err(errno.into()),
-            Ok(()) => self.created_dir(&path),
-        }
-    }
-
-    /// After `mkdirat` found that `path` exists: `Ok` if it is a directory, else `AlreadyExists`.
-    pub(crate) fn is_dir(&self, path: &CString) -> io::Result<()> {
-        let stat = rustix::fs::statat(&self.root, path.as_c_str(), AtFlags::empty())?;
-        match FileType::from_raw_mode(stat.st_mode) {
-            FileType::Directory => Ok(()),
-            _ => Err(Errno::EXIST.into()),
-        }
-    }
-
-    /// Opens a directory, to sync or list it.
-    pub(crate) fn open_dir(&self, path: &Path) -> io::Result<OwnedFd> {
-        let path = dir_path(path)?;
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        reserve_stdio();
-        Ok(retry_on_intr(|| rustix::fs::openat(&self.root, path.as_c_str(), flags, Mode::empty()))?)
-    }
-
-    /// Makes the names in a directory durable.
-    pub(crate) fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        let dir = self.open_dir(path)?;
-        Ok(retry_on_intr(|| rustix::fs::fsync(&dir))?)
-    }
-
-    /// The names in a directory, sorted.
-    pub(crate) fn list(&self, path: &Path) -> io::Result<Vec<Entry>> {
-        let dir = self.open_dir(path)?;
-        let mut entries = Vec::new();
-        for found in Dir::read_from(&dir)? {
-            let found = found?;
-            let name = found.file_name();
-            if matches!(name.to_bytes(), b"." | b"..") {
-                continue;
-            }
-            // A link that can't be followed must not hide the rest of the directory.
-            let followed = match rustix::fs::statat(&dir, name, AtFlags::empty()) {
-                Err(Errno::LOOP | Errno::ACCESS | Errno::NOTDIR) => {
-                    rustix::fs::statat(&dir, name, AtFlags::SYMLINK_NOFOLLOW)
-                }
-                followed => followed,
-            };
-            let stat = match followed {
-                // Removed since the directory was read.
-                Err(Errno::NOENT) => continue,
-                stat => stat?,
-            };
-            let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
-            let len = if is_dir { 0 } else { stat.st_size.unsigned_abs() };
-            entries.push(Entry { name: name.to_string_lossy().into_owned(), len, is_dir });
-        }
-        entries.sort_unstable();
-        Ok(entries)
-    }
-
-    /// The bytes that an unprivileged user may still write, if the file system reports them.
-    pub(crate) fn free_bytes(&self) -> Option<u64> {
-        let stat = rustix::fs::fstatvfs(&self.root).ok()?;
-        // Some memory file systems report no block counts.
-        (stat.f_blocks > 0).then(|| stat.f_bavail.saturating_mul(stat.f_frsize))
+        self.files.insert(Arc::new(fd));
+        Ok(FileId(id))
     }
 }
 
@@ -263,24 +110,6 @@ pub(crate) fn open_flags(mode: OpenMode) -> OFlags {
             OpenMode::ReadWrite => OFlags::RDWR,
             OpenMode::CreateNew => OFlags::RDWR | OFlags::CREATE | OFlags::EXCL,
         }
-}
-
-/// Switches to direct I/O where the file system has it.
-fn use_direct_io(fd: BorrowedFd<'_>) -> io::Result<()> {
-    static SAID: AtomicBool = AtomicBool::new(false);
-    let flags = rustix::fs::fcntl_getfl(fd)?;
-    match rustix::fs::fcntl_setfl(fd, flags | OFlags::DIRECT) {
-        Err(Errno::INVAL | Errno::OPNOTSUPP) => {
-            if !SAID.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    "the file system does not support direct I/O; using the page cache, which is as durable \
-                     but slower"
-                );
-            }
-            Ok(())
-        }
-        result => Ok(result?),
-    }
 }
 
 /// The fallback for a file system without `fallocate`: extends the file without reserving space.
@@ -472,8 +301,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut files = RealFiles::open_root(dir.path()).unwrap();
         files.create_dir(Path::new("d")).unwrap();
-        assert!(files.open(Path::new("d"), OpenMode::Read).is_err());
-        files.open(Path::new("f"), OpenMode::CreateNew).unwrap();
+        assert!(files.run(Op::Open { path: "d".into(), mode: OpenMode::Read }).is_err());
+        files.run(Op::Open { path: "f".into(), mode: OpenMode::CreateNew }).unwrap();
         let error = files.create_dir(Path::new("f")).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
     }

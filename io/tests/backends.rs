@@ -43,6 +43,14 @@ fn blocking_blocking(case: Case<BlockingBackend>) {
     parking(case, |root| BlockingBackend::open(root, CommitStrategy::Blocking));
 }
 
+fn blocking_polling(case: Case<BlockingBackend>) {
+    polling(case, |root| BlockingBackend::open(root, CommitStrategy::Dsync));
+}
+
+fn blocking_without_threads(case: Case<BlockingBackend>) {
+    parking(case, BlockingBackend::without_threads);
+}
+
 fn in_memory(case: Case<MemoryBackend>) {
     parking(case, |_| MemoryBackend::new());
 }
@@ -57,6 +65,8 @@ contract!(blocking_dsync);
 contract!(blocking_write_then_sync);
 contract!(blocking_hybrid);
 contract!(blocking_blocking);
+contract!(blocking_polling);
+contract!(blocking_without_threads);
 
 mod real_time {
     use super::*;
@@ -71,6 +81,8 @@ mod real_time {
     contract!(@real_time blocking_write_then_sync);
     contract!(@real_time blocking_hybrid);
     contract!(@real_time blocking_blocking);
+    contract!(@real_time blocking_polling);
+    contract!(@real_time blocking_without_threads);
 }
 
 #[test]

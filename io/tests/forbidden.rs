@@ -172,3 +172,13 @@ fn without_fallocate_a_file_still_grows() {
         assert_eq!(reactor.block_on(reactor.list("")).unwrap()[0].len, 3 * BLOCK as u64);
     });
 }
+
+#[test]
+fn without_threads_the_shard_makes_its_calls_itself() {
+    in_child(|| {
+        forbid([(libc::SYS_clone, vec![]), (libc::SYS_clone3, vec![])], libc::EAGAIN);
+        assert!(std::thread::Builder::new().spawn(|| ()).is_err());
+        let dir = tempfile::tempdir().unwrap();
+        commit(BlockingBackend::open(dir.path(), CommitStrategy::Dsync).unwrap()).unwrap();
+    });
+}

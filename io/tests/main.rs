@@ -8,3 +8,4 @@ mod forbidden;
 mod glommio;
 mod killed;
 mod sim;
+mod workers;

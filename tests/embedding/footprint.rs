@@ -1,4 +1,4 @@
-//! A small log takes little memory and one thread, and opens without reading its unused space.
+//! A small log takes little memory and, while idle, one thread, and opens without reading its unused space.
 
 use thalweg::config::CommitSetting;
 use thalweg::{Config, Engine, PartitionConfig, ReadFrom};
@@ -15,6 +15,21 @@ fn status(name: &str) -> u64 {
 
 fn resident_bytes() -> u64 {
     status("RssAnon:") << 10
+}
+
+/// The number of threads once the I/O workers have ended, as they do when their logs are idle.
+fn settled_threads() -> u64 {
+    let is_worker = |thread: std::io::Result<std::fs::DirEntry>| {
+        let name = std::fs::read_to_string(thread.unwrap().path().join("comm")).unwrap_or_default();
+        ["thalweg-commit", "thalweg-read", "thalweg-io"].contains(&name.trim())
+    };
+    for _ in 0..1200 {
+        if !std::fs::read_dir("/proc/self/task").unwrap().any(is_worker) {
+            break;
+        }
+        std::thread::sleep(std::time::Duration::from_millis(100));
+    }
+    status("Threads:")
 }
 
 fn open_with_records(config: Config, count: usize) -> Engine {
@@ -51,10 +66,10 @@ fn a_small_log_takes_a_mebibyte_and_a_thread() {
     let open = |tenant: u64| open_with_records(Config::small(directory.path().join(tenant.to_string())), 1);
     // The first pays for what all of them share.
     let _first = open(LOGS);
-    let (memory, threads) = (resident_bytes(), status("Threads:"));
+    let (memory, threads) = (resident_bytes(), settled_threads());
     let _logs = Vec::from_iter((0..LOGS).map(open));
     assert!(resident_bytes() - memory <= LOGS * MIB, "{} B", resident_bytes() - memory);
-    assert!(status("Threads:") <= threads + LOGS);
+    assert!(settled_threads() <= threads + LOGS);
 }
 
 #[test]

@@ -29,7 +29,7 @@ pub(crate) fn unit(host: &Host) -> Result<Finding, Unseen> {
         .any(|calls| calls.split_whitespace().any(|call| call == "@aio" || call.starts_with("io_uring")));
     let finding = if forbidden {
         Finding::warn("forbids io_uring", "its SystemCallFilter blocks the io_uring system calls")
-            .measured("the engine falls back to blocking calls: more CPU time, and no concurrent I/O")
+            .measured("the engine falls back to worker threads, which take more CPU time")
     } else if !locks_freely(&last)
         && last("LimitMEMLOCK").and_then(size).is_none_or(|limit| limit < locked_bytes(host))
     {

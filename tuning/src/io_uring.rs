@@ -22,8 +22,7 @@ pub(crate) fn usable(host: &Host) -> Result<Finding, Unseen> {
         Err(reason) => reason,
     };
     let finding = Finding::warn("can't be used", reason.as_str()).measured(
-        "the engine falls back to blocking calls: the same latency for single requests, more CPU time, \
-         and no concurrent I/O",
+        "the engine falls back to worker threads: more CPU time, and a little latency on a fast disk",
     );
     Ok(if disabled > 0 {
         finding.by_hand("sysctl -w kernel.io_uring_disabled=0").advice(

@@ -48,8 +48,8 @@ pub struct BrokerOptions {
     ///
     /// See [`Log::set_io_policy`].
     pub io_policy: IoPolicy,
-    /// Whether the whole tail cache is made resident at the start. By default it grows on demand, and without
-    /// io_uring a commit now and then waits for a page.
+    /// Whether the whole tail cache is made resident at the start. By default it grows on demand, and a
+    /// commit may now and then wait for a page.
     ///
     /// See [`Log::prefault_cache`].
     pub prefault_cache: bool,

@@ -157,7 +157,7 @@ impl Engine {
             tracing::warn!(reason, "io_uring is unavailable; shards fall back to blocking I/O");
         }
         let superblock = {
-            let backend = BlockingBackend::open(&root, CommitStrategy::Dsync).map_err(io)?;
+            let backend = BlockingBackend::without_threads(&root).map_err(io)?;
             let reactor = Reactor::new(backend).erased();
             match writes {
                 true => reactor.block_on(superblock(&reactor, &config))?,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use thalweg_io::boot::{self, BackendKind};
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::{Backend, Bell, BlockingBackend, DirLock, Nanos, Reactor};
+use thalweg_io::{Backend, Bell, DirLock, Nanos, Reactor};
 
 use crate::api::engine::make_log;
 use crate::api::log::Log;
@@ -23,7 +23,7 @@ use crate::probe::{CommitChoice, settle};
 use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_atomic, superblock};
 use crate::recovery::recover::{Recovering, RecoveryReport, ShardPlace};
 use crate::scheduler::Device;
-use crate::shard::thread::{finish_open, open_ring};
+use crate::shard::thread::{finish_open, open_blocking, open_ring};
 use crate::shard::turn::Shard;
 
 /// How long closing inside an executor waits for an unresponsive device, µs.
@@ -154,7 +154,7 @@ impl OwnedShard {
         };
         let reactor = match ring {
             Some(backend) => Reactor::new(backend).erased(),
-            None => Reactor::new(BlockingBackend::open(&root, strategy).map_err(io)?).erased(),
+            None => Reactor::new(open_blocking(&root, strategy, &lock).map_err(io)?).erased(),
         };
         let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?;
         settled.store(&root);

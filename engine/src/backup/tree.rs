@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use thalweg_io::lock::LOCK_FILE;
 use thalweg_io::staging::StagingBackend;
 use thalweg_io::{
-    AlignedBuf, BLOCK, Backend, BlockingBackend, CommitStrategy, Durability, Entry, FileId, Op, OpenMode,
-    Reactor,
+    AlignedBuf, BLOCK, Backend, BlockingBackend, Durability, Entry, FileId, Op, OpenMode, Reactor,
 };
 
 use crate::backup::BackupError;
@@ -23,7 +22,7 @@ pub(crate) struct Tree<B: Backend> {
 }
 
 pub(super) fn open_tree(root: &Path) -> Result<Tree<BlockingBackend>, BackupError> {
-    let opened = BlockingBackend::open(root, CommitStrategy::Dsync);
+    let opened = BlockingBackend::without_threads(root);
     let backend = opened.map_err(|source| BackupError::Io { path: root.to_owned(), source })?;
     Ok(Tree { reactor: Reactor::new(backend), root: root.to_owned() })
 }

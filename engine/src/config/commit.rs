@@ -11,8 +11,8 @@ pub struct CommitConfig {
     /// io_uring, `blocking` means `dsync`, and `hybrid` means `write_then_sync`.
     pub strategy: CommitSetting,
     /// The I/O timeout for a commit. When it expires the shard stops, and pending appends may or may not be
-    /// stored. The default is Linux's timeout for SCSI disks. It has no effect with the strategies `hybrid`
-    /// and `blocking`, or with the blocking backend, which commit on the shard's own thread.
+    /// stored. The default is Linux's timeout for SCSI disks. It has no effect if io_uring is used with the
+    /// strategy `hybrid` or `blocking`, which wait for the disk on the shard's own thread.
     ///
     /// The setting is named `io_timeout_ms`, and also accepts the name of this field.
     #[serde(alias = "io_timeout_ms")]

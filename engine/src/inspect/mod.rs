@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use thalweg_io::lock::LockError;
-use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor};
+use thalweg_io::{BlockingBackend, DirLock, OpenMode, Reactor};
 
 use crate::files::names::file_number;
 use crate::ids::FileNumber;
@@ -118,7 +118,7 @@ fn open(data_dir: &Path, access: Access) -> Result<(DirLock, Reactor), InspectEr
         Access::Look => DirLock::acquire_shared(data_dir, LOCK_TIMEOUT)?,
         Access::Change => DirLock::acquire(data_dir, LOCK_TIMEOUT)?,
     };
-    let backend = BlockingBackend::open(data_dir, CommitStrategy::Dsync).map_err(io)?;
+    let backend = BlockingBackend::without_threads(data_dir).map_err(io)?;
     Ok((lock, Reactor::new(backend).erased()))
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use thalweg_io::boot::{self, Chosen, Unavailable};
 use thalweg_io::lock::LockError;
-use thalweg_io::{BlockingBackend, CommitStrategy, Device, DirLock, Reactor, pin};
+use thalweg_io::{BlockingBackend, Device, DirLock, Reactor, pin};
 
 use crate::config::{Config, ConfigError};
 use crate::probe::choose::{Choice, DECIDING, Figures, choose};
@@ -127,7 +127,7 @@ pub fn probe(
 /// An I/O error, or the directory is already locked.
 pub(super) fn hold(root: &Path) -> Result<(Reactor, Option<DirLock>), ProbeError> {
     let failed = |source| ProbeError::Io { path: root.to_owned(), source };
-    let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync).map_err(failed)?).erased();
+    let reactor = Reactor::new(BlockingBackend::without_threads(root).map_err(failed)?).erased();
     // A corrupt superblock also marks a data directory: a log is stored here.
     let is_data_dir = !matches!(reactor.block_on(superblock::read(&reactor)), Ok(None));
     let lock = if is_data_dir { Some(DirLock::acquire(root, LOCK_TIMEOUT)?) } else { None };

@@ -89,13 +89,13 @@ impl Settled {
 
 /// Writes a profile into the data directory `root`.
 pub(super) fn store(root: &Path, profile: &DeviceProfile) -> io::Result<()> {
-    let reactor = Reactor::new(BlockingBackend::open(root, CommitStrategy::Dsync)?).erased();
+    let reactor = Reactor::new(BlockingBackend::without_threads(root)?).erased();
     reactor.block_on(profile::write(&reactor, profile))
 }
 
 fn find_out(conditions: Conditions<'_>) -> io::Result<Settled> {
     let device = Device::of(conditions.root)?;
-    let reactor = Reactor::new(BlockingBackend::open(conditions.root, CommitStrategy::Dsync)?).erased();
+    let reactor = Reactor::new(BlockingBackend::without_threads(conditions.root)?).erased();
     let found = reactor.block_on(stored(&reactor));
     let fits = |profile: &&DeviceProfile| profile.fits(&device, conditions.kind, conditions.poll_us);
     let stored = found.as_ref().filter(fits);

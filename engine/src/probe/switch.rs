@@ -14,7 +14,7 @@ pub(super) enum Switch {
 }
 
 impl Switch {
-    /// Opens a backend. The io_uring workers are restricted to `worker_cores`, unless that is empty.
+    /// Opens a backend. Its workers are restricted to `worker_cores`, unless that is empty.
     pub(super) fn open(
         kind: BackendKind,
         root: &Path,
@@ -27,7 +27,11 @@ impl Switch {
                 keep_workers_off(&mut backend, worker_cores);
                 Switch::Uring(Reactor::new(backend))
             }
-            BackendKind::Blocking => Switch::Blocking(Reactor::new(BlockingBackend::open(root, strategy)?)),
+            BackendKind::Blocking => {
+                let mut backend = BlockingBackend::open(root, strategy)?;
+                backend.set_worker_cores(worker_cores);
+                Switch::Blocking(Reactor::new(backend))
+            }
         })
     }
 

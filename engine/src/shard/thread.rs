@@ -89,8 +89,11 @@ pub(crate) fn run(start: ThreadStart) {
         },
         BackendKind::Blocking => {}
     }
-    match BlockingBackend::open(root, strategy) {
-        Ok(backend) => run_on(Reactor::new(backend).erased(), start),
+    match open_blocking(root, strategy, &start.lock) {
+        Ok(mut backend) => {
+            backend.set_worker_cores(&others);
+            run_on(Reactor::new(backend).erased(), start);
+        }
         Err(error) => drop(start.channels.read.send(Err(failed(error)))),
     }
 }
@@ -99,6 +102,17 @@ pub(crate) fn run(start: ThreadStart) {
 /// the ring keeps the lock until that write has completed.
 pub(crate) fn open_ring(root: &Path, strategy: CommitStrategy, lock: &DirLock) -> io::Result<UringBackend> {
     let mut backend = UringBackend::open(root, strategy)?;
+    backend.hold(lock.as_fd())?;
+    Ok(backend)
+}
+
+/// Opens a blocking backend that holds the directory's lock until its threads have ended.
+pub(crate) fn open_blocking(
+    root: &Path,
+    strategy: CommitStrategy,
+    lock: &DirLock,
+) -> io::Result<BlockingBackend> {
+    let mut backend = BlockingBackend::open(root, strategy)?;
     backend.hold(lock.as_fd())?;
     Ok(backend)
 }

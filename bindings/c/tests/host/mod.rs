@@ -84,6 +84,8 @@ fn the_host_receives_a_signal_that_it_blocks_after_opening() {
     let host = fork(|| {
         let (engine, _) = open(config(dir.path()));
         engine.share_tail(0).unwrap();
+        let small = tempfile::tempdir().unwrap();
+        let _with_workers = open(Config::small(small.path()));
         let _others = (attach(dir.path()), Engine::open_in_memory(Config::small("memory")).unwrap());
         // SAFETY: the pointers are valid, and the empty set is all zeros.
         unsafe {
@@ -282,6 +284,11 @@ fn a_child_keeps_no_lock_after_its_parent_has_closed_the_log_or_was_killed() {
     if ran_in_child() {
         return;
     }
+    child_keeps_no_lock(config);
+    child_keeps_no_lock(|dir| Config::small(dir));
+}
+
+fn child_keeps_no_lock(config: fn(&Path) -> Config) {
     let dir = tempfile::tempdir().unwrap();
     let [(mut started, mut start), (mut stopped, mut stop)] = [(); 2].map(|()| pipe().unwrap());
     let parent = fork(|| {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use thalweg_io::shared::RingReader;
-use thalweg_io::{BlockingBackend, CommitStrategy, DirIdentity, Reactor};
+use thalweg_io::{BlockingBackend, DirIdentity, Reactor};
 
 use super::ring_name;
 use crate::config::Config;
@@ -17,7 +17,7 @@ use crate::superblock::Superblock;
 
 /// A reactor for the calling thread.
 pub(super) fn reactor(root: &Path) -> Result<Reactor, OpenError> {
-    let backend = BlockingBackend::open(root, CommitStrategy::Dsync);
+    let backend = BlockingBackend::without_threads(root);
     Ok(Reactor::new(backend.map_err(|source| OpenError::Io { path: root.to_owned(), source })?).erased())
 }
 
