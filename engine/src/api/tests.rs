@@ -4,6 +4,7 @@ mod accepting;
 mod atomics;
 mod closing;
 mod following;
+mod hanging;
 mod reading;
 mod retaining;
 mod viewing;

@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use thalweg_io::Nanos;
 
-use crate::append::committer::Committer;
+use crate::append::committer::{Committer, NextGroup};
 use crate::append::formed::{Formed, InFlight, Writer};
 use crate::append::pipeline::Pipeline;
 use crate::append::planted;
-use crate::append::watchdog::IoStatus;
+use crate::append::watchdog::{IoStatus, Watched};
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Completed, Origin};
 use crate::state::State;
@@ -76,34 +76,48 @@ impl Committer {
         self.core.scheduler.completed(&Completed { origin, start: time.start, end: time.end, bytes });
     }
 
-    /// Stops the shard if a write has not completed within `commit.io_timeout_ms`. The groups in flight may
-    /// or may not be stored. Their callers get an error that says so, instead of waiting forever.
+    /// Stops the shard if appends have waited for the same I/O for `commit.io_timeout_ms`. The groups in
+    /// flight may or may not be stored. Their callers get an error that says so, instead of waiting forever.
     pub(crate) fn check_io_timeout(&mut self, now: Nanos) -> bool {
-        let Some(oldest) = self.in_flight.front() else { return false };
-        let group = oldest.formed.number;
-        match self.watchdog.check(group, now) {
-            IoStatus::Pending => false,
-            IoStatus::Slow => {
+        let watched = self.watched();
+        let (shard, ms) = (self.core.shard.0, self.watchdog.slow_ms());
+        match (self.watchdog.check(watched, now), watched) {
+            (IoStatus::Pending, _) | (_, None) => {}
+            (IoStatus::Slow, Some(Watched::Group(group))) => {
                 self.core.metrics.borrow_mut().groups_overdue += 1;
-                let (shard, ms) = (self.core.shard.0, self.watchdog.slow_ms());
                 tracing::warn!(
                     shard,
                     %group,
                     ms,
                     "a commit is slow to complete; check the device's health and load"
                 );
-                false
             }
-            IoStatus::TimedOut => {
-                let Some(InFlight { formed, .. }) = self.in_flight.pop_front() else { return false };
+            (IoStatus::Slow, Some(Watched::Operation(_))) => {
+                tracing::warn!(shard, ms, "appends wait for slow I/O; check the device's health and load");
+            }
+            (IoStatus::TimedOut, Some(watched)) => {
+                let what = match watched {
+                    Watched::Group(group) => format!("commit group {group}"),
+                    Watched::Operation(_) => "background work that appends wait for".to_owned(),
+                };
+                let formed = self.in_flight.pop_front().map(|flight| flight.formed).unwrap_or_default();
                 let ms = self.core.config.commit.stuck_ms;
-                self.stop(
-                    formed,
-                    &format!("commit group {group}: I/O timed out after {ms} ms (commit.io_timeout_ms)"),
-                );
-                true
+                self.stop(formed, &format!("{what}: I/O timed out after {ms} ms (commit.io_timeout_ms)"));
+                return true;
             }
         }
+        false
+    }
+
+    /// The I/O that appends are waiting for.
+    fn watched(&self) -> Option<Watched> {
+        if let Some(oldest) = self.in_flight.front() {
+            return Some(Watched::Group(oldest.formed.number));
+        }
+        let is_held_up = self.next_group == NextGroup::Blocked || self.extending.is_some();
+        let are_waiting = (is_held_up && !self.core.state().arrivals.is_empty())
+            || (self.is_proving() && !self.durable.is_empty());
+        are_waiting.then(|| self.core.reactor.oldest_in_flight()).flatten().map(Watched::Operation)
     }
 
     /// Halts the shard, and fails `formed` and all other unpublished groups.

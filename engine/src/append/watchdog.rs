@@ -1,4 +1,4 @@
-//! The I/O timeout of a commit group: the shard first warns, and then stops and fails its callers.
+//! The I/O timeout of appends: the shard first warns, and then stops and fails its callers.
 
 use thalweg_io::Nanos;
 
@@ -8,15 +8,24 @@ use crate::ids::GroupNumber;
 /// machine is not mistaken for a slow device.
 const CHECKS: u64 = 10;
 
-/// How long the oldest group in flight has waited.
+/// The I/O that appends are waiting for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Watched {
+    /// The oldest group in flight.
+    Group(GroupNumber),
+    /// The reactor's oldest operation, while the next group waits for background work, such as a WAL file.
+    Operation(u64),
+}
+
+/// How long appends have waited for the same I/O.
 pub(crate) struct Watchdog {
     timeout_ns: u64,
-    group: GroupNumber,
+    watched: Option<Watched>,
     checked: Nanos,
     waited_ns: u64,
 }
 
-/// The result of checking the oldest group in flight.
+/// The result of a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IoStatus {
     /// Nothing new to report.
@@ -30,13 +39,13 @@ pub(crate) enum IoStatus {
 impl Watchdog {
     pub(crate) fn new(stuck_ms: u32) -> Watchdog {
         let timeout_ns = u64::from(stuck_ms) * 1_000_000;
-        Watchdog { timeout_ns, group: GroupNumber(0), checked: Nanos(0), waited_ns: 0 }
+        Watchdog { timeout_ns, watched: None, checked: Nanos(0), waited_ns: 0 }
     }
 
-    /// Checks `group`, which is the oldest in flight at `now`.
-    pub(crate) fn check(&mut self, group: GroupNumber, now: Nanos) -> IoStatus {
-        if self.group != group {
-            (self.group, self.waited_ns) = (group, 0);
+    /// Checks the I/O that appends are waiting for at `now`, if there is any.
+    pub(crate) fn check(&mut self, watched: Option<Watched>, now: Nanos) -> IoStatus {
+        if self.watched != watched || watched.is_none() {
+            (self.watched, self.waited_ns) = (watched, 0);
             self.checked = now;
             return IoStatus::Pending;
         }
@@ -56,6 +65,11 @@ impl Watchdog {
         self.checked.max(sent).plus_us(self.timeout_ns / CHECKS / 1000)
     }
 
+    /// When to next check the background operation that appends are waiting for.
+    pub(crate) fn next_operation_check(&self) -> Option<Nanos> {
+        matches!(self.watched, Some(Watched::Operation(_))).then(|| self.next_check(self.checked))
+    }
+
     /// The time after which a group counts as slow, ms.
     pub(crate) fn slow_ms(&self) -> u64 {
         self.timeout_ns / CHECKS / 1_000_000
@@ -71,7 +85,10 @@ mod tests {
     /// Checks group 1 at each of these times.
     fn checks(seconds: &[u64]) -> Vec<IoStatus> {
         let mut watchdog = Watchdog::new(30_000);
-        seconds.iter().map(|at| watchdog.check(GroupNumber(1), Nanos(at * SECOND))).collect()
+        seconds
+            .iter()
+            .map(|at| watchdog.check(Some(Watched::Group(GroupNumber(1))), Nanos(at * SECOND)))
+            .collect()
     }
 
     #[test]
@@ -95,7 +112,7 @@ mod tests {
         for group in 1..100 {
             for second in 0..3 {
                 let now = Nanos((group * 3 + second) * SECOND);
-                assert_eq!(watchdog.check(GroupNumber(group), now), IoStatus::Pending);
+                assert_eq!(watchdog.check(Some(Watched::Group(GroupNumber(group))), now), IoStatus::Pending);
             }
         }
     }

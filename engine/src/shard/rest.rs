@@ -52,6 +52,7 @@ impl Shard {
         if state.halted.is_some() {
             return device;
         }
+        let device = device.or(self.committer.watchdog.next_operation_check());
         let linger = state.arrivals.front().filter(|_| self.committer.in_flight.is_empty());
         let linger = linger.map(|queued| queued.since.plus_us(self.committer.linger_us()));
         let held_until = self.committer.resume_at().max(self.committer.gathers_until().unwrap_or_default());
