@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use serde::Serialize;
-use thalweg::probe::{self, Budget, Device, Figures, ProbeError, ProbeReport, Sampler};
+use thalweg::probe::{self, Budget, CommitStrategy, Device, Figures, ProbeError, ProbeReport, Sampler};
 
 use self::reading::Reading;
 use self::sizes::Sizes;
@@ -53,6 +53,8 @@ struct JsonReport<'a> {
     in_flight: u8,
     why: &'a str,
     stored: bool,
+    /// Whether the strategy has won by more than chance, so that `auto` uses it.
+    clear: bool,
     /// Whether the machine does too much else for the figures to be trusted.
     noisy: bool,
     /// What the rounds leave open about the median that decided, as a part of it.
@@ -186,6 +188,7 @@ fn json<'a>(report: &'a ProbeReport, reading: &'a Reading, sizes: Option<&'a Siz
         in_flight: profile.in_flight,
         why: &report.why,
         stored: report.stored,
+        clear: report.is_clear(),
         noisy: report.doubt().is_some(),
         spread: report.deciding().map(|figures| figures.spread),
         before: report
@@ -250,8 +253,15 @@ fn change(times: f64) -> &'static str {
 }
 
 fn profile_file(report: &ProbeReport) -> String {
+    let auto = match (report.is_clear(), report.profile.way.strategy) {
+        (false, _) => "uses dsync, because there is no clear winner".to_owned(),
+        (true, blocks @ (CommitStrategy::Hybrid | CommitStrategy::Blocking)) => {
+            format!("now uses {blocks}, with which commit.io_timeout_ms has no effect")
+        }
+        (true, strategy) => format!("uses {strategy}"),
+    };
     match report.stored {
-        true => format!("in {}", probe::DEVICE_NAME),
+        true => format!("in {}; the strategy auto {auto}", probe::DEVICE_NAME),
         false => "nowhere: this is not a data directory yet".to_owned(),
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use thalweg::config::CommitSetting;
+use thalweg::probe::{Budget, probe};
 use thalweg::{AppendError, Config, DeadlineError, OwnedShard, Partition};
 use thalweg_tests::Directory;
 
@@ -44,8 +45,12 @@ fn the_first_append_is_judged_by_the_devices_profile() {
     let directory = Directory::new();
     let mut config = Config::small(directory.path());
     config.commit.strategy = CommitSetting::Auto;
+    OwnedShard::open(config.clone()).unwrap().close().unwrap();
+    probe(&config, Budget::OPENING, &mut |_| {}).unwrap();
     let (shard, p) = reopened(config);
-    let profiled = shard.commit().unwrap().profile.as_ref().unwrap().chosen().unwrap();
+    let commit = shard.commit().unwrap();
+    let mut measured = commit.profile.as_ref().unwrap().commits.iter();
+    let profiled = measured.find(|each| each.way.strategy == commit.strategy).unwrap();
     let median = Duration::from_nanos(profiled.p50_ns.into());
     // The record's bytes add less than this at the lowest bandwidth that the forecast assumes.
     assert!(refused(&p, median) < median + Duration::from_micros(200));

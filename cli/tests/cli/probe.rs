@@ -9,7 +9,7 @@ use crate::home::Home;
 
 const STRATEGIES: [&str; 4] = ["dsync", "write_then_sync", "hybrid", "blocking"];
 
-/// A home whose engine finds out how to commit.
+/// A home whose engine has the strategy `auto`.
 fn automatic(wal_file_bytes: u64) -> Home {
     let home = Home::new();
     home.write("config.toml", format!("wal.file_bytes = {wal_file_bytes}\ncache.bytes = 16777216\n"));
@@ -42,41 +42,27 @@ fn events(home: &Home, args: &str) -> String {
 }
 
 #[test]
-fn a_new_directory_is_measured_and_keeps_what_was_found() {
+fn a_new_directory_commits_with_dsync_and_is_not_measured() {
     let home = automatic(4 << 20);
     let said = events(&home, "log create a");
-    assert!(said.contains("commit strategy chosen") && said.contains(" takes "), "{said}");
-    assert_eq!(names(&home, "data"), ["DEVICE", "LOCK", "SUPERBLOCK", "shard-0"]);
-    let found = profile(&home);
-    assert_eq!((&found["kind"], &found["poll_us"]), (&"device".into(), &500.into()));
-    assert!(STRATEGIES.contains(&found["strategy"].as_str().unwrap()), "{found}");
-    let before = measured_ms(&home);
-    assert!(events(&home, "log append a one").contains("measured before"));
-    assert_eq!(measured_ms(&home), before);
-    assert_eq!(home.run("verify").quiet().lines().last(), Some("no corruption found"));
+    assert!(said.contains("commit strategy chosen") && said.contains("strategy=dsync"), "{said}");
+    assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
 }
 
 #[test]
-fn a_profile_that_is_damaged_or_of_another_device_is_measured_again() {
+fn a_profile_that_is_damaged_or_of_another_device_is_ignored() {
     let home = automatic(4 << 20);
     home.run("log create a").quiet();
-    let (path, first) = (home.path("data/DEVICE"), measured_ms(&home));
-    let good = fs::read(&path).unwrap();
+    // The golden profile is of a device that nobody has, on which `hybrid` has won.
+    let good = fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/device_v1.bin")).unwrap();
     let mut bad = good.clone();
     bad[100] ^= 1;
-    fs::write(&path, bad).unwrap();
-    assert!(events(&home, "log append a one").contains("DEVICE can't be read"));
-    let second = measured_ms(&home);
-    assert!(second > first);
-
-    fs::write(&path, b"").unwrap();
-    assert!(events(&home, "log append a one").contains("DEVICE can't be read"));
-
-    // The golden profile is of a device that nobody has.
-    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/device_v1.bin");
-    fs::copy(golden, &path).unwrap();
-    assert!(events(&home, "log append a one").contains("a different device"));
-    assert!(measured_ms(&home) > second);
+    let unreadable = "DEVICE can't be read";
+    for (bytes, words) in [(bad, unreadable), (Vec::new(), unreadable), (good, "a different device")] {
+        fs::write(home.path("data/DEVICE"), bytes).unwrap();
+        let said = events(&home, "log append a one");
+        assert!(said.contains(words) && said.contains("strategy=dsync"), "{said}");
+    }
 }
 
 #[test]
@@ -128,6 +114,7 @@ fn a_probe_of_any_directory_shows_every_strategy_and_leaves_nothing() {
 fn a_data_directory_keeps_the_probe_unless_somebody_has_it_open() {
     let home = automatic(4 << 20);
     home.run("log create a").quiet();
+    assert!(home.run("probe --seconds 1").quiet().contains("in DEVICE; the strategy auto "));
     let (first, chosen) = (measured_ms(&home), profile(&home));
     let report = home.run("probe --seconds 1 --json").json().remove(0);
     assert_eq!((&report["stored"], &report["before"]["measured_ms"]), (&true.into(), &first.into()));
@@ -139,6 +126,10 @@ fn a_data_directory_keeps_the_probe_unless_somebody_has_it_open() {
     assert!(spread <= 0.1 || report["noisy"] == true, "{report}");
     assert!(measured_ms(&home) > first);
     assert_eq!(profile(&home)["strategy"], report["strategy"]);
+    let used = if report["clear"] == true { report["strategy"].as_str().unwrap() } else { "dsync" };
+    let said = events(&home, "log append a one");
+    assert!(said.contains(&format!("strategy={used}")), "{said}");
+    assert_eq!(home.run("verify").quiet().lines().last(), Some("no corruption found"));
     let mut owner = home.spawn("log append a", Stdio::piped());
     crate::home::wait_until("the log is open", || !home.run("verify").stderr.is_empty());
     home.run("probe --seconds 1").fails(1, &["is locked by", "hint"]);
@@ -154,22 +145,6 @@ fn without_room_a_probe_says_so_and_a_log_still_opens() {
     let created = limited("log append a --create one");
     assert_eq!(created.code, Some(0), "{}", created.stderr);
     limited("probe --seconds 1").fails(1, &["cannot measure the device", "PROBE.tmp", "File too large"]);
-    assert_eq!(names(&home, "data"), ["DEVICE", "LOCK", "SUPERBLOCK", "shard-0"]);
+    assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
     home.run("probe absent").fails(1, &["absent", "create the directory first"]);
-}
-
-#[test]
-fn a_log_opens_although_its_device_cannot_be_measured() {
-    let home = automatic(4 << 20);
-    home.run("log create a").quiet();
-    fs::remove_file(home.path("data/DEVICE")).unwrap();
-    fs::create_dir(home.path("data/PROBE.tmp")).unwrap();
-    let appended = home.run("log append a one");
-    assert_eq!(appended.code, Some(0), "{}", appended.stderr);
-    assert!(
-        appended.stderr.contains("the device can't be measured; commits use dsync"),
-        "{}",
-        appended.stderr
-    );
-    assert_eq!(home.run("log read a").quiet(), "one\n");
 }

@@ -19,7 +19,7 @@ use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::SlotPool;
-use crate::probe::{CommitChoice, Settled, settle};
+use crate::probe::{CommitChoice, settle};
 use crate::recovery::open::{
     AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_atomic, superblock,
 };
@@ -166,8 +166,9 @@ impl Engine {
         };
         let claim = claim_cores(&config, cores, superblock.shards.into());
         let core = |shard: u16| claim.cores().get(usize::from(shard)).copied();
-        let settled = if writes { settle(&config, chosen.kind, core(0)) } else { Settled::read_only() };
-        if !settled.choice.polls {
+        let commit =
+            if writes { settle(&config, chosen.kind, superblock.shards) } else { CommitChoice::read_only() };
+        if !commit.polls {
             config.threads.poll_us = 0;
         }
         let config = fixed_config(&config, &superblock)?;
@@ -183,7 +184,7 @@ impl Engine {
                 config: config.clone(),
                 mode,
                 kind: chosen.kind,
-                strategy: settled.choice.strategy,
+                strategy: commit.strategy,
                 lock: lock.clone(),
                 core: core(shard),
                 device: device.clone(),
@@ -193,7 +194,7 @@ impl Engine {
             let thread = signals::blocked(|| builder.spawn(move || run(start))).map_err(io)?;
             starting.push(Starting { thread, read, decide, opened });
         }
-        let engine = Engine::finish_open(&config, starting, chosen, settled, (lock, claim))?;
+        let engine = Engine::finish_open(&config, starting, chosen, commit, (lock, claim))?;
         if writes {
             engine.owns_directory(&config);
         }
@@ -204,7 +205,7 @@ impl Engine {
         config: &Arc<Config>,
         starting: Vec<Starting>,
         chosen: Chosen,
-        settled: Settled,
+        commit: CommitChoice,
         held: (Arc<DirLock>, pin::Claim),
     ) -> Result<Engine, OpenError> {
         let mut opened = Vec::new();
@@ -214,10 +215,9 @@ impl Engine {
         match made {
             Ok(log) => {
                 log.runs_on(held.1.cores().to_vec());
-                log.use_profile(&settled.choice);
+                log.use_profile(&commit);
                 let reports = opened.into_iter().map(|opened| opened.report).collect();
-                settled.store(&config.data_dir);
-                let (threads, commit) = (ProcessLocal::new(threads.collect()), settled.choice);
+                let threads = ProcessLocal::new(threads.collect());
                 Ok(Engine { log, threads, reports, chosen, commit, _held: Some(held) })
             }
             Err(error) => {
@@ -248,7 +248,7 @@ impl Engine {
         &self.chosen
     }
 
-    /// The commit strategy in use, why it was chosen, and the device's measurements.
+    /// The commit strategy in use, why it was chosen, and the device's stored measurements.
     #[must_use]
     pub fn commit(&self) -> &CommitChoice {
         &self.commit

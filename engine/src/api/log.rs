@@ -27,7 +27,7 @@ use crate::mailbox::request::ControlError;
 use crate::mailbox::slot::Driver;
 use crate::mailbox::write::ReplicaError;
 use crate::metrics::ShardStats;
-use crate::probe::{CommitChoice, DeviceProfile};
+use crate::probe::CommitChoice;
 use crate::record::{OpaqueFormat, Record};
 use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
@@ -197,7 +197,7 @@ impl Log {
 
     /// Initializes the shards' forecasts from the device's measured latency, if there is one.
     pub(super) fn use_profile(&self, commit: &CommitChoice) {
-        if let Some(profiled) = commit.profile.as_ref().and_then(DeviceProfile::chosen) {
+        if let Some(profiled) = commit.measured() {
             self.links().iter().for_each(|link| link.mailbox.forecast.set_profiled(profiled.p50_ns.into()));
         }
     }

@@ -118,9 +118,8 @@ pub struct OwnedShard {
 }
 
 impl OwnedShard {
-    /// Opens a data directory of one shard on this thread, and creates it if it does not exist. The commit
-    /// strategy is measured with a loop that polls for `threads.poll_us` and then sleeps. A loop that never
-    /// sleeps or yields its core may starve the kernel's own threads.
+    /// Opens a data directory of one shard on this thread, and creates it if it does not exist. A loop that
+    /// never sleeps or yields its core may starve the threads that complete its commits.
     ///
     /// # Errors
     /// [`OpenError`]; [`OpenError::Shards`] if the directory has more than one shard.
@@ -132,9 +131,9 @@ impl OwnedShard {
         boot::create_data_dir(&root).map_err(io)?;
         let lock = DirLock::acquire(&root, Duration::from_secs(5))?;
         let chosen = boot::choose(config.threads.backend.into())?;
-        let settled = settle(&config, chosen.kind, None);
-        let strategy = settled.choice.strategy;
-        if !settled.choice.polls {
+        let commit = settle(&config, chosen.kind, 1);
+        let strategy = commit.strategy;
+        if !commit.polls {
             config.threads.poll_us = 0;
         }
         let device = Device::of_host(boot::device_of(&root).map_err(io)?);
@@ -157,9 +156,8 @@ impl OwnedShard {
             None => Reactor::new(open_blocking(&root, strategy, &lock).map_err(io)?).erased(),
         };
         let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?;
-        settled.store(&root);
-        opened.log.use_profile(&settled.choice);
-        opened.commit = Some(settled.choice);
+        opened.log.use_profile(&commit);
+        opened.commit = Some(commit);
         Ok(opened)
     }
 

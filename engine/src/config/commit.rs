@@ -7,8 +7,8 @@ use thalweg_io::CommitStrategy;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct CommitConfig {
-    /// How a commit is made durable. `auto` measures the device and picks the fastest strategy. Without
-    /// io_uring, `blocking` means `dsync`, and `hybrid` means `write_then_sync`.
+    /// How a commit is made durable. `auto` means `dsync`, unless `thalweg probe` has stored a clear winner.
+    /// Without io_uring, `blocking` means `dsync`, and `hybrid` means `write_then_sync`.
     pub strategy: CommitSetting,
     /// The I/O timeout for a commit. When it expires the shard stops, and pending appends may or may not be
     /// stored. The default is Linux's timeout for SCSI disks. It has no effect if io_uring is used with the
@@ -29,13 +29,13 @@ impl Default for CommitConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CommitSetting {
-    /// The strategy that measures best on the data directory's device. It is measured when the directory is
-    /// created, and again when the device, the kernel or the backend changes.
+    /// `Dsync`, unless [`probe`](crate::probe::probe) has stored a clear winner in the data directory, for
+    /// the same device, kernel and backend.
     #[default]
     Auto,
     /// One write carrying `RWF_DSYNC`: one round trip.
     Dsync,
-    /// A write, then `fdatasync` on an io_uring worker thread.
+    /// A write, then `fdatasync` on a worker thread.
     WriteThenSync,
     /// A write through the ring, then `fdatasync` on the shard's thread.
     Hybrid,
@@ -44,7 +44,7 @@ pub enum CommitSetting {
 }
 
 impl CommitSetting {
-    /// The strategy that was chosen explicitly, or `None` if it is to be measured.
+    /// The strategy that was chosen explicitly, or `None` for `Auto`.
     #[must_use]
     pub fn forced(self) -> Option<CommitStrategy> {
         match self {

@@ -6,9 +6,9 @@ use crate::config::{BackendSetting, CommitSetting, Config};
 
 impl Config {
     /// Settings for tests and for many small logs, in `data_dir`: a few MiB of memory and disk, and batches
-    /// of up to 256 KiB. It is as durable as the defaults, but does not measure the device, pin its thread or
-    /// busy-poll. An idle log takes one thread, because it uses the blocking backend, whose workers end: the
-    /// kernel would keep one for an io_uring.
+    /// of up to 256 KiB. It is as durable as the defaults, but does not pin its thread or busy-poll. An idle
+    /// log takes one thread, because it uses the blocking backend, whose workers end: the kernel would keep
+    /// one for an io_uring.
     pub fn small(data_dir: impl Into<PathBuf>) -> Config {
         let mut config = Config::new(data_dir);
         (config.threads.pin, config.threads.poll_us) = (false, 0);

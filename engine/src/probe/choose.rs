@@ -141,7 +141,7 @@ fn rank(strategy: CommitStrategy) -> usize {
     CommitStrategy::ALL.iter().position(|each| *each == strategy).unwrap_or(usize::MAX)
 }
 
-fn leaves_thread_free(way: Way) -> bool {
+pub(super) fn leaves_thread_free(way: Way) -> bool {
     matches!(way.strategy, CommitStrategy::Dsync | CommitStrategy::WriteThenSync)
 }
 

@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use crate::probe::choose::{DECIDING, Figures, TICK_NS, Way};
+use thalweg_io::CommitStrategy;
+
+use crate::probe::choose::{DECIDING, Figures, TICK_NS, Way, starved};
 
 /// A median is unreliable if its confidence interval is wider than this fraction of it.
 const SPREAD_MAX: f64 = 0.1;
@@ -45,6 +47,23 @@ pub fn doubt(figures: &[Figures], way: Way, waits_for_turns: bool) -> Option<Dou
     (alone.spread > SPREAD_MAX).then_some(Doubt::Spread(alone.spread))
 }
 
+/// Whether `way` has won by more than chance: its median is reliable, and lies below that of `dsync` by
+/// more than both confidence intervals. No mode wins clearly while other programs crowd the core.
+pub(super) fn is_clear(figures: &[Figures], way: Way, waits_for_turns: bool) -> bool {
+    let deciding = || figures.iter().filter(|each| each.load == DECIDING && each.commits > 0);
+    let Some(winner) = deciding().find(|each| each.way == way) else { return false };
+    let high_ns = winner.p50_ns as f64 * (1.0 + winner.spread);
+    let is_beaten = |dsync: &Figures| high_ns < dsync.p50_ns as f64 * (1.0 - dsync.spread);
+    let mut rivals = deciding().filter(|each| each.way.strategy == CommitStrategy::Dsync);
+    let starved = starved(figures);
+    let is_crowded = |each: &Figures| {
+        !starved.contains(&each.way) && doubt(figures, each.way, waits_for_turns) == Some(Doubt::Crowded)
+    };
+    doubt(figures, way, waits_for_turns).is_none()
+        && !deciding().any(is_crowded)
+        && (way.strategy == CommitStrategy::Dsync || rivals.all(is_beaten))
+}
+
 #[cfg(test)]
 mod tests {
     use thalweg_io::CommitStrategy::{Blocking, Dsync};
@@ -67,6 +86,23 @@ mod tests {
         assert_eq!(doubt(&[figures(40, 0.1), other], WAY, false), None);
         assert_eq!(doubt(&[figures(40, 0.1), other], other.way, false), Some(Doubt::Spread(0.3)));
         assert_eq!(doubt(&[other], WAY, false), Some(Doubt::Spread(1.0)));
+    }
+
+    #[test]
+    fn a_winner_is_clear_only_if_noise_cannot_explain_its_lead() {
+        let dsync =
+            |p50_us, spread| Figures { way: Way { strategy: Dsync, ..WAY }, ..figures(p50_us, spread) };
+        assert!(is_clear(&[figures(40, 0.05), dsync(60, 0.1)], WAY, false));
+        assert!(!is_clear(&[figures(40, 0.2), dsync(600, 0.1)], WAY, false));
+        assert!(!is_clear(&[figures(40, 0.05), dsync(60, 0.4)], WAY, false));
+        // Lone commits of the rival waited for the core, and its own polling is not to blame.
+        let asleep = Figures { way: Way { strategy: Dsync, polls: false }, ..figures(4000, 0.0) };
+        let under_load = Figures { load: Load { in_flight: 4, ..DECIDING }, ..figures(300, 0.0) };
+        assert!(is_clear(&[figures(400, 0.05), asleep], WAY, false));
+        assert!(!is_clear(&[figures(400, 0.05), asleep, under_load], WAY, false));
+        // It has won only by the other's tail.
+        assert!(!is_clear(&[figures(40, 0.05), dsync(38, 0.0)], WAY, false));
+        assert!(is_clear(&[figures(40, 0.05), dsync(41, 0.05)], dsync(41, 0.05).way, false));
     }
 
     #[test]

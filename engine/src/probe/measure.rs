@@ -14,7 +14,6 @@ use crate::probe::switch::Switch;
 
 /// Large enough that groups in flight never touch the same blocks.
 pub(super) const FILE_BYTES: u64 = 4 << 20;
-const OPENING_FILE_BYTES: u64 = 256 << 10;
 
 /// Where and how a shard would run.
 #[derive(Clone, Copy, Debug)]
@@ -26,25 +25,16 @@ pub(super) struct Conditions<'a> {
     pub poll_us: u32,
 }
 
-/// What is to be measured.
-#[derive(Clone, Copy)]
-pub(super) enum Job {
-    /// Every load, for a report.
-    All(Budget),
-    /// Only the deciding load, for opening a log.
-    Opening,
-}
-
 /// Measures on a pinned thread if shards are pinned, else on this one.
 ///
 /// # Errors
 /// An I/O error. The probe file is removed.
 pub(super) fn measure(
     conditions: Conditions<'_>,
-    job: Job,
+    budget: Budget,
     progress: &mut (dyn FnMut(f64) + Send),
 ) -> io::Result<Vec<Figures>> {
-    as_a_shard(conditions.core, |others| measure_here(conditions, others, job, progress))
+    as_a_shard(conditions.core, |others| measure_here(conditions, others, budget, progress))
 }
 
 /// Runs `work` on a new thread pinned to `core`, or on this thread if `core` is `None`. `work` receives the
@@ -75,19 +65,15 @@ pub(super) fn as_a_shard<T: Send>(
 fn measure_here(
     conditions: Conditions<'_>,
     worker_cores: &[usize],
-    job: Job,
+    budget: Budget,
     progress: &mut dyn FnMut(f64),
 ) -> io::Result<Vec<Figures>> {
     let switch = Switch::open(conditions.kind, conditions.root, CommitStrategy::Dsync, worker_cores)?;
-    let (file_bytes, budget) = match job {
-        Job::All(budget) => (FILE_BYTES, budget),
-        Job::Opening => (OPENING_FILE_BYTES, Budget::OPENING),
-    };
     let waits_for_turns = Device::of(conditions.root)?.waits_for_turns();
-    let bench = Bench::make(switch, file_bytes, Blocks::Written)?;
+    let bench = Bench::make(switch, FILE_BYTES, Blocks::Written)?;
     let mut rounds = Rounds::new(bench, budget, progress);
     rounds.waits_for_turns = waits_for_turns;
-    let figures = rounds.measure(conditions.poll_us > 0, matches!(job, Job::All(_)));
+    let figures = rounds.measure(conditions.poll_us > 0);
     rounds.end();
     figures
 }

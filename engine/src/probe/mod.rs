@@ -3,7 +3,8 @@
 //! The fastest of the four strategies depends on the device, kernel and load, and a polling thread can starve
 //! the kernel threads that complete its commits. The probe therefore alternates between the modes on a file
 //! in the data directory, and waits for completions as a shard does. [`choose()`] picks a mode, and the
-//! result is stored in the directory as its [`DeviceProfile`].
+//! result is stored in the directory as its [`DeviceProfile`]. A log uses `dsync` unless that profile has a
+//! clear winner.
 
 mod choose;
 mod doubt;
@@ -31,4 +32,4 @@ pub use thalweg_io::boot::BackendKind;
 pub use thalweg_io::{CommitStrategy, Device, WriteCache};
 
 pub(crate) use measure::keep_workers_off;
-pub(crate) use settle::{Settled, settle};
+pub(crate) use settle::settle;

@@ -16,6 +16,8 @@ const MAGIC: [u8; 8] = *b"TLWDEV\x00\x01";
 pub const PROFILE_BYTES: usize = 192;
 /// The most bytes of the kernel release string that are stored.
 const KERNEL_BYTES: usize = 64;
+/// The position of the field `clear`.
+const CLEAR_AT: usize = 35;
 
 const _: () = assert!(PROFILE_BYTES == 48 + KERNEL_BYTES + CommitStrategy::ALL.len() * 16 + 16);
 
@@ -51,7 +53,7 @@ pub struct Profiled {
 /// | 32..33   | `polls`       | whether a shard may poll, 0 or 1                  |
 /// | 33..34   | `in_flight`   | groups in flight up to which throughput increases |
 /// | 34..35   | `count`       | entries in use, 1 to 4                            |
-/// | 35..36   | reserved      | zero                                              |
+/// | 35..36   | `clear`       | 1 if the chosen mode was a clear winner, else 0   |
 /// | 36..40   | `poll_us`     | how long the measuring thread polled, µs          |
 /// | 40..48   | `measured_ms` | wall clock, ms                                    |
 /// | 48..112  | `kernel`      | release string, truncated or padded with zeros    |
@@ -104,9 +106,13 @@ impl DeviceProfile {
         self.commits.iter().find(|each| each.way == self.way)
     }
 
-    /// Encodes the profile.
+    /// Encodes the profile, as one without a clear winner.
     #[must_use]
     pub fn encode(&self) -> [u8; PROFILE_BYTES] {
+        self.encode_as(false)
+    }
+
+    fn encode_as(&self, is_clear: bool) -> [u8; PROFILE_BYTES] {
         let mut out = [0; PROFILE_BYTES];
         let mut writer = Writer::new(&mut out);
         let entries = &self.commits[..self.commits.len().min(CommitStrategy::ALL.len())];
@@ -118,7 +124,8 @@ impl DeviceProfile {
         let fua = self.device.fua.map_or(0, |fua| 1 + u8::from(fua));
         writer.put(&[backend_code(self.backend), cache_code(self.device.write_cache), fua]);
         let polls = u8::from(self.way.polls);
-        writer.put(&[strategy_code(self.way.strategy), polls, self.in_flight, entries.len() as u8, 0]);
+        writer.put(&[strategy_code(self.way.strategy), polls, self.in_flight, entries.len() as u8]);
+        writer.put(&[u8::from(is_clear)]);
         writer.put(&self.poll_us.to_le_bytes());
         writer.put(&self.measured_ms.to_le_bytes());
         let mut kernel = [0; KERNEL_BYTES];
@@ -164,7 +171,7 @@ impl DeviceProfile {
         let polls = flag_of(fields.u8("device polls")?)?;
         let in_flight = fields.u8("device in_flight")?;
         let count = fields.u8("device count")?;
-        fields.u8("device reserved")?;
+        fields.u8("device clear")?;
         let (poll_us, measured_ms) = (fields.u32("device poll_us")?, fields.i64("device measured_ms")?);
         let kernel = fields.take(KERNEL_BYTES, "device kernel")?;
         let kernel = kernel.split(|byte| *byte == 0).next().unwrap_or_default();
@@ -265,11 +272,18 @@ fn flag_of(code: u8) -> Result<bool, Malformed> {
     }
 }
 
+/// A profile as a data directory holds it.
+pub(super) struct Stored {
+    pub profile: DeviceProfile,
+    /// Whether its mode was a clear winner. Releases up to 0.1.3 write false, and do not read it.
+    pub is_clear: bool,
+}
+
 /// Reads the profile of a data directory; `None` if it has none.
 ///
 /// # Errors
 /// An I/O error, of kind `InvalidData` if the profile is corrupt.
-pub(super) async fn read(reactor: &Reactor) -> io::Result<Option<DeviceProfile>> {
+pub(super) async fn read(reactor: &Reactor) -> io::Result<Option<Stored>> {
     let (file, _) = match reactor.open(DEVICE_NAME, OpenMode::Read).await {
         Ok(opened) => opened,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -278,21 +292,22 @@ pub(super) async fn read(reactor: &Reactor) -> io::Result<Option<DeviceProfile>>
     let (buf, read) = reactor.read(file, 0, AlignedBuf::zeroed(BLOCK)).await;
     reactor.run(Op::Close { file }).await?;
     let decoded = DeviceProfile::decode(&buf[..read?.min(PROFILE_BYTES)]);
-    decoded.map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    let profile = decoded.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
+    Ok(Some(Stored { profile, is_clear: buf[CLEAR_AT] == 1 }))
 }
 
 /// Replaces the stored profile atomically. The new file and its name are durable when this returns.
 ///
 /// # Errors
 /// An I/O error.
-pub(super) async fn write(reactor: &Reactor, profile: &DeviceProfile) -> io::Result<()> {
+pub(super) async fn write(reactor: &Reactor, stored: &Stored) -> io::Result<()> {
     let temporary = PathBuf::from(format!("{DEVICE_NAME}.tmp"));
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let (file, _) = reactor.open(&temporary, OpenMode::CreateNew).await?;
-    let buf = AlignedBuf::padded(&profile.encode());
+    let buf = AlignedBuf::padded(&stored.profile.encode_as(stored.is_clear));
     let written = reactor.write(file, 0, buf, Durability::Volatile).await.1;
     let synced = match written {
         Ok(()) => reactor.run(Op::Sync { file }).await,

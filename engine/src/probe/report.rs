@@ -10,11 +10,11 @@ use thalweg_io::{BlockingBackend, Device, DirLock, Reactor, pin};
 
 use crate::config::{Config, ConfigError};
 use crate::probe::choose::{Choice, DECIDING, Figures, choose};
-use crate::probe::doubt::{Doubt, doubt};
-use crate::probe::measure::{Conditions, Job, measure, profile};
-use crate::probe::profile::{DEVICE_NAME, DeviceProfile};
+use crate::probe::doubt::{Doubt, doubt, is_clear};
+use crate::probe::measure::{Conditions, measure, profile};
+use crate::probe::profile::{DEVICE_NAME, DeviceProfile, Stored, write};
 use crate::probe::rounds::Budget;
-use crate::probe::settle::{learn, store, stored};
+use crate::probe::settle::stored;
 use crate::probe::slice::PROBE_NAME;
 use crate::superblock;
 
@@ -76,6 +76,12 @@ impl ProbeReport {
         doubt(&self.figures, self.profile.way, self.waits_for_turns)
     }
 
+    /// Whether the chosen commit mode has won by more than chance. Only then does the strategy `auto` use it.
+    #[must_use]
+    pub fn is_clear(&self) -> bool {
+        is_clear(&self.figures, self.profile.way, self.waits_for_turns)
+    }
+
     /// The ratio of the new median latency to the previous one, for the previously chosen commit mode.
     #[must_use]
     pub fn times_before(&self) -> Option<f64> {
@@ -105,18 +111,20 @@ pub fn probe(
     let core = first_core(config);
     let conditions = Conditions { root, kind: backend.kind, core, poll_us: config.threads.poll_us };
     let failed = io(root.join(PROBE_NAME));
-    let figures = measure(conditions, Job::All(budget), progress).map_err(failed)?;
+    let figures = measure(conditions, budget, progress).map_err(failed)?;
     let nothing = || io(root.join(PROBE_NAME))(io::Error::other("no strategy could be measured"));
     let choice = choose(&figures).ok_or_else(nothing)?;
     let poll_us = conditions.poll_us;
     let before = if is_data_dir { reactor.block_on(stored(&reactor)) } else { None };
-    let before = before.filter(|profile| profile.fits(&device, backend.kind, poll_us));
+    let before =
+        before.map(|stored| stored.profile).filter(|profile| profile.fits(&device, backend.kind, poll_us));
     let waits_for_turns = device.waits_for_turns();
     let found = profile(device, conditions, reactor.wall_ms(), &figures, &choice);
     if is_data_dir {
-        store(root, &found).map_err(io(root.join(DEVICE_NAME)))?;
+        let is_clear = is_clear(&figures, choice.way, waits_for_turns);
+        let stored = Stored { profile: found.clone(), is_clear };
+        reactor.block_on(write(&reactor, &stored)).map_err(io(root.join(DEVICE_NAME)))?;
     }
-    learn(&found);
     let Choice { why, .. } = choice;
     Ok(ProbeReport { backend, profile: found, why, figures, stored: is_data_dir, before, waits_for_turns })
 }

@@ -23,7 +23,7 @@ pub struct Budget {
 }
 
 impl Budget {
-    /// For opening a data directory that has no profile.
+    /// A glance, too short to be relied on.
     pub const OPENING: Budget =
         Budget { total: Duration::from_millis(120), rounds: 6, total_max: Duration::ZERO };
     /// For an explicit probe, with enough commits for a 99.9th percentile.
@@ -81,12 +81,11 @@ impl<'a> Rounds<'a> {
         Rounds { bench, reactor, cells, budget, progress, started, waits_for_turns: false }
     }
 
-    /// Returns the measurements of every commit mode that the kernel supports. `all_loads` also measures the
-    /// loads that do not decide the mode.
+    /// Returns the measurements of every commit mode that the kernel supports.
     ///
     /// # Errors
     /// An I/O error.
-    pub(super) fn measure(&mut self, polls: bool, all_loads: bool) -> io::Result<Vec<Figures>> {
+    pub(super) fn measure(&mut self, polls: bool) -> io::Result<Vec<Figures>> {
         let mut ways: Vec<Way> = self
             .bench
             .switch
@@ -95,18 +94,18 @@ impl<'a> Rounds<'a> {
             .map(|strategy| Way { strategy: *strategy, polls })
             .collect();
         let (rounds, total_ns) = (self.budget.rounds, nanos(self.budget.total));
-        self.rounds(&mut ways, rounds, total_ns, all_loads)?;
+        self.rounds(&mut ways, rounds, total_ns)?;
         let starved = starved(&self.figures());
         if !starved.is_empty() {
             // Measure the starved strategies again without polling. Half of the budget is enough.
             let mut asleep: Vec<Way> = starved.iter().map(|way| Way { polls: false, ..*way }).collect();
-            self.rounds(&mut asleep, rounds, total_ns / 2, all_loads)?;
+            self.rounds(&mut asleep, rounds, total_ns / 2)?;
             ways.retain(|way| !starved.contains(way));
             ways.extend(asleep);
         }
         self.add_rounds(&mut ways)?;
         // The winner may have been dropped early, or the time may have run out before its other loads.
-        if let Some(Choice { way, .. }) = choose(&self.figures()).filter(|_| all_loads) {
+        if let Some(Choice { way, .. }) = choose(&self.figures()) {
             for load in OTHERS {
                 if !self.cells.iter().any(|cell| (cell.way, cell.load) == (way, load)) {
                     self.turn(&mut vec![way], 0, load, 0, OTHER_COMMITS_MIN)?;
@@ -141,13 +140,12 @@ impl<'a> Rounds<'a> {
     }
 
     /// Runs `rounds` rounds in about `total_ns`, or fewer if the device is too slow.
-    fn rounds(&mut self, ways: &mut Vec<Way>, rounds: u32, total_ns: u64, all_loads: bool) -> io::Result<()> {
-        let deciding_percent = if all_loads { DECIDING_PERCENT } else { 100 };
+    fn rounds(&mut self, ways: &mut Vec<Way>, rounds: u32, total_ns: u64) -> io::Result<()> {
         let rounds = rounds.max(1);
         let turns = u64::from(rounds) * ways.len() as u64;
-        let deciding_ns = total_ns / 100 * deciding_percent / turns;
+        let deciding_ns = total_ns / 100 * DECIDING_PERCENT / turns;
         let other_turns = u64::from(rounds.div_ceil(OTHERS_EVERY)) * (ways.len() * OTHERS.len()) as u64;
-        let other_ns = total_ns / 100 * (100 - deciding_percent) / other_turns;
+        let other_ns = total_ns / 100 * (100 - DECIDING_PERCENT) / other_turns;
         // Allow the budget to be exceeded by a quarter before stopping.
         let late_ns = self.elapsed_ns().saturating_add(total_ns).saturating_add(total_ns / 4);
         for round in 0..rounds {
@@ -155,7 +153,7 @@ impl<'a> Rounds<'a> {
             if round == 0 {
                 self.drop_hopeless(ways);
             }
-            let with_others = all_loads && round % OTHERS_EVERY == 0;
+            let with_others = round % OTHERS_EVERY == 0;
             for load in OTHERS.iter().filter(|_| with_others) {
                 if self.elapsed_ns() >= late_ns {
                     break;
@@ -204,14 +202,16 @@ impl<'a> Rounds<'a> {
         }
     }
 
-    /// Drops the modes that are too slow to win. The blocking mode stays, because it is the baseline.
+    /// Drops the modes that are too slow to win. The baseline stays, and so does the default, which a
+    /// winner must beat clearly.
     fn drop_hopeless(&self, ways: &mut Vec<Way>) {
         let figures = self.figures();
         let p50 =
             |way: &Way| figures.iter().find(|each| each.way == *way).map_or(u64::MAX, |each| each.p50_ns);
         let Some(best) = ways.iter().map(p50).min() else { return };
         ways.retain(|way| {
-            way.strategy == CommitStrategy::Blocking || p50(way) <= best.saturating_mul(HOPELESS_TIMES)
+            matches!(way.strategy, CommitStrategy::Blocking | CommitStrategy::Dsync)
+                || p50(way) <= best.saturating_mul(HOPELESS_TIMES)
         });
     }
 

@@ -81,7 +81,7 @@ impl<'a> Sampler<'a> {
         let (_, lock) = hold(&config.data_dir)?;
         let backend = boot::choose(config.threads.backend.into())?.kind;
         let core = first_core(config);
-        let choice = settle(config, backend, core).choice;
+        let choice = settle(config, backend, config.shards.unwrap_or(1));
         let way = Way { strategy: choice.strategy, polls: choice.polls && config.threads.poll_us > 0 };
         let usual = Setup { backend, way, core, blocks: Blocks::Written, load: DECIDING };
         Ok(Sampler { config, usual, _lock: lock })

@@ -1,16 +1,14 @@
-//! Selects the commit mode when a directory is opened: from the setting, the stored profile or a measurement.
+//! Selects the commit mode when a directory is opened: from the setting, or from the stored profile. Opening
+//! measures nothing, because a short measurement on a busy host picks its winner by chance.
 
-use std::io;
 use std::path::Path;
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::fork::ProcessMutex;
 use thalweg_io::{BlockingBackend, CommitStrategy, Device, Reactor, pin};
 
 use crate::config::Config;
-use crate::probe::choose::{Choice, Way, choose};
-use crate::probe::measure::{Conditions, Job, measure, profile};
-use crate::probe::profile::{self, DEVICE_NAME, DeviceProfile, Profiled};
+use crate::probe::choose::{Way, leaves_thread_free};
+use crate::probe::profile::{self, DEVICE_NAME, DeviceProfile, Profiled, Stored};
 
 /// How an open engine commits, and why.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,48 +19,40 @@ pub struct CommitChoice {
     pub polls: bool,
     /// The reason for the choice, in a sentence.
     pub why: String,
-    /// The measurements of this device, unless the strategy was set explicitly.
+    /// What `thalweg probe` has stored for this device, unless the strategy was set explicitly. Its `way` is
+    /// in use only if it was a clear winner.
     pub profile: Option<DeviceProfile>,
 }
 
-/// The selected commit mode. `stored` is false while its profile still has to be written to the directory.
-pub(crate) struct Settled {
-    pub choice: CommitChoice,
-    stored: bool,
+impl CommitChoice {
+    fn unmeasured(strategy: CommitStrategy, why: &str) -> CommitChoice {
+        CommitChoice { strategy, polls: true, why: why.to_owned(), profile: None }
+    }
+
+    /// For a log that makes no commits.
+    pub(crate) fn read_only() -> CommitChoice {
+        CommitChoice::unmeasured(CommitStrategy::Dsync, "the log is open read-only")
+    }
+
+    /// The measurements of the strategy in use.
+    pub(crate) fn measured(&self) -> Option<&Profiled> {
+        self.profile.as_ref()?.commits.iter().find(|each| each.way.strategy == self.strategy)
+    }
 }
 
-/// The profiles that this process has measured or read, so that it measures each device only once.
-static KNOWN: ProcessMutex<Vec<DeviceProfile>> = ProcessMutex::new();
-
-/// Selects the commit mode of the directory's shards. Never fails: if the device cannot be measured, it falls
-/// back to `dsync` and logs the reason.
-pub(crate) fn settle(config: &Config, kind: BackendKind, core: Option<usize>) -> Settled {
-    let mut settled = match config.commit.strategy.forced() {
-        Some(strategy) => {
-            let why = "set by commit.strategy".to_owned();
-            let choice = CommitChoice { strategy, polls: true, why, profile: None };
-            Settled { choice, stored: true }
-        }
-        None => {
-            let poll_us = config.threads.poll_us;
-            let conditions = Conditions { root: &config.data_dir, kind, core, poll_us };
-            find_out(conditions).unwrap_or_else(|error| {
-                tracing::warn!(%error, "the device can't be measured; commits use dsync");
-                let why = format!("the device can't be measured: {error}");
-                let strategy = CommitStrategy::Dsync;
-                let choice = CommitChoice { strategy, polls: true, why, profile: None };
-                Settled { choice, stored: true }
-            })
-        }
+/// Selects the commit mode for a directory of `shards`.
+pub(crate) fn settle(config: &Config, kind: BackendKind, shards: u16) -> CommitChoice {
+    let mut choice = match config.commit.strategy.forced() {
+        Some(strategy) => CommitChoice::unmeasured(strategy, "set by commit.strategy"),
+        None => automatic(fitting(&config.data_dir, kind, config.threads.poll_us)),
     };
-    let shards = config.shards.unwrap_or(1).into();
-    if let Some(cores) = pin::quota_cores().filter(|cores| polling_exhausts(*cores, shards)) {
-        settled.choice.polls = false;
-        settled.choice.why += &format!("; no polling under a CPU quota of fewer than {} cores", cores + 1);
+    if let Some(cores) = pin::quota_cores().filter(|cores| polling_exhausts(*cores, shards.into())) {
+        choice.polls = false;
+        choice.why += &format!("; no polling under a CPU quota of fewer than {} cores", cores + 1);
     }
-    let CommitChoice { strategy, polls, why, .. } = &settled.choice;
+    let CommitChoice { strategy, polls, why, .. } = &choice;
     tracing::info!(%strategy, polls, why, "commit strategy chosen");
-    settled
+    choice
 }
 
 /// Whether polling by all shards and one caller each would use up the CPU quota, and so throttle them all.
@@ -70,74 +60,40 @@ fn polling_exhausts(quota_cores: usize, shards: usize) -> bool {
     quota_cores <= 2 * shards
 }
 
-impl Settled {
-    /// For a log that makes no commits: nothing is measured, and nothing stored.
-    pub(crate) fn read_only() -> Settled {
-        let (strategy, why) = (CommitStrategy::Dsync, "the log is open read-only".to_owned());
-        Settled { choice: CommitChoice { strategy, polls: true, why, profile: None }, stored: true }
+/// What `auto` means with this profile.
+fn automatic(stored: Option<Stored>) -> CommitChoice {
+    let default = |why| CommitChoice::unmeasured(CommitStrategy::Dsync, why);
+    let Some(Stored { profile, is_clear }) = stored else {
+        return default("the default; `thalweg probe` compares the strategies");
+    };
+    if !is_clear {
+        let choice = default("the default; `thalweg probe` has stored no clear winner");
+        return CommitChoice { profile: Some(profile), ..choice };
     }
-
-    /// Stores the profile, unless the directory already has it. A failure is only logged, because the next
-    /// open can measure again.
-    pub(crate) fn store(&self, root: &Path) {
-        let Some(profile) = self.choice.profile.as_ref().filter(|_| !self.stored) else { return };
-        if let Err(error) = store(root, profile) {
-            tracing::warn!(%error, "could not write {DEVICE_NAME}; the next open measures again");
-        }
+    let mut why = format!("measured before: {}", words(&profile.commits));
+    if !leaves_thread_free(profile.way) {
+        why += "; commit.io_timeout_ms has no effect with this strategy";
     }
-}
-
-/// Writes a profile into the data directory `root`.
-pub(super) fn store(root: &Path, profile: &DeviceProfile) -> io::Result<()> {
-    let reactor = Reactor::new(BlockingBackend::without_threads(root)?).erased();
-    reactor.block_on(profile::write(&reactor, profile))
-}
-
-fn find_out(conditions: Conditions<'_>) -> io::Result<Settled> {
-    let device = Device::of(conditions.root)?;
-    let reactor = Reactor::new(BlockingBackend::without_threads(conditions.root)?).erased();
-    let found = reactor.block_on(stored(&reactor));
-    let fits = |profile: &&DeviceProfile| profile.fits(&device, conditions.kind, conditions.poll_us);
-    let stored = found.as_ref().filter(fits);
-    if found.is_some() && stored.is_none() {
-        tracing::info!("{DEVICE_NAME} describes a different device, kernel, backend or polling mode");
-    }
-    // Hold the lock while measuring: a concurrent open would disturb the measurement, and can reuse it.
-    let mut known = KNOWN.lock();
-    let newest = known.iter().find(fits).into_iter().chain(stored).max_by_key(|each| each.measured_ms);
-    if let Some(profile) = newest.cloned() {
-        let is_stored = found.as_ref() == Some(&profile);
-        remember(&mut known, &profile);
-        let why = format!("measured before: {}", words(&profile.commits));
-        return Ok(Settled { choice: told(profile, why), stored: is_stored });
-    }
-    let figures = measure(conditions, Job::Opening, &mut |_| {})?;
-    let choice = choose(&figures).ok_or_else(|| io::Error::other("no strategy could be measured"))?;
-    let measured = profile(device, conditions, reactor.wall_ms(), &figures, &choice);
-    remember(&mut known, &measured);
-    let Choice { why, .. } = choice;
-    Ok(Settled { choice: told(measured, why), stored: false })
-}
-
-fn told(profile: DeviceProfile, why: String) -> CommitChoice {
     let Way { strategy, polls } = profile.way;
     CommitChoice { strategy, polls, why, profile: Some(profile) }
 }
 
-fn remember(known: &mut Vec<DeviceProfile>, profile: &DeviceProfile) {
-    known.retain(|each| !each.fits(&profile.device, profile.backend, profile.poll_us));
-    known.push(profile.clone());
-}
-
-/// Makes this process use a newly measured profile from now on.
-pub(super) fn learn(profile: &DeviceProfile) {
-    remember(&mut KNOWN.lock(), profile);
+/// The directory's profile, if it was measured under these conditions.
+fn fitting(root: &Path, kind: BackendKind, poll_us: u32) -> Option<Stored> {
+    // Opening the shards reports a directory that cannot be opened.
+    let reactor = Reactor::new(BlockingBackend::without_threads(root).ok()?).erased();
+    let found = reactor.block_on(stored(&reactor))?;
+    let fits = Device::of(root).is_ok_and(|device| found.profile.fits(&device, kind, poll_us));
+    if !fits {
+        tracing::info!("{DEVICE_NAME} describes a different device, kernel, backend or polling mode");
+    }
+    fits.then_some(found)
 }
 
 /// Reads the directory's profile. An unreadable profile is treated as missing.
-pub(super) async fn stored(reactor: &Reactor) -> Option<DeviceProfile> {
+pub(super) async fn stored(reactor: &Reactor) -> Option<Stored> {
     profile::read(reactor).await.unwrap_or_else(|error| {
-        tracing::warn!(%error, "{DEVICE_NAME} can't be read; the device is measured again");
+        tracing::warn!(%error, "{DEVICE_NAME} can't be read; remove it, or run `thalweg probe`");
         None
     })
 }
@@ -145,4 +101,50 @@ pub(super) async fn stored(reactor: &Reactor) -> Option<DeviceProfile> {
 fn words(commits: &[Profiled]) -> String {
     let word = |each: &Profiled| format!("{} {:.0} µs", each.way.strategy, f64::from(each.p50_ns) / 1000.0);
     commits.iter().map(word).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use thalweg_io::boot::{self, BackendChoice};
+
+    use super::*;
+    use crate::Engine;
+    use crate::config::{BackendSetting, CommitSetting};
+
+    /// Stores a profile of the directory's device, in which `winner` has won.
+    fn store(config: &Config, winner: CommitStrategy, is_clear: bool) {
+        let way = Way { strategy: winner, polls: false };
+        let profile = DeviceProfile {
+            device: Device::of(&config.data_dir).unwrap(),
+            backend: boot::choose(BackendChoice::Auto).unwrap().kind,
+            way,
+            in_flight: 1,
+            poll_us: 0,
+            measured_ms: 1,
+            commits: vec![Profiled { way, starved: false, p50_ns: 1, p99_ns: 2, p999_ns: 3 }],
+        };
+        let reactor = Reactor::new(BlockingBackend::without_threads(&config.data_dir).unwrap()).erased();
+        reactor.block_on(profile::write(&reactor, &Stored { profile, is_clear })).unwrap();
+    }
+
+    #[test]
+    fn auto_means_dsync_unless_a_probe_has_stored_a_clear_winner() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config::small(dir.path());
+        (config.threads.backend, config.commit.strategy) = (BackendSetting::Auto, CommitSetting::Auto);
+        let opened = |config: &Config| Engine::open(config.clone()).unwrap().commit().clone();
+        assert_eq!(opened(&config).strategy, CommitStrategy::Dsync);
+        assert!(!dir.path().join(DEVICE_NAME).exists());
+        // These are the bytes that an opening of release 0.1.3 stored.
+        store(&config, CommitStrategy::Blocking, false);
+        assert_eq!(opened(&config).strategy, CommitStrategy::Dsync);
+        store(&config, CommitStrategy::Blocking, true);
+        let CommitChoice { strategy, polls, why, .. } = opened(&config);
+        assert_eq!((strategy, polls), (CommitStrategy::Blocking, false));
+        assert!(why.contains("commit.io_timeout_ms has no effect"), "{why}");
+        config.threads.poll_us = 100;
+        assert_eq!(opened(&config).strategy, CommitStrategy::Dsync, "measured under other conditions");
+        (config.threads.poll_us, config.commit.strategy) = (0, CommitSetting::WriteThenSync);
+        assert_eq!(opened(&config).strategy, CommitStrategy::WriteThenSync);
+    }
 }
