@@ -1,4 +1,5 @@
 //! The engine's settings: one typed tree, validated once. An invalid value is rejected, never adjusted.
+//! Only the values of a preset adapt to an existing directory.
 
 pub(crate) mod codec;
 mod commit;
@@ -6,6 +7,7 @@ mod maintenance;
 mod partition;
 pub(crate) mod sizes;
 mod small;
+mod stored;
 pub(crate) mod trigger;
 
 use std::path::PathBuf;
@@ -141,9 +143,10 @@ impl Default for ThreadConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct WalConfig {
-    /// Length of one WAL file, fixed when the directory is created. On later opens, the default accepts the
-    /// directory's length, and any other value must match it. The default, 32 MiB, seals into segments that
-    /// are large enough to read efficiently, and two such files are still quick to zero-fill.
+    /// Length of one WAL file, fixed when the directory is created. On later opens, the default and the 1 MiB
+    /// of a small log accept the directory's length, and any other value must match it. The default, 32 MiB,
+    /// seals into segments that are large enough to read efficiently, and two such files are still quick to
+    /// zero-fill.
     pub file_bytes: u64,
     /// The longest time that WAL replay may take when the engine opens, ms. Together with the replay speed
     /// measured when the directory was created, this caps the number of WAL files. It does not cap their
@@ -170,6 +173,7 @@ pub struct GroupConfig {
     /// but the next group still accumulates while a write is in flight.
     pub linger_us: u32,
     /// The size of a full group, a multiple of 4,096 bytes. Devices get no faster beyond the default, 1 MiB.
+    /// The default shrinks to fit the WAL files of an existing directory.
     pub bytes_max: u32,
     /// The most groups in flight. With 2 or more, commits overlap if they are large, or if that lowers the
     /// latency on this disk. With 1, each commit waits for the previous one.

@@ -4,7 +4,6 @@ use std::fs;
 
 use thalweg::Config;
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
-use thalweg_io::BLOCK;
 
 use crate::config::layers::{Layers, Source};
 
@@ -15,20 +14,10 @@ use crate::config::layers::{Layers, Source};
 pub(super) fn adopt(config: &mut Config, layers: &mut Layers, prefix: &str) {
     let stored = fs::read(config.data_dir.join(SUPERBLOCK_NAME)).ok();
     let Some(stored) = stored.and_then(|bytes| Superblock::decode(&bytes).ok()) else { return };
-    let is_default = |key: &str| *layers.source(&format!("{prefix}{key}")) == Source::Default;
     let before = config.clone();
-    config.shards.get_or_insert(stored.shards);
-    // The engine treats the default length as unset too.
-    if config.wal.file_bytes == Config::default().wal.file_bytes {
-        config.wal.file_bytes = stored.wal_file_bytes;
-    }
-    // The engine knows what a WAL file holds beside a group, so ask it.
-    while is_default("group.bytes_max")
-        && config.group.bytes_max > BLOCK as u32
-        && config.wal.file_bytes == stored.wal_file_bytes
-        && config.validate().is_err_and(|error| error.key == "wal.file_bytes")
-    {
-        config.group.bytes_max -= BLOCK as u32;
+    config.adopt_stored(stored.shards, stored.wal_file_bytes);
+    if *layers.source(&format!("{prefix}group.bytes_max")) != Source::Default {
+        config.group.bytes_max = before.group.bytes_max;
     }
     for (key, changed) in [
         ("shards", config.shards != before.shards),

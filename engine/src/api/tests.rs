@@ -5,6 +5,7 @@ mod atomics;
 mod closing;
 mod following;
 mod hanging;
+mod presets;
 mod reading;
 mod retaining;
 mod viewing;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use thalweg_io::lock::LockError;
 use thalweg_io::{Op, OpenMode, Reactor};
 
-use crate::config::{Config, ConfigError, WalConfig};
+use crate::config::{Config, ConfigError};
 use crate::files::names::file_number;
 use crate::ids::{GroupNumber, ShardId};
 use crate::manifest::{generation_of, is_full};
@@ -133,8 +133,7 @@ pub(crate) fn check_fixed(config: &Config, found: &Superblock) -> Result<(), Ope
         return Err(OpenError::Shards { path: root.clone(), wanted, found: found.shards });
     }
     let (wanted, made) = (config.wal.file_bytes, found.wal_file_bytes);
-    // The default value can't be told from an omitted setting, so it accepts the directory's size.
-    if wanted != made && wanted != WalConfig::default().file_bytes {
+    if !config.accepts_file_bytes(made) {
         return Err(OpenError::WalFileBytes { path: root.clone(), wanted, found: made });
     }
     Ok(())
@@ -300,9 +299,8 @@ pub(crate) fn next_atomic(shards: &[AtomicsOfShard]) -> u64 {
 /// The configuration, with the values that were fixed when the directory was created.
 pub(crate) fn fixed_config(config: &Config, superblock: &Superblock) -> Result<Arc<Config>, ConfigError> {
     let mut config = config.clone();
-    config.wal.file_bytes = superblock.wal_file_bytes;
-    config.shards = Some(superblock.shards);
-    config.validate()?;
+    config.adopt_stored(superblock.shards, superblock.wal_file_bytes);
+    config.validate_stored()?;
     Ok(Arc::new(config))
 }
 
@@ -312,6 +310,7 @@ mod tests {
 
     use super::*;
     use crate::OwnedShard;
+    use crate::config::WalConfig;
 
     fn config(file_bytes: u64) -> Config {
         let mut config = Config::new("x");
