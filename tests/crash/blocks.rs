@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use tempfile::{NamedTempFile, TempDir};
 use thalweg::Config;
-use thalweg::config::BackendSetting;
 use thalweg_tests::scoreboard;
 
 use crate::crash::device::{EXT4, Kind, Loop, XFS};
@@ -23,7 +22,7 @@ use crate::crash::state::scratch;
 use crate::crash::verdict::{acquit, open_dir, verify_dir};
 use crate::crash::watch::Watch;
 use crate::crash::work::{Life, Stopped, config};
-use crate::crash::{not_run, setting};
+use crate::crash::{backend, not_run, setting};
 
 /// Length of the device: the smallest that both file systems make.
 const DEVICE_BYTES: u64 = 64 << 20;
@@ -60,7 +59,6 @@ fn run(kind: Kind) -> io::Result<Seen> {
     let base = base.ok_or_else(|| io::Error::other("the device is not there"))?;
     let mut config = config();
     config.data_dir = mounted.path().join(DATA);
-    config.threads.backend = BackendSetting::Uring;
     config.shards = Some(SHARDS);
     let mut history = History::default();
     let _watch = Watch::of_work(format!("an engine on {}", kind.name), &mount.path(), lasts());
@@ -87,7 +85,9 @@ fn work(mount: &Mount, config: &Config, history: &mut History) -> Result<(), Sto
         if nth >= 2 && start.elapsed() >= lasts {
             break;
         }
-        let opened = Opened::open(config.clone()).map_err(|error| Stopped::Halted(error.to_string()))?;
+        let mut config = config.clone();
+        config.threads.backend = backend(nth);
+        let opened = Opened::open(config).map_err(|error| Stopped::Halted(error.to_string()))?;
         let mut life = Life::new(opened, history, &moment);
         mixed(&mut life, 2 * nth, 16)?;
         keeping(&mut life, 18)?;

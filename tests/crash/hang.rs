@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::{AppendError, Config, Engine, OwnedShard, PartitionConfig};
+use thalweg::{AppendError, Config, Engine, OwnedShard, Partition, PartitionConfig, ReadFrom};
+use thalweg_io::DirLock;
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::scoreboard;
 
@@ -20,7 +21,7 @@ use crate::crash::sweep::short;
 use crate::crash::verdict::{acquit, verify_disk};
 use crate::crash::watch::Watch;
 use crate::crash::work::{Stopped, config};
-use crate::crash::{not_run, setting};
+use crate::crash::{BACKENDS, not_run, setting};
 
 /// Threads, each with file systems of its own.
 const THREADS: u64 = 2;
@@ -41,10 +42,10 @@ struct Hung {
     journal: Vec<Entry>,
 }
 
-fn settings(mount: &Mount, nth: u64) -> Config {
+fn settings(mount: &Mount, backend: BackendSetting, nth: u64) -> Config {
     let mut config = config();
     config.data_dir = mount.path().join("data");
-    config.threads.backend = BackendSetting::Uring;
+    config.threads.backend = backend;
     config.commit.strategy = match nth % 3 {
         0 => CommitSetting::Dsync,
         1 => CommitSetting::WriteThenSync,
@@ -54,11 +55,11 @@ fn settings(mount: &Mount, nth: u64) -> Config {
 }
 
 /// Lives, and takes the file system away if a request is stuck.
-fn live(what: &str, nth: u64, plan: Option<Plan>) -> std::io::Result<Hung> {
+fn live(what: &str, backend: BackendSetting, nth: u64, plan: Option<Plan>) -> std::io::Result<Hung> {
     let (mount, mut history, ended) = (Mount::new(true)?, History::default(), AtomicBool::new(false));
     let _watch = Watch::new(what.to_owned(), &mount.path());
     mount.store().begin(plan);
-    let config = settings(&mount, nth);
+    let config = settings(&mount, backend, nth);
     let stopped = std::thread::scope(|scope| {
         let stuck = plan.is_some_and(|plan| plan.fault == Fault::Stuck);
         let (mount, ended) = (&mount, &ended);
@@ -119,14 +120,14 @@ fn judge(hung: &Hung, fault: Fault) -> Result<(), String> {
 type Tried = (u64, u64, Vec<String>);
 
 /// Lets requests hang: every `every`th, of those the ones of thread `rest`.
-fn hang(fault: Fault, every: u64, rest: u64) -> std::io::Result<Tried> {
-    let kinds = live("a life without faults", rest, None)?.kinds;
+fn hang(backend: BackendSetting, fault: Fault, every: u64, rest: u64) -> std::io::Result<Tried> {
+    let kinds = live("a life without faults", backend, rest, None)?.kinds;
     let (mut tried, mut hits, mut wrong) = (0, 0, Vec::new());
     let due = (0..).zip(&kinds).filter(|(_, kind)| fault.fits(**kind));
     let due = due.enumerate().filter(|(nth, _)| *nth as u64 % (every * THREADS) == rest * every);
     for (nth, (after, kind)) in due {
-        let what = format!("request {after} ({kind:?}), {fault:?}");
-        let hung = live(&what, nth as u64 / every, Some(Plan { after, fault }))?;
+        let what = format!("{backend:?}, request {after} ({kind:?}), {fault:?}");
+        let hung = live(&what, backend, nth as u64 / every, Some(Plan { after, fault }))?;
         tried += 1;
         hits += u64::from(hung.since.is_some());
         if let Err(why) = judge(&hung, fault) {
@@ -146,10 +147,10 @@ fn a_request_that_hangs_is_never_acknowledged_and_loses_nothing() {
     }
     let every = setting("THALWEG_HANG_EVERY", 25).max(1);
     let (mut tried, mut hits, mut wrong) = (0, 0, Vec::new());
-    for fault in [Fault::Late, Fault::Stuck] {
+    for (backend, fault) in BACKENDS.into_iter().flat_map(|it| [(it, Fault::Late), (it, Fault::Stuck)]) {
         std::thread::scope(|scope| {
             let threads: Vec<_> =
-                (0..THREADS).map(|rest| scope.spawn(move || hang(fault, every, rest))).collect();
+                (0..THREADS).map(|rest| scope.spawn(move || hang(backend, fault, every, rest))).collect();
             for thread in threads {
                 let found = thread.join().expect("no panic").expect("a second mount");
                 tried += found.0;
@@ -166,13 +167,17 @@ fn a_request_that_hangs_is_never_acknowledged_and_loses_nothing() {
 
 #[test]
 fn a_device_that_never_answers_ends_the_shard_while_it_is_still_there() {
+    BACKENDS.into_iter().for_each(never_answers);
+}
+
+fn never_answers(backend: BackendSetting) {
     let mount = match Mount::new(true) {
         Ok(mount) => mount,
         Err(error) => return not_run("a device that never answers, on a FUSE file system", &error),
     };
     let _watch = Watch::new("a device that never answers".to_owned(), &mount.path());
     mount.store().begin(None);
-    let mut config = settings(&mount, 0);
+    let mut config = settings(&mount, backend, 0);
     // The short timeout applies only to the writes that are meant to reach it.
     let mut shard = OwnedShard::open(config.clone()).unwrap();
     shard.block_on(shard.log().start_create("p", PartitionConfig::default())).unwrap();
@@ -203,13 +208,17 @@ fn a_device_that_never_answers_ends_the_shard_while_it_is_still_there() {
 
 #[test]
 fn a_write_that_hangs_on_a_callers_thread_ends_the_shard_and_fails_the_other_callers() {
+    BACKENDS.into_iter().for_each(hangs_on_a_callers_thread);
+}
+
+fn hangs_on_a_callers_thread(backend: BackendSetting) {
     let mount = match Mount::new(true) {
         Ok(mount) => mount,
         Err(error) => return not_run("a caller's write that hangs, on a FUSE file system", &error),
     };
     let _watch = Watch::new("a caller's write that hangs".to_owned(), &mount.path());
     mount.store().begin(None);
-    let mut config = settings(&mount, 0);
+    let mut config = settings(&mount, backend, 0);
     Engine::open(config.clone()).unwrap().create("p", PartitionConfig::default()).unwrap();
     // No idle marker may meet the fault.
     (config.commit.stuck_ms, config.wal.witness_after_us) = (1000, u32::MAX);
@@ -231,4 +240,74 @@ fn a_write_that_hangs_on_a_callers_thread_ends_the_shard_and_fails_the_other_cal
         assert_eq!(caller.join().unwrap(), Err(error));
     });
     engine.close().unwrap_err();
+}
+
+/// Opens a small log with `batches` on its disk, and waits until it makes no requests of its own.
+fn quiet_small_log(mount: &Mount, batches: usize) -> (Engine, Partition) {
+    mount.store().begin(None);
+    let mut config = Config::small(mount.path().join("data"));
+    let engine = Engine::open(config.clone()).unwrap();
+    let partition = engine.create("p", PartitionConfig::default()).unwrap();
+    (0..batches).for_each(|_| _ = partition.append_blocking(vec![7; 100_000]).unwrap());
+    engine.close().unwrap();
+    (config.commit.stuck_ms, config.wal.witness_after_us) = (5000, u32::MAX);
+    let engine = Engine::open(config).unwrap();
+    let mut idle_looks = 0;
+    while idle_looks < 50 {
+        let is_idle = engine.stats(0).wait().unwrap().background_jobs == 0;
+        idle_looks = if is_idle { idle_looks + 1 } else { 0 };
+        std::thread::sleep(Duration::from_millis(1));
+    }
+    let partition = engine.partition("p").unwrap();
+    (engine, partition)
+}
+
+fn wait_for_the_fault(mount: &Mount) {
+    while mount.store().hit().is_none() {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+#[test]
+fn a_small_log_fails_its_callers_when_the_disk_hangs_and_stays_locked_until_the_write_ends() {
+    let mount = match Mount::new(true) {
+        Ok(mount) => mount,
+        Err(error) => return not_run("a small log whose disk hangs, on a FUSE file system", &error),
+    };
+    let _watch = Watch::new("a small log whose disk hangs".to_owned(), &mount.path());
+    let (engine, partition) = quiet_small_log(&mount, 0);
+    mount.store().fail_next(Fault::Stuck);
+    let first = partition.append("hangs");
+    wait_for_the_fault(&mount);
+    std::thread::scope(|scope| {
+        let callers = [(); 3].map(|()| scope.spawn(|| partition.append("waits").wait()));
+        for result in callers.map(|caller| caller.join().unwrap()).into_iter().chain([first.wait()]) {
+            let error = result.unwrap_err();
+            assert!(error.to_string().contains("I/O timed out after 5000 ms"), "{error}");
+        }
+        let closing = scope.spawn(|| engine.close());
+        let locked = DirLock::acquire(&mount.path().join("data"), Duration::from_millis(200));
+        mount.tear_down();
+        assert!(matches!(locked, Err(thalweg_io::lock::LockError::Held { .. })), "{locked:?}");
+        closing.join().unwrap().unwrap_err();
+    });
+}
+
+#[test]
+fn appends_go_on_without_io_uring_while_a_lagging_reader_waits_for_the_disk() {
+    let mount = match Mount::new(true) {
+        Ok(mount) => mount,
+        Err(error) => return not_run("a read that hangs, on a FUSE file system", &error),
+    };
+    let _watch = Watch::new("a read that hangs".to_owned(), &mount.path());
+    let (_engine, partition) = quiet_small_log(&mount, 40);
+    mount.store().fail_next(Fault::Stuck);
+    std::thread::scope(|scope| {
+        let reader = scope.spawn(|| partition.read(ReadFrom::Earliest).next());
+        wait_for_the_fault(&mount);
+        let appended = (0..10).try_for_each(|_| partition.append("record").wait().map(drop));
+        let was_waiting = !reader.is_finished();
+        mount.tear_down();
+        assert_eq!((appended, was_waiting), (Ok(()), true));
+    });
 }

@@ -26,6 +26,9 @@ const DEVICE_BYTES: u64 = 64 << 20;
 /// Tells this program that it is the process whose power goes off: its data directory.
 const CHILD: &str = "THALWEG_CRASH_CHILD";
 
+/// If it is set too, that process uses the blocking backend.
+const CHILD_BLOCKS: &str = "THALWEG_CRASH_CHILD_BLOCKS";
+
 const NAMES: [&str; 3] = ["a", "b", "c"];
 
 /// Appends `rounds` times to each partition, or until the power goes off, and says so: `sent NAME COUNT LEN`
@@ -33,7 +36,8 @@ const NAMES: [&str; 3] = ["a", "b", "c"];
 fn load(dir: &Path, rounds: u64, say: &mut dyn FnMut(String)) {
     let mut config = config();
     config.data_dir = dir.to_owned();
-    config.threads.backend = BackendSetting::Auto;
+    let blocks = std::env::var_os(CHILD_BLOCKS).is_some();
+    config.threads.backend = if blocks { BackendSetting::Blocking } else { BackendSetting::Auto };
     let engine = Engine::open(config).unwrap();
     let partitions = NAMES.map(|name| {
         let partition = engine.create(name, PartitionConfig::default()).unwrap();
@@ -137,7 +141,7 @@ enum Since {
 ///
 /// Before and after it the image has another device: a file system that another mount namespace of the host
 /// has copied lives on when it is unmounted here, and mounting its device again would show it without power.
-fn cut(kind: Kind, since: Since, ms: u64) -> io::Result<Result<u64, String>> {
+fn cut(kind: Kind, since: Since, ms: u64, blocks: bool) -> io::Result<Result<u64, String>> {
     let (image, at) = (NamedTempFile::new()?, tempfile::tempdir()?);
     let at = at.path();
     image.as_file().set_len(DEVICE_BYTES)?;
@@ -149,6 +153,7 @@ fn cut(kind: Kind, since: Since, ms: u64) -> io::Result<Result<u64, String>> {
     rustix::fs::syncfs(std::fs::File::open(at)?)?;
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["--exact", "--nocapture", "crash::live::a_process_says_what_its_log_holds"]);
+    command.envs(blocks.then_some((CHILD_BLOCKS, "1")));
     let child = command.env(CHILD, &dir).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()?;
     let mut child = Killed(child);
     let said = child.0.stdout.take().ok_or_else(|| io::Error::other("no pipe"))?;
@@ -199,7 +204,7 @@ fn cuts_of(kind: Kind, cuts: u64) -> io::Result<Cuts> {
         let ms = 10 + random.below(240);
         let since = if round % 3 == 2 { Since::Start } else { Since::FirstAck };
         all.cuts += 1;
-        match cut(kind, since, ms)? {
+        match cut(kind, since, ms, round % 2 == 1)? {
             Ok(acked) => all.acked += acked,
             Err(why) => all.wrong.push(format!("{}, cut {round}, {ms} ms after {since:?}: {why}", kind.name)),
         }

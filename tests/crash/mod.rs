@@ -1,6 +1,6 @@
 //! Power cuts and failing disks below the real engine, on real kernels.
 //!
-//! The engine runs with its own io_uring on a file system of ours (FUSE) that logs every request.
+//! The engine runs on each of its backends, on a file system of ours (FUSE) that logs every request.
 //! Each cut between two requests is then a state of the disk: all of them, with everything unsynced
 //! lost, kept, or some of it torn, are opened and compared with what was acknowledged before the cut
 //! (`states.rs`). Each request fails in turn (`sweep.rs`), or hangs (`hang.rs`). The same file system logs
@@ -50,7 +50,15 @@ mod verdict;
 mod watch;
 mod work;
 
+use thalweg::config::BackendSetting;
 use thalweg_tests::not_run;
+
+const BACKENDS: [BackendSetting; 2] = [BackendSetting::Uring, BackendSetting::Blocking];
+
+/// The backends in turn.
+fn backend(nth: u64) -> BackendSetting {
+    BACKENDS[nth as usize % BACKENDS.len()]
+}
 
 /// A number from the environment.
 pub(crate) fn setting(name: &str, default: u64) -> u64 {

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use thalweg::Config;
-use thalweg::config::{BackendSetting, CommitSetting};
+use thalweg::config::CommitSetting;
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::scoreboard;
 
@@ -16,7 +16,7 @@ use crate::crash::plays::{keeping, large, mixed};
 use crate::crash::replay::Replay;
 use crate::crash::state::{State, put_files, scratch};
 use crate::crash::work::{Done, Life, Stopped, config};
-use crate::crash::{not_run, setting};
+use crate::crash::{backend, not_run, setting};
 
 /// Runs that many states are spread over, at least: one of each number of shards.
 const RUNS_MIN: u64 = 3;
@@ -73,6 +73,7 @@ fn run(mount: &Mount, seed: u64) -> Result<Seen, Stopped> {
     for nth in 0..3u64 {
         let mut config = on(mount, seed);
         // Reopening is a part of the work, and so is another way to commit.
+        config.threads.backend = backend(seed + nth);
         config.commit.strategy = match (seed + nth) % 3 {
             0 => CommitSetting::Dsync,
             1 => CommitSetting::WriteThenSync,
@@ -112,7 +113,6 @@ fn shards(seed: u64) -> u16 {
 fn on(mount: &Mount, seed: u64) -> Config {
     let mut config = config();
     config.data_dir = mount.path().join(format!("data-{seed}"));
-    config.threads.backend = BackendSetting::Uring;
     config.shards = Some(shards(seed));
     config
 }

@@ -121,11 +121,11 @@ struct Swept {
 }
 
 /// Lets each request that `fault` means something for go wrong, every `THREADS`th of them.
-fn sweep(fault: Fault, nth: usize) -> std::io::Result<Swept> {
+fn sweep(backend: BackendSetting, fault: Fault, nth: usize) -> std::io::Result<Swept> {
     let mount = Mount::new(fault != Fault::Short)?;
     let mut config = config();
     config.data_dir = mount.path().join("data");
-    config.threads.backend = BackendSetting::Uring;
+    config.threads.backend = backend;
     config.commit.strategy = match fault {
         Fault::Error(EIO) | Fault::Delay => CommitSetting::WriteThenSync,
         _ => CommitSetting::Dsync,
@@ -154,14 +154,15 @@ fn sweep(fault: Fault, nth: usize) -> std::io::Result<Swept> {
 }
 
 /// Sweeps with each of these faults.
-fn sweep_all(method: &str, faults: &[Fault]) {
+fn sweep_all(backend: BackendSetting, method: &str, faults: &[Fault]) {
     if let Err(error) = Mount::new(true) {
         return not_run(&format!("{method} on a FUSE file system"), &error);
     }
     let mut all = Swept::default();
     for fault in faults {
         let swept = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..THREADS).map(|nth| scope.spawn(move || sweep(*fault, nth))).collect();
+            let threads: Vec<_> =
+                (0..THREADS).map(|nth| scope.spawn(move || sweep(backend, *fault, nth))).collect();
             threads.into_iter().map(|thread| thread.join().expect("no panic")).collect::<Vec<_>>()
         });
         for swept in swept {
@@ -183,15 +184,20 @@ fn sweep_all(method: &str, faults: &[Fault]) {
     assert!(all.wrong.is_empty(), "{} attempts are wrong\n{}", all.wrong.len(), shown.join("\n"));
 }
 
+const FAILURES: [Fault; 4] = [Fault::Error(EIO), Fault::Error(ENOSPC), Fault::Short, Fault::Delay];
+
 #[test]
 fn a_request_that_fails_comes_short_or_is_late_loses_nothing_acknowledged() {
-    sweep_all("failing requests", &[Fault::Error(EIO), Fault::Error(ENOSPC), Fault::Short, Fault::Delay]);
+    sweep_all(BackendSetting::Uring, "failing requests", &FAILURES);
+}
+
+#[test]
+fn a_request_that_fails_without_io_uring_loses_nothing_acknowledged() {
+    sweep_all(BackendSetting::Blocking, "failing requests without io_uring", &FAILURES);
 }
 
 #[test]
 fn a_write_that_the_disk_lies_about_is_never_served_and_never_missed_in_silence() {
-    sweep_all(
-        "a disk that lies",
-        &[Fault::Drop, Fault::Misdirect, Fault::Flip, Fault::Zero, Fault::LostSync],
-    );
+    let lies = [Fault::Drop, Fault::Misdirect, Fault::Flip, Fault::Zero, Fault::LostSync];
+    sweep_all(BackendSetting::Uring, "a disk that lies", &lies);
 }
