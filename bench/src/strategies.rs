@@ -1,4 +1,4 @@
-//! What the probe chose against every way to commit that could have been asked for.
+//! The strategy `auto` against every way to commit that could have been asked for.
 //!
 //! Two engines that are open at once disturb each other: their threads poll on the same core, and
 //! their files lie elsewhere on the device. So one is open at a time, all on one directory: how it
@@ -89,7 +89,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Fills the directory until its files are used again; the strategy that its probe chose.
+/// Fills the directory until its files are used again; the strategy that `auto` means there.
 fn prepare(bench: &Bench<'_>) -> Result<CommitSetting> {
     let engine = bench.engine(NAME, |config| config.commit.strategy = CommitSetting::Auto)?;
     let strategy = engine.commit().strategy;
@@ -97,7 +97,7 @@ fn prepare(bench: &Bench<'_>) -> Result<CommitSetting> {
     bench.settle(&engine)?;
     engine.close()?;
     let chosen = FORCED.into_iter().find(|setting| setting.forced() == Some(strategy));
-    Ok(chosen.ok_or("internal error: the probe chose an unknown commit strategy")?)
+    Ok(chosen.ok_or("internal error: auto means an unknown commit strategy")?)
 }
 
 fn open(bench: &Bench<'_>, setting: CommitSetting) -> Result<OwnedShard> {
@@ -153,13 +153,10 @@ fn report(bench: &Bench<'_>, candidates: &[Candidate], chosen: CommitSetting) {
     let [auto, again] = others else { return };
     let (Some(fastest), Some(busiest), Some(same)) = (fastest, busiest, same) else { return };
     let mut report = bench.report.borrow_mut();
-    let what = format!("p50: strategy chosen by the probe ({}) / best strategy ({})", same.id, fastest.id);
+    let what = format!("p50: the strategy auto ({}) / best strategy ({})", same.id, fastest.id);
     let rounds = over(&auto.p50_us, &fastest.p50_us);
     report.row("strategies.auto.p50", &what, Unit::Ratio, Target::AtMost(1.10), &rounds);
-    let what = format!(
-        "throughput, {MANY} in flight: strategy chosen by the probe / best strategy ({})",
-        busiest.id
-    );
+    let what = format!("throughput, {MANY} in flight: the strategy auto / best strategy ({})", busiest.id);
     report.figure("strategies.auto.rate", &what, Unit::RateRatio, &over(&auto.per_s, &busiest.per_s));
     let what = format!("noise check, p50: second / first measurement of {}", same.id);
     report.figure("strategies.control.p50", &what, Unit::Ratio, &over(&again.p50_us, &same.p50_us));

@@ -32,7 +32,7 @@ pub enum Benchmark {
     Partitions,
     /// Appends beside a cold scan.
     Mixed,
-    /// What the probe chose against every strategy that can be asked for.
+    /// The strategy `auto` against every strategy that can be asked for.
     Strategies,
     /// The broker, by its clients.
     Kafka,
@@ -93,9 +93,7 @@ impl Benchmark {
             Benchmark::Recover => ("recover", "Startup after a crash and after a clean shutdown"),
             Benchmark::Partitions => ("partitions", "The same load on 1, 10,000 and 100,000 partitions"),
             Benchmark::Mixed => ("mixed", "Appends during a scan from disk"),
-            Benchmark::Strategies => {
-                ("strategies", "The commit strategy that the probe chose, compared with the others")
-            }
+            Benchmark::Strategies => ("strategies", "The default commit strategy, compared with the others"),
             Benchmark::Kafka => {
                 ("kafka", "The broker with Kafka clients on loopback, compared with the engine alone")
             }

@@ -1,6 +1,7 @@
 //! The broker in this process, under clients that speak to it over loopback, against the engine below it
 //! and the device in the same rounds.
 
+mod backends;
 mod bare;
 mod catch_up;
 mod client;

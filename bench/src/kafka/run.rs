@@ -17,7 +17,7 @@ use crate::kafka::delivery::deliver;
 use crate::kafka::frames;
 use crate::kafka::sender::{Producers, Sender};
 use crate::kafka::served::Served;
-use crate::kafka::{transactions, validation};
+use crate::kafka::{backends, transactions, validation};
 use crate::load::{self, Waiting};
 use crate::result::{Line, Loop, Sweep, Target, Unit, median, over};
 
@@ -60,6 +60,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     transactions::run(bench, &served)?;
     drop(engine);
     served.close()?;
+    backends::run(bench, NAME)?;
     validation::run(bench)?;
     bench.clear(NAME)
 }

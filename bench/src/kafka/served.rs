@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use thalweg::Log;
+use thalweg::config::BackendSetting;
 use thalweg_broker::broker::{Broker, BrokerError, Running};
 use thalweg_broker::config::{AdminConfig, BrokerConfig, ListenerConfig};
 use thalweg_broker::server::runtime;
@@ -29,9 +30,16 @@ pub(super) struct Served {
 impl Served {
     /// Opens one on the folder `name`.
     pub(super) fn start(bench: &Bench<'_>, name: &str) -> Result<Served> {
+        Served::start_on(bench, name, bench.config.threads.backend)
+    }
+
+    /// The same with this I/O backend.
+    pub(super) fn start_on(bench: &Bench<'_>, name: &str, backend: BackendSetting) -> Result<Served> {
+        let mut config = config(bench, name);
+        config.engine.threads.backend = backend;
         run_at(Place::Anywhere); // its threads run where this one may
         let runtime = runtime(None)?;
-        let running = runtime.block_on(Running::start(config(bench, name)))?;
+        let running = runtime.block_on(Running::start(config))?;
         let address = running.listeners().first().ok_or("the broker has no listener")?.address;
         let broker = running.broker().clone();
         let (stop, stopped) = oneshot::channel();

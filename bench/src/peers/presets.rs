@@ -139,11 +139,15 @@ impl Preset {
         Preset { name: "side-by-side", peers: PeerSet::Fastest, metrics, cases }
     }
 
-    /// Latency against the offered load.
+    /// Latency against the offered load, with and without io_uring.
     pub(crate) fn latency() -> Preset {
         let case = |name, per_s, retains| Case {
             is_plotted: true,
-            ..Case::new(format!("{name}.{per_s}"), Shape::random(per_s), &[Arrivals { retains }])
+            ..Case::new(
+                format!("{name}.{per_s}"),
+                Shape::random(per_s),
+                &[Arrivals { retains }, ArrivalsWithoutRing { retains }],
+            )
         };
         let growing = [1000, 5000, 20_000, 30_000].map(|per_s| case("growing", per_s, false));
         let cases = growing.into_iter().chain([case("retaining", 50_000, true)]).collect();

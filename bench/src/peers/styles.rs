@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use thalweg::config::BackendSetting;
 use thalweg::{Batch, Config, Engine, OwnedShard, Partition, PartitionConfig, Record};
 
 use super::accepted::Stage;
@@ -38,6 +39,10 @@ pub(super) enum Style {
     SpreadOver100,
     /// Random arrivals get a ticket each, on a new log for each trial.
     Arrivals {
+        retains: bool,
+    },
+    /// The same on the blocking backend.
+    ArrivalsWithoutRing {
         retains: bool,
     },
     /// One stage of appends with `Ack::Accepted`.
@@ -79,6 +84,13 @@ impl Style {
             Style::Arrivals { retains } => {
                 let config = bench.config(&format!("{scratch}/arrivals"));
                 subject(About::THALWEG, move |load| arrivals::on_new_log(&config, retains, load))
+            }
+            Style::ArrivalsWithoutRing { retains } => {
+                let mut config = bench.config(&format!("{scratch}/arrivals"));
+                config.threads.backend = BackendSetting::Blocking;
+                subject(own("thalweg without io_uring"), move |load| {
+                    arrivals::on_new_log(&config, retains, load)
+                })
             }
             Style::Accepted(stage) => stage.open(bench, log, scratch)?,
             Style::Device(kind) => device(Floor::open(&bench.dir.join(scratch))?, kind),

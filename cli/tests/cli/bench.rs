@@ -72,6 +72,7 @@ fn latency_is_plotted_against_the_offered_load() {
         let (sweep, points) = (&report["sweeps"][index], &report["sweeps"][index]["lines"][0]["points"]);
         assert_eq!(sweep["id"], id);
         assert_eq!([&points[0][0], &points[1][0]], [1.0, 5.0]);
+        assert_eq!(sweep["lines"][1]["name"], "thalweg without io_uring");
     }
 }
 
