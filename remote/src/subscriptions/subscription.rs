@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg::{AppendError, FetchError, Offset, Partition, ReadFrom, Reader};
+use thalweg::{AppendError, FetchError, FetchOptions, Offset, Partition, ReadFrom, Reader};
 use thalweg_io::fork::Origin;
 
 use super::{CursorStore, LogError, Move, Operation};
@@ -88,8 +88,12 @@ impl Subscription {
     }
 
     async fn readable(&self) -> Result<Range<Offset>, LogError> {
-        let gone = || self.partition.named(FetchError::NoSuchPartition(self.partition.id()));
-        let marks = self.partition.watermarks().await.ok_or_else(gone)?;
+        let Some(marks) = self.partition.watermarks().await else {
+            // A fetch tells a deleted partition from a log that has ended.
+            let failed = self.partition.fetch(Offset(u64::MAX), FetchOptions::default()).await.err();
+            let error = failed.unwrap_or(FetchError::NoSuchPartition(self.partition.id()));
+            return Err(self.partition.named(error).into());
+        };
         Ok(marks.log_start()..marks.high_watermark())
     }
 

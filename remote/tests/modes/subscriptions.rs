@@ -22,6 +22,22 @@ fn waiting_on_the_shards_own_thread_fails() {
     assert_eq!(waiting.wait().unwrap(), Some(thalweg::AppendError::WouldWaitForItself));
 }
 
+#[test]
+fn a_checkpoint_tells_a_closed_log_from_a_deleted_partition() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = Engine::open(Config::small(directory.path())).unwrap();
+    let cursors = Cursors::in_log(&engine).unwrap();
+    let [kept, deleted] = ["kept", "deleted"]
+        .map(|name| cursors.subscription("s", &engine.create(name, PartitionConfig::default()).unwrap()));
+    engine.delete("deleted").unwrap();
+    let error = deleted.checkpoint(Offset(0)).wait().unwrap_err().to_string();
+    assert!(error.contains("does not exist"), "{error}");
+    engine.close().unwrap();
+    for error in [kept.checkpoint(Offset(0)).wait().unwrap_err(), kept.lag().wait().unwrap_err()] {
+        assert!(error.to_string().contains("closed"), "{error}");
+    }
+}
+
 fn before_the_restart(log: &dyn DurableLog) {
     (0..4).for_each(|_| drop(log.append("x".into())));
     log.flush().wait().unwrap();
