@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use thalweg::Log;
 use thalweg_cluster::node::Monitor;
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 
 use crate::backups::Backups;
 use crate::catalog::modes::Modes;
@@ -65,9 +65,20 @@ pub struct Broker {
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) metadata: Journal,
     pub(crate) topology: Arc<dyn Topology>,
+    /// Whether the shutdown has begun, so that no further request is read.
+    pub(crate) is_stopping: watch::Sender<bool>,
 }
 
 impl Broker {
+    /// The output of `waiting`, or none if the shutdown begins first.
+    pub(crate) async fn unless_stopping<T>(&self, waiting: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = waiting => Some(done),
+            () = async { _ = self.is_stopping.subscribe().wait_for(|it| *it).await } => None,
+        }
+    }
+
     /// Whether the engine below can do what a topic's settings ask for.
     ///
     /// # Errors

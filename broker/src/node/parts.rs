@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thalweg::{Engine, Log};
-use tokio::sync::{Mutex, Semaphore};
+use tokio::sync::{Mutex, Semaphore, watch};
 use uuid::Uuid;
 
 use crate::catalog::modes::Modes;
@@ -80,6 +80,7 @@ impl Parts {
             fetch_sessions: Default::default(),
             backups: Default::default(),
             measuring: Mutex::default(),
+            is_stopping: watch::Sender::new(false),
             config,
             cluster_id,
             log,

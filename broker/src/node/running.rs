@@ -8,7 +8,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join, join_all};
 use thalweg::Engine;
 use thalweg_cluster::node::{Node, RunningNode};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admin::Admin;
@@ -24,8 +24,9 @@ use crate::transactions::{self, TransactionsConfig};
 
 /// How often the upload backlog is checked.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
-/// How long connections have to take their last answers.
-const GOODBYE_MAX: Duration = Duration::from_secs(10);
+/// How long requests in progress have to finish and be read. The whole shutdown must end before `docker stop`
+/// kills the process, after 10 s.
+const GOODBYE_MAX: Duration = Duration::from_secs(3);
 
 /// Runs a step of the start that blocks.
 pub(super) async fn blocking<T: Send + 'static>(
@@ -150,9 +151,9 @@ impl Running {
         self.admin.as_ref().map(|admin| admin.address)
     }
 
-    /// Serves clients until `stop` resolves. Then each connection gets the answers it waits for, and the log
-    /// is closed. A node first hands its partitions to other nodes. It also stops if a shard has stopped,
-    /// or if its node [has failed](Node::failed).
+    /// Serves clients until `stop` resolves. Then waiting requests are answered at once, other requests get
+    /// 3 s to finish, and the log is closed. A node first hands its partitions to other nodes. It also stops
+    /// if a shard has stopped, or if its node [has failed](Node::failed).
     ///
     /// # Errors
     /// [`BrokerError::Close`] if the engine had stopped by itself. [`BrokerError::Config`] if another
@@ -176,7 +177,7 @@ impl Running {
     /// Stops when the sender of `stop` is dropped.
     async fn serve_until(self, stop: oneshot::Receiver<()>) -> Result<(), BrokerError> {
         let Running { broker, engine, listeners, mut admin, node, host } = self;
-        let (stopping, stopped) = watch::channel(false);
+        let stopped = broker.is_stopping.subscribe();
         let (mut tasks, mut background) = spawn_tasks(&broker, host, listeners, &Stop(stopped));
         if let Some(admin) = &mut admin {
             admin.serving(&broker);
@@ -196,11 +197,11 @@ impl Running {
         if let Some(node) = node.as_ref().filter(|_| !has_failed) {
             node.hand_over().await;
         }
-        let _ = stopping.send(true);
+        broker.is_stopping.send_replace(true);
         let ended = async { while tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(GOODBYE_MAX, ended).await.is_err() {
             tracing::warn!(
-                "shutdown timeout: closing connections whose clients have not read their last responses"
+                "shutdown timeout: closing connections with unfinished requests or unread responses"
             );
         }
         tasks.shutdown().await;

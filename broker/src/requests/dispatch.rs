@@ -4,9 +4,10 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::delete_groups_response::DeletableGroupResult;
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, OffsetDeleteResponse, RequestKind, ResponseKind,
+    SyncGroupResponse,
 };
 
-use crate::groups::find_coordinator_among;
+use crate::groups::{find_coordinator_among, join_refused};
 use crate::protocol;
 use crate::quotas::{alter_client_quotas, describe_client_quotas};
 use crate::requests::{
@@ -22,6 +23,8 @@ use crate::security::requests::{
 const GROUP_KEY_TYPE: i8 = 0;
 /// A coordinator that cannot bring its ACLs up to date deletes nothing. Clients retry this error.
 const ACLS_OUTDATED: ResponseError = ResponseError::CoordinatorNotAvailable;
+/// What a member that waits for its group is told at a shutdown. It then looks for its coordinator again.
+const STOPPING: ResponseError = ResponseError::NotCoordinator;
 
 /// Whether a node that is cut off from its cluster is asked for leaders or a producer id. It must close the
 /// connection: clients keep asking the same broker for as long as it responds, whatever its response is.
@@ -116,10 +119,14 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
             find_coordinator_among(locate, access, version, request).into()
         }
         RequestKind::JoinGroup(request) => {
-            groups.join_group(&call.session, access, version, request).await.into()
+            let joining = groups.join_group(&call.session, access, version, request);
+            let refused = || join_refused(version, STOPPING);
+            call.broker.unless_stopping(joining).await.unwrap_or_else(refused).into()
         }
         RequestKind::SyncGroup(request) => {
-            groups.sync_group_in_version(access, version, request).await.into()
+            let syncing = groups.sync_group_in_version(access, version, request);
+            let refused = || SyncGroupResponse::default().with_error_code(STOPPING.code());
+            call.broker.unless_stopping(syncing).await.unwrap_or_else(refused).into()
         }
         RequestKind::Heartbeat(request) => groups.heartbeat(access, &request).into(),
         RequestKind::ConsumerGroupHeartbeat(request) => {

@@ -61,12 +61,17 @@ pub(crate) async fn answer(
     let mut partitions = look_up(call, &rack, wanted, isolation);
     plan.read_available(&mut partitions).await;
     while let Some(deadline) = plan.waits_until(&partitions) {
-        tokio::select! {
-            biased;
-            Some(changed) = async { Some(session.as_mut()?.changed().await) } => {
-                partitions.extend(look_up(call, &rack, changed, isolation));
+        let waiting = async {
+            tokio::select! {
+                biased;
+                Some(changed) = async { Some(session.as_mut()?.changed().await) } => {
+                    partitions.extend(look_up(call, &rack, changed, isolation));
+                }
+                () = plan.wait(&mut partitions, deadline) => {}
             }
-            () = plan.wait(&mut partitions, deadline) => {}
+        };
+        if call.broker.unless_stopping(waiting).await.is_none() {
+            break;
         }
         plan.read_available(&mut partitions).await;
     }

@@ -412,7 +412,8 @@ impl Producing {
         }
         call.broker.metrics.traffic.produced(stored);
         if self.is_throttled() {
-            tokio::time::sleep(Duration::from_millis(self.response.answer.throttle_ms as u64)).await;
+            let delay = Duration::from_millis(self.response.answer.throttle_ms as u64);
+            call.broker.unless_stopping(tokio::time::sleep(delay)).await;
         }
         self.response
     }

@@ -195,7 +195,9 @@ impl Accepted {
     async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, stop: Stop) -> End {
         let _ = stream.set_nodelay(true);
         let timeout = Duration::from_millis(self.broker.config.limits.slow_ms);
-        let stream = match tokio::time::timeout(timeout, tls.accept(stream)).await {
+        let handshake = tokio::time::timeout(timeout, tls.accept(stream));
+        let Some(accepted) = self.broker.unless_stopping(handshake).await else { return End::Stopping };
+        let stream = match accepted {
             Ok(Ok(stream)) => stream,
             // A health check connects and hangs up.
             Ok(Err(error)) if error.kind() == std::io::ErrorKind::UnexpectedEof => return End::Closed,

@@ -37,8 +37,8 @@ use crate::tiering::MetadataUploads;
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long other changes of a cluster's metadata wait behind a partition that is being opened.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a shutdown waits for WAL objects to be merged.
-const MERGE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a shutdown waits for the last WAL objects to be uploaded and merged.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What this broker is to do with a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -251,11 +251,13 @@ impl Modes {
     pub(crate) async fn close(&self, merges: bool) {
         let Partitions { controls, mut tasks, .. } = std::mem::take(&mut *lock(&self.partitions));
         drop(controls);
-        let closing = async { while tasks.join_next().await.is_some() {} };
-        let _ = timeout(STORE_TIMEOUT, closing).await;
-        if merges {
-            // This only shortens the next start.
-            let _ = timeout(MERGE_TIMEOUT, self.storage.merge()).await;
-        }
+        let closing = async {
+            while tasks.join_next().await.is_some() {}
+            if merges {
+                // This only shortens the next start.
+                let _ = self.storage.merge().await;
+            }
+        };
+        let _ = timeout(CLOSE_TIMEOUT, closing).await;
     }
 }

@@ -126,6 +126,11 @@ fn joining(
     })
 }
 
+/// An error response without a member id. Clients keep the id that they have.
+pub(crate) fn join_refused(version: i16, error: ResponseError) -> JoinGroupResponse {
+    refused(version, Refused { error, member_id: StrBytes::default() })
+}
+
 pub(super) fn refused(version: i16, why: Refused) -> JoinGroupResponse {
     JoinGroupResponse::default()
         .with_error_code(why.error.code())

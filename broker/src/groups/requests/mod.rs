@@ -21,6 +21,7 @@ mod txn_offset_commit;
 pub use again::sync_again;
 pub use find_coordinator::find_coordinator;
 pub(crate) use find_coordinator::find_coordinator_among;
+pub(crate) use join_group::join_refused;
 pub use outcome::PartitionExists;
 
 #[cfg(test)]

@@ -44,6 +44,7 @@ mod set_aside;
 mod shards;
 mod slow_store;
 mod spreading;
+mod stopping;
 mod supervision;
 mod transactions;
 mod weeks;
