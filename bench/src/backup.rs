@@ -65,7 +65,7 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
 
 /// Takes a full backup, unless `is_done` is set first, and removes it. Returns the bytes copied.
 fn back_up(log: &Log, path: &Path, is_done: &AtomicBool) -> Result<u64> {
-    log.deprioritize_current_thread();
+    log.yield_to_shards();
     let backup = log.backup(path);
     while !backup.is_ready() && !is_done.load(Ordering::Relaxed) {
         std::thread::sleep(Duration::from_millis(5));

@@ -31,12 +31,21 @@ static DEMAND: Demand = Demand::new();
 static LOSSES: Losses = Losses::new();
 
 thread_local! {
-    /// When this thread last resumed after a yield. `None` if it has not called `give_way`.
+    /// When this thread last resumed after a yield. `None` if it does not yield.
     static RESUMED: Cell<Option<Nanos>> = const { Cell::new(None) };
 }
 
 /// Gives the calling thread, and the threads that it starts from now on, a lower priority and a long time
-/// slice.
+/// slice. The thread also [yields](make_way) to commits.
+///
+/// # Errors
+/// The kernel refuses either change, as it may in a container. The other change is still applied.
+pub fn give_way() -> io::Result<()> {
+    let share = lower_share();
+    yield_to_commits().and(share)
+}
+
+/// As [`give_way`], but the thread keeps its priority, and so its share of a contended core.
 ///
 /// Since Linux 6.12, a waking thread with a shorter time slice preempts the running one at once. Otherwise it
 /// may wait some milliseconds for that slice to end, and this includes the kernel thread that completes a
@@ -44,18 +53,15 @@ thread_local! {
 /// [`make_way`] triggers.
 ///
 /// # Errors
-/// The kernel refuses either change, as it may in a container. The other change is still applied.
-pub fn give_way() -> io::Result<()> {
+/// The kernel refuses the time slice. The thread still yields.
+#[doc(hidden)]
+pub fn yield_to_commits() -> io::Result<()> {
     RESUMED.set(Some(now()));
-    let share = lower_share();
     let mut attributes = attributes()?;
     attributes.sched_runtime = TURN_NS;
     // SAFETY: the kernel only reads `attributes`, which is of the size that it states.
     let answer = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
-    if answer != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    share
+    if answer == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Gives the calling thread the shortest time slice, so that from Linux 6.12 on it preempts the running
@@ -84,19 +90,20 @@ fn lower_share() -> io::Result<()> {
     Ok(rustix::process::setpriority_process(None, lowered.max(current))?)
 }
 
-/// The scheduling priority of the calling thread: higher is stronger. `None` if the kernel does not report
-/// it.
+/// The scheduling priority of the calling thread: higher is stronger. A thread that [yields](make_way) is one
+/// step weaker. `None` if the kernel does not report the priority.
 #[must_use]
 pub fn rank() -> Option<i32> {
     let found = attributes().ok()?;
-    Some(match found.sched_policy.cast_signed() {
+    let rank = match found.sched_policy.cast_signed() {
         libc::SCHED_IDLE => -20,
         // Such a thread preempts no other when it wakes.
         libc::SCHED_BATCH => -found.sched_nice - 1,
         libc::SCHED_FIFO | libc::SCHED_RR => 20 + found.sched_priority.cast_signed(),
         libc::SCHED_DEADLINE => i32::MAX,
         _ => -found.sched_nice,
-    })
+    };
+    Some(rank - i32::from(RESUMED.get().is_some()))
 }
 
 /// Signals that latency-sensitive work has begun. Background threads then [yield](make_way) for a while.
@@ -241,6 +248,13 @@ mod tests {
     fn short_waits_and_a_rare_stall_end_no_offers() {
         let (stretches, offers) = work(|n| if n % 10_000 == 0 { 20_000_000 } else { 30_000 });
         assert_eq!(stretches, offers);
+    }
+
+    #[test]
+    fn a_thread_that_only_yields_keeps_its_share_and_ranks_lower() {
+        let (nice, before) = (granted().0, rank());
+        let after = std::thread::spawn(move || yield_to_commits().map(|()| (granted().0, rank() < before)));
+        assert_eq!(after.join().unwrap().unwrap(), (nice, true));
     }
 
     #[test]

@@ -138,9 +138,6 @@ class ClusterDriver(Driver):
     """A driver whose changes to a topic have reached all nodes when it returns."""
 
     def __init__(self, cluster, command, *arguments):
-        # Such a broker creates a topic on its upload threads, which yield to dozens of clients on this host.
-        if not cluster.is_cluster and cluster.storage_mode != "local":
-            command = ["nice", "-n", "10", *command]
         super().__init__(command, *arguments)
         self.cluster = cluster
 

@@ -243,7 +243,8 @@ impl Log {
         let (log, job, slot) = (self.clone(), self.backup_job(status), Arc::new(Slot::new()));
         let ticket = Ticket::sent_in_parts(&job.mailboxes[0], slot.clone(), Vec::new());
         let run = move || {
-            log.deprioritize_current_thread();
+            // A cluster's transactions wait while its backup begins.
+            log.yield_to_shards();
             let result = catch_unwind(AssertUnwindSafe(|| source.run(&log, job, &path)));
             let panicked = |_| Err(BackupError::Io { path, source: io::Error::other("the backup panicked") });
             slot.fill(result.unwrap_or_else(panicked));

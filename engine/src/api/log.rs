@@ -5,8 +5,8 @@ use std::any::Any;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
+use thalweg_io::Clock;
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::{Clock, pin, priority};
 
 use crate::api::backup::BackupSource;
 use crate::api::feed::Feed;
@@ -55,7 +55,7 @@ pub(super) struct Inner {
     extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
     sharing: OnceLock<Sharing>,
     /// The cores that shards are pinned to.
-    cores: OnceLock<Vec<usize>>,
+    pub cores: OnceLock<Vec<usize>>,
 }
 
 /// The result of an atomic append: the offsets of each batch, in the order given.
@@ -102,56 +102,6 @@ impl Log {
 
     pub(super) fn sharing(&self) -> Option<&Sharing> {
         self.inner.sharing.get()
-    }
-
-    /// The core of each shard; empty if they are not pinned.
-    #[must_use]
-    pub fn cores(&self) -> &[usize] {
-        self.inner.cores.get().map_or(&[], Vec::as_slice)
-    }
-
-    /// Records the cores that the shards are pinned to.
-    pub(crate) fn runs_on(&self, cores: Vec<usize>) {
-        self.inner.cores.get_or_init(|| cores);
-    }
-
-    /// Lowers the [priority](thalweg_io::priority::give_way) of the calling thread and of the threads it
-    /// starts later. It also moves them off the shards' cores if there are others, because a shard that
-    /// shares its core sleeps between commits.
-    ///
-    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
-    pub fn deprioritize_current_thread(&self) {
-        // Best effort: the thread still works at its old priority.
-        if let Err(error) = priority::give_way() {
-            tracing::debug!(%error, "could not lower the priority of a background thread");
-        }
-        let Some(pinned) = self.inner.cores.get().filter(|cores| !cores.is_empty()) else { return };
-        let mut others = pin::allowed_cores().unwrap_or_default();
-        others.retain(|core| !pinned.contains(core));
-        if !others.is_empty()
-            && let Err(error) = pin::pin_to_any(&others)
-        {
-            tracing::debug!(%error, "could not move a background thread off the shards' cores");
-        }
-    }
-
-    /// The former name of [`deprioritize_current_thread`](Self::deprioritize_current_thread).
-    #[doc(hidden)]
-    #[deprecated(note = "use `deprioritize_current_thread`")]
-    pub fn step_back(&self) {
-        self.deprioritize_current_thread();
-    }
-
-    /// How many of the calling thread's cores are left when each shard has one; at least 1.
-    ///
-    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn spare_cores(&self) -> usize {
-        let pinned = self.cores();
-        let allowed = pin::allowed_cores().unwrap_or_default();
-        let others = allowed.iter().filter(|core| !pinned.contains(core)).count();
-        others.saturating_sub(self.shards().saturating_sub(pinned.len())).max(1)
     }
 
     /// Chooses how the log trades commit latency against reads from disk, maintenance and uploads. It applies

@@ -3,6 +3,7 @@
 mod age;
 mod atomic;
 pub(crate) mod backup;
+mod cores;
 pub(crate) mod deadline;
 mod debug;
 mod derived;

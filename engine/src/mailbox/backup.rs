@@ -9,7 +9,7 @@ use crate::ids::{FileNumber, GroupNumber, WalSequence};
 use crate::manifest::{Manifest, Replicas};
 
 /// The files of a shard that a backup still needs, and that the shard must neither change nor remove. It has
-/// no lock, because a shard must not wait for the backup's low-priority thread.
+/// no lock, because a shard must not wait for the backup's thread, which yields.
 pub(crate) struct Pins {
     /// Set at the *cut*, the moment that the backup captures. All shards share it.
     is_cut: Arc<AtomicBool>,

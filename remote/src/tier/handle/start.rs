@@ -164,7 +164,7 @@ impl Tier {
             Builder::new_multi_thread()
                 .worker_threads(THREADS)
                 .thread_name("thalweg-tier")
-                .on_thread_start(move || shards.deprioritize_current_thread()),
+                .on_thread_start(move || shards.yield_to_shards()),
         )
         .map_err(StartError::Threads)?;
         let starting = runtime.spawn(async move {
