@@ -33,8 +33,7 @@ data:
     tls.certificate = "/etc/thalweg/nodes/node-${ORDINAL}.pem"
     tls.key = "/etc/thalweg/nodes/node-${ORDINAL}.key"
 
-    [engine]
-    threads.pin = false  # remove this if the pod has cores of its own
+    # If the pod has cores of its own, add a table [engine] with threads.pin = true.
 ---
 # Gives each pod its name. The pods need each other's names to get ready.
 apiVersion: v1

@@ -95,6 +95,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
             () = &mut asked, if may_interrupt => return Ok(()),
         };
         args.share.apply(running.engine())?;
+        thalweg_broker::server::keep_threads_off_shards(running.engine());
         say(global, &Ready::of(&running))?;
         let node = running.node().cloned();
         running.serve(asked).await?;

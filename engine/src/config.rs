@@ -123,8 +123,9 @@ impl From<BackendSetting> for BackendChoice {
 pub struct ThreadConfig {
     /// The I/O backend. `auto` uses io_uring, or blocking calls where that is forbidden. `uring` fails there.
     pub backend: BackendSetting,
-    /// Pins each shard to the core with the fewest shards, counting those of other processes. On by default,
-    /// because a shard that migrates loses its CPU caches.
+    /// Pins each shard to the core with the fewest shards, counting those of other processes, because a
+    /// shard that migrates loses its CPU caches. A container cannot see the others, so its shards are pinned
+    /// only on isolated cores, or if a broker is given this setting explicitly.
     pub pin: bool,
     /// How long a busy shard polls for a commit to complete before it sleeps, µs. A shard is busy while
     /// requests arrive within a fifth of this time, or within a commit's duration. The default covers a

@@ -1,10 +1,12 @@
 //! CPU affinity: pins threads to cores, and spreads pinned threads over the cores.
 
-use std::io;
+use std::hash::{BuildHasher, RandomState};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::path::Path;
+use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use crate::fork::{CloseOnFork, Origin, ProcessMutex};
 
@@ -13,7 +15,11 @@ use crate::fork::{CloseOnFork, Origin, ProcessMutex};
 /// # Errors
 /// `sched_getaffinity` fails.
 pub fn allowed_cores() -> io::Result<Vec<usize>> {
-    let set = sched_getaffinity(None)?;
+    cores_of(None)
+}
+
+fn cores_of(thread: Option<Pid>) -> io::Result<Vec<usize>> {
+    let set = sched_getaffinity(thread)?;
     Ok((0..CpuSet::MAX_CPU).filter(|core| set.is_set(*core)).collect())
 }
 
@@ -37,6 +43,10 @@ pub fn pin_to(core: usize) -> io::Result<()> {
 /// # Errors
 /// `InvalidInput` if none of the cores can be used, or a core number is too large for a CPU set.
 pub fn pin_to_any(cores: &[usize]) -> io::Result<()> {
+    set_cores(None, cores)
+}
+
+fn set_cores(thread: Option<Pid>, cores: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
     for core in cores {
         if *core >= CpuSet::MAX_CPU {
@@ -44,13 +54,105 @@ pub fn pin_to_any(cores: &[usize]) -> io::Result<()> {
         }
         set.set(*core);
     }
-    sched_setaffinity(None, &set).map_err(|errno| match errno {
+    sched_setaffinity(thread, &set).map_err(|errno| match errno {
         Errno::INVAL => {
             let what = format!("cores {cores:?}: not available to this process");
             io::Error::new(io::ErrorKind::InvalidInput, what)
         }
         errno => errno.into(),
     })
+}
+
+/// Reads a list such as `0-3,8`, and leaves out what is no number.
+#[doc(hidden)]
+#[must_use]
+pub fn core_list(text: &str) -> Vec<usize> {
+    /// No kernel has more cores.
+    const CORES_MAX: usize = 1 << 13;
+    let range = |part: &str| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        Some(first.trim().parse().ok()?..=last.trim().parse::<usize>().ok()?.min(CORES_MAX))
+    };
+    text.split(',').filter_map(range).flatten().collect()
+}
+
+fn cores_in(path: &str) -> Vec<usize> {
+    core_list(&fs::read_to_string(path).unwrap_or_default())
+}
+
+/// Whether the kernel balances no load on one of these cores, so that threads stay where they have started.
+#[doc(hidden)]
+#[must_use]
+pub fn is_any_isolated(cores: &[usize]) -> bool {
+    let lists = ["/sys/devices/system/cpu/isolated", "/sys/fs/cgroup/cpuset.cpus.isolated"];
+    lists.into_iter().flat_map(cores_in).any(|core| cores.contains(&core))
+}
+
+/// Whether this process is in the host's network namespace, the only one that has this file. In any other,
+/// such as a container's, it does not see the [claims](Claim) of the processes that share its cores.
+fn sees_claims() -> bool {
+    Path::new("/proc/sys/net/core/netdev_max_backlog").exists()
+}
+
+/// Whether to pin shards by default. Shards of several containers might take the same core and could not
+/// leave it, so the kernel places those better, unless their cores are isolated.
+#[doc(hidden)]
+#[must_use]
+pub fn helps() -> bool {
+    sees_claims() || is_any_isolated(&allowed_cores().unwrap_or_default())
+}
+
+/// The allowed cores, in the order in which shards should take them.
+#[doc(hidden)]
+#[must_use]
+pub fn preferred_cores() -> Vec<usize> {
+    let mut cores = allowed_cores().unwrap_or_default();
+    if !sees_claims() {
+        // Otherwise every container would take the same core.
+        let first = RandomState::new().hash_one(()) as usize % cores.len().max(1);
+        cores.rotate_left(first);
+    }
+    let siblings =
+        |core| cores_in(&format!("/sys/devices/system/cpu/cpu{core}/topology/thread_siblings_list"));
+    siblings_last(&cores, siblings)
+}
+
+/// Orders `cores` so that every physical core comes once before any comes again. `siblings` gives the
+/// hardware threads that share a core.
+#[doc(hidden)]
+pub fn siblings_last(cores: &[usize], siblings: impl Fn(usize) -> Vec<usize>) -> Vec<usize> {
+    let mut ranked = Vec::from_iter(cores.iter().enumerate().map(|(at, core)| {
+        (siblings(*core).iter().filter(|sibling| cores[..at].contains(sibling)).count(), *core)
+    }));
+    ranked.sort_by_key(|(earlier_siblings, _)| *earlier_siblings);
+    ranked.into_iter().map(|(_, core)| core).collect()
+}
+
+/// Deals the threads of this process that are not pinned to the cores outside `taken`, beginning with those
+/// named `first`. They may then use all of those cores, and so may the threads that they start.
+///
+/// It is for a program's `main`, on [isolated](is_any_isolated) cores.
+///
+/// # Errors
+/// The threads cannot be listed.
+#[doc(hidden)]
+pub fn spread_threads(taken: &[usize], first: &str) -> io::Result<()> {
+    let mut others = preferred_cores();
+    others.retain(|core| !taken.contains(core));
+    let mut threads = Vec::new();
+    for task in fs::read_dir("/proc/self/task")?.flatten() {
+        let name = fs::read_to_string(task.path().join("comm")).unwrap_or_default();
+        let id = task.file_name().to_str().and_then(|id| id.parse::<i32>().ok());
+        threads.extend(id.map(|id| (name.trim_end() != first, id)));
+    }
+    threads.sort_unstable();
+    let threads = threads.into_iter().filter_map(|(_, id)| Pid::from_raw(id));
+    let movable = threads.filter(|id| cores_of(Some(*id)).is_ok_and(|cores| cores.len() > 1));
+    for (id, core) in movable.zip(others.chunks(1).cycle()) {
+        // The thread may have ended, and some kernels do not let their own workers be moved.
+        let _ = set_cores(Some(id), core).and_then(|()| set_cores(Some(id), &others));
+    }
+    Ok(())
 }
 
 /// The cores that this process has claimed, with one entry per thread.
@@ -166,6 +268,37 @@ mod tests {
         assert_eq!((first.cores(), Claim::least_used(&cores, 3).cores()), (&[b, b][..], &[a, c, a][..]));
         drop(first);
         assert_eq!(Claim::least_used(&cores, 2).cores(), [a, b]);
+    }
+
+    #[test]
+    fn hardware_threads_of_a_taken_core_come_last() {
+        let adjacent = |core| vec![core & !1, core | 1];
+        assert_eq!(siblings_last(&[0, 1, 2, 3, 4, 5], adjacent), [0, 2, 4, 1, 3, 5]);
+        assert_eq!(siblings_last(&[3, 4, 5, 1, 2], adjacent), [3, 4, 1, 5, 2]);
+        assert_eq!(siblings_last(&[0, 1, 2], |_| Vec::new()), [0, 1, 2]);
+    }
+
+    #[test]
+    fn spread_threads_leave_the_taken_cores_to_the_pinned_ones() {
+        if crate::isolation::ran_in_child() {
+            return;
+        }
+        let cores = allowed_cores().unwrap();
+        let (taken, others) = cores.split_at(1);
+        let pinned = std::sync::Barrier::new(2);
+        std::thread::scope(|scope| {
+            let shard = scope.spawn(|| {
+                pin_to_any(taken).unwrap();
+                pinned.wait();
+                pinned.wait();
+                allowed_cores().unwrap()
+            });
+            pinned.wait();
+            let spread = spread_threads(taken, "");
+            pinned.wait();
+            assert_eq!((shard.join().unwrap(), spread.is_ok()), (taken.to_vec(), true));
+        });
+        assert_eq!(allowed_cores().unwrap(), if others.is_empty() { taken } else { others });
     }
 
     #[test]

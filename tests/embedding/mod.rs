@@ -88,9 +88,14 @@ fn engines_of_one_process_spread_over_the_cores_or_take_the_given_ones() {
         config
     });
     let (first, second) = (Engine::open(first).unwrap(), Engine::open(second).unwrap());
-    // Which ones they take depends on the other processes.
-    let (&[first], &[second]) = (first.cores(), second.cores()) else { panic!("a shard has one core") };
-    assert!(cores.contains(&first) && cores.contains(&second) && (first != second || cores.len() == 1));
+    // Which ones they take depends on the other processes. In a container, they take none.
+    match (first.cores(), second.cores(), pin::helps()) {
+        ([first], [second], true) => {
+            assert!(cores.contains(first) && cores.contains(second) && (first != second || cores.len() == 1));
+        }
+        ([], [], false) => {}
+        taken => panic!("{taken:?}"),
+    }
     for unusable in [&[][..], &[cores[0], 100_000]] {
         assert!(
             Engine::open_on_cores(third.clone(), unusable).unwrap_err().to_string().starts_with("cores=")

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::finding::{Cost, Finding};
 use crate::host::{Host, Unseen, core_list, cores};
+use crate::placement::Placement;
 
 /// A wake-up may take this long before it shows in a commit, µs.
 const WAKE_US_MAX: u64 = 10;
@@ -84,9 +85,12 @@ pub(crate) fn idle_states(host: &Host) -> Result<Finding, Unseen> {
 }
 
 pub(crate) fn siblings(host: &Host) -> Result<Finding, Unseen> {
-    let shards = host.shard_cores()?;
+    let Placement { cores: shards, is_pinned, .. } = host.placement()?;
+    if !is_pinned {
+        return Ok(Finding::pass(cores(shards), "the shards are not pinned, so the kernel keeps them apart"));
+    }
     for core in &shards {
-        let together = core_list(&host.read(format!("{CORES}/cpu{core}/topology/thread_siblings_list"))?);
+        let together = host.siblings(*core)?;
         let shared: Vec<_> = shards.iter().copied().filter(|other| together.contains(other)).collect();
         if shared.len() > 1 {
             let reason = "these are hardware threads of one physical core, so their shards compete for it";
@@ -150,7 +154,9 @@ mod tests {
             fake = fake.file(&format!("{CORES}/cpu{core}/topology/thread_siblings_list"), "0-1");
         }
         fake.expect("siblings", Pass, "0");
-        fake.shards(2).expect("siblings", Warn, "0, 1 share a physical core");
+        let fake = fake.shards(3);
+        fake.expect("siblings", Pass, "0, 2, 3");
+        fake.shards(4).expect("siblings", Warn, "0, 1 share a physical core");
     }
 
     #[test]

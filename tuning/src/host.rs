@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 
 use thalweg_io::boot::{self, Ring};
 use thalweg_io::extents::Written;
-use thalweg_io::time_sync;
+use thalweg_io::{pin, time_sync};
 
 use crate::disk;
+use crate::placement::Intent;
 
 /// A log may have very many files; this long they are looked at.
 const LOOKING_MAX: Duration = Duration::from_secs(1);
@@ -131,6 +132,7 @@ impl fmt::Display for Unseen {
 pub struct Host {
     root: PathBuf,
     process: String,
+    pub(crate) intent: Intent,
     /// What the log needs.
     pub log: Log,
     /// What the kernel said.
@@ -143,7 +145,7 @@ impl Host {
     pub fn this(mut log: Log) -> Host {
         log.data_dir = real_path(&log.data_dir);
         let answers = Answers::of_this_host(&log);
-        let mut host = Host { root: PathBuf::from("/"), process: "self".to_owned(), log, answers };
+        let mut host = Host::copied("/", log, answers);
         host.answers.traffic = disk::traffic(&host, WATCHING);
         host
     }
@@ -152,7 +154,8 @@ impl Host {
     /// answer stays unknown, unless `answers` has it.
     #[must_use]
     pub fn copied(root: impl Into<PathBuf>, log: Log, answers: Answers) -> Host {
-        Host { root: root.into(), process: "self".to_owned(), log, answers }
+        let (process, intent) = ("self".to_owned(), Intent::default());
+        Host { root: root.into(), process, intent, log, answers }
     }
 
     /// Checks the limits of another process, such as a running broker.
@@ -265,13 +268,6 @@ impl Host {
     pub(crate) fn allowed_cores(&self) -> Result<Vec<usize>, Unseen> {
         Ok(core_list(&self.status("Cpus_allowed_list")?).into_iter().collect())
     }
-
-    /// Cores that the shards are pinned to: the first ones the process may use.
-    pub(crate) fn shard_cores(&self) -> Result<Vec<usize>, Unseen> {
-        let mut cores = self.allowed_cores()?;
-        cores.truncate(self.log.shards.max(1));
-        Ok(cores)
-    }
 }
 
 /// The directory itself, or the part of its path that exists, with the rest behind it.
@@ -285,17 +281,9 @@ fn real_path(dir: &Path) -> PathBuf {
     dir
 }
 
-/// Reads `0-3,8`. What is no number is left out; no kernel counts to more cores than this does.
+/// Reads `0-3,8`.
 pub(crate) fn core_list(text: &str) -> BTreeSet<usize> {
-    const CORES_MAX: usize = 1 << 13;
-    let mut cores = BTreeSet::new();
-    for part in text.trim().split(',') {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        if let (Ok(first), Ok(last)) = (first.trim().parse::<usize>(), last.trim().parse::<usize>()) {
-            cores.extend(first..=last.min(CORES_MAX));
-        }
-    }
-    cores
+    pin::core_list(text).into_iter().collect()
 }
 
 /// Writes cores as people read them: `0 to 3, 8`.

@@ -31,6 +31,7 @@ mod memory;
 mod mounts;
 pub mod noise;
 mod numa;
+mod placement;
 mod plan;
 mod quota;
 mod shell;

@@ -20,7 +20,7 @@ use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::restoring::check_rebuilt_quorum;
 use crate::node::roles::{Led, commit_forwarded};
-use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_engine, trimming};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_placed, trimming};
 use crate::partition::ProducerStates;
 use crate::recovery::RestoreError;
 use crate::security::SecurityError;
@@ -95,8 +95,9 @@ async fn join(
     applicant: Applicant,
     ports: &Ports,
 ) -> Result<(Engine, RunningNode, BrokerHost), ClusterError> {
-    let config = options.config.clone();
-    let (config, engine) = blocking(move || open_engine(&config).map(|engine| (config, engine))).await?;
+    let (config, always_pins) = (options.config.clone(), options.always_pins());
+    let opening = move || open_placed(&config, always_pins).map(|engine| (config, engine));
+    let (config, engine) = blocking(opening).await?;
     engine.reserve_space(priority_on_node);
     options.configure_log(&engine).await?;
     check_start(&config, None).await.map_err(BrokerError::from)?;

@@ -21,7 +21,7 @@ pub use cluster::ClusterError;
 pub use error::BrokerError;
 pub use founding::{init, is_recovered_cluster, read_metadata, recover_quorum, recover_quorum_with_topics};
 pub use options::{BrokerOptions, Deployment};
-use parts::{Parts, cluster_id, open_engine};
+use parts::{Parts, cluster_id, open_engine, open_placed};
 pub use restoring::restore;
 pub use running::Running;
 use running::{Ports, blocking};

@@ -63,6 +63,10 @@ pub struct BrokerOptions {
     pub transactions: TransactionsConfig,
     /// As [`Running::configure_authentication`], which may only be called if this is none.
     pub authentication: Option<AuthenticationConfig>,
+    /// The keys of the settings that count as explicit even if they have their default values. A memory limit
+    /// does not lower those, and `engine.threads.pin` then applies in a container too.
+    #[doc(hidden)]
+    pub given: Vec<String>,
 }
 
 impl BrokerOptions {
@@ -86,6 +90,13 @@ impl BrokerOptions {
         self.consumer_groups.validate()?;
         self.transactions.validate()?;
         self.authentication.iter().try_for_each(AuthenticationConfig::validate)
+    }
+
+    /// Whether pinning was asked for explicitly, so that it applies in a container too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn always_pins(&self) -> bool {
+        self.config.engine.threads.pin && self.given.iter().any(|key| key == "engine.threads.pin")
     }
 
     /// Applies the settings that the engine does not take when it opens.

@@ -123,10 +123,16 @@ pub(super) const RESTORE_FILE: &str = "RESTORE";
 pub(super) const UNFINISHED: &[u8] = b"unfinished\n";
 
 pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
+    open_placed(config, false)
+}
+
+/// As [`open_engine`]. With `always_pins`, the shards are pinned in a container too.
+pub(super) fn open_placed(config: &BrokerConfig, always_pins: bool) -> Result<Engine, BrokerError> {
     let data_dir = &config.engine.data_dir;
     if thalweg_io::small_file::read(data_dir, RESTORE_FILE).is_ok_and(|state| state == UNFINISHED) {
         let rule = "was left incomplete by `thalweg cluster restore`: empty it, and run that command again";
         return Err(ConfigError::new("engine.data_dir", data_dir.display(), rule).into());
     }
-    Ok(Engine::open(engine_config(config, clock::load(data_dir)))?)
+    let open = if always_pins { Engine::open_pinned } else { Engine::open };
+    Ok(open(engine_config(config, clock::load(data_dir)))?)
 }

@@ -13,7 +13,7 @@ use crate::groups::group_of_key;
 use crate::metadata::{Found, Journal, JournalError};
 use crate::node::health::priority_on_single_broker;
 use crate::node::restoring::refuse_node_backup;
-use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, cluster_id, open_engine};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, cluster_id, open_placed};
 use crate::partition::ProducerStates;
 use crate::recovery::{fence_after_restore, heal_metadata};
 use crate::security::SecurityError;
@@ -39,8 +39,9 @@ async fn start_broker(
         return Err(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule).into());
     }
     let ports = Ports::bind(&options).await?;
+    let always_pins = options.always_pins();
     let opening = blocking(move || {
-        let engine = open_engine(&config)?;
+        let engine = open_placed(&config, always_pins)?;
         refuse_node_backup(&engine, &config)?;
         engine.reserve_space(priority_on_single_broker);
         heal_metadata(&engine, &config.engine.data_dir)?;

@@ -9,4 +9,4 @@ mod threads;
 pub(crate) use admission::{Admission, connection_limit};
 pub(crate) use listener::Stop;
 pub use listener::{Bound, ListenError};
-pub use threads::runtime;
+pub use threads::{keep_threads_off_shards, runtime};

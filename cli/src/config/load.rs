@@ -12,7 +12,7 @@ use crate::config::extra::Extra;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{env, placeholders, stored, topic_defaults};
+use crate::config::{env, placeholders, renamed, show, stored, topic_defaults};
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -97,6 +97,11 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     extra.put(&mut layers.tree);
     let (mut options, cluster) = extra.into_options(config);
     options.topic_defaults = topic_defaults;
+    show::leaves(&layers.tree, "", &mut |key, _| {
+        if !matches!(layers.source(key), Source::Default | Source::DataDir) {
+            options.given.push(renamed::current(key));
+        }
+    });
     options.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
     Ok(Effective { options, cluster, layers })
 }

@@ -47,7 +47,7 @@ fn without_secrets(key: &str, value: &Value) -> Value {
 }
 
 /// Goes through all values; what has values below it is none.
-fn leaves(tree: &Value, path: &str, found: &mut impl FnMut(&str, &Value)) {
+pub(super) fn leaves(tree: &Value, path: &str, found: &mut impl FnMut(&str, &Value)) {
     let below = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
     match tree {
         Value::Object(fields) => fields.iter().for_each(|(name, value)| leaves(value, &below(name), found)),

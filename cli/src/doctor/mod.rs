@@ -42,9 +42,13 @@ pub(crate) struct DoctorArgs {
     /// Run only these checks, named as in the report
     #[arg(long, value_name = "CHECK", value_delimiter = ',', value_parser = known)]
     only: Vec<&'static str>,
-    /// Check the limits of this process, such as a running broker, instead of the shell's
+    /// Check the limits and cores of this process, such as a running broker, instead of the shell's
     #[arg(long, value_name = "PID")]
     pid: Option<u32>,
+    /// The cores that the shards are pinned to, such as 2,3; by default those of --pid, or those that a log
+    /// would take
+    #[arg(long, value_name = "CORE", value_delimiter = ',')]
+    cores: Vec<usize>,
     /// Also check the object store for tiered storage: reachability, latency, and conditional writes
     /// (put-if-absent)
     #[arg(long, value_name = "URL", conflicts_with_all = ["fix", "root"])]
@@ -93,7 +97,7 @@ enum DoctorCommand {
 pub(crate) fn run(global: &Global, args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let DoctorArgs { command, all, only, pid, store, measure, root, fix, dry_run, .. } = args;
     // clap would refuse --json and --data-dir there as well.
-    let about = pid.is_some() || store.is_some() || root.root.is_some();
+    let about = pid.is_some() || !args.cores.is_empty() || store.is_some() || root.root.is_some();
     #[cfg(feature = "etcd")]
     let about = about || !args.etcd.is_empty();
     let looks = *all || !only.is_empty() || about || *measure || *fix || *dry_run;
@@ -117,6 +121,14 @@ fn look(global: &Global, args: &DoctorArgs) -> anyhow::Result<ExitCode> {
             return Err(anyhow!("there is no process {pid}"));
         }
         host = host.for_process(pid);
+    }
+    host = as_started(global, host)?;
+    if !args.cores.is_empty() {
+        let is_missing = |core: &&usize| !host.place(format!("/sys/devices/system/cpu/cpu{core}")).exists();
+        if let Some(core) = args.cores.iter().find(is_missing) {
+            return Err(anyhow!("--cores: this host has no core {core}"));
+        }
+        host = host.with_shard_cores(args.cores.clone());
     }
     if args.fix && !args.dry_run {
         fix::end_killed_trial(&host)?;
@@ -167,6 +179,18 @@ fn host(global: &Global, args: &RootArgs) -> anyhow::Result<Host> {
         Some(root) => Err(anyhow!("{} has no copy of a host's /proc", root.display()))
             .hint("copy /proc/self, /proc/sys, /sys and /etc of the other host into it"),
     }
+}
+
+/// Adds what a start would make of the settings on this host: whether it pins shards.
+fn as_started(global: &Global, mut host: Host) -> anyhow::Result<Host> {
+    let engine = config::engine::as_given(global)?;
+    // A file with only the engine's settings is a program's.
+    let broker = config::load(global, &config::ConfigArgs::default()).ok();
+    let always_pins = broker.as_ref().is_some_and(|it| it.options.always_pins());
+    if !engine.threads.pin || host.is_live() && !always_pins && !thalweg_io::pin::helps() {
+        host = host.with_unpinned_shards();
+    }
+    Ok(host)
 }
 
 fn known(id: &str) -> Result<&'static str, String> {

@@ -12,6 +12,8 @@ use crate::output::{Out, table};
 #[derive(Serialize)]
 struct JsonReport<'a> {
     data_dir: &'a Path,
+    /// The cores that were judged, and how they were found.
+    shard_cores: Option<String>,
     worst: Verdict,
     checks: &'a [Examined],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -26,7 +28,8 @@ pub(super) fn json(
     measured: Option<&Measured>,
 ) -> anyhow::Result<()> {
     let worst = found.iter().map(|found| found.finding.verdict).max().unwrap_or(Verdict::Pass);
-    out.json(&JsonReport { data_dir: &host.log.data_dir, worst, checks: found, measured })?;
+    let (data_dir, shard_cores) = (&host.log.data_dir, host.describe_shard_cores());
+    out.json(&JsonReport { data_dir, shard_cores, worst, checks: found, measured })?;
     Ok(())
 }
 
@@ -44,6 +47,9 @@ pub(super) fn print(out: &mut Out, host: &Host, found: &[Examined], all: bool) -
         count(Verdict::Pass),
         host.log.data_dir.display()
     ))?;
+    if let Some(cores) = host.describe_shard_cores() {
+        out.line(format_args!("the shards' cores: {cores}"))?;
+    }
     if shown.is_empty() {
         return Ok(());
     }

@@ -6,6 +6,7 @@ mod backup;
 mod bench;
 mod config;
 mod connecting;
+mod cores;
 mod crash;
 mod crowd;
 mod damage;

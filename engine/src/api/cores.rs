@@ -3,6 +3,28 @@
 use thalweg_io::{pin, priority};
 
 use crate::api::log::Log;
+use crate::config::Config;
+
+/// Which cores an engine's shards are pinned to.
+#[derive(Clone, Copy)]
+pub(super) enum Placement<'a> {
+    /// The least used ones, if `threads.pin` is set and pinning helps on this host.
+    Auto,
+    /// The least used ones.
+    Pinned,
+    /// These, in turn.
+    Given(&'a [usize]),
+}
+
+impl Placement<'_> {
+    pub(super) fn claim(self, config: &Config, shards: usize) -> pin::Claim {
+        match self {
+            Placement::Given(cores) => pin::Claim::in_order(cores, shards),
+            Placement::Auto if !(config.threads.pin && pin::helps()) => pin::Claim::in_order(&[], 0),
+            Placement::Auto | Placement::Pinned => pin::Claim::least_used(&pin::preferred_cores(), shards),
+        }
+    }
+}
 
 impl Log {
     /// The core of each shard; empty if they are not pinned.

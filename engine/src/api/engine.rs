@@ -11,6 +11,7 @@ use thalweg_io::fork::ProcessLocal;
 use thalweg_io::sim::Process;
 use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pin, signals};
 
+use crate::api::cores::Placement;
 use crate::api::in_memory;
 use crate::api::log::Log;
 use crate::api::partition::ShardLink;
@@ -73,16 +74,26 @@ impl Engine {
     /// # Errors
     /// [`OpenError`]. If acknowledged records are corrupt, the error says where.
     pub fn open(config: Config) -> Result<Engine, OpenError> {
+        Engine::open_placed(config, Placement::Auto)
+    }
+
+    /// As [`open`](Self::open), but pins the shards in a container too.
+    #[doc(hidden)]
+    pub fn open_pinned(config: Config) -> Result<Engine, OpenError> {
+        Engine::open_placed(config, Placement::Pinned)
+    }
+
+    fn open_placed(config: Config, placement: Placement<'_>) -> Result<Engine, OpenError> {
         #[cfg(feature = "planted")]
         if let Some(process) = Process::current() {
             let (log, reports) = super::simulated::open(&process, process.disk().clone(), config)?;
             return Ok(Engine::without_device(log, Vec::new(), reports));
         }
-        Engine::open_as(config, OpenMode::ReadWrite, None)
+        Engine::open_as(config, OpenMode::ReadWrite, placement)
     }
 
     /// As [`open`](Self::open), but pins the shards to `cores` in turn, whatever `threads.pin` says. `open`
-    /// takes the cores that the fewest shards use.
+    /// takes the cores that the fewest shards use, and none in a container.
     ///
     /// # Errors
     /// As [`open`](Self::open); [`OpenError::Config`] if there is no core, or one that the process cannot
@@ -94,7 +105,7 @@ impl Engine {
             let rule = "must be one or more cores that this process may use".to_owned();
             return Err(ConfigError { key: "cores", value: format!("{cores:?}"), rule }.into());
         }
-        Engine::open_as(config, OpenMode::ReadWrite, Some(cores))
+        Engine::open_as(config, OpenMode::ReadWrite, Placement::Given(cores))
     }
 
     /// Opens an existing data directory for reading, and writes nothing to it: it may be a read-only copy, or
@@ -106,7 +117,7 @@ impl Engine {
     /// # Errors
     /// As [`open`](Self::open); [`OpenError::Io`] if there is no data directory.
     pub fn open_read_only(config: Config) -> Result<Engine, OpenError> {
-        Engine::open_as(config, OpenMode::Read, None)
+        Engine::open_as(config, OpenMode::Read, Placement::Auto)
     }
 
     /// Opens an empty log of one shard in memory, and touches no file. **Nothing in it survives the
@@ -140,7 +151,7 @@ impl Engine {
         Engine { log, threads: ProcessLocal::new(threads), reports, chosen, commit, _held: None }
     }
 
-    fn open_as(mut config: Config, mode: OpenMode, cores: Option<&[usize]>) -> Result<Engine, OpenError> {
+    fn open_as(mut config: Config, mode: OpenMode, placement: Placement<'_>) -> Result<Engine, OpenError> {
         config.validate()?;
         let root = config.data_dir.clone();
         let io = |source| OpenError::Io { path: root.clone(), source };
@@ -164,7 +175,7 @@ impl Engine {
                 false => reactor.block_on(existing_superblock(&reactor, &config))?,
             }
         };
-        let claim = claim_cores(&config, cores, superblock.shards.into());
+        let claim = placement.claim(&config, superblock.shards.into());
         let core = |shard: u16| claim.cores().get(usize::from(shard)).copied();
         let commit =
             if writes { settle(&config, chosen.kind, superblock.shards) } else { CommitChoice::read_only() };
@@ -290,16 +301,6 @@ impl Drop for Engine {
             // A shard that panicked has already reported the panic and failed its callers.
             let _ = thread.join();
         }
-    }
-}
-
-fn claim_cores(config: &Config, given: Option<&[usize]>, shards: usize) -> pin::Claim {
-    match given {
-        Some(cores) => pin::Claim::in_order(cores, shards),
-        None if config.threads.pin => {
-            pin::Claim::least_used(&pin::allowed_cores().unwrap_or_default(), shards)
-        }
-        None => pin::Claim::in_order(&[], 0),
     }
 }
 
