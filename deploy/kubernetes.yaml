@@ -163,7 +163,7 @@ spec:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 3
             timeoutSeconds: 3
-          # There is no CPU limit, because a quota stalls commits.
+          # There is no CPU limit, because a quota stalls commits. The broker fits its buffers to the memory limit.
           resources:
             requests: { cpu: "2", memory: 4Gi }
             limits: { memory: 4Gi }

@@ -1,6 +1,7 @@
 //! The broker's settings: one typed tree, validated once. An invalid value is rejected, never adjusted.
 
 mod batch_limit;
+mod memory;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -13,6 +14,7 @@ use thalweg_remote::tier::TierConfig;
 use batch_limit::BATCH_BYTES_DEFAULT;
 
 pub use batch_limit::fit_batch_limit;
+pub(crate) use memory::Shares;
 
 /// Kafka's `socket.request.max.bytes`. A smaller limit would disconnect a producer that Kafka tells
 /// MESSAGE_TOO_LARGE.
@@ -38,7 +40,7 @@ impl ConfigError {
     }
 }
 
-/// All settings of a broker.
+/// All settings of a broker. Under a cgroup's memory limit, the start lowers the default sizes to fit it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct BrokerConfig {

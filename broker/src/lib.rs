@@ -135,6 +135,8 @@ pub mod backup {
 
 /// Starts, serves and stops a broker.
 pub mod broker {
+    #[doc(hidden)]
+    pub use crate::node::MemoryPlan;
     pub use crate::node::{BrokerError, BrokerOptions, Deployment, Running};
     pub use crate::services::Broker;
 }

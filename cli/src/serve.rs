@@ -11,7 +11,6 @@ use serde::Serialize;
 use thalweg_broker::broker::{Deployment, Running};
 use thalweg_broker::config::BrokerConfig;
 use thalweg_cluster::config::ClusterConfig;
-use thalweg_cluster::node::is_node;
 
 use crate::Global;
 use crate::config::{ConfigArgs, Effective, load};
@@ -57,6 +56,9 @@ struct Ready {
     commit: String,
     why: String,
     stateless: bool,
+    /// The sum of the bounds, under a memory limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    memory: Option<String>,
     /// The first listener that needs neither TLS nor a login.
     #[serde(skip)]
     open_listener: Option<String>,
@@ -67,7 +69,9 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     settings.set.extend(args.listen.as_ref().map(|address| format!("listeners.0.address={address}")));
     let url = args.tiering_bucket.as_ref().map(|bucket| store_url(bucket, args.tiering_region.as_deref()));
     settings.set.extend(url.transpose()?.map(|url| format!("store.url={url}")));
-    let Effective { mut options, cluster, .. } = load(global, &settings)?;
+    let effective = load(global, &settings)?;
+    let node = effective.node().filter(|_| !args.stateless);
+    let Effective { mut options, cluster, .. } = effective;
     if args.stateless {
         check_stateless(&options.config, &cluster)?;
     }
@@ -76,9 +80,11 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         warn_of_unreadable_files(&options.config, &cluster);
         return Ok(ExitCode::SUCCESS);
     }
+    let plan = |limit| options.clone().fit_memory(node.clone().as_mut(), limit).to_string();
+    let memory = thalweg_io::cgroup::memory_limit().map(plan);
     if args.stateless {
         options.deployment = Deployment::Stateless;
-    } else if cluster.is_enabled() || is_node(&options.config.engine.data_dir) {
+    } else if let Some(cluster) = node {
         options.deployment = Deployment::Cluster(Box::new(cluster));
     }
     raise_open_files_limit();
@@ -96,7 +102,7 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
         };
         args.share.apply(running.engine())?;
         thalweg_broker::server::keep_threads_off_shards(running.engine());
-        say(global, &Ready::of(&running))?;
+        say(global, &Ready::of(&running, memory))?;
         let node = running.node().cloned();
         running.serve(asked).await?;
         if let Some(node) = node {
@@ -175,7 +181,7 @@ fn raise_open_files_limit() {
 }
 
 impl Ready {
-    fn of(running: &Running) -> Ready {
+    fn of(running: &Running, memory: Option<String>) -> Ready {
         let engine = running.engine();
         let chosen = engine.backend();
         let reason = chosen.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
@@ -190,6 +196,7 @@ impl Ready {
             commit: engine.commit().strategy.to_string(),
             why: engine.commit().why.clone(),
             stateless: running.broker().is_stateless(),
+            memory,
         }
     }
 }
@@ -209,6 +216,9 @@ fn say(global: &Global, ready: &Ready) -> anyhow::Result<()> {
         } else {
             out.line(format_args!("  data       {}", ready.data_dir))?;
             out.line(format_args!("  disk       {}, {}: {}", ready.backend, ready.commit, ready.why))?;
+        }
+        if let Some(memory) = &ready.memory {
+            out.line(format_args!("  memory     {memory}"))?;
         }
         if let Some(address) = ready.open_listener.as_ref().map(thalweg_tuning::shell_word) {
             out.paragraph("Try it:")?;

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use thalweg::config::memory::{Fit, MIB, Memory};
 
 use crate::error::NodeError;
 use crate::ids::{FEATURE_LEVEL_MAX, Member};
@@ -234,9 +235,28 @@ impl ClusterConfig {
     pub(crate) fn replication(&self) -> ReplicationConfig {
         let (lag_max, move_bytes_per_s) =
             (Duration::from_millis(self.lag_max_ms), Some(self.move_bytes_per_s));
-        let window_bytes = self.window_bytes;
-        ReplicationConfig { lag_max, move_bytes_per_s, window_bytes, ..ReplicationConfig::default() }
+        let (window_bytes, feed_bytes) = (self.window_bytes, feed_bytes(Memory::limit()));
+        ReplicationConfig { lag_max, move_bytes_per_s, window_bytes, feed_bytes, ..Default::default() }
     }
+
+    /// Lowers the defaults that bound memory, for a log of so many shards.
+    #[doc(hidden)]
+    pub fn fit(&mut self, fit: &mut Fit<'_>, shards: u64) {
+        let usual = ReplicationConfig::default().window_bytes;
+        fit.lower("cluster.window_bytes", &mut self.window_bytes, usual, (64 * shards, MIB));
+    }
+
+    /// The sum of the replicators' bounds, under a memory limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_bytes(&self, shards: u64, limit: Memory) -> u64 {
+        // A follower holds eight windows that are not flushed. What a leader sends is in its tail cache.
+        shards * (8 * self.window_bytes + feed_bytes(limit))
+    }
+}
+
+fn feed_bytes(limit: Memory) -> u64 {
+    limit.share(128, MIB, ReplicationConfig::default().feed_bytes)
 }
 
 #[test]

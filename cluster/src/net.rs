@@ -151,6 +151,15 @@ impl TcpStream {
         }
     }
 
+    /// Keeps the kernel from growing the socket's two buffers beyond about `bytes` each.
+    #[doc(hidden)]
+    pub fn limit_buffers(&self, bytes: usize) -> io::Result<()> {
+        let TcpStream::Real(stream) = self else { return Ok(()) };
+        // The kernel doubles the value, for its own overhead.
+        sockopt::set_socket_recv_buffer_size(stream, bytes / 2)?;
+        Ok(sockopt::set_socket_send_buffer_size(stream, bytes / 2)?)
+    }
+
     /// Makes the kernel fail the connection if the peer takes no data, or answers no keepalive, for this
     /// long. Otherwise a writer notices a silent loss after about 15 minutes, and a reader never does.
     pub(crate) fn set_timeout(&self, timeout: Duration) -> io::Result<()> {

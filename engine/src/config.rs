@@ -4,6 +4,8 @@
 pub(crate) mod codec;
 mod commit;
 mod maintenance;
+#[doc(hidden)]
+pub mod memory;
 mod partition;
 pub(crate) mod sizes;
 mod small;
@@ -38,6 +40,9 @@ pub struct ConfigError {
 }
 
 /// All settings of an engine.
+///
+/// Under a cgroup's memory limit, opening lowers the sizes that have their default values, so that the log
+/// takes at most half of that limit.
 ///
 /// ```
 /// use thalweg::Config;

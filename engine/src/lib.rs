@@ -114,6 +114,8 @@ pub use api::fetching::retry_fetch;
 pub use api::fetching::{FetchOptions, Fetched, Fetching};
 pub use api::log::{AtomicAppendResult, Creating, Log};
 pub use api::lookup::{Lookup, PartitionError};
+#[doc(hidden)]
+pub use api::memory::{fit_log, read_stored};
 pub use api::owned::OwnedShard;
 pub use api::partition::{AppendOptions, AppendResult, Partition, TryAppendError};
 pub use api::prepared::PreparedAppend;

@@ -29,6 +29,8 @@ cfg_if::cfg_if! {
         pub mod blocking;
         pub mod boot;
         mod buffer;
+        #[doc(hidden)]
+        pub mod cgroup;
         mod clock;
         mod copied;
         mod data_dir;
@@ -48,6 +50,8 @@ cfg_if::cfg_if! {
         mod lazy_map;
         pub mod lock;
         pub mod memory;
+        #[doc(hidden)]
+        pub mod mounts;
         mod owner;
         #[doc(hidden)]
         pub mod parker;

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thalweg::config::memory::Memory;
 use thalweg_io::pool::BufferPool;
 
 use crate::mutex::lock;
@@ -26,7 +27,7 @@ impl PoolUser {
     pub(crate) fn new() -> PoolUser {
         let mut users = lock(&USERS);
         *users += 1;
-        POOL.set_bytes_max(POOL_BYTES_MAX);
+        POOL.set_bytes_max(Memory::limit().share(32, 0, POOL_BYTES_MAX as u64) as usize);
         PoolUser(())
     }
 

@@ -26,7 +26,7 @@ def bundle(profile, small):
         profile, locked, files = {**profile, "syscalls": calls}, 64 << 10, 1024
         resources = {
             "cpu": {"cpus": "2-3", "quota": 100_000, "period": 100_000},
-            "memory": {"limit": 128 << 20},
+            "memory": {"limit": 64 << 20},
             # That is the disk with the volume.
             "blockIO": {"throttleWriteBpsDevice": [{"major": 259, "minor": 0, "rate": 1 << 30}]},
         }

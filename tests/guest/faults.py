@@ -86,7 +86,7 @@ FAULTS = [
         thalweg() { setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock /usr/bin/thalweg "$@"; }"""),
     Fault("open-files", "1024", "ulimit -Sn 1024"),
     Fault("cpu-quota", "1.0 cores", in_group("cpu.max", "100000 100000")),
-    Fault("memory-limit", "128 MiB", in_group("memory.max", 128 << 20), verdict="fail"),
+    Fault("memory-limit", "32 MiB", in_group("memory.max", 32 << 20), verdict="fail"),
     Fault("io-limit", "wbps=1073741824", in_group("io.max", "$(cat /sys/block/nvme0n1/dev) wbps=1073741824")),
     # Behind the file system. Busybox has a command of that name, which can do less.
     Fault("neighbours", "written per second", """setsid taskset -c 0 sh -c '

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::host::{Host, Traffic, Unseen};
-use crate::mounts::Mount;
+use crate::mounts;
 
 /// Layers of volumes that are looked through.
 const LAYERS_MAX: usize = 8;
@@ -26,7 +26,7 @@ pub(crate) struct Disk {
 impl Disk {
     /// All disks that hold the data directory: one, unless volumes or RAID are between.
     pub(crate) fn of_data(host: &Host) -> Result<Vec<Disk>, Unseen> {
-        let mount = Mount::of_data(host)?;
+        let mount = mounts::of_data(host)?;
         let source = Path::new(&mount.source);
         let by_number = host.resolve(format!("/sys/dev/block/{}", mount.device));
         // btrfs and ZFS have numbers of their own, and say which device they were made on.

@@ -2,7 +2,7 @@
 
 use crate::finding::Finding;
 use crate::host::{Host, Unseen, bytes};
-use crate::mounts::Mount;
+use crate::mounts;
 use crate::shell::shell_word;
 
 /// What a new directory takes at once.
@@ -16,7 +16,7 @@ const MISSING_PART: u64 = 2;
 const GUIDE: &str = "https://docs.kernel.org/admin-guide/ext4.html";
 
 pub(crate) fn kind(host: &Host) -> Result<Finding, Unseen> {
-    let mount = Mount::of_data(host)?;
+    let mount = mounts::of_data(host)?;
     let found = format!("{} on {}", mount.file_system, mount.point.display());
     Ok(match mount.file_system.as_str() {
         "ext4" | "xfs" | "ext3" => Finding::pass(found, "it overwrites log files in place"),
@@ -47,7 +47,7 @@ pub(crate) fn kind(host: &Host) -> Result<Finding, Unseen> {
 }
 
 pub(crate) fn options(host: &Host) -> Result<Finding, Unseen> {
-    let mount = Mount::of_data(host)?;
+    let mount = mounts::of_data(host)?;
     let remount = |options: &str| format!("mount -o remount,{options} {}", shell_word(&mount.point));
     let fstab = "to make it persistent, change the options in /etc/fstab";
     if let Some(option) = ["nobarrier", "barrier=0"].into_iter().find(|option| mount.has(option)) {

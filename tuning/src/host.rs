@@ -133,6 +133,8 @@ pub struct Host {
     root: PathBuf,
     process: String,
     pub(crate) intent: Intent,
+    /// The sum of the process's memory bounds, if the caller knows it.
+    pub(crate) bounds_bytes: Option<u64>,
     /// What the log needs.
     pub log: Log,
     /// What the kernel said.
@@ -155,13 +157,28 @@ impl Host {
     #[must_use]
     pub fn copied(root: impl Into<PathBuf>, log: Log, answers: Answers) -> Host {
         let (process, intent) = ("self".to_owned(), Intent::default());
-        Host { root: root.into(), process, intent, log, answers }
+        Host { root: root.into(), process, intent, bounds_bytes: None, log, answers }
     }
 
     /// Checks the limits of another process, such as a running broker.
     #[must_use]
     pub fn for_process(mut self, id: u32) -> Host {
         self.process = id.to_string();
+        self
+    }
+
+    /// The memory limit of the process's cgroup, bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_limit(&self) -> Option<u64> {
+        crate::quota::memory_limit(self).ok()?
+    }
+
+    /// Judges that limit by this sum of the process's memory bounds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_memory_bounds(mut self, bytes: u64) -> Host {
+        self.bounds_bytes = Some(bytes);
         self
     }
 

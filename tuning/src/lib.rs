@@ -10,7 +10,6 @@
 
 #![forbid(unsafe_code)]
 
-mod cgroup;
 mod check;
 mod clock;
 mod cpu;

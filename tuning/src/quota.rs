@@ -1,15 +1,34 @@
 //! What the control groups around the process grant it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use crate::cgroup::Groups;
+use thalweg_io::cgroup::{Groups, Missing};
+
 use crate::disk::Disk;
 use crate::finding::Finding;
 use crate::host::{Host, Unseen, bytes, shards};
+use crate::mounts;
 
-/// Larger numbers mean that there is no limit, in the older kind of groups.
-const LIMIT_BYTES_MAX: u64 = 1 << 60;
 const GUIDE: &str = "https://docs.kernel.org/admin-guide/cgroup-v2.html";
+
+fn groups(host: &Host, controller: &str) -> Result<Groups, Unseen> {
+    let found = Groups::find(&host.process_file("cgroup")?, &mounts::all(host)?, controller);
+    found.map_err(|missing| match missing {
+        Missing::Group => {
+            Unseen::new("cgroup", format!("the process is in no cgroup with the {controller} controller"))
+        }
+        Missing::Mount => {
+            let how = "no cgroup file system is mounted; check the limits from outside the container";
+            Unseen::new("/sys/fs/cgroup", how)
+        }
+    })
+}
+
+/// The file `name` of each group that has it, from the process's own outwards.
+fn files(host: &Host, groups: &Groups, name: &str) -> Vec<(PathBuf, String)> {
+    let files = groups.dirs.iter().map(|dir| dir.join(name));
+    files.filter_map(|path| host.read(&path).ok().map(|text| (path, text))).collect()
+}
 
 /// Cores' worth of time in one group, if it is limited.
 fn cores(host: &Host, unified: bool, path: &Path, text: &str) -> Option<f64> {
@@ -22,15 +41,15 @@ fn cores(host: &Host, unified: bool, path: &Path, text: &str) -> Option<f64> {
 }
 
 pub(crate) fn cpu(host: &Host) -> Result<Finding, Unseen> {
-    let groups = Groups::of(host, "cpu")?;
+    let groups = groups(host, "cpu")?;
     let name = if groups.unified { "cpu.max" } else { "cpu.cfs_quota_us" };
-    let files = groups.files(host, name);
-    let limits = files.iter().filter_map(|(path, text)| cores(host, groups.unified, path, text));
+    let quotas = files(host, &groups, name);
+    let limits = quotas.iter().filter_map(|(path, text)| cores(host, groups.unified, path, text));
     let Some(granted) = limits.min_by(f64::total_cmp) else {
         return Ok(Finding::pass("no quota", "the process runs whenever a core is free"));
     };
     let stopped: u64 =
-        groups.files(host, "cpu.stat").iter().map(|(_, text)| throttled(text)).max().unwrap_or(0);
+        files(host, &groups, "cpu.stat").iter().map(|(_, text)| throttled(text)).max().unwrap_or(0);
     let count = host.log.shards.max(1);
     let found = format!("{granted:.1} cores, throttled {stopped} times so far");
     if granted >= count as f64 + 1.0 && stopped == 0 {
@@ -53,41 +72,45 @@ fn throttled(stat: &str) -> u64 {
     count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
 }
 
+pub(crate) fn memory_limit(host: &Host) -> Result<Option<u64>, Unseen> {
+    Ok(groups(host, "memory")?.memory_limit(|path| host.read(path).ok()))
+}
+
 pub(crate) fn memory(host: &Host) -> Result<Finding, Unseen> {
-    let groups = Groups::of(host, "memory")?;
-    let name = if groups.unified { "memory.max" } else { "memory.limit_in_bytes" };
-    let files = groups.files(host, name);
-    let limits = files.iter().filter_map(|(_, text)| text.parse().ok());
-    let Some(limit) = limits.filter(|limit: &u64| *limit < LIMIT_BYTES_MAX).min() else {
+    let Some(limit) = memory_limit(host)? else {
         return Ok(Finding::pass("no limit", "the process may use the host's memory"));
     };
     let cache = host.log.cache_bytes.saturating_mul(host.log.shards.max(1) as u64);
-    let advice = "raise `MemoryMax=` of the unit, `--memory` of the container, or `limits.memory` of the \
-                  pod; or set a smaller cache.bytes";
-    let killed = "the kernel kills the process when it reaches the limit";
-    let reason = format!("the tail caches alone take {}", bytes(cache));
-    Ok(if limit <= cache {
-        Finding::fail(bytes(limit), reason).cited(killed, GUIDE).advice(advice)
-    } else if limit < cache.saturating_mul(2) {
-        Finding::warn(bytes(limit), reason).cited(killed, GUIDE).advice(advice)
-    } else {
-        Finding::pass(bytes(limit), reason)
-    })
+    let bounds = host.bounds_bytes.unwrap_or(cache.saturating_mul(2));
+    let sum = format!("the bounds add up to {} MiB", bounds.div_ceil(1 << 20));
+    let found = format!("{}; {sum}", bytes(limit));
+    if bounds <= limit {
+        return Ok(Finding::pass(found, format!("{sum}, which fits")));
+    }
+    // A cache always fills up, whereas the other bounds are rarely reached together.
+    let finding = match limit <= cache || limit <= bounds / 2 {
+        true => Finding::fail(found, format!("{sum}, of which the tail caches take {}", bytes(cache))),
+        false => Finding::warn(found, format!("{sum}, so a heavy load may exceed the limit")),
+    };
+    Ok(finding.cited("the kernel kills the process when it reaches the limit", GUIDE).advice(
+        "raise `MemoryMax=` of the unit, `--memory` of the container, or `limits.memory` of the pod; or \
+         lower the explicit settings that bound memory, such as cache.bytes",
+    ))
 }
 
 pub(crate) fn io(host: &Host) -> Result<Finding, Unseen> {
-    let (groups, names): (_, &[&str]) = match Groups::of(host, "blkio") {
+    let (groups, names): (_, &[&str]) = match groups(host, "blkio") {
         Ok(groups) if !groups.unified => {
             (groups, &["blkio.throttle.write_bps_device", "blkio.throttle.write_iops_device"])
         }
-        _ => (Groups::of(host, "io")?, &["io.max"]),
+        _ => (groups(host, "io")?, &["io.max"]),
     };
     let disks = Disk::of_data(host)?;
     let numbers = disks.iter().filter_map(|disk| host.read(format!("/sys/block/{}/dev", disk.name)).ok());
     let numbers: Vec<_> = numbers.collect();
-    let files = names.iter().flat_map(|name| groups.files(host, name));
+    let found = names.iter().flat_map(|name| files(host, &groups, name));
     let lines: Vec<_> =
-        files.flat_map(|(_, text)| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect();
+        found.flat_map(|(_, text)| text.lines().map(str::to_owned).collect::<Vec<_>>()).collect();
     let limited = lines.iter().find(|line| {
         let (device, limits) = line.split_once(' ').unwrap_or((line, ""));
         // The older kind has a number alone, in files for writes only.
@@ -149,6 +172,9 @@ mod tests {
         limited("memory.max", "1073741824").expect("memory-limit", Pass, "1 GiB");
         limited("memory.max", "201326592").expect("memory-limit", Warn, "192 MiB");
         limited("memory.max", "67108864").expect("memory-limit", Fail, "64 MiB");
+        limited("memory.high", "67108864").expect("memory-limit", Fail, "64 MiB");
+        let fake = limited("memory.max", "201326592");
+        assert_eq!(super::memory(&fake.host().with_memory_bounds(190 << 20)).unwrap().verdict, Pass);
         let older = |limit: &str| older("memory", "memory.limit_in_bytes", limit);
         older("9223372036854771712").expect("memory-limit", Pass, "no limit");
         older("67108864").expect("memory-limit", Fail, "64 MiB");

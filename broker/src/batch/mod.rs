@@ -25,6 +25,7 @@ pub use format::is_kafka_batch;
 pub use header::{BatchError, BatchHeader, HEADER_BYTES, stamp};
 pub(crate) use header::{checksum, set_producer};
 pub use marker::is_abort_marker;
+pub(crate) use records::records_bytes_max;
 pub use records::{
     RECORDS_BYTES_MAX, RecordRef, Records, RecordsError, RecordsIter, all_have_keys, first_at_or_after,
 };

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::RangeInclusive;
 
 use kafka_protocol::ResponseError;
+use thalweg::config::memory::Memory;
 
 use crate::batch::compression::{Compression, DecompressError};
 use crate::batch::header::{BatchError, BatchHeader, HEADER_BYTES};
@@ -12,6 +13,11 @@ use crate::batch::header::{BatchError, BatchHeader, HEADER_BYTES};
 /// Most bytes that the records of one compressed batch may have when decompressed: a value of 64 MiB with its
 /// key and headers. It bounds the memory and time that one batch can cost.
 pub const RECORDS_BYTES_MAX: usize = 65 << 20;
+
+/// [`RECORDS_BYTES_MAX`] for new batches, in a process with this memory limit.
+pub(crate) fn records_bytes_max(limit: Memory) -> usize {
+    limit.share(16, 8 << 20, RECORDS_BYTES_MAX as u64) as usize
+}
 
 /// A record has seven fields, none of them below a byte.
 pub(super) const RECORD_BYTES_MIN: usize = 7;

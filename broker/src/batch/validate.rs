@@ -4,13 +4,14 @@
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use thalweg::Clock;
+use thalweg::config::memory::Memory;
 
 use crate::batch::check::{BatchLimits, Rejected, check_header};
 use crate::batch::compression::{Compression, DecompressError};
 use crate::batch::header::{
     BatchHeader, HEADER_BYTES, seal, set_compression, set_contents, set_max_timestamp, stamp,
 };
-use crate::batch::records::{RECORDS_BYTES_MAX, Records, RecordsError};
+use crate::batch::records::{Records, RecordsError, records_bytes_max};
 
 /// Most records of one batch that a response names.
 const RECORD_ERRORS_MAX: usize = 1000;
@@ -126,10 +127,11 @@ pub(crate) fn validate(
 ) -> Result<Option<Validated>, Invalid> {
     let header = check_header(bytes, &policy.limits)?;
     let source = header.compression().map_err(Rejected::from)?;
-    let bytes_max = if source == Compression::None { usize::MAX } else { RECORDS_BYTES_MAX.min(*budget) };
+    let most = || records_bytes_max(Memory::limit());
+    let bytes_max = if source == Compression::None { usize::MAX } else { most().min(*budget) };
     let records = match Records::open_within(bytes, bytes_max) {
         Ok(records) => records,
-        Err(RecordsError::Decompress(DecompressError::TooLarge { limit })) if limit < RECORDS_BYTES_MAX => {
+        Err(RecordsError::Decompress(DecompressError::TooLarge { limit })) if limit < most() => {
             return Ok(None);
         }
         Err(error) => {

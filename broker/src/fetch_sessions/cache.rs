@@ -11,13 +11,14 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use crate::config::Shares;
 use crate::fetch_sessions::FetchSession;
 use crate::mutex::lock;
 use crate::session::{Principal, Session};
 
 const SESSIONS_MAX: usize = 10_000;
 /// In all sessions together. Each may hold one of the engine's `read.waiting_max` waiting fetches.
-const PARTITIONS_MAX: usize = 200_000;
+pub(crate) const PARTITIONS_MAX: usize = 200_000;
 /// Kafka's time after which an unused session may be evicted.
 const EXPIRES_AFTER: Duration = Duration::from_secs(120);
 const EXPIRE_EVERY: Duration = Duration::from_secs(10);
@@ -52,8 +53,12 @@ pub(crate) struct FetchSessions {
 impl Default for FetchSessions {
     fn default() -> FetchSessions {
         let slots = Slots { by_id: BTreeMap::new(), latest: BTreeMap::new(), expired_at: Instant::now() };
-        FetchSessions { slots: Mutex::new(slots), partitions: Arc::new(Semaphore::new(PARTITIONS_MAX)) }
+        FetchSessions { slots: Mutex::new(slots), partitions: Arc::new(Semaphore::new(partitions_max())) }
     }
+}
+
+fn partitions_max() -> usize {
+    Shares::of_process().session_partitions(PARTITIONS_MAX)
 }
 
 impl FetchSessions {
@@ -70,7 +75,7 @@ impl FetchSessions {
 
     /// The numbers of sessions, and of their partitions.
     pub(crate) fn usage(&self) -> (usize, usize) {
-        (self.slots().by_id.len(), PARTITIONS_MAX - self.partitions.available_permits())
+        (self.slots().by_id.len(), partitions_max() - self.partitions.available_permits())
     }
 
     /// Opens, continues or closes a session, as the request asks. Without one, it is a full fetch.
@@ -196,12 +201,12 @@ mod tests {
     #[test]
     fn a_session_that_outgrows_the_cache_is_closed() {
         let cache = FetchSessions::default();
-        let _others = cache.partitions.try_acquire_many(PARTITIONS_MAX as u32 - 10).unwrap();
+        let _others = cache.partitions.try_acquire_many(partitions_max() as u32 - 10).unwrap();
         assert_eq!(fetch(&cache, ("a", 0), (0, 0), 0..11), Ok(0));
         let id = fetch(&cache, ("a", 0), (0, 0), 0..9).unwrap();
         assert_eq!(fetch(&cache, ("a", 0), (id, 1), 0..10), Ok(id));
         assert_eq!(fetch(&cache, ("a", 0), (id, 2), 10..11), Err(ResponseError::FetchSessionIdNotFound));
-        assert_eq!(cache.usage(), (0, PARTITIONS_MAX - 10));
+        assert_eq!(cache.usage(), (0, partitions_max() - 10));
     }
 
     #[test]

@@ -6,5 +6,6 @@ mod session;
 mod wanted;
 
 pub(crate) use cache::FetchSessions;
+pub(crate) use cache::PARTITIONS_MAX as SESSION_PARTITIONS_MAX;
 pub(crate) use session::FetchSession;
 pub(crate) use wanted::{FetchKey, Wanted};

@@ -77,6 +77,7 @@ async fn start_node(options: BrokerOptions, mut cluster: ClusterConfig) -> Resul
         return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
     }
     cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
+    let options = options.fitted(Some(&mut cluster));
     // An orchestrator gives an empty value if it does not know the zone.
     cluster.rack.take_if(|rack| rack.is_empty());
     let applicant = Applicant::new(&options, &cluster).map_err(BrokerError::from)?;

@@ -10,7 +10,7 @@ use uuid::Uuid;
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicPolicy};
 use crate::clock;
-use crate::config::{BrokerConfig, ConfigError};
+use crate::config::{BrokerConfig, ConfigError, Shares};
 use crate::groups::Groups;
 use crate::log_format::engine_config;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
@@ -76,7 +76,7 @@ impl Parts {
             fetch_pools: FetchPools::new(config.limits.answers_bytes_max),
             // However little it is, one response goes at a time.
             answers: Outgoing::new(answers_bytes.max(1)),
-            validators: Arc::new(Semaphore::new(std::thread::available_parallelism().map_or(1, usize::from))),
+            validators: Arc::new(Semaphore::new(Shares::of_process().validators())),
             fetch_sessions: Default::default(),
             backups: Default::default(),
             measuring: Mutex::default(),

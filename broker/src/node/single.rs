@@ -33,6 +33,7 @@ async fn start_broker(
     options: BrokerOptions,
     store: Option<Arc<dyn ObjectStore>>,
 ) -> Result<Running, BrokerError> {
+    let options = options.fitted(None);
     let config = options.config.clone();
     if is_node(&config.engine.data_dir) {
         let rule = "belongs to a cluster, and cannot be served by a single broker";

@@ -40,7 +40,8 @@ pub(super) fn start(options: BrokerOptions) -> BoxFuture<'static, Result<Running
     Box::pin(start_broker(options))
 }
 
-async fn start_broker(mut options: BrokerOptions) -> Result<Running, BrokerError> {
+async fn start_broker(options: BrokerOptions) -> Result<Running, BrokerError> {
+    let mut options = options.fitted(None);
     let (config, defaults) = (options.config.clone(), &mut options.topic_defaults);
     let store = open_raw_store(&config)?;
     let store = store.ok_or_else(|| refused(&config, "must be set for a stateless broker"))?;

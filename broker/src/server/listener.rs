@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::{ListenerConfig, host_and_port};
+use crate::config::{ListenerConfig, Shares, host_and_port};
 use crate::requests::Client;
 use crate::security::{Peer, Tls, TlsError, version_hint};
 use crate::server::Admission;
@@ -18,6 +18,8 @@ use crate::server::disconnects::DisconnectLog;
 use crate::services::Broker;
 
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// A socket's buffers under a tight memory limit, against which they count. They would grow to several MiB.
+const SOCKET_BYTES: usize = 256 << 10;
 
 /// Why a listener could not be bound.
 #[derive(Debug, thiserror::Error)]
@@ -150,6 +152,9 @@ impl Bound {
                 continue;
             };
             full = false;
+            if Shares::of_process().is_tight() {
+                let _ = stream.limit_buffers(SOCKET_BYTES);
+            }
             let connection = Accepted {
                 broker: broker.clone(),
                 authentication: self.authentication,

@@ -15,6 +15,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
 use tokio::task::JoinSet;
 
+use crate::config::Shares;
 use crate::mutex::lock;
 use crate::transport::outgoing::{Held, Outgoing};
 
@@ -32,6 +33,8 @@ pub(crate) struct FetchPools {
     shared: Outgoing,
     first: Outgoing,
     large_first: Outgoing,
+    /// [`ORDINARY_BYTES`], or 0 if the memory limit has no room for that.
+    ordinary_bytes: usize,
 }
 
 impl FetchPools {
@@ -41,6 +44,7 @@ impl FetchPools {
             // However small the limit is, one batch is sent at a time.
             first: Outgoing::new((responses_bytes_max / 4).max(1)),
             large_first: Outgoing::new(responses_bytes_max.max(1)),
+            ordinary_bytes: if Shares::of_process().is_tight() { 0 } else { ORDINARY_BYTES },
         }
     }
 
@@ -125,7 +129,8 @@ impl<'a> FetchMemory<'a> {
             return Some(held);
         }
         let pool = if bytes > LARGE_BYTES { &self.pools.large_first } else { &self.pools.first };
-        let held = pool.fit(Held::default(), bytes).or_else(|| (bytes <= ORDINARY_BYTES).then(Held::default));
+        let is_ordinary = bytes <= self.pools.ordinary_bytes;
+        let held = pool.fit(Held::default(), bytes).or_else(|| is_ordinary.then(Held::default));
         if held.is_none() && self.claim.is_none() {
             let pool = pool.clone();
             let mut memory = maybe_done(async move { pool.wait(bytes).await }.boxed());

@@ -46,6 +46,12 @@ impl Effective {
         self.layers.source(key)
     }
 
+    /// The settings of the broker's cluster, if it is a node of one.
+    pub(crate) fn node(&self) -> Option<thalweg_cluster::config::ClusterConfig> {
+        let is_node = thalweg_cluster::node::is_node(&self.options.config.engine.data_dir);
+        (is_node || self.cluster.is_enabled()).then(|| self.cluster.clone())
+    }
+
     /// All settings as a tree; null is unset.
     pub(super) fn tree(&self) -> &Value {
         &self.layers.tree

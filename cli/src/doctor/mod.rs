@@ -16,6 +16,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
+use thalweg::config::memory::Memory;
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
 use thalweg_tuning::{Answers, CHECKS, Check, Examined, Host, Log, Verdict};
 
@@ -181,16 +182,27 @@ fn host(global: &Global, args: &RootArgs) -> anyhow::Result<Host> {
     }
 }
 
-/// Adds what a start would make of the settings on this host: whether it pins shards.
+/// Adds what a start would make of the settings on this host: the memory bounds, and whether it pins shards.
 fn as_started(global: &Global, mut host: Host) -> anyhow::Result<Host> {
-    let engine = config::engine::as_given(global)?;
+    let mut engine = config::engine::as_given(global)?;
     // A file with only the engine's settings is a program's.
-    let broker = config::load(global, &config::ConfigArgs::default()).ok();
+    let mut broker = config::load(global, &config::ConfigArgs::default()).ok();
     let always_pins = broker.as_ref().is_some_and(|it| it.options.always_pins());
     if !engine.threads.pin || host.is_live() && !always_pins && !thalweg_io::pin::helps() {
         host = host.with_unpinned_shards();
     }
-    Ok(host)
+    let Some(limit) = host.memory_limit().filter(|_| engine.validate().is_ok()) else { return Ok(host) };
+    let bounds_bytes = match &mut broker {
+        Some(broker) => {
+            let mut node = broker.node();
+            let plan = broker.options.fit_memory(node.as_mut(), limit);
+            engine = broker.options.config.engine.clone();
+            plan.bounds_bytes
+        }
+        None => thalweg::fit_log(&mut engine, Memory(limit), 0).1,
+    };
+    host.log.cache_bytes = engine.cache.bytes;
+    Ok(host.with_memory_bounds(bounds_bytes))
 }
 
 fn known(id: &str) -> Result<&'static str, String> {

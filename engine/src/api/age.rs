@@ -1,6 +1,7 @@
 //! What tiered storage needs to expire and compact records by the same rules as the log.
 
 use crate::api::log::Log;
+use crate::config::memory::Memory;
 use crate::ids::Offset;
 use crate::maintain::expire::ExpiryScan;
 use crate::maintain::scan::KeyScan;
@@ -21,7 +22,7 @@ impl Log {
     #[doc(hidden)]
     #[must_use]
     pub fn key_scan(&self) -> KeyScan {
-        KeyScan::new(self.format().cloned())
+        KeyScan::new(self.format().cloned(), Memory::limit().keys_max(1))
     }
 
     /// Starts a search for the batches that are older than `before_ms`, at the start of a partition.

@@ -14,6 +14,7 @@ use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pi
 use crate::api::cores::Placement;
 use crate::api::in_memory;
 use crate::api::log::Log;
+use crate::api::memory::Allotment;
 use crate::api::partition::ShardLink;
 use crate::config::{Config, ConfigError};
 use crate::ids::{GroupNumber, ShardId};
@@ -57,7 +58,7 @@ pub struct Engine {
     chosen: Chosen,
     commit: CommitChoice,
     // Declared last, so that the lock and the cores are released after the threads have ended.
-    _held: Option<(Arc<DirLock>, pin::Claim)>,
+    _held: Option<(Arc<DirLock>, pin::Claim, Allotment)>,
 }
 
 struct Starting {
@@ -163,6 +164,7 @@ impl Engine {
             boot::device_of(&root).map_err(io)?; // reports a missing directory, not its lock file
             DirLock::acquire_shared(&root, LOCK_TIMEOUT)?
         });
+        let memory = Allotment::take(&mut config);
         let chosen = boot::choose(config.threads.backend.into())?;
         if let Some(reason) = &chosen.reason {
             tracing::warn!(reason, "io_uring is unavailable; shards fall back to blocking I/O");
@@ -205,7 +207,7 @@ impl Engine {
             let thread = signals::blocked(|| builder.spawn(move || run(start))).map_err(io)?;
             starting.push(Starting { thread, read, decide, opened });
         }
-        let engine = Engine::finish_open(&config, starting, chosen, commit, (lock, claim))?;
+        let engine = Engine::finish_open(&config, starting, chosen, commit, (lock, claim, memory))?;
         if writes {
             engine.owns_directory(&config);
         }
@@ -217,7 +219,7 @@ impl Engine {
         starting: Vec<Starting>,
         chosen: Chosen,
         commit: CommitChoice,
-        held: (Arc<DirLock>, pin::Claim),
+        held: (Arc<DirLock>, pin::Claim, Allotment),
     ) -> Result<Engine, OpenError> {
         let mut opened = Vec::new();
         let atomics = open_shards(&starting, &mut opened);
@@ -226,6 +228,7 @@ impl Engine {
         match made {
             Ok(log) => {
                 log.runs_on(held.1.cores().to_vec());
+                held.2.apply(&log);
                 log.use_profile(&commit);
                 let reports = opened.into_iter().map(|opened| opened.report).collect();
                 let threads = ProcessLocal::new(threads.collect());

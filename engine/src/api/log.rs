@@ -14,6 +14,7 @@ use crate::api::partition::{Partition, ShardLink};
 use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
+use crate::config::memory::{Fit, Memory};
 use crate::config::{Config, LimitsConfig, PartitionConfig};
 use crate::config::{ConfigError, MaintenanceConfig};
 use crate::ids::{FileNumber, PartitionId};
@@ -56,6 +57,8 @@ pub(super) struct Inner {
     sharing: OnceLock<Sharing>,
     /// The cores that shards are pinned to.
     pub cores: OnceLock<Vec<usize>>,
+    /// What its default settings are fitted to, under a memory limit.
+    pub memory: OnceLock<Memory>,
 }
 
 /// The result of an atomic append: the offsets of each batch, in the order given.
@@ -85,6 +88,7 @@ impl Log {
             extensions: Mutex::default(),
             sharing: OnceLock::new(),
             cores: OnceLock::new(),
+            memory: OnceLock::new(),
         };
         Log { inner: Arc::new(ProcessLocal::new(inner)) }
     }
@@ -115,8 +119,11 @@ impl Log {
     ///
     /// # Errors
     /// [`ConfigError`] naming the invalid setting.
-    pub fn configure_maintenance(&self, config: MaintenanceConfig) -> Result<(), ConfigError> {
+    pub fn configure_maintenance(&self, mut config: MaintenanceConfig) -> Result<(), ConfigError> {
         config.validate()?;
+        if let Some(memory) = self.inner.memory.get() {
+            config.fit(&mut Fit::new(*memory), self.shards() as u64);
+        }
         self.inner.links.iter().for_each(|link| link.mailbox.set_maintenance(config));
         Ok(())
     }

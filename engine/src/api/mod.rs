@@ -15,6 +15,7 @@ mod in_memory;
 pub(crate) mod log;
 pub(crate) mod lookup;
 mod many;
+pub(crate) mod memory;
 pub(crate) mod owned;
 pub(crate) mod partition;
 pub(crate) mod prepared;

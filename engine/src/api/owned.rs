@@ -14,6 +14,7 @@ use thalweg_io::{Backend, Bell, DirLock, Nanos, Reactor};
 
 use crate::api::engine::make_log;
 use crate::api::log::Log;
+use crate::api::memory::Allotment;
 use crate::api::together::Together;
 use crate::config::{BackendSetting, Config};
 use crate::ids::ShardId;
@@ -115,6 +116,7 @@ pub struct OwnedShard {
     reports: Vec<RecoveryReport>,
     commit: Option<CommitChoice>,
     _lock: Option<DirLock>,
+    memory: Allotment,
 }
 
 impl OwnedShard {
@@ -130,6 +132,7 @@ impl OwnedShard {
         let io = |source| OpenError::Io { path: root.clone(), source };
         boot::create_data_dir(&root).map_err(io)?;
         let lock = DirLock::acquire(&root, Duration::from_secs(5))?;
+        let memory = Allotment::take(&mut config);
         let chosen = boot::choose(config.threads.backend.into())?;
         let commit = settle(&config, chosen.kind, 1);
         let strategy = commit.strategy;
@@ -155,7 +158,7 @@ impl OwnedShard {
             Some(backend) => Reactor::new(backend).erased(),
             None => Reactor::new(open_blocking(&root, strategy, &lock).map_err(io)?).erased(),
         };
-        let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?;
+        let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?.within(memory);
         opened.log.use_profile(&commit);
         opened.commit = Some(commit);
         Ok(opened)
@@ -193,6 +196,7 @@ impl OwnedShard {
         let io = |source| OpenError::Io { path: root.clone(), source };
         let lock = DirLock::acquire(&root, Duration::ZERO)?;
         backend.hold(lock.as_fd()).map_err(io)?;
+        let memory = Allotment::take(&mut config);
         let reactor = Reactor::new(backend).erased();
         let device = boot::device_of(&root).map_err(io)?;
         let device = Device::of_host(device);
@@ -202,7 +206,13 @@ impl OwnedShard {
             reactor.shutdown();
             settled(reactor).await;
         }
-        opened
+        opened.map(|opened| opened.within(memory))
+    }
+
+    fn within(mut self, memory: Allotment) -> OwnedShard {
+        self.memory = memory;
+        self.memory.apply(&self.log);
+        self
     }
 
     fn open_async(
@@ -252,7 +262,8 @@ impl OwnedShard {
             _ => Box::new(Together { reactor: reactor.clone(), shards }),
         };
         let reports = opened.into_iter().map(|opened| opened.report).collect();
-        Ok(OwnedShard { shard: ProcessLocal::new(shard), log, reports, commit: None, _lock: lock })
+        let (shard, memory) = (ProcessLocal::new(shard), Allotment::default());
+        Ok(OwnedShard { shard, log, reports, commit: None, _lock: lock, memory })
     }
 
     /// The log of this shard.

@@ -1,5 +1,6 @@
 //! The sizes that sealing and rewriting aim for. They follow from the settings, so a small log stays small.
 
+use crate::config::memory::Memory;
 use crate::config::{Config, SegmentConfig};
 
 /// A smaller pack would be mostly index and padding.
@@ -19,6 +20,8 @@ pub(crate) struct Sizes {
     /// Compacted partitions share rewritten segments, *packs*, of up to this size. Compacting one of them
     /// copies the others.
     pub pack_bytes: u64,
+    /// The most keys that one compaction remembers.
+    pub keys_max: usize,
 }
 
 impl Sizes {
@@ -37,6 +40,7 @@ impl Sizes {
             segment_bytes_max: seal_files * wal_file_bytes,
             small_bytes,
             pack_bytes: (small_bytes / 16).max(PACK_BYTES_MIN),
+            keys_max: Memory::limit().keys_max(config.shards_of(None)),
         }
     }
 }

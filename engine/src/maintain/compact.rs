@@ -27,6 +27,10 @@ pub(super) struct KeyMap {
 }
 
 impl KeyMap {
+    pub(super) fn new(keys_max: usize) -> KeyMap {
+        KeyMap { last: Keys::new(keys_max), end: None }
+    }
+
     /// Records the keys of a batch. Batches must come in offset order. A batch that its format can't decode
     /// supersedes no earlier record, and [`compact_batch`] reports it.
     pub(super) fn note(

@@ -56,7 +56,8 @@ pub(super) async fn compaction_of(
     if !stretch.compact {
         return Ok(None);
     }
-    let (mut scan, mut without_format) = (KeyScan::new(core.config.opaque.clone()), false);
+    let keys_max = core.state().segments.sizes.keys_max;
+    let (mut scan, mut without_format) = (KeyScan::new(core.config.opaque.clone(), keys_max), false);
     // Records before `compacted_to` have already removed the records that they supersede.
     for run in stretch.runs.iter().filter(|run| run.end_offset > stretch.compacted_to) {
         for_each_batch(core, stretch.partition, run, stretch.log_start, windows, async |batch: BatchView| {

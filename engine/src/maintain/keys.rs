@@ -4,10 +4,9 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 
 use rustc_hash::FxHashMap;
 
+use crate::config::memory::KEYS_MAX;
 use crate::ids::Offset;
 
-/// The most keys that one compaction remembers. They take 272 MiB.
-pub(super) const KEYS_MAX: usize = 12 << 20;
 /// The tables grow one at a time, so that none stops the shard for long.
 const TABLES: usize = 256;
 
@@ -19,15 +18,21 @@ pub(super) struct Keys {
     tables: Vec<FxHashMap<[u32; 3], u32>>,
     first: Option<Offset>,
     len: usize,
+    len_max: usize,
 }
 
 impl Default for Keys {
     fn default() -> Keys {
-        Keys { secret: RandomState::new(), tables: vec![FxHashMap::default(); TABLES], first: None, len: 0 }
+        Keys::new(KEYS_MAX)
     }
 }
 
 impl Keys {
+    pub(super) fn new(len_max: usize) -> Keys {
+        let tables = vec![FxHashMap::default(); TABLES];
+        Keys { secret: RandomState::new(), tables, first: None, len: 0, len_max }
+    }
+
     fn place(&self, key: &[u8]) -> (usize, [u32; 3]) {
         let mut hasher = self.secret.build_hasher();
         hasher.write_usize(key.len());
@@ -42,7 +47,7 @@ impl Keys {
     pub(super) fn admit(&mut self, base_offset: Offset, offset_span: u32, records: u32) -> bool {
         let first = *self.first.get_or_insert(base_offset);
         let span = (base_offset.0 - first.0).saturating_add(offset_span.into());
-        first == base_offset || self.len + records as usize <= KEYS_MAX && span <= u32::MAX.into()
+        first == base_offset || self.len + records as usize <= self.len_max && span <= u32::MAX.into()
     }
 
     /// Notes a key of a batch that was admitted.

@@ -17,8 +17,8 @@ pub struct KeyScan {
 }
 
 impl KeyScan {
-    pub(crate) fn new(format: Option<OpaqueFormat>) -> KeyScan {
-        let (keys, transactions) = Default::default();
+    pub(crate) fn new(format: Option<OpaqueFormat>, keys_max: usize) -> KeyScan {
+        let (keys, transactions) = (KeyMap::new(keys_max), Transactions::default());
         KeyScan { format, keys, transactions, first_transaction: None }
     }
 

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
+use thalweg::config::memory::{MIB, Memory};
 use thalweg::{Config, Engine, LeaderEpoch, Log, Offset, PartitionConfig};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
@@ -16,6 +17,7 @@ use crate::store::{ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats
 use crate::threads::{Threads, spawn_blocking};
 use crate::tier::{self, ManifestStatus, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
 use crate::wal::{CLAIMS, Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
+use crate::wal::{RING_BYTES_DEFAULT, ring_bytes_within};
 
 /// Threads for the WALs' uploads. Unlike those of tiered storage they keep their priority, because producers
 /// wait for them.
@@ -128,6 +130,19 @@ fn invalid(error: impl ToString) -> WalError {
     WalError::Invalid(error.to_string())
 }
 
+/// The settings of the engine for diskless partitions.
+fn memory_config(like: &Config, limit: Memory) -> Config {
+    let mut config = Config { limits: like.limits.clone(), opaque: like.opaque.clone(), ..Config::default() };
+    // Its files are as fast as its cache, and the ring drops its segments in order.
+    (config.group.in_flight_max, config.segment.seal_files_max) = (1, 1);
+    (config.segment.run_bytes_min, config.segment.live_percent_min) = (0, 0);
+    config.cache.bytes = config.cache_bytes_min().max(limit.share(64, 0, 16 * MIB));
+    // Memory is freed a file at a time, so files stay short. A larger batch extends its file.
+    let usual = u64::from(like.limits.batch_bytes_max).min(12 * MIB) + 4 * MIB;
+    config.wal.file_bytes = limit.share(128, 2 * MIB, usual).next_multiple_of(MIB);
+    config
+}
+
 fn index(mode: StorageMode) -> usize {
     usize::from(mode == StorageMode::Diskless)
 }
@@ -146,16 +161,22 @@ impl Storage {
     /// # Errors
     /// [`thalweg::OpenError`].
     pub fn open_memory_engine(like: &Config) -> Result<Engine, thalweg::OpenError> {
-        let mut config =
-            Config { limits: like.limits.clone(), opaque: like.opaque.clone(), ..Config::default() };
-        // Its files are as fast as its cache, and the ring drops its segments in order.
-        (config.group.in_flight_max, config.segment.seal_files_max) = (1, 1);
-        (config.segment.run_bytes_min, config.segment.live_percent_min) = (0, 0);
-        config.cache.bytes = config.cache_bytes_min().max(16 << 20);
-        // Memory is freed a file at a time, so files stay short. A larger batch extends its file.
-        config.wal.file_bytes =
-            (u64::from(like.limits.batch_bytes_max).min(12 << 20) + (4 << 20)).next_multiple_of(1 << 20);
-        Engine::open_in_memory(config)
+        Engine::open_in_memory(memory_config(like, Memory::limit()))
+    }
+
+    /// The sum of the default bounds of both object WALs and of the engine in memory, under a memory limit.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_bytes(limit: Memory) -> u64 {
+        let (wal, mut like) = (WalLimits::default().within(limit), Config::default());
+        like.limits.batch_bytes_max = u32::MAX;
+        let engine = memory_config(&like, limit);
+        // Each mode uploads a copy of its buffer, and the diskless one keeps the original in memory too.
+        let records = 3 * wal.buffer_bytes_max + wal.unmerged_bytes_max;
+        records
+            + ring_bytes_within(RING_BYTES_DEFAULT, limit)
+            + engine.cache.bytes
+            + 3 * engine.wal.file_bytes
     }
 
     pub(super) fn batch_bytes_max(&self) -> u32 {

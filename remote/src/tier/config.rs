@@ -1,6 +1,7 @@
 //! The settings of tiered storage.
 
 use serde::{Deserialize, Serialize};
+use thalweg::config::memory::{Fit, MIB, Memory, total};
 
 /// An invalid setting, named by its key below `tier`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -14,7 +15,7 @@ pub struct TierConfigError {
     pub rule: &'static str,
 }
 
-/// The settings of tiered storage.
+/// The settings of tiered storage. Under a cgroup's memory limit, the default sizes are lowered to fit it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TierConfig {
@@ -72,6 +73,31 @@ impl TierConfig {
     #[must_use]
     pub fn objects_in_memory(&self) -> usize {
         self.uploads_max as usize * 3 / 2
+    }
+
+    /// Lowers the defaults that bound memory.
+    #[doc(hidden)]
+    pub fn fit(&mut self, fit: &mut Fit<'_>) {
+        let usual = TierConfig::default();
+        fit.lower("tier.object_bytes_max", &mut self.object_bytes_max, usual.object_bytes_max, (32, MIB));
+        fit.lower("tier.uploads_max", &mut self.uploads_max, usual.uploads_max, (128 * MIB, 1));
+        fit.lower("tier.cache_bytes", &mut self.cache_bytes, usual.cache_bytes, (16, MIB));
+    }
+
+    /// Lowers them for a program that embeds the log. That takes half of the limit, and needs some itself.
+    pub(crate) fn fit_library(&mut self) {
+        if let Some(limit) = Memory::for_defaults() {
+            self.fit(&mut Fit::new(Memory(limit.0 / 4)));
+        }
+    }
+
+    /// The sum of the bounds of uploads, rewrites, the two caches and the reads in flight.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn memory_bytes(&self) -> u64 {
+        let objects = self.object_bytes_max.saturating_mul(9 * u64::from(self.uploads_max)) / 2;
+        let cache = self.cache_bytes;
+        total([objects, cache, cache / 2, cache / 8, cache.min(45 * MIB)])
     }
 
     /// Checks every rule.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use thalweg::config::memory::{Fit, MIB, Memory};
 use thalweg::{LeaderEpoch, Replica};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -21,7 +22,8 @@ use crate::store::{Deleter, ObjectStore, require_conditional_create};
 use crate::throttle::LogThrottle;
 use crate::tier::{Owner, Roles, Tier};
 
-/// The bounds of an object WAL's memory, and of the time to recover it.
+/// The bounds of an object WAL's memory, and of the time to recover it. Under a cgroup's memory limit, the
+/// default sizes are lowered to fit it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WalLimits {
@@ -37,6 +39,21 @@ pub struct WalLimits {
 impl Default for WalLimits {
     fn default() -> WalLimits {
         WalLimits { buffer_bytes_max: 64 << 20, unmerged_objects_max: 256, unmerged_bytes_max: 128 << 20 }
+    }
+}
+
+impl WalLimits {
+    /// These bounds, with the defaults lowered for a process with this memory limit.
+    pub(crate) fn within(mut self, limit: Memory) -> WalLimits {
+        let (usual, mut fit) = (WalLimits::default(), Fit::new(limit));
+        fit.lower("buffer_bytes_max", &mut self.buffer_bytes_max, usual.buffer_bytes_max, (64, 2 * MIB));
+        fit.lower(
+            "unmerged_bytes_max",
+            &mut self.unmerged_bytes_max,
+            usual.unmerged_bytes_max,
+            (32, 4 * MIB),
+        );
+        self
     }
 }
 
@@ -196,7 +213,7 @@ impl Wal {
             store,
             tier,
             roles,
-            limits,
+            limits: limits.within(Memory::limit()),
             ownership,
             root,
             root_checks: AtomicU64::new(0),

@@ -43,3 +43,4 @@ pub(crate) use handle::{Ownership, Wal};
 pub use handle::{WalLimits, WalStats};
 pub use partition::WalPartition;
 pub use strategy::{Batching, BatchingWithRing, BufferStrategy, WriteThrough};
+pub(crate) use strategy::{RING_BYTES_DEFAULT, ring_bytes_within};

@@ -3,6 +3,10 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use thalweg::config::memory::Memory;
+
+pub(crate) const RING_BYTES_DEFAULT: u64 = 100 << 20;
+
 /// The buffering of one partition. Partitions that share an object get the strictest of their values.
 pub trait BufferStrategy: Debug + Send + Sync + 'static {
     /// Its name, for people.
@@ -90,14 +94,19 @@ impl BufferStrategy for Batching {
 pub struct BatchingWithRing {
     /// When to flush.
     pub batching: Batching,
-    /// The size of the ring, which all partitions share. Default: 100 MiB.
+    /// The size of the ring, which all partitions share. Default: 100 MiB, or less under a memory limit.
     pub ring_bytes: u64,
 }
 
 impl Default for BatchingWithRing {
     fn default() -> BatchingWithRing {
-        BatchingWithRing { batching: Batching::default(), ring_bytes: 100 << 20 }
+        BatchingWithRing { batching: Batching::default(), ring_bytes: RING_BYTES_DEFAULT }
     }
+}
+
+/// The size of a ring in a process with this memory limit, which only lowers the default.
+pub(crate) fn ring_bytes_within(ring_bytes: u64, limit: Memory) -> u64 {
+    if ring_bytes == RING_BYTES_DEFAULT { limit.share(64, 0, ring_bytes) } else { ring_bytes }
 }
 
 impl BufferStrategy for BatchingWithRing {

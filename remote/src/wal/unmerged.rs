@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use thalweg::Offset;
+use thalweg::config::memory::Memory;
 
 use super::handle::{Ownership, Shared};
 use super::partition::Attached;
+use super::strategy::ring_bytes_within;
 
 /// What a run costs in the ring besides its bytes, which bounds the number of entries.
 const RING_ENTRY_BYTES: u64 = 256;
@@ -106,6 +108,7 @@ impl Unmerged {
     fn turn_ring(&mut self, wal: &Shared, merged: BTreeMap<u64, Run>) {
         for (id, run) in merged {
             if let Some(ring_bytes) = run.partition.strategy().ring_bytes() {
+                let ring_bytes = ring_bytes_within(ring_bytes, Memory::limit());
                 self.position += RING_ENTRY_BYTES;
                 self.ring.insert((self.position.saturating_add(ring_bytes), id), run);
             }

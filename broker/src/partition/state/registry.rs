@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::config::Shares;
 use crate::metrics::StoreWaits;
 use crate::mutex::lock;
 use crate::partition::TierLink;
@@ -239,7 +240,7 @@ impl ProducerStates {
                 }
                 swept_at = Instant::now();
             }
-            self.bound(PRODUCERS_IN_ALL_MAX).await;
+            self.bound(Shares::of_process().producers(PRODUCERS_IN_ALL_MAX)).await;
             let saved = self.save(sweeps).await;
             if let (false, Err(error)) = (std::mem::replace(&mut is_failing, saved.is_err()), saved) {
                 tracing::warn!(%error, "cannot store producer snapshots; retrying");

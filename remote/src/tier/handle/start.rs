@@ -207,10 +207,11 @@ impl Tier {
         log: Log,
         store: Arc<dyn ObjectStore>,
         copy: Option<Arc<dyn ObjectStore>>,
-        config: TierConfig,
+        mut config: TierConfig,
         ownership: Ownership,
     ) -> Result<Tier, StartError> {
         config.validate()?;
+        config.fit_library();
         let (owner, takes_over, terms, roles) = match ownership {
             Ownership::Exclusive { takes_over } => (log.identity(), takes_over, None, None),
             Ownership::Leased(terms) => (log.identity(), false, Some(terms), None),
