@@ -76,10 +76,12 @@ impl RetentionHold {
     }
 
     /// Whether it is worth reporting that records age from `since_ms`, though they had arrived by
-    /// `arrived_ms`.
+    /// `arrived_ms`. That is so while the time is still far ahead, and once the records are overdue.
     #[must_use]
-    pub fn is_long_delay(since_ms: i64, arrived_ms: i64, age_max_ms: u64) -> bool {
-        since_ms > arrived_ms.saturating_add_unsigned(age_max_ms.min(DELAY_MS_MIN) + Clock::TOLERANCE_MS)
+    pub fn is_long_delay(since_ms: i64, arrived_ms: i64, now_ms: i64, age_max_ms: u64) -> bool {
+        let is_overdue = arrived_ms.saturating_add_unsigned(age_max_ms) < now_ms;
+        let from_ms = if is_overdue { arrived_ms } else { now_ms };
+        since_ms > from_ms.saturating_add_unsigned(age_max_ms.min(DELAY_MS_MIN) + Clock::TOLERANCE_MS)
     }
 }
 
@@ -149,6 +151,13 @@ impl RetentionHolds {
 mod tests {
     use super::*;
     use RetentionHold::{FutureTimestamp, Upload};
+
+    #[test]
+    fn a_timestamp_that_has_passed_is_reported_only_once_its_records_are_overdue() {
+        const HOUR: i64 = 3_600_000;
+        let is_reported = |hours| RetentionHold::is_long_delay(2 * HOUR, 0, hours * HOUR, 100 * HOUR as u64);
+        assert_eq!([0, 2, 99, 101].map(is_reported), [true, false, false, true]);
+    }
 
     #[test]
     fn a_hold_is_reported_only_while_the_start_makes_no_progress() {

@@ -144,8 +144,8 @@ impl Review<'_> {
                 (times.find(|it| *it < 0 || !is_expired(retention, *it, *expiry_ms)), None)
             }
         };
-        since_ms
-            .is_some_and(|it| RetentionHold::is_long_delay(it, sealed_ms.unwrap_or(ages.now_ms), age_max_ms))
+        let arrived_ms = sealed_ms.unwrap_or(ages.now_ms);
+        since_ms.is_some_and(|it| RetentionHold::is_long_delay(it, arrived_ms, ages.now_ms, age_max_ms))
     }
 
     /// The new log start offset, if there is one. Also returns what retention would wait for if the start did

@@ -125,9 +125,25 @@ pub(crate) struct Shared {
     /// Uploads have added so many runs to the root that rewriting should not wait for the next pass.
     pub many_runs: Notify,
     pub health: Health,
-    /// When the objects whose runs have no usable time were written, ms.
-    pub written_ms: Mutex<BTreeMap<thalweg::FileNumber, i64>>,
+    /// When the objects whose runs have no usable time were written.
+    pub written: Mutex<BTreeMap<thalweg::FileNumber, Written>>,
     pub holds: Mutex<thalweg::RetentionHolds>,
+}
+
+/// When the store says that an object was written, and when this process asked.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Written {
+    pub ms: i64,
+    pub asked: Instant,
+}
+
+impl Written {
+    /// The time to age the object from. While the store's time lies ahead, either clock may be wrong, so
+    /// this decides at each call and keeps nothing.
+    pub(crate) fn ms_at(self, now_ms: i64) -> i64 {
+        let asked_ms = now_ms.saturating_sub(self.asked.elapsed().as_millis() as i64);
+        if thalweg::record::is_ahead(self.ms, now_ms) { asked_ms } else { self.ms }
+    }
 }
 
 impl Shared {

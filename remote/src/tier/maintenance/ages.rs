@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::{StreamExt, stream};
 use thalweg::record::{AgeRule, is_ahead};
 use thalweg::{FileNumber, Retention};
+use tokio::time::Instant;
 
 use crate::mutex::lock;
 use crate::store::CONCURRENT_REQUESTS;
@@ -15,6 +16,7 @@ use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry, Placed};
 use crate::tier::manifest::edit::object_name;
+use crate::tier::status::Written;
 
 /// The most objects that one call of [`date_objects`] asks the store about.
 const REQUESTS_MAX: usize = 1024;
@@ -41,17 +43,25 @@ impl<'a> Ages<'a> {
     pub(super) fn of_run(&self, at: usize) -> i64 {
         let placed = &self.runs[at];
         self.rule.since_or(self.catalog.newest_ms(placed), placed.run.arrival_ms(), self.now_ms, || {
-            let written_ms = lock(&self.cx.shared.written_ms).get(&placed.file).copied();
+            // A page's runs are dated one by one, once they have moved to the root.
+            if self.catalog.is_page(placed) {
+                return i64::MAX;
+            }
+            let written = lock(&self.cx.shared.written).get(&placed.file).copied();
             // Unlike the time of writing, a later run's time stays the same when objects are rewritten.
-            let created_ms = self.catalog.created_ms(placed, self.now_ms).unwrap_or(i64::MIN);
-            let later_ms = self.of_later_run(at).map(|it| it.max(created_ms));
-            written_ms.unwrap_or(i64::MAX).min(later_ms.unwrap_or(i64::MAX))
+            let later_ms = self.of_later_run(at).unwrap_or(i64::MAX);
+            written.map_or(later_ms, |it| it.ms_at(self.now_ms).min(later_ms))
         })
     }
 
-    /// The first usable time among the runs after this index.
+    /// A time by which the run at this index had arrived, from the runs after it. Their times prove nothing
+    /// if they have no records, or if the partition stores no arrivals and so may be backdated.
     pub(super) fn of_later_run(&self, at: usize) -> Option<i64> {
-        self.runs[at + 1..].iter().take(LOOKAHEAD_RUNS).find_map(|placed| self.known_ms(placed))
+        let created_ms = |placed| self.catalog.created_ms(placed, self.now_ms).unwrap_or(i64::MIN);
+        let proves = |it: &&Placed| it.run.records > 0 && self.rule != AgeRule::Timestamp;
+        let mut later = self.runs[at + 1..].iter().take(LOOKAHEAD_RUNS).filter(proves);
+        let later_ms = later.find_map(|placed| Some(self.known_ms(placed)?.max(created_ms(placed))))?;
+        Some(later_ms.max(created_ms(&self.runs[at])))
     }
 
     fn known_ms(&self, placed: &Placed) -> Option<i64> {
@@ -77,7 +87,7 @@ fn undated_objects(cx: &Context) -> BTreeSet<FileNumber> {
 /// Finds out when the objects with unusable times were written. Each is asked about once.
 pub(super) async fn date_objects(cx: &Context) -> Result<(), TierError> {
     let undated = undated_objects(cx);
-    let mut dated: BTreeMap<_, _> = lock(&cx.shared.written_ms).clone();
+    let mut dated: BTreeMap<_, _> = lock(&cx.shared.written).clone();
     dated.retain(|file, _| undated.contains(file));
     let unknown = Vec::from_iter(undated.into_iter().filter(|it| !dated.contains_key(it)).take(REQUESTS_MAX));
     let ask = |file: FileNumber| async move { (file, cx.store.info(&object_name(file)).await) };
@@ -90,12 +100,24 @@ pub(super) async fn date_objects(cx: &Context) -> Result<(), TierError> {
             // The store's clock may be behind ours.
             let created_ms = cx.catalog().objects.get(&file).map(|object| object.meta.created_ms);
             let created_ms = created_ms.filter(|it| !is_ahead(*it, cx.log.clock().now_ms()));
-            dated.insert(file, info.map_or(i64::MAX, |it| it.modified_ms.max(created_ms.unwrap_or(0))));
+            let modified_ms = info.map(|it| it.modified_ms).filter(|it| *it > 0);
+            let ms = modified_ms.map_or(i64::MAX, |it| it.max(created_ms.unwrap_or(0)));
+            dated.insert(file, Written { ms, asked: Instant::now() });
         });
     }
-    // If the store's clock was ahead too, an object counts from when this process first saw it.
-    let now_ms = cx.log.clock().now_ms();
-    dated.values_mut().for_each(|written_ms| *written_ms = now_ms.min(*written_ms));
-    *lock(&cx.shared.written_ms) = dated;
+    *lock(&cx.shared.written) = dated;
     Ok(outcome?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clock_that_was_behind_does_not_backdate_an_object() {
+        let written = Written { ms: 1 << 40, asked: Instant::now() };
+        tokio::time::advance(std::time::Duration::from_secs(1)).await;
+        assert_eq!(written.ms_at(5000), 4000);
+        assert_eq!(written.ms_at((1 << 40) + 1000), 1 << 40);
+    }
 }

@@ -39,7 +39,7 @@ fn find_hold(cx: &Context, number: u32) -> Option<(TieredPartition, RetentionHol
         kept.runs.get(next).filter(|it| !catalog.is_page(it))?;
         let since_ms = Some(ages.of_run(next)).filter(|it| *it < i64::MAX)?;
         let arrived_ms = ages.of_later_run(next).map_or(ages.now_ms, |it| it.min(ages.now_ms));
-        let is_late = RetentionHold::is_long_delay(since_ms, arrived_ms, retention.age_max_ms?);
+        let is_late = RetentionHold::is_long_delay(since_ms, arrived_ms, ages.now_ms, retention.age_max_ms?);
         is_late.then_some((RetentionHold::FutureTimestamp, Offset(u64::MAX)))
     };
     let by_clock = || {
