@@ -60,7 +60,7 @@ impl BlockingBackend {
     pub fn open(root: &Path, strategy: CommitStrategy) -> io::Result<BlockingBackend> {
         let (files, outbox) = (RealFiles::open_root(root)?, Arc::new(Outbox::new()?));
         Ok(BlockingBackend {
-            commits: Lane::new("thalweg-commit", Placement::Urgent, &outbox),
+            commits: Lane::new("thalweg-commit", Placement::Inherited, &outbox),
             reads: Lane::new("thalweg-read", Placement::Inherited, &outbox),
             others: Lane::new("thalweg-io", Placement::Inherited, &outbox),
             held: Vec::new(),
@@ -94,12 +94,23 @@ impl BlockingBackend {
         self.strategy = strategy;
     }
 
-    /// Keeps the threads for background I/O that start from now on on `cores`, unless that is empty.
+    /// For a pinned shard: keeps the threads for background I/O that start from now on on `cores`, unless
+    /// that is empty. Those for commits share the shard's core, and so preempt it.
     #[doc(hidden)]
     pub fn set_worker_cores(&mut self, cores: &[usize]) {
+        self.commits.placement = Placement::Urgent;
         if !cores.is_empty() {
             self.reads.placement = Placement::On(cores.into());
             self.others.placement = Placement::On(cores.into());
+        }
+    }
+
+    /// For a shard in a program's own loop, which may never give its core up: threads that start from now on
+    /// do not inherit its pinning.
+    #[doc(hidden)]
+    pub fn unpin_workers(&mut self) {
+        for lane in [&mut self.commits, &mut self.reads, &mut self.others] {
+            lane.placement = Placement::Unpinned;
         }
     }
 

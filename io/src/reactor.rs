@@ -44,6 +44,7 @@ struct Inner {
     /// The serial number of the operation in each slot, and of the next one.
     serials: RefCell<Vec<u64>>,
     next_serial: Cell<u64>,
+    writes_ended: Cell<u64>,
     reaped: RefCell<Vec<Completion>>,
     /// Keyed by deadline and timer id.
     timers: RefCell<BTreeMap<(Nanos, u64), Waker>>,
@@ -105,6 +106,7 @@ impl<B: Backend> Reactor<B> {
                 slots: RefCell::new(Slab::new()),
                 serials: RefCell::new(Vec::new()),
                 next_serial: Cell::new(0),
+                writes_ended: Cell::new(0),
                 reaped: RefCell::new(Vec::new()),
                 timers: RefCell::new(BTreeMap::new()),
                 next_timer: Cell::new(0),
@@ -141,12 +143,14 @@ impl<B: Backend> Reactor<B> {
         Pending { reactor: self.clone(), key, finished: false }
     }
 
-    /// The serial number of the operation that has been in flight the longest.
+    /// The serial number of the operation that has been in flight the longest, and how many writes have
+    /// ended. Neither changes while the device hangs.
     #[doc(hidden)]
     #[must_use]
-    pub fn oldest_in_flight(&self) -> Option<u64> {
+    pub fn oldest_in_flight(&self) -> Option<(u64, u64)> {
         let (slots, serials) = (self.inner.slots.borrow(), self.inner.serials.borrow());
-        slots.iter().filter(|(_, slot)| !matches!(slot, Slot::Done(_))).map(|(key, _)| serials[key]).min()
+        let in_flight = slots.iter().filter(|(_, slot)| !matches!(slot, Slot::Done(_)));
+        Some((in_flight.map(|(key, _)| serials[key]).min()?, self.inner.writes_ended.get()))
     }
 
     /// Runs `task` in the background, a step at a time, whenever the shard turns.
@@ -203,6 +207,8 @@ impl<B: Backend> Reactor<B> {
     fn settle(&self, completion: Completion) {
         let mut slots = self.inner.slots.borrow_mut();
         let key = completion.tag.0 as usize;
+        let is_write = completion.buffer.is_some() && matches!(completion.result, Ok(Reply::Done));
+        self.inner.writes_ended.update(|count| count + u64::from(is_write));
         match std::mem::replace(&mut slots[key], Slot::Done(completion)) {
             Slot::Waiting(waker) => {
                 drop(slots);

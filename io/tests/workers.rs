@@ -140,3 +140,17 @@ fn only_commits_stay_on_the_core_of_the_shard_and_no_thread_takes_signals() {
         assert_ne!(blocked & 1 << (libc::SIGTERM - 1), 0);
     }
 }
+
+#[test]
+fn the_workers_of_a_programs_own_loop_leave_its_core() {
+    if ran_in_child() {
+        return;
+    }
+    let (dir, cores) = (tempfile::tempdir().unwrap(), pin::allowed_cores().unwrap());
+    pin::pin_to(cores[0]).unwrap();
+    let (reactor, file) = open(dir.path());
+    reactor.with_backend(|backend| backend.unpin_workers());
+    commit_and_read(&reactor, file);
+    let allowed = status(&threads("thalweg-commit")[0], "Cpus_allowed_list:");
+    assert!(cores.len() == 1 || allowed != cores[0].to_string(), "{allowed}");
+}

@@ -156,7 +156,11 @@ impl OwnedShard {
         };
         let reactor = match ring {
             Some(backend) => Reactor::new(backend).erased(),
-            None => Reactor::new(open_blocking(&root, strategy, &lock).map_err(io)?).erased(),
+            None => {
+                let mut backend = open_blocking(&root, strategy, &lock).map_err(io)?;
+                backend.unpin_workers();
+                Reactor::new(backend).erased()
+            }
         };
         let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?.within(memory);
         opened.log.use_profile(&commit);
@@ -170,10 +174,12 @@ impl OwnedShard {
     /// # Errors
     /// [`OpenError`].
     pub fn open_on(
-        backend: impl Backend,
+        mut backend: impl Backend,
         config: Config,
         lock: Option<DirLock>,
     ) -> Result<OwnedShard, OpenError> {
+        // A failed opening may leave writes in flight. This fails if the caller has made the same call.
+        lock.iter().for_each(|lock| drop(backend.hold(lock.as_fd())));
         OwnedShard::start(Reactor::new(backend).erased(), config, lock, Device::new())
     }
 

@@ -14,7 +14,8 @@ pub(crate) enum Watched {
     /// The oldest group in flight.
     Group(GroupNumber),
     /// The reactor's oldest operation, while the next group waits for background work, such as a WAL file.
-    Operation(u64),
+    /// It may be a slow read that has nothing to do with that work, so every write restarts the wait.
+    Operation((u64, u64)),
 }
 
 /// How long appends have waited for the same I/O.

@@ -10,9 +10,10 @@ pub struct CommitConfig {
     /// How a commit is made durable. `auto` means `dsync`, unless `thalweg probe` has stored a clear winner.
     /// Without io_uring, `blocking` means `dsync`, and `hybrid` means `write_then_sync`.
     pub strategy: CommitSetting,
-    /// The I/O timeout for a commit. When it expires the shard stops, and pending appends may or may not be
-    /// stored. The default is Linux's timeout for SCSI disks. It has no effect if io_uring is used with the
-    /// strategy `hybrid` or `blocking`, which wait for the disk on the shard's own thread.
+    /// The I/O timeout for a commit, and for background I/O that appends wait for. When it expires the shard
+    /// stops, and pending appends may or may not be stored. The default is Linux's timeout for SCSI disks. It
+    /// has no effect if io_uring is used with the strategy `hybrid` or `blocking`, which wait for the disk on
+    /// the shard's own thread.
     ///
     /// The setting is named `io_timeout_ms`, and also accepts the name of this field.
     #[serde(alias = "io_timeout_ms")]

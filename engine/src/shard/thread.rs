@@ -91,7 +91,9 @@ pub(crate) fn run(start: ThreadStart) {
     }
     match open_blocking(root, strategy, &start.lock) {
         Ok(mut backend) => {
-            backend.set_worker_cores(&others);
+            if start.core.is_some() {
+                backend.set_worker_cores(&others);
+            }
             run_on(Reactor::new(backend).erased(), start);
         }
         Err(error) => drop(start.channels.read.send(Err(failed(error)))),

@@ -7,6 +7,8 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use rustix::thread::CpuSet;
+
 use super::job::{Job, Outbox};
 use crate::fork::ProcessLocal;
 use crate::{pin, priority, signals};
@@ -26,6 +28,8 @@ pub(super) enum Placement {
     Urgent,
     /// They move to these cores.
     On(Arc<[usize]>),
+    /// If they inherit a single core, they move to all cores of the cpuset, as a ring's workers do.
+    Unpinned,
 }
 
 pub(super) struct Lane {
@@ -148,6 +152,10 @@ impl Shared {
             Placement::Urgent => priority::preempt_on_waking(),
             // If the process has lost these cores, the inherited ones serve.
             Placement::On(cores) => drop(pin::pin_to_any(cores)),
+            Placement::Unpinned if pin::allowed_cores().is_ok_and(|cores| cores.len() == 1) => {
+                drop(pin::pin_to_any(&Vec::from_iter(0..CpuSet::MAX_CPU)));
+            }
+            Placement::Unpinned => {}
         }
         while let Some(job) = self.next_job() {
             let finished = job.run();
