@@ -92,6 +92,12 @@ impl Decoder {
         batch: &BatchView,
         visit: &mut Visit<'_>,
     ) -> anyhow::Result<ControlFlow<()>> {
+        let flow = self.visit_records(batch, visit)?;
+        // The next batch is not needed, and may be unreadable.
+        Ok(if batch.end_offset() >= self.wanted.end { ControlFlow::Break(()) } else { flow })
+    }
+
+    fn visit_records(&mut self, batch: &BatchView, visit: &mut Visit<'_>) -> anyhow::Result<ControlFlow<()>> {
         let (base, start, end) = (batch.base_offset(), &mut self.start, self.wanted.end);
         if base >= end {
             return Ok(ControlFlow::Break(()));

@@ -88,7 +88,7 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let mut origin = Origin::open(open::config(global)?, &args.name)?;
     origin.isolation = args.isolation;
     let info = origin.info.clone();
-    let (from, to) = (args.from.resolve(&info)?, args.to.resolve(&info)?);
+    let (from, to) = (origin.resolve(args.from)?, origin.resolve(args.to)?);
     ensure!(from <= to, "--from {from} is after --to {to}");
     let start = Instant::now();
     let mut sink = Sink::open(&args.file)?;

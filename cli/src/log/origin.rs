@@ -7,7 +7,7 @@ use thalweg::{BatchView, Config, Engine, Offset, Partition, PartitionInfo, ReadF
 
 use crate::entry::Visit;
 use crate::log::decoder::{Decoder, Hidden, Uncommitted};
-use crate::log::records::{IsolationLevel, Start};
+use crate::log::records::{IsolationLevel, Place, Start};
 use crate::open;
 use crate::output::remark;
 use crate::values::size;
@@ -66,6 +66,22 @@ impl Origin {
             isolation: IsolationLevel::ReadUncommitted,
             access: Access::Engine(Box::new(engine), partition),
         })
+    }
+
+    /// The offset that `place` means. Fails if that depends on an end that an unreadable shard hides.
+    pub(crate) fn resolve(&self, place: Place) -> anyhow::Result<Offset> {
+        let (name, known) = (&self.info.name, self.info.flushed);
+        let needs_end = match place {
+            Place::Earliest => false,
+            Place::Offset(wanted) => wanted > known.0,
+            Place::Latest | Place::BeforeEnd(_) => true,
+        };
+        if needs_end && let Access::Shared(reader) = &self.access {
+            let unknown =
+                || format!("cannot find the end of {name:?}, which is readable up to offset {known}");
+            reader.view().describe(name).with_context(unknown)?;
+        }
+        place.resolve(&self.info)
     }
 
     /// Visits the records from `start` to the end, until `visit` breaks.

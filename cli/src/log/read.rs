@@ -51,7 +51,7 @@ pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> 
     origin.isolation = args.isolation;
     let start = match args.from_timestamp {
         Some(timestamp_ms) => Start::Timestamp(timestamp_ms),
-        None => Start::Offset(args.from.resolve(&origin.info)?),
+        None => Start::Offset(origin.resolve(args.from)?),
     };
     printer.print(&mut origin, start)?;
     origin.close()?;

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::Stdio;
 
 use serde_json::{Value, json};
+use thalweg::{Config, Engine, Offset};
 
 use crate::home::{Home, wait_until};
 
@@ -62,6 +63,28 @@ fn the_partitions_of_an_intact_shard_can_be_saved_before_a_repair() {
     let listed = home.run("log list");
     listed.fails(1, &["the list is incomplete", "shard 0"]);
     assert!(listed.text().contains("saved"), "{listed:?}");
+}
+
+#[test]
+fn an_export_fails_at_a_hidden_end_unless_it_is_told_to_stop_there() {
+    let home = Home::new();
+    let mut config = Config::small(home.path("data"));
+    config.shards = Some(2);
+    let engine = Engine::open(config).unwrap();
+    let [lost, saved] =
+        ["lost", "saved"].map(|name| engine.open_or_create(name, Default::default()).unwrap());
+    saved.append_blocking("intact").unwrap();
+    lost.append_blocking("damaged").unwrap();
+    engine.append_atomic(vec![(saved.clone(), "left".into()), (lost, "right".into())]).wait().unwrap();
+    saved.append_blocking("after").unwrap();
+    saved.trim(Offset(0)).wait().unwrap();
+    engine.close().unwrap();
+    damage(&home, "damaged");
+    for range in ["--from 0", "--from 1", "--to -1", "--to 2"] {
+        home.run(&format!("log export saved - {range}")).fails(1, &["up to offset 1", "shard 0"]);
+    }
+    home.run("log read saved --from -1 --max 1").fails(1, &["shard 0"]);
+    assert_eq!(home.run("log export saved - --to 1").succeeds(), "intact\n");
 }
 
 #[test]
