@@ -145,14 +145,20 @@ impl RaftStore {
 
     /// Refuses a restored store unless it has no other node to have promised anything to.
     fn check_sole_member(&self) -> Result<()> {
+        let refuse = |reason: &str| {
+            Error::Refused(format!(
+                "this Raft store was restored from a backup, so its node may have forgotten a vote or an \
+                 entry, and {reason}; replace it with a node that has a new id and an empty directory, or \
+                 set StoreConfig::accepts_restore"
+            ))
+        };
         let ids = self.group_ids();
+        if ids.is_empty() {
+            return Err(refuse("it may have joined its first group since"));
+        }
         for (id, group) in ids.iter().zip(self.groups(ids.iter().copied())?) {
             if !is_sole_member(&group)? {
-                return Err(Error::Refused(format!(
-                    "this Raft store was restored from a backup, so its node may have forgotten a vote or an \
-                     entry, and the log of group {id} does not show it as the only member; replace it with a \
-                     node that has a new id and an empty directory, or set StoreConfig::accepts_restore"
-                )));
+                return Err(refuse(&format!("the log of group {id} does not show it as the only member")));
             }
         }
         Ok(())

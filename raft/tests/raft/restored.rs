@@ -32,6 +32,11 @@ fn storage(log: GroupLog) -> Storage<MemoryMachine> {
 }
 
 #[test]
+fn a_store_without_groups_is_refused() {
+    assert!(!opens(|_| {}), "it may have joined a group and voted after the backup");
+}
+
+#[test]
 fn an_openraft_node_opens_unless_it_has_added_another() {
     use thalweg_raft::openraft::upstream::{BasicNode, Config};
 
