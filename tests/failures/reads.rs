@@ -235,3 +235,28 @@ fn opening_verifying_and_repairing_do_not_take_a_passing_fault_for_corruption() 
         });
     }
 }
+
+#[test]
+fn a_lack_of_memory_at_any_read_changes_no_verdict_on_a_corrupt_log() {
+    block_on(async {
+        let (mut host, end, first) = sealed(PartitionConfig::default()).await;
+        let p = host.partition("p");
+        fill(&mut host, &p, end, 8).await;
+        host.close().await;
+        host.disk.flip_bit(&first, 8 * 500);
+        let damage = || simulated::verify(&host.disk).map(|report| report.damage.len());
+        let lost = || simulated::repair(&host.disk, false).map(|report| report.lost);
+        let (expected_damage, expected_lost) = (damage().unwrap(), lost().unwrap());
+        for skip in 0..200 {
+            let plan = || {
+                host.disk.clear_faults();
+                host.disk
+                    .plan(FaultRule::new(OpKind::Read, Effect::Error(ENOMEM)).on(".log").skip(skip).always());
+            };
+            plan();
+            assert!(damage().ok().is_none_or(|found| found == expected_damage), "read {skip}");
+            plan();
+            assert!(lost().ok().is_none_or(|found| found == expected_lost), "read {skip}");
+        }
+    });
+}

@@ -106,8 +106,9 @@ impl Work<'_> {
         for file in self.scan.files.iter().filter(|file| self.wal_damaged && file.life != Life::Spare) {
             let (from, len) =
                 self.reactor.open(file_path(&self.place.dir, file.number), OpenMode::Read).await?;
-            let (bytes, _) = read_file(self.reactor, from, len).await;
+            let read = read_file(self.reactor, from, len).await;
             self.reactor.run(Op::Close { file: from }).await?;
+            let (bytes, _) = read?;
             let name = format!("repair-{}.bin", file_name(file.number));
             quarantine.keep(&name, AlignedBuf::padded(&bytes)).await?;
         }

@@ -67,19 +67,23 @@ impl Remains {
         scan: &Scan,
         gone: &[FileNumber],
         identity: &WalIdentity,
-    ) -> Remains {
+    ) -> io::Result<Remains> {
         let mut walk = Walk::new(identity, scan);
-        walk.files(reactor, scan, None).await;
+        walk.files(reactor, scan, None).await?;
         walk.end(scan);
         walk.unknown_files(scan, gone);
-        walk.remains
+        Ok(walk.remains)
     }
 
     /// Reads the groups of an intact WAL, up to its end.
-    pub(super) async fn read_clean(reactor: &Reactor, scan: &Scan, identity: &WalIdentity) -> Remains {
+    pub(super) async fn read_clean(
+        reactor: &Reactor,
+        scan: &Scan,
+        identity: &WalIdentity,
+    ) -> io::Result<Remains> {
         let mut walk = Walk::new(identity, scan);
-        walk.files(reactor, scan, Some(scan.tail.missing)).await;
-        walk.remains
+        walk.files(reactor, scan, Some(scan.tail.missing)).await?;
+        Ok(walk.remains)
     }
 
     pub(super) fn groups(&self) -> impl Iterator<Item = &Group> {
@@ -223,20 +227,20 @@ impl<'a> Walk<'a> {
         }
     }
 
-    async fn files(&mut self, reactor: &Reactor, scan: &Scan, end: Option<GroupNumber>) {
+    async fn files(&mut self, reactor: &Reactor, scan: &Scan, end: Option<GroupNumber>) -> io::Result<()> {
         let live: Vec<_> = scan.live().collect();
         for (index, (_, file, header)) in live.iter().enumerate() {
             // A later file may start at a group number that this file also has, if the log was cut there.
             let later = live[index + 1..].iter().filter(|(_, file, _)| matches!(file.life, Life::Live(_)));
             let limit = later.map(|(.., header)| header.first_group).chain(end).min();
-            let (bytes, unreadable) = read_file(reactor, file.id, file.len).await;
-            let unreadable = unreadable.map(|(at, _)| at);
+            let (bytes, unreadable) = read_file(reactor, file.id, file.len).await?;
             self.file(file, header, limit.unwrap_or(GroupNumber(u64::MAX)), bytes.into());
             let last = index + 1 == live.len();
             if let Some(from) = unreadable.filter(|_| last && end.is_none()) {
                 self.rest_of_file(scan, from, "the disk returned a read error");
             }
         }
+        Ok(())
     }
 
     fn file(&mut self, file: &FoundFile, header: &FileHeader, limit: GroupNumber, bytes: Rc<[u8]>) {

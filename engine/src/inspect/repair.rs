@@ -219,7 +219,8 @@ impl<'a> Work<'a> {
             sealed: Vec::new(),
         };
         work.find_segments().await?;
-        work.find_wal(&gone, &identity).await;
+        let found = work.find_wal(&gone, &identity).await;
+        found.map_err(|source| InspectError::Io { path: work.place.dir.clone(), source })?;
         if work.wal_damaged {
             let checked = work.remains.check_against(&work.scan);
             checked.map_err(|source| InspectError::Io { path: work.place.dir.clone(), source })?;
@@ -295,8 +296,9 @@ impl<'a> Work<'a> {
                         let _ = self.reactor.run(Op::Close { file }).await;
                         continue;
                     }
-                    let (bytes, _) = read_file(self.reactor, file, len).await;
+                    let read = read_file(self.reactor, file, len).await;
                     let _ = self.reactor.run(Op::Close { file }).await;
+                    let (bytes, _) = read.map_err(|error| unopened(path.clone(), &error))?;
                     let mut found = Pool::default();
                     let salvaged = salvage(&mut found, bytes, &examined, &meta);
                     // If each run has a salvaged partition, the missing bytes belong to those partitions.
@@ -319,7 +321,7 @@ impl<'a> Work<'a> {
         Ok(())
     }
 
-    async fn find_wal(&mut self, gone: &[FileNumber], identity: &WalIdentity) {
+    async fn find_wal(&mut self, gone: &[FileNumber], identity: &WalIdentity) -> io::Result<()> {
         for number in gone {
             let path = file_path(&self.place.dir, *number);
             self.repairs.push(Repaired { path, what: "missing: removed from the WAL ring".into() });
@@ -339,9 +341,9 @@ impl<'a> Work<'a> {
             self.repairs.push(Repaired { path, what });
         }
         if torn {
-            self.remains = Remains::read(self.reactor, &self.scan, gone, identity).await;
+            self.remains = Remains::read(self.reactor, &self.scan, gone, identity).await?;
         } else if self.wal_damaged {
-            self.remains = Remains::read_clean(self.reactor, &self.scan, identity).await;
+            self.remains = Remains::read_clean(self.reactor, &self.scan, identity).await?;
         }
         for flaw in self.remains.flaws() {
             let path = file_path(&self.place.dir, flaw.file);
@@ -354,6 +356,7 @@ impl<'a> Work<'a> {
         for file in &self.scan.files {
             let _ = self.reactor.run(Op::Close { file: file.id }).await;
         }
+        Ok(())
     }
 
     /// Salvages segments that are not in the manifest, which may have lost the edit that added them.
@@ -361,10 +364,14 @@ impl<'a> Work<'a> {
         for number in strays {
             let path = file_path(&self.place.dir, *number);
             let opened = self.reactor.open(&path, OpenMode::Read).await;
-            let (file, len) = opened.map_err(|error| unopened(path, &error))?;
+            let (file, len) = opened.map_err(|error| unopened(path.clone(), &error))?;
             let examined = examine(self.reactor, &self.place, None, file, len).await;
+            if let Some(error) = examined.host_error() {
+                return Err(unopened(path, &error));
+            }
             if let Some(footer) = &examined.footer {
-                let (bytes, _) = read_file(self.reactor, file, len).await;
+                let read = read_file(self.reactor, file, len).await;
+                let (bytes, _) = read.map_err(|error| unopened(path, &error))?;
                 let mut found = Pool::default();
                 let accounted = found.search_entries(bytes, footer);
                 self.sealed.push(Sealed {

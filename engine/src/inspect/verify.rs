@@ -274,12 +274,8 @@ impl Verifier<'_> {
         let strays = strays(self.reactor, &place.dir, |file| manifest.knows(file)).await.unwrap_or_default();
         let (scan, gone) = match read_wal(self.reactor, place, manifest, &strays).await {
             Ok(found) => found,
-            Err(error) if error.raw_os_error().is_some() => {
-                self.unreadable(place.dir.clone(), error);
-                return None;
-            }
             Err(error) => {
-                self.damaged(place.dir.clone(), 0, error);
+                self.unreadable(place.dir.clone(), error);
                 return None;
             }
         };
@@ -301,6 +297,7 @@ impl Verifier<'_> {
         };
         if refused.is_some() || !gone.is_empty() {
             let remains = Remains::read(self.reactor, &scan, &gone, &wal_identity(place, manifest)).await;
+            let remains = remains.map_err(|error| self.unreadable(place.dir.clone(), error)).ok()?;
             controls = remains.controls();
             let flaws = remains.flaws();
             // A missing file that may have held groups is already in `flaws`. Report the other ones here.

@@ -409,7 +409,9 @@ impl Cursor {
         for &number in &self.loaded.manifest.wal_files {
             let check = async |file, len| {
                 let is_whole = len >= identity.file_bytes
-                    || read_footer_position(reactor, file, len, number, &identity).await.is_some();
+                    || read_footer_position(reactor, file, len, number, &identity)
+                        .await
+                        .is_ok_and(|at| at.is_some());
                 Ok((!is_whole).then(|| format!("the file has {len} of {} B", identity.file_bytes)))
             };
             let checked = self.with_file(reactor, number, check).await?;

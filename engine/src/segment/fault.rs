@@ -50,6 +50,12 @@ impl Origin {
     }
 }
 
+/// Whether the system has refused a call for a reason that says nothing about the file. The engine's own
+/// errors, such as reads that disagree, have no error code and do not count.
+pub(crate) fn is_host_fault(error: &io::Error) -> bool {
+    error.raw_os_error().is_some() && Origin::of(error) == Origin::Host
+}
+
 /// One failed read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("byte {position}: {reason}")]

@@ -13,7 +13,7 @@ pub use build::SegmentIdentity;
 pub use build::{Built, SegmentWriter};
 pub(crate) use build::{ENTRY_BYTES_MIN, IndexBuilder, check_segment, promote};
 pub use encode::encode_footer;
-pub(crate) use fault::{Attempts, Origin, ReadFault, Verdict};
+pub(crate) use fault::{Attempts, Origin, ReadFault, Verdict, is_host_fault};
 pub use footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
 pub use image::{SegmentImage, read_entry};
 pub(crate) use pieces::Pieces;

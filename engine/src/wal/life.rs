@@ -9,7 +9,7 @@ use crate::files::names::file_number;
 use crate::files::reread::read_settled;
 use crate::ids::{FileNumber, GroupNumber, ShardId, WalSequence};
 use crate::planted::{Planted, planted};
-use crate::segment::{TRAILER_BYTES, Trailer};
+use crate::segment::{TRAILER_BYTES, Trailer, is_host_fault};
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::GroupHeader;
 use crate::wal::ring::stride;
@@ -100,16 +100,20 @@ pub async fn strays<B: Backend>(
     Ok(files.filter_map(|entry| file_number(&entry.name)).filter(|file| !known(*file)).collect())
 }
 
-/// Finds the current generation of a file. If its header is not valid, also returns any read error.
+/// Finds the current generation of a file. If its header is not valid, also returns any read error. Fails
+/// on a fault of the host.
 pub(super) async fn read_life(
     reactor: &Reactor,
     id: FileId,
     len: u64,
     identity: &WalIdentity,
     reach: Reach,
-) -> (Life, Option<String>) {
+) -> io::Result<(Life, Option<String>)> {
     // A misread header would turn a file with a single group into a spare.
-    let read = read_settled(reactor, id, 0, BLOCK.min(len as usize)).await;
+    let read = match read_settled(reactor, id, 0, BLOCK.min(len as usize)).await {
+        Err(error) if is_host_fault(&error) => return Err(error),
+        read => read,
+    };
     let mut flaw = read.as_ref().err().map(|error| format!("byte 0: {error}"));
     if let Ok(bytes) = read
         && let Ok(header) = FileHeader::read(&bytes)
@@ -118,29 +122,36 @@ pub(super) async fn read_life(
         && header.file_bytes == identity.file_bytes
         && identity.takes(header.sequence)
     {
-        return (Life::Live(header), None);
+        return Ok((Life::Live(header), None));
     }
     if reach == Reach::Groups {
-        return (Life::Spare, flaw);
+        return Ok((Life::Spare, flaw));
     }
     // The file has no header of a live generation. If it holds groups of one, the header was lost: the groups
     // after the first were written when the header was already durable.
     let mut sweep = Sweep::new(reactor, id, BLOCK as u64, len);
     while let Some(Piece { at, buf, read }) = sweep.next().await {
-        let read = read.unwrap_or_else(|error| {
-            flaw.get_or_insert_with(|| format!("byte {at}: {error}"));
-            0
-        });
+        let read = match read {
+            Ok(read) => read,
+            Err(error) if is_host_fault(&error) => {
+                sweep.stop().await;
+                return Err(error);
+            }
+            Err(error) => {
+                flaw.get_or_insert_with(|| format!("byte {at}: {error}"));
+                0
+            }
+        };
         for (index, block) in buf[..read].chunks_exact(BLOCK).enumerate() {
             if let Some(header) = headless(block, at + (index * BLOCK) as u64, identity) {
                 sweep.stop().await;
-                return (Life::Headless(header), flaw);
+                return Ok((Life::Headless(header), flaw));
             }
         }
         drop(buf);
         sweep.go_on().await;
     }
-    (Life::Spare, flaw)
+    Ok((Life::Spare, flaw))
 }
 
 /// Rebuilds a file's header from a group, which carries the salt itself.
@@ -162,29 +173,34 @@ fn headless(block: &[u8], position: u64, identity: &WalIdentity) -> Option<FileH
     })
 }
 
-/// The position of the segment footer, if the file ends with a valid trailer of its own.
+/// The position of the segment footer, if the file ends with a valid trailer of its own. Fails on a
+/// fault of the host.
 pub(crate) async fn read_footer_position(
     reactor: &Reactor,
     id: FileId,
     len: u64,
     number: FileNumber,
     identity: &WalIdentity,
-) -> Option<u64> {
+) -> io::Result<Option<u64>> {
     if len == identity.file_bytes || len < BLOCK as u64 || !len.is_multiple_of(BLOCK as u64) {
-        return None;
+        return Ok(None);
     }
-    let bytes = read_settled(reactor, id, len - BLOCK as u64, BLOCK).await.ok()?;
-    let trailer = Trailer::read(&bytes[BLOCK - TRAILER_BYTES..]).ok()?;
+    let bytes = match read_settled(reactor, id, len - BLOCK as u64, BLOCK).await {
+        Ok(bytes) => bytes,
+        Err(error) if is_host_fault(&error) => return Err(error),
+        Err(_) => return Ok(None),
+    };
+    let Ok(trailer) = Trailer::read(&bytes[BLOCK - TRAILER_BYTES..]) else { return Ok(None) };
     let ours =
         trailer.file == number && trailer.directory == identity.directory && trailer.file_bytes() == len;
-    ours.then_some(trailer.footer_position)
+    Ok(ours.then_some(trailer.footer_position))
 }
 
-/// Reads a whole file, with zeros for unreadable blocks. Also returns the first read error and its position.
-pub(crate) async fn read_file(
-    reactor: &Reactor,
-    id: FileId,
-    len: u64,
-) -> (Vec<u8>, Option<(u64, io::Error)>) {
-    FileBytes::new(reactor, id, len).into_all().await
+/// Reads a whole file, with zeros for unreadable blocks. Also returns the position of the first of them.
+/// Fails on a fault of the host.
+pub(crate) async fn read_file(reactor: &Reactor, id: FileId, len: u64) -> io::Result<(Vec<u8>, Option<u64>)> {
+    match FileBytes::new(reactor, id, len).into_all().await {
+        (_, Some((_, error))) if is_host_fault(&error) => Err(error),
+        (bytes, unreadable) => Ok((bytes, unreadable.map(|(at, _)| at))),
+    }
 }

@@ -10,6 +10,7 @@ use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, WalPosition, WalSequence};
 use crate::planted::{Planted, planted};
 use crate::record::BatchKind;
+use crate::segment::is_host_fault;
 use crate::wal::control::Control;
 use crate::wal::decide::{Proof, Tail, TailState};
 use crate::wal::file_header::FileHeader;
@@ -85,7 +86,8 @@ impl Scan {
 /// Any live WAL files among them are read too, because they may prove that a group was durable.
 ///
 /// # Errors
-/// If a file can't be opened or synced. The error includes the file's path.
+/// If a file can't be opened or synced. The error includes the file's path. Also if a read fails for a
+/// reason that says nothing about the file, such as a lack of memory.
 pub async fn scan<B: Backend>(
     reactor: &Reactor<B>,
     dir: &Path,
@@ -97,7 +99,7 @@ pub async fn scan<B: Backend>(
 ) -> io::Result<Scan> {
     let reactor = &reactor.erased();
     let found = find_files(reactor, dir, files, strays, identity, mode, Reach::Everything).await?;
-    Ok(walk_files(reactor, found, identity, outside_durable, Reach::Everything).await)
+    walk_files(reactor, found, identity, outside_durable, Reach::Everything).await
 }
 
 /// How many bytes after the last group a scan reads to verify the mark of a clean close. The mark can be
@@ -115,7 +117,7 @@ pub(crate) async fn scan_closed(
     mode: OpenMode,
 ) -> io::Result<Option<Scan>> {
     let found = find_files(reactor, dir, files, &[], identity, mode, Reach::Groups).await?;
-    let scan = walk_files(reactor, found, identity, last, Reach::Groups).await;
+    let scan = walk_files(reactor, found, identity, last, Reach::Groups).await?;
     if scan.tail.missing == last.next() && scan.tail.later_durable.is_none() {
         return Ok(Some(scan));
     }
@@ -131,7 +133,7 @@ async fn walk_files(
     identity: &WalIdentity,
     outside_durable: GroupNumber,
     reach: Reach,
-) -> Scan {
+) -> io::Result<Scan> {
     let mut walk = Walk {
         identity,
         reach,
@@ -156,7 +158,10 @@ async fn walk_files(
         });
         // A later file may start with a group that this file also has, if recovery cut the log there.
         let limit = later.min();
-        walk.file(reactor, *index, file, header, limit).await;
+        if let Err(error) = walk.file(reactor, *index, file, header, limit).await {
+            close_all(reactor, &found).await;
+            return Err(error);
+        }
     }
     let mut headerless = found.iter().filter(|file| !matches!(file.life, Life::Live(_)));
     if let Some((number, flaw)) = headerless.find_map(|file| Some((file.number, file.flaw.clone()?))) {
@@ -171,13 +176,20 @@ async fn walk_files(
     });
     let tail =
         Tail { missing: walk.expected, file, position, state, later_durable: walk.later, outside_durable };
-    Scan {
+    Ok(Scan {
         files: found,
         groups: walk.groups,
         tail,
         bytes: walk.bytes,
         last_sequence: last_sequence.unwrap_or_default(),
         revision: walk.revision,
+    })
+}
+
+/// Closes the files of a scan that has failed.
+async fn close_all(reactor: &Reactor, files: &[FoundFile]) {
+    for file in files {
+        let _ = reactor.run(Op::Close { file: file.id }).await;
     }
 }
 
@@ -204,12 +216,20 @@ async fn find_files(
             // After a failed sync, the page cache may hold data that the disk lacks. Sync before reading.
             reactor.run(Op::Sync { file: id }).await.map_err(named)?;
         }
-        let (life, unreadable) = read_life(reactor, id, len, identity, reach).await;
+        let life = read_life(reactor, id, len, identity, reach).await;
+        let footer = read_footer_position(reactor, id, len, number, identity).await;
+        let ((life, unreadable), footer) = match (life, footer) {
+            (Ok(life), Ok(footer)) => (life, footer),
+            (Err(error), _) | (_, Err(error)) => {
+                let _ = reactor.run(Op::Close { file: id }).await;
+                close_all(reactor, &found).await;
+                return Err(named(error));
+            }
+        };
         if life == Life::Spare && strays.contains(&number) {
             reactor.run(Op::Close { file: id }).await.map_err(named)?;
             continue;
         }
-        let footer = read_footer_position(reactor, id, len, number, identity).await;
         let short = len < identity.file_bytes && footer.is_none() && !planted(Planted::ShortFileIgnored);
         let short = short.then(|| format!("the file has {len} of {} B", identity.file_bytes));
         found.push(FoundFile { number, id, len, life, footer, flaw: short.or(unreadable) });
@@ -242,12 +262,14 @@ impl Walk<'_> {
         file: &FoundFile,
         header: &FileHeader,
         limit: Option<GroupNumber>,
-    ) {
+    ) -> io::Result<()> {
         let len = file.len.min(stride(self.identity.file_bytes));
         let mut bytes = FileBytes::new(reactor, file.id, len);
         self.groups_of(index, file, header, limit, &mut bytes).await;
         self.bytes += bytes.requested();
+        let host_fault = bytes.unreadable.take().map(|(_, error)| error).filter(is_host_fault);
         bytes.stop().await;
+        host_fault.map_or(Ok(()), Err)
     }
 
     async fn groups_of(

@@ -7,6 +7,7 @@ use std::ops::Range;
 use thalweg_io::{AlignedBuf, BLOCK, Buffer, FileId, Op, Pending, Reactor, Reply};
 
 use crate::files::reread::settle;
+use crate::segment::is_host_fault;
 
 /// The smallest and the largest request. They grow with the position, because the reader may stop early.
 const REQUEST_BYTES: (u64, u64) = (64 << 10, 1 << 20);
@@ -185,11 +186,13 @@ impl FileBytes {
         for at in (start..start + len as u64).step_by(BLOCK) {
             let reactor = &self.sweep.reactor;
             let (buf, read) = reactor.read(self.sweep.file, at, AlignedBuf::zeroed(BLOCK)).await;
-            if let Err(error) = &read {
-                let error = io::Error::new(error.kind(), error.to_string());
-                self.unreadable.get_or_insert((at, error));
-            }
-            let read = read.unwrap_or(0);
+            let read = read.unwrap_or_else(|error| {
+                // A fault of the host outranks a bad block, because the caller must not give up any data.
+                if self.unreadable.is_none() || is_host_fault(&error) {
+                    self.unreadable = Some((at, error));
+                }
+                0
+            });
             self.held.extend_from_slice(&buf[..read]);
             self.held.resize(self.held.len() + BLOCK - read, 0);
         }
