@@ -14,6 +14,7 @@ use crate::failures::{EIO, append_until_refused, check, fill, value};
 
 const SCRUB_PERIOD_MS: u64 = 4000;
 const ENOMEM: i32 = 12;
+const EACCES: i32 = 13;
 const EMFILE: i32 = 24;
 const HOST_FAULTS: [(OpKind, i32); 2] = [(OpKind::Open, EMFILE), (OpKind::Read, ENOMEM)];
 
@@ -258,5 +259,24 @@ fn a_lack_of_memory_at_any_read_changes_no_verdict_on_a_corrupt_log() {
             plan();
             assert!(lost().ok().is_none_or(|found| found == expected_lost), "read {skip}");
         }
+    });
+}
+
+#[test]
+fn the_scrub_goes_past_a_segment_that_it_may_not_read() {
+    block_on(async {
+        let (mut host, end, first) = sealed(PartitionConfig::default()).await;
+        host.maintenance.scrub_period_ms = SCRUB_PERIOD_MS;
+        host.reopen().await;
+        fail(&host, &first, (OpKind::Read, EACCES), u64::MAX);
+        let p = host.partition("p");
+        fill(&mut host, &p, end, 400).await;
+        host.pause(20_000).await;
+        let before = host.stats().await;
+        host.pause(20_000).await;
+        let after = host.stats().await;
+        assert!(after.scrubbed_bytes > before.scrubbed_bytes, "it checks the other segments");
+        assert!(after.read_errors > before.read_errors, "it tries this one again");
+        assert_eq!(after.corruptions, 0);
     });
 }

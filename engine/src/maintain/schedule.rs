@@ -164,31 +164,39 @@ fn retire_wal(core: &Core, last: &mut Option<u64>) -> bool {
     true
 }
 
-/// Caches when to next check whether a scrub step is due, with the period and pass start that this time is
-/// based on. Computing a step's time visits every segment, so it is not done at each check.
+/// After this many steps in a row that could not read a segment, the scrub leaves it to the next pass.
+const FAILED_STEPS_MAX: u8 = 3;
+
 #[derive(Default)]
-struct ScrubPace(Option<(i64, (u64, i64))>);
+struct ScrubPace {
+    /// When to next check whether a scrub step is due, with the period and pass start that this time is based
+    /// on. Computing a step's time visits every segment, so it is not done at each check.
+    pause: Option<(i64, (u64, i64))>,
+    failed_steps: u8,
+}
 
 impl ScrubPace {
     /// Checks the next segment, or starts the next pass, if due. Returns whether it checked a segment.
     async fn step(&mut self, core: &Core, schedule: &mut Schedule, period_ms: u64) -> bool {
         let (now_ms, started_ms) = (core.reactor.wall_ms(), schedule.scrub_started_ms);
         let terms = (period_ms, started_ms);
-        if period_ms == 0 || self.0.is_some_and(|(until_ms, known)| known == terms && now_ms < until_ms) {
+        if period_ms == 0 || self.pause.is_some_and(|(until_ms, known)| known == terms && now_ms < until_ms) {
             return false;
         }
         let due_ms = schedule.scrub_time_ms(&core.state().segments, period_ms);
         if now_ms < due_ms {
             // New segments bring the step forward.
-            self.0 = Some((due_ms.min(now_ms.saturating_add_unsigned(period_ms / 256)), terms));
+            self.pause = Some((due_ms.min(now_ms.saturating_add_unsigned(period_ms / 256)), terms));
             return false;
         }
         let next = schedule.unchecked(&core.state().segments).next().map(|it| it.meta.file);
         match next {
             Some(file) => {
                 if scrub_segment(core, file).await.is_none() {
-                    // The next step tries this segment again.
-                    return false;
+                    self.failed_steps += 1;
+                    if self.failed_steps < FAILED_STEPS_MAX {
+                        return false;
+                    }
                 }
                 // Closing cuts a check short.
                 schedule.scrub_next =
@@ -199,7 +207,7 @@ impl ScrubPace {
                 refresh_manifest(core).await;
             }
         }
-        self.0 = None;
+        (self.pause, self.failed_steps) = (None, 0);
         next.is_some()
     }
 }
