@@ -152,3 +152,20 @@ fn a_shard_that_becomes_corrupt_fails_only_the_followers_that_need_it() {
     append_pair(&engine, &a, &b);
     assert!(matches!(of_a.next(), Some(Err(AttachError::Fetch(it))) if it.source.is_corrupt()));
 }
+
+#[test]
+fn a_follower_can_tell_a_passing_fault_from_corruption() {
+    let directory = Directory::new();
+    let (engine, [_, b, _]) = open(&directory);
+    engine.close().unwrap();
+    let mut reader = SharedReader::open(directory.path(), "b", ReadFrom::Earliest).unwrap();
+    // A link to itself fails each open with ELOOP, which says nothing about the data.
+    let (shard, aside) = (shard_of(&directory, &b), directory.path().join("aside"));
+    fs::rename(&shard, &aside).unwrap();
+    std::os::unix::fs::symlink(&shard, &shard).unwrap();
+    let error = reader.seek(ReadFrom::Earliest).unwrap_err();
+    assert!(matches!(&error, AttachError::Fetch(it) if it.source.is_retryable()), "{error:?}");
+    fs::remove_file(&shard).unwrap();
+    fs::rename(&aside, &shard).unwrap();
+    assert_eq!(read(&directory, "b"), (0, false));
+}

@@ -46,7 +46,8 @@ pub enum Status {
     /// An earlier append was refused, and the program has not taken its completion. A retry does not store
     /// the missing records: call `thalweg_resume`, and append them again.
     Lost = -11,
-    /// A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it.
+    /// A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it with a new
+    /// reader.
     Unavailable = -12,
 }
 

@@ -42,7 +42,10 @@ class StorageError(Error):
 
 
 class UnavailableError(StorageError):
-    """A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it."""
+    """A read has failed for a reason that may pass, such as a lack of file descriptors.
+
+    Retry it with a new reader.
+    """
 
 
 class InternalError(Error):

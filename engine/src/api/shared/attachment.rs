@@ -18,6 +18,7 @@ use crate::ids::{Offset, ShardId};
 use crate::mailbox::fetch::FetchError;
 use crate::mailbox::slot::block_on;
 use crate::recovery::live::Host;
+use crate::recovery::shard_failure::fetch_error;
 
 /// How long `attach` waits for a writer that has created its ring but has not started yet.
 const START_US: u64 = 5_000_000;
@@ -184,6 +185,13 @@ impl Attachment {
             FetchError::Replaced => self.explain(self.view.replaced()),
             error => self.found.partition.named(error).into(),
         }
+    }
+
+    /// Reports a passing fault of the view as a fetch does, so that the caller can tell it from corruption.
+    pub(super) fn classify(&self, error: AttachError) -> AttachError {
+        let AttachError::Open(cause) = &error else { return error };
+        let cause = fetch_error(cause);
+        if cause.is_retryable() { self.fetch_error(cause) } else { error }
     }
 
     fn explain(&self, error: AttachError) -> AttachError {

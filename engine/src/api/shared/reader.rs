@@ -172,7 +172,7 @@ impl SharedReader {
     /// [`AttachError`], also for an offset beyond the end.
     pub fn seek(&mut self, from: ReadFrom) -> Result<(), AttachError> {
         self.needs_refresh |= !self.to_end;
-        self.refresh_if_needed()?;
+        self.refresh_if_needed().map_err(|error| self.attachment.classify(error))?;
         self.seek_in_view(from)
     }
 
@@ -259,6 +259,10 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`].
     pub fn try_next(&mut self) -> Result<Option<BatchView>, AttachError> {
+        self.advance().map_err(|error| self.attachment.classify(error))
+    }
+
+    fn advance(&mut self) -> Result<Option<BatchView>, AttachError> {
         // One poll for each call, so that other partitions' records cannot keep the caller here.
         let mut has_polled = false;
         let batch = loop {
