@@ -280,3 +280,37 @@ fn the_scrub_goes_past_a_segment_that_it_may_not_read() {
         assert_eq!(after.corruptions, 0);
     });
 }
+
+#[test]
+fn one_error_in_a_marked_segment_does_not_condemn_its_intact_partition() {
+    let mut config = small();
+    (config.segment.seal_age_max_ms, config.segment.promote_partitions_max) = (1000, 0);
+    let mut host = Sim::new(config, 1);
+    block_on(async {
+        host.open().await;
+        let (p, q) = (host.create("p").await, host.create("q").await);
+        let end = fill(&mut host, &p, 0, 2).await;
+        fill(&mut host, &q, 1000, 2).await;
+        host.pause(3000).await;
+        host.reopen().await;
+        let wanted = value(1000);
+        let find = |path: PathBuf| {
+            let bytes = host.disk.contents(&path).unwrap();
+            Trailer::read(&bytes[bytes.len() - TRAILER_BYTES..]).ok()?;
+            Some((path, bytes.windows(wanted.len()).position(|it| it == wanted.as_bytes())?))
+        };
+        let (shared, at) = logs(&host.disk).into_iter().find_map(find).unwrap();
+        host.disk.flip_bit(&shared, 8 * at as u64);
+        let (p, q) = (host.partition("p"), host.partition("q"));
+        let marks = host.drive(p.watermarks()).await.unwrap();
+        assert!(host.try_read(&q, ReadFrom::Earliest).await.unwrap_err().is_corrupt());
+        fail(&host, &shared, (OpKind::Read, EIO), 1);
+        check(&mut host, 0, end).await;
+        // The repair of the segment meets these.
+        for op in [OpKind::Open, OpKind::Read] {
+            fail(&host, &shared, (op, EIO), 2);
+            host.pause(20_000).await;
+            assert!(!marks.take_read_failure(), "{op:?}");
+        }
+    });
+}

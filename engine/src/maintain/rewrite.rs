@@ -10,7 +10,7 @@ use crate::maintain::policy::{self, Reason, Survey, next_job};
 use crate::maintain::punch::punch_segment;
 use crate::maintain::regroup::propose_regrouping;
 use crate::maintain::retain::request_trims;
-use crate::maintain::scrub::scrub_segment;
+use crate::maintain::scrub::{is_run_corrupt, scrub_segment};
 use crate::maintain::space::Space;
 use crate::maintain::{MaintainError, RETRY_AFTER_US, record_failure, wait_for_work};
 use crate::segment::Origin;
@@ -117,6 +117,10 @@ async fn repair_from_copies(core: &Core, error: &MaintainError) {
     let is_marked = core.state().segments.get(*file).is_some_and(|segment| segment.is_corrupt);
     // One failed read is no reason to give up a copy.
     if !is_marked && !matches!(scrub_segment(core, *file).await, Some(Err(_))) {
+        return;
+    }
+    // The segment may be marked because of another partition's run.
+    if !is_run_corrupt(core, *file, *partition).await {
         return;
     }
     let ids = match partition {

@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::ids::FileNumber;
+use crate::ids::{FileNumber, PartitionId};
 use crate::mailbox::query::{CheckedSegment, ReplyGuard};
 use crate::mailbox::slot::Slot;
 use crate::manifest::SegmentMeta;
@@ -40,7 +40,7 @@ pub(super) async fn scrub_segment(core: &Core, file: FileNumber) -> Option<Check
     let Some(meta) = live_segment(&core.state, file) else { return Some(Ok(file)) };
     let mut attempts = Attempts::default();
     let checked = loop {
-        let verified = verify_segment(core, &meta).await;
+        let verified = verify_segment(core, &meta, |_| true).await;
         // A segment that was removed meanwhile is not corrupt.
         if core.is_stopping() || live_segment(&core.state, file).as_ref() != Some(&meta) {
             return Some(Ok(file));
@@ -60,8 +60,30 @@ pub(super) async fn scrub_segment(core: &Core, file: FileNumber) -> Option<Check
     Some(checked)
 }
 
-async fn verify_segment(core: &Core, meta: &SegmentMeta) -> Result<(), ReadFault> {
+/// Whether the run of `partition` in a segment keeps failing to read. Without a partition, this reads only
+/// the footer, which all runs share.
+pub(super) async fn is_run_corrupt(core: &Core, file: FileNumber, partition: Option<PartitionId>) -> bool {
+    let mut attempts = Attempts::default();
+    while let Some(meta) = live_segment(&core.state, file)
+        && !core.is_stopping()
+    {
+        let verified = verify_segment(core, &meta, |id| Some(id) == partition).await;
+        let Err(fault) = verified else { return false };
+        match judge(core, &mut attempts, file, &fault) {
+            Verdict::Retry { after_us } => core.reactor.sleep_us(after_us).await,
+            verdict => return verdict == Verdict::Corrupt,
+        }
+    }
+    false
+}
+
+/// Checks the footer, and the runs of the partitions that are wanted.
+async fn verify_segment(
+    core: &Core,
+    meta: &SegmentMeta,
+    is_wanted: impl Fn(PartitionId) -> bool,
+) -> Result<(), ReadFault> {
     let (open, footer) = core.files.footer(&core.scheduler, core.path(meta.file), meta).await?;
-    let is_removed = |id, end| core.state().is_removed(id, end);
-    check_segment(&core.scheduler, open.id(), open.trailer(), &footer, is_removed).await
+    let is_skipped = |id, end| !is_wanted(id) || core.state().is_removed(id, end);
+    check_segment(&core.scheduler, open.id(), open.trailer(), &footer, is_skipped).await
 }

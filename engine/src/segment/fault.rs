@@ -5,7 +5,7 @@
 //! | Failure | It is retried | If it still fails |
 //! |---|---|---|
 //! | Wrong bytes, or a file that is missing or short | twice, at once | corruption |
-//! | An error of the device, such as `EIO` | for 10 s | corruption: a bad sector |
+//! | An error of the device, such as `EIO` | for 10 s, or 1 s in a corrupt file | corruption: a bad sector |
 //! | Any other error, such as `EMFILE` or `ENOMEM` | for 1 s | a passing fault, which the caller retries |
 
 use std::io;
@@ -20,6 +20,8 @@ use crate::segment::read::ReadError;
 const READS_MIN: u8 = 3;
 /// An error of the device that lasts this long is a bad sector, µs. A path failover takes less.
 const DEVICE_RETRY_US: u64 = 10_000_000;
+/// The same for a file that is known to be corrupt, so that readers of its bad sector get an answer soon, µs.
+const MARKED_RETRY_US: u64 = 1_000_000;
 /// How long a read waits for the host to recover, µs.
 const HOST_RETRY_US: u64 = 1_000_000;
 /// The pause before a retry is as long as the failure has lasted, within these bounds, µs.
@@ -119,12 +121,14 @@ impl Attempts {
         let later = Verdict::Retry { after_us: lasted_us.clamp(PAUSE_US.0, PAUSE_US.1) };
         self.data_faults = self.data_faults.saturating_add((origin == Origin::Data).into());
         self.device_faults = self.device_faults.saturating_add((origin == Origin::Device).into());
+        // A corrupt file may hold intact records too, so one failure is not enough there either.
+        let device_retry_us = if is_marked { MARKED_RETRY_US } else { DEVICE_RETRY_US };
         match origin {
             Origin::Host if lasted_us < HOST_RETRY_US => later,
             Origin::Host => Verdict::Passing,
-            _ if is_marked || planted(Planted::ReadFaultIsCorruption) => Verdict::Corrupt,
+            _ if planted(Planted::ReadFaultIsCorruption) => Verdict::Corrupt,
             Origin::Data if self.data_faults < READS_MIN => Verdict::Retry { after_us: 0 },
-            Origin::Device if self.device_faults < READS_MIN || lasted_us < DEVICE_RETRY_US => later,
+            Origin::Device if self.device_faults < READS_MIN || lasted_us < device_retry_us => later,
             Origin::Data | Origin::Device => Verdict::Corrupt,
         }
     }
@@ -156,10 +160,12 @@ mod tests {
         use Origin::{Data, Device, Host};
         assert_eq!(judge(&[Data], false), (Verdict::Corrupt, 0));
         assert_eq!(judge(&[Device], false), (Verdict::Corrupt, 10));
-        assert_eq!(judge(&[Device], true), (Verdict::Corrupt, 0));
+        assert_eq!(judge(&[Device], true), (Verdict::Corrupt, 1));
         assert_eq!(judge(&[Device, Host], false), (Verdict::Passing, 1));
         for is_marked in [false, true] {
             assert_eq!(judge(&[Host], is_marked), (Verdict::Passing, 1));
+            let first = Attempts::default().failed(Data, is_marked, Nanos(0));
+            assert_eq!(first, Verdict::Retry { after_us: 0 });
         }
     }
 
