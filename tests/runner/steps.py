@@ -39,6 +39,7 @@ CLIENT_SUITES = [
     ("quotas and __consumer_offsets", "groups", "operations", "quotas_and_offsets.py"),
     ("the status page in a browser", "broker", "operations", "page.py", "chromium", "kcat"),
     ("container manifests", "deploy", "operations", "manifests.py", "bwrap", "curl", "kcat", "openssl"),
+    ("a container's limits", "deploy", "operations", "container.py"),
     ("alerts and the dashboard", "deploy", "operations", "monitoring.py", "prometheus", "promtool"),
 ]
 #: CI has these in place of all the above.
@@ -47,6 +48,7 @@ CLIENT_SUITES_IN_CI = [
     ("Kafka clients [librdkafka, cluster]", "certify.py --only=confluent-kafka --cluster"),
     ("operating a cluster [commands]", "cluster_operations.py --only=[commands]"),
     ("Kafka clients [librdkafka]", "certify.py --only=confluent-kafka"),
+    ("a container's limits [librdkafka]", "container.py"),
     ("producing, consuming and forwarding [single]", "commands.py --only=[single]"),
 ]
 #: `cargo test --no-run` would leave out the benchmarks, which CI has to lint.
