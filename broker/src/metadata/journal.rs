@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -159,12 +160,21 @@ impl Journal {
     /// As [`store`](Self::store), for the end of a transaction. Followers with full disks catch up once they
     /// see it, so it is appended even if they lag.
     pub(crate) async fn store_urgent(&self, changes: Vec<Change>) -> Result<(), CommitError> {
-        match &self.target {
-            Target::Led(leadership, node) if node.has_peer_with(Problem::DiskFull) && !node.is_isolated() => {
-                self.in_time(commit(leadership, node, changes)).await
-            }
-            _ => self.store(changes).await,
-        }
+        let Some((leadership, node)) = self.led_with_full_peer() else { return self.store(changes).await };
+        let urgent_end = &self.applied.urgent_end;
+        let writing = async {
+            // Nothing commits before the last such write does, so retries would only use up the reserve.
+            committed(leadership, Offset(urgent_end.load(Ordering::Relaxed))).await?;
+            let end = append_as_leader(leadership, node, changes).await?;
+            urgent_end.fetch_max(end.0, Ordering::Relaxed);
+            committed(leadership, end).await
+        };
+        self.in_time(writing).await
+    }
+
+    fn led_with_full_peer(&self) -> Option<(&Leadership, &Node)> {
+        let Target::Led(leadership, node) = &self.target else { return None };
+        (node.has_peer_with(Problem::DiskFull) && !node.is_isolated()).then_some((leadership, node))
     }
 
     async fn in_time(
@@ -268,20 +278,29 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
         let why = "too few replicas are in sync, or this node is cut off from them";
         return Err(CommitError::Refused(Refusal::new(ResponseError::NotEnoughReplicas, why)));
     }
-    commit(leadership, node, changes).await
+    let end = append_as_leader(leadership, node, changes).await?;
+    committed(leadership, end).await
 }
 
-async fn commit(leadership: &Leadership, node: &Node, changes: Vec<Change>) -> Result<(), CommitError> {
+/// Returns the end offset of the changes, which are not committed yet.
+async fn append_as_leader(
+    leadership: &Leadership,
+    node: &Node,
+    changes: Vec<Change>,
+) -> Result<Offset, CommitError> {
     let batch = thalweg::Batch::from(records(changes));
     let (size, limit) = (batch.encoded_len_max(), node.batch_bytes_max());
     if size > u64::from(limit) {
         return Err(AppendError::BatchTooLarge { partition: leadership.partition().id(), size, limit }.into());
     }
-    let end = match leadership.append(batch).await {
-        Ok(offsets) => offsets[0].end,
-        Err(thalweg::ReplicaError::Append(error)) => return Err(error.into()),
-        Err(error) => return Err(CommitError::Unknown(error.to_string())),
-    };
+    match leadership.append(batch).await {
+        Ok(offsets) => Ok(offsets[0].end),
+        Err(thalweg::ReplicaError::Append(error)) => Err(error.into()),
+        Err(error) => Err(CommitError::Unknown(error.to_string())),
+    }
+}
+
+async fn committed(leadership: &Leadership, end: Offset) -> Result<(), CommitError> {
     leadership.committed(end).await.map_err(|error| CommitError::Unknown(error.to_string()))
 }
 

@@ -35,6 +35,8 @@ pub(super) struct Applied {
     pub turn: Arc<tokio::sync::Mutex<()>>,
     /// Counts the commits of a single broker's commands.
     pub commits: AtomicU64,
+    /// The end offset of the last write that a leader has appended without counting its replicas.
+    pub urgent_end: AtomicU64,
 }
 
 pub(super) struct State {

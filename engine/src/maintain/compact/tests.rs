@@ -1,6 +1,5 @@
 //! Which records of a batch compaction keeps.
 
-
 use thalweg_io::{AlignedBuf, View};
 
 use super::*;
