@@ -1,9 +1,12 @@
 //! Offsets that were sent in a transaction. They wait under keys of their own until its marker.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
 
 use kafka_protocol::ResponseError;
+use tokio::time::timeout;
 
 use super::entry::{Forget, Queued, Write};
 use super::offsets::{Committed, Offsets, TopicPartition};
@@ -13,6 +16,9 @@ use crate::metadata::Change;
 use crate::producers::{Fences, Marker, NewestConnection};
 
 pub(crate) const PENDING: &str = "pending-offset/";
+
+/// How long a marker waits in its group's queue before full followers are made to catch up.
+const PULL_AFTER: Duration = Duration::from_millis(500);
 
 fn key(producer: i64, (topic, partition): &TopicPartition, group: &str) -> String {
     format!("{PENDING}{producer}/{topic}/{partition}/{group}")
@@ -180,8 +186,12 @@ impl Groups {
             true => Ok(()),
             false => Err(ResponseError::NotCoordinator),
         };
+        let (journal, producer) = (self.shared.journal(group)?, marker.producer);
+        if journal.lacks_replicas() {
+            // The marker would be refused, so full followers would never see a reason to catch up.
+            journal.pull_full_followers(probe(producer.id, group)).await;
+        }
         check_epoch()?;
-        let producer = marker.producer;
         self.shared.fences().pass((group.to_owned(), producer.id), producer.epoch, marker.stamp)?;
         let writing = self.shared.visit(group, |kept, _| {
             // Again under the group's lock: the next transaction's offsets may have come meanwhile.
@@ -189,7 +199,16 @@ impl Groups {
             Ok(kept.write(Write::Marker(*marker)))
         });
         match writing.transpose()? {
-            Some(writing) => durable(writing).await,
+            Some(writing) => {
+                let mut writing = pin!(durable(writing));
+                loop {
+                    if let Ok(written) = timeout(PULL_AFTER, &mut writing).await {
+                        return written;
+                    }
+                    // The marker may be queued behind a write that full followers refuse.
+                    journal.pull_full_followers(probe(producer.id, group)).await;
+                }
+            }
             // The group may be missing because it has just been unloaded.
             None => {
                 let journal = self.shared.journal(group)?;

@@ -172,6 +172,20 @@ impl Journal {
         self.in_time(writing).await
     }
 
+    /// Lets followers with full disks catch up, by writing a `probe` that they take for the end of a
+    /// transaction. It must have no effect, because it is written only while a peer's disk is full.
+    pub(crate) async fn pull_full_followers(&self, probe: Change) {
+        if self.led_with_full_peer().is_some() {
+            // The write that waits for the followers reports the failure.
+            let _ = self.store_urgent(vec![probe]).await;
+        }
+    }
+
+    /// Whether this is a partition with too few replicas in sync for an ordinary write.
+    pub(crate) fn lacks_replicas(&self) -> bool {
+        matches!(&self.target, Target::Led(leadership, _) if !leadership.has_enough_replicas())
+    }
+
     fn led_with_full_peer(&self) -> Option<(&Leadership, &Node)> {
         let Target::Led(leadership, node) = &self.target else { return None };
         (node.has_peer_with(Problem::DiskFull) && !node.is_isolated()).then_some((leadership, node))

@@ -10,6 +10,8 @@ use crate::world::{Setup, Sim, State, pass, simulate, until};
 
 /// The transactional id and its group. They have the same coordinator.
 const NAME: &str = "teller";
+/// Two groups that hash to one partition, which is not that of [`NAME`].
+const NEIGHBORS: [&str; 2] = ["ledger", "clerk-4"];
 const BY_SIZE: (&str, &str) = ("retention.bytes", "1000000");
 const FREE_BYTES: u64 = 20 << 20;
 
@@ -145,6 +147,27 @@ fn full_followers_catch_up_to_a_decision_and_to_a_new_coordinator() {
             }
             producer.commit().await.unwrap();
             await_commit(&sim).await;
+        });
+    }
+}
+
+#[test]
+fn full_followers_catch_up_to_the_marker_of_a_group_in_another_partition() {
+    // The followers have refused an offset commit of the transaction's group, or of its neighbor.
+    for refused in NEIGHBORS {
+        simulate(Setup::cluster(3), async move |sim| {
+            let group = NEIGHBORS[0];
+            let mut producer = begin(&sim, &[], 600_000).await;
+            producer.send_offset(group, "big", 0, 1).await.unwrap();
+            let coordinator = sim.find(To::Group(group)).await;
+            leave_only_the_reserve(&sim, others(&sim, coordinator)).await;
+            while succeeds(sim.commit_offset(refused, "other", 0, 0)).await {
+                pass(10).await;
+            }
+            pass(12_000).await;
+            producer.commit().await.unwrap();
+            until("the offset is committed", async || sim.committed_offset(group, "big", 0).await == Ok(1))
+                .await;
         });
     }
 }
