@@ -6,6 +6,8 @@
 //! refused batches after each handshake, so the follower finds the urgent one in one round, and stores them
 //! all in the next.
 
+use std::collections::BTreeSet;
+
 use thalweg::{BatchView, LeaderEpoch, Offset, Priority};
 
 use crate::image::PartitionKey;
@@ -19,6 +21,9 @@ pub(super) struct Shortage {
     /// The bytes that were stored meanwhile. One window is the limit, or a leader with a larger disk could
     /// pull its follower along from one transaction to the next.
     borrowed_bytes: u64,
+    /// The end offsets of the batches that end a transaction and are not stored yet. The limit neither counts
+    /// nor stops them, because retention waits for them and clients cannot repeat them.
+    endings: BTreeSet<Offset>,
 }
 
 impl Shortage {
@@ -30,7 +35,11 @@ impl Shortage {
         epoch: LeaderEpoch,
         batch: &BatchView,
     ) {
-        if batch.header().leader_epoch < epoch || context.replicas.ends_transaction(key, batch) {
+        let is_ending = context.replicas.ends_transaction(key, batch);
+        if is_ending {
+            self.endings.insert(batch.end_offset());
+        }
+        if is_ending || batch.header().leader_epoch < epoch {
             self.urgent_to = self.urgent_to.max(batch.end_offset());
         }
     }
@@ -38,12 +47,33 @@ impl Shortage {
     /// The priority of a write that takes the log to `end`, if it gets a higher one.
     pub(super) fn priority(&self, context: &Context, key: PartitionKey, end: Offset) -> Option<Priority> {
         let is_needed = end <= self.urgent_to && context.is_in_sync(key);
-        (is_needed && self.borrowed_bytes < context.config.window_bytes)
-            .then(|| context.replicas.catch_up_priority(key))
+        let is_allowed = self.endings.contains(&end) || self.borrowed_bytes < context.config.window_bytes;
+        (is_needed && is_allowed).then(|| context.replicas.catch_up_priority(key))
     }
 
     /// Counts a write of `bytes` that has flushed the log up to `end`. None if that ends the shortage.
-    pub(super) fn after_write(self, end: Offset, bytes: u64) -> Option<Shortage> {
-        (end <= self.urgent_to).then_some(Shortage { borrowed_bytes: self.borrowed_bytes + bytes, ..self })
+    pub(super) fn after_write(mut self, end: Offset, bytes: u64) -> Option<Shortage> {
+        if !self.endings.contains(&end) {
+            self.borrowed_bytes += bytes;
+        }
+        self.endings = self.endings.split_off(&Offset(end.0 + 1));
+        (end <= self.urgent_to).then_some(self)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_transaction_does_not_count_as_borrowed() {
+        let endings = BTreeSet::from([Offset(2), Offset(4)]);
+        let mut shortage = Shortage { urgent_to: Offset(4), borrowed_bytes: 0, endings };
+        for (end, borrowed_bytes) in [(1, 100), (2, 100), (3, 200), (4, 200)] {
+            shortage = shortage.after_write(Offset(end), 100).unwrap();
+            assert_eq!(shortage.borrowed_bytes, borrowed_bytes);
+        }
+        assert!(shortage.endings.is_empty());
+        assert!(shortage.after_write(Offset(5), 100).is_none());
     }
 }
