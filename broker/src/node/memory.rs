@@ -19,6 +19,8 @@ const PROCESS_BYTES: u64 = 12 * MIB;
 const CONNECTION_BYTES: u64 = 32 << 10;
 /// The defaults leave one part in this many of the limit to the allocator and the kernel.
 const SPARE_ONE_IN: u64 = 8;
+/// Up to this amount, the bounds on connections, groups and transactions are at their minimums.
+const SCANT_BYTES: u64 = 32 * MIB;
 
 /// How a broker's bounds relate to a memory limit.
 #[derive(Clone, Debug)]
@@ -30,6 +32,8 @@ pub struct MemoryPlan {
     pub bounds_bytes: u64,
     /// The default settings that were lowered, as `key=value`.
     pub lowered: Vec<String>,
+    /// Whether the defaults that refuse clients are at their minimums.
+    is_scant: bool,
 }
 
 impl fmt::Display for MemoryPlan {
@@ -49,8 +53,21 @@ struct Bounded {
 }
 
 impl Bounded {
-    fn within(&self, limit: Memory) -> Bounded {
-        self.fitted(Memory::largest(limit.0 - limit.0 / SPARE_ONE_IN, |it| self.fitted(it).bytes(limit)))
+    /// The amount of which the defaults take their shares.
+    fn amount(&self, limit: Memory) -> Memory {
+        // If no amount makes the explicit settings fit, the smallest would only refuse clients.
+        let can_fit = self.fitted(Memory(0)).bytes(limit) <= limit.0;
+        let counted = if can_fit { self.clone() } else { self.with_default_bounds() };
+        Memory::largest(limit.0 - limit.0 / SPARE_ONE_IN, |it| counted.fitted(it).bytes(limit))
+    }
+
+    /// The same deployment and shards, without explicit bounds.
+    fn with_default_bounds(&self) -> Bounded {
+        let mut options = BrokerOptions::default();
+        options.config.engine.shards = self.options.config.engine.shards;
+        options.config.store.url.clone_from(&self.options.config.store.url);
+        let cluster = self.cluster.is_some().then(ClusterConfig::default);
+        Bounded { options, cluster, stored: self.stored, lowered: Vec::new() }
     }
 
     fn fitted(&self, memory: Memory) -> Bounded {
@@ -117,20 +134,21 @@ impl BrokerOptions {
         let mut bounded = Bounded { options, cluster: cluster.as_deref().cloned(), stored, lowered };
         if stored.is_none() {
             // Settle what the directory will store first, so that later starts arrive at the same bounds.
-            let Bounded { options, mut lowered, .. } = bounded.within(limit);
+            let Bounded { options, mut lowered, .. } = bounded.fitted(bounded.amount(limit));
             let (engine, wal_file_bytes) = (&options.config.engine, options.config.engine.wal.file_bytes);
             lowered.retain(|it| it.starts_with("engine.wal."));
             bounded.options.config.engine.wal.file_bytes = wal_file_bytes;
             bounded.stored = Some(Stored { shards: engine.shards.unwrap_or(1), wal_file_bytes });
             bounded.lowered = lowered;
         }
-        let fitted = bounded.within(limit);
+        let amount = bounded.amount(limit);
+        let fitted = bounded.fitted(amount);
         let bounds_bytes = fitted.bytes(limit);
         *self = fitted.options;
         if let Some((cluster, fitted)) = cluster.zip(fitted.cluster) {
             *cluster = fitted;
         }
-        MemoryPlan { limit_bytes, bounds_bytes, lowered: fitted.lowered }
+        MemoryPlan { limit_bytes, bounds_bytes, lowered: fitted.lowered, is_scant: amount.0 <= SCANT_BYTES }
     }
 
     /// Fits the defaults to this process's limit, if it has one, and logs the outcome.
@@ -146,6 +164,12 @@ impl BrokerOptions {
                 lowered,
                 "{plan}, so the broker may be killed under load: raise the limit, or lower the explicit \
                  settings that bound memory"
+            );
+        } else if plan.is_scant {
+            tracing::warn!(
+                lowered,
+                "{plan}, with the default bounds on connections, groups and transactions at their minimums: \
+                 raise the limit if clients are refused"
             );
         } else if !lowered.is_empty() {
             tracing::info!(lowered, "lowered default settings to fit the memory limit: {plan}");
@@ -197,5 +221,22 @@ mod tests {
         let mut excessive = options(|it| it.config.limits.frame_bytes_max = 300 << 20);
         assert!(excessive.fit_memory(None, 256 * MIB).bounds_bytes > 300 * MIB);
         assert_eq!((excessive.validate(), excessive.config.limits.request_bytes_max()), (Ok(()), 300 << 20));
+    }
+
+    #[test]
+    fn a_setting_that_cannot_fit_leaves_the_others_as_they_are_without_it() {
+        let usual = options(|_| {}).fit_memory(None, 2048 * MIB);
+        let plan = options(|it| it.config.groups.bytes_max = 2048 * MIB).fit_memory(None, 2048 * MIB);
+        let others = Vec::from_iter(usual.lowered.into_iter().filter(|it| !it.starts_with("groups.")));
+        assert!(plan.bounds_bytes > plan.limit_bytes && !plan.is_scant, "{plan:?}");
+        assert_eq!(plan.lowered, others);
+    }
+
+    #[test]
+    fn a_plan_tells_when_long_wal_files_leave_clients_the_minimum() {
+        assert!(!options(|_| {}).fit_memory(None, 128 * MIB).is_scant);
+        let long_files = || options(|it| it.given = vec!["engine.wal.file_bytes".to_owned()]);
+        assert!(long_files().fit_memory(None, 128 * MIB).is_scant);
+        assert!(!long_files().fit_memory(None, 256 * MIB).is_scant);
     }
 }
