@@ -19,6 +19,11 @@ pub(crate) fn records_bytes_max(limit: Memory) -> usize {
     limit.share(16, 8 << 20, RECORDS_BYTES_MAX as u64) as usize
 }
 
+/// As [`records_bytes_max`], but no less than the batches that a topic takes uncompressed.
+pub(super) fn topic_records_bytes_max(limit: Memory, batch_bytes_max: u32) -> usize {
+    records_bytes_max(limit).max(RECORDS_BYTES_MAX.min(batch_bytes_max as usize))
+}
+
 /// A record has seven fields, none of them below a byte.
 pub(super) const RECORD_BYTES_MIN: usize = 7;
 
@@ -315,4 +320,15 @@ pub fn all_have_keys(bytes: &[u8]) -> Result<bool, RecordsError> {
         keyed &= record?.key.is_some();
     }
     Ok(keyed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_raises_what_a_batch_may_decompress_to_under_a_memory_limit() {
+        let most = |batch_bytes_max| topic_records_bytes_max(Memory(256 << 20), batch_bytes_max);
+        assert_eq!([1 << 20, 40 << 20, u32::MAX].map(most), [16 << 20, 40 << 20, RECORDS_BYTES_MAX]);
+    }
 }

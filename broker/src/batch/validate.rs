@@ -11,7 +11,7 @@ use crate::batch::compression::{Compression, DecompressError};
 use crate::batch::header::{
     BatchHeader, HEADER_BYTES, seal, set_compression, set_contents, set_max_timestamp, stamp,
 };
-use crate::batch::records::{Records, RecordsError, records_bytes_max};
+use crate::batch::records::{Records, RecordsError, topic_records_bytes_max};
 
 /// Most records of one batch that a response names.
 const RECORD_ERRORS_MAX: usize = 1000;
@@ -127,7 +127,7 @@ pub(crate) fn validate(
 ) -> Result<Option<Validated>, Invalid> {
     let header = check_header(bytes, &policy.limits)?;
     let source = header.compression().map_err(Rejected::from)?;
-    let most = || records_bytes_max(Memory::limit());
+    let most = || topic_records_bytes_max(Memory::limit(), policy.limits.batch_bytes_max);
     let bytes_max = if source == Compression::None { usize::MAX } else { most().min(*budget) };
     let records = match Records::open_within(bytes, bytes_max) {
         Ok(records) => records,

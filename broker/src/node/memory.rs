@@ -7,7 +7,7 @@ use thalweg::config::memory::{Fit, MIB, Memory, Stored, total};
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_remote::modes::Storage;
 
-use crate::config::{GroupsConfig, LimitsConfig, Shares};
+use crate::config::{BrokerConfig, GroupsConfig, LimitsConfig, Shares};
 use crate::fetch_sessions::SESSION_PARTITIONS_MAX;
 use crate::node::BrokerOptions;
 use crate::producers::PRODUCERS_IN_ALL_MAX;
@@ -75,7 +75,7 @@ impl Bounded {
         let mut fit = Fit { memory, given, prefix: "", lowered: self.lowered.clone() };
         let BrokerOptions { config, maintenance, transactions, .. } = &mut fitted.options;
         let shards = config.engine.shards_of(self.stored);
-        fit_limits(&mut config.limits, &mut fit);
+        fit_limits(&mut config.limits, self.batch_bytes(), &mut fit);
         let (groups, usual) = (&mut config.groups.bytes_max, GroupsConfig::default().bytes_max);
         fit.lower("groups.bytes_max", groups, usual, (16, 2 * MIB));
         let usual = TransactionsConfig::default().bytes_max;
@@ -88,6 +88,15 @@ impl Bounded {
         fit.prefix = "engine.";
         config.engine.fit(&mut fit, self.stored);
         Bounded { lowered: fit.lowered, ..fitted }
+    }
+
+    /// The largest batch that topics take by default, or that the engine was explicitly set to take.
+    fn batch_bytes(&self) -> u32 {
+        let BrokerOptions { config, topic_defaults, given, .. } = &self.options;
+        let engine = config.engine.limits.batch_bytes_max;
+        let is_given = engine != BrokerConfig::default().engine.limits.batch_bytes_max
+            || given.iter().any(|key| key == "engine.limits.batch_bytes_max");
+        topic_defaults.batch_bytes_max().max(if is_given { engine } else { 0 })
     }
 
     fn bytes(&self, limit: Memory) -> u64 {
@@ -111,12 +120,13 @@ impl Bounded {
     }
 }
 
-fn fit_limits(limits: &mut LimitsConfig, fit: &mut Fit<'_>) {
+fn fit_limits(limits: &mut LimitsConfig, batch_bytes: u32, fit: &mut Fit<'_>) {
     let usual = LimitsConfig::default();
     // A request of an explicit size must still find its memory.
     let is_given = limits.frame_bytes_max != usual.frame_bytes_max
         || fit.given.iter().any(|key| key == "limits.frame_bytes_max");
-    let frame = limits.unauthenticated_frame_bytes_max.max(if is_given { limits.frame_bytes_max } else { 0 });
+    let needed = if is_given { u32::MAX } else { batch_bytes.saturating_add(1 << 20) };
+    let frame = limits.unauthenticated_frame_bytes_max.max(limits.frame_bytes_max.min(needed));
     let (requests, least) = (&mut limits.requests_bytes_max, (u64::from(frame) + 4).max(4 * MIB));
     fit.lower("limits.requests_bytes_max", requests, usual.requests_bytes_max, (4, least));
     let responses = &mut limits.answers_bytes_max;
@@ -238,5 +248,12 @@ mod tests {
         let long_files = || options(|it| it.given = vec!["engine.wal.file_bytes".to_owned()]);
         assert!(long_files().fit_memory(None, 128 * MIB).is_scant);
         assert!(!long_files().fit_memory(None, 256 * MIB).is_scant);
+    }
+
+    #[test]
+    fn a_request_has_room_for_a_batch_of_an_explicit_size() {
+        let mut options = options(|it| it.config.engine.limits.batch_bytes_max = 80 << 20);
+        options.fit_memory(None, 256 * MIB);
+        assert!(options.config.limits.request_bytes_max() >= 81 << 20);
     }
 }
