@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::config::PartitionConfig;
+use crate::config::memory::KEYS_MAX;
 use crate::config::trigger::Backlog;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::ages::Ages;
@@ -71,14 +72,15 @@ fn bytes(runs: &[RunRef]) -> u64 {
 }
 
 /// The runs for one compaction: all clean ones, and dirty ones up to `new_bytes_max`, but at least one. Their
-/// keys fit in memory, so no run is copied without being compacted.
-fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64, keys_max: usize) -> &[RunRef] {
+/// keys fit in memory, so no run is copied without being compacted. Under a memory limit the scan may stop
+/// sooner, but only if the keys are distinct. Fewer runs would rewrite the clean ones far more often.
+fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64) -> &[RunRef] {
     let (old, new) = runs.split_at(runs.partition_point(|run| run.end_offset <= compacted_to));
     let Some(first) = new.first() else { return runs };
     let mut new_bytes = 0;
     let fits = |run: &&RunRef| {
         new_bytes += run.bytes;
-        new_bytes <= new_bytes_max && run.end_offset.0 - first.base_offset.0 <= keys_max as u64
+        new_bytes <= new_bytes_max && run.end_offset.0 - first.base_offset.0 <= KEYS_MAX as u64
     };
     &runs[..old.len() + new.iter().take_while(fits).count().max(1)]
 }
@@ -128,8 +130,7 @@ impl Compaction {
         let may_copy = state.segments.compaction_credit >= 0 || has_deadline;
         // Clean runs are rewritten each time, so take as many dirty bytes, if there is space for both.
         for new_bytes_max in [NEW_BYTES_MAX.max(backlog.clean_bytes), NEW_BYTES_MAX] {
-            let (from, keys_max) = (dirty_from(state, id, partition), state.segments.sizes.keys_max);
-            let runs = taken_at_once(runs, from, new_bytes_max, keys_max);
+            let runs = taken_at_once(runs, dirty_from(state, id, partition), new_bytes_max);
             let new = runs.iter().filter(|run| !self.inputs.contains(&run.file));
             let available = |run: &RunRef| state.segments.get(run.file).filter(|it| it.is_available(now_ms));
             let Some(segments) = new.map(available).collect::<Option<Vec<_>>>() else { continue };
@@ -177,9 +178,8 @@ mod tests {
     #[test]
     fn a_compaction_takes_what_was_compacted_and_a_part_of_what_is_new() {
         let runs = Vec::from_iter((0..9).map(|at| RunRef::example(at..at + 1, at, 10, 0)));
-        let taken = |compacted_to, new_bytes_max| {
-            taken_at_once(&runs, Offset(compacted_to), new_bytes_max, 100).len()
-        };
+        let taken =
+            |compacted_to, new_bytes_max| taken_at_once(&runs, Offset(compacted_to), new_bytes_max).len();
         assert_eq!(taken(0, 39), 3);
         assert_eq!(taken(4, 39), 7);
         assert_eq!(taken(4, 0), 5, "one at least, however long");
@@ -188,8 +188,8 @@ mod tests {
 
     #[test]
     fn it_takes_no_more_records_than_it_can_remember_keys() {
-        let half = 50;
+        let half = KEYS_MAX as u64 / 2;
         let runs = Vec::from_iter((0..9).map(|at| RunRef::example(at * half..(at + 1) * half, at, 10, 0)));
-        assert_eq!(taken_at_once(&runs, Offset(half), u64::MAX, 100).len(), 3);
+        assert_eq!(taken_at_once(&runs, Offset(half), u64::MAX).len(), 3);
     }
 }

@@ -89,4 +89,14 @@ mod tests {
         assert!(!keys.admit(Offset(6), u32::MAX, 1));
         assert!(!keys.admit(Offset(6), 1, KEYS_MAX as u32 + 1));
     }
+
+    #[test]
+    fn only_distinct_keys_count_against_the_bound() {
+        let mut keys = Keys::new(10);
+        for at in 0..1000u64 {
+            assert!(keys.admit(Offset(at), 1, 1));
+            keys.insert(&(at % 9).to_le_bytes(), Offset(at));
+        }
+        assert!(!keys.admit(Offset(1000), 2, 2));
+    }
 }
