@@ -88,10 +88,15 @@ pub fn is_any_isolated(cores: &[usize]) -> bool {
     lists.into_iter().flat_map(cores_in).any(|core| cores.contains(&core))
 }
 
-/// Whether this process is in the host's network namespace, the only one that has this file. In any other,
-/// such as a container's, it does not see the [claims](Claim) of the processes that share its cores.
+/// Whether this process is in the host's network namespace, the only one with `netdev_max_backlog`. In any
+/// other, such as a container's, it does not see the [claims](Claim) of the processes that share its cores.
 fn sees_claims() -> bool {
-    Path::new("/proc/sys/net/core/netdev_max_backlog").exists()
+    is_of_host(Path::new("/proc/sys/net/core"))
+}
+
+/// The whole directory is missing under systemd's `ProcSubset=pid`, which is no sign of a container.
+fn is_of_host(net_core: &Path) -> bool {
+    !net_core.exists() || net_core.join("netdev_max_backlog").exists()
 }
 
 /// Whether to pin shards by default. Shards of several containers might take the same core and could not
@@ -316,5 +321,11 @@ mod tests {
         })
         .join()
         .unwrap();
+    }
+
+    #[test]
+    fn hidden_kernel_settings_are_no_sign_of_a_container() {
+        assert!(is_of_host(Path::new("/nonexistent")));
+        assert!(!is_of_host(Path::new("/")), "only the host's own setting is missing");
     }
 }
