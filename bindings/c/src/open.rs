@@ -35,6 +35,8 @@ pub(crate) struct Request {
     options: Options,
     is_read_only: bool,
     shares_tail: bool,
+    /// Whether pinning was asked for explicitly, so that it applies in a container too.
+    always_pins: bool,
 }
 
 impl Request {
@@ -53,15 +55,17 @@ impl Request {
         options.maintenance.validate().map_err(invalid)?;
         // The path comes last, because it need not be UTF-8.
         let config = Config { data_dir: directory.into(), ..settings::apply(preset, &settings.join(" "))? };
-        Ok(Request { config, options, is_read_only, shares_tail })
+        let always_pins = config.threads.pin && settings.iter().any(|it| it.starts_with("threads.pin="));
+        Ok(Request { config, options, is_read_only, shares_tail, always_pins })
     }
 
     pub(crate) fn start_engine(self) -> Result<Engine, Failure> {
-        let Request { config, options, is_read_only, shares_tail } = self;
+        let Request { config, options, is_read_only, shares_tail, always_pins } = self;
         let shared_bytes = config.cache.bytes / 4;
         let engine = match &options.cores {
             _ if is_read_only => Engine::open_read_only(config),
             Some(cores) => Engine::open_on_cores(config, cores),
+            None if always_pins => Engine::open_pinned(config),
             None => Engine::open(config),
         }?;
         engine.configure_maintenance(options.maintenance).map_err(invalid)?;
@@ -102,5 +106,16 @@ impl OpenLog {
             log.close()?;
         }
         Ok(self.engine.map_or(Ok(()), Engine::close)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_explicit_setting_pins_in_a_container() {
+        let pins = |settings| Request::parse(Path::new("log"), 0, settings).ok().map(|it| it.always_pins);
+        assert_eq!(["", "threads.pin=false", "threads.pin=true"].map(pins), [false, false, true].map(Some));
     }
 }

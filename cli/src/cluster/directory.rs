@@ -52,6 +52,8 @@ impl InitArgs {
 pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
     let effective = load(global, &args.config)?;
     let member = args.member(&effective)?;
+    let given = effective.options.given.iter().filter_map(|key| key.strip_prefix("engine."));
+    thalweg::config::memory::set_given(given.map(str::to_owned).collect());
     let (config, topic_defaults) = (effective.options.config, effective.options.topic_defaults);
     let (id, node) = (thalweg_broker::cluster::init(&config, topic_defaults, member)?, config.node_id);
     let mut out = Out::new()?;

@@ -12,7 +12,7 @@ use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source};
-use crate::config::{env, stored};
+use crate::config::{env, show, stored};
 
 /// The tail cache of a command, unless the configuration says otherwise. Below the usual limit on
 /// locked memory, 8 MiB, and an import runs within a tenth of its speed with the engine's default.
@@ -22,6 +22,13 @@ const COMMAND_CACHE_BYTES: u64 = 8 << 20;
 pub(crate) fn for_data_dir(global: &Global) -> anyhow::Result<Config> {
     let (mut config, mut layers) = load(global)?;
     stored::adopt(&mut config, &mut layers, "");
+    let mut given = Vec::new();
+    show::leaves(&layers.tree, "", &mut |key, _| {
+        if !matches!(layers.source(key), Source::Default | Source::DataDir) {
+            given.push(key.to_owned());
+        }
+    });
+    thalweg::config::memory::set_given(given);
     if *layers.source("cache.bytes") == Source::Default {
         config.cache.bytes = config.cache_bytes_min().max(COMMAND_CACHE_BYTES);
     }

@@ -4,11 +4,12 @@ use thalweg_io::{pin, priority};
 
 use crate::api::log::Log;
 use crate::config::Config;
+use crate::config::memory::given;
 
 /// Which cores an engine's shards are pinned to.
 #[derive(Clone, Copy)]
 pub(super) enum Placement<'a> {
-    /// The least used ones, if `threads.pin` is set and pinning helps on this host.
+    /// The least used ones, if `threads.pin` is set, and either was given or helps on this host.
     Auto,
     /// The least used ones.
     Pinned,
@@ -18,9 +19,10 @@ pub(super) enum Placement<'a> {
 
 impl Placement<'_> {
     pub(super) fn claim(self, config: &Config, shards: usize) -> pin::Claim {
+        let is_wanted = || given().iter().any(|key| key == "threads.pin") || pin::helps();
         match self {
             Placement::Given(cores) => pin::Claim::in_order(cores, shards),
-            Placement::Auto if !(config.threads.pin && pin::helps()) => pin::Claim::in_order(&[], 0),
+            Placement::Auto if !(config.threads.pin && is_wanted()) => pin::Claim::in_order(&[], 0),
             Placement::Auto | Placement::Pinned => pin::Claim::least_used(&pin::preferred_cores(), shards),
         }
     }

@@ -6,6 +6,7 @@
 //!
 //! A bound that has no setting is a share of the [limit](Memory::limit) itself.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::config::{Config, MaintenanceConfig};
@@ -21,6 +22,17 @@ pub(crate) const KEYS_MAX: usize = 12 << 20;
 const SHARD_BYTES: u64 = 4 * MIB;
 
 static IS_PLANNED: AtomicBool = AtomicBool::new(false);
+static GIVEN: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Names the engine's settings that are explicit for every log of this process, even at their default values.
+/// A command calls it, because a [`Config`] does not tell. Only the first call counts.
+pub fn set_given(keys: Vec<String>) {
+    GIVEN.get_or_init(|| keys);
+}
+
+pub(crate) fn given() -> &'static [String] {
+    GIVEN.get().map_or(&[], Vec::as_slice)
+}
 
 /// An amount of memory, of which bounds take their shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,10 +111,10 @@ pub struct Fit<'a> {
 }
 
 impl Fit<'_> {
-    /// For a library, where only a setting's value tells whether it is a default.
+    /// For a library, where only a setting's value and [`set_given`] tell whether it is a default.
     #[must_use]
     pub fn new(memory: Memory) -> Fit<'static> {
-        Fit { memory, given: &[], prefix: "", lowered: Vec::new() }
+        Fit { memory, given: given(), prefix: "", lowered: Vec::new() }
     }
 
     /// Lowers a setting that has its `default` to one part in `one_in`, but not below `least`.
@@ -215,5 +227,15 @@ mod tests {
         config.shards = Some(1024);
         config.fit(&mut fit, None);
         assert_eq!((fit.lowered.len(), Memory::UNLIMITED.keys_max(1024)), (0, KEYS_MAX));
+    }
+
+    #[test]
+    fn a_default_value_that_a_command_was_given_stays() {
+        // Other tests share the process, so this is the key of no real setting.
+        set_given(vec!["given".to_owned()]);
+        let (mut fit, mut kept, mut other) = (Fit::new(Memory(0)), 8 * MIB, 8 * MIB);
+        fit.lower("given", &mut kept, 8 * MIB, (1, MIB));
+        fit.lower("other", &mut other, 8 * MIB, (1, MIB));
+        assert_eq!((kept, other), (8 * MIB, MIB));
     }
 }
