@@ -41,8 +41,8 @@ enum Slot {
 struct Inner {
     backend: RefCell<AnyBackend>,
     slots: RefCell<Slab<Slot>>,
-    /// The serial number of the operation in each slot, and of the next one.
-    serials: RefCell<Vec<u64>>,
+    /// The serial number of the operation in each slot, and whether it is a read.
+    serials: RefCell<Vec<(u64, bool)>>,
     next_serial: Cell<u64>,
     writes_ended: Cell<u64>,
     reaped: RefCell<Vec<Completion>>,
@@ -136,21 +136,23 @@ impl<B: Backend> Reactor<B> {
         let key = self.inner.slots.borrow_mut().insert(Slot::Waiting(None));
         let mut serials = self.inner.serials.borrow_mut();
         if serials.len() <= key {
-            serials.resize(key + 1, 0);
+            serials.resize(key + 1, (0, false));
         }
-        serials[key] = self.inner.next_serial.replace(self.inner.next_serial.get() + 1);
+        let serial = self.inner.next_serial.replace(self.inner.next_serial.get() + 1);
+        serials[key] = (serial, matches!(op, Op::Read { .. }));
         self.inner.backend.borrow_mut().submit(op, Tag(key as u64));
         Pending { reactor: self.clone(), key, finished: false }
     }
 
-    /// The serial number of the operation that has been in flight the longest, and how many writes have
-    /// ended. Neither changes while the device hangs.
+    /// The serial number of the operation that has been in flight the longest, and if that is a read, how
+    /// many writes have ended. Neither changes while the device hangs.
     #[doc(hidden)]
     #[must_use]
     pub fn oldest_in_flight(&self) -> Option<(u64, u64)> {
         let (slots, serials) = (self.inner.slots.borrow(), self.inner.serials.borrow());
         let in_flight = slots.iter().filter(|(_, slot)| !matches!(slot, Slot::Done(_)));
-        Some((in_flight.map(|(key, _)| serials[key]).min()?, self.inner.writes_ended.get()))
+        let (serial, is_read) = in_flight.map(|(key, _)| serials[key]).min()?;
+        Some((serial, if is_read { self.inner.writes_ended.get() } else { 0 }))
     }
 
     /// Runs `task` in the background, a step at a time, whenever the shard turns.

@@ -14,7 +14,7 @@ pub(crate) enum Watched {
     /// The oldest group in flight.
     Group(GroupNumber),
     /// The reactor's oldest operation, while the next group waits for background work, such as a WAL file.
-    /// It may be a slow read that has nothing to do with that work, so every write restarts the wait.
+    /// A slow read may have nothing to do with that work, so each write restarts the wait for one.
     Operation((u64, u64)),
 }
 
