@@ -319,7 +319,8 @@ def additions(listed: set[Fact], crates: list[Json], closed: tuple[str, ...]) ->
     """What the `closed` crates have gained: all facts, and those that the API reference shows."""
     def without_hidden(crate: Json) -> Json:
         shown = {id: data for id, data in crate["index"].items() if "doc(hidden)" not in str(data["attrs"])}
-        return {**crate, "index": shown}
+        root = str(crate["root"])
+        return {**crate, "index": {**shown, root: crate["index"][root]}}
 
     subjects = {subject for subject, _ in listed}
     new = {fact for fact in Api(crates, subjects).facts() if fact[0].startswith(closed)} - listed
