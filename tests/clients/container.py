@@ -17,7 +17,7 @@ from pathlib import Path
 
 from confine import USER
 from confluent_kafka import Consumer, Producer, TopicPartition
-from nodes import PATIENT, TIMEOUT_SECONDS, Cluster, until
+from nodes import PATIENT, TIMEOUT_SECONDS, Cluster
 from runner import Suite, options, report, run_suites, workspace
 
 MIB = 1 << 20
@@ -56,7 +56,8 @@ class Containers(Cluster):
             if (group / name).exists():
                 (group / name).write_text(str(value))
         cores, script = sorted(os.sched_getaffinity(0)), self.folder / f"container-{node}"
-        words = [sys.executable, Path(__file__).resolve().with_name("confine.py"), group, cores[node % len(cores)]]
+        confine = Path(__file__).resolve().with_name("confine.py")
+        words = [sys.executable, confine, group, cores[node % len(cores)]]
         script.write_text(f"#!/bin/sh\nexec {' '.join(map(str, words))} {self.binary} \"$@\"\n")
         script.chmod(0o755)
         return str(script)
@@ -107,8 +108,9 @@ def cluster(mib):
 
 def create(containers, topic, *settings, partitions=PARTITIONS):
     modes = {"local": [], "tiered": ["remote.storage.enable=true", "local.retention.bytes=1"]}
-    settings = [*modes.get(containers.mode, [f"storage.mode={containers.mode}"]), *settings]
-    containers.ask("topic", "create", topic, f"--partitions={partitions}", *(f"--set={it}" for it in settings))
+    of_mode = modes.get(containers.mode, [f"storage.mode={containers.mode}"])
+    flags = [f"--set={it}" for it in (*of_mode, *settings)]
+    containers.ask("topic", "create", topic, f"--partitions={partitions}", *flags)
 
 
 def client(containers):
@@ -183,18 +185,16 @@ def an_explicit_setting_wins_with_a_warning(containers):
 
 
 def a_library_leaves_room_for_its_program(containers):
-    """The command `log` embeds the engine. Its own default is a small cache, so this names the library's."""
-    script, config = containers.confine(1, 128), containers.folder / "log.toml"
-    config.write_text("cache.bytes = '128MiB'\n")
-    command = [script, "log", "import", "events", "-", f"--config={config}", "--data-dir=log", "--json"]
+    """The command `log` embeds the engine. It has a small cache by default, so this gives it less memory."""
+    command = [containers.confine(1, 48), "log", "import", "events", "-", "--data-dir=log", "--json"]
     done = subprocess.run(command, input=(b"x" * 9999 + b"\n") * 30_000, cwd=containers.folder,
                           capture_output=True, timeout=TIMEOUT_SECONDS)
     assert done.returncode == 0 and json.loads(done.stdout), done
 
 
 SUITES = [
-    Suite([librdkafka_is_served_through_a_kill, the_start_and_doctor_show_the_same_sum], single(256), "256 MiB"),
-    Suite([librdkafka_is_served_through_a_kill, the_start_and_doctor_show_the_same_sum], single(128), "128 MiB"),
+    *(Suite([librdkafka_is_served_through_a_kill, the_start_and_doctor_show_the_same_sum], single(mib),
+            f"{mib} MiB") for mib in (256, 128)),
     *(Suite([a_burst_slows_the_producers], single(mib, mode=mode), f"{mode}, {mib} MiB", full=mib == 256)
       for mib in (128, 256) for mode in ("tiered", "hybrid", "diskless")),
     *(Suite([a_burst_slows_the_producers], cluster(mib), f"cluster, {mib} MiB", full=mib == 256)

@@ -124,7 +124,7 @@ def check_previous_release_is_refused(rig):
 
 if __name__ == "__main__":
     arguments = options(__doc__)
-    arguments.add_argument("--release", choices=LEVELS, default="29965008", help="the release to upgrade from")
+    arguments.add_argument("--release", choices=LEVELS, default="29965008", help="the release to start with")
     arguments.add_argument("--previous", type=os.path.abspath, help="the binary of that release")
     asked = arguments.parse_args()
     set_up = partial(Mixed.found, previous=asked.previous or build_release(asked.release),

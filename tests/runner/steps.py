@@ -48,7 +48,7 @@ CLIENT_SUITES_IN_CI = [
     ("Kafka clients [librdkafka, cluster]", "certify.py --only=confluent-kafka --cluster"),
     ("operating a cluster [commands]", "cluster_operations.py --only=[commands]"),
     ("Kafka clients [librdkafka]", "certify.py --only=confluent-kafka"),
-    ("a container's limits [librdkafka]", "container.py"),
+    ("a container's limits [a kill]", "container.py --only=through_a_kill"),
     ("producing, consuming and forwarding [single]", "commands.py --only=[single]"),
 ]
 #: `cargo test --no-run` would leave out the benchmarks, which CI has to lint.

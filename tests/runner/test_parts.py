@@ -31,6 +31,7 @@ class Parts(unittest.TestCase):
         # Each of these is a selection from a step of the full tier.
         only_in_ci = {step.name.partition(" [")[0] for step in self.steps("ci") if step.name not in names}
         samples = {"Rust tests", "./tests/run", "Kafka clients", "transactions", "operating a cluster"}
+        samples.add("a container's limits")
         self.assertEqual(only_in_ci, {*samples, "producing, consuming and forwarding", "lint"})
 
     def test_ci_needs_few_tools_and_not_the_feature_etcd(self):
