@@ -60,7 +60,8 @@ class Changes(unittest.TestCase):
         ]:
             new, shown = rust_api.additions(self.listed, document(RELEASED + addition), ("lib::",))
             self.assertTrue(new)
-            self.assertEqual((len(rust_api.must_hide(self.listed, shown)), bool(shown)), (errors, bool(errors)))
+            self.assertEqual(len(rust_api.must_hide(self.listed, shown)), errors)
+            self.assertEqual(bool(shown), bool(errors))
 
     def breaks(self, old, new):
         self.assertIn(old, RELEASED)

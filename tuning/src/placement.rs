@@ -27,6 +27,7 @@ pub(crate) struct Placement {
 impl Host {
     /// Judges these cores, wherever the shards run.
     #[must_use]
+    #[doc(hidden)]
     pub fn with_shard_cores(mut self, cores: Vec<usize>) -> Host {
         self.intent = Intent::Given(cores);
         self
