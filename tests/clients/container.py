@@ -186,7 +186,7 @@ def an_explicit_setting_wins_with_a_warning(containers):
 
 def a_library_leaves_room_for_its_program(containers):
     """The command `log` embeds the engine. It has a small cache by default, so this gives it less memory."""
-    command = [containers.confine(1, 64), "log", "import", "events", "-", "--data-dir=log", "--json"]
+    command = [containers.confine(1, 48), "log", "import", "events", "-", "--data-dir=log", "--json"]
     done = subprocess.run(command, input=(b"x" * 9999 + b"\n") * 30_000, cwd=containers.folder,
                           capture_output=True, timeout=TIMEOUT_SECONDS)
     assert done.returncode == 0 and json.loads(done.stdout), done
