@@ -1,10 +1,11 @@
 // A disk in memory with a chosen latency and limits. It is one file, mounted through FUSE, for a loop device.
 //
-//   volume FILE GIB LATENCY_US FLUSH_US IOPS MB_PER_S BURST_US
+//   volume FILE GIB LATENCY_US FLUSH_US IOPS MB_PER_S BURST_US SPREAD
 //
 // A transfer first takes its tokens from two buckets, one of operations and one of bytes, and completes
-// LATENCY_US later. Transfers therefore overlap, and complete in the order of their arrival. Flushes complete
-// one after the other. One thread does it all: it moves the data at once, and delays only the reply.
+// LATENCY_US later, so transfers overlap. Flushes complete one after the other. Both times are medians of
+// log-normal distributions whose sigma is SPREAD, so a transfer may overtake an earlier one.
+// One thread does it all: it moves the data at once, and delays only the reply.
 #define _GNU_SOURCE
 #define FUSE_USE_VERSION 34
 #include <errno.h>
@@ -33,6 +34,7 @@ struct reply {
     double due;
 };
 
+// Sorted by `due`.
 struct queue {
     struct reply replies[QUEUE_LENGTH];
     size_t first, end;
@@ -45,7 +47,7 @@ struct bucket {
 
 static char *memory;
 static off_t size;
-static double latency, flush_time, burst, last_flush_due;
+static double latency, flush_time, burst, spread, last_flush_due;
 static struct bucket operations, bytes;
 static struct queue transfers, flushes;
 
@@ -63,15 +65,34 @@ static double take(struct bucket *bucket, double tokens, double now) {
     return fmax(0, -bucket->level) / bucket->per_second;
 }
 
+// The seed is fixed, so each run draws the same sequence. This is Marsaglia's polar method.
+static double standard_normal(void) {
+    static unsigned short state[3] = {0x7468, 0x616c, 0x7765};
+    for (;;) {
+        double x = 2 * erand48(state) - 1, y = 2 * erand48(state) - 1, square = x * x + y * y;
+        if (square > 0 && square < 1) return x * sqrt(-2 * log(square) / square);
+    }
+}
+
+static double around(double median) {
+    return median * exp(spread * standard_normal());
+}
+
 static void push(struct queue *queue, struct reply reply) {
-    if (queue->end - queue->first == QUEUE_LENGTH) fuse_reply_err(reply.request, EIO);
-    else queue->replies[queue->end++ % QUEUE_LENGTH] = reply;
+    if (queue->end - queue->first == QUEUE_LENGTH) {
+        fuse_reply_err(reply.request, EIO);
+        return;
+    }
+    size_t at = queue->end++;
+    for (; at > queue->first && queue->replies[(at - 1) % QUEUE_LENGTH].due > reply.due; at--)
+        queue->replies[at % QUEUE_LENGTH] = queue->replies[(at - 1) % QUEUE_LENGTH];
+    queue->replies[at % QUEUE_LENGTH] = reply;
 }
 
 static void delay_transfer(fuse_req_t request, enum kind kind, off_t offset, size_t length) {
     double now = seconds();
     double wait = fmax(take(&operations, ceil((double)length / OPERATION_BYTES), now), take(&bytes, length, now));
-    push(&transfers, (struct reply){request, kind, offset, length, now + wait + latency});
+    push(&transfers, (struct reply){request, kind, offset, length, now + wait + around(latency)});
 }
 
 // Sends the replies that are due, and returns when the next one is.
@@ -112,7 +133,7 @@ static void write_blocks(fuse_req_t request, fuse_ino_t inode, const char *data,
 }
 
 static void flush_cache(fuse_req_t request, fuse_ino_t inode, int data_only, struct fuse_file_info *file) {
-    last_flush_due = fmax(last_flush_due, seconds()) + flush_time;
+    last_flush_due = fmax(last_flush_due, seconds()) + around(flush_time);
     push(&flushes, (struct reply){.request = request, .kind = FLUSH, .due = last_flush_due});
 }
 
@@ -129,8 +150,8 @@ static void serve(struct fuse_session *session) {
 }
 
 int main(int count, char **arguments) {
-    if (count != 8) {
-        fputs("usage: volume FILE GIB LATENCY_US FLUSH_US IOPS MB_PER_S BURST_US\n", stderr);
+    if (count != 9) {
+        fputs("usage: volume FILE GIB LATENCY_US FLUSH_US IOPS MB_PER_S BURST_US SPREAD\n", stderr);
         return 2;
     }
     size = atoll(arguments[2]) << 30;
@@ -139,6 +160,7 @@ int main(int count, char **arguments) {
     operations.per_second = atof(arguments[5]);
     bytes.per_second = atof(arguments[6]) * 1e6;
     burst = atof(arguments[7]) / 1e6;
+    spread = atof(arguments[8]);
     // A page fault must not add to a transfer's time.
     memory = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_POPULATE, -1, 0);
     if (memory == MAP_FAILED) {
