@@ -1,57 +1,28 @@
 //! Copies a partition's live batches into a new segment, and compacts them by key where that is allowed.
 
-use std::collections::BTreeMap;
-use std::mem::replace;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 
-use thalweg_io::{Reactor, View};
+use thalweg_io::Reactor;
 
 use crate::config::PartitionConfig;
-use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::ids::Offset;
 use crate::maintain::MaintainError;
 use crate::maintain::compact::{Keep, Rule, compact_batch};
+use crate::maintain::input::{Windows, for_each_batch};
 use crate::maintain::layout::Stretch;
 use crate::maintain::scan::KeyScan;
 use crate::planted::{Planted, planted};
-use crate::record::cut::{Bounds, Piece, cut_expected};
 use crate::record::{AgeRule, BatchKind, BatchView, OpaqueFormat};
-use crate::scheduler::Class;
-use crate::segment::{IndexEntry, Pieces, ReadFault, SegmentReader, SegmentWriter, WINDOW_BYTES, Window};
+use crate::segment::SegmentWriter;
 use crate::state::grace::CompactionState;
-use crate::state::runs::RunRef;
 use crate::state::{Core, StateCell};
-
-/// A merge's read buffers for each input segment.
-pub(super) type Windows = BTreeMap<FileNumber, InputWindows>;
-
-/// The last reads of an input's index and batches. The next partition follows in both, and can reuse them.
-#[derive(Default)]
-pub(super) struct InputWindows {
-    index: Window,
-    batches: Window,
-    is_opened: bool,
-    /// All batches of a scattered segment.
-    pub whole: Option<Pieces>,
-}
-
-impl InputWindows {
-    /// The bytes of the first of `entries`.
-    async fn bytes(&mut self, reader: &SegmentReader<'_>, entries: &[IndexEntry]) -> Result<View, ReadFault> {
-        let entry = &entries[0];
-        let held = self.whole.as_ref().and_then(|it| it.slice(entry.position as usize, entry.bytes as usize));
-        match held {
-            Some(bytes) => Ok(bytes),
-            None => reader.entry_bytes(&mut self.batches, entry, &entries[1..]).await,
-        }
-    }
-}
 
 /// Scans the keys of a stretch that is to be compacted. All keys must be known before any record is removed.
 pub(super) async fn compaction_of(
     core: &Rc<Core>,
     stretch: &Stretch,
-    windows: &mut Windows,
+    windows: &mut Windows<'_>,
 ) -> Result<Option<Rule>, MaintainError> {
     if !stretch.compact {
         return Ok(None);
@@ -145,7 +116,7 @@ pub(super) async fn copy_stretch(
     stretch: &Stretch,
     from: Offset,
     compaction: Option<&Rule>,
-    windows: &mut Windows,
+    windows: &mut Windows<'_>,
 ) -> Result<Option<Offset>, MaintainError> {
     let Some(last) = stretch.runs.last() else { return Ok(None) };
     let known = compaction.map_or(last.end_offset, |rule| rule.end(last.end_offset));
@@ -221,53 +192,4 @@ fn report_unreadable(core: &Core, batch: &BatchView, reason: &str) {
         shard = core.shard.0, %partition, %offset, reason,
         "compaction can't decode a batch and keeps it unchanged"
     );
-}
-
-/// Passes the live batches of a run to `visit`, in order from offset `from`, until `visit` breaks.
-pub(super) async fn for_each_batch(
-    core: &Core,
-    partition: PartitionId,
-    run: &RunRef,
-    from: Offset,
-    windows: &mut Windows,
-    mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
-) -> Result<(), MaintainError> {
-    let failed = |partition, source| MaintainError::Segment { file: run.file, partition, source };
-    let blame = |source| failed(Some(partition), source);
-    let open = core.files.open(core.path(run.file), run.file).await.map_err(|it| failed(None, it))?;
-    let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
-    if windows.len() >= core.config.segment.merge_fan_in as usize && !windows.contains_key(&run.file) {
-        windows.clear(); // a partition may have runs in thousands of files
-    }
-    let windows = windows.entry(run.file).or_default();
-    if !replace(&mut windows.is_opened, true) && core.state().segments.is_scattered(run.file) {
-        // After a failure each partition reads its own batches, because the bad sector may hold none.
-        windows.whole = Pieces::read(&reader, open.trailer().footer_position as usize).await.ok();
-    }
-    let entries = reader.run_entries(&mut windows.index, WINDOW_BYTES, open.trailer(), &run.index()).await;
-    let entries = entries.map_err(blame)?;
-    let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
-    let bounds = Bounds { partition, from, end };
-    for (at, entry) in
-        entries.iter().enumerate().filter(|(_, entry)| entry.end_offset > from && entry.base_offset < end)
-    {
-        let bytes = windows.bytes(&reader, &entries[at..]).await;
-        let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
-        let mut batches = Vec::new();
-        cut_expected(&piece, &entry.expected(), &bounds, &mut batches)
-            .map_err(|flaw| blame(ReadFault::from(flaw)))?;
-        for batch in batches {
-            if core.is_stopping() {
-                return Err(MaintainError::Closing);
-            }
-            let visited = visit(batch).await.map_err(|error| match error {
-                MaintainError::Read(source) => blame(source),
-                error => error,
-            });
-            if visited?.is_break() {
-                return Ok(());
-            }
-        }
-    }
-    Ok(())
 }

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use crate::ids::{Offset, PartitionId};
 use crate::maintain::compact::transaction_of;
-use crate::maintain::copy::{Windows, for_each_batch};
+use crate::maintain::input::{Windows, for_each_batch};
 use crate::maintain::retain::is_expired;
 use crate::maintain::transactions::Transactions;
 use crate::record::{AgeRule, BatchView, OpaqueFormat};

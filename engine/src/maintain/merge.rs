@@ -6,7 +6,8 @@ use std::rc::Rc;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::MaintainError;
 use crate::maintain::adopt::{Replaced, adopt};
-use crate::maintain::copy::{Windows, compaction_of, copy_stretch};
+use crate::maintain::copy::{compaction_of, copy_stretch};
+use crate::maintain::input::Windows;
 use crate::maintain::layout::{Stretch, is_worth_merging, plan_stretches, rounds};
 use crate::maintain::policy::Reason;
 use crate::maintain::remove::remove_segment;
@@ -126,7 +127,7 @@ async fn write_merged(
     stretches: &[Stretch],
     merged: &mut Merged,
 ) -> Result<(), MaintainError> {
-    let mut windows = Windows::default();
+    let mut windows = Windows::new(stretches);
     let rounds = rounds(stretches, &core.state().segments.sizes);
     for round in rounds {
         let mut writer = merge_writer(core, merged.created_ms).await?;
@@ -136,9 +137,7 @@ async fn write_merged(
         }
         merged.built.push(finish_segment(core, writer).await?);
     }
-    for whole in windows.into_values().filter_map(|input| input.whole) {
-        whole.release(&core.reactor).await;
-    }
+    windows.release(&core.reactor).await;
     Ok(())
 }
 
@@ -156,7 +155,7 @@ async fn write_round(
     core: &Rc<Core>,
     shared: &mut SegmentWriter<'_>,
     round: &[&Stretch],
-    windows: &mut Windows,
+    windows: &mut Windows<'_>,
     merged: &mut Merged,
 ) -> Result<(), MaintainError> {
     for stretch in round {

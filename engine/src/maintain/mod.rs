@@ -20,6 +20,7 @@ mod copy;
 mod dirty;
 mod due;
 pub(crate) mod expire;
+mod input;
 mod keys;
 mod layout;
 mod links;

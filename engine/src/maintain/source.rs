@@ -68,7 +68,7 @@ impl<'a> Source<'a> {
             return Ok(whole);
         }
         let reader = SegmentReader::new(&self.core.scheduler, Class::Maintenance, file.id, file.end);
-        Ok(loaded.insert(Pieces::read(&reader, file.end as usize).await?))
+        Ok(loaded.insert(Pieces::read(&reader, Some(0..file.end as usize)).await?))
     }
 
     /// Releases the read buffers, and has `memory` keep that much reserved for the next seal.

@@ -16,6 +16,6 @@ pub use encode::encode_footer;
 pub(crate) use fault::{Attempts, Origin, ReadFault, Verdict, is_host_fault};
 pub use footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
 pub use image::{SegmentImage, read_entry};
-pub(crate) use pieces::Pieces;
+pub(crate) use pieces::{Blocks, Pieces};
 pub use read::{ReadError, SegmentReader, read_trailer};
 pub(crate) use read::{RunIndex, WINDOW_BYTES, Window, load_trailer};

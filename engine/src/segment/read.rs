@@ -8,7 +8,7 @@ use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Reactor, View};
 
 use crate::ids::Offset;
 use crate::planted::{Planted, planted};
-use crate::scheduler::{Class, Scheduler};
+use crate::scheduler::{Class, Resource, Scheduler};
 use crate::segment::fault::ReadFault;
 use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Run, TRAILER_BYTES, Trailer, decode_footer};
 
@@ -65,6 +65,8 @@ pub(crate) async fn load_trailer<B: Backend>(
 
 /// The size of a read-ahead, for reads that are mostly sequential.
 pub(crate) const WINDOW_BYTES: usize = 128 << 10;
+/// The bounds of what one request is taken to cost, in bytes. Cloud volumes count a larger one as several.
+const REQUEST_COST_BYTES: (u64, u64) = (32 << 10, 256 << 10);
 
 /// Where a run's index entries are, and what they should describe.
 pub(crate) struct RunIndex {
@@ -161,7 +163,18 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         window.find(position, len).ok_or_else(|| ReadFault::data(position, "the window is too small"))
     }
 
-    /// The bytes of an index entry. Reads ahead into `window` as many of `following` as fit one request.
+    /// The widest gap that is cheaper to read than to skip. Skipping it takes another request, which costs
+    /// an operation of the device's limit, and its latency, in which half of the bandwidth could be used.
+    pub(crate) fn gap_bytes_max(&self) -> usize {
+        let estimate = self.scheduler.budget().estimate;
+        // The result is 0 if the limit on operations is unknown.
+        let per_operation = (estimate.limit(Resource::Bytes) / estimate.limit(Resource::Operations)) as u64;
+        let (least, most) = REQUEST_COST_BYTES;
+        per_operation.max(estimate.bytes_per_latency() / 2).clamp(least, most) as usize
+    }
+
+    /// The bytes of an index entry. Reads ahead into `window` as many of `following` as fit one request,
+    /// up to the first [wide gap](Self::gap_bytes_max).
     ///
     /// # Errors
     /// As [`bytes`](Self::bytes).
@@ -176,9 +189,14 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         }
         let (start, limit) =
             (entry.position / BLOCK as u64 * BLOCK as u64, self.scheduler.request_bytes(self.class));
-        let span = |next: &IndexEntry| next.position.checked_sub(start)?.checked_add(next.bytes.into());
-        let fitting = following.iter().map_while(|next| span(next).filter(|span| *span <= limit as u64));
-        let (count, ahead) = fitting.fold((0, 0), |(count, most), span| (count + 1, most.max(span as usize)));
+        let (mut count, mut ahead) = (0, (entry.position - start) as usize + entry.bytes as usize);
+        let gap_max = self.gap_bytes_max();
+        for next in following {
+            let from = next.position.checked_sub(start).filter(|from| *from <= (ahead + gap_max) as u64);
+            let end = from.map(|from| from as usize + next.bytes as usize);
+            let Some(end) = end.filter(|end| *end <= limit) else { break };
+            (count, ahead) = (count + 1, ahead.max(end));
+        }
         // The next partition's run follows the last entry, and a merge probably reads it next.
         let ahead = if count == following.len() { ahead.max(WINDOW_BYTES) } else { ahead };
         self.bytes_near(window, ahead, entry.position, entry.bytes as usize).await

@@ -1,0 +1,130 @@
+//! Reads the live batches of a rewrite's inputs, and of the other bytes only short gaps between them.
+
+use std::collections::BTreeMap;
+use std::mem::replace;
+use std::ops::ControlFlow;
+
+use thalweg_io::{Reactor, View};
+
+use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::maintain::MaintainError;
+use crate::maintain::layout::Stretch;
+use crate::planted::{Planted, planted};
+use crate::record::BatchView;
+use crate::record::cut::{Bounds, Piece, cut_expected};
+use crate::scheduler::Class;
+use crate::segment::{Blocks, IndexEntry, Pieces, ReadFault, SegmentReader, Trailer, WINDOW_BYTES, Window};
+use crate::state::Core;
+use crate::state::runs::RunRef;
+
+/// A merge's read buffers.
+#[derive(Default)]
+pub(super) struct Windows<'a> {
+    /// All that the merge copies.
+    stretches: &'a [Stretch],
+    inputs: BTreeMap<FileNumber, InputWindows>,
+}
+
+impl<'a> Windows<'a> {
+    pub(super) fn new(stretches: &'a [Stretch]) -> Self {
+        Windows { stretches, inputs: BTreeMap::new() }
+    }
+
+    pub(super) async fn release(self, reactor: &Reactor) {
+        for live in self.inputs.into_values().filter_map(|input| input.live) {
+            live.release(reactor).await;
+        }
+    }
+}
+
+/// The last reads of an input's index and batches. The next partition follows in both, and can reuse them.
+#[derive(Default)]
+struct InputWindows {
+    index: Window,
+    batches: Window,
+    is_opened: bool,
+    /// The live batches of a scattered segment.
+    live: Option<Pieces>,
+}
+
+impl InputWindows {
+    /// Reads what `stretches` need of a scattered segment in one pass, instead of one for each partition.
+    async fn read_live(
+        &mut self,
+        reader: &SegmentReader<'_>,
+        trailer: &Trailer,
+        stretches: &[Stretch],
+    ) -> Result<Pieces, ReadFault> {
+        let mut blocks = Blocks::none(trailer.footer_position);
+        for stretch in stretches {
+            for run in stretch.runs.iter().filter(|run| run.file == trailer.file) {
+                let entries =
+                    reader.run_entries(&mut self.index, WINDOW_BYTES, trailer, &run.index()).await?;
+                let is_live = |it: &&IndexEntry| holds_any(it, stretch.log_start, run.end_offset);
+                entries.iter().filter(is_live).for_each(|entry| blocks.add(entry));
+            }
+        }
+        Pieces::read(reader, blocks.extents(reader.gap_bytes_max())).await
+    }
+
+    /// The bytes of the first of `entries`.
+    async fn bytes(&mut self, reader: &SegmentReader<'_>, entries: &[IndexEntry]) -> Result<View, ReadFault> {
+        let entry = &entries[0];
+        let held = self.live.as_ref().and_then(|it| it.slice(entry.position as usize, entry.bytes as usize));
+        match held {
+            Some(bytes) => Ok(bytes),
+            None => reader.entry_bytes(&mut self.batches, entry, &entries[1..]).await,
+        }
+    }
+}
+
+fn holds_any(entry: &IndexEntry, from: Offset, end: Offset) -> bool {
+    entry.end_offset > from && entry.base_offset < end
+}
+
+/// Passes the live batches of a run to `visit`, in order from offset `from`, until `visit` breaks.
+pub(super) async fn for_each_batch(
+    core: &Core,
+    partition: PartitionId,
+    run: &RunRef,
+    from: Offset,
+    Windows { stretches, inputs }: &mut Windows<'_>,
+    mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
+) -> Result<(), MaintainError> {
+    let failed = |partition, source| MaintainError::Segment { file: run.file, partition, source };
+    let blame = |source| failed(Some(partition), source);
+    let open = core.files.open(core.path(run.file), run.file).await.map_err(|it| failed(None, it))?;
+    let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
+    if inputs.len() >= core.config.segment.merge_fan_in as usize && !inputs.contains_key(&run.file) {
+        inputs.clear(); // a partition may have runs in thousands of files
+    }
+    let windows = inputs.entry(run.file).or_default();
+    if !replace(&mut windows.is_opened, true) && core.state().segments.is_scattered(run.file) {
+        // After a failure each partition reads its own batches, because the bad sector may hold none.
+        windows.live = windows.read_live(&reader, open.trailer(), stretches).await.ok();
+    }
+    let entries = reader.run_entries(&mut windows.index, WINDOW_BYTES, open.trailer(), &run.index()).await;
+    let entries = entries.map_err(blame)?;
+    let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
+    let bounds = Bounds { partition, from, end };
+    for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| holds_any(entry, from, end)) {
+        let bytes = windows.bytes(&reader, &entries[at..]).await;
+        let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
+        let mut batches = Vec::new();
+        cut_expected(&piece, &entry.expected(), &bounds, &mut batches)
+            .map_err(|flaw| blame(ReadFault::from(flaw)))?;
+        for batch in batches {
+            if core.is_stopping() {
+                return Err(MaintainError::Closing);
+            }
+            let visited = visit(batch).await.map_err(|error| match error {
+                MaintainError::Read(source) => blame(source),
+                error => error,
+            });
+            if visited?.is_break() {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
