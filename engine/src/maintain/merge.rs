@@ -10,13 +10,14 @@ use crate::maintain::copy::{compaction_of, copy_stretch};
 use crate::maintain::input::Windows;
 use crate::maintain::layout::{Stretch, is_worth_merging, plan_stretches, rounds};
 use crate::maintain::policy::Reason;
+use crate::maintain::prepare::awaits_recycling;
 use crate::maintain::remove::remove_segment;
 use crate::maintain::seal::remove_built;
 use crate::manifest::{Change, SegmentKind};
 use crate::paging::load_index;
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, ReadFault, Run, SegmentIdentity, SegmentWriter};
-use crate::state::Core;
+use crate::state::{Core, SegmentState};
 
 /// The output of a merge.
 #[derive(Default)]
@@ -112,9 +113,17 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     Ok(())
 }
 
-/// Removes segments that nothing refers to any more.
+/// Removes segments that nothing refers to any more. Those that the WAL may reuse join the dead segments.
 async fn remove_merged(core: &Core, inputs: &[FileNumber]) {
+    let is_wanted = |it: &SegmentState| {
+        it.meta.kind == SegmentKind::Promoted && !it.is_corrupt && awaits_recycling(core, it, 0)
+    };
     for file in inputs {
+        core.state_mut().segments.give_back_replaced(*file);
+        if !core.is_stopping() && core.state().segments.get(*file).is_some_and(is_wanted) {
+            core.maintain.notify(usize::MAX);
+            continue;
+        }
         core.state_mut().remove_segment(*file);
         let unread = core.files.forget(*file);
         remove_segment(core, *file, unread).await;

@@ -52,7 +52,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
-use crate::maintain::remove::{remove_left_over, remove_unpinned};
+use crate::maintain::remove::{remove_left_over, remove_replaced, remove_unpinned};
 use crate::maintain::retain::{RetentionState, drop_dead_segments, enforce_retention, recycle};
 use crate::maintain::rewrite::keep_rewriting;
 use crate::maintain::schedule::keep_schedule;
@@ -306,6 +306,7 @@ async fn keep_removed(core: Rc<Core>) {
             wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
         }
     }
+    remove_replaced(&core).await;
     remove_unpinned(&core).await;
     core.task_ended();
 }

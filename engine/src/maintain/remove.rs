@@ -9,6 +9,7 @@ use crate::maintain::cause_of;
 use crate::maintain::space::Space;
 use crate::scheduler::Class;
 use crate::state::failures::Job;
+use crate::state::segments::Queue;
 use crate::state::{Core, StateCell};
 
 /// A file is freed in steps of this size. With the mount option `discard`, a commit waits behind a step: on a
@@ -86,6 +87,15 @@ pub(super) async fn remove_unpinned(core: &Core) {
     }
     for (file, unread) in deferred {
         remove_segment(core, file, unread).await;
+    }
+}
+
+/// Removes the replaced segments that still wait to be recycled, which the next open would quarantine.
+pub(super) async fn remove_replaced(core: &Core) {
+    let next = || core.state().segments.queue(Queue::Dead).find(|it| it.is_replaced).map(|it| it.meta.file);
+    while let Some(file) = next() {
+        core.state_mut().remove_segment(file);
+        remove_segment(core, file, core.files.forget(file)).await;
     }
 }
 

@@ -258,14 +258,22 @@ pub(super) async fn drop_dead_segments(core: &Rc<Core>) -> Result<bool, Maintain
         if planted(Planted::SegmentRemovedEarly) {
             let _ = core.reactor.run(Op::Remove { path: core.path(file) }).await;
         }
-        let committed = core.commit_manifest(vec![Change::SegmentRemoved(file)]).await;
-        committed.inspect_err(|_| core.state_mut().segments.give_back(file))?;
-        core.state_mut().remove_segment(file);
+        unlist(core, file).await?;
         remove_segment(core, file, unread).await;
         core.metrics.borrow_mut().segments_removed += 1;
         removed = true;
     }
     Ok(removed)
+}
+
+/// Removes a dead segment that the caller has taken from the manifest, unless a rewrite has, and forgets it.
+async fn unlist(core: &Rc<Core>, file: FileNumber) -> Result<(), MaintainError> {
+    if !core.state().segments.get(file).is_some_and(|segment| segment.is_replaced) {
+        let committed = core.commit_manifest(vec![Change::SegmentRemoved(file)]).await;
+        committed.inspect_err(|_| core.state_mut().segments.give_back(file))?;
+    }
+    core.state_mut().remove_segment(file);
+    Ok(())
 }
 
 /// Gives a dead promoted segment back to the WAL ring: its blocks are written already.
@@ -277,9 +285,7 @@ pub(super) async fn recycle(core: &Rc<Core>, number: FileNumber) -> Result<(), M
     let unread = core.files.forget(number);
     // Remove the segment from the manifest before changing its bytes. After a crash in between, the file is
     // in no manifest, and recovery quarantines it.
-    let committed = core.commit_manifest(vec![Change::SegmentRemoved(number)]).await;
-    committed.inspect_err(|_| core.state_mut().segments.give_back(number))?;
-    core.state_mut().remove_segment(number);
+    unlist(core, number).await?;
     if !unread || core.is_shared(number) {
         // Its readers continue; the kernel frees its blocks when the last one closes it.
         core.metrics.borrow_mut().segments_removed += 1;

@@ -226,6 +226,15 @@ impl Segments {
         self.update(file, |segment| (segment.taken, segment.rewrite) = (false, Rewrite::Current));
     }
 
+    /// Releases a taken segment as dead, after a rewrite has replaced it in the manifest.
+    pub(crate) fn give_back_replaced(&mut self, file: FileNumber) {
+        self.remove_records(file, None, |segment| {
+            (segment.live_runs, segment.live_bytes, segment.trimmed_bytes) = (0, 0, 0);
+            segment.is_replaced = true;
+        });
+        self.give_back(file);
+    }
+
     /// A dead promoted segment, whose file the WAL can reuse.
     pub(crate) fn recyclable(&self) -> Option<FileNumber> {
         let mut dead = self.queue(Queue::Dead);

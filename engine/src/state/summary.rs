@@ -79,6 +79,8 @@ pub(crate) struct SegmentState {
     pub is_isolated: bool,
     /// A backup had a hard link to the file at the last check, so removing it frees nothing.
     pub is_linked: bool,
+    /// A rewrite has replaced it in the manifest. It is dead, and stays only so that its file is recycled.
+    pub is_replaced: bool,
 }
 
 impl SegmentState {
@@ -105,6 +107,7 @@ impl SegmentState {
             is_corrupt: false,
             is_isolated: false,
             is_linked: false,
+            is_replaced: false,
         }
     }
 
