@@ -1,6 +1,6 @@
 //! Measures how far maintenance is behind, for [backpressure](crate::scheduler::backpressure).
 
-use crate::maintain::dirty::{NEW_BYTES_MAX, due_compaction};
+use crate::maintain::dirty::{NEW_BYTES_MAX, due_compaction, patience_ms};
 use crate::maintain::space::Space;
 use crate::maintain::walk::walk_partitions;
 use crate::state::failures::Job;
@@ -32,10 +32,12 @@ pub(super) async fn update_segment_backlog(core: &Core) {
         *sum = sum.saturating_add(bytes);
     };
     if core.state().partitions.has_compacted() {
-        let now_ms = core.reactor.wall_ms();
+        let (now_ms, patience_ms) = (core.reactor.wall_ms(), patience_ms(core));
         walk_partitions(core, |id, partition| {
             let state = core.state();
-            let Some((runs, due)) = due_compaction(&state, id, partition, now_ms) else { return };
+            let Some((runs, due)) = due_compaction(&state, id, partition, now_ms, patience_ms) else {
+                return;
+            };
             let mut segments = runs.iter().filter_map(|run| state.segments.get(run.file));
             let may_start = state.segments.compaction_credit >= 0 && segments.all(|it| it.backoff.is_none());
             let input = due.clean_bytes + due.dirty_bytes.min(NEW_BYTES_MAX);

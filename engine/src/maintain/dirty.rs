@@ -8,6 +8,7 @@ use crate::config::trigger::Backlog;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::ages::Ages;
 use crate::maintain::policy::{Job, Reason};
+use crate::maintain::regroup::{has_room_to_copy, is_minor_in_promoted};
 use crate::maintain::space::Space;
 use crate::maintain::walk::walk_partitions;
 use crate::record::is_ahead;
@@ -85,15 +86,26 @@ fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64) -> &
     &runs[..old.len() + new.iter().take_while(fits).count().max(1)]
 }
 
+/// How long compaction leaves minor runs in promoted segments, ms. Retention may remove the rest meanwhile,
+/// and while the device is busy, copying that would slow the commits.
+pub(super) fn patience_ms(core: &Core) -> u64 {
+    if has_room_to_copy(core, &core.state()) { 0 } else { core.mailbox.maintenance().purge_within_ms / 2 }
+}
+
 /// The runs that compaction may take and their sizes, if a partition is due for it.
 pub(super) fn due_compaction<'a>(
     state: &State,
     id: PartitionId,
     partition: &'a Partition,
     now_ms: i64,
+    patience_ms: u64,
 ) -> Option<(&'a [RunRef], Backlog)> {
     let runs = ripe_runs(state, id, partition, now_ms);
     let trigger = state.triggers.get(&id).copied().unwrap_or_default();
+    let deadlines = [partition.config.segment_age_max_ms, trigger.dirty_age_max_ms];
+    let patience_ms = deadlines.into_iter().flatten().fold(patience_ms, u64::min);
+    let waits = |run: &RunRef| patience_ms > 0 && is_minor_in_promoted(state, run, patience_ms, now_ms);
+    let runs = &runs[..runs.iter().position(waits).unwrap_or(runs.len())];
     let backlog = backlog(state, runs, dirty_from(state, id, partition), now_ms);
     trigger.is_due(backlog, partition.config.segment_age_max_ms).then_some((runs, backlog))
 }
@@ -105,6 +117,8 @@ pub(super) struct Compaction {
     /// The live bytes of the inputs, and the part of them that belongs to the due partitions.
     input_bytes: u64,
     due_bytes: u64,
+    /// See [`patience_ms`].
+    patience_ms: u64,
 }
 
 impl Compaction {
@@ -114,6 +128,7 @@ impl Compaction {
         let mut compaction = Compaction::default();
         if core.state().partitions.has_compacted() {
             let now_ms = core.reactor.wall_ms();
+            compaction.patience_ms = patience_ms(core);
             walk_partitions(core, |id, it| compaction.add(&core.state(), id, it, space, now_ms)).await;
         }
         compaction
@@ -123,7 +138,9 @@ impl Compaction {
         if self.input_bytes >= NEW_BYTES_MAX {
             return;
         }
-        let Some((runs, backlog)) = due_compaction(state, id, partition, now_ms) else { return };
+        let Some((runs, backlog)) = due_compaction(state, id, partition, now_ms, self.patience_ms) else {
+            return;
+        };
         // Copying other partitions uses credit, which appends earn. A partition with a deadline needs none.
         let has_deadline = partition.config.segment_age_max_ms.is_some()
             || state.triggers.get(&id).is_some_and(|trigger| trigger.dirty_age_max_ms.is_some());

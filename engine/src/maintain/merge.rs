@@ -17,6 +17,7 @@ use crate::manifest::{Change, SegmentKind};
 use crate::paging::load_index;
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, ReadFault, Run, SegmentIdentity, SegmentWriter};
+use crate::state::segments::Segments;
 use crate::state::{Core, SegmentState};
 
 /// The output of a merge.
@@ -85,6 +86,7 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
         remove_built(core, &built).await;
         return Err(error);
     }
+    earn_compaction_credit(&mut core.state_mut().segments, &stretches);
     let mut changes: Vec<_> = inputs.iter().map(|file| Change::SegmentRemoved(*file)).collect();
     changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
     if planted(Planted::MergedRemovedEarly) {
@@ -111,6 +113,14 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     metrics.segments_merged += inputs.len() as u64;
     metrics.rewritten_bytes += built.iter().map(|built| built.meta.file_bytes).sum::<u64>();
     Ok(())
+}
+
+/// Compacted partitions earn credit when they first get into segments apart from the others.
+fn earn_compaction_credit(segments: &mut Segments, stretches: &[Stretch]) {
+    let runs = stretches.iter().filter(|it| it.config.compact).flat_map(|it| &it.runs);
+    let mixed = runs.filter(|run| segments.get(run.file).is_some_and(|it| !it.lifetime.is_keyed()));
+    let bytes = mixed.fold(0u64, |sum, run| sum.saturating_add(run.bytes));
+    segments.compaction_credit = segments.compaction_credit.saturating_add_unsigned(bytes);
 }
 
 /// Removes segments that nothing refers to any more. Those that the WAL may reuse join the dead segments.

@@ -4,12 +4,17 @@
 //! keep the device busy, or leave too little of its budget, that would slow them. So the file is promoted in
 //! place, as a *scattered* segment. A merge *regroups* it when the device has room again, or when readers
 //! need it.
+//!
+//! A small partition must not cause that copy of all the others, neither by its compaction nor by a reader.
 
 use thalweg_io::Nanos;
 
 use crate::config::SegmentConfig;
-use crate::ids::FileNumber;
+use crate::ids::{FileNumber, WalPosition};
+use crate::manifest::SegmentKind;
+use crate::state::runs::RunRef;
 use crate::state::segments::Queue;
+use crate::state::summary::MINOR_ONE_IN;
 use crate::state::{Core, State};
 use crate::wal::ring::WalFile;
 
@@ -32,8 +37,6 @@ pub(super) fn is_busy(core: &Core, file: &WalFile) -> bool {
 
 /// Whether a full file may be promoted however many partitions share it.
 pub(super) fn may_scatter(config: &SegmentConfig, state: &State, file: &WalFile, now: Nanos) -> bool {
-    // Compaction would rewrite the file soon anyway.
-    let is_compacted = |id| state.partitions.get(id).is_some_and(|partition| partition.config.compact);
     let may_merge = config.run_bytes_min > 0;
     config.promote_partitions_max > 0
         && may_merge
@@ -41,7 +44,37 @@ pub(super) fn may_scatter(config: &SegmentConfig, state: &State, file: &WalFile,
         && file.batch_bytes >= BATCH_BYTES_MIN * file.batches
         // Each run takes memory.
         && file.batch_bytes >= config.run_bytes_min.saturating_mul(file.touched.len() as u64)
-        && !(state.partitions.has_compacted() && file.touched.iter().copied().any(is_compacted))
+        // Compaction would rewrite the file soon anyway.
+        && !(state.partitions.has_compacted() && has_much_to_compact(state, file))
+}
+
+fn has_much_to_compact(state: &State, file: &WalFile) -> bool {
+    let stride = state.wal.stride();
+    let [start, end] = [0, stride].map(|byte| WalPosition::new(file.sequence, byte, stride));
+    let partitions = file.touched.iter().filter_map(|id| state.partitions.get(*id));
+    let mut entries = partitions.filter(|it| it.config.compact).flat_map(|partition| {
+        let [from, to] = [start, end].map(|at| partition.tail.partition_point(|entry| entry.position < at));
+        partition.tail.range(from..to)
+    });
+    let bytes_max = file.batch_bytes / MINOR_ONE_IN;
+    entries.try_fold(bytes_max, |left, entry| left.checked_sub(entry.len.into())).is_none()
+}
+
+/// Whether the device can afford to copy promoted segments.
+pub(super) fn has_room_to_copy(core: &Core, state: &State) -> bool {
+    let was_busy = state.scattered.busy_at.is_some_and(|at| core.reactor.now() < at.plus_us(BUSY_FOR_US));
+    !was_busy && core.scheduler.budget().allows_copying()
+}
+
+/// Whether `run` is a minor part of a segment that was promoted less than `age_max_ms` ago, and that holds
+/// partitions which are not compacted.
+pub(super) fn is_minor_in_promoted(state: &State, run: &RunRef, age_max_ms: u64, now_ms: i64) -> bool {
+    state.segments.get(run.file).is_some_and(|segment| {
+        segment.meta.kind == SegmentKind::Promoted
+            && !segment.lifetime.is_keyed()
+            && run.bytes <= segment.kept_bytes() / MINOR_ONE_IN
+            && now_ms.abs_diff(segment.created_ms) < age_max_ms
+    })
 }
 
 /// The segments to regroup next: from the one that readers are at, or else the newest, which retention keeps
@@ -49,8 +82,7 @@ pub(super) fn may_scatter(config: &SegmentConfig, state: &State, file: &WalFile,
 pub(super) fn propose_regrouping(core: &Core, state: &State, now_ms: i64) -> Vec<FileNumber> {
     let now = core.reactor.now();
     let read = being_read(state, now).filter(|file| state.segments.is_scattered(*file));
-    let was_busy = state.scattered.busy_at.is_some_and(|at| now < at.plus_us(BUSY_FOR_US));
-    if read.is_none() && (was_busy || !core.scheduler.budget().allows_copying()) {
+    if read.is_none() && !has_room_to_copy(core, state) {
         return Vec::new();
     }
     // A merge holds them in memory, as sealing holds WAL files.

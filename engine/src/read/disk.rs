@@ -89,7 +89,7 @@ pub(super) async fn read_runs(
     target: Target,
     bounds: &Bounds,
 ) -> Result<Read, Failure> {
-    if core.state().segments.is_scattered(runs[0].file) {
+    if core.state().segments.needs_regrouping_for(&runs[0]) {
         let before = core.state_mut().scattered.last_read.replace((runs[0].file, core.reactor.now()));
         if before.is_none_or(|(file, _)| file != runs[0].file) {
             core.maintain.notify(usize::MAX);

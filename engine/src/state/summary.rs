@@ -12,6 +12,8 @@ use crate::state::lifetime::Lifetime;
 const PIECE_BYTES_MIN: u64 = 64 << 10;
 /// A rewrite for space must free one part in this many of what it copies.
 const WASTE_ONE_IN: u64 = 6;
+/// Up to one part in this many is *minor*: not worth copying the rest for.
+pub(crate) const MINOR_ONE_IN: u64 = 16;
 
 /// Coordinates a merge that has taken a segment with truncations of the segment's runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
