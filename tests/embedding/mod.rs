@@ -5,6 +5,7 @@ mod corrupt_shards;
 mod deadlines;
 mod exit;
 mod footprint;
+mod lifetimes;
 mod processes;
 mod restarts;
 mod shared;

@@ -8,6 +8,7 @@ mod damage;
 mod errors;
 mod eviction;
 mod leaks;
+mod lifetimes;
 mod links;
 mod misplaced;
 mod misreads;
