@@ -163,6 +163,7 @@ class Steps:
             self.nextest("Rust tests [optional features]", "full", "package(thalweg-bench)", optional),
             *(self.bench(name, "--rounds=1") for name in ("peers", "waiting", "raft", "kafka")),
             self.bench("side-by-side", "--duration=0.5"),
+            self.bench("latency", "--duration=0.5", "--loads=growing.20000,retaining.20000"),
         ]
         yield from (replace(each, part="features") for each in with_features)
         # CI runs it on the workspace's build, whose dependencies have more features.

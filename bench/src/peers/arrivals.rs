@@ -7,27 +7,23 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rustix::thread::set_current_timer_slack;
-use thalweg::{Config, Engine, Partition, PartitionConfig};
+use thalweg::Partition;
 
 use super::Result;
 use super::load::{Load, RECORDS, SEED, SLEEP_MIN, split_mix};
 use super::styles::batch;
-use crate::append::KEPT_BYTES;
 use crate::load::{Loaded, histogram, note};
 
-const PARTITIONS: usize = 100;
-/// The unmeasured start of a trial on a new log.
-const LEAD_IN: Duration = Duration::from_secs(1);
-
 /// The times of a Poisson process.
-fn arrivals(load: &Load, start: Instant, time: Duration) -> impl Iterator<Item = Instant> + use<> {
+fn arrivals(load: &Load, start: Instant) -> impl Iterator<Item = Instant> + use<> {
     let (per_s, mut state, mut at) = (f64::from(load.shape.per_s.unwrap_or(1)), SEED, start);
     let gaps = std::iter::repeat_with(move || {
         let uniform = (split_mix(&mut state) >> 11) as f64 / (1u64 << 53) as f64;
         at += Duration::from_secs_f64(-(1.0 - uniform).ln() / per_s);
         at
     });
-    gaps.take_while(move |due| *due < start + time)
+    let end = start + load.time;
+    gaps.take_while(move |due| *due < end)
 }
 
 fn sleep_until(due: Instant) {
@@ -38,11 +34,11 @@ fn sleep_until(due: Instant) {
 
 /// For an engine whose calls block and share one sync: a thread appends all records that have arrived as one
 /// batch. More threads would only add their wake-ups.
-pub(super) fn in_batches(load: &Load, append: impl Fn(&[&[u8]]) -> Result<()>) -> Result<Loaded> {
+pub(super) fn in_batches(load: &Load, mut append: impl FnMut(&[&[u8]]) -> Result<()>) -> Result<Loaded> {
     set_current_timer_slack(NonZeroU64::new(1))?;
     let all = Vec::from_iter((0..RECORDS).map(|nth| load.record(nth)));
     let (start, mut latency, mut records) = (Instant::now(), histogram(), 0);
-    let mut arrivals = arrivals(load, start, load.time).peekable();
+    let mut arrivals = arrivals(load, start).peekable();
     while let Some(first) = arrivals.peek() {
         sleep_until(*first);
         let now = Instant::now();
@@ -57,40 +53,28 @@ pub(super) fn in_batches(load: &Load, append: impl Fn(&[&[u8]]) -> Result<()>) -
     Ok(Loaded { records, time: start.elapsed(), latency })
 }
 
-/// Appends each record by itself to one of the partitions of a new log. A log that `retains` only its newest
-/// records is measured once it has begun to discard some, unless that takes much longer than the trial.
-pub(super) fn on_new_log(config: &Config, retains: bool, load: &Load) -> Result<Loaded> {
-    let (engine, mut partition) = (Engine::open(config.clone())?, PartitionConfig::default());
-    partition.retention.bytes_max = retains.then_some(KEPT_BYTES / PARTITIONS as u64);
-    let partitions = crate::partitions::create(&engine, PARTITIONS, partition)?;
-    let bytes_per_s = f64::from(load.shape.per_s.unwrap_or(1)) * load.shape.record_bytes as f64;
-    let filling = Duration::from_secs_f64(1.5 * KEPT_BYTES as f64 / bytes_per_s);
-    let loaded = with_tickets(&partitions, if retains { filling } else { LEAD_IN }.min(2 * load.time), load);
-    engine.close()?;
-    std::fs::remove_dir_all(&config.data_dir)?;
-    loaded
-}
-
-fn with_tickets(partitions: &[Partition], lead_in: Duration, load: &Load) -> Result<Loaded> {
+/// Appends each record by itself, the `nth` to `partition(nth)`.
+pub(super) fn with_tickets<'a>(
+    load: &Load,
+    partition: impl Fn(usize) -> &'a Partition + Send,
+) -> Result<Loaded> {
     set_current_timer_slack(NonZeroU64::new(1))?;
     let (start, (sender, receiver)) = (Instant::now(), channel());
     thread::scope(|scope| {
         scope.spawn(move || {
-            let due = arrivals(load, start, lead_in + load.time).enumerate();
+            let due = arrivals(load, start).enumerate();
             // An error means that the receiver has failed.
-            due.take_while(|_| !load.is_overdue(start + lead_in)).try_for_each(|(nth, due)| {
+            due.take_while(|_| !load.is_overdue(start)).try_for_each(|(nth, due)| {
                 sleep_until(due);
-                sender.send((due, partitions[nth % partitions.len()].append(batch(&[load.record(nth)])))).ok()
+                sender.send((due, partition(nth).append(batch(&[load.record(nth)])))).ok()
             })
         });
         let mut latency = histogram();
         for (due, ticket) in receiver {
             ticket.wait()?;
-            if due >= start + lead_in {
-                note(&mut latency, due.elapsed());
-            }
+            note(&mut latency, due.elapsed());
         }
-        Ok(Loaded { records: latency.len(), time: (start + lead_in).elapsed(), latency })
+        Ok(Loaded { records: latency.len(), time: start.elapsed(), latency })
     })
 }
 
@@ -102,7 +86,7 @@ mod tests {
     #[test]
     fn arrivals_have_the_rate_and_exponential_gaps() {
         let load = Load::new(Shape::random(1000), Duration::from_secs(10));
-        let times = Vec::from_iter(arrivals(&load, Instant::now(), load.time));
+        let times = Vec::from_iter(arrivals(&load, Instant::now()));
         let long_gaps = times.windows(2).filter(|two| two[1] - two[0] > Duration::from_millis(1)).count();
         assert!(times.len().abs_diff(10_000) < 300, "{} arrivals", times.len());
         // One gap in e exceeds the mean.

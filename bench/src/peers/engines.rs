@@ -34,13 +34,11 @@ impl PeerSet {
         record_bytes: usize,
     ) -> Result<Vec<Box<dyn Peer>>> {
         use super::raft_engine::RaftEngine;
+        let record_bytes = record_bytes.max(RECORD_BYTES);
         let mut peers: Vec<Box<dyn Peer>> = vec![
-            Box::new(super::okaywal::OkayWal::retaining(dir, KEPT_BYTES)?),
-            Box::new(RaftEngine::retaining(dir, KEPT_BYTES, record_bytes.max(RECORD_BYTES))?),
+            Box::new(warm_up(bench, super::okaywal::OkayWal::retaining(dir, KEPT_BYTES)?)?),
+            Box::new(warm_up(bench, RaftEngine::retaining(dir, KEPT_BYTES, record_bytes)?)?),
         ];
-        for peer in &peers {
-            maintained(peer.as_ref(), || fill(bench, |records| peer.append_batch(0, records)))?;
-        }
         if self >= PeerSet::Logs {
             peers.push(Box::new(RaftEngine::open(dir)?));
         }
@@ -65,6 +63,13 @@ pub(super) fn fill(bench: &Bench<'_>, append: impl Fn(&[&[u8]]) -> Result<()>) -
     let records = Vec::from_iter((0..LARGE_BATCH).map(|nth| load.record(nth)));
     let batches = bench.if_quick(0, WARM_UP_BYTES / (LARGE_BATCH * RECORD_BYTES) as u64);
     (0..batches).try_for_each(|_| append(&records))
+}
+
+/// Fills a peer that discards old records, until it reuses its files.
+#[cfg(feature = "peers")]
+pub(super) fn warm_up<P: Peer>(bench: &Bench<'_>, peer: P) -> Result<P> {
+    maintained(&peer, || fill(bench, |records| peer.append_batch(0, records)))?;
+    Ok(peer)
 }
 
 /// Runs `load` while another thread discards the peer's old records.

@@ -49,6 +49,7 @@ pub(super) enum Metric {
     P99,
     P999,
     P9999,
+    Longest,
     Steal,
     Cpu,
     Cores,
@@ -73,6 +74,7 @@ impl Metric {
             Metric::P99 => ("p99", "p99", Unit::Us),
             Metric::P999 => ("p999", "p99.9", Unit::Us),
             Metric::P9999 => ("p9999", "p99.99 of all trials", Unit::Us),
+            Metric::Longest => ("longest", "longest append", Unit::Us),
             Metric::Steal => ("steal", "steal time", Unit::CorePercent),
             Metric::Cpu => ("cpu", "CPU per record", Unit::Ns),
             Metric::Cores => ("cores", "CPU", Unit::CorePercent),
@@ -104,6 +106,7 @@ impl Metric {
             Metric::P99 => row.each(|trial| trial.p99_us),
             Metric::P999 => row.each(|trial| trial.p999_us),
             Metric::P9999 => vec![row.latency.value_at_quantile(0.9999) as f64 / 1000.0],
+            Metric::Longest => row.each(|trial| trial.longest_us),
             Metric::Steal => row.each(|trial| trial.stolen_percent),
             Metric::Cpu => vec![row.total(|trial| trial.cpu_ns) / records],
             Metric::Cores => row.each(|it| it.cpu_ns as f64 / it.records as f64 * it.records_per_s / 1e7),
@@ -157,7 +160,7 @@ pub(super) fn report(bench: &Bench<'_>, preset: &Preset, case: &Case, rows: Vec<
     }
 }
 
-/// Adds a load to the plots of the preset `name`, whose loads all have the same subjects.
+/// Adds a load to the plots of the preset `name`, whose plotted loads all have the same subjects.
 fn plot(report: &mut Report, name: &str, shape: Shape, rows: &[Row]) {
     let bytes = shape.record_bytes;
     let sweep = |id, what, x: &str, y: &str| Sweep { id, what, x: x.into(), y: y.into(), lines: Vec::new() };

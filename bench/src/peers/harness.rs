@@ -1,4 +1,4 @@
-//! Runs a preset. Each engine has one log, which stays open for all loads.
+//! Runs a preset. For callers that wait, each engine has one log, which stays open for all loads.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::load::{Load, WRITERS};
 use super::presets::{Case, Preset, Subjects};
 use super::styles::{Style, append_blocking};
 use super::trials::{settle, trials};
-use super::{Peer, Result, Subject, arrivals, figures, raft, subject};
+use super::{Peer, Result, Subject, figures, latency, raft, subject};
 use crate::append::kept;
 use crate::bench::Bench;
 
@@ -26,16 +26,23 @@ pub struct Selection {
     pub threads: Vec<usize>,
     /// The size of its records. None for 1 KiB.
     pub record_bytes: Option<usize>,
+    /// The engines that the `latency` benchmark measures. Empty for all.
+    #[doc(hidden)]
+    pub engines: Vec<String>,
 }
 
 impl Selection {
-    /// Checks the numbers.
+    /// Checks the numbers and the engines.
     ///
     /// # Errors
-    /// One of them is out of range.
+    /// A number is out of range, or this build lacks an engine.
     pub fn validate(&self) -> Result<()> {
         if let Some(count) = self.threads.iter().find(|count| !(1..=WRITERS).contains(count)) {
             return Err(format!("--threads={count}: must be 1 to {WRITERS}").into());
+        }
+        if let Some(name) = self.engines.iter().find(|name| !latency::ENGINES.contains(&name.as_str())) {
+            let known = latency::ENGINES.join(", ");
+            return Err(format!("--engines: this build has no engine {name:?}; it has {known}").into());
         }
         match self.record_bytes.filter(|bytes| !(1..=RECORD_BYTES_MAX).contains(bytes)) {
             Some(bytes) => Err(format!("--record-bytes={bytes}: must be 1 to {RECORD_BYTES_MAX}").into()),
@@ -54,7 +61,7 @@ impl Selection {
     }
 }
 
-/// Runs each selected load in trials of `time`, in which the engines take turns.
+/// Runs each selected load in trials of `time`.
 pub(crate) fn compare(
     bench: &Bench<'_>,
     preset: &Preset,
@@ -67,6 +74,11 @@ pub(crate) fn compare(
         match &case.subjects {
             Subjects::WithPeers(styles) | Subjects::Alone(styles) => appends.push((case, &styles[..])),
             Subjects::Raft { groups } => saves.push((case, *groups)),
+            Subjects::Arrivals(scenario) => {
+                let load = Load::new(case.shape, time);
+                let rows = latency::measure(bench, &case.what, *scenario, &selection.engines, load)?;
+                figures::report(bench, preset, case, rows);
+            }
         }
     }
     compare_appends(bench, preset, &appends, time)?;
@@ -118,10 +130,5 @@ fn on_threads(peer: &dyn Peer) -> Box<dyn Subject + '_> {
         [record] => peer.append(writer, record),
         _ => peer.append_batch(writer, records),
     };
-    subject(peer.about(), move |load| {
-        maintained(peer, || match load.shape.is_random {
-            true => arrivals::in_batches(load, |records| append(0, records)),
-            false => load.on_threads(append),
-        })
-    })
+    subject(peer.about(), move |load| maintained(peer, || load.on_threads(append)))
 }

@@ -18,6 +18,7 @@ mod figures;
 mod fjall;
 mod footprint;
 mod harness;
+mod latency;
 mod load;
 #[cfg(feature = "peers")]
 mod okaywal;

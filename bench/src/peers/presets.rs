@@ -4,6 +4,7 @@ use super::Selection;
 use super::accepted::Stage;
 use super::engines::PeerSet;
 use super::figures::Metric::{self, *};
+use super::latency::Scenario::{self, *};
 use super::load::{BATCH_RECORDS, RECORD_BYTES, Shape, WRITERS};
 use super::styles::Style::{self, *};
 use crate::floor::FloorKind;
@@ -41,6 +42,8 @@ pub(super) enum Subjects {
     Alone(Vec<Style>),
     /// Each engine's Raft storage.
     Raft { groups: usize },
+    /// Logs that are opened for this load of random arrivals.
+    Arrivals(Scenario),
 }
 
 impl Case {
@@ -141,17 +144,21 @@ impl Preset {
 
     /// Latency against the offered load, with and without io_uring.
     pub(crate) fn latency() -> Preset {
-        let case = |name, per_s, retains| Case {
-            is_plotted: true,
-            ..Case::new(
-                format!("{name}.{per_s}"),
-                Shape::random(per_s),
-                &[Arrivals { retains }, ArrivalsWithoutRing { retains }],
-            )
+        let case = |scenario: Scenario, per_s: u32| {
+            let ((name, words), shape) = (scenario.words(), Shape::random(per_s));
+            Case {
+                what: format!("{shape}, {words}"),
+                subjects: Subjects::Arrivals(scenario),
+                is_plotted: scenario == Growing,
+                ..Case::new(format!("{name}.{per_s}"), shape, &[])
+            }
         };
-        let growing = [1000, 5000, 20_000, 30_000].map(|per_s| case("growing", per_s, false));
-        let cases = growing.into_iter().chain([case("retaining", 50_000, true)]).collect();
-        Preset { name: "latency", peers: PeerSet::Fastest, metrics: &[Rate, P50, P99, P999, Steal], cases }
+        let growing = [1000, 5000, 20_000, 30_000].map(|per_s| case(Growing, per_s));
+        let retaining = [20_000, 50_000].map(|per_s| case(Retaining, per_s));
+        let own = [case(Mixed, 50_000), case(Prepared, 30_000)];
+        let cases = growing.into_iter().chain(retaining).chain(own).collect();
+        let metrics = &[Rate, P50, P99, P999, Longest, Steal];
+        Preset { name: "latency", peers: PeerSet::Fastest, metrics, cases }
     }
 
     /// Each number of threads or tokio tasks, with and without a tailing reader, at full speed and paced.

@@ -84,6 +84,16 @@ impl RaftEngine {
         RaftEngine::with(Files::Growing, Files::Growing.config(&dir.join("raft-engine-default"), 0), u64::MAX)
     }
 
+    /// Keeps all records, without compression. It prefills only when it opens, so a log that has grown for a
+    /// while has no prefilled files.
+    pub(super) fn keeping(dir: &Path) -> Result<RaftEngine> {
+        let config = Config {
+            batch_compression_threshold: ReadableSize(0),
+            ..Files::Growing.config(&dir.join("raft-engine-keeping"), 0)
+        };
+        RaftEngine::with(Files::Growing, config, u64::MAX)
+    }
+
     /// Keeps the newest `bytes` of records, in prefilled and recycled files, without compression.
     pub(super) fn retaining(dir: &Path, bytes: u64, record_bytes: usize) -> Result<RaftEngine> {
         let config = Config {

@@ -3,12 +3,12 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use thalweg::config::BackendSetting;
 use thalweg::{Batch, Config, Engine, OwnedShard, Partition, PartitionConfig, Record};
 
 use super::accepted::Stage;
+use super::engines::fill;
 use super::load::Load;
-use super::{About, Result, Subject, arrivals, subject, tailing, tasks};
+use super::{About, Result, Subject, subject, tailing, tasks};
 use crate::append::{KEPT_BYTES, kept};
 use crate::bench::{Bench, await_regrouping};
 use crate::floor::{Floor, FloorKind};
@@ -37,14 +37,6 @@ pub(super) enum Style {
     Spread,
     /// The same with 100.
     SpreadOver100,
-    /// Random arrivals get a ticket each, on a new log for each trial.
-    Arrivals {
-        retains: bool,
-    },
-    /// The same on the blocking backend.
-    ArrivalsWithoutRing {
-        retains: bool,
-    },
     /// One stage of appends with `Ack::Accepted`.
     Accepted(Stage),
     /// One write at a time, which has the records of all callers.
@@ -81,17 +73,6 @@ impl Style {
             Style::Turn => turn(bench.config(&format!("{scratch}/turn")))?,
             Style::Spread => Spread::open(bench, scratch, own("thalweg 1000 partitions"), 1000)?,
             Style::SpreadOver100 => Spread::open(bench, scratch, own("thalweg 100 partitions"), 100)?,
-            Style::Arrivals { retains } => {
-                let config = bench.config(&format!("{scratch}/arrivals"));
-                subject(About::THALWEG, move |load| arrivals::on_new_log(&config, retains, load))
-            }
-            Style::ArrivalsWithoutRing { retains } => {
-                let mut config = bench.config(&format!("{scratch}/arrivals"));
-                config.threads.backend = BackendSetting::Blocking;
-                subject(own("thalweg without io_uring"), move |load| {
-                    arrivals::on_new_log(&config, retains, load)
-                })
-            }
             Style::Accepted(stage) => stage.open(bench, log, scratch)?,
             Style::Device(kind) => device(Floor::open(&bench.dir.join(scratch))?, kind),
         })
@@ -145,6 +126,8 @@ fn device(mut floor: Floor, kind: FloorKind) -> Box<dyn Subject> {
 
 struct Spread {
     about: About,
+    /// The records so far, which go to each partition in turn.
+    next: AtomicUsize,
     partitions: Vec<Partition>,
     engine: Engine,
 }
@@ -154,7 +137,17 @@ impl Spread {
         let (engine, mut config) =
             (bench.engine(&format!("{scratch}/spread"), |_| {})?, PartitionConfig::default());
         config.retention.bytes_max = Some(KEPT_BYTES / count as u64);
-        Ok(Box::new(Spread { about, partitions: crate::partitions::create(&engine, count, config)?, engine }))
+        let partitions = crate::partitions::create(&engine, count, config)?;
+        let spread = Spread { about, next: AtomicUsize::new(0), partitions, engine };
+        fill(bench, |records| spread.append(records))?;
+        Ok(Box::new(spread))
+    }
+
+    fn append(&self, records: &[&[u8]]) -> Result<()> {
+        let targets = (self.next.fetch_add(records.len(), Ordering::Relaxed)..)
+            .map(|nth| &self.partitions[nth % self.partitions.len()]);
+        let results = self.engine.log().append_many_blocking(targets.zip(records.iter().copied()));
+        Ok(results.into_iter().try_for_each(|result| result.map(drop))?)
     }
 }
 
@@ -164,13 +157,7 @@ impl Subject for Spread {
     }
 
     fn run(&mut self, load: &Load) -> Result<Loaded> {
-        let (next, log, partitions) = (AtomicUsize::new(0), self.engine.log(), &self.partitions);
-        load.on_threads(|_, records| {
-            let targets = (next.fetch_add(records.len(), Ordering::Relaxed)..)
-                .map(|nth| &partitions[nth % partitions.len()]);
-            let results = log.append_many_blocking(targets.zip(records.iter().copied()));
-            Ok(results.into_iter().try_for_each(|result| result.map(drop))?)
-        })
+        load.on_threads(|_, records| self.append(records))
     }
 
     fn rest(&self, after: Duration) -> Result<()> {

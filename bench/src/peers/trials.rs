@@ -25,6 +25,7 @@ pub(super) struct Measured {
     pub p50_us: f64,
     pub p99_us: f64,
     pub p999_us: f64,
+    pub longest_us: f64,
     /// Of the time, taken by the hypervisor.
     pub stolen_percent: f64,
     /// Until the device was quiet, as is the next: bytes written and flushes, where they are counted.
@@ -83,10 +84,12 @@ pub(super) fn trials(
 }
 
 fn measure(bench: &Bench<'_>, subject: &mut dyn Subject, load: &Load, row: &mut Row) -> Result<()> {
-    if let Some(device) = Device::start(&bench.dir) {
+    // The trials of random arrivals follow each other without a pause.
+    let watch_device = || if load.shape.is_random { None } else { Device::start(&bench.dir) };
+    if let Some(device) = watch_device() {
         device.wait_until_quiet();
     }
-    let (device, cpu) = (Device::start(&bench.dir), Cpu::start());
+    let (device, cpu) = (watch_device(), Cpu::start());
     let stolen_before = stolen_s();
     let loaded = subject.run(load)?;
     let stolen_percent = 100.0 * (stolen_s() - stolen_before) / loaded.time.as_secs_f64();
@@ -103,6 +106,7 @@ fn measure(bench: &Bench<'_>, subject: &mut dyn Subject, load: &Load, row: &mut 
         p50_us: quantile_us(0.5),
         p99_us: quantile_us(0.99),
         p999_us: quantile_us(0.999),
+        longest_us: quantile_us(1.0),
         stolen_percent,
         device,
         cpu_ns: cpu.own_ns(),

@@ -68,6 +68,10 @@ pub(crate) struct BenchArgs {
     /// burst,raft
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "all")]
     loads: Vec<String>,
+    /// For `latency`: measure only these of thalweg, thalweg_without_io_uring, bare_log, okaywal and
+    /// raft-engine
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    engines: Vec<String>,
     /// For `threads`: the numbers of callers [default: 1,2,4,8,16,32,64]
     #[arg(long, value_name = "COUNTS", value_delimiter = ',', value_parser = number::count::<usize>)]
     threads: Vec<usize>,
@@ -216,6 +220,9 @@ fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
     if (!args.threads.is_empty() || args.record_bytes.is_some()) && !args.what.contains(&Task::Threads) {
         bail!("--threads and --record-bytes apply only to `threads`");
     }
+    if !args.engines.is_empty() && !args.what.contains(&Task::Latency) {
+        bail!("--engines applies only to `latency`");
+    }
     let mut loads = suite::Loads::default();
     loads.duration = load_duration(args)?;
     if !args.all {
@@ -223,6 +230,7 @@ fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
         loads.sustained_trials = args.rounds;
     }
     loads.selection.loads.clone_from(&args.loads);
+    loads.selection.engines.clone_from(&args.engines);
     loads.selection.threads.clone_from(&args.threads);
     loads.selection.record_bytes = args.record_bytes;
     loads.selection.validate().map_err(|error| anyhow!(error))?;

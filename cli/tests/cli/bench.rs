@@ -77,11 +77,31 @@ fn latency_is_plotted_against_the_offered_load() {
 }
 
 #[test]
+fn latency_measures_only_the_chosen_engines() {
+    let chosen = "--loads mixed,prepared --engines bare_log,thalweg";
+    let report = Home::new().run(&format!("bench latency --quick {chosen} --duration 0.1 --json")).json();
+    let figures = report[0]["figures"].as_array().unwrap();
+    let longest = figures.iter().filter(|figure| figure["id"].as_str().unwrap().ends_with(".longest"));
+    let measured = longest.filter(|figure| figure["rounds"][0].as_f64() > Some(0.0));
+    assert_eq!(
+        Vec::from_iter(measured.map(|figure| figure["id"].as_str().unwrap())),
+        [
+            "latency.mixed.50000.thalweg.longest",
+            "latency.mixed.50000.bare_log.longest",
+            "latency.prepared.30000.thalweg.longest",
+            "latency.prepared.30000.bare_log.longest",
+        ]
+    );
+}
+
+#[test]
 fn invalid_arguments_are_refused() {
     let home = Home::new();
     home.run("bench threads --threads 2,65").fails(2, &["--threads=65", "1 to 64"]);
     home.run("bench threads --record-bytes 0").fails(2, &["--record-bytes=0", "1 to 524288"]);
     home.run("bench tail --loads one").fails(2, &["--loads applies only"]);
+    home.run("bench tail --engines thalweg").fails(2, &["--engines applies only"]);
+    home.run("bench latency --engines sled").fails(2, &["no engine \"sled\"", "bare_log"]);
     home.run("bench append --on nowhere").fails(2, &["--on=nowhere", "no such directory"]);
     home.run("bench append --rounds 0").fails(2, &["--rounds=0", "--rounds must be at least 1"]);
     home.run("bench sustained --duration 0").fails(2, &["--duration=0", "0.1 to 3600"]);

@@ -81,7 +81,8 @@ impl Setup {
         match self.kind {
             Kind::Thalweg => {
                 let store = Store::open(&self.config, groups)?;
-                // It prepares its spare WAL file before the load, as raft-engine prefills its files.
+                // It writes its WAL files before the load, as raft-engine prefills its files.
+                store.prepare()?;
                 store.settle(std::time::Duration::ZERO)?;
                 Ok(Box::new(Writers::new(about, store, groups)))
             }

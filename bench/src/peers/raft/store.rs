@@ -38,6 +38,11 @@ impl Store {
         Ok(Store { groups, engine })
     }
 
+    pub(super) fn prepare(&self) -> Result<()> {
+        self.engine.prepare().wait()?;
+        Ok(())
+    }
+
     /// Gives each new group `entries_each` committed entries.
     pub(super) fn fill(&self, entries_each: u64) -> Result<()> {
         let load = Load::idle();
