@@ -136,6 +136,7 @@ pub use mailbox::feed::FeedItem;
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 #[doc(hidden)]
 pub use mailbox::hold::{RetentionHold, RetentionHolds};
+pub use mailbox::prepare::PrepareError;
 pub use mailbox::priority::Priority;
 pub use mailbox::progress::ShardProgress;
 pub use mailbox::query::PartitionInfo;

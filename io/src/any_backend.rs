@@ -90,6 +90,7 @@ forward! {
         fn register(region: &Arc<Region>);
         fn register_on_use(region: &Arc<Region>);
         fn prefault_aside(region: &Arc<Region>, bytes: Range<usize>);
+        fn keep_commit_threads(count: usize);
         fn random() -> u64;
     }
 }

@@ -336,6 +336,13 @@ pub trait Backend: 'static {
         let _ = (region, bytes);
     }
 
+    /// If the backend makes durable writes on threads of its own: starts `count` of them, which never end
+    /// for being idle.
+    #[doc(hidden)]
+    fn keep_commit_threads(&mut self, count: usize) {
+        let _ = count;
+    }
+
     /// Operations submitted and not yet reaped.
     fn in_flight(&self) -> usize;
 

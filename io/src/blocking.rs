@@ -187,6 +187,12 @@ impl Backend for BlockingBackend {
         }
     }
 
+    fn keep_commit_threads(&mut self, count: usize) {
+        if self.own_jobs.is_none() {
+            self.commits.keep(count);
+        }
+    }
+
     fn in_flight(&self) -> usize {
         self.in_flight
     }

@@ -6,6 +6,7 @@ mod deadlines;
 mod exit;
 mod footprint;
 mod lifetimes;
+mod preparing;
 mod processes;
 mod restarts;
 mod shared;

@@ -133,6 +133,7 @@ impl Engine {
         #[cfg(feature = "planted")]
         if let Some(process) = Process::current() {
             let (log, reports) = super::simulated::open(&process, Process::memory(), config)?;
+            log.inner.in_memory.get_or_init(|| ());
             return Ok(Engine::without_device(log, Vec::new(), reports));
         }
         let config = Arc::new(config);
@@ -142,6 +143,7 @@ impl Engine {
         let thread = spawned.map_err(|source| OpenError::Io { path: config.data_dir.clone(), source })?;
         let opened = reported.recv().map_err(|_| OpenError::Thread { shard: ShardId(0) })??;
         let log = make_log(&config, std::slice::from_ref(&opened), next_atomic(&[]))?;
+        log.inner.in_memory.get_or_init(|| ());
         Ok(Engine::without_device(log, vec![thread], vec![opened.report]))
     }
 

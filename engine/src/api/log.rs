@@ -59,6 +59,8 @@ pub(super) struct Inner {
     pub cores: OnceLock<Vec<usize>>,
     /// What its default settings are fitted to, under a memory limit.
     pub memory: OnceLock<Memory>,
+    /// Set if its files are in memory.
+    pub in_memory: OnceLock<()>,
 }
 
 /// The result of an atomic append: the offsets of each batch, in the order given.
@@ -89,6 +91,7 @@ impl Log {
             sharing: OnceLock::new(),
             cores: OnceLock::new(),
             memory: OnceLock::new(),
+            in_memory: OnceLock::new(),
         };
         Log { inner: Arc::new(ProcessLocal::new(inner)) }
     }
@@ -147,6 +150,7 @@ impl Log {
     /// Faults in all of each shard's tail cache, and registers it with io_uring. Otherwise the cache grows
     /// with the log, and a commit now and then waits for the kernel to clear a page. Call it before the first
     /// append, because it blocks each shard for a while. Each ticket resolves to none if its shard has ended.
+    /// [`prepare`](Self::prepare) does this too, and writes the WAL files.
     pub fn prefault_cache(&self) -> Vec<Ticket<Option<()>>> {
         let prefault = |link: &ShardLink| Ticket::query(&link.mailbox, QueryRequest::Prefault);
         self.inner.links.iter().map(prefault).collect()

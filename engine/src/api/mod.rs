@@ -18,6 +18,7 @@ mod many;
 pub(crate) mod memory;
 pub(crate) mod owned;
 pub(crate) mod partition;
+mod prepare;
 pub(crate) mod prepared;
 pub(crate) mod reader;
 pub(crate) mod replica;

@@ -13,6 +13,7 @@ pub(crate) mod fetch;
 pub(crate) mod forecast;
 pub(crate) mod hold;
 pub(crate) mod loss;
+pub(crate) mod prepare;
 pub(crate) mod priority;
 pub(crate) mod progress;
 pub(crate) mod query;

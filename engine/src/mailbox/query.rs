@@ -7,8 +7,10 @@ use serde::Serialize;
 use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
+use crate::mailbox::append::AppendError;
 use crate::mailbox::backup::{Pins, ShardImage};
 use crate::mailbox::feed::FeedSender;
+use crate::mailbox::prepare::PrepareReply;
 use crate::mailbox::remote::{RemoteRange, UploadBacklog};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::watermarks::Watermarks;
@@ -40,6 +42,7 @@ pub(crate) enum QueryRequest {
     Feed(FeedSender, Arc<Slot<Option<()>>>),
     /// Faults the tail cache in.
     Prefault(Arc<Slot<Option<()>>>),
+    Prepare(Arc<PrepareReply>),
     Share(Box<thalweg_io::shared::RingWriter>),
 }
 
@@ -65,10 +68,11 @@ impl QueryRequest {
                 | QueryRequest::Check(..)
                 | QueryRequest::HighWatermark(..)
                 | QueryRequest::Prefault(_)
+                | QueryRequest::Prepare(_)
         )
     }
 
-    pub(crate) fn refuse(self) {
+    pub(crate) fn refuse(self, error: AppendError) {
         match self {
             QueryRequest::Describe(_, slot) => slot.fill(None),
             QueryRequest::Watermarks(_, slot) => slot.fill(None),
@@ -83,6 +87,7 @@ impl QueryRequest {
             QueryRequest::Image(_, slot) => slot.fill(None),
             QueryRequest::HighWatermark(_, _, slot) => slot.fill(None),
             QueryRequest::Feed(_, slot) | QueryRequest::Prefault(slot) => slot.fill(None),
+            QueryRequest::Prepare(reply) => reply.respond(Err(error.into())),
             QueryRequest::Share(_) => {}
         }
     }

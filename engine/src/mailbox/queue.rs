@@ -41,7 +41,7 @@ impl Request {
             Request::Control(request) => drop(Arrival::Control(request).refuse(error)),
             Request::Write(request) => drop(Arrival::Write(request).refuse(error)),
             Request::Fetch(request) => request.refuse(&error),
-            Request::Query(request) => request.refuse(),
+            Request::Query(request) => request.refuse(error),
         }
     }
 }

@@ -20,6 +20,7 @@ mod copy;
 mod dirty;
 mod due;
 pub(crate) mod expire;
+pub(crate) mod full_ring;
 mod input;
 mod keys;
 mod layout;
@@ -50,6 +51,7 @@ use std::rc::Rc;
 
 use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
+use crate::maintain::full_ring::add_extra_file;
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
 use crate::maintain::remove::{remove_left_over, remove_replaced, remove_unpinned};
@@ -221,6 +223,7 @@ async fn keep_spares(core: Rc<Core>) {
                 Ok(()) => prepare_spare(&core).await,
                 Err(error) => Err(error.into()),
             },
+            Some(Spare::Extra) => add_extra_file(&core).await,
             Some(Spare::Retired(number)) => remove_spare(&core, number).await,
             None => {
                 // The ring needs no new file, perhaps because sealing has freed one.

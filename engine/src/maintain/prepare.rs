@@ -3,7 +3,7 @@
 //! A commit into blocks that were never written also waits for the file system's journal, and takes up to
 //! four times as long. So the WAL *recycles* a dead segment if there is one, and otherwise *prewrites* a new
 //! file with zeros, as fast as commits will need it and the device's budget allows. Appends never wait for
-//! the zeros, because the space is reserved.
+//! the zeros, because the space is reserved. Large commits and a log that grows flat out get none.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,12 +13,13 @@ use thalweg_io::{AlignedBuf, Durability, FileId, Op, OpenMode, Reply};
 
 use crate::ids::FileNumber;
 use crate::maintain::MaintainError;
+use crate::maintain::full_ring::{fail_preparation, wants_extra_file};
 use crate::maintain::remove::remove_file;
 use crate::maintain::seal::{close_later, request_roll_by_age};
 use crate::maintain::space::Space;
 use crate::manifest::Change;
 use crate::planted::{Planted, planted};
-use crate::scheduler::{Class, REQUEST_BYTES_MAX, Scheduler};
+use crate::scheduler::{Class, Estimate, REQUEST_BYTES_MAX, Scheduler};
 use crate::state::{Core, SegmentState, StateCell};
 use crate::wal::ring::{Filling, SpareFile};
 
@@ -97,6 +98,8 @@ pub(super) enum Spare {
     Unfilled(SpareFile),
     /// Create a new file.
     New,
+    /// Create a new file that only a [prepared](crate::Log::prepare) log keeps.
+    Extra,
     /// Remove a spare file that is retiring, before anything else.
     Retired(FileNumber),
 }
@@ -107,12 +110,34 @@ const RECYCLED_SPARES_MAX: usize = 3;
 /// A dead segment waits at most this long for the ring to have room for it, ms.
 const DEAD_WAIT_MS: u64 = 10_000;
 
-/// Whether zero-filling is worthwhile: the I/O budget allows it, and writing a commit's bytes twice costs
-/// less than the file system journal writes that this saves.
+/// A shard that appends more per second needs throughput, which writing each byte twice would halve.
+const PREWRITTEN_BYTES_PER_S_MAX: u64 = 200_000_000;
+
+/// A commit of batches of this size is large on any device.
+const LARGE_BATCH_BYTES: u64 = 128 << 10;
+
+/// The size from which commits gain less by prewritten blocks than the zeros cost. The gain is a few writes
+/// to the file system's journal, so it grows with the device's latency.
+fn large_commit_bytes(core: &Core, estimate: &Estimate) -> u64 {
+    let batch_bytes = core.state().wal.active.as_ref().map_or(0, |it| it.batch_bytes / it.batches.max(1));
+    // Commits into unwritten blocks take up to four times as long, and so gather four times as many batches.
+    // That must not make a load of moderate rate look large, or it would never get written blocks again.
+    let by_rate = (4 * PREWRITTEN_BYTES_PER_S_MAX).saturating_mul(estimate.latency_min_ns) / 1_000_000_000;
+    let most = match batch_bytes >= LARGE_BATCH_BYTES {
+        true => LARGE_BATCH_BYTES,
+        false => u64::from(core.config.group.bytes_max) / 2,
+    };
+    by_rate.min(2 * estimate.bytes_per_latency()).min(most).max(core.config.large_commit_bytes())
+}
+
+/// Whether to write zeros: a program waits for them, or the I/O budget allows it, the commits are small and
+/// their rate is moderate.
 fn should_prewrite(core: &Core) -> bool {
-    let budget = core.scheduler.budget();
-    let large_bytes = core.config.large_commit_bytes().max(2 * budget.estimate.bytes_per_latency());
-    budget.allows_prewriting() && core.scheduler.commit_bytes() < large_bytes
+    let (scheduler, budget) = (&core.scheduler, core.scheduler.budget());
+    core.state().preparation.is_running()
+        || budget.allows_prewriting()
+            && scheduler.commit_bytes() < large_commit_bytes(core, &budget.estimate)
+            && scheduler.appended_bytes_per_s() < PREWRITTEN_BYTES_PER_S_MAX
 }
 
 /// Whether commits should leave the active file for a spare that has more written blocks.
@@ -127,7 +152,9 @@ pub(crate) fn should_roll_early(core: &Core) -> bool {
 /// Whether to write more zeros now. The WAL can't use a file while a write of zeros to it is in flight.
 fn may_fill(core: &Core) -> bool {
     let is_wanted = core.scheduler.backpressure.lacks_spare() || core.state().roll_wanted;
-    should_prewrite(core) && !is_wanted && !should_roll_early(core)
+    // Only a commit rolls early, so on an idle shard a preparation would wait for that in vain.
+    let yields = !core.state().preparation.is_running() && should_roll_early(core);
+    should_prewrite(core) && !is_wanted && !yields
 }
 
 /// The next step for the spare files, if the ring needs one.
@@ -147,7 +174,10 @@ pub(super) fn wanted_spare(core: &Core) -> Option<Spare> {
     }
     // Keep a second spare while the WAL fills quickly.
     let wanted = 1 + usize::from(!should_prewrite(core) || !state.wal.full.is_empty());
-    if state.wal.spares.len() < wanted { Some(Spare::New) } else { unfilled }
+    if state.wal.spares.len() < wanted {
+        return Some(Spare::New);
+    }
+    unfilled.or_else(|| wants_extra_file(core).then_some(Spare::Extra))
 }
 
 /// Whether the ring has room for a dead promoted segment.
@@ -194,7 +224,8 @@ pub(crate) async fn prepare_spare(core: &Rc<Core>) -> Result<(), MaintainError> 
 pub(super) async fn fill_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), MaintainError> {
     let number = spare.number;
     core.state_mut().wal.filling = Some(Filling { number, writing: false, wanted: false });
-    let written = write_zeros(core, spare).await;
+    let written = write_zeros(core, spare).await.map_err(MaintainError::from);
+    let written = written.inspect_err(|error| fail_preparation(core, error));
     let ours = core.state().wal.is_filling(number);
     if ours {
         core.state_mut().wal.filling = None;
@@ -204,7 +235,7 @@ pub(super) async fn fill_spare(core: &Rc<Core>, spare: SpareFile) -> Result<(), 
     }
     // A roll may have been postponed while this file was being written.
     request_roll_by_age(core);
-    Ok(written?)
+    written
 }
 
 /// Removes a spare if the ring is over its size limit, as it can be after recovery.

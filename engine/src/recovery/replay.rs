@@ -22,6 +22,7 @@ use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::Failures;
 use crate::state::partitions::Partitions;
+use crate::state::preparation::Preparation;
 use crate::state::removal::Indexes;
 use crate::state::replica::ReplicaState;
 use crate::state::scattered::Scattered;
@@ -221,6 +222,7 @@ pub(super) fn empty_state(
             durable: GroupNumber(manifest.floor_group.0.saturating_sub(1)),
         },
         cache: TailCache::new(region),
+        preparation: Preparation::default(),
         arrivals: VecDeque::new(),
         arrival_bytes: 0,
         may_have_accepted: false,

@@ -10,6 +10,7 @@ use super::backpressure::Backpressure;
 use super::budget::Budget;
 use super::device::{Device, Reservation};
 use super::estimator::{Completed, Estimate, Origin, Stated};
+use super::load::Load;
 use super::policy::{Class, IoPolicy, PERCENT_MIN, REQUEST_BYTES_MAX, SharedPolicy};
 
 /// The most requests of one class that a shard has in flight.
@@ -47,8 +48,7 @@ pub(crate) struct Scheduler {
     estimate: Cell<Estimate>,
     prewrite_pace: Cell<f64>,
     queues: [Queue; Class::ALL.len()],
-    /// The smoothed size of a commit's write, bytes.
-    commit_bytes: Cell<u64>,
+    load: Cell<Load>,
     pub backpressure: Backpressure,
     pub reservation: Reservation,
     /// Held while a file is renamed and its directory synced.
@@ -109,7 +109,7 @@ impl Scheduler {
             device,
             policy,
             limits,
-            commit_bytes: Cell::new(0),
+            load: Cell::default(),
             queues: Default::default(),
             backpressure: Backpressure::default(),
             naming: async_lock::Mutex::new(()),
@@ -129,7 +129,7 @@ impl Scheduler {
     pub(crate) fn commit_started(&self, now: Nanos, batch_bytes: u64, wal_bytes: u64) {
         self.device.commit_started(now, batch_bytes, wal_bytes);
         self.backpressure.commit_started(now, wal_bytes);
-        self.commit_bytes.update(|smoothed| smoothed - smoothed / 16 + wal_bytes / 16);
+        self.load.update(|load| load.with_commit(now, batch_bytes, wal_bytes));
         priority::ask_for_way();
     }
 
@@ -167,7 +167,13 @@ impl Scheduler {
 
     /// The typical size of this shard's commits, bytes. 0 if no commits are active on the device.
     pub(crate) fn commit_bytes(&self) -> u64 {
-        if self.device.has_commits(self.reactor.now()) { self.commit_bytes.get() } else { 0 }
+        if self.device.has_commits(self.reactor.now()) { self.load.get().commit_bytes() } else { 0 }
+    }
+
+    /// The recent rate of this shard's batches. 0 if no commits are active on the device.
+    pub(crate) fn appended_bytes_per_s(&self) -> u64 {
+        let now = self.reactor.now();
+        if self.device.has_commits(now) { self.load.get().bytes_per_s(now) } else { 0 }
     }
 
     fn is_throttled(&self, class: Class) -> bool {

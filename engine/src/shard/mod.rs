@@ -2,6 +2,7 @@
 
 mod backup;
 mod open;
+mod prepare;
 pub(crate) mod query;
 mod remote;
 mod rest;

@@ -2,8 +2,6 @@
 
 use std::rc::Rc;
 
-use thalweg_io::Backend;
-
 use crate::append::committer::Committer;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{Offset, PartitionId};
@@ -14,6 +12,7 @@ use crate::metrics::{DiskStats, ShardStats};
 use crate::read::wait::wake_readers;
 use crate::scheduler::{Class, Resource};
 use crate::shard::backup::{pin_files, send_image};
+use crate::shard::prepare::{prefault_cache, start_preparing};
 use crate::shard::remote::{list_upload_backlog, set_remote_range};
 use crate::state::partitions::Partition;
 use crate::state::segments::Queue;
@@ -23,11 +22,10 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
     match request {
         QueryRequest::Share(ring) => committer.start_sharing(*ring),
         QueryRequest::Prefault(slot) => {
-            let region = core.state().cache.region().clone();
-            region.prefault();
-            core.reactor.with_backend(|backend| backend.register(&region));
+            prefault_cache(core);
             slot.fill(Some(()));
         }
+        QueryRequest::Prepare(reply) => start_preparing(core, reply),
         QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state, id)),
         QueryRequest::Watermarks(id, slot) => slot.fill(watermarks(&core.state, id)),
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),

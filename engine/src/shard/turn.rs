@@ -218,6 +218,8 @@ impl Drop for Shard {
         let queued = std::mem::take(&mut state.disk_queue);
         state.feeds.clear();
         state.shared = None;
+        let ended = state.halt_error().unwrap_or_else(|| error.clone());
+        state.preparation.end(&Err(ended.into()));
         drop(state);
         if arrivals.iter().any(|queued| matches!(queued.arrival, Arrival::Append(_) | Arrival::Write(_)))
             || unqueued

@@ -97,10 +97,20 @@ impl TailCache {
     pub(crate) fn next_to_fault_in(&mut self) -> Option<Range<usize>> {
         let written = self.current.as_ref().filter(|current| current.is_chunk)?.writer.region_position();
         let start = self.resident_to.max(written.next_multiple_of(HUGE_PAGE_BYTES));
-        let end = (start + HUGE_PAGE_BYTES).min(self.region.chunks() * self.region.chunk_bytes());
+        let end = start.saturating_add(HUGE_PAGE_BYTES).min(self.region.chunks() * self.region.chunk_bytes());
         let is_due = start < end && start < written + written.min(AHEAD_BYTES_MAX);
         self.resident_to = if is_due { end } else { start };
         is_due.then_some(start..end)
+    }
+
+    /// Makes the whole region resident.
+    pub(crate) fn prefault(&mut self) {
+        self.region.prefault();
+        self.resident_to = usize::MAX;
+    }
+
+    pub(crate) fn is_prefaulted(&self) -> bool {
+        self.resident_to == usize::MAX
     }
 
     pub(crate) fn region(&self) -> &Arc<Region> {

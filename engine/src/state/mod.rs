@@ -10,6 +10,7 @@ pub(crate) mod grace;
 pub(crate) mod lifetime;
 pub(crate) mod partitions;
 pub(crate) mod polling;
+pub(crate) mod preparation;
 pub(crate) mod read_faults;
 mod remote;
 pub(crate) mod removal;

@@ -23,6 +23,7 @@ use crate::state::derived::DerivedStates;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
 use crate::state::partitions::Partitions;
+use crate::state::preparation::Preparation;
 use crate::state::removal::Indexes;
 use crate::state::scattered::Scattered;
 use crate::state::segments::Segments;
@@ -36,6 +37,7 @@ pub(crate) struct State {
     pub partitions: Partitions,
     pub wal: WalRing,
     pub cache: TailCache,
+    pub preparation: Preparation,
     /// The requests that wait for a commit group, in order of arrival.
     pub arrivals: VecDeque<Queued>,
     /// An upper bound on the bytes that `arrivals` take in a group.

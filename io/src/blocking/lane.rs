@@ -57,6 +57,8 @@ struct State {
     threads: usize,
     /// Those of them that are running a job.
     busy: usize,
+    /// This many stay when they are idle.
+    kept: usize,
     is_closing: bool,
 }
 
@@ -84,9 +86,27 @@ impl Lane {
         state.threads += to_start;
         drop(state);
         (0..to_wake).for_each(|_| self.shared.has_jobs.notify_one());
-        for started in 0..to_start {
+        self.start_threads(to_start);
+    }
+
+    /// Starts threads until there are `count`, and keeps as many from now on.
+    pub(super) fn keep(&mut self, count: usize) {
+        if self.threads.is_inherited() {
+            return;
+        }
+        let mut state = self.shared.lock();
+        state.kept = count.min(THREADS_MAX);
+        let to_start = state.kept.saturating_sub(state.threads);
+        state.threads += to_start;
+        drop(state);
+        self.start_threads(to_start);
+    }
+
+    /// Starts threads that are counted already.
+    fn start_threads(&mut self, count: usize) {
+        for started in 0..count {
             if let Err(error) = self.start_thread() {
-                return self.do_without(to_start - started, &error);
+                return self.do_without(count - started, &error);
             }
         }
     }
@@ -170,6 +190,9 @@ impl Shared {
         let is_idle = |state: &mut State| state.jobs.is_empty() && !state.is_closing;
         let waited = self.has_jobs.wait_timeout_while(self.lock(), IDLE_MAX, is_idle);
         let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if state.threads <= state.kept {
+            state = self.has_jobs.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner);
+        }
         let job = state.jobs.pop_front();
         match job {
             Some(_) => state.busy += 1,

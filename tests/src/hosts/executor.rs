@@ -52,6 +52,7 @@ impl Backend for ExecutorBackend {
         fn register(self: &mut Self, region: &Arc<Region>);
         fn register_on_use(self: &mut Self, region: &Arc<Region>);
         fn prefault_aside(self: &mut Self, region: &Arc<Region>, bytes: Range<usize>);
+        fn keep_commit_threads(self: &mut Self, count: usize);
         fn wake(self: &Self) -> Arc<Wake>;
         fn now(self: &Self) -> Nanos;
         fn wall_ms(self: &Self) -> i64;

@@ -1,0 +1,43 @@
+//! Prepares a log for its first appends.
+
+use std::sync::Arc;
+
+use crate::api::log::Log;
+use crate::api::ticket::Ticket;
+use crate::mailbox::Request;
+use crate::mailbox::prepare::{PrepareError, PrepareReply};
+use crate::mailbox::query::QueryRequest;
+use crate::mailbox::slot::Slot;
+
+impl Log {
+    /// Makes the first appends as fast as later ones. A log otherwise starts small, and grows beside its
+    /// first seconds of load. Call it after each opening, and wait for the ticket or await it.
+    ///
+    /// Each shard [faults in its cache](Self::prefault_cache), keeps the threads that its commits need
+    /// without io_uring, and writes the WAL files that a steady load uses: up to eight with the default
+    /// settings. Until the log is closed, an idle shard replaces the files that it has used up.
+    ///
+    /// Appends may run meanwhile, and go first. Only what is missing is done, so a second call costs little.
+    /// A log in memory or a read-only one has nothing to prepare.
+    ///
+    /// # Errors
+    /// [`PrepareError`], after which the log works as before. A hung disk fails the call after
+    /// `commit.io_timeout_ms`.
+    pub fn prepare(&self) -> Ticket<Result<(), PrepareError>> {
+        if let Err(error) = self.check_process() {
+            return Ticket::ready(Err(error.into()));
+        }
+        if self.inner.in_memory.get().is_some() {
+            return Ticket::ready(Ok(()));
+        }
+        let (links, slot) = (self.links(), Arc::new(Slot::new()));
+        let (reply, mut waiting) = (PrepareReply::new(slot.clone(), links.len()), Vec::new());
+        for link in links {
+            match link.mailbox.send(Request::Query(QueryRequest::Prepare(reply.clone()))) {
+                Ok(part) => waiting.extend(part),
+                Err((request, error)) => request.refuse(error),
+            }
+        }
+        Ticket::sent_in_parts(&links[0].mailbox, slot, waiting)
+    }
+}
