@@ -103,7 +103,7 @@ cfg_if::cfg_if! {
         pub use reactor::{Bell, Pending, Reactor};
         pub use real_files::{monotonic, wall_ms};
         pub use shared_file::SharedFile;
-        pub use stat::DirIdentity;
+        pub use stat::{DirIdentity, settled_change_time};
         pub use uring::UringBackend;
         pub use wake::Wake;
     }

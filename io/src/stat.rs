@@ -1,8 +1,9 @@
-//! Detects files that another program has removed, replaced, or copied with holes.
+//! Detects files that another program has changed, removed, replaced, or copied with holes.
 
 use std::io;
 use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{SeekFrom, Stat};
@@ -10,9 +11,14 @@ use rustix::io::Errno;
 
 use crate::backend::{BLOCK, Presence};
 use crate::descriptors::{above_stdio, open_path};
+use crate::real_files::wall_ms;
 
 /// The unit of `st_blocks`, bytes.
 const STAT_BLOCK: u64 = 512;
+/// How far a file's timestamp can lag behind the clock: two of the kernel's longest ticks, and a margin.
+const TICK_MS: u64 = 25;
+/// The resolution of the coarsest file systems that store whole seconds.
+const COARSE_MS: u64 = 2000;
 
 /// Compares the file that a name now refers to with the file that was opened under that name.
 pub(crate) fn presence(named: Result<Stat, Errno>, open: Option<BorrowedFd<'_>>) -> Presence {
@@ -53,6 +59,21 @@ impl DirIdentity {
     }
 }
 
+/// When the last change of the file at `path` began, in ns since the Unix epoch. It reads nothing from the
+/// device. None if that is unknown, or so recent that the next change could get the same timestamp.
+#[must_use]
+pub fn settled_change_time(path: &Path) -> Option<i64> {
+    // Unlike the modification time, a program cannot set this one back.
+    let metadata = std::fs::metadata(path).ok()?;
+    let changed_ns = metadata.ctime().checked_mul(1_000_000_000)?.checked_add(metadata.ctime_nsec())?;
+    is_settled(changed_ns, wall_ms()).then_some(changed_ns)
+}
+
+fn is_settled(changed_ns: i64, now_ms: i64) -> bool {
+    let resolution_ms = if changed_ns % 1_000_000_000 == 0 { COARSE_MS } else { 0 };
+    now_ms.abs_diff(changed_ns / 1_000_000) > resolution_ms + TICK_MS
+}
+
 /// Where the first hole or the first reserved and unwritten block of `file` starts, or else its end.
 pub(crate) fn written_bytes(file: BorrowedFd<'_>) -> Option<u64> {
     let end = rustix::fs::seek(file, SeekFrom::Hole(0)).ok()?;
@@ -91,6 +112,16 @@ mod tests {
     use std::os::unix::fs::FileExt;
 
     use super::*;
+
+    #[test]
+    fn a_timestamp_is_settled_once_no_change_can_get_the_same() {
+        let (fine, coarse) = (10_000_000_001, 10_000_000_000);
+        let at = |now_ms| (is_settled(fine, now_ms), is_settled(coarse, now_ms));
+        assert_eq!(at(10_010), (false, false));
+        assert_eq!(at(11_999), (true, false));
+        assert_eq!(at(12_100), (true, true));
+        assert_eq!(at(1000), (true, true), "the file server's clock is ahead");
+    }
 
     #[test]
     fn holes_lie_around_the_written_blocks() {

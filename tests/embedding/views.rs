@@ -69,9 +69,47 @@ fn readers_open_and_follow_beside_a_replica_that_is_truncated() {
     });
 }
 
-fn bytes_read() -> u64 {
+fn io_counter(name: &str) -> u64 {
     let counters = std::fs::read_to_string("/proc/self/io").unwrap();
-    counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
+    counters.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")).unwrap().parse().unwrap()
+}
+
+fn bytes_read() -> u64 {
+    io_counter("rchar")
+}
+
+#[test]
+fn a_follower_of_a_closed_log_with_many_shards_makes_few_reads() {
+    if ran_in_child() {
+        return;
+    }
+    let directory = Directory::new();
+    let append = |value: &'static str| {
+        let mut config = Config::small(directory.path());
+        config.shards = Some(4);
+        let engine = Engine::open(config).unwrap();
+        engine.open_or_create("p", Default::default()).unwrap().append(value).wait().unwrap();
+        engine.close().unwrap();
+    };
+    append("before");
+    let mut reader = SharedReader::open(directory.path(), "p", ReadFrom::Latest).unwrap();
+    // Coarse timestamps take some seconds to settle.
+    let timeout = Instant::now() + Duration::from_secs(60);
+    loop {
+        let (before, began) = (io_counter("syscr"), Instant::now());
+        while began.elapsed() < Duration::from_secs(1) {
+            assert!(reader.try_next().unwrap().is_none());
+            std::thread::sleep(reader.poll_interval());
+        }
+        let reads = io_counter("syscr") - before;
+        println!("{reads} reads in a second");
+        if reads < 23 {
+            break;
+        }
+        assert!(Instant::now() < timeout, "{reads} reads in a second");
+    }
+    append("after");
+    assert_eq!(reader.next().unwrap().unwrap().base_offset(), Offset(1));
 }
 
 #[test]

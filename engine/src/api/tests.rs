@@ -5,6 +5,7 @@ mod atomics;
 mod closing;
 mod following;
 mod hanging;
+mod polling;
 mod presets;
 mod reading;
 mod retaining;

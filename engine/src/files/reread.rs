@@ -13,8 +13,19 @@ const EQUAL_MIN: usize = 3;
 /// Bytes of one request.
 const REQUEST_BYTES: usize = 1 << 20;
 
+/// Whether a file can change while it is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Writer {
+    /// A lock keeps writers out, so only the device can make two reads differ.
+    Excluded,
+    /// Another process may write over the zeros at the file's end.
+    MayAppend,
+}
+
 /// Rereads the bytes that were `seen` at `position`, a multiple of 4,096, until enough reads agree. Returns
 /// the agreed bytes if they differ from `seen`. Bytes past the end of the file read as zeros.
+///
+/// If an append explains the difference, it returns the new bytes at once. They are not settled yet.
 ///
 /// # Errors
 /// If a read fails, or if [`READS_MAX`] reads give too few equal results.
@@ -23,12 +34,15 @@ pub(crate) async fn settle(
     file: FileId,
     position: u64,
     seen: &[u8],
+    writer: Writer,
 ) -> io::Result<Option<Vec<u8>>> {
     let (mut seen_times, mut others) = (1, Vec::<(Vec<u8>, usize)>::new());
     for _ in 1..READS_MAX {
         let again = read(reactor, file, position, seen.len()).await?;
         if again == seen {
             seen_times += 1;
+        } else if writer == Writer::MayAppend && others.is_empty() && only_fills_zeros(seen, &again) {
+            return Ok(Some(again));
         } else if let Some((_, times)) = others.iter_mut().find(|(other, _)| *other == again) {
             *times += 1;
         } else {
@@ -55,6 +69,10 @@ pub(crate) async fn settle(
     )))
 }
 
+fn only_fills_zeros(before: &[u8], after: &[u8]) -> bool {
+    before.iter().zip(after).all(|(before, after)| *before == 0 || before == after)
+}
+
 /// Reads `len` bytes repeatedly, until enough reads agree.
 ///
 /// # Errors
@@ -66,7 +84,7 @@ pub(crate) async fn read_settled(
     len: usize,
 ) -> io::Result<Vec<u8>> {
     let seen = read(reactor, file, position, len).await?;
-    Ok(settle(reactor, file, position, &seen).await?.unwrap_or(seen))
+    Ok(settle(reactor, file, position, &seen, Writer::Excluded).await?.unwrap_or(seen))
 }
 
 /// Reads `len` bytes from byte `position` on, a multiple of 4,096; zeros past the end of the file.
@@ -140,10 +158,16 @@ mod tests {
         reactor.block_on(async {
             let (file, _) = reactor.open("f", OpenMode::Read).await.unwrap();
             let at = BLOCK as u64;
-            assert_eq!(settle(&reactor, file, at, &[7; BLOCK]).await.unwrap(), None);
-            assert_eq!(settle(&reactor, file, at, &[0; BLOCK]).await.unwrap(), Some(vec![7; BLOCK]));
+            assert_eq!(settle(&reactor, file, at, &[7; BLOCK], Writer::Excluded).await.unwrap(), None);
+            assert_eq!(
+                settle(&reactor, file, at, &[0; BLOCK], Writer::Excluded).await.unwrap(),
+                Some(vec![7; BLOCK])
+            );
             let beyond = [vec![7; BLOCK], vec![0; BLOCK]].concat();
-            assert_eq!(settle(&reactor, file, at, &vec![1; 2 * BLOCK]).await.unwrap(), Some(beyond));
+            assert_eq!(
+                settle(&reactor, file, at, &vec![1; 2 * BLOCK], Writer::Excluded).await.unwrap(),
+                Some(beyond)
+            );
         });
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 
-use crate::files::reread::{READS_MAX, read, settle};
+use crate::files::reread::{READS_MAX, Writer, read, settle};
 use crate::ids::ShardId;
 use crate::manifest::codec::decode_any_edit;
 use crate::manifest::edit::Change;
@@ -83,17 +83,38 @@ pub(crate) async fn load_stored(
     directory: u128,
     mode: OpenMode,
 ) -> Result<StoredManifest, ManifestError> {
+    load_newest(reactor, dir, shard, directory, mode, Writer::Excluded).await
+}
+
+/// As [`load_stored`], for a reader that holds no lock.
+pub(crate) async fn load_live(
+    reactor: &Reactor,
+    dir: &Path,
+    shard: ShardId,
+    directory: u128,
+) -> Result<StoredManifest, ManifestError> {
+    load_newest(reactor, dir, shard, directory, OpenMode::Read, Writer::MayAppend).await
+}
+
+async fn load_newest(
+    reactor: &Reactor,
+    dir: &Path,
+    shard: ShardId,
+    directory: u128,
+    mode: OpenMode,
+    writer: Writer,
+) -> Result<StoredManifest, ManifestError> {
     let io = |source| ManifestError::Io { path: dir.to_owned(), source };
     let names = reactor.list(dir).await.map_err(io)?;
     let newest = names.iter().filter_map(|entry| generation_of(&entry.name)).max();
     let generation =
         newest.ok_or_else(|| io(io::Error::new(io::ErrorKind::NotFound, "there is no MANIFEST-* file")))?;
-    let stored = load_generation(reactor, dir, generation, shard, directory, mode).await?;
+    let stored = load_generation(reactor, dir, generation, shard, directory, mode, writer).await?;
     if generation == BACKUP_GENERATION || names.iter().all(|it| it.name != manifest_name(BACKUP_GENERATION)) {
         return Ok(stored);
     }
     // Opening a backup writes its manifest again, and removes the original before any edit.
-    match load_generation(reactor, dir, BACKUP_GENERATION, shard, directory, OpenMode::Read).await {
+    match load_generation(reactor, dir, BACKUP_GENERATION, shard, directory, OpenMode::Read, writer).await {
         Ok(backup) if stored.last_edit > 0 || backup.manifest != stored.manifest => {
             let reason = format!(
                 "this manifest of a backup lies beside {}, so the backup was copied over the files of a log, \
@@ -118,6 +139,7 @@ async fn load_generation(
     shard: ShardId,
     directory: u128,
     mode: OpenMode,
+    writer: Writer,
 ) -> Result<StoredManifest, ManifestError> {
     let path = dir.join(manifest_name(generation));
     let io = |source| ManifestError::Io { path: path.clone(), source };
@@ -133,7 +155,7 @@ async fn load_generation(
                 Err(_) => break,
             };
             let from = (doubtful as usize).min(bytes.len());
-            let settled = settle(reactor, file, from as u64, &bytes[from..]).await.map_err(io)?;
+            let settled = settle(reactor, file, from as u64, &bytes[from..], writer).await.map_err(io)?;
             let Some(others) = settled else { break };
             bytes[from..].copy_from_slice(&others);
             parsed = parse(&bytes, &path, generation, shard, directory);

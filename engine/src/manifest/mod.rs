@@ -21,7 +21,7 @@ pub(crate) use epochs::EpochTable;
 pub(crate) use file::{BACKUP_GENERATION, generation_of, is_full};
 pub use file::{ManifestError, ManifestFile, manifest_name};
 pub use load::{Loaded, load};
-pub(crate) use load::{StoredManifest, load_stored};
+pub(crate) use load::{StoredManifest, load_live, load_stored};
 pub use predicate::Conflict;
 pub(crate) use refresh::refresh;
 pub(crate) use replicas::{ReplicaChange, Replicas};

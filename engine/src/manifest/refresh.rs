@@ -11,7 +11,7 @@ use crate::ids::ShardId;
 use crate::manifest::codec::decode_any_edit;
 use crate::manifest::edit::Change;
 use crate::manifest::file::{ManifestError, manifest_name};
-use crate::manifest::load::{StoredManifest, load_stored};
+use crate::manifest::load::{StoredManifest, load_live};
 
 /// The position of the checksum within an edit.
 const CRC_BYTES: Range<usize> = 8..12;
@@ -26,7 +26,7 @@ pub(crate) async fn refresh(
 ) -> Result<(), ManifestError> {
     // On an error, load the whole manifest again, which reports the error if it persists.
     if !follow_generation(reactor, dir, stored).await.unwrap_or(false) {
-        *stored = load_stored(reactor, dir, shard, directory, OpenMode::Read).await?;
+        *stored = load_live(reactor, dir, shard, directory).await?;
     }
     Ok(())
 }
@@ -49,10 +49,15 @@ async fn apply_new_edits(
     stored: &mut StoredManifest,
 ) -> io::Result<bool> {
     let StoredManifest { loaded, replicas, is_closed, .. } = stored;
-    if read(reactor, file, loaded.last_edit, BLOCK).await?[CRC_BYTES] != loaded.last_crc.to_le_bytes() {
+    // Most edits take one block, so one request covers the last edit and the place of the next.
+    let mut blocks = read(reactor, file, loaded.last_edit, 2 * BLOCK).await?;
+    if blocks[CRC_BYTES] != loaded.last_crc.to_le_bytes() {
         return Ok(false);
     }
-    if read(reactor, file, loaded.end, BLOCK).await? == [0; BLOCK] {
+    if loaded.end - loaded.last_edit > BLOCK as u64 {
+        blocks = read(reactor, file, loaded.end, BLOCK).await?;
+    }
+    if blocks.ends_with(&[0; BLOCK]) {
         return Ok(true);
     }
     let bytes = read(reactor, file, loaded.end, len.saturating_sub(loaded.end) as usize).await?;

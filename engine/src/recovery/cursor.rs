@@ -1,28 +1,25 @@
 //! Reads one shard's WAL group by group, while writers in other processes start and stop.
 //!
-//! A cursor keeps no file open. Its cost is that of the new groups and of the WAL files' headers, whatever
-//! the size of the log.
+//! A cursor keeps no file open. It reads the new groups, and the places that [`Changes`] selects.
 
 use std::cmp::Reverse;
-use std::collections::VecDeque;
-use std::io;
+use std::collections::{BTreeMap, VecDeque};
 
-use thalweg_io::{BLOCK, FileId, Nanos, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, Nanos, Reactor};
 
 use crate::files::names::file_path;
-use crate::files::reread::read;
 use crate::ids::{FileNumber, GroupNumber, WalSequence};
-use crate::manifest::{StoredManifest, load_stored, refresh};
+use crate::manifest::{StoredManifest, load_live, manifest_name, refresh};
+use crate::recovery::changes::{Changes, Place, Verdict};
+use crate::recovery::host::Host;
+use crate::recovery::live_files::{READ_BYTES_MAX, check_files, next_read_bytes, read_at, read_header, sync};
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace, atomics_in, wal_identity};
 use crate::recovery::replay::check_witnessed;
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::GroupHeader;
-use crate::wal::life::read_footer_position;
 use crate::wal::scan::{FoundGroup, Witnessed, read_group};
 
-/// The largest read, unless one group is larger.
-const READ_BYTES_MAX: usize = 1 << 20;
 /// A step ends after this many bytes of groups.
 const STEP_BYTES: usize = 4 << 20;
 /// Groups that wait for another shard keep at most this many bytes in memory.
@@ -93,13 +90,21 @@ pub(super) struct Cursor {
     published: Option<GroupNumber>,
     /// Whether the unused parts of the WAL files have been searched for signs of corruption.
     pub is_checked: bool,
+    /// Whether the last group was found in its place after the manifest was read.
+    is_last_checked: bool,
+    /// The headers of the WAL files, as they were last read.
+    headers: BTreeMap<FileNumber, Option<FileHeader>>,
+    /// The generation of each WAL file from which a group was last released.
+    released_from: BTreeMap<FileNumber, WalSequence>,
+    /// The bytes of groups that each of the last two steps has found.
+    growth: [usize; 2],
+    pub changes: Changes,
 }
 
 impl Cursor {
     /// A cursor at the start of the WAL.
     pub(super) async fn open(reactor: &Reactor, place: ShardPlace) -> Result<Cursor, RecoverError> {
-        let directory = place.superblock.directory;
-        let loaded = load_stored(reactor, &place.dir, place.shard, directory, OpenMode::Read).await?;
+        let loaded = load_live(reactor, &place.dir, place.shard, place.superblock.directory).await?;
         let mut cursor = Cursor {
             place,
             loaded,
@@ -114,6 +119,11 @@ impl Cursor {
             end_at_mark: None,
             published: None,
             is_checked: false,
+            is_last_checked: false,
+            headers: BTreeMap::new(),
+            released_from: BTreeMap::new(),
+            growth: [0; 2],
+            changes: Changes::default(),
         };
         cursor.rewind();
         Ok(cursor)
@@ -126,6 +136,7 @@ impl Cursor {
         (self.next, self.durable) = (manifest.floor_group, manifest.durable_group());
         self.resolved = self.resolved.max(manifest.joint_resolved);
         (self.pending, self.pending_bytes) = (VecDeque::new(), 0);
+        (self.headers, self.released_from) = Default::default();
     }
 
     /// Sets the goal of [`has_caught_up`](Self::has_caught_up) to all that has been acknowledged by now.
@@ -134,11 +145,11 @@ impl Cursor {
         reactor: &Reactor,
         published: Option<GroupNumber>,
     ) -> Result<(), RecoverError> {
-        self.check_files(reactor).await?;
-        let headers = self.read_headers(reactor).await?;
+        check_files(reactor, &self.place, &self.loaded.manifest).await?;
+        self.read_headers(reactor, None).await?;
         // A file whose header is gone by now has been sealed, and is below the floor.
         self.refresh_manifest(reactor).await?;
-        let sequences = headers.iter().map(|(_, header)| header.sequence);
+        let sequences = self.headers.values().flatten().map(|header| header.sequence);
         self.newest_at_mark = sequences.fold(self.loaded.manifest.floor, Ord::max);
         (self.end_at_mark, self.published) = (None, published);
         self.durable = self.durable.max(published.unwrap_or_default());
@@ -194,14 +205,16 @@ impl Cursor {
         let count = self.pending.partition_point(|group| group.found.header.number < end);
         let groups = Vec::from_iter(self.pending.drain(..count));
         self.pending_bytes -= groups.iter().map(|group| group.bytes.len()).sum::<usize>();
+        self.released_from.extend(groups.iter().map(|group| (group.file, group.found.header.sequence)));
         let parts = atomics_in(groups.iter().map(|group| &group.found));
         self.resolved = parts.iter().map(|part| part.transaction).fold(self.resolved, u64::max);
         groups
     }
 
     /// Reads some more groups. Returns whether it has stopped before the end of the WAL.
-    pub(super) async fn step(&mut self, reactor: &Reactor) -> Result<bool, Interrupted> {
-        let has_more = self.read_groups(reactor).await? || self.look_ahead(reactor).await?;
+    pub(super) async fn step(&mut self, reactor: &Reactor, host: &dyn Host) -> Result<bool, Interrupted> {
+        let has_more = self.read_new_groups(reactor, host).await?
+            || !self.is_file_growing() && self.look_ahead(reactor, host).await?;
         if !has_more || self.file.is_some_and(|file| file.header.sequence > self.newest_at_mark) {
             self.end_at_mark.get_or_insert(self.next);
         }
@@ -217,9 +230,16 @@ impl Cursor {
         if self.parts().is_empty() {
             return Ok(());
         }
-        self.locate(reactor).await?;
-        // That later file may have been sealed before its header was read.
-        self.refresh_manifest(reactor).await?;
+        // A newer manifest may list that later file, or have sealed it before its header was read.
+        for _ in 0..2 {
+            let known = self.loaded.last_crc;
+            self.read_headers(reactor, None).await?;
+            self.enter_next_file()?;
+            self.refresh_manifest(reactor).await?;
+            if self.loaded.last_crc == known {
+                break;
+            }
+        }
         if self.is_sealed() { Err(Interrupted::Displaced) } else { Ok(()) }
     }
 
@@ -246,22 +266,22 @@ impl Cursor {
         };
         let mut is_proven = false;
         if let Some(CurrentFile { number, position, .. }) = self.file.filter(|_| !is_thorough) {
-            let header = GroupHeader::read(&self.read_at(reactor, number, position, BLOCK).await?).ok();
+            let header = GroupHeader::read(&read_at(reactor, place, number, position, BLOCK).await?).ok();
             let len = header.filter(|it| it.number == next).map_or(0, |it| it.len as usize);
             let at = position + len.next_multiple_of(BLOCK) as u64;
-            let bytes = self.read_at(reactor, number, at, NEAR_END_BYTES).await?;
+            let bytes = read_at(reactor, place, number, at, NEAR_END_BYTES).await?;
             is_proven = bytes.chunks(BLOCK).zip((at..).step_by(BLOCK)).any(is_proof);
         }
         for &number in self.loaded.manifest.wal_files.iter().filter(|_| is_thorough) {
             let mut at = self.file.filter(|file| file.number == number).map_or(0, |file| file.position);
             while at < place.superblock.wal_file_bytes && !is_proven {
-                let bytes = self.read_at(reactor, number, at, READ_BYTES_MAX).await?;
+                let bytes = read_at(reactor, place, number, at, READ_BYTES_MAX).await?;
                 is_proven = bytes.chunks(BLOCK).zip((at..).step_by(BLOCK)).any(is_proof);
                 at += READ_BYTES_MAX as u64;
             }
         }
         if is_proven {
-            self.locate(reactor).await?;
+            self.locate(reactor, None).await?;
             self.read_proven(reactor).await?;
         }
         Ok(())
@@ -272,23 +292,59 @@ impl Cursor {
         self.file.map_or(self.next < manifest.floor_group, |file| file.header.sequence < manifest.floor)
     }
 
+    /// Whether the last group was written under a later manifest than the one that was read.
+    fn is_manifest_stale(&self) -> bool {
+        self.file.and_then(|file| file.last).is_some_and(|last| last.revision > self.loaded.manifest.revision)
+    }
+
+    /// Whether the writer keeps appending to the current file, so that a poll need not look anywhere else.
+    fn is_file_growing(&self) -> bool {
+        let is_at_end = self.end_at_mark.is_some() && self.limit.is_none();
+        is_at_end && !self.growth.contains(&0) && !self.is_manifest_stale()
+    }
+
+    /// As [`read_groups`](Self::read_groups), if the file may have new ones.
+    async fn read_new_groups(&mut self, reactor: &Reactor, host: &dyn Host) -> Result<bool, RecoverError> {
+        let (known, mut has_more) = (self.pending.len(), false);
+        if let Some(file) = self.file {
+            let verdict =
+                self.changes.check(Place::End, host.change_time(&file_path(&self.place.dir, file.number)));
+            // A slow write lands long after it sets the timestamp, and no later write follows the last proof.
+            let awaits_proof = self.first_unproven().is_some();
+            if verdict != Verdict::Unchanged || awaits_proof || self.end_at_mark.is_none() {
+                has_more = self.read_groups(reactor).await?;
+            }
+            let records = self.pending.range(known..).map(|it| it.found.header).rfind(|it| !it.is_marker());
+            if let Some(header) = records.filter(|_| verdict != Verdict::Changed) {
+                self.changes.note_unannounced(header.written_ms);
+            }
+        }
+        let lengths = self.pending.range(known..).map(|it| it.found.end - it.found.header.position);
+        self.growth = [lengths.sum::<u64>() as usize, self.growth[0]];
+        Ok(has_more)
+    }
+
     /// Continues reading the current file. Returns whether it stopped only because of `STEP_BYTES`.
     async fn read_groups(&mut self, reactor: &Reactor) -> Result<bool, RecoverError> {
         let Some(mut file) = self.file else { return Ok(false) };
         self.durable = self.durable.max(GroupNumber(file.header.first_group.0.saturating_sub(1)));
         let identity = wal_identity(&self.place, &self.loaded.manifest);
-        let (end, mut len) = (file.position + STEP_BYTES as u64, BLOCK);
-        while file.position < end {
-            let bytes = self.read_at(reactor, file.number, file.position, len).await?;
-            let (mut rest, is_short) = (&bytes[..], bytes.len() < len);
-            len = READ_BYTES_MAX.min(4 * len);
+        let (start, expected) = (file.position, self.growth[0].min(self.growth[1]));
+        // The start of a group that the last read has covered in part, and the length of that group.
+        let (mut bytes, mut padded) = (Vec::new(), 0);
+        while file.position < start + STEP_BYTES as u64 {
+            let from = file.position + bytes.len() as u64;
+            let len = next_read_bytes((from - start) as usize, expected).max(padded + BLOCK - bytes.len());
+            let mut more = read_at(reactor, &self.place, file.number, from, len).await?;
+            let is_short = more.len() < len;
+            bytes.append(&mut more);
+            let mut rest = &bytes[..];
             while !rest.is_empty() {
                 let header = GroupHeader::read(rest).ok();
                 let header = header.filter(|it| it.number == self.next && self.limit != Some(self.next));
                 let Some(header) = header else { return Ok(false) };
-                let padded = (header.len as usize).next_multiple_of(BLOCK);
+                padded = (header.len as usize).next_multiple_of(BLOCK);
                 if padded > rest.len() {
-                    len = len.max(padded);
                     break;
                 }
                 let at = file.position as usize;
@@ -303,18 +359,20 @@ impl Cursor {
                 let bytes = if keeps_bytes { rest[..padded].to_vec() } else { Vec::new() };
                 self.pending_bytes += bytes.len();
                 self.pending.push_back(ReadGroup { found, file: file.number, bytes, read_at: reactor.now() });
-                rest = &rest[padded..];
+                (rest, padded) = (&rest[padded..], 0);
             }
             if is_short {
                 return Ok(false);
             }
+            bytes = rest.to_vec();
         }
+        self.changes.forget_end();
         Ok(true)
     }
 
     /// Finds out whether the WAL goes on, after the last intact group of the current file.
-    async fn look_ahead(&mut self, reactor: &Reactor) -> Result<bool, Interrupted> {
-        if self.locate(reactor).await? {
+    async fn look_ahead(&mut self, reactor: &Reactor, host: &dyn Host) -> Result<bool, Interrupted> {
+        if self.locate(reactor, Some(host)).await? {
             return Ok(true);
         }
         // A file is begun when every group before its first is durable.
@@ -327,7 +385,10 @@ impl Cursor {
             }
             self.file = None;
         }
-        self.check_last(reactor).await?;
+        if !self.is_last_checked {
+            self.check_last(reactor).await?;
+            self.is_last_checked = true;
+        }
         self.durable = self.durable.max(self.loaded.manifest.durable_group());
         Ok(false)
     }
@@ -336,7 +397,7 @@ impl Cursor {
     async fn read_proven(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         let next = self.next;
         self.read_groups(reactor).await?;
-        if self.next > next || self.locate(reactor).await? {
+        if self.next > next || self.locate(reactor, None).await? {
             return Ok(());
         }
         if self.is_sealed() {
@@ -349,14 +410,24 @@ impl Cursor {
         Err(RecoverError::Damaged { path, position, reason }.into())
     }
 
+    /// Looks for the next file. With a `host`, it reads only the files that may have changed.
+    async fn locate(&mut self, reactor: &Reactor, host: Option<&dyn Host>) -> Result<bool, Interrupted> {
+        let manifest = self.place.dir.join(manifest_name(self.loaded.generation));
+        let verdict = host.map(|host| self.changes.check(Place::Manifest, host.change_time(&manifest)));
+        if verdict != Some(Verdict::Unchanged) || self.is_manifest_stale() {
+            self.refresh_manifest(reactor).await?;
+        }
+        self.read_headers(reactor, host).await?;
+        self.enter_next_file()
+    }
+
     /// Finds where the current file ends. If the cursor is there, enters the next file and returns true.
-    async fn locate(&mut self, reactor: &Reactor) -> Result<bool, Interrupted> {
-        self.refresh_manifest(reactor).await?;
-        let headers = self.read_headers(reactor).await?;
+    fn enter_next_file(&mut self) -> Result<bool, Interrupted> {
         // As in recovery, a later file takes the place of all groups from its first one on.
         let first_from = |sequence: u64| {
-            let later = headers.iter().filter(|(_, header)| header.sequence.0 >= sequence);
-            later.min_by_key(|(_, header)| (header.first_group, Reverse(header.sequence))).copied()
+            let headers = self.headers.iter().filter_map(|(number, header)| Some((*number, (*header)?)));
+            let later = headers.filter(|(_, header)| header.sequence.0 >= sequence);
+            later.min_by_key(|(_, header)| (header.first_group, Reverse(header.sequence)))
         };
         let after = |header: FileHeader| header.sequence.0.saturating_add(1);
         let following = first_from(self.file.map_or(self.loaded.manifest.floor.0, |file| after(file.header)));
@@ -369,18 +440,19 @@ impl Cursor {
         }
         self.file = Some(CurrentFile { number, header, position: BLOCK as u64, last: None });
         self.limit = first_from(after(header)).map(|(_, header)| header.first_group);
+        self.changes.forget_end();
         Ok(true)
     }
 
     /// Fails if the last group that was read is no longer there, as after a write that failed.
     async fn check_last(&self, reactor: &Reactor) -> Result<(), Interrupted> {
         let Some(CurrentFile { number, last: Some(last), .. }) = self.file else { return Ok(()) };
-        let block = self.read_at(reactor, number, last.position, BLOCK).await?;
+        let block = read_at(reactor, &self.place, number, last.position, BLOCK).await?;
         if GroupHeader::read(&block).ok() == Some(last) { Ok(()) } else { Err(Interrupted::Displaced) }
     }
 
     /// A killed writer leaves no proof for its last groups, which it may have acknowledged. Recovery keeps
-    /// them if they are intact, so a sync makes them safe to read. That needs no write permission.
+    /// them if they are intact, so a sync makes them safe to read.
     ///
     /// A read can also see a write that is still in flight, which a sync does not cover. So each group first
     /// waits for its write to end. Its timestamp cannot shorten that: the writer may have paused after it.
@@ -388,46 +460,15 @@ impl Cursor {
         let has_waited = |group: &&ReadGroup| reactor.now().since(group.read_at) >= PROOF_WAIT_MS * 1_000_000;
         let Some(file) = self.first_unproven().filter(has_waited).and(self.file) else { return Ok(()) };
         let last = self.pending.iter().take_while(has_waited).last().map(|it| it.found.header.number);
-        let sync = async |file, _| match reactor.run(Op::Sync { file }).await {
-            // A read-only file system has nothing to flush.
-            Err(it)
-                if matches!(it.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::InvalidInput) =>
-            {
-                Ok(())
-            }
-            synced => synced,
-        };
-        self.with_file(reactor, file.number, sync).await?;
+        sync(reactor, &self.place, file.number).await?;
         self.check_last(reactor).await?;
         self.durable = self.durable.max(last.unwrap_or_default());
         Ok(())
     }
 
-    /// Fails if a WAL file is missing or truncated, which must not be mistaken for the end of the log.
-    async fn check_files(&self, reactor: &Reactor) -> Result<(), RecoverError> {
-        let identity = wal_identity(&self.place, &self.loaded.manifest);
-        for &number in &self.loaded.manifest.wal_files {
-            let check = async |file, len| {
-                let is_whole = len >= identity.file_bytes
-                    || read_footer_position(reactor, file, len, number, &identity)
-                        .await
-                        .is_ok_and(|at| at.is_some());
-                Ok((!is_whole).then(|| format!("the file has {len} of {} B", identity.file_bytes)))
-            };
-            let checked = self.with_file(reactor, number, check).await?;
-            if let Some(reason) = checked.unwrap_or_else(|| Some("the file is missing".to_owned())) {
-                return Err(RecoverError::Damaged {
-                    path: file_path(&self.place.dir, number),
-                    position: 0,
-                    reason,
-                });
-            }
-        }
-        Ok(())
-    }
-
     pub(super) async fn refresh_manifest(&mut self, reactor: &Reactor) -> Result<(), RecoverError> {
         let ShardPlace { shard, superblock, dir } = &self.place;
+        self.is_last_checked = false;
         refresh(reactor, dir, *shard, superblock.directory, &mut self.loaded).await?;
         let witnessed = self.file.and_then(|file| {
             let GroupHeader { revision, number: said_by, position, .. } = file.last?;
@@ -436,42 +477,23 @@ impl Cursor {
         check_witnessed(&self.place, &self.loaded, witnessed)
     }
 
-    async fn read_headers(&self, reactor: &Reactor) -> Result<Vec<(FileNumber, FileHeader)>, RecoverError> {
-        let (mut headers, ours) = (Vec::new(), (self.place.superblock.directory, self.place.shard));
-        for &number in &self.loaded.manifest.wal_files {
-            let header = FileHeader::read(&self.read_at(reactor, number, 0, BLOCK).await?).ok();
-            headers.extend(header.filter(|it| (it.directory, it.shard) == ours).map(|it| (number, it)));
+    /// Brings `headers` up to date. With a `host`, it reads only the files that may have changed.
+    async fn read_headers(&mut self, reactor: &Reactor, host: Option<&dyn Host>) -> Result<(), RecoverError> {
+        let manifest = &self.loaded.manifest;
+        self.headers.retain(|number, _| manifest.wal_files.contains(number));
+        // A file with a stable group keeps its header until it is sealed. Recovery may free any other file.
+        self.released_from.retain(|_, sequence| *sequence >= manifest.floor);
+        let cached = |number: &FileNumber| self.headers.get(number)?.map(|header| header.sequence);
+        let may_change = |it: &FileNumber| self.released_from.get(it).is_none_or(|s| cached(it) != Some(*s));
+        let files = Vec::from_iter(manifest.wal_files.iter().copied().filter(may_change));
+        self.changes.retain_headers(&files);
+        for number in files {
+            let path = file_path(&self.place.dir, number);
+            let verdict = host.map(|host| self.changes.check(Place::Header(number), host.change_time(&path)));
+            if verdict != Some(Verdict::Unchanged) || !self.headers.contains_key(&number) {
+                self.headers.insert(number, read_header(reactor, &self.place, number).await?);
+            }
         }
-        Ok(headers)
-    }
-
-    /// Returns fewer bytes at the end of the file, and none if the writer has removed it.
-    async fn read_at(
-        &self,
-        reactor: &Reactor,
-        number: FileNumber,
-        position: u64,
-        len: usize,
-    ) -> Result<Vec<u8>, RecoverError> {
-        let read = async |file, file_len: u64| {
-            read(reactor, file, position, len.min(file_len.saturating_sub(position) as usize)).await
-        };
-        Ok(self.with_file(reactor, number, read).await?.unwrap_or_default())
-    }
-
-    async fn with_file<T>(
-        &self,
-        reactor: &Reactor,
-        number: FileNumber,
-        work: impl AsyncFnOnce(FileId, u64) -> io::Result<T>,
-    ) -> Result<Option<T>, RecoverError> {
-        let path = file_path(&self.place.dir, number);
-        let io = |source| RecoverError::Io { path: path.clone(), source };
-        let (file, len) = match reactor.open(&path, OpenMode::Read).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            opened => opened.map_err(io)?,
-        };
-        let result = work(file, len).await;
-        reactor.run(Op::Close { file }).await.and(result).map(Some).map_err(io)
+        Ok(())
     }
 }

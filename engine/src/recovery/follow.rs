@@ -7,13 +7,18 @@
 //! A shard that is *excluded*, because it is corrupt or unreadable, still gives evidence as far as its WAL
 //! can be read. Another shard is *stalled* at its first atomic append that needs more than that.
 
-use thalweg_io::Reactor;
+use thalweg_io::{Nanos, Reactor};
 
 use crate::ids::ShardId;
+use crate::recovery::changes::Changes;
 use crate::recovery::cursor::{Cursor, Interrupted, ReadGroup};
+use crate::recovery::host::Host;
 use crate::recovery::open::{AtomicsOfShard, OpenError, decide_atomics};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::superblock::Superblock;
+
+/// The shards take turns at [audits](Changes::audit), whose total cost is therefore fixed.
+const AUDIT_EVERY_US: u64 = 200_000;
 
 /// Why an attempt to follow a log has ended.
 #[derive(Debug)]
@@ -47,12 +52,21 @@ pub(super) struct Follower {
     pub cursors: Vec<Option<Cursor>>,
     /// Which shards were stalled at the last poll.
     pub is_stalled: Vec<bool>,
+    audit_at: Nanos,
+    /// The index of the shard that was audited last.
+    audited: usize,
 }
 
 impl Follower {
     pub(super) fn new(superblock: Superblock) -> Follower {
         let cursors = Vec::from_iter((0..superblock.shards).map(|_| None));
-        Follower { superblock, is_stalled: vec![false; cursors.len()], cursors }
+        Follower {
+            superblock,
+            is_stalled: vec![false; cursors.len()],
+            cursors,
+            audit_at: Nanos(0),
+            audited: 0,
+        }
     }
 
     /// A shard's cursor. A new one is at the start of the WAL.
@@ -71,10 +85,24 @@ impl Follower {
         self.cursors.iter_mut().zip(is_excluded).filter_map(|(cursor, is)| Some((cursor.as_mut()?, *is)))
     }
 
-    pub(super) async fn poll(&mut self, reactor: &Reactor, is_excluded: &[bool]) -> Result<Polled, Setback> {
+    fn audit_if_due(&mut self, now: Nanos) {
+        if now >= self.audit_at {
+            self.audit_at = now.plus_us(AUDIT_EVERY_US);
+            self.audited = (self.audited + 1) % self.cursors.len();
+            self.cursors[self.audited].iter_mut().for_each(|cursor| cursor.changes.audit());
+        }
+    }
+
+    pub(super) async fn poll(
+        &mut self,
+        reactor: &Reactor,
+        host: &dyn Host,
+        is_excluded: &[bool],
+    ) -> Result<Polled, Setback> {
+        self.audit_if_due(reactor.now());
         let (mut has_more, mut has_more_evidence) = (false, false);
         for (cursor, is_excluded) in self.each(is_excluded) {
-            let stepped = cursor.step(reactor).await.map_err(|why| set_back(cursor, why));
+            let stepped = cursor.step(reactor, host).await.map_err(|why| set_back(cursor, why));
             match is_excluded {
                 true => has_more_evidence |= stepped.unwrap_or(false),
                 false => has_more |= stepped?,
@@ -89,13 +117,17 @@ impl Follower {
             cursor.as_ref().map_or_else(none, Cursor::atomics)
         };
         let mut atomics = Vec::from_iter(self.cursors.iter().zip(0..).map(evidence));
-        for (cursor, is_excluded) in self.each(is_excluded) {
+        let cuts = decide_atomics(&atomics);
+        // Recovery cuts an intact group only at a part or after one, so the groups before need no check.
+        let releases_part = atomics
+            .iter()
+            .any(|it| it.found.iter().any(|part| cuts.get(&it.shard).is_none_or(|cut| part.group < *cut)));
+        for (cursor, is_excluded) in self.each(is_excluded).filter(|_| releases_part) {
             let checked = cursor.check_not_cut(reactor).await.map_err(|why| set_back(cursor, why));
             if !is_excluded {
                 checked?;
             }
         }
-        let cuts = decide_atomics(&atomics);
         self.is_stalled.fill(false);
         if is_excluded.contains(&true) && !has_more_evidence {
             // A shard is stalled if it would get further, had the excluded shards all their parts.
@@ -138,6 +170,8 @@ impl Follower {
 }
 
 fn set_back(cursor: &mut Cursor, why: Interrupted) -> Setback {
+    // The cursor may have noted the timestamp of a file that it then did not read.
+    cursor.changes = Changes::default();
     match why {
         Interrupted::Failed(error) => Setback::of(cursor.place.shard)(error),
         Interrupted::Displaced => {

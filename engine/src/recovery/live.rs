@@ -19,10 +19,12 @@ use thalweg_io::{Nanos, Reactor, Region};
 
 use crate::config::Config;
 use crate::config::sizes::Sizes;
-use crate::ids::{GroupNumber, PartitionId, ShardId};
+use crate::ids::{PartitionId, ShardId};
 use crate::manifest::Manifest;
 use crate::read::wait::wake_from_memory;
+use crate::recovery::changes::Changes;
 use crate::recovery::follow::{Follower, Setback};
+use crate::recovery::host::Host;
 use crate::recovery::live_shard::{LiveShard, Removals, Sealed};
 use crate::recovery::open::{OpenError, existing_superblock};
 use crate::recovery::recover::{RecoverError, ShardPlace};
@@ -48,14 +50,6 @@ const CACHE_CHUNKS: u64 = 64;
 const CACHE_CHUNKS_MIN: u64 = 8;
 const CACHE_CHUNK_BYTES: u64 = 512 << 10;
 const CACHED_FILES_MAX: u64 = 8;
-
-/// What only the host knows about a data directory.
-pub(crate) trait Host {
-    /// The last group that each shard of a running writer has published, if the writer shares that.
-    fn published(&self) -> Option<Vec<GroupNumber>>;
-    /// Whether the path leads to another directory now.
-    fn is_replaced(&self) -> bool;
-}
 
 /// Why an update has failed.
 #[derive(Debug)]
@@ -124,7 +118,7 @@ impl LiveLog {
     }
 
     /// Applies some of the groups that have become stable, without waiting for any. Unless the writer has
-    /// sealed a file or truncated a replica, it reads only the new groups and a few blocks for each shard.
+    /// sealed a file or truncated a replica, it reads little more than the new groups.
     pub(crate) async fn poll(
         &mut self,
         reactor: &Reactor,
@@ -149,7 +143,7 @@ impl LiveLog {
         let is_retry_due = || reactor.now() >= self.updated_at.plus_us(READMIT_EVERY_US);
         let may_poll = self.is_consistent && !(self.failures().next().is_some() && is_retry_due());
         let Some(follower) = self.follower.as_mut().filter(|_| may_poll) else { return Ok(None) };
-        let (activity, _) = read_on(reactor, follower, &mut self.shards, states).await?;
+        let (activity, _) = read_on(reactor, host, follower, &mut self.shards, states).await?;
         let mut shards = self.shards.iter().zip(&follower.cursors).filter(|(it, _)| it.failure.is_none());
         let can_follow =
             shards.all(|(shard, cursor)| cursor.as_ref().is_some_and(|it| shard.can_follow(&it.loaded)));
@@ -305,6 +299,8 @@ async fn read_manifests(
     for (shard, id) in shards.iter_mut().zip((0..).map(ShardId)) {
         let cursor = follower.cursor(reactor, id).await;
         if shard.failure.is_some() {
+            // The cursor gets no mark, but the other shards need all its evidence.
+            cursor.into_iter().for_each(|cursor| cursor.changes = Changes::default());
             all.push(None);
             continue;
         }
@@ -338,7 +334,7 @@ async fn catch_up(
         cursor.mark(reactor, published).await.map_err(Setback::of(cursor.place.shard))?;
     }
     loop {
-        let (activity, has_more_evidence) = read_on(reactor, follower, shards, states).await?;
+        let (activity, has_more_evidence) = read_on(reactor, host, follower, shards, states).await?;
         if !has_more_evidence && follower.has_caught_up(&is_excluded) {
             break;
         } else if host.is_replaced() {
@@ -360,11 +356,12 @@ fn exclusions(shards: &[LiveShard]) -> Vec<bool> {
 /// Stores the next stable groups. Also returns whether the WAL of an excluded shard has more to read.
 async fn read_on(
     reactor: &Reactor,
+    host: &dyn Host,
     follower: &mut Follower,
     shards: &mut [LiveShard],
     states: &mut [&mut State],
 ) -> Result<(Activity, bool), Setback> {
-    let polled = follower.poll(reactor, &exclusions(shards)).await?;
+    let polled = follower.poll(reactor, host, &exclusions(shards)).await?;
     let has_grown = polled.groups.iter().any(|groups| !groups.is_empty());
     for (((shard, state), groups), cursor) in
         shards.iter_mut().zip(states).zip(polled.groups).zip(&follower.cursors)

@@ -10,13 +10,16 @@
 //!
 //! A read-only open reaches the same state in memory, without writing.
 
+mod changes;
 pub(crate) mod cursor;
 pub(crate) mod follow;
 mod footer;
 pub(crate) mod format;
+pub(crate) mod host;
 pub(crate) mod indexes;
 pub(crate) mod leftovers;
 pub(crate) mod live;
+mod live_files;
 mod live_shard;
 pub(crate) mod open;
 pub(crate) mod quarantine;

@@ -175,7 +175,7 @@ fn headless(block: &[u8], position: u64, identity: &WalIdentity) -> Option<FileH
 
 /// The position of the segment footer, if the file ends with a valid trailer of its own. Fails on a
 /// fault of the host.
-pub(crate) async fn read_footer_position(
+pub(super) async fn read_footer_position(
     reactor: &Reactor,
     id: FileId,
     len: u64,
@@ -190,10 +190,20 @@ pub(crate) async fn read_footer_position(
         Err(error) if is_host_fault(&error) => return Err(error),
         Err(_) => return Ok(None),
     };
-    let Ok(trailer) = Trailer::read(&bytes[BLOCK - TRAILER_BYTES..]) else { return Ok(None) };
+    Ok(footer_position(&bytes, len, number, identity))
+}
+
+/// As [`read_footer_position`], from the last block of a file of `len` bytes.
+pub(crate) fn footer_position(
+    last_block: &[u8],
+    len: u64,
+    number: FileNumber,
+    identity: &WalIdentity,
+) -> Option<u64> {
+    let trailer = Trailer::read(&last_block[BLOCK - TRAILER_BYTES..]).ok()?;
     let ours =
         trailer.file == number && trailer.directory == identity.directory && trailer.file_bytes() == len;
-    Ok(ours.then_some(trailer.footer_position))
+    ours.then_some(trailer.footer_position)
 }
 
 /// Reads a whole file, with zeros for unreadable blocks. Also returns the position of the first of them.

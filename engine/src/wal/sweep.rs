@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use thalweg_io::{AlignedBuf, BLOCK, Buffer, FileId, Op, Pending, Reactor, Reply};
 
-use crate::files::reread::settle;
+use crate::files::reread::{Writer, settle};
 use crate::segment::is_host_fault;
 
 /// The smallest and the largest request. They grow with the position, because the reader may stop early.
@@ -132,7 +132,9 @@ impl FileBytes {
         }
         self.settled = at..end;
         let from = at - self.start;
-        let settled = settle(&self.sweep.reactor, self.sweep.file, at as u64, &self.held[from..]).await;
+        let settled =
+            settle(&self.sweep.reactor, self.sweep.file, at as u64, &self.held[from..], Writer::Excluded)
+                .await;
         match settled {
             Ok(None) => false,
             Ok(Some(bytes)) => {
@@ -158,7 +160,9 @@ impl FileBytes {
         let step = REQUEST_BYTES.1 as usize;
         for (at, piece) in (0..).step_by(step).zip(self.held.chunks_mut(step)) {
             // After a read error, the blocks that the first pass could read still count.
-            if let Ok(Some(bytes)) = settle(&self.sweep.reactor, self.sweep.file, at, piece).await {
+            if let Ok(Some(bytes)) =
+                settle(&self.sweep.reactor, self.sweep.file, at, piece, Writer::Excluded).await
+            {
                 piece.copy_from_slice(&bytes);
             }
         }

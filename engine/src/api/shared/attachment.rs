@@ -17,7 +17,7 @@ use crate::api::fetching::{FetchOptions, Fetched, Fetching};
 use crate::ids::{Offset, ShardId};
 use crate::mailbox::fetch::FetchError;
 use crate::mailbox::slot::block_on;
-use crate::recovery::live::Host;
+use crate::recovery::host::Host;
 use crate::recovery::shard_failure::fetch_error;
 
 /// How long `attach` waits for a writer that has created its ring but has not started yet.

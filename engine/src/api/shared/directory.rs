@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use thalweg_io::shared::RingReader;
-use thalweg_io::{BlockingBackend, DirIdentity, Reactor};
+use thalweg_io::{BlockingBackend, DirIdentity, Reactor, settled_change_time};
 
 use super::ring_name;
 use crate::config::Config;
 use crate::ids::{GroupNumber, ShardId};
-use crate::recovery::live::Host;
+use crate::recovery::host::Host;
 use crate::recovery::open::{OpenError, existing_superblock};
 use crate::recovery::recover::ShardPlace;
 use crate::superblock::Superblock;
@@ -67,5 +67,9 @@ impl Host for Arc<DataDirectory> {
 
     fn is_replaced(&self) -> bool {
         self.shards.iter().any(DirIdentity::is_replaced)
+    }
+
+    fn change_time(&self, path: &Path) -> Option<i64> {
+        settled_change_time(&self.root.join(path))
     }
 }

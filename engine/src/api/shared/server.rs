@@ -16,7 +16,8 @@ use crate::mailbox::watermarks::Watermarks;
 use crate::manifest::{Manifest, SegmentMeta};
 use crate::metrics::ShardStats;
 use crate::read::fetch::serve_deferred;
-use crate::recovery::live::{Activity, Host, LiveLog, UpdateError};
+use crate::recovery::host::Host;
+use crate::recovery::live::{Activity, LiveLog, UpdateError};
 use crate::recovery::open::OpenError;
 use crate::recovery::recover::{RecoveryReport, ShardPlace, new_core};
 use crate::recovery::shard_failure::{ShardFailure, fetch_error};
@@ -29,8 +30,12 @@ use crate::state::core::ManifestPair;
 use crate::state::read_faults::mark_corrupt;
 use crate::state::{Core, State};
 
-/// Each poll reads from the writer's device. The pause is a quarter of the idle time, within these bounds.
-const PAUSE_US: (u64, u64) = (5_000, 100_000);
+/// The pause between polls is a quarter of the idle time, within these bounds.
+const PAUSE_US: (u64, u64) = (10_000, 100_000);
+/// A slow device has few operations to spare. So the pause is also this many times as long as the poll took,
+/// up to a bound.
+const PAUSE_PER_POLL: u64 = 20;
+const SLOW_PAUSE_US_MAX: u64 = 25_000;
 /// An open segment keeps its disk space after the writer has removed it, so none stays open for longer.
 const OPEN_US_MAX: u64 = 1_000_000;
 
@@ -194,13 +199,14 @@ impl Server {
                 failed.push((shard, Source::of(&core.state(), &error), request, error));
             }
         }
-        let revision = self.live.revision;
+        let (revision, began) = (self.live.revision, self.reactor.now());
         let advanced = self.update_states(is_refresh || !failed.is_empty());
         let now = self.reactor.now();
         if advanced.as_ref().is_ok_and(|activity| *activity != Activity::Idle) {
             self.active_at = now;
         }
-        let pause_us = (now.since(self.active_at) / 4000).clamp(PAUSE_US.0, PAUSE_US.1);
+        let slow_pause_us = (now.since(began) / 1000 * PAUSE_PER_POLL).min(SLOW_PAUSE_US_MAX);
+        let pause_us = (now.since(self.active_at) / 4000).max(slow_pause_us).clamp(PAUSE_US.0, PAUSE_US.1);
         // The next poll is also due at once after an error, so that each polling reader gets the error.
         let is_due = !matches!(advanced, Ok(Activity::Idle | Activity::Grown));
         self.poll_at = if is_due { now } else { now.plus_us(pause_us) };

@@ -1,6 +1,7 @@
 //! Views read the WALs of shards that are killed, or lose power, in the middle of cross-shard appends.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
 
@@ -8,11 +9,11 @@ use super::atomics::{SHARDS, Threadless};
 use super::viewing::{new_contents, resume, serve};
 use crate::api::shared::server::Contents;
 use crate::ids::GroupNumber;
-use crate::recovery::live::Host;
+use crate::recovery::host::Host;
 use crate::{BatchView, FetchOptions, Offset, Partition, ReadFrom};
 
 /// Opens a log with one partition on each shard.
-fn open_log(disk: &SimDisk) -> (Threadless, Vec<Partition>) {
+pub(super) fn open_log(disk: &SimDisk) -> (Threadless, Vec<Partition>) {
     let mut log = Threadless::open(disk);
     for n in log.log.partitions().len()..SHARDS.into() {
         let creating = log.log.start_create(&format!("p{n}"), Default::default());
@@ -31,7 +32,7 @@ fn values(batch: &BatchView) -> Values {
 
 /// Completes the writer's requests while an update waits or retries. The guarantees exclude a device that
 /// shows an unfinished write for 200 ms.
-struct WorkingDevice(SimDisk);
+struct WorkingDevice(SimDisk, Option<i64>);
 
 impl Host for WorkingDevice {
     fn published(&self) -> Option<Vec<GroupNumber>> {
@@ -41,6 +42,10 @@ impl Host for WorkingDevice {
     fn is_replaced(&self) -> bool {
         self.0.complete_due();
         false
+    }
+
+    fn change_time(&self, _: &Path) -> Option<i64> {
+        self.1
     }
 }
 
@@ -59,7 +64,9 @@ impl Observer {
     }
 
     fn poll(&mut self, disk: &SimDisk) {
-        let mut view = resume(disk, WorkingDevice(disk.clone()), self.contents.take().unwrap());
+        // One observer gets timestamps that never change, which may delay records but must do no other harm.
+        let host = WorkingDevice(disk.clone(), (self.shard == 1).then_some(0));
+        let mut view = resume(disk, host, self.contents.take().unwrap());
         view.poll().unwrap();
         let next = self.seen.last_key_value().map_or(Offset(0), |(last, _)| last.plus(1));
         let partition = view.find(&format!("p{}", self.shard), None).unwrap().partition;

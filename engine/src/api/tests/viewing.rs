@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,7 +15,8 @@ use super::atomics::Threadless;
 use crate::api::shared::server::{Contents, Server};
 use crate::ids::GroupNumber;
 use crate::mailbox::query::PartitionInfo;
-use crate::recovery::live::{Host, LiveLog};
+use crate::recovery::host::Host;
+use crate::recovery::live::LiveLog;
 use crate::{
     AtomicAppendResult, Config, LeaderEpoch, Offset, Partition, PartitionConfig, ReadFrom, Reader, Record,
     ReplicaWrite, Ticket, superblock,
@@ -144,6 +146,11 @@ impl Host for Rc<RefCell<Writer>> {
     fn is_replaced(&self) -> bool {
         self.borrow_mut().work(3);
         false
+    }
+
+    /// An update must not depend on timestamps, so they never change.
+    fn change_time(&self, _: &Path) -> Option<i64> {
+        Some(0)
     }
 }
 
