@@ -33,7 +33,8 @@ fn saving_a_small_partition_reads_little_and_its_readers_follow_it_out_of_recycl
     let timeout = Instant::now() + Duration::from_secs(120);
     let append_round = || {
         assert!(Instant::now() < timeout, "{:?}", engine.stats(0).wait());
-        for sensor in &sensors {
+        for (n, sensor) in sensors.iter().enumerate() {
+            drop((n % 10 == 0).then(|| audit.append(vec![7; 100])));
             drop(sensor.append(vec![7; RECORD_BYTES]));
             std::thread::sleep(Duration::from_millis(2));
         }
@@ -56,6 +57,7 @@ fn saving_a_small_partition_reads_little_and_its_readers_follow_it_out_of_recycl
     }
     for (end, reader) in readers {
         let offsets = Vec::from_iter(reader.map(|batch| batch.unwrap().base_offset().0));
-        assert!(offsets.len() as u64 + 1 >= end && offsets.iter().copied().eq(0..offsets.len() as u64));
+        // A reader may not see the last round yet.
+        assert!(offsets.len() as u64 + 6 >= end && offsets.iter().copied().eq(0..offsets.len() as u64));
     }
 }

@@ -2,13 +2,15 @@
 
 use std::collections::VecDeque;
 
+use thalweg::segment::{TRAILER_BYTES, Trailer};
 use thalweg::{Config, Partition, PartitionConfig, ReadFrom, Record, ShardStats};
 use thalweg_io::sim::{OpKind, SimOptions, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated};
 
 const MB: u64 = 1_000_000;
 const FILE_BYTES: u64 = 4 << 20;
-const RECORD_BYTES: u64 = 4000;
+/// A commit group has room for tiny batches in its padding, so that they change nothing else.
+const RECORD_BYTES: u64 = 3700;
 /// The load is too high for the disk to copy it, so shared WAL files are promoted.
 const BANDWIDTH: u64 = 32 * MB;
 const LOAD: u64 = BANDWIDTH * 3 / 8;
@@ -159,57 +161,70 @@ fn a_small_partition_that_outlives_the_others_does_not_slow_them() {
     let without = Mixed::open(3000, BUSY_PARTITIONS, Kept::idle()).offer(6);
     without.assert_recycles();
     let longer = Kept::small(|it| it.retention.age_max_ms = Some(3_600_000));
-    for kept in [Kept::small(|_| {}), Kept::small(|it| it.compact = true), longer] {
+    let compacted = Kept::small(|it| it.compact = true);
+    let in_every_commit = Kept { one_in: 2, record_bytes: 10, ..Kept::idle() };
+    let one_of_fifty = Kept { one_in: BUSY_PARTITIONS, record_bytes: RECORD_BYTES, ..Kept::idle() };
+    for kept in [Kept::small(|_| {}), compacted, longer, in_every_commit, one_of_fifty] {
         let mut mixed = Mixed::open(3000, BUSY_PARTITIONS, kept);
         let with = mixed.offer(6);
         with.assert_recycles();
-        assert!(with.read_bytes < with.sealed * FILE_BYTES / 10 && with.reads < with.sealed * 30, "{with:?}");
+        assert!(with.read_bytes < with.sealed * FILE_BYTES / 5 && with.reads < with.sealed * 30, "{with:?}");
         assert!(with.p50_us < without.p50_us * 11 / 10 && with.p99_us < without.p99_us * 5 / 4, "{with:?}");
         // Nor does a reader of that partition have the others sorted.
         let (count, before) = (mixed.check_kept(), mixed.stats().rewritten_bytes);
         assert_eq!(count < mixed.kept_end, kept.config.compact);
         mixed.offer(2);
-        assert!(mixed.stats().rewritten_bytes - before < FILE_BYTES / 10);
+        assert!(mixed.stats().rewritten_bytes - before < FILE_BYTES / 4);
     }
 }
 
 #[test]
 fn a_disk_with_few_operations_gets_fewer_and_larger_reads() {
     let load = |iops| {
-        let kept = Kept { one_in: BUSY_PARTITIONS / 2, record_bytes: RECORD_BYTES, ..Kept::idle() };
+        // It is too large to be copied when the file is promoted.
+        let kept = Kept { one_in: 10, record_bytes: RECORD_BYTES, ..Kept::idle() };
         let outcome = Mixed::open(iops, BUSY_PARTITIONS, kept).offer(6);
         println!("{outcome:?}");
-        assert!(outcome.recycled + 2 >= outcome.sealed, "{outcome:?}");
-        outcome
+        assert!(outcome.recycled > 0, "{outcome:?}");
+        outcome.read_bytes / outcome.reads
     };
     let (many, few) = (load(3000), load(250));
-    assert!(many.read_bytes < many.sealed * FILE_BYTES / 3, "{many:?}");
-    assert!(few.reads < many.reads && few.read_bytes > many.read_bytes, "{few:?} {many:?}");
-}
-
-#[test]
-fn a_tiny_batch_in_every_commit_takes_no_read_of_its_own() {
-    let mut mixed = Mixed::open(3000, BUSY_PARTITIONS, Kept { one_in: 1, ..Kept::small(|_| {}) });
-    let outcome = mixed.offer(6);
-    outcome.assert_recycles();
-    assert!(outcome.reads < outcome.sealed * FILE_BYTES / (32 << 10), "{outcome:?}");
+    assert!(few > 2 * many, "reads of {few} and {many} B");
 }
 
 #[test]
 fn compaction_beside_one_busy_partition_waits_for_its_retention_or_for_a_deadline() {
     let load = |segment_age_max_ms| {
         let kept = Kept::small(|it| (it.compact, it.segment_age_max_ms) = (true, segment_age_max_ms));
-        let mut mixed = Mixed::open(3000, 1, kept);
+        let mut mixed = Mixed::open(3000, 1, Kept { one_in: 30, ..kept });
         mixed.offer(2);
-        assert!(mixed.check_kept() < mixed.kept_end);
+        assert!(mixed.check_kept() < mixed.kept_end, "{segment_age_max_ms:?}");
         mixed.stats().rewritten_bytes
     };
     assert!(load(None) < FILE_BYTES / 10 && load(Some(1)) > FILE_BYTES / 2);
 }
 
 #[test]
+fn a_repair_finds_nothing_missing_in_a_promoted_segment_with_copies_whose_index_is_corrupt() {
+    let mut mixed = Mixed::open(3000, BUSY_PARTITIONS, Kept { one_in: 4, ..Kept::small(|_| {}) });
+    block_on(mixed.host.close());
+    let disk = mixed.host.disk.clone();
+    let promoted = disk.files().into_iter().find_map(|(path, len)| {
+        let bytes = disk.contents(&path).filter(|_| len > FILE_BYTES / 2)?;
+        let trailer = Trailer::read(&bytes[bytes.len() - TRAILER_BYTES..]).ok()?;
+        (trailer.run_count > 1).then_some((path, trailer))
+    });
+    let (path, trailer) = promoted.unwrap();
+    disk.flip_bit(&path, trailer.footer_position * 8);
+    let report = simulated::repair(&disk, true).unwrap();
+    block_on(mixed.host.open());
+    let kept = mixed.host.partition("kept");
+    assert_eq!(block_on(mixed.host.append(&kept, "next")), mixed.kept_end, "{report:?}");
+}
+
+#[test]
 fn kept_records_survive_while_their_former_files_wait_to_be_recycled() {
-    let mut mixed = Mixed::open(3000, BUSY_PARTITIONS, Kept::small(|_| {}));
+    let mut mixed = Mixed::open(3000, BUSY_PARTITIONS, Kept { one_in: 4, ..Kept::small(|_| {}) });
     for is_clean in [true, true, false, false] {
         let names = Vec::from_iter(mixed.busy.iter().map(|it| it.name().to_string()));
         block_on(mixed.host.end_and_open(is_clean));

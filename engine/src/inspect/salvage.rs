@@ -155,10 +155,11 @@ impl Pool {
         found
     }
 
-    /// Scans a promoted WAL file for groups, and adds their batches. Returns the size of the intact groups.
+    /// Scans a promoted WAL file for groups, and adds their batches. Returns the size of the intact groups,
+    /// and of the copies that follow them.
     pub(super) fn search_promoted(&mut self, bytes: Vec<u8>) -> u64 {
         let bytes: Rc<[u8]> = bytes.into();
-        let (mut at, mut found) = (BLOCK, 0);
+        let (mut at, mut found, mut groups_end) = (BLOCK, 0, BLOCK);
         let mut salt = None;
         while at + BLOCK <= bytes.len() {
             let group = GroupHeader::read(&bytes[at..]).ok().filter(|group| group.position == at as u64);
@@ -173,7 +174,13 @@ impl Pool {
             });
             found += if whole.is_ok() { len as u64 } else { 0 };
             at += len;
+            groups_end = at;
         }
-        found
+        at = groups_end;
+        while let Some(Ok(header)) = bytes.get(at..).map(check_batch) {
+            self.add(header, &bytes, at);
+            at += header.stride();
+        }
+        found + (at - groups_end).next_multiple_of(BLOCK) as u64
     }
 }

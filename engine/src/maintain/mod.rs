@@ -41,6 +41,7 @@ pub(crate) mod scrub;
 mod seal;
 mod source;
 pub(crate) mod space;
+mod survivors;
 mod transactions;
 pub(crate) mod walk;
 pub(crate) mod watch;

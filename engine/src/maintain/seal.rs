@@ -3,7 +3,7 @@
 //! Files that many partitions share are sealed several at a time. That makes each partition's run longer, and
 //! long runs need no merging.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::rc::Rc;
@@ -21,6 +21,7 @@ use crate::maintain::regroup::{is_busy, may_scatter};
 use crate::maintain::remove::remove_file;
 use crate::maintain::source::{SealMemory, Source};
 use crate::maintain::space::require_space;
+use crate::maintain::survivors::{Part, survivors};
 use crate::maintain::walk::STEP_PARTITIONS;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
@@ -308,17 +309,41 @@ fn segment_identity(core: &Core, file: FileNumber, kind: SegmentKind, job: &Job)
     }
 }
 
+/// The partitions whose batches promotion copies.
+fn survivors_of(core: &Core, job: &Job) -> BTreeSet<PartitionId> {
+    // An earlier promotion may have shortened the file. A longer one would overwrite the trailer that
+    // explains this to recovery.
+    if job.files[0].leaves || require_space(core, job.files[0].end).is_err() {
+        return BTreeSet::new();
+    }
+    let state = core.state();
+    let part = |(id, entries): &(PartitionId, Vec<TailEntry>)| {
+        let lifetime = Lifetime::of(state.partitions.get(*id)?, false);
+        Some(Part { partition: *id, lifetime, bytes: entries.iter().map(|it| u64::from(it.len)).sum() })
+    };
+    survivors(job.partitions.iter().filter_map(part).collect())
+}
+
 async fn promote_file(core: &Rc<Core>, job: &Job, memory: &SealMemory) -> Result<Built, MaintainError> {
     let [file] = &job.files[..] else { unreachable!("files are promoted one by one") };
     let mut index = IndexBuilder::default();
     let mut source = Source::new(core, &job.files);
     let (stride, mut indexed) = (core.state().wal.stride(), 0);
+    let (survivors, mut copies) = (survivors_of(core, job), Vec::new());
     for (partition, entries) in &job.partitions {
         index.begin_run(*partition, entries[0].base_offset);
+        let is_copied = entries.len() > 1 && survivors.contains(partition);
         let mut end = entries[0].base_offset;
         for entry in entries {
-            let (header, _) = source.batch(*partition, entry).await?;
-            index.add(&header, entry.position.split(stride).1);
+            let (header, bytes) = source.batch(*partition, entry).await?;
+            if is_copied {
+                index.add(&header, file.end + copies.len() as u64);
+                copies.extend_from_slice(&bytes);
+                copies.resize(copies.len() + header.stride() - bytes.len(), 0);
+            } else {
+                index.add(&header, entry.position.split(stride).1);
+            }
+            drop(bytes);
             end = header.end_offset();
             indexed += 1;
             if indexed % STEP_BATCHES == 0 {
@@ -333,7 +358,7 @@ async fn promote_file(core: &Rc<Core>, job: &Job, memory: &SealMemory) -> Result
         front.is_resized = true;
     }
     let identity = segment_identity(core, file.number, SegmentKind::Promoted, job);
-    Ok(promote(&core.scheduler, file.id, file.end, identity, index).await?)
+    Ok(promote(&core.scheduler, file.id, file.end, &copies, identity, index).await?)
 }
 
 async fn build_segments(

@@ -20,8 +20,8 @@ use crate::segment::read::{SegmentReader, Window, load_trailer};
 /// that the index tells its size, and a fetch of the batch before it does not read it.
 pub(crate) const ENTRY_BYTES_MIN: u32 = 64 << 10;
 
-/// Bytes of a footer that are checked at a time.
-const FOOTER_STEP_BYTES: usize = 128 << 10;
+/// Bytes of a footer that are checked at a time, and of a promotion's copies that are written at a time.
+const STEP_BYTES: usize = 128 << 10;
 
 /// A segment that is complete, durable and verified, but not yet in the manifest.
 #[derive(Clone, Debug)]
@@ -238,7 +238,7 @@ impl<'a> SegmentWriter<'a> {
     /// If an I/O operation fails, or the data read back differs from the data written.
     pub(crate) async fn finish(mut self) -> std::io::Result<Built> {
         match self.write_footer().await {
-            Ok(trailer) => Ok(built(&trailer, self.index.footer)),
+            Ok(trailer) => Ok(built(&trailer, self.index.footer.runs)),
             Err(error) => {
                 self.abandon().await;
                 Err(error)
@@ -286,7 +286,7 @@ fn write_buffer(scheduler: &Scheduler) -> AlignedBuf {
     AlignedBuf::to_fill(scheduler.request_bytes(Class::Maintenance))
 }
 
-fn built(trailer: &Trailer, footer: Footer) -> Built {
+fn built(trailer: &Trailer, runs: Vec<Run>) -> Built {
     let meta = SegmentMeta {
         file: trailer.file,
         file_bytes: trailer.file_bytes(),
@@ -295,7 +295,7 @@ fn built(trailer: &Trailer, footer: Footer) -> Built {
         kind: trailer.kind,
         batch_bytes: trailer.batch_bytes,
     };
-    Built { meta, created_ms: trailer.created_ms, runs: footer.runs }
+    Built { meta, created_ms: trailer.created_ms, runs }
 }
 
 /// Writes footer and trailer at `trailer.footer_position`.
@@ -324,7 +324,7 @@ async fn check_footer(scheduler: &Scheduler, file: FileId, trailer: &Trailer) ->
     let (mut at, end) = (trailer.footer_position, trailer.footer_position + trailer.footer_bytes());
     let mut crc = 0;
     while at < end {
-        let step = (end - at).min(FOOTER_STEP_BYTES as u64);
+        let step = (end - at).min(STEP_BYTES as u64);
         crc = crc32c::crc32c_append(crc, &reader.load(at, step as usize).await?);
         at += step;
     }
@@ -358,8 +358,8 @@ pub(crate) async fn check_segment(
     Ok(())
 }
 
-/// Turns a full WAL file into a segment in place: writes the footer after its last group, and truncates the
-/// rest. Only the footer is read back, because the groups don't change and no other copy of them is deleted.
+/// Turns a full WAL file into a segment in place: writes `copies` of some runs and the footer after its last
+/// group, and truncates the rest. Only those are read back, because the groups don't change.
 ///
 /// # Errors
 /// If an I/O operation fails, or the data read back differs from the data written.
@@ -367,18 +367,25 @@ pub(crate) async fn promote(
     scheduler: &Scheduler,
     file: FileId,
     end: u64,
+    copies: &[u8],
     identity: SegmentIdentity,
     index: IndexBuilder,
 ) -> std::io::Result<Built> {
     let batch_bytes = index.footer.runs.iter().map(|run| run.bytes).sum();
-    let mut trailer = identity.trailer(end, batch_bytes);
+    for (position, step) in (end..).step_by(STEP_BYTES).zip(copies.chunks(STEP_BYTES)) {
+        scheduler.write(file, position, AlignedBuf::padded(step)).await?;
+    }
+    let mut trailer = identity.trailer(end + copies.len().next_multiple_of(BLOCK) as u64, batch_bytes);
     write_footer(scheduler, file, &index.footer, &mut trailer).await?;
     let reactor = scheduler.reactor();
     // Sync before truncating: recovery treats a short WAL file without an intact trailer as corrupt.
     reactor.run(Op::Sync { file }).await?;
     reactor.run(Op::Truncate { file, len: trailer.file_bytes() }).await?;
     reactor.run(Op::Sync { file }).await?;
-    let checked = check_footer(scheduler, file, &trailer).await;
+    let Footer { entries, runs } = index.footer;
+    let is_copy = |run: &Run| entries.get(run.first_entry as usize).is_some_and(|it| it.position >= end);
+    let copied = Footer { runs: runs.iter().copied().filter(is_copy).collect(), entries };
+    let checked = check_segment(scheduler, file, &trailer, &copied, |_, _| false).await;
     checked.map_err(|error| std::io::Error::other(format!("reading it back: {error}")))?;
-    Ok(built(&trailer, index.footer))
+    Ok(built(&trailer, runs))
 }

@@ -7,8 +7,9 @@ use crate::config::MaintenanceConfig;
 use crate::config::sizes::Sizes;
 use crate::ids::FileNumber;
 use crate::manifest::SegmentKind;
+use crate::segment::ENTRY_BYTES_MIN;
 use crate::state::runs::RunRef;
-use crate::state::summary::{MINOR_ONE_IN, Rewrite, SegmentState};
+use crate::state::summary::{Rewrite, SegmentState};
 
 /// Opening a segment costs as much as this many runs.
 const SEGMENT_WEIGHT: u64 = 64;
@@ -151,10 +152,9 @@ impl Segments {
         self.get(file).is_some_and(|segment| segment.is_scattered(&self.sizes))
     }
 
-    /// Whether a reader of `run` is a reason to regroup its segment: not if it is minor beside the mean run.
+    /// Whether a reader of `run` is a reason to regroup its segment: not if the run is contiguous already.
     pub(crate) fn needs_regrouping_for(&self, run: &RunRef) -> bool {
-        let scattered = self.get(run.file).filter(|segment| segment.is_scattered(&self.sizes));
-        scattered.is_some_and(|it| run.bytes > it.meta.batch_bytes / u64::from(it.meta.runs) / MINOR_ONE_IN)
+        self.is_scattered(run.file) && u64::from(run.entry_count) > 1 + run.bytes / u64::from(ENTRY_BYTES_MIN)
     }
 
     /// When a segment's removed records have waited for `quarters` quarters of their purge deadline, ms.
