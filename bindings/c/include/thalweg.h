@@ -241,6 +241,12 @@ ThalwegStatus thalweg_open_with(const char *directory,
                                 const char *settings,
                                 ThalwegLog **log);
 
+// Makes the first appends as fast as later ones, and waits for that: writes the WAL files that a steady load
+// uses, and faults in the cache. Call it after each opening. It does nothing for a read-only log.
+//
+// After `THALWEG_STATUS_FULL` or `THALWEG_STATUS_STORAGE`, the log works as before.
+ThalwegStatus thalweg_prepare(const ThalwegLog *log);
+
 // Finishes the queued appends, and frees the log whatever the result. Null is ignored.
 ThalwegStatus thalweg_close(ThalwegLog *log);
 

@@ -63,6 +63,13 @@ impl LogHandle {
         }
     }
 
+    pub async fn prepare(&self) -> Result<(), Failure> {
+        match self {
+            LogHandle::Writer(log) => Ok(log.prepare().await?),
+            LogHandle::ReadOnly(_) => Ok(()),
+        }
+    }
+
     pub async fn metrics(&self, shard: usize) -> Result<Vec<(String, Value)>, Failure> {
         match self {
             LogHandle::Writer(log) => operations::metrics(log, shard).await,

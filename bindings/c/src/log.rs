@@ -3,6 +3,8 @@
 use std::ffi::c_char;
 use std::mem::MaybeUninit;
 
+use thalweg::block_on;
+
 use crate::handles::PartitionHandle;
 use crate::open::OpenLog;
 use crate::pointers::{self, create, free, required};
@@ -53,6 +55,15 @@ pub unsafe extern "C" fn thalweg_open_with(
         let settings = unsafe { pointers::text(settings, "settings") }?;
         OpenLog::open(directory, flags, settings).map(ThalwegLog)
     })
+}
+
+/// Makes the first appends as fast as later ones, and waits for that: writes the WAL files that a steady load
+/// uses, and faults in the cache. Call it after each opening. It does nothing for a read-only log.
+///
+/// After `THALWEG_STATUS_FULL` or `THALWEG_STATUS_STORAGE`, the log works as before.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_prepare(log: Option<&ThalwegLog>) -> Status {
+    guard(|| block_on(required(log, "log")?.0.handle.prepare()).map(|()| Status::Ok))
 }
 
 /// Finishes the queued appends, and frees the log whatever the result. Null is ignored.

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thalweg::{
     AppendError, AttachError, BackupError, ControlError, DeadlineError, FetchError, LockError, OpenError,
-    RestoreError,
+    PrepareError, RestoreError,
 };
 
 use crate::last_error;
@@ -174,6 +174,16 @@ impl Coded for OpenError {
             }
             OpenError::Lock(LockError::Held { .. }) => Status::Locked,
             OpenError::NoSpace { .. } => Status::Full,
+            _ => Status::Storage,
+        }
+    }
+}
+
+impl Coded for PrepareError {
+    fn status(&self) -> Status {
+        match self {
+            PrepareError::NoSpace { .. } => Status::Full,
+            PrepareError::Append(error) => error.status(),
             _ => Status::Storage,
         }
     }

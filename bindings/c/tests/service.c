@@ -32,6 +32,8 @@ static void cores(void) {
     sprintf(settings, "shards=2 cores=[%d] prefault_cache=true io_policy=latency", core);
     FAILS(thalweg_open_with("data", THALWEG_SMALL, "cores=[99999]", &db), INVALID, "cores");
     start(settings);
+    FAILS(thalweg_prepare(NULL), INVALID, "log is null");
+    IS(thalweg_prepare(db), OK);
     assert(thalweg_core(db, 1) == core && thalweg_core(db, 2) == -1 && thalweg_core(NULL, 0) == -1);
     stop();
 }
@@ -62,6 +64,7 @@ static void readers(void) {
     FAILS(thalweg_reader_open("data", "other", 0, &reader), NOT_FOUND, "other");
     IS(thalweg_reader_open("data", "events", THALWEG_EARLIEST, &reader), OK);
     IS(thalweg_open("data", THALWEG_READ_ONLY, &view), OK);
+    IS(thalweg_prepare(view), OK);
     IS(thalweg_partition_open(view, "events", &viewed), OK);
     IS(thalweg_tail(viewed, THALWEG_LATEST, &tail), OK);
     IS(thalweg_reader_fd(tail, &timer.fd), OK);

@@ -86,6 +86,11 @@ impl Log {
         with_reports(py, &report, |goes_on| operations::backup(log, &directory, goes_on))
     }
 
+    fn prepare(&self) -> Operation {
+        let log = self.handle.clone();
+        Operation::start(async move { log.prepare().await })
+    }
+
     fn cores(&self) -> Vec<usize> {
         self.handle.cores().to_vec()
     }

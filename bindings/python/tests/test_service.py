@@ -1,5 +1,6 @@
 """What surrounds a writer: its exit, its warnings, its cores and its backups."""
 
+import asyncio
 import itertools
 import logging
 import logging.handlers
@@ -124,6 +125,17 @@ class Engine(Case):
             log = self.open(settings=settings | more).log
             self.assertEqual((log.cores(), resident() - before > 30 << 20), expected)
             log.close()
+
+    def test_preparing_writes_the_ring_of_wal_files(self):
+        events = self.open()
+        log = events.log
+        self.assertEqual(log.metrics()["wal_files"], 2)
+        log.prepare()
+        asyncio.run(log.prepare_async())
+        self.assertIn(log.metrics()["wal_files"], (3, 4))
+        self.assertEqual(events.append("first"), 0)
+        log.close()
+        self.assertRaises(thalweg.ClosedError, log.prepare)
 
 
 class Backup(Case):

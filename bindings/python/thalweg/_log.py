@@ -119,6 +119,18 @@ class Log:
         """
         return BackupProgress._make(self._native.backup(directory, _reporter(progress)))
 
+    def prepare(self) -> None:
+        """Makes the first appends as fast as later ones. Call it after each opening.
+
+        It writes the WAL files that a steady load uses, and faults in the cache. After `FullError` or
+        `StorageError`, the log works as before. It does nothing for a read-only log.
+        """
+        wait(self._native.prepare())
+
+    async def prepare_async(self) -> None:
+        """As `prepare`."""
+        await wait_async(self._native.prepare())
+
     def cores(self) -> list[int]:
         """The core of each shard; empty if they are not pinned. The setting `cores` chooses them."""
         return self._native.cores()
