@@ -53,6 +53,12 @@ pub struct BrokerOptions {
     ///
     /// See [`Log::prefault_cache`].
     pub prefault_cache: bool,
+    /// Whether the broker writes its WAL files and faults in its cache before it is ready, so that its first
+    /// appends are as fast as later ones. If that fails, it logs a warning and starts anyway.
+    ///
+    /// See [`Log::prepare`].
+    #[doc(hidden)]
+    pub prepare_log: bool,
     /// See [`Log::configure_maintenance`]. The scrub period also applies to the object store.
     pub maintenance: MaintenanceConfig,
     /// The directory in which `thalweg backup` creates backups. Without one, the broker refuses that command.
@@ -108,6 +114,12 @@ impl BrokerOptions {
             for ticket in log.prefault_cache() {
                 ticket.await;
             }
+        }
+        // A broker must start on a full disk too, so that an operator can delete topics.
+        if self.prepare_log
+            && let Err(error) = log.prepare().await
+        {
+            tracing::warn!(%error, "prepare_log failed, so the first appends may be slower");
         }
         Ok(())
     }

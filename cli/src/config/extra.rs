@@ -26,6 +26,7 @@ const SECURITY: &str = "security";
 pub(super) struct Extra {
     io_policy: IoPolicy,
     prefault_cache: bool,
+    prepare_log: bool,
     backup_dir: Option<PathBuf>,
     maintenance: MaintenanceConfig,
     cluster: ClusterConfig,
@@ -106,6 +107,7 @@ impl Extra {
         let mut options = BrokerOptions::new(config);
         options.io_policy = self.io_policy;
         options.prefault_cache = self.prefault_cache;
+        options.prepare_log = self.prepare_log;
         options.backup_dir = self.backup_dir;
         options.maintenance = self.maintenance;
         options.consumer_groups = self.consumer_groups;

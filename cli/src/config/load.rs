@@ -296,6 +296,12 @@ mod tests {
     }
 
     #[test]
+    fn the_log_is_prepared_only_on_request() {
+        assert!(!given("").load().unwrap().options.prepare_log);
+        assert!(given("prepare_log = true\n").load().unwrap().options.prepare_log);
+    }
+
+    #[test]
     fn the_io_policy_comes_from_every_source_and_is_validated() {
         use thalweg::IoPolicy;
         assert_eq!(given("").load().unwrap().options.io_policy, IoPolicy::Balanced);

@@ -11,7 +11,7 @@ use thalweg_broker::security::AuthenticationConfig;
 use thalweg_broker::transactions::TransactionsConfig;
 
 /// The settings that are outside `BrokerConfig` and this test's other types, by the start of their keys.
-const KEPT_APART: [&str; 4] = ["cluster.", "io_policy", "prefault_cache", "backup_dir"];
+const KEPT_APART: [&str; 5] = ["cluster.", "io_policy", "prefault_cache", "prepare_log", "backup_dir"];
 
 /// A row of a table.
 #[derive(Clone)]
