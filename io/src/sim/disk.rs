@@ -101,6 +101,12 @@ impl SimDisk {
         self.state.borrow_mut().limits = Some(Limits { rates, burst_ns, paid_at: [0; 2] });
     }
 
+    /// Multiplies each latency by a log-normal factor with the median 1. With a `sigma` of 0.35, one
+    /// operation in a hundred takes 2.3 times as long.
+    pub fn set_noise(&self, sigma: f64) {
+        self.state.borrow_mut().noise = sigma;
+    }
+
     /// Holds back the operations that are submitted from now on, until `end`.
     pub fn hang_until(&self, end: Nanos) {
         self.state.borrow_mut().hung_until = end.0;

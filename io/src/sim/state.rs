@@ -51,6 +51,8 @@ pub(super) struct State {
     /// No operation starts before this time.
     pub(super) hung_until: u64,
     pub(super) limits: Option<Limits>,
+    /// The standard deviation of the logarithm of a factor on each latency.
+    pub(super) noise: f64,
     pub(super) rules: Vec<FaultRule>,
     pub(super) faults_fired: u64,
     /// Syncs that failed and lost something.
@@ -85,6 +87,7 @@ impl State {
             last_due: 0,
             hung_until: 0,
             limits: None,
+            noise: 0.0,
             rules: Vec::new(),
             faults_fired: 0,
             syncs_lost: 0,
@@ -227,8 +230,13 @@ impl State {
     /// When an operation submitted now completes.
     fn due(&mut self, flight: &Flight) -> u64 {
         let spread = self.options.latency_ns_max.saturating_sub(self.options.latency_ns_min);
-        let latency =
+        let mut latency =
             self.options.latency_ns_min + self.latency_random.below(spread.saturating_add(1).max(1));
+        if self.noise > 0.0 {
+            // The sum of twelve uniform values is close to normal, with a variance of 1.
+            let normal = (0..12).map(|_| self.latency_random.unit()).sum::<f64>() - 6.0;
+            latency = (latency as f64 * (self.noise * normal).exp()) as u64;
+        }
         let delay = if let Some(Effect::Delay(ns)) = flight.effect { ns } else { 0 };
         let start = self.limits.as_mut().map_or(self.now, |limits| limits.admit(&flight.op, self.now));
         let mut due = start.max(self.hung_until).saturating_add(latency).saturating_add(delay);
