@@ -184,7 +184,7 @@ pub struct DiskStats {
     pub iops: u64,
     /// The limit on bytes per second; 0 if none is known.
     pub bytes_per_s: u64,
-    /// The total time in which commits were slow while the disk was at its limit on operations.
+    /// The total time in which commits were slow or spaced while the disk was at its limit on operations.
     pub iops_limited_ns: u64,
     /// The same for its limit on bytes.
     pub bandwidth_limited_ns: u64,

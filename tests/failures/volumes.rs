@@ -1,9 +1,9 @@
-//! Commits on slow volumes with limits: overlap, prewriting, recycling and the device's budget. All times are
-//! simulated.
+//! Commits on slow volumes with noise and limits: overlap, spacing, prewriting, recycling and the device's
+//! budget. All times are simulated.
 
 use std::collections::VecDeque;
 
-use thalweg::{Config, Partition, PartitionConfig, Record, ShardStats};
+use thalweg::{Ack, Config, DiskStats, Partition, PartitionConfig, Record, ShardStats};
 use thalweg_io::sim::{SimOptions, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on};
 
@@ -110,6 +110,86 @@ fn commits_stop_overlapping_where_they_would_only_queue_and_resume_later() {
 }
 
 #[test]
+fn noise_neither_ends_overlap_nor_passes_for_a_limit() {
+    let load = |in_flight_max| {
+        let mut volume =
+            Volume::open(10_000, 20, |host, _| host.config().group.in_flight_max = in_flight_max);
+        volume.host.disk.set_limits(10_000, 200 * MB, 20_000);
+        volume.host.disk.set_noise(0.35);
+        volume.offer(5 * MB, 3)
+    };
+    let (serial, overlapped) = (load(1), load(2));
+    assert!(overlapped.stats.groups_overlapped > overlapped.stats.groups / 2, "{overlapped:?}");
+    assert!(overlapped.p50_us * 100 < serial.p50_us * 88, "{overlapped:?} against {serial:?}");
+    assert_eq!((serial.stats.disk.iops, overlapped.stats.disk.iops), (0, 0));
+}
+
+/// Without spacing, an append waits for half of one queued commit and for all of its own.
+#[test]
+fn records_wait_in_the_next_group_at_a_stated_or_learned_limit_on_operations() {
+    for (stated, noise) in [(250, 0.0), (0, 0.0), (0, 0.35)] {
+        let mut volume = Volume::open(250, 40, |host, _| host.maintenance.disk_iops = stated);
+        volume.host.disk.set_noise(noise);
+        block_on(volume.host.pause(1000));
+        volume.offer(4 * MB, 4);
+        let limited = volume.offer(4 * MB, 3);
+        let DiskStats { iops, iops_limited_ns, .. } = limited.stats.disk;
+        assert!((200..300).contains(&iops) && iops_limited_ns > 3_000_000_000, "{limited:?}");
+        assert!(limited.p50_us < 4200 && limited.p99_us < 8500, "{stated} IOPS, noise {noise}: {limited:?}");
+        assert!(limited.stats.groups_unwritten == 0, "prewriting fits beside the commits: {limited:?}");
+
+        let idle = volume.offer(10 * RECORD_BYTES, 2);
+        assert!(idle.p50_us < 1300, "an idle log commits at once: {idle:?}");
+    }
+}
+
+#[test]
+fn a_caller_that_waits_for_each_append_is_not_spaced() {
+    let mut volume = Volume::open(10_000, 20, |host, _| host.maintenance.disk_iops = 250);
+    volume.offer(4 * MB, 1);
+    let start = volume.host.disk.now();
+    for _ in 0..200 {
+        let ticket = volume.partitions[0].append("alone");
+        volume.host.shard().block_on(ticket).unwrap();
+    }
+    assert!(volume.host.disk.now() < start.plus_us(250 * LATENCY_US));
+}
+
+#[test]
+fn an_accepted_append_does_not_wait_for_a_spaced_commit() {
+    let mut volume = Volume::open(10_000, 20, |host, _| host.maintenance.disk_iops = 100);
+    volume.offer(4 * MB, 1);
+    let (disk, start, groups) = (volume.host.disk.clone(), volume.host.disk.now(), volume.stats().groups);
+    while disk.now() < start.plus_us(500_000) {
+        let (sent, ticket) = (disk.now(), volume.partitions[0].prepare("early").ack(Ack::Accepted).submit());
+        volume.host.shard().block_on(ticket).unwrap();
+        assert!(disk.now() < sent.plus_us(LATENCY_US / 10));
+        disk.advance_us(200);
+    }
+    assert!((30..60).contains(&(volume.stats().groups - groups)));
+}
+
+#[test]
+fn large_commits_that_start_early_leave_no_debt_for_the_small_ones() {
+    let mut volume = Volume::open(10_000, 20, |host, _| host.maintenance.disk_iops = 50);
+    volume.host.disk.set_limits(10_000, 500 * MB, 20_000);
+    volume.offer(30 * MB, 1);
+    let after = volume.offer(MB, 1);
+    assert!(after.p99_us < 60_000, "{after:?}");
+}
+
+#[test]
+fn commits_are_fast_again_soon_after_a_limit_has_gone() {
+    let mut volume = Volume::open(250, 40, |_, _| {});
+    block_on(volume.host.pause(1000));
+    volume.offer(4 * MB, 2);
+    volume.host.disk.set_limits(10_000, BANDWIDTH, 20_000);
+    volume.offer(4 * MB, 12);
+    let free = volume.offer(4 * MB, 1);
+    assert!(free.p50_us < 1300, "{free:?}");
+}
+
+#[test]
 fn a_full_disk_gets_no_zeros_and_prewriting_resumes_when_the_load_eases() {
     let mut volume = Volume::open(3000, 20, |_, _| {});
     volume.offer(2 * BANDWIDTH, 1);
@@ -146,11 +226,11 @@ fn the_bandwidth_is_learned_when_burst_credit_has_run_out() {
 }
 
 #[test]
-fn commits_do_not_overlap_beyond_a_stated_limit_on_operations() {
+fn commits_stay_within_a_stated_limit_on_operations() {
     let mut volume = Volume::open(10_000, 20, |host, _| host.maintenance.disk_iops = 600);
     volume.offer(5 * MB, 1);
     let stats = volume.offer(5 * MB, 1).stats;
-    assert!(stats.disk.iops == 600 && stats.groups_overlapped < stats.groups / 10, "{stats:?}");
+    assert!(stats.disk.iops == 600 && stats.groups < 600, "{stats:?}");
 }
 
 #[test]

@@ -164,7 +164,8 @@ impl Commit for Loan {
 
     fn needs_shard(&self) -> bool {
         let has_requests = !self.state.arrivals.is_empty() || !self.pipeline.mailbox.is_empty();
-        let has_group = self.pipeline.open.is_some() && !self.is_writing();
+        let wakes_in_time = self.pipeline.spacing.slot().is_some_and(|slot| self.wakes_at <= slot);
+        let has_group = self.pipeline.open.is_some() && !self.is_writing() && !wakes_in_time;
         (has_requests && !self.has_gatherer)
             || has_group
             || !self.state.deferred_fetches.is_empty()

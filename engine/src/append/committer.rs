@@ -69,8 +69,8 @@ pub(crate) struct Committer {
     /// Since when the next group has been held up by backpressure or lack of capacity.
     pub(super) stalled_since: Option<Nanos>,
     pub(super) overlap: Overlap,
-    /// When the next group will start alongside those in flight, if that time is all that it waits for.
-    pub(crate) overlaps_at: Option<Nanos>,
+    /// When the next group will start, if that time is all that it waits for.
+    pub(crate) starts_at: Option<Nanos>,
     pub(crate) admission: Admission,
     pub(crate) watchdog: Watchdog,
     pub(super) precheck: Option<Precheck>,
@@ -104,7 +104,7 @@ impl Committer {
             next_group: NextGroup::Ready,
             stalled_since: None,
             overlap: Overlap::default(),
-            overlaps_at: None,
+            starts_at: None,
             admission: Admission::Accepting,
             watchdog: Watchdog::new(core.config.commit.stuck_ms),
             precheck: None,

@@ -21,6 +21,7 @@ impl Pipeline {
         state.wal.durable = formed.number;
         self.mailbox.progress.committed(now.since(formed.formed_at), formed.bytes);
         let queued = state.arrivals.len() + self.mailbox.arrival_count();
+        self.spacing.commit_ended(queued > 0 || self.open.is_some());
         self.gathering.release(formed.callers(), queued, now.since(formed.formed_at), now);
         if let Some(active) = &mut state.wal.active
             && formed.bytes >= state.wal.large_bytes
@@ -62,7 +63,9 @@ impl Committer {
         self.pipeline.mark_durable(&mut self.core.state_mut(), &formed, self.last_durable);
         let took_ns = self.last_durable.since(formed.formed_at);
         self.core.polling.borrow_mut().committed(took_ns);
-        self.overlap.record(formed.is_overlapped, took_ns, self.core.scheduler.budget().estimate.latency_ns);
+        if formed.is_overlapped {
+            self.overlap.record(took_ns, self.core.scheduler.budget().estimate.latency_ns, self.last_durable);
+        }
         self.record_completion(formed.is_unwritten, formed.formed_at..self.last_durable, formed.bytes);
         if planted(Planted::PartAnnouncedEarly) {
             formed.announce();

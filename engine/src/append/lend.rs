@@ -27,7 +27,7 @@ impl Committer {
     pub(crate) fn can_lend(&self) -> bool {
         let is_idle = self.durable.is_empty() && self.core.state().arrivals.is_empty();
         let has_two_writers = self.waits_for_caller() && self.is_writing();
-        let is_paced = self.resume_at() > Nanos(0);
+        let is_paced = self.resume_at() > Nanos(0) || (self.spaces_commits() && !self.admits_early());
         is_idle
             && !has_two_writers
             && !is_paced

@@ -8,7 +8,8 @@
 //! One commit group accumulates while the previous one is written. It may then wait for the callers that the
 //! previous group has released, for less than a commit takes and only while they usually return in that time
 //! (`gather.rs`). On a slow device that serves writes concurrently, it starts before the previous one has
-//! completed (`overlap.rs`). Groups are still published in order.
+//! completed (`overlap.rs`). Groups are still published in order. On a device that is at its limit on
+//! operations, it waits for its turn (`spacing.rs`).
 //!
 //! Lending saves a caller two wake-ups (`handover.rs`). A thread of lower priority than the shard's never
 //! borrows the state, because the shard would have to wait for it.
@@ -54,6 +55,7 @@ mod reject;
 mod replica;
 mod reserve;
 mod share;
+mod spacing;
 mod start;
 mod vote;
 pub(crate) mod watchdog;

@@ -100,10 +100,11 @@ impl Pipeline {
 }
 
 impl Committer {
-    /// Admits appends that would otherwise wait for a write in flight.
+    /// Admits appends that would otherwise wait for a write in flight, or for their turn on the device.
     pub(super) fn admit_early(&mut self) -> bool {
         let core = self.core.clone();
-        let is_waiting = !self.in_flight.is_empty() || self.pipeline.open.is_some();
+        let is_waiting =
+            !self.in_flight.is_empty() || self.has_open_group() || self.pipeline.spacing.slot().is_some();
         if !is_waiting || !core.state().may_have_accepted {
             return false;
         }

@@ -79,6 +79,7 @@ impl Pipeline {
         stamp: Stamp,
         now_ms: i64,
     ) -> GroupWrite {
+        self.spacing.commit_started(formed.started_at);
         state.backup.save_wal(&state.wal);
         let age = state.arrival_rule(now_ms);
         let wal = &mut state.wal;

@@ -6,6 +6,7 @@ use std::task::Waker;
 use crate::append::formed::Formed;
 use crate::append::gather::Gathering;
 use crate::append::group::Assigned;
+use crate::append::spacing::Spacing;
 use crate::config::Config;
 use crate::mailbox::Mailbox;
 
@@ -23,12 +24,14 @@ pub(super) struct Pipeline {
     /// Allocations that the next groups reuse.
     pub formed_pool: Vec<Formed>,
     pub gathering: Gathering,
+    pub spacing: Spacing,
 }
 
 impl Pipeline {
     pub(super) fn new(config: Arc<Config>, mailbox: Arc<Mailbox>, shards: u16) -> Pipeline {
         Pipeline {
             gathering: Gathering::new(config.threads.poll_us),
+            spacing: Spacing::default(),
             config,
             mailbox,
             shards,

@@ -31,7 +31,7 @@ impl Committer {
     pub(crate) fn start_group(&mut self) -> bool {
         let core = self.core.clone();
         let config = &core.config.group;
-        self.overlaps_at = None;
+        self.starts_at = None;
         if core.state().halted.is_some() {
             return false;
         }
@@ -73,7 +73,7 @@ impl Committer {
         };
         if until.is_some() {
             self.next_group = NextGroup::Ready;
-            self.overlaps_at = until.filter(|_| !self.in_flight.is_empty());
+            self.starts_at = until.filter(|_| !self.in_flight.is_empty());
             return false;
         }
         if let Some(busy) = self.precheck() {
@@ -83,28 +83,36 @@ impl Committer {
         self.reserve_and_form(waiting, now)
     }
 
-    /// Whether the writes in flight allow another write of `bytes` to start now.
+    /// Whether another write of `bytes` may start now.
     pub(super) fn may_write(&mut self, bytes: u64) -> bool {
+        if !self.in_flight_allows(bytes) {
+            return false;
+        }
+        self.starts_at = self.next_slot(bytes);
+        self.starts_at.is_none()
+    }
+
+    /// Whether the writes in flight allow another write of `bytes` to start now.
+    fn in_flight_allows(&mut self, bytes: u64) -> bool {
         let Some(InFlight { formed: last, .. }) = self.in_flight.back() else { return true };
         let (core, in_flight_max) = (&self.core, self.core.config.group.in_flight_max);
         // A file's first group carries its header, so no other write may be in flight with it.
         if last.opens_file || core.state().roll_wanted || self.in_flight.len() >= in_flight_max as usize {
             return false;
         }
-        let budget = core.scheduler.budget();
+        let (budget, now) = (core.scheduler.budget(), core.reactor.now());
         if bytes >= self.pipeline_bytes(&budget) {
             return true;
         }
-        let Some(spacing_ns) = self.overlap.spacing_ns(budget.estimate.latency_ns, in_flight_max) else {
+        let Some(spacing_ns) = self.overlap.spacing_ns(budget.estimate.latency_ns, in_flight_max, now) else {
             return false;
         };
         // Commits into unwritten blocks are serialized by the file system's journal.
         if last.is_unwritten || !budget.allows_overlap() {
             return false;
         }
-        let start = Nanos(last.formed_at.0 + spacing_ns);
-        self.overlaps_at = Some(start).filter(|start| core.reactor.now() < *start);
-        self.overlaps_at.is_none()
+        self.starts_at = Some(Nanos(last.formed_at.0 + spacing_ns)).filter(|start| now < *start);
+        self.starts_at.is_none()
     }
 
     /// From this size on, a group starts without waiting, because the transfer is much of its duration.

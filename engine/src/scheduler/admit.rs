@@ -9,7 +9,7 @@ use thalweg_io::{BLOCK, Nanos, Reactor, priority};
 use super::backpressure::Backpressure;
 use super::budget::Budget;
 use super::device::{Device, Reservation};
-use super::estimator::{Completed, Estimate, Origin, Stated};
+use super::estimator::{Completed, Estimate, Origin, Resource, Stated};
 use super::load::Load;
 use super::policy::{Class, IoPolicy, PERCENT_MIN, REQUEST_BYTES_MAX, SharedPolicy};
 
@@ -143,7 +143,7 @@ impl Scheduler {
 
     /// Gives the estimator a rough bandwidth to start from.
     pub(crate) fn assume_bandwidth(&self, bytes_per_s: u64) {
-        self.device.estimator().assume(bytes_per_s, self.reactor.now());
+        self.device.estimator().assume(bytes_per_s);
         self.state_limits(self.stated.get());
     }
 
@@ -156,7 +156,30 @@ impl Scheduler {
     }
 
     pub(crate) fn budget(&self) -> Budget {
-        Budget { estimate: self.estimate.get(), rates: self.device.commit_rates(self.reactor.now()) }
+        let (device, now) = (&self.device, self.reactor.now());
+        let (rates, background_operations) = (device.commit_rates(now), device.background_operations(now));
+        Budget { estimate: self.estimate.get(), rates, background_operations }
+    }
+
+    /// The time from the start of one commit on the device to the next, ns, if operations are scarce.
+    pub(crate) fn commit_spacing_ns(&self) -> Option<u64> {
+        let has_limit = self.estimate.get().is_established && self.policy.get() != IoPolicy::Throughput;
+        has_limit.then(|| self.budget().commit_spacing_ns()).flatten()
+    }
+
+    /// Reserves the start of this shard's next commit, if operations are scarce.
+    pub(crate) fn take_commit_slot(&self) -> Option<Nanos> {
+        let spacing_ns = self.commit_spacing_ns()?;
+        let slot = self.device.take_commit_slot(self.reactor.now(), spacing_ns);
+        self.report_wait(Origin::Commit, Resource::Operations, slot);
+        Some(slot)
+    }
+
+    /// Tells the estimator that a limit holds a request back until `slot`.
+    fn report_wait(&self, origin: Origin, resource: Resource, slot: Nanos) {
+        if let Some(mut estimator) = self.device.try_estimator() {
+            estimator.waited(origin, resource, slot.since(self.reactor.now()));
+        }
     }
 
     /// Paces prewriting so that `zero_bytes` are written before commits have used up `ready_bytes`.
@@ -227,6 +250,7 @@ impl Scheduler {
         let bytes = self.wait_for_share(class, want).await;
         self.wait_for_budget(class, bytes).await;
         let (throttled, now) = (self.is_throttled(class), self.reactor.now());
+        self.device.request_started(now, bytes);
         queue.in_flight.update(|(count, in_flight)| (count + 1, in_flight + bytes));
         queue.bytes.update(|total| total + bytes as u64);
         queue.throttled_ns.update(|total| total + now.since(asked) * u64::from(throttled));
@@ -260,7 +284,9 @@ impl Scheduler {
         if !self.is_throttled(class) || self.policy.get() == IoPolicy::Throughput {
             return;
         }
-        let slot = self.device.take_slot(self.reactor.now(), self.budget().spacing_ns(bytes));
+        let (spacing_ns, resource) = self.budget().spacing_ns(bytes);
+        let slot = self.device.take_slot(self.reactor.now(), spacing_ns);
+        self.report_wait(Origin::Background, resource, slot);
         loop {
             let pause_us = slot.since(self.reactor.now()) / 1000;
             if pause_us == 0 || !self.is_throttled(class) {

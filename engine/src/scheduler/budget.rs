@@ -1,17 +1,21 @@
 //! How a device's operations and bytes per second are divided. Commits draw first, and background I/O gets
 //! the rest.
+//!
+//! Where operations are scarce, commits are spaced so that the background I/O fits beside them.
 
 use thalweg_io::BLOCK;
 
-use super::estimator::{Estimate, Resource};
+use super::estimator::{Estimate, Resource, SCARCE_OPERATIONS};
 use super::policy::REQUEST_BYTES_MAX;
 
 /// The usable fraction of a limit. The remainder absorbs bursts of commits, and the estimate's error.
 const USABLE: f64 = 0.9;
 /// The part of a limit that background I/O may use however much commits take, so that it never stops.
 const BACKGROUND_MIN: f64 = 0.25;
+/// Commits are spaced once they take this part of their operations. Below it, burst credit absorbs them.
+const SPACED_FROM: f64 = 0.75;
 /// Cloud volumes count a request as one operation per this many bytes.
-const OPERATION_BYTES: usize = 256 << 10;
+pub(crate) const OPERATION_BYTES: usize = 256 << 10;
 /// A background request above that size takes at most this part of a second's bandwidth.
 const REQUEST_SECONDS_MAX: f64 = 0.001;
 /// With this much padding per byte of batches, a WAL file can still be promoted in place.
@@ -31,6 +35,8 @@ pub(crate) struct CommitRates {
 pub(crate) struct Budget {
     pub estimate: Estimate,
     pub rates: CommitRates,
+    /// The recent operations of background I/O, per second.
+    pub background_operations: f64,
 }
 
 impl Budget {
@@ -49,10 +55,22 @@ impl Budget {
         self.background(Resource::Bytes).min(self.background(Resource::Operations) * OPERATION_BYTES as f64)
     }
 
-    /// The time from the start of a background request to the start of the next, ns.
-    pub(super) fn spacing_ns(&self, bytes: usize) -> u64 {
-        let operations = bytes.div_ceil(OPERATION_BYTES) as f64 / self.background(Resource::Operations);
-        (operations.max(bytes as f64 / self.background(Resource::Bytes)) * 1e9) as u64
+    /// The time from the start of a background request to the start of the next, ns, and the limit that
+    /// sets it.
+    pub(super) fn spacing_ns(&self, bytes: usize) -> (u64, Resource) {
+        let by_operations = bytes.div_ceil(OPERATION_BYTES) as f64 / self.background(Resource::Operations);
+        let by_bytes = bytes as f64 / self.background(Resource::Bytes);
+        let resource = if by_operations > by_bytes { Resource::Operations } else { Resource::Bytes };
+        ((by_operations.max(by_bytes) * 1e9) as u64, resource)
+    }
+
+    /// The time from the start of a commit on the device to the start of the next, ns. None if the device
+    /// has operations to spare.
+    pub(super) fn commit_spacing_ns(&self) -> Option<u64> {
+        let limit = self.estimate.limit(Resource::Operations);
+        let allowed = USABLE * limit - self.background_operations.min(BACKGROUND_MIN * limit);
+        let is_scarce = self.estimate.is_established && limit <= SCARCE_OPERATIONS;
+        (is_scarce && self.rates.commits >= SPACED_FROM * allowed).then_some((1e9 / allowed) as u64)
     }
 
     /// The smallest and the largest size for background requests. Small ones waste scarce operations, and a
@@ -67,7 +85,8 @@ impl Budget {
     /// not force a copy that the budget has no room for.
     pub(crate) fn allows_overlap(&self) -> bool {
         let is_dense = self.rates.wal_bytes <= (1.0 + PADDING_MAX) * self.rates.batch_bytes;
-        self.rest(Resource::Operations) > 0.0 && (is_dense || self.allows_copying())
+        let lacks_operations = self.estimate.is_established && self.rest(Resource::Operations) <= 0.0;
+        !lacks_operations && (is_dense || self.allows_copying())
     }
 
     /// Whether commits leave enough bandwidth to prewrite a good part of the WAL.

@@ -12,18 +12,24 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use thalweg_io::Nanos;
 use thalweg_io::fork::ProcessMutex;
 
-use super::budget::CommitRates;
+use super::budget::{CommitRates, OPERATION_BYTES};
 use super::estimator::Estimator;
 use super::policy::{Class, REQUEST_BYTES_MAX};
 
 /// Commits count as active for four times the gap before the last one, within these bounds, ns.
 const ACTIVE_NS: (u64, u64) = (50_000_000, 1_000_000_000);
-/// The commits' rates are averaged over about this long, ns.
+/// Rates are averaged over about this long, ns.
 const RATE_WINDOW_NS: u64 = 100_000_000;
 /// Unused time that a class may make up for, ns: timers fire late.
 const CATCH_UP_NS: u64 = 1_000_000;
 /// No request waits longer for its slot, ns: the slots before it may date from a stall.
 const SLOT_WAIT_MAX_NS: u64 = 1_000_000_000;
+
+/// A rate per second that is stored as the bits of a float, after `amount` more in `gap_ns`.
+fn smoothed(rate: &AtomicU64, amount: u64, gap_ns: u64) -> f64 {
+    let window = RATE_WINDOW_NS as f64;
+    (f64::from_bits(rate.load(Relaxed)) * window + amount as f64 * 1e9) / (window + gap_ns as f64)
+}
 
 /// One device of the host.
 #[derive(Debug, Default)]
@@ -33,6 +39,11 @@ pub(crate) struct Device {
     active_until: AtomicU64,
     /// The fields of [`CommitRates`], as the bits of floats.
     rates: [AtomicU64; 3],
+    /// When the last background request started, ns, and their operations per second as the bits of a float.
+    last_request: AtomicU64,
+    request_rate: AtomicU64,
+    /// The latest time that a spaced commit has reserved, ns.
+    last_commit_slot: AtomicU64,
     estimator: Mutex<Estimator>,
     /// When the budget has room for the next background request, ns.
     next_slot: AtomicU64,
@@ -91,10 +102,28 @@ impl Device {
         let active_ns = gap_ns.saturating_mul(4).clamp(ACTIVE_NS.0, ACTIVE_NS.1);
         self.active_until.fetch_max(now.0 + active_ns, Relaxed);
         for (rate, amount) in self.rates.iter().zip([1, batch_bytes, wal_bytes]) {
-            let window = RATE_WINDOW_NS as f64;
-            let earned = f64::from_bits(rate.load(Relaxed)) * window + amount as f64 * 1e9;
-            rate.store((earned / (window + gap_ns as f64)).to_bits(), Relaxed);
+            rate.store(smoothed(rate, amount, gap_ns).to_bits(), Relaxed);
         }
+    }
+
+    /// Records a background request that starts at `now`.
+    pub(super) fn request_started(&self, now: Nanos, bytes: usize) {
+        let gap_ns = now.since(Nanos(self.last_request.fetch_max(now.0, Relaxed)));
+        let rate = smoothed(&self.request_rate, bytes.div_ceil(OPERATION_BYTES) as u64, gap_ns);
+        self.request_rate.store(rate.to_bits(), Relaxed);
+    }
+
+    pub(super) fn background_operations(&self, now: Nanos) -> f64 {
+        smoothed(&self.request_rate, 0, now.since(Nanos(self.last_request.load(Relaxed))))
+    }
+
+    /// Reserves the start of a commit, `spacing_ns` after the one before it. So the shards take turns.
+    pub(super) fn take_commit_slot(&self, now: Nanos, spacing_ns: u64) -> Nanos {
+        let last_commit = self.last_commit.load(Relaxed);
+        let next = |slot: u64| (slot.max(last_commit) + spacing_ns).clamp(now.0, now.0 + SLOT_WAIT_MAX_NS);
+        let (Ok(before) | Err(before)) =
+            self.last_commit_slot.fetch_update(Relaxed, Relaxed, |slot| Some(next(slot)));
+        Nanos(next(before))
     }
 
     pub(super) fn has_commits(&self, now: Nanos) -> bool {

@@ -1,39 +1,55 @@
-//! Learns a device's latency and limits from the requests that complete on it.
+//! Learns a device's limits from the requests that complete on it.
 //!
-//! A probe would be misled by burst credits, so the estimator watches the real load. When nearly all commits
-//! of a busy device are slow, the device is *congested*: it has no credit left, and the rate that it delivers
-//! is its limit. Large requests show the limit on bytes, and small ones the limit on operations.
+//! A probe would be misled by burst credit, so the estimator watches the real load. When most commits on a
+//! busy device are slow, the device is *congested*: it has no credit left, and the rate that it delivers is
+//! its limit. Large requests show the limit on bytes, and small ones the limit on operations. Just above a
+//! limit on operations, only the commits behind another request are slow, so those are also judged alone.
 //!
-//! A limit that is used in full without congestion is raised. If that brings the congestion back, the next
-//! attempt waits longer, so that probing stays out of the commits' tail latency.
+//! A limit that makes requests wait while commits are fast is raised. If the same limit then returns, the
+//! next attempt waits longer, so that probing stays out of the commits' tail latency. So a limit that is too
+//! low holds nothing back for longer than a minute.
 
 use thalweg_io::Nanos;
 
+use super::latency::Latency;
+
 const SECOND_NS: u64 = 1_000_000_000;
 /// A sample has at least this many commits, and lasts at least this long, ns.
-const SAMPLE_MIN: (u32, u64) = (16, 20_000_000);
-/// A commit is slow if it takes a third longer than usual, and at least this much, ns. Shorter delays come
-/// from the CPU as often as from the device.
-const DELAY_MIN_NS: u64 = 250_000;
-/// This many of the first commits may all have met a stall, so a much faster one resets the estimate.
-const FIRST_COMMITS: u64 = 8;
+const SAMPLE_MIN: (u32, u64) = (24, 20_000_000);
+/// A share needs this many commits. A sample is extended until as many have been behind another request.
+const QUEUE_COMMITS_MIN: u32 = 16;
+const SAMPLE_COMMITS_MAX: u32 = 128;
+/// Above this rate one more operation in the queue does not make a commit slow, and spacing the commits would
+/// cost more than it saves.
+pub(super) const SCARCE_OPERATIONS: f64 = 4000.0;
 /// A commit into unwritten blocks also waits for the file system's journal, and takes up to this many writes.
 const UNWRITTEN_WRITES: u64 = 4;
 /// Requests above this size show the device's bandwidth, and smaller ones its latency and operations.
 const LARGE_BYTES: u64 = 128 << 10;
-/// Above this fraction a limit counts as reached. Above `BUDGET_USED`, its budget counts as fully used.
+/// Above this fraction a limit counts as reached.
 const REACHED: f64 = 0.95;
-const BUDGET_USED: f64 = 0.85;
-/// Commits above this fraction of the bandwidth stop prewriting, so the budget is never fully used.
+/// A limit holds if the rate at the last congestion, and the mean since then, are at most this many times as
+/// high. Burst credit cannot raise that mean, because the congestion has used it up.
+const HOLDS: f64 = 1.15;
+/// Commits above this fraction of the bandwidth stop prewriting, so no request waits for that limit.
 const COMMITS_FILL: f64 = 0.65;
 /// No limit is learned below these, by [`Resource`]. A lower rate shows a stall.
 const LIMITS_MIN: [f64; 2] = [50.0, (1 << 20) as f64];
-/// The factors of a limit's first raise, and of those that follow it without congestion.
-const RAISE: (f64, f64) = (1.1, 1.25);
-/// The time without slow commits at a limit before it is raised, ns.
-const HOLD_NS: (u64, u64) = (SECOND_NS, 64 * SECOND_NS);
+/// Limits are raised at most once in this time, ns.
+const PERIOD_NS: u64 = SECOND_NS / 4;
+/// A limit is raised if requests waited for it in this share of a period, by [`Resource`].
+const WAITED_MIN: [f64; 2] = [0.125, 0.33];
+/// The first raise after congestion. Each further one is twice as large.
+const RAISE_MIN: f64 = 0.125;
+/// The largest raise, by [`Resource`]. Commits wait for operations, so that limit must recover quickly. A
+/// bandwidth that is too high even for a moment starts copies that the device has no room for.
+const RAISE_MAX: [f64; 2] = [1.0, 0.0625];
+/// The time from congestion until a limit is raised, by the number of times that it has returned, ns.
+const HOLD_NS: [u64; 3] = [SECOND_NS, 8 * SECOND_NS, 40 * SECOND_NS];
 /// A limit is forgotten after this long without congestion, ns: another program may have caused it.
-const FORGET_NS: u64 = 300 * SECOND_NS;
+const FORGET_NS: u64 = 55 * SECOND_NS;
+/// The same for a bandwidth that has returned after a raise. Forgetting it starts copies that may not fit.
+const FORGET_BANDWIDTH_NS: u64 = 300 * SECOND_NS;
 
 /// What a device limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,15 +89,19 @@ pub(crate) struct Estimate {
     limits: [f64; 2],
     /// The usual duration of a small commit that meets no queue, ns. 0 before the first.
     pub latency_ns: u64,
-    /// The lowest recent value of `latency_ns`.
+    /// The same before any recent rise, which a queue may have caused.
     pub latency_min_ns: u64,
-    /// How long each limit has slowed commits, ns.
+    /// Whether the limit on operations is stated, or has held for a second. A device that is slow for a
+    /// moment looks limited too, and commits must not wait for such a limit afterwards.
+    pub is_established: bool,
+    /// How long each limit has delayed commits, ns.
     pub limited_ns: [u64; 2],
 }
 
 impl Default for Estimate {
     fn default() -> Estimate {
-        Estimate { limits: [f64::INFINITY; 2], latency_ns: 0, latency_min_ns: 0, limited_ns: [0; 2] }
+        let limits = [f64::INFINITY; 2];
+        Estimate { limits, latency_ns: 0, latency_min_ns: 0, is_established: false, limited_ns: [0; 2] }
     }
 }
 
@@ -98,34 +118,10 @@ impl Estimate {
     }
 }
 
-/// Tracks the usual duration of a small commit that meets no queue.
-#[derive(Debug, Default)]
-struct Latency {
-    /// The medians of the commits that had the device to themselves, and of all, ns.
-    lone_ns: u64,
-    all_ns: u64,
-    commits: u64,
-}
-
-impl Latency {
-    /// Returns the new estimate, ns.
-    fn record(&mut self, took_ns: u64, is_alone: bool) -> u64 {
-        let approach = |median: u64| took_ns.clamp(median - median / 32, median + median / 32 + 1);
-        if self.commits == 0 || (self.commits < FIRST_COMMITS && took_ns < self.all_ns / 2) {
-            (self.lone_ns, self.all_ns) = (took_ns, took_ns);
-        }
-        self.commits += 1;
-        self.all_ns = approach(self.all_ns);
-        // Under steady overlap no commit runs alone. Others may have queued, so they only lower the estimate.
-        let lone_ns = if is_alone { approach(self.lone_ns) } else { self.lone_ns };
-        self.lone_ns = lone_ns.min(self.all_ns + self.all_ns / 4);
-        self.lone_ns.min(self.all_ns)
-    }
-}
-
-/// The duration above which a commit counts as slow, if it usually takes `usual_ns`.
-fn slow_ns(usual_ns: u64) -> u64 {
-    usual_ns + DELAY_MIN_NS.max(usual_ns / 3)
+/// Whether enough commits were slow to show a queue. Noise alone cannot make more than half of them slower
+/// than their median.
+fn shows_queue(slow: u32, commits: u32) -> bool {
+    commits >= QUEUE_COMMITS_MIN && 4 * slow >= 3 * commits
 }
 
 /// Totals over the requests that have completed since `since`.
@@ -140,6 +136,13 @@ struct Tally {
     slow_commits: u32,
     /// The commits that are slow even after allowing for their size.
     delayed_commits: u32,
+    /// The commits that were behind another request, and the slow ones among them.
+    behind: u32,
+    slow_behind: u32,
+    /// The commits that waited for their turn before they started.
+    spaced_commits: u32,
+    /// How long requests have waited for each limit before they started.
+    waited_ns: [u64; 2],
 }
 
 impl Tally {
@@ -157,24 +160,49 @@ impl Tally {
         self.amounts.map(|amount| amount as f64 * 1e9 / now.since(self.since).max(1) as f64)
     }
 
+    fn is_full_sample(&self, now: Nanos) -> bool {
+        let is_telling = shows_queue(self.delayed_commits, self.commits)
+            || self.behind >= QUEUE_COMMITS_MIN
+            || self.commits >= SAMPLE_COMMITS_MAX;
+        is_telling && self.commits >= SAMPLE_MIN.0 && now.since(self.since) >= SAMPLE_MIN.1
+    }
+
     /// Whether the device was hardly ever idle.
     fn is_busy(&self, now: Nanos) -> bool {
         self.busy_ns >= now.since(self.since) / 10 * 9
     }
 }
 
-/// The backoff that decides when a limit may be raised again.
+/// What is known of a learned limit.
 #[derive(Clone, Copy, Debug, Default)]
-struct Hold {
-    since: Nanos,
-    /// How often a raised limit has brought congestion, less the raises that have not.
-    failures: u32,
-    is_raised: bool,
+struct Evidence {
+    /// Since when the limit has held. None if it has not been met.
+    holds_since: Option<Nanos>,
+    /// When the device was last congested at this limit, its rate then, and how much it has delivered since.
+    congested_at: Nanos,
+    rate: f64,
+    delivered: u64,
+    /// How often the limit has been raised since.
+    raises: u32,
+    /// How often the limit has returned after it was raised.
+    returns: usize,
 }
 
-impl Hold {
-    fn is_over(&self, now: Nanos) -> bool {
-        now.since(self.since) >= (HOLD_NS.0 << (2 * self.failures)).min(HOLD_NS.1)
+impl Evidence {
+    /// Records that the device is congested while it delivers `rate`.
+    fn congested(&mut self, rate: f64, now: Nanos) {
+        let mean = self.delivered as f64 * 1e9 / now.since(self.congested_at).max(1) as f64;
+        let holds = mean.max(self.rate) <= HOLDS * rate;
+        let (since, returns) = match self.holds_since {
+            Some(since) if holds => (since, self.returns + usize::from(self.raises > 0)),
+            _ => (now, 0),
+        };
+        *self =
+            Evidence { holds_since: Some(since), congested_at: now, rate, returns, ..Evidence::default() };
+    }
+
+    fn allows_raise(&self, now: Nanos) -> bool {
+        now.since(self.congested_at) >= HOLD_NS[self.returns.min(HOLD_NS.len() - 1)]
     }
 }
 
@@ -187,33 +215,37 @@ pub(super) struct Estimator {
     initial_bytes_per_s: Option<f64>,
     last_end: Nanos,
     sample: Tally,
-    second: Tally,
+    period: Tally,
     was_congested: bool,
-    congested_at: Nanos,
-    holds: [Hold; 2],
+    evidence: [Evidence; 2],
 }
 
 impl Estimator {
     /// Starts from a rough bandwidth, unless an earlier shard has given one.
-    pub(super) fn assume(&mut self, bytes_per_s: u64, now: Nanos) {
+    pub(super) fn assume(&mut self, bytes_per_s: u64) {
         if self.initial_bytes_per_s.is_none() {
             let initial = (bytes_per_s as f64).max(LIMITS_MIN[Resource::Bytes as usize]);
             self.initial_bytes_per_s = Some(initial);
             self.learned.limits[Resource::Bytes as usize] = initial;
-            self.forget(now);
         }
-    }
-
-    fn forget(&mut self, now: Nanos) {
-        let initial = self.initial_bytes_per_s.unwrap_or(f64::INFINITY);
-        self.learned.limits = [f64::INFINITY, self.learned.limit(Resource::Bytes).max(initial)];
-        self.learned.latency_min_ns = self.learned.latency_ns;
-        (self.holds, self.congested_at) = ([Hold { since: now, ..Hold::default() }; 2], now);
     }
 
     pub(super) fn estimate(&self, stated: Stated) -> Estimate {
         let limit = |at: usize| if stated[at] > 0 { stated[at] as f64 } else { self.learned.limits[at] };
-        Estimate { limits: std::array::from_fn(limit), ..self.learned }
+        let at = Resource::Operations as usize;
+        let Evidence { holds_since, congested_at, .. } = self.evidence[at];
+        let has_held = holds_since.is_some_and(|since| congested_at.since(since) >= SECOND_NS);
+        Estimate {
+            limits: std::array::from_fn(limit),
+            is_established: stated[at] > 0 || has_held,
+            ..self.learned
+        }
+    }
+
+    /// Records that a request has waited `waited_ns` for its turn under a limit.
+    pub(super) fn waited(&mut self, origin: Origin, resource: Resource, waited_ns: u64) {
+        self.sample.spaced_commits += u32::from(origin != Origin::Background && waited_ns > 0);
+        self.period.waited_ns[resource as usize] += waited_ns;
     }
 
     pub(super) fn record(&mut self, done: &Completed, stated: Stated) {
@@ -222,34 +254,37 @@ impl Estimator {
         let (now, took_ns) = (self.last_end.max(done.end), done.end.since(done.start));
         self.last_end = now;
         self.sample.add(done.bytes, busy_ns);
-        self.second.add(done.bytes, busy_ns);
+        self.period.add(done.bytes, busy_ns);
+        self.evidence[Resource::Operations as usize].delivered += 1;
+        self.evidence[Resource::Bytes as usize].delivered += done.bytes;
         if done.origin != Origin::Background && self.learned.latency_ns > 0 {
-            self.judge_commit(done, stated);
+            self.judge_commit(done, is_alone, stated);
         }
         if done.origin == Origin::Commit && done.bytes <= LARGE_BYTES {
-            let Estimate { latency_ns, latency_min_ns, .. } = &mut self.learned;
-            *latency_ns = self.latency.record(took_ns, is_alone);
-            *latency_min_ns =
-                if *latency_min_ns == 0 { *latency_ns } else { *latency_ns.min(latency_min_ns) };
+            self.latency.record(took_ns, is_alone, now);
+            self.learned.latency_ns = self.latency.usual_ns();
+            self.learned.latency_min_ns = self.latency.baseline_ns();
         }
-        if self.sample.commits >= SAMPLE_MIN.0 && now.since(self.sample.since) >= SAMPLE_MIN.1 {
+        if self.sample.is_full_sample(now) {
             self.end_sample(now, stated);
         }
-        if now.since(self.second.since) >= SECOND_NS {
-            self.end_second(now);
+        if now.since(self.period.since) >= PERIOD_NS {
+            self.end_period(now, stated);
         }
     }
 
-    fn judge_commit(&mut self, done: &Completed, stated: Stated) {
+    fn judge_commit(&mut self, done: &Completed, is_alone: bool, stated: Stated) {
         let writes = if done.origin == Origin::UnwrittenCommit { UNWRITTEN_WRITES } else { 1 };
-        let delay_ns = done.end.since(done.start).saturating_sub(slow_ns(self.learned.latency_ns * writes));
-        // A large commit may wait for the one before it.
-        let transfer_ns = 2e9 * done.bytes as f64 / self.estimate(stated).limit(Resource::Bytes);
-        for tally in [&mut self.sample, &mut self.second] {
+        let delay_ns = done.end.since(done.start).saturating_sub(self.latency.slow_ns(writes));
+        let transfer_ns = 1e9 * done.bytes as f64 / self.estimate(stated).limit(Resource::Bytes);
+        for tally in [&mut self.sample, &mut self.period] {
             tally.commits += 1;
             tally.commit_bytes += done.bytes;
             tally.slow_commits += u32::from(delay_ns > 0);
-            tally.delayed_commits += u32::from(delay_ns as f64 > transfer_ns);
+            // A large commit may wait for the one before it.
+            tally.delayed_commits += u32::from(delay_ns as f64 > 2.0 * transfer_ns);
+            tally.behind += u32::from(!is_alone);
+            tally.slow_behind += u32::from(!is_alone && delay_ns as f64 > transfer_ns);
         }
     }
 
@@ -261,41 +296,59 @@ impl Estimator {
         };
         let is_bandwidth = bytes >= operations * LARGE_BYTES || is_reached(self, Resource::Bytes);
         let resource = if is_bandwidth { Resource::Bytes } else { Resource::Operations };
-        let is_congested = sample.is_busy(now) && 4 * sample.delayed_commits >= 3 * sample.commits;
+        let at = resource as usize;
+        let is_scarce = resource == Resource::Operations && rates[at] <= SCARCE_OPERATIONS;
+        let is_queued = shows_queue(sample.delayed_commits, sample.commits)
+            || (is_scarce && shows_queue(sample.slow_behind, sample.behind));
+        let is_congested = sample.is_busy(now) && is_queued;
         // The first congested sample may still include burst credit.
         if std::mem::replace(&mut self.was_congested, is_congested) && is_congested {
-            let hold = &mut self.holds[resource as usize];
-            let failures = (hold.failures + u32::from(hold.is_raised)).min(3);
-            *hold = Hold { since: now, failures, is_raised: false };
-            let limit = rates[resource as usize].max(LIMITS_MIN[resource as usize]);
-            (self.learned.limits[resource as usize], self.congested_at) = (limit, now);
+            self.learned.limits[at] = rates[at].max(LIMITS_MIN[at]);
+            self.evidence[at].congested(rates[at], now);
         }
-        if sample.is_busy(now) && 4 * sample.slow_commits >= sample.commits && is_reached(self, resource) {
-            self.holds[resource as usize].since = now;
-            self.learned.limited_ns[resource as usize] += now.since(sample.since);
+        let has_slow_commits = 4 * sample.slow_commits >= sample.commits;
+        if sample.is_busy(now) && has_slow_commits && is_reached(self, resource) {
+            self.learned.limited_ns[at] += now.since(sample.since);
+        } else if self.spaces_commits(&sample, now, stated) {
+            self.learned.limited_ns[Resource::Operations as usize] += now.since(sample.since);
         }
     }
 
-    fn end_second(&mut self, now: Nanos) {
-        let second = std::mem::replace(&mut self.second, Tally::since(now));
-        if now.since(self.congested_at) >= FORGET_NS {
-            self.forget(now);
-        }
-        let commit_rate = second.commit_bytes as f64 * 1e9 / now.since(second.since) as f64;
-        let is_fast = 4 * second.slow_commits < second.commits;
-        for (resource, rate) in Resource::ALL.into_iter().zip(second.rates(now)) {
+    /// Whether most commits of a sample waited for a limit on operations that is stated or confirmed.
+    fn spaces_commits(&self, sample: &Tally, now: Nanos, stated: Stated) -> bool {
+        let at = Resource::Operations as usize;
+        // A sample can span an idle time.
+        let is_loaded = 2.0 * sample.rates(now)[at] >= self.estimate(stated).limits[at];
+        is_loaded
+            && 2 * sample.spaced_commits >= sample.commits
+            && (stated[at] > 0 || self.evidence[at].returns > 0)
+    }
+
+    fn end_period(&mut self, now: Nanos, stated: Stated) {
+        let period = std::mem::replace(&mut self.period, Tally::since(now));
+        let period_ns = now.since(period.since) as f64;
+        let commit_rate = period.commit_bytes as f64 * 1e9 / period_ns;
+        let is_minority = |commits: u32| 2 * commits <= period.commits;
+        for (resource, rate) in Resource::ALL.into_iter().zip(period.rates(now)) {
             let at = resource as usize;
-            let (limit, hold) = (&mut self.learned.limits[at], &mut self.holds[at]);
-            let is_filled = resource == Resource::Bytes && is_fast && commit_rate >= COMMITS_FILL * *limit;
-            if (is_filled || rate >= BUDGET_USED * *limit) && hold.is_over(now) {
-                let failures = hold.failures.saturating_sub(u32::from(hold.is_raised));
-                let factor = if hold.is_raised { RAISE.1 } else { RAISE.0 };
-                *hold = Hold { since: now, failures, is_raised: true };
-                *limit *= factor;
+            let (limit, evidence) = (&mut self.learned.limits[at], &mut self.evidence[at]);
+            let is_filled = resource == Resource::Bytes && commit_rate >= COMMITS_FILL * *limit;
+            let has_waits = period.waited_ns[at] as f64 >= WAITED_MIN[at] * period_ns;
+            let is_too_low = (is_filled && is_minority(period.slow_commits))
+                || (has_waits && is_minority(period.delayed_commits));
+            if is_too_low && evidence.allows_raise(now) && stated[at] == 0 {
+                *limit *= 1.0 + (RAISE_MIN * f64::from(1 << evidence.raises.min(3))).min(RAISE_MAX[at]);
+                evidence.raises += 1;
             }
-            // Trust the rate only in a second without congestion: a congested one began with burst credit.
-            if self.congested_at < second.since {
+            // Trust the rate only in a period without congestion: a congested one began with burst credit.
+            if evidence.congested_at < period.since {
                 *limit = limit.max(rate);
+            }
+            let is_confirmed = resource == Resource::Bytes && evidence.returns > 0;
+            let forget_ns = if is_confirmed { FORGET_BANDWIDTH_NS } else { FORGET_NS };
+            if evidence.holds_since.is_some() && now.since(evidence.congested_at) >= forget_ns {
+                let initial = self.initial_bytes_per_s.filter(|_| resource == Resource::Bytes);
+                (*limit, *evidence) = (limit.max(initial.unwrap_or(f64::INFINITY)), Evidence::default());
             }
         }
     }

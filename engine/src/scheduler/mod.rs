@@ -1,6 +1,7 @@
 //! The I/O scheduler: how commits share a device with reads, maintenance and uploads.
 //!
-//! Commits go straight to the device. All other disk I/O asks the scheduler first. While commits are active:
+//! Commits go straight to the device, unless it is at its limit on operations. All other disk I/O asks the
+//! scheduler first. While commits are active:
 //!
 //! 1. All shards on a device share one [`budget`] of operations and bytes per second. Commits draw first, and
 //!    background requests are spaced evenly over the rest. The [`estimator`] learns the device's limits.
@@ -18,13 +19,14 @@ pub(crate) mod backpressure;
 mod budget;
 mod device;
 mod estimator;
+mod latency;
 mod load;
 pub(crate) mod names;
 mod policy;
 mod transfer;
 
 pub(crate) use admit::{Limits, Scheduler};
-pub(crate) use budget::Budget;
+pub(crate) use budget::{Budget, OPERATION_BYTES};
 pub(crate) use device::Device;
 pub(crate) use estimator::{Completed, Estimate, Origin, Resource};
 pub use policy::IoPolicy;

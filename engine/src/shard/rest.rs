@@ -56,14 +56,15 @@ impl Shard {
         let linger = state.arrivals.front().filter(|_| self.committer.in_flight.is_empty());
         let linger = linger.map(|queued| queued.since.plus_us(self.committer.linger_us()));
         let held_until = self.committer.resume_at().max(self.committer.gathers_until().unwrap_or_default());
+        let held_until = held_until.max(self.committer.starts_at.unwrap_or_default());
         let linger = linger.map(|until| until.max(held_until));
         // A group that waits for space needs no timer: the task that frees space wakes the shard.
         let linger = linger.filter(|_| self.committer.next_group == NextGroup::Ready);
-        let idle =
-            self.committer.needs_marker() && self.committer.in_flight.is_empty() && state.arrivals.is_empty();
+        let has_group = !self.committer.in_flight.is_empty() || self.committer.has_open_group();
+        let idle = self.committer.needs_marker() && !has_group && state.arrivals.is_empty();
         let marker = idle
             .then(|| self.committer.last_durable.plus_us(u64::from(self.core.config.wal.witness_after_us)));
-        linger.into_iter().chain(self.committer.overlaps_at).chain(marker).chain(device).min()
+        linger.into_iter().chain(self.committer.starts_at).chain(marker).chain(device).min()
     }
 
     /// Sleeps until there may be work. Returns at once if the shard should poll instead, or if `woken`
