@@ -17,7 +17,7 @@ use crate::manifest::{Change, SegmentKind};
 use crate::paging::load_index;
 use crate::planted::{Planted, planted};
 use crate::segment::{Built, ReadFault, Run, SegmentIdentity, SegmentWriter};
-use crate::state::segments::Segments;
+use crate::state::segments::{Queue, Segments};
 use crate::state::{Core, SegmentState};
 
 /// The output of a merge.
@@ -125,12 +125,9 @@ fn earn_compaction_credit(segments: &mut Segments, stretches: &[Stretch]) {
 
 /// Removes segments that nothing refers to any more. Those that the WAL may reuse join the dead segments.
 async fn remove_merged(core: &Core, inputs: &[FileNumber]) {
-    let is_wanted = |it: &SegmentState| {
-        it.meta.kind == SegmentKind::Promoted && !it.is_corrupt && awaits_recycling(core, it, 0)
-    };
     for file in inputs {
         core.state_mut().segments.give_back_replaced(*file);
-        if !core.is_stopping() && core.state().segments.get(*file).is_some_and(is_wanted) {
+        if !core.is_stopping() && is_wanted_by_wal(core, *file) {
             core.maintain.notify(usize::MAX);
             continue;
         }
@@ -138,6 +135,14 @@ async fn remove_merged(core: &Core, inputs: &[FileNumber]) {
         let unread = core.files.forget(*file);
         remove_segment(core, *file, unread).await;
     }
+}
+
+/// Only a few files may wait, so that a compaction frees the space of its many inputs at once.
+fn is_wanted_by_wal(core: &Core, file: FileNumber) -> bool {
+    let segments = &core.state().segments;
+    let is_reusable = |it: &&SegmentState| it.meta.kind == SegmentKind::Promoted && !it.is_corrupt;
+    let others = || segments.queue(Queue::Dead).filter(is_reusable).filter(|it| it.meta.file != file).count();
+    segments.get(file).filter(is_reusable).is_some_and(|it| awaits_recycling(core, it, others()))
 }
 
 /// Writes the stretches, segment after segment: at most two are open at a time.
