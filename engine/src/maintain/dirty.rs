@@ -86,8 +86,8 @@ fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64) -> &
     &runs[..old.len() + new.iter().take_while(fits).count().max(1)]
 }
 
-/// How long compaction leaves minor runs in promoted segments, ms. Retention may remove the rest meanwhile,
-/// and while the device is busy, copying that would slow the commits.
+/// How long compaction waits before it takes a minor run out of a promoted segment, ms. That also copies the
+/// segment's other runs, which slows commits on a busy device. Retention may remove those runs meanwhile.
 pub(super) fn patience_ms(core: &Core) -> u64 {
     if has_room_to_copy(core, &core.state()) { 0 } else { core.mailbox.maintenance().purge_within_ms / 2 }
 }
@@ -102,11 +102,13 @@ pub(super) fn due_compaction<'a>(
 ) -> Option<(&'a [RunRef], Backlog)> {
     let runs = ripe_runs(state, id, partition, now_ms);
     let trigger = state.triggers.get(&id).copied().unwrap_or_default();
+    let backlog_of = |runs: &[RunRef]| backlog(state, runs, dirty_from(state, id, partition), now_ms);
+    // At a deadline no run waits. Otherwise each would reach it alone, and have all clean runs rewritten.
     let deadlines = [partition.config.segment_age_max_ms, trigger.dirty_age_max_ms];
-    let patience_ms = deadlines.into_iter().flatten().fold(patience_ms, u64::min);
+    let is_overdue = || deadlines.into_iter().flatten().any(|it| backlog_of(runs).dirty_age_ms >= it);
     let waits = |run: &RunRef| patience_ms > 0 && is_minor_in_promoted(state, run, patience_ms, now_ms);
-    let runs = &runs[..runs.iter().position(waits).unwrap_or(runs.len())];
-    let backlog = backlog(state, runs, dirty_from(state, id, partition), now_ms);
+    let runs = &runs[..runs.iter().position(waits).filter(|_| !is_overdue()).unwrap_or(runs.len())];
+    let backlog = backlog_of(runs);
     trigger.is_due(backlog, partition.config.segment_age_max_ms).then_some((runs, backlog))
 }
 
