@@ -209,7 +209,8 @@ fn a_wal_file_that_can_not_be_filled_is_replaced_before_it_is_used() {
             host.disk.fail_next(kind, "0000000000000002.log", EIO);
             let mut end = 0;
             while host.disk.faults_fired() == 0 {
-                end = fill(&mut host, &p, end, 10).await;
+                // Only small commits get prewritten files.
+                end = fill(&mut host, &p, end, 1).await;
                 host.pause(1).await;
                 assert!(end < 100_000, "no file is made");
             }
