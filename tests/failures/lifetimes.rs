@@ -2,10 +2,13 @@
 
 use std::collections::VecDeque;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use thalweg::{Config, Partition, PartitionConfig, ReadFrom, Record, ShardStats};
-use thalweg_io::sim::{OpKind, SimOptions, SimRandom};
-use thalweg_tests::{Host, HostExt, Sim, block_on, simulated};
+use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
+use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
+
+use crate::failures::{check, value};
+use crate::sampling::stride;
 
 const MB: u64 = 1_000_000;
 const FILE_BYTES: u64 = 4 << 20;
@@ -235,4 +238,62 @@ fn kept_records_survive_while_their_former_files_wait_to_be_recycled() {
     }
     block_on(mixed.host.close());
     assert!(simulated::verify(&mixed.host.disk).unwrap().is_clean());
+}
+
+/// Whether a file of two partitions has consecutive batches of one, which no commit group of the test has.
+fn has_copies(disk: &SimDisk) -> bool {
+    let footer = |bytes: Vec<u8>| {
+        let trailer = Trailer::read(&bytes[bytes.len().checked_sub(TRAILER_BYTES)?..]).ok()?;
+        decode_footer(&bytes[trailer.footer_position as usize..], &trailer).ok()
+    };
+    let mut footers = disk.files().into_iter().filter_map(|(path, _)| footer(disk.contents(path)?));
+    footers.any(|it| it.runs.len() == 2 && it.entries.iter().any(|entry| entry.batches > 1))
+}
+
+/// Cuts the power of a copy of the disk, on which `acknowledged` records of "p" must survive.
+async fn check_power_cut(config: &Config, disk: &SimDisk, acknowledged: u64) {
+    let mut host = Sim::new(config.clone(), 0);
+    host.disk = disk.snapshot();
+    host.disk.crash();
+    host.open().await;
+    let p = host.partition("p");
+    let found = host.values(&p).await.1.len() as u64;
+    assert!(found >= acknowledged, "{found} of {acknowledged} records");
+    // The file whose promotion was cut short is sealed again.
+    assert_eq!(host.append(&p, value(found)).await, found);
+    host.settled().await;
+    host.end_and_open(false).await;
+    check(&mut host, 0, found + 1).await;
+    host.close().await;
+    assert!(simulated::verify(&host.disk).unwrap().is_clean());
+}
+
+#[test]
+fn kept_records_survive_a_power_cut_at_any_step_from_promotion_to_recycling() {
+    let (mut config, mut brief) = (small(), PartitionConfig::default());
+    (config.wal.file_bytes, brief.retention.bytes_max) = (320 << 10, Some(1));
+    config.segment.promote_partitions_max = 2;
+    let mut host = Sim::new(config.clone(), 1);
+    block_on(host.open());
+    let (p, busy) = (block_on(host.create("p")), block_on(host.create_with("busy", brief)).unwrap());
+    let (disk, mut steps, mut has_copied) = (host.disk.clone(), 0u64, false);
+    let large = vec![b'v'; 32_000];
+    for end in 0..24 {
+        let tickets = [p.append(value(end)), busy.append(large.clone()), busy.append(large.clone())];
+        let until = disk.now().plus_us(2000);
+        while disk.now() < until || !tickets.iter().all(|ticket| ticket.is_ready()) {
+            let ops = disk.op_count();
+            if !host.shard().turn() {
+                disk.advance_us(50);
+            }
+            steps += u64::from(disk.op_count() > ops);
+            if disk.op_count() > ops && steps.is_multiple_of(stride()) {
+                block_on(check_power_cut(&config, &disk, end));
+                has_copied = has_copied || has_copies(&disk);
+            }
+        }
+        tickets.into_iter().for_each(|ticket| _ = host.shard().block_on(ticket).unwrap());
+    }
+    let stats = block_on(host.stats());
+    assert!(has_copied && stats.files_recycled > 0, "{has_copied}, {stats:?}");
 }
