@@ -1,4 +1,4 @@
-//! Reads the live batches of a rewrite's inputs, and of the other bytes only short gaps between them.
+//! Reads the live batches of a rewrite's inputs. It skips the bytes between them, except for short gaps.
 
 use std::collections::BTreeMap;
 use std::mem::replace;
@@ -20,7 +20,7 @@ use crate::state::runs::RunRef;
 /// A merge's read buffers.
 #[derive(Default)]
 pub(super) struct Windows<'a> {
-    /// All that the merge copies.
+    /// The stretches that the merge copies.
     stretches: &'a [Stretch],
     inputs: BTreeMap<FileNumber, InputWindows>,
 }

@@ -115,7 +115,7 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     Ok(())
 }
 
-/// Compacted partitions earn credit when they first get into segments apart from the others.
+/// Adds the compaction credit for runs that leave mixed segments. Sealing gives none for those.
 fn earn_compaction_credit(segments: &mut Segments, stretches: &[Stretch]) {
     let runs = stretches.iter().filter(|it| it.config.compact).flat_map(|it| &it.runs);
     let mixed = runs.filter(|run| segments.get(run.file).is_some_and(|it| !it.lifetime.is_keyed()));
@@ -137,7 +137,7 @@ async fn remove_merged(core: &Core, inputs: &[FileNumber]) {
     }
 }
 
-/// Only a few files may wait, so that a compaction frees the space of its many inputs at once.
+/// Whether a replaced segment waits to be recycled. Only a few do, so a large compaction frees space at once.
 fn is_wanted_by_wal(core: &Core, file: FileNumber) -> bool {
     let segments = &core.state().segments;
     let is_reusable = |it: &&SegmentState| it.meta.kind == SegmentKind::Promoted && !it.is_corrupt;

@@ -5,7 +5,7 @@
 //! place, as a *scattered* segment. A merge *regroups* it when the device has room again, or when readers
 //! need it.
 //!
-//! A small partition must not cause that copy of all the others, neither by its compaction nor by a reader.
+//! Compacting or reading one small partition is no reason to copy all the others while the device is busy.
 
 use thalweg_io::Nanos;
 

@@ -266,7 +266,7 @@ pub(super) async fn drop_dead_segments(core: &Rc<Core>) -> Result<bool, Maintain
     Ok(removed)
 }
 
-/// Removes a dead segment that the caller has taken from the manifest, unless a rewrite has, and forgets it.
+/// Forgets a dead segment that the caller has taken. Removes it from the manifest first, if it is listed.
 async fn unlist(core: &Rc<Core>, file: FileNumber) -> Result<(), MaintainError> {
     if !core.state().segments.get(file).is_some_and(|segment| segment.is_replaced) {
         let committed = core.commit_manifest(vec![Change::SegmentRemoved(file)]).await;

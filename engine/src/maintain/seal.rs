@@ -311,8 +311,8 @@ fn segment_identity(core: &Core, file: FileNumber, kind: SegmentKind, job: &Job)
 
 /// The partitions whose batches promotion copies.
 fn survivors_of(core: &Core, job: &Job) -> BTreeSet<PartitionId> {
-    // An earlier promotion may have shortened the file. A longer one would overwrite the trailer that
-    // explains this to recovery.
+    // An interrupted promotion may have truncated the file, which recovery accepts only with an intact
+    // trailer at its end. Copies could overwrite that trailer. An index alone is never longer than before.
     if job.files[0].leaves || require_space(core, job.files[0].end).is_err() {
         return BTreeSet::new();
     }

@@ -2,7 +2,7 @@
 //!
 //! When the rest has expired, a rewrite must find their batches. If those lie in most commit groups, it reads
 //! the whole file. So promotion copies them from the tail cache to the end of the same file, and the index
-//! points there. The originals go with that file, so no purge has to look for them.
+//! points there. The originals are in the same segment, so its purge removes them too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

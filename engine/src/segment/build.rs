@@ -359,7 +359,7 @@ pub(crate) async fn check_segment(
 }
 
 /// Turns a full WAL file into a segment in place: writes `copies` of some runs and the footer after its last
-/// group, and truncates the rest. Only those are read back, because the groups don't change.
+/// group, and truncates the rest. It reads back only what it has written, because the groups don't change.
 ///
 /// # Errors
 /// If an I/O operation fails, or the data read back differs from the data written.

@@ -23,7 +23,7 @@ impl Blocks {
         Blocks(vec![false; (len as usize).div_ceil(BLOCK)])
     }
 
-    /// Ignores an entry that reaches beyond the end. Whoever reads that entry reports it.
+    /// Ignores an entry that reaches beyond the end. The later read of that entry fails.
     pub(crate) fn add(&mut self, entry: &IndexEntry) {
         let start = entry.position as usize;
         let blocks = start / BLOCK..start.saturating_add(entry.bytes as usize).div_ceil(BLOCK);
