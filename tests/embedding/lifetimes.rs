@@ -58,6 +58,7 @@ fn saving_a_small_partition_reads_little_and_its_readers_follow_it_out_of_recycl
     for (end, reader) in readers {
         let offsets = Vec::from_iter(reader.map(|batch| batch.unwrap().base_offset().0));
         // A reader may not see the last round yet.
-        assert!(offsets.len() as u64 + 6 >= end && offsets.iter().copied().eq(0..offsets.len() as u64));
+        assert!(offsets.len() as u64 + 6 >= end, "{} of {end} records", offsets.len());
+        assert_eq!(offsets, Vec::from_iter(0..offsets.len() as u64));
     }
 }
