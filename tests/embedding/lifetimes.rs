@@ -56,7 +56,8 @@ fn saving_a_small_partition_reads_little_and_its_readers_follow_it_out_of_recycl
         readers.truncate(4);
     }
     for (end, reader) in readers {
-        let offsets = Vec::from_iter(reader.map(|batch| batch.unwrap().base_offset().0));
+        let batches = reader.map(Result::unwrap);
+        let offsets = Vec::from_iter(batches.flat_map(|batch| batch.base_offset().0..batch.end_offset().0));
         // A reader may not see the last round yet.
         assert!(offsets.len() as u64 + 6 >= end, "{} of {end} records", offsets.len());
         assert_eq!(offsets, Vec::from_iter(0..offsets.len() as u64));
