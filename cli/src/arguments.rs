@@ -4,6 +4,7 @@ use std::any::TypeId;
 use std::path::PathBuf;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use clap::error::ContextValue;
 use clap::{Arg, Command, Parser};
 use thalweg_remote::redact;
 
@@ -17,15 +18,30 @@ pub(crate) fn parse<T: Parser>() -> T {
     T::from_arg_matches_mut(&mut matches).unwrap_or_else(|error| exit(error.format(&mut command)))
 }
 
-/// A usage error repeats the argument, which may be a URL with a key.
+/// A usage error repeats the argument, which may be a URL with a key, or an address with a password.
 fn exit(error: clap::Error) -> ! {
     let (message, code) = (error.to_string(), error.exit_code());
-    let redacted = redact::text(&message);
+    let mut redacted = message.clone();
+    for (_, value) in error.context() {
+        if let ContextValue::String(argument) = value
+            && let Some(login) = login_in(argument)
+        {
+            redacted = redacted.replace(&format!("{login}@"), "***@");
+        }
+    }
+    let redacted = redact::text(&redacted);
     if code == 0 || redacted == message {
         error.exit();
     }
     redacted.lines().for_each(|line| remark(format_args!("{line}")));
     std::process::exit(code)
+}
+
+/// The part `user:password` of `[scheme://]user:password@host`. A password may have any character.
+fn login_in(argument: &str) -> Option<&str> {
+    let (before, _) = argument.rsplit_once('@')?;
+    let url = before.split_once("://").filter(|(scheme, _)| !scheme.contains(':'));
+    Some(url.map_or(before, |(_, rest)| rest)).filter(|login| login.contains(':'))
 }
 
 /// Applied to the whole tree, so that a new flag cannot miss them.

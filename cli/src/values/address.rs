@@ -17,9 +17,7 @@ pub(crate) struct HostPort {
 impl HostPort {
     /// Parses an address without resolving it. A port alone is a port on loopback.
     pub(crate) fn parse(text: &str, default_port: u16) -> Result<HostPort, String> {
-        if text.contains('@') {
-            return Err("expected HOST:PORT, without a user or a password".to_owned());
-        }
+        refuse_login(text)?;
         let text = without_scheme(text.trim())?;
         let bare = |host: &str| host.trim_start_matches('[').trim_end_matches(']').to_owned();
         let (host, port) = match text.rsplit_once(':') {
@@ -71,6 +69,14 @@ impl fmt::Display for HostPort {
     }
 }
 
+/// Comes first, because the other errors quote the text.
+fn refuse_login(text: &str) -> Result<(), String> {
+    if text.contains('@') {
+        return Err("expected HOST:PORT, without a user or a password".to_owned());
+    }
+    Ok(())
+}
+
 /// Removes a scheme that changes nothing. One that promises TLS or a login must not be dropped silently.
 fn without_scheme(text: &str) -> Result<&str, String> {
     let Some((scheme, rest)) = text.split_once("://") else { return Ok(text) };
@@ -85,6 +91,8 @@ fn without_scheme(text: &str) -> Result<&str, String> {
 
 /// Parses a list of brokers separated by commas, as in Kafka's `bootstrap.servers`. Never empty.
 pub(crate) fn brokers(text: &str) -> Result<Vec<HostPort>, String> {
+    // A password may have a comma.
+    refuse_login(text)?;
     let each = text.trim().trim_end_matches(',').split(',');
     each.map(|broker| HostPort::parse(broker, KAFKA_PORT)).collect()
 }

@@ -51,6 +51,16 @@ fn keys_in_urls_are_hidden() {
 }
 
 #[test]
+fn a_password_in_an_address_is_hidden() {
+    let home = home();
+    for login in ["alice:{}", "a:1,alice:{},{}", "alice@corp:{} '{}@{}", "SASL_SSL://alice:{} {}"] {
+        let address = format!("{}@127.0.0.1:1", login.replace("{}", SECRET));
+        assert!(check(&home, &["topic", "list", "-b", &address]).contains("without a user"));
+        assert!(check(&home, &["topic", "list", &address]).contains("***@127.0.0.1:1"));
+    }
+}
+
+#[test]
 fn a_private_key_is_hidden_in_a_malformed_file_and_in_place_of_a_path() {
     let (home, key) = (home(), format!("-----BEGIN PRIVATE KEY----- {SECRET} -----END PRIVATE KEY-----"));
     check(&home, &["cluster", "certs", "1", "--out", "."]);
