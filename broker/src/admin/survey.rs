@@ -111,7 +111,7 @@ impl GroupFigures {
         let (mut lags, mut is_partial) = (Vec::new(), false);
         for topic in &group.topics {
             let of_partition = |index: i32| {
-                let committed = committed.get(&(&**topic, index)).copied();
+                let committed = committed.get(&(&**topic, index)).copied().filter(|it| *it >= 0);
                 let (start, end) = logs.get(topic, index);
                 // A leader of release 0.1.2 reports no start.
                 Some(lag(committed, start.or(committed)?..end?))

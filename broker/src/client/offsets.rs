@@ -130,6 +130,23 @@ impl Cluster {
         only: Option<PartitionKey>,
         stable: bool,
     ) -> Result<BTreeMap<PartitionKey, Committed>, ClientError> {
+        let mut found = self.fetch_offsets(group, only, stable).await?;
+        found.retain(|_, committed| committed.offset >= 0);
+        Ok(found)
+    }
+
+    /// As [`committed`](Self::committed), with the negative offsets, which stand for no position. Some
+    /// clients commit one to reset a group.
+    ///
+    /// # Errors
+    /// [`ClientError`].
+    #[doc(hidden)]
+    pub async fn fetch_offsets(
+        &mut self,
+        group: &str,
+        only: Option<PartitionKey>,
+        stable: bool,
+    ) -> Result<BTreeMap<PartitionKey, Committed>, ClientError> {
         let topics = only.map(|(name, index)| {
             let topic = OffsetFetchRequestTopic::default().with_name(TopicName(name.into()));
             vec![topic.with_partition_indexes(vec![index])]
@@ -149,7 +166,7 @@ impl Cluster {
                 ClientError::check(it.error_code, None, what)?;
                 let (offset, metadata) = (it.committed_offset, it.metadata.unwrap_or_default().to_string());
                 let key = (topic.name.to_string(), it.partition_index);
-                found.extend((offset >= 0).then_some((key, Committed { offset, metadata })));
+                found.insert(key, Committed { offset, metadata });
             }
         }
         Ok(found)

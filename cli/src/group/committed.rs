@@ -6,8 +6,11 @@ use thalweg_broker::client::Cluster;
 
 use crate::broker::{Key, retry_moves};
 
-/// The offsets that a group has committed: of each partition, the next that it will read.
-pub(super) async fn committed(cluster: &mut Cluster, group: &str) -> anyhow::Result<BTreeMap<Key, i64>> {
-    let found = retry_moves(async || Ok(cluster.committed(group, None, false).await?)).await?;
-    Ok(found.into_iter().map(|(key, committed)| (key, committed.offset)).collect())
+/// The next offset that a group will read in each partition. It is none after a negative commit, which leaves
+/// the group in the topic without a position.
+pub(super) type Offsets = BTreeMap<Key, Option<i64>>;
+
+pub(super) async fn committed(cluster: &mut Cluster, group: &str) -> anyhow::Result<Offsets> {
+    let found = retry_moves(async || Ok(cluster.fetch_offsets(group, None, false).await?)).await?;
+    Ok(found.into_iter().map(|(key, it)| (key, (it.offset >= 0).then_some(it.offset))).collect())
 }

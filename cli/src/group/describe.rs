@@ -92,7 +92,7 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
     leaders.warn();
     // A partition that is deleted has no log.
     let offsets = Vec::from_iter(keys.into_iter().map(|key| {
-        let (committed, log) = (committed.get(&key).copied(), logs.get(&key));
+        let (committed, log) = (committed.get(&key).copied().flatten(), logs.get(&key));
         Progress {
             committed,
             log_start: log.map(|log| log.start),

@@ -88,7 +88,11 @@ async fn newer(cluster: &mut Cluster, group: &str) -> anyhow::Result<Option<Memb
         Err(ClientError::Unsupported { .. }) => return Ok(None),
         answer => answer?,
     };
-    let Some(found) = answer.groups.into_iter().next() else { return Ok(None) };
+    // Kafka 3 lists the request, but refuses it for each group unless that protocol is turned on.
+    let unsupported = ResponseError::UnsupportedVersion.code();
+    let Some(found) = answer.groups.into_iter().find(|it| it.error_code != unsupported) else {
+        return Ok(None);
+    };
     if !exists(found.error_code, found.error_message.as_ref(), &found.group_state, group)? {
         return Ok(None);
     }

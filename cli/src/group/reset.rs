@@ -134,7 +134,7 @@ async fn plan(cluster: &mut Cluster, args: &ResetArgs) -> anyhow::Result<(Vec<Ch
     let changes = leaders.iter().map(|(key, partition)| Change {
         topic: key.0.clone(),
         partition: key.1,
-        before: before.get(key).copied(),
+        before: before.get(key).copied().flatten(),
         after: after.get(key).copied(),
         error: partition.error.clone(),
     });

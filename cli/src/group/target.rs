@@ -8,7 +8,7 @@ use thalweg_broker::client::{Cluster, Isolation};
 
 use crate::broker::{Key, Leaders, Selection, topics};
 use crate::errors::WithHint;
-use crate::group::committed::committed;
+use crate::group::committed::{Offsets, committed};
 use crate::group::offsets_file;
 use crate::output::warn;
 use crate::values::{number, time};
@@ -68,7 +68,8 @@ impl TargetArgs {
             return offsets_file::read(path).map(Target::Each);
         }
         if let Some(group) = &self.to_group {
-            let offsets = committed(cluster, group).await?;
+            let offsets = committed(cluster, group).await?.into_iter();
+            let offsets = BTreeMap::from_iter(offsets.filter_map(|(key, offset)| Some((key, offset?))));
             ensure!(!offsets.is_empty(), "group {group:?} has no committed offsets to copy");
             return Ok(Target::Each(offsets));
         }
@@ -83,15 +84,14 @@ impl Target {
         &self,
         cluster: &mut Cluster,
         selection: &Selection,
-        committed: &BTreeMap<Key, i64>,
+        committed: &Offsets,
     ) -> anyhow::Result<Leaders> {
         let selected = selection.find(cluster).await?;
-        let names = |offsets: &BTreeMap<Key, i64>| BTreeSet::from_iter(offsets.keys().map(|it| it.0.clone()));
         let Target::Each(offsets) = self else {
             if let Some(selected) = selected {
                 return Ok(selected);
             }
-            let (mut all, names) = (Leaders::of(&topics(cluster, None).await?), names(committed));
+            let (mut all, names) = (Leaders::of(&topics(cluster, None).await?), topic_names(committed));
             all.retain(|(topic, _)| names.contains(topic));
             return Ok(all);
         };
@@ -100,7 +100,7 @@ impl Target {
             ensure!(selected.iter().count() > 0, "there is no offset to copy for the selected partitions");
             return Ok(selected);
         }
-        let mut all = Leaders::of(&topics(cluster, Some(&Vec::from_iter(names(offsets)))).await?);
+        let mut all = Leaders::of(&topics(cluster, Some(&Vec::from_iter(topic_names(offsets)))).await?);
         if let Some((topic, partition)) = offsets.keys().find(|key| !all.contains(key)) {
             bail!("topic {topic:?} has no partition {partition}");
         }
@@ -113,7 +113,7 @@ impl Target {
         &self,
         cluster: &mut Cluster,
         leaders: &mut Leaders,
-        committed: &BTreeMap<Key, i64>,
+        committed: &Offsets,
     ) -> anyhow::Result<BTreeMap<Key, i64>> {
         let logs = leaders.logs(cluster, Isolation::ReadUncommitted).await;
         let mut at_time = BTreeMap::new();
@@ -132,7 +132,7 @@ impl Target {
                 Target::Time(_) => *at_time.get(&key)?,
                 Target::Offset(offset) => within(*offset),
                 Target::Shift(by) => {
-                    within(within(committed.get(&key).copied().unwrap_or(0)).saturating_add(*by))
+                    within(within(committed.get(&key).copied().flatten().unwrap_or(0)).saturating_add(*by))
                 }
                 Target::Each(offsets) => {
                     let (offset, (topic, partition)) = (*offsets.get(&key)?, &key);
@@ -148,6 +148,10 @@ impl Target {
         });
         Ok(offsets.collect())
     }
+}
+
+fn topic_names<T>(offsets: &BTreeMap<Key, T>) -> BTreeSet<String> {
+    offsets.keys().map(|(topic, _)| topic.clone()).collect()
 }
 
 /// An offset past the end becomes the end, so a timestamp that is taken for one would skip every record.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::home::{Home, Ran, wait_until};
 use crate::port::Port;
 use crate::served::Served;
-use crate::wire::{fill, trim};
+use crate::wire::{commit, fill, trim};
 
 const AUTHORIZATION: &str = "security.authorization = true\nsecurity.super_users = [\"User:ANONYMOUS\"]";
 
@@ -143,4 +143,17 @@ fn the_command_the_metric_and_the_page_count_the_same_lag() {
     let (found, none) =
         (overview("groups_filter=x&topics_filter=x"), json!({"count": 1, "shown": [], "more": 0}));
     assert_eq!([&found["groups"], &found["topics"]], [&none, &none]);
+
+    // kafkajs resets a group with -2 for the start, and -1 for the end.
+    for (group, offset) in [("start", -2), ("end", -1)] {
+        commit(&broker, group, "orders", offset);
+        assert_eq!(column(&broker, group, "lag"), json!([100, 40, 100]));
+        assert_eq!(column(&broker, group, "committed"), json!([null, null, null]));
+        let metric = format!("lag_records{{group=\"{group}\",topic=\"orders\"}} 240\n");
+        wait_until("the metric has the lag", || get("/metrics").contains(&metric));
+        assert_eq!(overview(&format!("groups_filter={group}"))["groups"]["shown"][0]["lag"], 240);
+    }
+    broker.run("group reset-offsets billing --to-group start --yes").fails(1, &["no committed offsets"]);
+    broker.run("group reset-offsets start --to latest --yes").quiet();
+    assert_eq!(column(&broker, "start", "lag"), json!([0, 0, 0]));
 }

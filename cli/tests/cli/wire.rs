@@ -1,8 +1,13 @@
 //! Kafka requests that put a broker into the state that a test needs.
 
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
-use kafka_protocol::messages::{DeleteRecordsRequest, ProduceRequest, TopicName};
+use kafka_protocol::messages::{
+    DeleteRecordsRequest, GroupId, OffsetCommitRequest, ProduceRequest, TopicName,
+};
 use kafka_protocol::protocol::Request;
 use kafka_protocol::records::{Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType};
 use thalweg_broker::client::{ClientError, Connection, Settings};
@@ -28,6 +33,16 @@ pub(crate) fn trim(broker: &Served, topic: &'static str, partition: i32, before:
         try_call(broker, &DeleteRecordsRequest::default().with_topics(vec![asked]).with_timeout_ms(60_000));
     let described = broker.run(&format!("topic describe {topic} --json")).json().remove(0);
     assert_eq!(described["partitions"][partition as usize]["log_start"], before, "{response:?}");
+}
+
+/// Commits an offset in partition 0, for a group without members.
+pub(crate) fn commit(broker: &Served, group: &'static str, topic: &'static str, offset: i64) {
+    let part = OffsetCommitRequestPartition::default().with_committed_offset(offset);
+    let asked =
+        OffsetCommitRequestTopic::default().with_name(TopicName(topic.into())).with_partitions(vec![part]);
+    let request =
+        OffsetCommitRequest::default().with_group_id(GroupId(group.into())).with_topics(vec![asked]);
+    assert_eq!(call(broker, &request).topics[0].partitions[0].error_code, 0);
 }
 
 /// The record at this place in a batch, of no producer.
