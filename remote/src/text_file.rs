@@ -1,8 +1,12 @@
 //! Reads configuration, PEM, password and token files as editors on any system save them.
 
-use std::fs::File;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::Path;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 /// A path may name a device or a data file by mistake.
 const BYTES_MAX: u64 = 16 << 20;
@@ -18,14 +22,31 @@ pub struct TextFile {
 
 /// Reads UTF-8 or UTF-16, with or without a byte order mark.
 ///
+/// A pipe or a terminal is read once, and gives the same text from then on. Reading it again would give
+/// nothing, or wait for ever.
+///
 /// # Errors
 /// The file is unreadable or too large.
 pub fn read(path: &Path) -> io::Result<TextFile> {
+    /// By device and inode.
+    static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
+    let metadata = fs::metadata(path)?;
+    if metadata.is_file() {
+        return Ok(decode(&read_bytes(path)?));
+    }
+    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    Ok(match pipes.entry((metadata.dev(), metadata.ino())) {
+        Entry::Occupied(known) => decode(known.get()),
+        Entry::Vacant(new) => decode(new.insert(read_bytes(path)?)),
+    })
+}
+
+fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if File::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > BYTES_MAX {
         return Err(io::Error::other(format!("the file is over the limit of {BYTES_MAX} bytes")));
     }
-    Ok(decode(&bytes))
+    Ok(bytes)
 }
 
 /// The password in a file, without the blank lines around it.
@@ -33,6 +54,7 @@ pub fn read(path: &Path) -> io::Result<TextFile> {
 /// # Errors
 /// What is wrong with the file, without its name or any of its contents.
 pub fn password(path: &Path) -> io::Result<String> {
+    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     let TextFile { text, is_lossy } = read(path)?;
     if is_lossy || text.contains('\0') {
         return Err(io::Error::other("the file is not valid UTF-8 or UTF-16 text"));
@@ -43,7 +65,9 @@ pub fn password(path: &Path) -> io::Result<String> {
     if password.is_empty() {
         return Err(io::Error::other("the file is empty"));
     }
-    if password.trim() != password {
+    if password.trim() != password
+        && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned())
+    {
         tracing::warn!(file = %path.display(), "the spaces around the password count as part of it");
     }
     Ok(password)

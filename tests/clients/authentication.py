@@ -11,6 +11,7 @@ import socket
 import struct
 import time
 
+import credentials
 import kafka
 import wire
 from confluent_kafka import KafkaError, Producer
@@ -276,6 +277,7 @@ def after_its_token_expires_a_client_may_only_reauthenticate(rig):
 
 
 SUITES = [
+    *(Suite(tests, Rig.set_up) for tests in credentials.SUITES),
     Suite([librdkafka_gets_a_token_and_has_the_acls_and_quota_of_its_user,
            kafka_python_signs_in_with_a_large_token,
            a_client_learns_why_its_token_is_rejected,

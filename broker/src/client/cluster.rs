@@ -5,6 +5,7 @@ mod reconnect;
 use std::collections::BTreeMap;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::error::ResponseError;
@@ -36,10 +37,13 @@ pub enum To<'a> {
     Coordinator(&'a str),
 }
 
+/// Gives each new connection its settings and its token.
+type Credentials = Arc<dyn Fn() -> (Settings, Option<Token>) + Send + Sync>;
+
 /// Connections to the brokers of a cluster, made when they are needed.
 pub struct Cluster {
-    settings: Settings,
-    token: Option<Token>,
+    credentials: Credentials,
+    timeout: Duration,
     first: Connection,
     others: BTreeMap<i32, Connection>,
     addresses: BTreeMap<i32, String>,
@@ -77,9 +81,22 @@ impl Cluster {
         let first = open(address, &settings, token.as_ref()).await?;
         let (others, addresses) = Default::default();
         let bootstrap = vec![address.to_owned()];
-        let mut cluster = Cluster { settings, token, first, others, addresses, controller: -1, bootstrap };
+        let timeout = settings.timeout;
+        let credentials = Arc::new(move || (settings.clone(), token.clone()));
+        let mut cluster =
+            Cluster { credentials, timeout, first, others, addresses, controller: -1, bootstrap };
         cluster.refresh().await?;
         Ok(cluster)
+    }
+
+    /// Makes each further connection ask `current` for its settings and its token.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_credentials(
+        self,
+        current: impl Fn() -> (Settings, Option<Token>) + Send + Sync + 'static,
+    ) -> Cluster {
+        Cluster { credentials: Arc::new(current), ..self }
     }
 
     /// Asks again which brokers there are.
@@ -144,7 +161,7 @@ impl Cluster {
 
     /// A silent broker would cost the whole timeout, but its cluster knows sooner that it has failed.
     async fn open_unless_down(&mut self, node: i32, address: String) -> Result<Connection, ClientError> {
-        let (settings, token) = (self.settings.clone(), self.token.clone());
+        let (settings, token) = (self.credentials)();
         let mut opening = pin!(open(&address, &settings, token.as_ref()));
         loop {
             if let Ok(opened) = timeout(CHECK_EVERY, &mut opening).await {
@@ -184,7 +201,7 @@ impl Cluster {
             };
             match ResponseError::try_from_code(code) {
                 None => return Ok(node),
-                Some(code) if code.is_retriable() && start.elapsed() < self.settings.timeout => {
+                Some(code) if code.is_retriable() && start.elapsed() < self.timeout => {
                     sleep(AGAIN_AFTER).await
                 }
                 Some(_) => ClientError::check(code, message.as_deref(), || format!("{kind} {name:?}"))?,

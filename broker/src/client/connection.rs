@@ -15,6 +15,7 @@ use thalweg_cluster::net::TcpStream;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 
+use crate::client::tls::explain;
 use crate::client::versions::{self, Versions};
 use crate::client::{ClientError, Login, Tls};
 use crate::protocol::check_answer;
@@ -224,7 +225,10 @@ async fn reach(address: &str, tls: Option<&Tls>) -> Result<Box<dyn Stream>, Clie
     stream.set_nodelay(true).map_err(lost)?;
     let Some(tls) = tls else { return Ok(Box::new(stream)) };
     let name = ServerName::try_from(host.to_owned()).map_err(|_| no_address())?;
-    let stream = tls.0.connect(name, stream).await;
+    let stream = tls.0.connect(name, stream).await.map_err(|error| match explain(&error) {
+        Some(reason) => io::Error::new(error.kind(), reason),
+        None => error,
+    });
     Ok(Box::new(stream.map_err(|source| ClientError::Tls { address: address.to_owned(), source })?))
 }
 

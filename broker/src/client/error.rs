@@ -143,6 +143,18 @@ impl ClientError {
             _ => None,
         }
     }
+
+    /// Whether TLS or a login has been refused, by either side. Renewed credentials may end that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_authentication(&self) -> bool {
+        match self {
+            // A connection that only ends during the handshake is an outage.
+            ClientError::Tls { source, .. } => source.kind() == io::ErrorKind::InvalidData,
+            ClientError::Login { .. } => true,
+            _ => self.code() == Some(ResponseError::SaslAuthenticationFailed),
+        }
+    }
 }
 
 /// The broker's own words, and the name of the error, by which it is found in Kafka's documentation.

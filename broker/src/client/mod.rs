@@ -13,6 +13,7 @@ mod scram;
 mod tls;
 mod token;
 mod topic;
+mod verifier;
 mod versions;
 
 pub use cluster::{Cluster, To};

@@ -5,9 +5,12 @@ use std::sync::Arc;
 
 use thalweg_remote::pem;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::client::WantsClientCert;
+use tokio_rustls::rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore};
+
+use crate::client::verifier::Verifier;
+use crate::security::version_hint;
 
 /// Whom to believe.
 #[derive(Clone)]
@@ -53,33 +56,51 @@ impl Tls {
         let chain = pem::certificates(certificate).map_err(|reason| wrong(certificate, reason))?;
         let secret = pem::private_key(key).map_err(|reason| wrong(key, reason))?;
         let config = Tls::trusting(roots)?.with_client_auth_cert(chain, secret).map_err(|error| {
-            wrong(certificate, format!("cannot be used with the key in {}: {error}", key.display()))
+            let reason = explain(&error).unwrap_or_else(|| error.to_string());
+            wrong(certificate, format!("cannot be used with the key in {}: {reason}", key.display()))
         })?;
         Ok(Tls(TlsConnector::from(Arc::new(config))))
     }
 
     fn trusting(roots: Option<&Path>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
         let mut store = RootCertStore::empty();
-        match roots {
+        let trusted = match roots {
             Some(file) => {
                 let wrong = |reason: String| TlsError::Roots { file: file.to_owned(), reason };
-                for certificate in pem::certificates(file).map_err(wrong)? {
-                    store.add(certificate).map_err(|error| wrong(error.to_string()))?;
+                let found = pem::certificates(file).map_err(wrong)?;
+                for certificate in &found {
+                    store.add(certificate.clone()).map_err(|error| wrong(error.to_string()))?;
                 }
+                found
             }
             None => {
                 let found = rustls_native_certs::load_native_certs();
-                store.add_parsable_certificates(found.certs);
+                store.add_parsable_certificates(found.certs.iter().cloned());
                 if store.is_empty() {
                     let reasons: Vec<_> = found.errors.iter().map(|error| error.context).collect();
                     return Err(TlsError::Host(reasons.join("; ")));
                 }
+                found.certs
             }
-        }
+        };
+        let standard = WebPkiServerVerifier::builder_with_provider(Arc::new(store), provider()).build();
+        let standard = standard.expect("the store has a root, and there are no revocation lists");
+        let algorithms = provider().signature_verification_algorithms.all;
         Ok(ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("ring knows TLS 1.2 and 1.3")
-            .with_root_certificates(store))
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(Verifier { standard, trusted, algorithms })))
+    }
+}
+
+/// Words for the usual faults of certificates that rustls has only as debug text.
+pub(super) fn explain(error: &impl ToString) -> Option<String> {
+    match version_hint(error) {
+        "" => error.to_string().contains("CaUsedAsEndEntity").then(|| {
+            "the broker's certificate is self-signed or a CA's, and is not itself trusted".to_owned()
+        }),
+        hint => Some(format!("the certificate is too old{hint}")),
     }
 }
 

@@ -50,8 +50,8 @@ pub struct TopicClient {
 }
 
 impl TopicClient {
-    /// Looks up the topic `name`, which must exist. From then on, [transient](is_transient) errors are
-    /// retried until nothing has succeeded for `retry_for`.
+    /// Looks up the topic `name`, which must exist. From then on, [transient](is_transient) errors and
+    /// refused logins are retried until nothing has succeeded for `retry_for`.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -158,7 +158,7 @@ impl TopicClient {
         loop {
             let (since, is_logged) = self.failing.get_or_insert_with(|| (Instant::now(), false));
             let age = since.elapsed();
-            if !is_transient(&error) || age >= self.retry_for {
+            if !(is_transient(&error) || error.is_authentication()) || age >= self.retry_for {
                 return Err(error);
             }
             if age >= WARN_AFTER && !std::mem::replace(is_logged, true) {

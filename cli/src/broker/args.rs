@@ -1,6 +1,7 @@
 //! Where the broker is, and who asks.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use clap::{Command, ValueEnum};
@@ -10,10 +11,11 @@ use thalweg_remote::text_file;
 
 use crate::broker::bootstrap::Brokers;
 use crate::broker::client_file::ClientFile;
+use crate::broker::credentials::Credentials;
 use crate::broker::hints::{explain, explain_connected};
 use crate::broker::password::Asked;
 use crate::errors::WithHint;
-use crate::output::remark;
+use crate::output::{remark, warn};
 use crate::values::{boolean, duration};
 
 const DEFAULT_BROKER: &str = "127.0.0.1:9092";
@@ -32,13 +34,17 @@ pub(super) enum Sasl {
 }
 
 /// Opens further connections with a command's addresses and credentials.
-#[derive(Clone, Debug)]
-pub(crate) struct Connector(Brokers, Settings, Option<Token>);
+#[derive(Clone)]
+pub(crate) struct Connector {
+    brokers: Brokers,
+    credentials: Arc<dyn Fn() -> (Settings, Option<Token>) + Send + Sync>,
+}
 
 impl Connector {
     /// For a broker without TLS or a login.
     pub(crate) fn plain(address: &str) -> anyhow::Result<Connector> {
-        Ok(Connector(Brokers::parse(address).map_err(anyhow::Error::msg)?, Settings::default(), None))
+        let brokers = Brokers::parse(address).map_err(anyhow::Error::msg)?;
+        Ok(Connector { brokers, credentials: Arc::new(|| (Settings::default(), None)) })
     }
 
     pub(crate) async fn connect(&self) -> Result<Cluster, ClientError> {
@@ -46,12 +52,14 @@ impl Connector {
     }
 
     async fn connect_and_warn(&self, warn: fn(&str)) -> Result<Cluster, ClientError> {
-        let cluster = self.0.connect(self.1.clone(), self.2.clone(), warn).await?;
-        Ok(cluster.with_bootstrap(self.0.addresses()))
+        let credentials = self.credentials.clone();
+        let (settings, token) = credentials();
+        let cluster = self.brokers.connect(settings, token, warn).await?;
+        Ok(cluster.with_bootstrap(self.brokers.addresses()).with_credentials(move || credentials()))
     }
 
     pub(crate) fn timeout(&self) -> std::time::Duration {
-        self.1.timeout
+        (self.credentials)().0.timeout
     }
 }
 
@@ -108,7 +116,7 @@ pub(crate) struct BrokerArgs {
         value_parser = |text: &str| duration::parse(text).map(humantime::Duration::from)
     )]
     #[arg(env = "THALWEG_TIMEOUT", hide_env_values = true)]
-    timeout: humantime::Duration,
+    pub(super) timeout: humantime::Duration,
 }
 
 impl BrokerArgs {
@@ -131,25 +139,26 @@ impl BrokerArgs {
             let warn = |why: &str| remark(format_args!("warning: {why}; trying the next broker"));
             let mut cluster = connector.connect_and_warn(warn).await?;
             // Otherwise each further connection would wait for the same silent addresses.
-            connector.0.prefer(cluster.connection(To::Any).await?.address());
+            connector.brokers.prefer(cluster.connection(To::Any).await?.address());
             work(&mut cluster, connector).await.map_err(explain_connected)
         });
         done.map_err(explain)
     }
 
     fn connector(&self) -> anyhow::Result<Connector> {
-        let file = self.client_config.as_deref().map(ClientFile::read).transpose()?.unwrap_or_default();
-        let tls = self.tls(&file)?;
-        let (token, login) = match self.token(tls.is_some())? {
-            Some(token) => (Some(token), None),
-            None => (None, self.login(&file, tls.is_some())?),
-        };
-        let brokers = self.broker.clone().or(file.brokers).map_or_else(|| Brokers::parse(DEFAULT_BROKER), Ok);
-        let settings = Settings { tls, login, timeout: self.timeout.into() };
-        Ok(Connector(brokers.map_err(anyhow::Error::msg)?, settings, token))
+        let mut file = self.client_file()?;
+        let brokers = self.broker.clone().or(file.brokers.take());
+        let brokers =
+            brokers.map_or_else(|| Brokers::parse(DEFAULT_BROKER), Ok).map_err(anyhow::Error::msg)?;
+        let credentials = Credentials::read(self, file)?;
+        Ok(Connector { brokers, credentials: Arc::new(move || credentials.current()) })
     }
 
-    fn tls(&self, file: &ClientFile) -> anyhow::Result<Option<Tls>> {
+    pub(super) fn client_file(&self) -> anyhow::Result<ClientFile> {
+        Ok(self.client_config.as_deref().map(ClientFile::read).transpose()?.unwrap_or_default())
+    }
+
+    pub(super) fn tls(&self, file: &ClientFile) -> anyhow::Result<Option<Tls>> {
         let ca = self.ca.as_deref().or(file.ca.as_deref());
         // The file's key belongs to the file's certificate.
         let key = self.tls_key.as_deref().or(file.key.as_deref().filter(|_| self.cert.is_none()));
@@ -166,18 +175,27 @@ impl BrokerArgs {
         )
     }
 
-    fn token(&self, is_encrypted: bool) -> anyhow::Result<Option<Token>> {
+    pub(super) fn token(&self, is_encrypted: bool) -> anyhow::Result<Option<Token>> {
         let Some(file) = &self.token_file else { return Ok(None) };
         ensure!(self.user.is_none(), "--token-file cannot be used with --user or THALWEG_USER");
         // The path is left out, in case it is the token itself.
         let token = text_file::token(file).context("cannot read the file of --token-file")?;
         if !is_encrypted {
-            remark(format_args!("warning: --token-file without --tls sends the token unencrypted"));
+            warn(format_args!("--token-file without --tls sends the token unencrypted"));
         }
         Ok(Some(Token::new(&token)))
     }
 
-    fn login(&self, file: &ClientFile, is_encrypted: bool) -> anyhow::Result<Option<Login>> {
+    /// With an `earlier` login, nobody is asked for the password again.
+    pub(super) fn login(
+        &self,
+        file: &ClientFile,
+        is_encrypted: bool,
+        earlier: Option<&Login>,
+    ) -> anyhow::Result<Option<Login>> {
+        if self.token_file.is_some() {
+            return Ok(None);
+        }
         let Some(user) = self.user.as_ref().or(file.user.as_ref()) else {
             ensure!(!file.is_sasl, "the client configuration asks for SASL: give --user or --token-file");
             return Ok(None);
@@ -188,11 +206,12 @@ impl BrokerArgs {
             Sasl::Plain => Mechanism::Plain,
         };
         if !is_encrypted && mechanism == Mechanism::Plain {
-            remark(format_args!("warning: SASL/PLAIN without --tls sends the password unencrypted"));
+            warn(format_args!("SASL/PLAIN without --tls sends the password unencrypted"));
         }
         let asked = Asked { variable: "THALWEG_PASSWORD", file: self.password_file.as_deref(), twice: false };
         let is_for_user = file.user.as_ref().is_none_or(|own| own == user);
-        let password = match file.password.as_ref().filter(|_| is_for_user && !asked.is_given()) {
+        let known = file.password.as_ref().filter(|_| is_for_user).or(earlier.map(|it| &it.password));
+        let password = match known.filter(|_| !asked.is_given()) {
             Some(password) => password.clone(),
             None => asked.password(&format!("Password for {user}: "))?,
         };

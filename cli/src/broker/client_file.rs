@@ -10,12 +10,9 @@ use thalweg_remote::text_file;
 
 use crate::broker::args::Sasl;
 use crate::broker::bootstrap::Brokers;
+use crate::broker::properties::{JAAS, entries, is_key, unescape};
 use crate::output::warn;
 use crate::values::path;
-
-const JAAS: &str = "sasl.jaas.config";
-/// A key of another form may be a part of a secret that was pasted over several lines.
-const KEY_BYTES_MAX: usize = 64;
 
 /// What a file says. Flags and variables take precedence over it.
 #[derive(Default)]
@@ -45,26 +42,31 @@ impl ClientFile {
         ClientFile::parse(&file.text, file.is_lossy).with_context(|| path.display().to_string())
     }
 
+    /// Refuses a new version with other keys. A file that is half written must not turn TLS off, or have the
+    /// system's CAs trusted.
+    pub(super) fn replacing(self, old: &ClientFile) -> anyhow::Result<ClientFile> {
+        let keys = |it: &ClientFile| {
+            let files = [&it.ca, &it.cert, &it.key].map(Option::is_some);
+            (it.is_tls, it.is_sasl, files, it.sasl.is_some(), it.user.is_some(), it.password.is_some())
+        };
+        ensure!(keys(&self) == keys(old), "the client configuration has gained or lost security settings");
+        Ok(self)
+    }
+
     fn parse(text: &str, is_lossy: bool) -> anyhow::Result<ClientFile> {
-        let (mut file, mut lines) = (ClientFile::default(), text.lines().map(str::trim).zip(1..));
-        while let Some((line, number)) = lines.next() {
-            if line.is_empty() || line.starts_with(['#', '!']) {
-                continue;
-            }
-            let pair = line.split_once(['=', ':']).map(|(key, value)| (key.trim(), value.trim().to_owned()));
-            let Some((key, mut value)) = pair.filter(|(key, _)| is_key(key)) else {
-                bail!("line {number}: expected KEY=VALUE, such as bootstrap.servers=localhost:9092");
-            };
-            // Only Java continues lines. For kcat, a password may end with a backslash.
-            while key == JAAS && value.ends_with('\\') {
-                value.pop();
-                value.push_str(lines.next().map_or("", |(line, _)| line));
-            }
+        let mut file = ClientFile::default();
+        for (number, key, value) in entries(text) {
+            ensure!(
+                is_key(&key),
+                "line {number}: expected KEY=VALUE, such as bootstrap.servers=localhost:9092"
+            );
             ensure!(
                 !(is_lossy && value.contains(char::REPLACEMENT_CHARACTER)),
                 "line {number}: the value of {key} is not valid UTF-8: save the file as UTF-8"
             );
             if !file.set(&key.to_lowercase(), &value).with_context(|| format!("line {number}: {key}"))? {
+                // A word alone may be a secret.
+                let key = if value.is_empty() { "a key without a value" } else { &key };
                 warn(format_args!("line {number} of the client configuration: {key} is ignored"));
             }
         }
@@ -118,28 +120,28 @@ impl ClientFile {
     }
 }
 
-fn is_key(key: &str) -> bool {
-    let is_word = key.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
-    is_word
-        && key.len() <= KEY_BYTES_MAX
-        && (key.contains('.') || ["acks", "debug", "retries"].contains(&key))
-}
-
-/// The user and the password in `Module required username="alice" password="pencil";`.
+/// The user and the password in `Module required username="alice" password="pencil";`. Within quotes, JAAS
+/// has escapes of its own.
 fn jaas_login(text: &str) -> anyhow::Result<(Option<String>, Option<String>)> {
-    // Java would remove one level of escapes as a properties file, and another as JAAS.
-    ensure!(!text.contains('\\'), "backslashes are not supported: use sasl.username and sasl.password");
     let (mut user, mut password, mut rest) = (None, None, text);
     while let Some((before, after)) = rest.split_once('=') {
         let after = after.trim_start();
         let value;
         (value, rest) = match after.chars().next() {
-            Some(quote @ ('"' | '\'')) => after[1..].split_once(quote).context("a quote is not closed")?,
-            _ => after.split_once([' ', '\t', ';']).unwrap_or((after, "")),
+            Some(quote @ ('"' | '\'')) => {
+                let mut is_escaped = false;
+                let is_end = |it: char| {
+                    let is_end = it == quote && !is_escaped;
+                    is_escaped = it == '\\' && !is_escaped;
+                    is_end
+                };
+                after[1..].split_once(is_end).context("a quote is not closed")?
+            }
+            _ => after.split_once([' ', '\t', '\n', ';']).unwrap_or((after, "")),
         };
         match before.split_whitespace().next_back() {
-            Some("username") => user = Some(value.to_owned()),
-            Some("password") => password = Some(value.to_owned()),
+            Some("username") => user = Some(unescape(value)),
+            Some("password") => password = Some(unescape(value)),
             _ => {}
         }
     }
@@ -162,6 +164,19 @@ mod tests {
         let java = "sasl.jaas.config=org.Module required \\\n  username=alice \\\n  password=\"a=b; #c\";\n";
         assert_eq!(login(java), want);
         assert_eq!(login(&format!("{java}security.protocol=ssl")), (None, None));
+        assert_eq!(login(&java.replace("\\\n", "\\ \n")), want);
+        let escaped = r#"sasl.jaas.config=Module required password\="a\\"b\\\\" username\=alice;"#;
+        assert_eq!(login(escaped), (want.0, Some(r#"a"b\"#.to_owned())));
+    }
+
+    #[test]
+    fn a_file_that_is_half_written_does_not_replace_the_whole_one() {
+        let text = "sasl.username=a\nsasl.password=b\nsecurity.protocol=SASL_SSL\nssl.ca.location=ca.pem";
+        let parse = |text: &str| ClientFile::parse(text, false).unwrap();
+        for (end, _) in text.match_indices('\n') {
+            assert!(parse(&text[..end]).replacing(&parse(text)).is_err());
+        }
+        assert!(parse(&text.replace("=b", "=c")).replacing(&parse(text)).is_ok());
     }
 
     #[test]

@@ -91,14 +91,7 @@ fn hint(error: &ClientError) -> Option<&'static str> {
             "the listener may require TLS (--tls, or --ca with its CA certificate), a client certificate \
              (--cert) or authentication (--user), or the node may not have joined its cluster yet"
         }
-        ClientError::Tls { source, .. } if source.to_string().contains("received fatal alert") => {
-            "the listener may require a client certificate from a CA that it trusts: give one with --cert \
-             and --tls-key"
-        }
-        ClientError::Tls { .. } => {
-            "omit --tls if the listener does not use TLS; otherwise give the broker's CA \
-             certificate with --ca"
-        }
+        ClientError::Tls { .. } => return tls(&error.to_string()),
         ClientError::Late { .. } => "raise --timeout to wait longer",
         ClientError::Mechanism { .. } => "choose one of the broker's mechanisms with --sasl",
         ClientError::Login { .. } => {
@@ -106,6 +99,35 @@ fn hint(error: &ClientError) -> Option<&'static str> {
         }
         ClientError::Refused { code, .. } => return refused(*code),
         _ => return None,
+    })
+}
+
+/// By the error's text, because only that tells all of these causes apart.
+fn tls(error: &str) -> Option<&'static str> {
+    let has = |words: &str| error.contains(words);
+    Some(if has("X.509 version 1") {
+        return None;
+    } else if has("alert: CertificateExpired") {
+        "renew the client certificate of --cert"
+    } else if has("received fatal alert") {
+        "the listener may require a client certificate from a CA that it trusts: give one with --cert and \
+         --tls-key"
+    } else if has("self-signed") {
+        "put that certificate itself into the file of --ca, or issue the broker one with CA:FALSE"
+    } else if has("not valid for name") {
+        "issue the broker's certificate with this host in its subjectAltName, or connect by a name that is \
+         there; the common name (CN) does not count"
+    } else if has("certificate expired") || has("not valid yet") {
+        "renew the broker's certificate, or correct this host's clock"
+    } else if has("InvalidPurpose") || has("extended key usage") {
+        "issue the broker's certificate with serverAuth in its extendedKeyUsage"
+    } else if has("BadSignature") {
+        "the file of --ca may have another CA of the same name; if it has the broker's own certificate, \
+         issue that again with SHA-256, and an RSA key of 2048 bits or a P-256 key"
+    } else if has("UnsupportedSignatureAlgorithm") {
+        "issue the broker's certificate with SHA-256, and an RSA key of 2048 bits or a P-256 key"
+    } else {
+        "omit --tls if the listener does not use TLS; otherwise give the broker's CA certificate with --ca"
     })
 }
 
@@ -120,6 +142,7 @@ pub(super) fn refused(code: ResponseError) -> Option<&'static str> {
         ResponseError::UnsupportedSaslMechanism => {
             "tokens need `security.oauth.jwks_url` on the broker, and TLS unless it is on this host"
         }
+        ResponseError::SaslAuthenticationFailed => "write a valid token to the file of --token-file",
         ResponseError::SecurityDisabled => {
             "set `security.authorization = true` in the broker's configuration"
         }

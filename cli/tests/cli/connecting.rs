@@ -67,6 +67,9 @@ fn a_login_in_a_file_gives_way_to_flags_and_variables() {
     let pasted = broker.run_with("user list", &[(file.0, login)]);
     assert!(pasted.code == Some(1) && !pasted.stderr.contains("pencil"), "{pasted:?}");
     broker.home.run("user list -F client.properties").fails(1, &[&closed.address().to_string()]);
+    let servers = format!("{},\\\r\n  {}", closed.address(), broker.address.replace(':', "\\:"));
+    broker.home.write("client.properties", format!("\u{feff}bootstrap.servers {servers}\r\n{login}"));
+    assert!(broker.home.run("user list -F client.properties").succeeds().contains("alice"));
 }
 
 #[test]

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use futures_util::future::select_ok;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::sleep;
 
 use super::Cluster;
@@ -29,27 +30,38 @@ impl Cluster {
         // A lone broker may advertise an address that does not work from here.
         let live = Vec::from_iter(self.addresses.values().filter(|_| self.addresses.len() > 1).cloned());
         let addresses = in_turn(live, &self.bootstrap, self.first.address());
-        let attempts = (0..).zip(addresses).map(|(turn, address)| {
-            let (settings, token) = (self.settings.clone(), self.token.clone());
-            Box::pin(async move {
+        let (mut attempts, mut failure) = (FuturesUnordered::new(), None::<ClientError>);
+        for (turn, address) in (0..).zip(addresses) {
+            let (settings, token) = (self.credentials)();
+            attempts.push(async move {
                 sleep(HEAD_START * turn).await;
                 Cluster::connect_with_token(&address, settings, token).await
-            })
-        });
-        let attempts = Vec::from_iter(attempts);
-        let mut cluster = select_ok(attempts).await?.0;
-        cluster.bootstrap = std::mem::take(&mut self.bootstrap);
-        *self = cluster;
-        Ok(())
+            });
+        }
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
+                Ok(cluster) => {
+                    let bootstrap = std::mem::take(&mut self.bootstrap);
+                    *self = Cluster { bootstrap, credentials: self.credentials.clone(), ..cluster };
+                    return Ok(());
+                }
+                // A broker that is down must not hide that the others refuse the credentials.
+                Err(error) => failure = failure.filter(ClientError::is_authentication).or(Some(error)),
+            }
+        }
+        Err(failure.expect("the address that was used so far has been tried"))
     }
 
-    pub(in crate::client) fn request_timeout(&self) -> Duration {
-        self.settings.timeout
+    /// The longest wait for a connection, and for each response.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn request_timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// How long a broker may wait for its replicas: less than the client waits for the broker.
     pub(in crate::client) fn broker_timeout_ms(&self) -> i32 {
-        i32::try_from(self.settings.timeout.as_millis() / 2).unwrap_or(i32::MAX)
+        i32::try_from(self.timeout.as_millis() / 2).unwrap_or(i32::MAX)
     }
 }
 

@@ -71,6 +71,8 @@ pub(super) struct Forwarder {
     limit: Option<(u64, Duration)>,
     /// When the present outage began, and how often it has been reported.
     outage: Option<(Instant, u32)>,
+    /// When TLS or the login first failed in that outage.
+    refused_at: Option<Instant>,
     is_standby: bool,
     take_over_after: Duration,
     /// How much the next transaction takes. It has at least one batch.
@@ -103,6 +105,7 @@ impl Forwarder {
             from,
             limit,
             outage: None,
+            refused_at: None,
             is_standby: false,
             take_over_after: TAKE_OVER_AFTER.0,
             stretch_bytes: STRETCH_BYTES_MAX,
@@ -192,6 +195,13 @@ impl Forwarder {
                 | E::UnknownProducerId
                 | E::UnknownServerError,
             ) => {}
+            // A renewal may be a little late. After that, only an operator can help.
+            _ if cause.is_authentication() => {
+                let timeout = self.producer.topic().cluster().request_timeout();
+                if self.refused_at.get_or_insert_with(Instant::now).elapsed() >= timeout {
+                    return Err(error);
+                }
+            }
             _ if is_transient(cause) => {}
             _ => {
                 // An open transaction would hold consumers back until its timeout.
@@ -215,6 +225,7 @@ impl Forwarder {
     }
 
     fn end_outage(&mut self) {
+        self.refused_at = None;
         if self.outage.take().is_some_and(|(_, warnings)| warnings > 0) {
             remark(format_args!("{}: the broker responds again", self.shared.route));
         }
