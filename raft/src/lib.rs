@@ -34,6 +34,8 @@
 
 #[cfg(any(feature = "openraft", feature = "openraft-0-9"))]
 mod async_log;
+#[cfg(any(feature = "openraft", feature = "raft-rs"))]
+mod backlog;
 #[cfg(any(feature = "openraft", feature = "openraft-0-9"))]
 mod codec;
 mod encoding;

@@ -4,6 +4,8 @@ use std::io::{Read, Write};
 
 use bytes::Bytes;
 
+#[cfg(any(feature = "openraft", feature = "raft-rs"))]
+use crate::backlog::Backlog;
 use crate::planted::{Planted, planted};
 use crate::{Applied, Entry, EntryType, Error, GroupLog, Result, Snapshot};
 
@@ -95,6 +97,8 @@ pub struct Storage<A> {
     log: GroupLog,
     application: A,
     applied: Option<Applied>,
+    #[cfg(any(feature = "openraft", feature = "raft-rs"))]
+    pub(crate) backlog: Backlog,
 }
 
 impl<A: Application> Storage<A> {
@@ -104,7 +108,13 @@ impl<A: Application> Storage<A> {
     /// # Errors
     /// The log's and the machine's; [`Error::Compacted`] if entries that the machine needs are gone.
     pub fn open(log: GroupLog, application: A) -> Result<Storage<A>> {
-        let mut storage = Storage { applied: application.applied()?, log, application };
+        let mut storage = Storage {
+            applied: application.applied()?,
+            log,
+            application,
+            #[cfg(any(feature = "openraft", feature = "raft-rs"))]
+            backlog: Backlog::default(),
+        };
         if let Some(snapshot) = storage.log.snapshot().filter(|it| !storage.has_applied(it.applied().index)) {
             storage.restore(&snapshot)?;
         }
@@ -200,6 +210,8 @@ impl<A: Application> Storage<A> {
         let applied = Applied::new(last.term, last.index, membership.unwrap_or_default());
         let given = self.application.apply(&commands, &applied)?;
         self.applied = Some(applied);
+        #[cfg(any(feature = "openraft", feature = "raft-rs"))]
+        self.backlog.extend(entries, self.log.first_index());
         if given.len() != commands.len() {
             return Err(Error::application(format!(
                 "{} responses to {} commands",
@@ -268,7 +280,8 @@ impl<A: Application> Storage<A> {
 
     #[cfg(feature = "openraft")]
     pub(crate) fn boxed(self) -> Storage<Box<dyn Application>> {
-        Storage { log: self.log, application: Box::new(self.application), applied: self.applied }
+        let Storage { log, application, applied, backlog } = self;
+        Storage { log, application: Box::new(application), applied, backlog }
     }
 }
 

@@ -23,6 +23,7 @@ use tokio::task::JoinHandle;
 use crate::encoding::{decode, encode};
 use crate::entries::Entries;
 use crate::openraft::blocking;
+use crate::openraft::transfers::Transfers;
 use crate::openraft::types::{TypeConfig, to_stored};
 use crate::openraft::wire::{
     Append, Campaign, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
@@ -50,13 +51,14 @@ pub trait Dialer: Send + Sync + RefUnwindSafe + 'static {
 #[non_exhaustive]
 pub struct Network {
     dialer: Option<Arc<dyn Dialer>>,
+    pub(super) transfers: Transfers,
 }
 
 impl Network {
     /// A network whose connections come from `dialer`. The other nodes pass them to a
     /// [`Server`](super::Server).
     pub fn with_dialer(dialer: impl Dialer) -> Network {
-        Network { dialer: Some(Arc::new(dialer)) }
+        Network { dialer: Some(Arc::new(dialer)), ..Network::default() }
     }
 }
 
@@ -70,7 +72,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Connection {
-        Connection { target: Some(target), dialer: self.dialer.clone(), ..Connection::new(&node.addr) }
+        let Network { dialer, transfers } = self.clone();
+        Connection { target: Some(target), dialer, transfers, ..Connection::new(&node.addr) }
     }
 }
 
@@ -83,12 +86,23 @@ pub struct Connection {
     dialer: Option<Arc<dyn Dialer>>,
     /// Outlives a request that times out: a handshake may take longer than a heartbeat is allowed to.
     connecting: Option<JoinHandle<Result<Framed>>>,
+    transfers: Transfers,
+    /// Whether the node has left the last snapshot without a response.
+    is_snapshot_unanswered: bool,
 }
 
 impl Connection {
     /// A connection to whichever node listens at `address`.
     pub fn new(address: impl Into<String>) -> Connection {
-        Connection { address: address.into(), target: None, idle: None, dialer: None, connecting: None }
+        Connection {
+            address: address.into(),
+            target: None,
+            idle: None,
+            dialer: None,
+            connecting: None,
+            transfers: Transfers::default(),
+            is_snapshot_unanswered: false,
+        }
     }
 
     /// Sends a request of the program's own to the handler that the node [serves](super::serve) with.
@@ -162,6 +176,9 @@ impl Connection {
     async fn stream_snapshot(&mut self, vote: VoteOf<TypeConfig>, snapshot: Snapshot) -> Result<Response> {
         let (applied, bytes, crc) = (snapshot.applied().clone(), snapshot.size(), snapshot.checksum());
         let mut framed = self.send(Request::Snapshot(SnapshotHeader { vote, applied, bytes, crc })).await?;
+        // A hung node still accepts connections. If retries counted, the leader would never purge.
+        let is_retry = std::mem::replace(&mut self.is_snapshot_unanswered, true);
+        let _transfer = (!is_retry).then(|| self.transfers.start());
         let mut reader = snapshot.reader();
         for _ in 0..bytes.div_ceil(CHUNK_BYTES) {
             let read = move || {
@@ -173,7 +190,10 @@ impl Connection {
             (reader, chunk) = blocking(read).await?;
             framed.send(&chunk).await?;
         }
-        self.receive(framed, FRAME_TIMEOUT + Duration::from_secs(bytes / RESTORE_RATE_MIN)).await
+        let response =
+            self.receive(framed, FRAME_TIMEOUT + Duration::from_secs(bytes / RESTORE_RATE_MIN)).await?;
+        self.is_snapshot_unanswered = false;
+        Ok(response)
     }
 }
 

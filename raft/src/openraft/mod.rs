@@ -8,6 +8,7 @@ mod client;
 mod log_store;
 mod server;
 mod state_machine;
+mod transfers;
 mod types;
 mod wire;
 
@@ -32,6 +33,9 @@ pub type Raft = upstream::Raft<TypeConfig, StateMachine>;
 
 /// Starts a node on `storage`, which reaches its peers over TCP.
 ///
+/// While the node sends a snapshot, it keeps up to 1 GiB of later entries for that follower. A new snapshot,
+/// also one that you trigger, appears in the metrics only after the transfer.
+///
 /// openraft stops permanently if its log refuses an entry, so make commands with [`Command::new`].
 ///
 /// # Errors
@@ -48,13 +52,14 @@ pub async fn start_with(
     id: u64,
     mut config: upstream::Config,
     storage: Storage<impl Application>,
-    network: Network,
+    mut network: Network,
 ) -> Result<Raft> {
     // A restarted leader waits for an election timeout, so that it does not disturb its successor.
     config.enable_leader_restore = Some(false);
     config.max_payload_entries = config.max_payload_entries.min(ENTRIES_MAX as u64);
     let config = config.validate().map_err(|error| Error::Refused(error.to_string()))?;
     let (log, machine) = (LogStore::new(storage.log().clone()), StateMachine::new(storage));
+    network.transfers = machine.transfers.clone();
     let started = Raft::new(id, Arc::new(config), network, log, machine).await;
     started.map_err(|error| Error::Refused(error.to_string()))
 }

@@ -2,14 +2,17 @@
 
 use std::io;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 
+use crate::backlog::CATCH_UP_BYTES_MAX;
 use crate::encoding::encode;
 use crate::openraft::blocking;
+use crate::openraft::transfers::Transfers;
 use crate::openraft::types::{TypeConfig, to_meta, to_stored};
 use crate::wait::lock;
 use crate::{Application, Applied, GroupLog, Result, Snapshot, Storage};
@@ -17,12 +20,16 @@ use crate::{Application, Applied, GroupLog, Result, Snapshot, Storage};
 /// The most that one transaction of the application takes.
 const BATCH_ENTRIES: usize = 1024;
 const BATCH_BYTES: u64 = 4 << 20;
+const CHECK_TRANSFERS_EVERY: Duration = Duration::from_millis(100);
 
 type Boxed = Storage<Box<dyn Application>>;
 
 /// openraft's state machine. For queries, keep a clone of the application before you hand it over.
 #[derive(Clone)]
-pub struct StateMachine(Arc<Mutex<Boxed>>);
+pub struct StateMachine {
+    storage: Arc<Mutex<Boxed>>,
+    pub(super) transfers: Transfers,
+}
 
 /// Takes snapshots for openraft, while it continues to apply entries.
 pub struct SnapshotBuilder(StateMachine);
@@ -35,15 +42,38 @@ impl StateMachine {
     /// Applies openraft's entries to `storage`, whose log must be that of the node's
     /// [`LogStore`](super::LogStore).
     pub fn new(storage: Storage<impl Application>) -> StateMachine {
-        StateMachine(Arc::new(Mutex::new(storage.boxed())))
+        StateMachine { storage: Arc::new(Mutex::new(storage.boxed())), transfers: Transfers::default() }
     }
 
     async fn with<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Boxed) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let storage = self.0.clone();
+        let storage = self.storage.clone();
         blocking(move || work(&mut lock(&storage))).await
+    }
+
+    /// Waits until no snapshot is in transit, or the entries after `index` exceed their bound. Returns
+    /// whether it has waited.
+    async fn wait_for_transfers(&self, index: u64) -> Result<bool> {
+        let mut has_waited = false;
+        while self.transfers.is_any_running() {
+            if self.with(move |storage| Ok(storage.backlog.bytes_after(index))).await? > CATCH_UP_BYTES_MAX {
+                tracing::warn!(
+                    limit = CATCH_UP_BYTES_MAX,
+                    "a Raft follower is too far behind, and needs a new snapshot; if this repeats, raise \
+                     max_in_snapshot_log_to_keep"
+                );
+                break;
+            }
+            has_waited = true;
+            tokio::time::sleep(CHECK_TRANSFERS_EVERY).await;
+        }
+        if has_waited {
+            // Give openraft time to start streaming the entries, which then keeps them.
+            tokio::time::sleep(CHECK_TRANSFERS_EVERY).await;
+        }
+        Ok(has_waited)
     }
 }
 
@@ -115,13 +145,19 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     type SnapshotData = Snapshot;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, Snapshot>> {
+        let previous =
+            self.0.with(|storage| Ok(storage.log().snapshot().map(|it| it.applied().index))).await?;
         let start =
             |storage: &mut Boxed| storage.applied().is_some().then(|| storage.start_snapshot()).transpose();
-        let Some(task) = self.0.with(start).await? else {
-            // Before the first entry there is nothing to store.
-            let snapshot = Snapshot::new(Applied::default(), "");
-            return Ok(SnapshotOf::<TypeConfig, Snapshot> { meta: to_meta(None)?, snapshot });
-        };
-        Ok(blocking(move || with_meta(task.run()?)).await?)
+        while let Some(task) = self.0.with(start).await? {
+            let snapshot = blocking(move || with_meta(task.run()?)).await?;
+            // openraft drops the triggers that arrive during the wait, so build again after it.
+            if !self.0.wait_for_transfers(previous.unwrap_or(0)).await? {
+                return Ok(snapshot);
+            }
+        }
+        // Before the first entry there is nothing to store.
+        let snapshot = Snapshot::new(Applied::default(), "");
+        Ok(SnapshotOf::<TypeConfig, Snapshot> { meta: to_meta(None)?, snapshot })
     }
 }

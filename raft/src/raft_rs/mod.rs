@@ -8,6 +8,7 @@
 
 mod convert;
 mod envelope;
+mod followers;
 mod log_store;
 mod members;
 mod node;

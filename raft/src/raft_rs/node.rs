@@ -10,10 +10,12 @@ use raft::{ProgressState, RawNode, SnapshotStatus, StateRole};
 use raft_proto::ConfChangeI;
 use serde::{Deserialize, Serialize};
 
+use crate::backlog::CATCH_UP_BYTES_MAX;
 use crate::encoding::{decode, encode};
 use crate::planted::{Planted, planted};
 use crate::raft_rs::convert::to_stored;
 use crate::raft_rs::envelope::{Envelope, Transport};
+use crate::raft_rs::followers::Followers;
 use crate::raft_rs::members::{CHANGE_BYTES_MAX, decode_change, decode_members, encode_members};
 use crate::raft_rs::store::Store;
 use crate::{Application, Entry, EntryType, Error, HardState, Result, Snapshot, Storage};
@@ -28,6 +30,9 @@ pub struct NodeConfig {
     pub snapshot_entries: u64,
     /// The entries that compaction leaves for followers that are a little behind. Default: 1,000.
     pub entries_kept: u64,
+    /// A leader also keeps the entries that a responding follower needs, until their sizes exceed this. It
+    /// then warns, and sends that follower a snapshot. Default: 1 GiB.
+    pub catch_up_bytes_max: u64,
     /// A leader sends a snapshot again if the follower has not answered after this many ticks. Default: 600.
     pub snapshot_timeout_ticks: u64,
     /// Tells this run's requests from those of the node's earlier runs. Default: random.
@@ -55,6 +60,7 @@ impl NodeConfig {
             raft,
             snapshot_entries: 10_000,
             entries_kept: 1000,
+            catch_up_bytes_max: CATCH_UP_BYTES_MAX,
             snapshot_timeout_ticks: 600,
             incarnation,
         }
@@ -122,6 +128,7 @@ pub struct Node<A> {
     reads: Vec<(u64, RequestId)>,
     /// The ticks left for each follower that was sent a snapshot.
     snapshots_sent: BTreeMap<u64, u64>,
+    followers: Followers,
     /// After a failure, raft-rs is ahead of the storage.
     has_failed: bool,
 }
@@ -138,7 +145,8 @@ impl<A: Application> Node<A> {
     /// a node that joins is empty.
     ///
     /// # Errors
-    /// [`Error::Refused`] for invalid settings; [`Error::InvalidIndex`] if the machine is ahead of the log.
+    /// [`Error::Refused`] for invalid settings; [`Error::InvalidIndex`] if the machine is ahead of the log;
+    /// the storage's.
     pub fn new(mut config: NodeConfig, storage: Storage<A>) -> Result<Node<A>> {
         let applied = storage.applied().cloned().unwrap_or_default();
         if applied.index > storage.log().hard_state().commit {
@@ -154,7 +162,7 @@ impl<A: Application> Node<A> {
             .map_err(refused)?;
         let last_request = RequestId { node: config.raft.id, incarnation: config.incarnation, sequence: 0 };
         let (reads, snapshots_sent) = (Vec::new(), BTreeMap::new());
-        Ok(Node {
+        let node = Node {
             raw,
             storage,
             config,
@@ -162,8 +170,11 @@ impl<A: Application> Node<A> {
             received: None,
             reads,
             snapshots_sent,
+            followers: Followers::default(),
             has_failed: false,
-        })
+        };
+        // Before any other write: the entries that it kept as a leader may have filled the disk.
+        node.compact(false).map(|()| node)
     }
 
     /// The log and the state machine.
@@ -254,7 +265,15 @@ impl<A: Application> Node<A> {
             let (id, to) = (raft.id, message.to);
             return Err(Error::Refused(format!("node {id} is not node {to}, or lacks its entry {named}")));
         }
+        let from = message.from;
+        let is_response =
+            matches!(message.msg_type, MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse);
         self.raw.step(message).map_err(refused)?;
+        if self.raw.raft.state != StateRole::Leader {
+            self.followers = Followers::default();
+        } else if is_response {
+            self.followers.responded(from);
+        }
         let accepted = self.raw.snap().map(|accepted| accepted.get_metadata().index);
         if let Some(snapshot) = snapshot.filter(|snapshot| Some(snapshot.applied().index) == accepted) {
             self.received = Some(snapshot);
@@ -265,6 +284,9 @@ impl<A: Application> Node<A> {
     /// Advances its clock, which counts heartbeats and election timeouts.
     pub fn tick(&mut self) {
         self.raw.tick();
+        let caught_up = self.applied_index().saturating_sub(self.config.entries_kept);
+        let timeouts = (self.config.raft.election_tick as u64, self.config.snapshot_timeout_ticks);
+        self.followers.tick(self.raw.raft.prs(), caught_up, timeouts);
         self.snapshots_sent.values_mut().for_each(|ticks| *ticks = ticks.saturating_sub(1));
         for (peer, _) in self.snapshots_sent.extract_if(.., |_, ticks| *ticks == 0) {
             if self.raw.raft.prs().get(peer).is_some_and(|progress| progress.state == ProgressState::Snapshot)
@@ -297,14 +319,43 @@ impl<A: Application> Node<A> {
         events.extend(
             self.reads.extract_if(.., |(index, _)| *index <= applied).map(|(_, id)| Event::Readable(id)),
         );
-        let behind = applied - self.storage.log().snapshot().map_or(0, |snapshot| snapshot.applied().index);
+        let behind = applied - self.snapshot_index();
         let is_wanted =
             self.raw.store().log.take_snapshot_request() || behind >= self.config.snapshot_entries;
-        if is_wanted && behind > 0 {
-            self.storage.take_snapshot(self.config.entries_kept)?;
+        let takes_snapshot = is_wanted && behind > 0;
+        if takes_snapshot {
+            self.storage.start_snapshot()?.run()?;
         }
+        self.compact(takes_snapshot)?;
         self.has_failed = false;
         Ok(events)
+    }
+
+    fn snapshot_index(&self) -> u64 {
+        self.storage.log().snapshot().map_or(0, |snapshot| snapshot.applied().index)
+    }
+
+    /// Compacts the log, except for `entries_kept` and the entries that followers need. Compaction takes a
+    /// sync, so while a follower is catching up it runs only if it `is_due`: once for each snapshot.
+    fn compact(&self, mut is_due: bool) -> Result<()> {
+        let (log, limit) = (self.storage.log(), self.config.catch_up_bytes_max);
+        let compacted = log.first_index().saturating_sub(1);
+        let wanted = self.snapshot_index().saturating_sub(self.config.entries_kept);
+        let (mut last, positions) = (wanted, self.followers.positions(self.raw.raft.prs()));
+        for (follower, index) in positions.filter(|(_, index)| (compacted..wanted).contains(index)) {
+            if self.storage.backlog.bytes_after(index) <= limit {
+                last = last.min(index);
+            } else {
+                is_due = true;
+                tracing::warn!(
+                    follower,
+                    limit,
+                    "a Raft follower is too far behind, and needs a new snapshot; if this repeats, raise \
+                     NodeConfig::catch_up_bytes_max"
+                );
+            }
+        }
+        if last > compacted && (is_due || last == wanted) { log.compact(last) } else { Ok(()) }
     }
 
     fn check_reads_succeeded(&self) -> Result<()> {
@@ -353,6 +404,7 @@ impl<A: Application> Node<A> {
                 let at = offered.iter().position(|snapshot| snapshot.applied().index == index);
                 snapshot = Some(offered.remove(at.expect("the store keeps each snapshot that it offers")));
                 self.snapshots_sent.insert(message.to, self.config.snapshot_timeout_ticks);
+                self.followers.sent_snapshot(message.to, index, self.storage.log().first_index());
             }
             transport.send(Envelope { message, snapshot });
         }

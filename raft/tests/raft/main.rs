@@ -7,6 +7,8 @@
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "raft-rs")]
+mod catch_up;
+#[cfg(feature = "raft-rs")]
 mod cluster;
 mod example;
 mod exit;

@@ -1,15 +1,16 @@
-//! The openraft adapter: openraft's own storage suite, and the transport under hostile bytes.
+//! The openraft adapter: openraft's own storage suite, hostile bytes on the transport, and a slow snapshot.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use thalweg_raft::kv::{MemoryMachine, Query, RedbMachine, Transaction};
 use thalweg_raft::openraft::upstream::testing::log::{StoreBuilder, Suite};
-use thalweg_raft::openraft::upstream::{BasicNode, Config, StorageError};
+use thalweg_raft::openraft::upstream::{BasicNode, Config, SnapshotPolicy, StorageError};
 use thalweg_raft::openraft::{Command, Connection, LogStore, StateMachine, TypeConfig, serve, start};
-use thalweg_raft::{Error, GroupLog, Storage};
+use thalweg_raft::{Application, Applied, Bytes, Entry, Error, GroupLog, Result, SnapshotSource, Storage};
 
 use crate::hosts::{DEADLINE, Real, frame, hostile, uncached};
 
@@ -92,4 +93,74 @@ async fn a_call_to_a_silent_peer_times_out() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let mut connection = Connection::new(silent.local_addr().unwrap().to_string());
     assert!(matches!(connection.call("hello".into(), Duration::from_millis(50)).await, Err(Error::Timeout)));
+}
+
+/// A machine that reports each restore, and finishes it once the sender of `resume` is dropped.
+struct SlowRestore {
+    machine: MemoryMachine,
+    started: tokio::sync::mpsc::UnboundedSender<()>,
+    resume: mpsc::Receiver<()>,
+}
+
+impl Application for SlowRestore {
+    fn applied(&self) -> Result<Option<Applied>> {
+        self.machine.applied()
+    }
+
+    fn apply(&mut self, commands: &[Entry], applied: &Applied) -> Result<Vec<Bytes>> {
+        self.machine.apply(commands, applied)
+    }
+
+    fn snapshot(&self) -> Result<SnapshotSource> {
+        self.machine.snapshot()
+    }
+
+    fn restore(&mut self, data: &mut dyn Read, applied: &Applied) -> Result<()> {
+        self.started.send(()).unwrap();
+        self.resume.recv().unwrap_err();
+        self.machine.restore(data, applied)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_postpones_purging_while_it_sends_a_snapshot() {
+    let config = Config {
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: 0,
+        ..Config::default()
+    };
+    let (log, its_log) = (GroupLog::in_memory(), GroupLog::in_memory());
+    let storage = Storage::open(log.clone(), MemoryMachine::default()).unwrap();
+    let leader = start(1, config.clone(), storage).await.unwrap();
+    leader.initialize(BTreeMap::from([(1, BasicNode::default())])).await.unwrap();
+    leader.wait(Some(DEADLINE)).current_leader(1, "an election").await.unwrap();
+    let write = async || {
+        let command = Command::new(Transaction::new().put("k", "v").encode(), &log).unwrap();
+        leader.client_write(command).await.unwrap().log_id
+    };
+    let first = write().await;
+    leader.trigger().snapshot().await.unwrap();
+    leader.wait(Some(DEADLINE)).purged(Some(first), "the first purge").await.unwrap();
+
+    let ((started, mut restores), (blocker, resume)) =
+        (tokio::sync::mpsc::unbounded_channel(), mpsc::channel());
+    let machine = SlowRestore { machine: MemoryMachine::default(), started, resume };
+    let learner = start(2, config, Storage::open(its_log.clone(), machine).unwrap()).await.unwrap();
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = BasicNode::new(listener.local_addr().unwrap());
+    tokio::spawn(serve(listener, learner.clone(), its_log, |request| async { request }));
+    leader.add_learner(2, node, false).await.unwrap();
+    tokio::time::timeout(DEADLINE, restores.recv()).await.unwrap();
+    for _ in 0..20 {
+        leader.trigger().snapshot().await.unwrap();
+        write().await;
+    }
+    let last = write().await;
+    leader.trigger().snapshot().await.unwrap();
+    // The leader handles the trigger before this request.
+    leader.is_initialized().await.unwrap();
+    drop(blocker);
+    learner.wait(Some(DEADLINE)).applied_index(Some(last.index), "the learner catches up").await.unwrap();
+    assert!(restores.is_empty(), "the learner has needed another snapshot");
+    leader.wait(Some(DEADLINE)).purged(Some(last), "the triggered snapshot is not lost").await.unwrap();
 }
