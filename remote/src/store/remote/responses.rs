@@ -142,6 +142,8 @@ pub(super) fn error_of(method: &Method, response: &Response<Bytes>) -> Option<Er
         (429 | 503, _) => THROTTLED,
         // The store lacks a feature, such as conditional create.
         (501, _) => (ErrorKind::Unsupported, false),
+        // Google has lost the session of a resumable upload. The retry starts a new one.
+        (410, _) if method == Method::PUT || method == Method::POST => TRANSIENT,
         (200..300 | 408 | 409 | 499.., _) => TRANSIENT,
         (_, code) if TRANSIENT_CODES.contains(&code) => TRANSIENT,
         _ => (ErrorKind::Unexpected, false),
@@ -193,6 +195,12 @@ mod tests {
         let response = |header| Response::builder().status(308).header(header, "x").body(Bytes::new());
         assert!(error_of(&Method::PUT, &response(RANGE).unwrap()).is_none());
         assert!(error_of(&Method::PUT, &response(LOCATION).unwrap()).is_some());
+    }
+
+    #[test]
+    fn an_upload_whose_session_is_gone_is_retried() {
+        let is_retried = |method| error(&method, 410, "").unwrap().is_temporary();
+        assert_eq!([Method::PUT, Method::POST, Method::GET].map(is_retried), [true, true, false]);
     }
 
     #[test]
