@@ -18,6 +18,21 @@ pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     tokio::task::spawn_blocking(work)
 }
 
+/// Sleeps on any executor, with or without a timer. It takes a thread, so it suits only rare delays.
+pub(crate) async fn sleep_without_timer(delay: Duration) {
+    if Process::current().is_some() {
+        return tokio::time::sleep(delay).await;
+    }
+    let (sender, slept) = tokio::sync::oneshot::channel::<()>();
+    let sleep = move || {
+        std::thread::sleep(delay);
+        drop(sender);
+    };
+    // If no thread can start, the sender is dropped at once.
+    drop(signals::blocked(|| std::thread::Builder::new().spawn(sleep)));
+    let _ = slept.await;
+}
+
 /// Runs a future on this thread.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     // Inside a tokio task, an exhausted budget would keep the result from ever being seen.

@@ -1,6 +1,7 @@
 //! Reads the root's versions from a store.
 
 use std::ops::Range;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -10,6 +11,7 @@ use super::edit::edit_name;
 use super::version::{Header, Version};
 use crate::backoff::Backoff;
 use crate::store::{CONCURRENT_REQUESTS, Failure, ObjectStore, StoreError};
+use crate::threads::sleep_without_timer;
 use crate::tier::error::TierError;
 
 /// The prefix of the versions' objects.
@@ -76,27 +78,28 @@ pub(super) struct Loaded {
     pub lost: Option<u64>,
 }
 
-/// Loads the root that a store has. An empty store has an empty one. It retries without a delay, because
-/// some callers have no timer.
+/// Loads the root that a store has, on any executor. An empty store has an empty one.
 pub(crate) async fn load(store: &dyn ObjectStore) -> Result<Catalog, TierError> {
-    Ok(load_retrying(store, None).await?.root)
+    Ok(load_retrying(store, sleep_without_timer).await?.root)
 }
 
-/// Loads for a writer, whose predecessor may have committed a version that the store does not serve yet.
+/// Loads for a writer, whose runtime has a timer.
 pub(super) async fn load_with_versions(store: &dyn ObjectStore) -> Result<Loaded, TierError> {
-    load_retrying(store, Some(Backoff { first_ms: 100, max_ms: 800 })).await
+    load_retrying(store, tokio::time::sleep).await
 }
 
-async fn load_retrying(store: &dyn ObjectStore, backoff: Option<Backoff>) -> Result<Loaded, TierError> {
+async fn load_retrying<F: Future<Output = ()>>(
+    store: &dyn ObjectStore,
+    sleep: fn(Duration) -> F,
+) -> Result<Loaded, TierError> {
     const TRIES_MAX: u32 = 5;
+    const BACKOFF: Backoff = Backoff { first_ms: 100, max_ms: 800 };
     for tries in 1..=TRIES_MAX {
         let Some(last) = last_number(store).await? else { return Ok(Loaded::default()) };
         match load_to(store, last).await {
             // A new snapshot has replaced the versions that were being read, or the last is not visible yet.
             Err(TierError::Store(error)) if error.failure == Failure::NotFound && tries < TRIES_MAX => {
-                if let Some(backoff) = backoff {
-                    tokio::time::sleep(backoff.delay(tries)).await;
-                }
+                sleep(BACKOFF.delay(tries)).await;
             }
             // The bytes may have been corrupted in transit.
             Err(TierError::Damaged { .. }) if tries < TRIES_MAX => {}

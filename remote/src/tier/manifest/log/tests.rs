@@ -235,13 +235,15 @@ async fn a_writer_waits_briefly_for_a_listed_version_to_become_visible() {
 }
 
 #[test]
-fn a_reader_without_a_timer_gets_an_error_for_a_missing_version() {
+fn a_reader_without_a_timer_waits_for_a_missing_version_and_then_gets_an_error() {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(async {
         let (store, copy) = stores();
         let mut manifest = open(&store, &copy, 1).await;
         manifest.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();
         store.delete(&edit_name(1)).await.unwrap();
+        let started = std::time::Instant::now();
         let missing = crate::tier::read_catalog_root(&*store).await.unwrap_err();
+        assert!(started.elapsed() >= Duration::from_secs(1));
         assert!(matches!(&missing, TierError::Store(it) if it.failure == Failure::NotFound), "{missing}");
     });
 }
