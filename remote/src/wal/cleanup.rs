@@ -1,5 +1,6 @@
 //! The tasks that have WAL objects merged, and delete them afterwards.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::WalError;
 use super::claims::OtherStream;
 use super::fence::list;
-use super::format::{MERGED, encode_fence};
+use super::format::{MERGED, StreamId, encode_fence};
 use super::handle::{Ownership, Shared};
 use super::planted::{Planted, planted};
 use crate::store::Deletion;
@@ -22,11 +23,14 @@ const MERGE_PAUSE: Duration = Duration::from_millis(100);
 /// Leaves most of the store's request slots to uploads.
 pub(super) const DELETES_AT_ONCE: usize = 8;
 
-/// Returns whether all are deleted after one attempt.
-async fn delete(wal: &Shared, names: impl Iterator<Item = String>) -> bool {
+/// For each stream that waits for the deleter's retries, one of the deletions that have failed.
+type Blocked = BTreeMap<StreamId, Deletion>;
+
+/// Returns a deletion that is not done after one attempt, if there is any.
+async fn delete(wal: &Shared, names: impl Iterator<Item = String>) -> Option<Deletion> {
     let deletions = Vec::from_iter(names.map(|name| wal.deleter.delete(name)));
     wal.deleter.attempted().await;
-    deletions.iter().all(Deletion::is_done)
+    deletions.into_iter().find(|deletion| !deletion.is_done())
 }
 
 pub(super) async fn merge_on_request(wal: Arc<Shared>) {
@@ -56,7 +60,7 @@ pub(super) async fn delete_below_floor(wal: Arc<Shared>) {
 }
 
 pub(super) async fn delete_ended_streams(wal: Arc<Shared>) {
-    let mut pause = CHECK_EVERY;
+    let (mut pause, mut blocked) = (CHECK_EVERY, Blocked::new());
     loop {
         let is_woken = timeout(pause, wal.wake_cleanup.notified()).await.is_ok();
         if is_woken {
@@ -64,7 +68,7 @@ pub(super) async fn delete_ended_streams(wal: Arc<Shared>) {
             sleep(CHECK_EVERY / 10).await;
             let _ = wal.tier.flush().await;
         }
-        pause = match delete_streams(&wal).await {
+        pause = match delete_streams(&wal, &mut blocked).await {
             // After a takeover, a delayed claim of the previous leader may still arrive.
             Ok(false) if wal.ownership == Ownership::Shared && !is_woken => CHECK_IDLE_EVERY,
             Ok(_) => CHECK_EVERY,
@@ -78,7 +82,7 @@ pub(super) async fn delete_ended_streams(wal: Arc<Shared>) {
 }
 
 /// Returns whether any stream had ended.
-async fn delete_streams(wal: &Shared) -> Result<bool, WalError> {
+async fn delete_streams(wal: &Shared, blocked: &mut Blocked) -> Result<bool, WalError> {
     wal.check_owner().await?;
     let (own, others) = {
         let mut claims = wal.claims.lock().await;
@@ -86,7 +90,9 @@ async fn delete_streams(wal: &Shared) -> Result<bool, WalError> {
         if claims.needs_new_stream() {
             wal.wake_writer.notify_one();
         }
-        wal.fenced_streams.retain(|id| *id == claims.own() || claims.other_streams().contains(id));
+        let known = claims.other_streams();
+        wal.fenced_streams.retain(|id| *id == claims.own() || known.contains(id));
+        blocked.retain(|id, deletion| known.contains(id) && !deletion.is_done() && !deletion.is_dropped());
         (claims.own(), claims.describe_others())
     };
     if wal.ownership == Ownership::Exclusive && !others.is_empty() {
@@ -99,15 +105,15 @@ async fn delete_streams(wal: &Shared) -> Result<bool, WalError> {
         // the rest.
         let is_duty = wal.fenced_streams.contains(other.id) || other.id.writer == own.writer;
         has_ended |= is_duty || other.current.is_empty();
-        if is_duty || wal.roles.maintains() {
-            outcome = outcome.and(delete_stream(wal, other).await);
+        if (is_duty || wal.roles.maintains()) && !blocked.contains_key(&other.id) {
+            outcome = outcome.and(delete_stream(wal, other, blocked).await);
         }
     }
     outcome.map(|()| has_ended)
 }
 
 /// Deletes a stream, except for its fences, if its claims are superseded and its records are merged.
-async fn delete_stream(wal: &Shared, other: OtherStream) -> Result<(), WalError> {
+async fn delete_stream(wal: &Shared, other: OtherStream, blocked: &mut Blocked) -> Result<(), WalError> {
     let are_deleted = |names: Vec<String>| async {
         let count = names.len();
         count == 0 || wal.roles.deleted(names).await.len() == count
@@ -122,11 +128,14 @@ async fn delete_stream(wal: &Shared, other: OtherStream) -> Result<(), WalError>
     let unmerged = Vec::from_iter(unmerged.map(|(name, _)| name.clone()));
     if planted(Planted::DeletesUnmerged) || are_deleted(unmerged).await {
         wal.store.create(&other.id.object(MERGED), encode_fence()).await?;
+        wal.fenced_streams.set_merged(other.id);
         let [objects, _fences] = list(&*wal.store, other.id).await?;
         // Only the claims lead a later process to the objects that are left.
-        if delete(wal, objects.into_iter().map(|at| other.id.object(at))).await {
-            delete(wal, other.objects.into_iter()).await;
+        let mut failed = delete(wal, objects.into_iter().map(|at| other.id.object(at))).await;
+        if failed.is_none() {
+            failed = delete(wal, other.objects.into_iter()).await;
         }
+        blocked.extend(failed.map(|deletion| (other.id, deletion)));
     }
     Ok(())
 }

@@ -147,6 +147,11 @@ impl FencedStreams {
         lock(&self.streams).retain(|id, _| is_kept(id));
     }
 
+    /// Frees the batches of a stream that is marked as merged. Fencing it again would find none either.
+    pub(super) fn set_merged(&self, id: StreamId) {
+        lock(&self.streams).insert(id, Arc::default());
+    }
+
     pub(super) async fn fence(
         &self,
         store: &dyn ObjectStore,

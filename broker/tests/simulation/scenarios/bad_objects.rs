@@ -68,6 +68,28 @@ fn diskless_writes_go_on_while_deletions_keep_failing() {
 }
 
 #[test]
+fn old_streams_cost_no_uploads_while_deletions_are_refused() {
+    simulate(quick(Setup::single()), async |sim| {
+        sim.create_topic("t", 1, DISKLESS).await;
+        store::refuse(Operation::Delete, Failure::Refused, |name| name.contains("/wal/"));
+        for _ in 0..3 {
+            sim.produce("t", 0, &["record"]).await;
+            sim.restart(1).await;
+        }
+        pass(30_000).await;
+        let (uploads, claims) =
+            (|| store::creates("/wal/").len(), || store::objects("diskless/wal/claim").len());
+        let before = uploads();
+        pass(30_000).await;
+        assert_eq!((uploads(), claims()), (before, 4));
+        store::refuse_nothing();
+        until("the old streams are deleted", async || claims() == 1).await;
+        sim.restart(1).await;
+        assert_eq!(sim.read("t", 0, Committed).await, ["record"; 3]);
+    });
+}
+
+#[test]
 fn a_held_object_is_counted_and_keeps_no_other_in_the_bucket() {
     for (setup, failure) in [(Setup::single(), Failure::Other), (Setup::cluster(3), Failure::Refused)] {
         simulate(quick(setup), async move |sim| {
