@@ -26,6 +26,12 @@ pub(super) fn families(figures: &TransactionFigures) -> Vec<Family> {
     let ages = ages.map(|(place, ms)| (label("observer", place), Value::Measure(ms as f64 / 1e3)));
     vec![
         gauge("transactional_ids", "Transactional ids that this broker coordinates.", None, one(figures.ids)),
+        counter(
+            "transactional_ids_evicted",
+            "Idle transactional ids that were forgotten before they expired, to make room.",
+            None,
+            one(figures.evicted),
+        ),
         gauge(
             "transactions_open",
             "Open transactions that this broker coordinates.",

@@ -13,11 +13,12 @@ pub struct TransactionsConfig {
     pub timeout_max_ms: u32,
     /// How long an unused transactional id is kept.
     pub id_retention_ms: u64,
-    /// The most transactional ids.
+    /// The most transactional ids. A new one then replaces the longest idle id without an open transaction.
     pub ids_max: u64,
     /// The most open transactions.
     pub open_max: u64,
-    /// The most memory for the ids, and for the partitions and groups of their transactions, bytes.
+    /// The most memory for the ids, and for the partitions and groups of their transactions, bytes. Idle ids
+    /// make room as for `ids_max`.
     pub bytes_max: u64,
 }
 

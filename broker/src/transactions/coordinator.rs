@@ -23,6 +23,8 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// The end of a transaction is stored after this long, unless the next one has replaced it. Until then a
 /// successor would only repeat the markers.
 const SAVE_AFTER_MS: i64 = 1000;
+/// The most idle ids that a request looks at, to find one that it can forget.
+const CANDIDATES_MAX: usize = 10_000;
 
 /// Why a transaction ends; an index into the coordinator's counters.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -78,13 +80,32 @@ impl Turn {
             .ok_or(ResponseError::CoordinatorLoadInProgress)
     }
 
-    fn check_bounds(&self, next: &Record) -> Result<(), ResponseError> {
+    /// The turn of the longest idle id that can be deleted now.
+    fn of_longest_idle(transactions: &Arc<Transactions>) -> Option<Turn> {
+        transactions.usage.idle.oldest_first().take(CANDIDATES_MAX).find_map(|(place, id)| {
+            let partition = transactions.partition(&id).ok().filter(|it| !it.journal.lacks_replicas())?;
+            let entry = partition.find(&id)?;
+            let guard = entry.turn.clone().try_lock_owned().ok()?;
+            let is_unchanged = entry.lock().idle == Some(place);
+            is_unchanged.then(|| Turn { transactions: transactions.clone(), partition, entry, _guard: guard })
+        })
+    }
+
+    /// Forgets idle ids, as if they had expired, until `next` fits the bounds. Refuses it if none is left.
+    async fn make_room(&self, next: &Record) -> Result<(), ResponseError> {
         let (transactions, id) = (&self.transactions, &self.entry.id);
-        transactions.usage.check(
-            &transactions.config(),
-            id,
-            (self.entry.weight(), Weight::of(id, Some(next))),
-        )
+        let (change, mut freed) = ((self.entry.weight(), Weight::of(id, Some(next))), Weight::default());
+        while let Some(excess) = transactions.usage.excess(&transactions.config(), change, freed) {
+            if !excess.can_make_room {
+                return Err(transactions.usage.refuse(id, excess));
+            }
+            // The other ids may all be busy for a moment. The client then retries.
+            let idle = Turn::of_longest_idle(transactions).ok_or(ResponseError::ConcurrentTransactions)?;
+            freed = freed.plus(idle.entry.weight());
+            Duty::Expire.run(idle).await?;
+            transactions.evicted.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// After a failure the record may be in the log all the same. Nothing was done on its account, and the
@@ -149,7 +170,7 @@ pub(crate) async fn init(
             continue;
         }
         let next = Record::new(producer, former, timeout_ms);
-        turn.check_bounds(&next)?;
+        turn.make_room(&next).await?;
         transactions.start_using().await.map_err(|error| turn.failed(&error))?;
         return turn.store(next).await.map(|()| producer);
     }
@@ -189,7 +210,7 @@ pub(crate) async fn add(
             return Err(ResponseError::UnknownTopicOrPartition);
         }
         let next = record.with(participants, transactions.services.clock.now_ms());
-        turn.check_bounds(&next)?;
+        turn.make_room(&next).await?;
         turn.store(next).await?;
     }
     Ok(turn.partition.stamp(turn.entry.lock().number))

@@ -10,6 +10,7 @@
 mod config;
 pub(crate) mod coordinator;
 mod figures;
+mod idle;
 mod markers;
 mod participants;
 mod pause;

@@ -15,6 +15,7 @@ use crate::mutex::lock;
 use crate::producers::{NewestConnection, Stamp};
 use crate::topology::{Topology, partition_of};
 use crate::transactions::TransactionsConfig;
+use crate::transactions::idle::Place;
 use crate::transactions::record::{Record, State};
 use crate::transactions::usage::{Usage, Weight};
 
@@ -57,6 +58,8 @@ pub(crate) struct Transactions {
     pub(super) usage: Arc<Usage>,
     /// Transactions that were committed, aborted on request, and aborted by their timeout.
     pub(super) outcomes: [AtomicU64; 3],
+    /// Idle ids that were forgotten to make room.
+    pub(super) evicted: AtomicU64,
 }
 
 /// A partition of the coordinator's log, for as long as this broker leads it.
@@ -87,6 +90,8 @@ pub(crate) struct Current {
     /// The log does not say yet that the markers were written.
     pub is_unsaved: bool,
     pub is_removed: bool,
+    /// Its place among the idle ids. None while a transaction is open.
+    pub(super) idle: Option<Place>,
     /// Of the producer's present epoch.
     pub connection: NewestConnection,
     /// The stored start of the last transaction that a sweep found open, and when one first did.
@@ -113,6 +118,7 @@ impl Transactions {
             commits: Arc::default(),
             usage: Arc::default(),
             outcomes: Default::default(),
+            evicted: AtomicU64::new(0),
         });
         transactions.services.metadata.subscribe(&transactions);
         transactions
@@ -142,9 +148,11 @@ impl Transactions {
     pub(crate) fn load(&self, index: usize, journal: Journal, found: &mut Found) -> Result<(), JournalError> {
         let (entries, is_unloaded, usage) = (Mutex::default(), false.into(), self.usage.clone());
         let partition = Partition { journal, entries, is_unloaded, usage };
+        let now_ms = self.services.clock.now_ms();
         for (id, record) in found.take::<Record>(KEYS)? {
             let connection = (record.state == State::Ongoing).then(NewestConnection::unknown);
-            partition.find_or_add(&id).set(Some(record)).connection = connection.unwrap_or_default();
+            let (entry, idle_ms) = (partition.find_or_add(&id), now_ms.saturating_sub(record.updated_ms));
+            entry.set_aged(Some(record), idle_ms).connection = connection.unwrap_or_default();
         }
         let mut partitions = lock(&self.partitions);
         if !partition.journal.has_ended() {
@@ -243,6 +251,10 @@ impl Entry {
     }
 
     pub(super) fn set(&self, record: Option<Record>) -> MutexGuard<'_, Current> {
+        self.set_aged(record, 0)
+    }
+
+    fn set_aged(&self, record: Option<Record>, age_ms: i64) -> MutexGuard<'_, Current> {
         self.usage.replace(self.weight(), Weight::of(&self.id, record.as_ref()));
         let mut current = self.lock();
         if let Some(before) = &current.record {
@@ -252,6 +264,9 @@ impl Entry {
                 current.connection = NewestConnection::default();
             }
         }
+        let is_idle = record.as_ref().is_some_and(|it| !it.state.is_open());
+        self.usage.idle.remove(current.idle);
+        current.idle = is_idle.then(|| self.usage.idle.insert(self.id.clone(), age_ms));
         current.record = record;
         current
     }
@@ -260,5 +275,6 @@ impl Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         self.usage.replace(self.weight(), Weight::default());
+        self.usage.idle.remove(self.lock().idle);
     }
 }

@@ -6,25 +6,43 @@ use std::time::{Duration, Instant};
 use kafka_protocol::ResponseError;
 
 use crate::transactions::TransactionsConfig;
-use crate::transactions::record::Record;
+use crate::transactions::idle::IdleIds;
+use crate::transactions::record::{Record, State};
 
 /// The memory of a transactional id, besides its name and its participants.
-const ID_BYTES: u64 = 384;
+const ID_BYTES: u64 = 448;
 /// The participants of one transaction: more than 60,000 partitions. Its record must fit one batch.
 const TRANSACTION_BYTES_MAX: u64 = 512 << 10;
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// The ids, the open transactions and the bytes.
+/// The ids, the open transactions, the bytes, and the ids that are idle or only wait for their markers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Weight([u64; 3]);
+pub(super) struct Weight([u64; 4]);
 
 impl Weight {
     pub(super) fn of(id: &str, record: Option<&Record>) -> Weight {
         let weigh = |it: &Record| {
-            [1, it.state.is_open().into(), ID_BYTES + id.len() as u64 + it.participants.bytes()]
+            let bytes = ID_BYTES + id.len() as u64 + it.participants.bytes();
+            [1, it.state.is_open().into(), bytes, (it.state != State::Ongoing).into()]
         };
         Weight(record.map(weigh).unwrap_or_default())
     }
+
+    pub(super) fn plus(self, other: Weight) -> Weight {
+        Weight(std::array::from_fn(|at| self.0[at] + other.0[at]))
+    }
+
+    pub(super) fn bytes(self) -> u64 {
+        self.0[2]
+    }
+}
+
+/// A bound that a change would exceed.
+pub(super) struct Excess {
+    limit: u64,
+    reason: &'static str,
+    /// Whether forgetting other ids makes room, now or once their markers are written.
+    pub can_make_room: bool,
 }
 
 #[derive(Debug, Default)]
@@ -34,46 +52,58 @@ struct Totals {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Usage(Mutex<Totals>);
+pub(super) struct Usage {
+    totals: Mutex<Totals>,
+    pub idle: IdleIds,
+}
 
 impl Usage {
     fn lock(&self) -> MutexGuard<'_, Totals> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Refuses a change that grows beyond a bound. Changes that are being stored may exceed it a little.
-    pub(super) fn check(
+    /// The bound beyond which a change grows. Changes that are being stored may exceed it a little. A change
+    /// that has `freed` as much as it adds always fits, also after a bound was lowered.
+    pub(super) fn excess(
         &self,
         config: &TransactionsConfig,
-        id: &str,
         (before, after): (Weight, Weight),
-    ) -> Result<(), ResponseError> {
-        let bounds = [
-            (config.ids_max, "too many transactional ids: raise transactions.ids_max"),
-            (config.open_max, "too many open transactions: raise transactions.open_max"),
-            (config.bytes_max, "transactions use too much memory: raise transactions.bytes_max"),
-        ];
+        freed: Weight,
+    ) -> Option<Excess> {
+        let used = self.lock().used.0;
+        let exceeds = |at: usize, limit: u64| {
+            let more = after.0[at].saturating_sub(before.0[at]);
+            more > freed.0[at] && used[at] + more > limit
+        };
+        let TransactionsConfig { ids_max, open_max, bytes_max, .. } = *config;
+        let (limit, counts_idle_ids, reason) = if after.bytes() > TRANSACTION_BYTES_MAX.max(before.bytes()) {
+            (TRANSACTION_BYTES_MAX, false, "the transaction has too many partitions and groups")
+        } else if exceeds(1, open_max) {
+            (open_max, false, "too many open transactions: raise transactions.open_max")
+        } else if exceeds(0, ids_max) {
+            (ids_max, true, "too many transactional ids are in use: raise transactions.ids_max")
+        } else if exceeds(2, bytes_max) {
+            (bytes_max, true, "transactions use too much memory: raise transactions.bytes_max")
+        } else {
+            return None;
+        };
+        Some(Excess { limit, reason, can_make_room: counts_idle_ids && used[3] > before.0[3] })
+    }
+
+    pub(super) fn refuse(&self, id: &str, Excess { limit, reason, .. }: Excess) -> ResponseError {
         let mut totals = self.lock();
-        let exceeds = |at: &usize| {
-            let more = after.0[*at].saturating_sub(before.0[*at]);
-            more > 0 && totals.used.0[*at] + more > bounds[*at].0
-        };
-        let (limit, reason) = match (0..3).find(exceeds) {
-            Some(at) => bounds[at],
-            None if after.0[2] <= TRANSACTION_BYTES_MAX.max(before.0[2]) => return Ok(()),
-            None => (TRANSACTION_BYTES_MAX, "the transaction has too many partitions and groups"),
-        };
         // The responses have no field for a message.
         if totals.warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             totals.warned = Some(Instant::now());
             tracing::warn!(transactional_id = id, limit, "rejected a request: {reason}");
         }
-        Err(ResponseError::PolicyViolation)
+        ResponseError::PolicyViolation
     }
 
     /// The ids, the open transactions and the bytes.
     pub(super) fn used(&self) -> [u64; 3] {
-        self.lock().used.0
+        let [ids, open, bytes, _] = self.lock().used.0;
+        [ids, open, bytes]
     }
 
     pub(super) fn replace(&self, before: Weight, after: Weight) {

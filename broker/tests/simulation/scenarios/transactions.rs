@@ -1,10 +1,13 @@
 //! The sequence numbers of transactions, with one epoch for all of them, as in librdkafka, or one for each.
+//! Then the bounds on transactional ids.
 
-use kafka_protocol::ResponseError::{OutOfOrderSequenceNumber, UnknownProducerId};
+use kafka_protocol::ResponseError::{
+    InvalidProducerIdMapping, OutOfOrderSequenceNumber, PolicyViolation, UnknownProducerId,
+};
 
 use crate::client::Isolation::Committed;
 use crate::client::Producer;
-use crate::world::{Setup, simulate};
+use crate::world::{Setup, Sim, pass, simulate};
 
 #[test]
 fn a_batch_after_an_abort_is_not_taken_for_a_retry() {
@@ -51,5 +54,69 @@ fn a_batch_that_overtakes_the_first_of_a_new_producer_can_be_sent_again() {
         producer.commit().await.unwrap();
         sim.stable("t", 0).await;
         assert_eq!(sim.read("t", 0, Committed).await, ["first", "second"]);
+    });
+}
+
+/// Commits one record, which is the name of the producer's id.
+async fn commit_as(sim: &Sim, id: &str) -> Producer {
+    let mut producer = Producer::transactional(sim, id).await;
+    producer.send("t", 0, &[id]).await.unwrap();
+    producer.commit().await.unwrap();
+    producer
+}
+
+#[test]
+fn idle_ids_make_room_for_new_ones_and_an_open_transaction_keeps_its_id() {
+    let by_count: fn(&mut Setup) = |it| it.transactions.ids_max = 4;
+    let by_bytes: fn(&mut Setup) = |it| it.transactions.bytes_max = 2000;
+    for setup in
+        [Setup::single().with(by_bytes), Setup::stateless().with(by_count), Setup::cluster(3).with(by_count)]
+    {
+        simulate(setup, async |sim| {
+            sim.create_topic("t", 1, &[]).await;
+            let mut open = Producer::transactional(&sim, "open").await;
+            open.send("t", 0, &["open"]).await.unwrap();
+            let mut forgotten = commit_as(&sim, "early").await;
+            let mut expected = vec!["open".to_owned(), "early".to_owned()];
+            for checkpoint in 0..40 {
+                if checkpoint == 20 {
+                    sim.restart_all().await;
+                }
+                let id = format!("sink-{checkpoint}");
+                commit_as(&sim, &id).await;
+                expected.push(id);
+            }
+            assert_eq!(forgotten.send("t", 0, &["stale"]).await, Err(InvalidProducerIdMapping));
+            let mut successor = Producer::transactional(&sim, "early").await;
+            successor.send("t", 0, &["successor"]).await.unwrap();
+            assert!(sim.send(&forgotten.batch("t", 0, &["stale"])).await.is_err());
+            assert_eq!(forgotten.commit().await, Err(InvalidProducerIdMapping));
+            successor.commit().await.unwrap();
+            open.commit().await.unwrap();
+            expected.push("successor".to_owned());
+            sim.stable("t", 0).await;
+            assert_eq!(sim.read("t", 0, Committed).await, expected);
+        });
+    }
+}
+
+#[test]
+fn the_longest_idle_id_goes_first_also_after_a_restart_with_a_lower_bound() {
+    simulate(Setup::single(), async |sim| {
+        sim.create_topic("t", 1, &[]).await;
+        let mut producers = Vec::new();
+        for id in ["d", "c", "b", "a"] {
+            producers.push(commit_as(&sim, id).await);
+            pass(3000).await;
+        }
+        producers[0] = commit_as(&sim, "d").await;
+        sim.stop(1).await;
+        sim.launch_with(1, |it| it.transactions.ids_max = 2);
+        producers.push(Producer::transactional(&sim, "new").await);
+        for (at, producer) in producers.iter().enumerate() {
+            let expected = if at == 1 { Err(InvalidProducerIdMapping) } else { Ok(()) };
+            assert_eq!(producer.add_partition("t", 0).await, expected, "producer {at}");
+        }
+        assert_eq!(Producer::init(&sim, Some("refused"), 1000).await.err(), Some(PolicyViolation));
     });
 }

@@ -8,6 +8,7 @@ use thalweg_broker::config::{BrokerConfig, ListenerConfig};
 use thalweg_broker::groups::ConsumerGroupsConfig;
 use thalweg_broker::security::AuthenticationConfig;
 use thalweg_broker::topics::Settings;
+use thalweg_broker::transactions::TransactionsConfig;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::Member;
 
@@ -38,6 +39,7 @@ pub(crate) struct Setup {
     pub cluster: ClusterConfig,
     pub groups: ConsumerGroupsConfig,
     pub maintenance: MaintenanceConfig,
+    pub transactions: TransactionsConfig,
 }
 
 impl Setup {
@@ -63,6 +65,7 @@ impl Setup {
             cluster,
             groups,
             maintenance,
+            transactions: TransactionsConfig::default(),
         }
     }
 
@@ -113,6 +116,7 @@ impl Setup {
         options.backup_dir = Some("backups".into());
         options.topic_defaults = self.topic_defaults;
         (options.consumer_groups, options.maintenance) = (self.groups, self.maintenance);
+        options.transactions = self.transactions;
         options.authentication = Some(self.authentication);
         Running::launch(options).await.map_err(explain)
     }
