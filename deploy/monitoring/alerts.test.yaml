@@ -178,6 +178,25 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: thalweg_limit_used{job="thalweg", instance="a", limit="groups.groups_max"}
+        values: 79+0x9 80+0x14 79+0x9
+      - series: thalweg_limit_max{job="thalweg", instance="a", limit="groups.groups_max"}
+        values: 100+0x34
+      - series: thalweg_limit_used{job="thalweg", instance="a", limit="limits.connections_max"}
+        values: 90+0x34
+      - series: thalweg_limit_max{job="thalweg", instance="a", limit="limits.connections_max"}
+        values: 1000+0x34
+    alert_rule_test:
+      - { alertname: ThalwegNearLimit, eval_time: 10m, exp_alerts: [] }
+      - alertname: ThalwegNearLimit
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a, limit: groups.groups_max }
+            exp_annotations: { summary: "a is at 80% of groups.groups_max, where it refuses new clients." }
+      - { alertname: ThalwegNearLimit, eval_time: 25m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
       - series: thalweg_transaction_oldest_seconds{job="thalweg", instance="a", observer="partition"}
         values: 900+0x9 1260+0x14 900+0x9
     alert_rule_test:

@@ -95,6 +95,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has reached its limit on connections or open files."
 
+      - alert: ThalwegNearLimit
+        expr: thalweg_limit_used / thalweg_limit_max >= 0.8
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of {{ $labels.limit }}, where it refuses new clients."
+
       - alert: ThalwegTransactionHanging
         expr: thalweg_transaction_oldest_seconds > 1200
         labels: { severity: warning }

@@ -94,6 +94,7 @@ fn text(families: Vec<Family>) -> Result<String, fmt::Error> {
 pub(super) async fn answer(State(site): State<Site>) -> Result<Response, Unavailable> {
     let (broker, survey) = site.look().await?;
     let mut families = families::of(&broker.metrics, &survey);
+    families.extend(super::limits::families(&broker, &survey));
     families.extend(super::quotas::families(&broker.quotas));
     families.extend(families::fetches(broker.fetch_sessions.usage(), broker.fetch_memory_bytes()));
     let (help, started) = ("When the broker started, since the Unix epoch.", site.started_seconds);

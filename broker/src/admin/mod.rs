@@ -9,6 +9,7 @@ mod guard;
 mod headline;
 mod health;
 mod latencies;
+mod limits;
 mod manifests;
 mod modes;
 mod outage;

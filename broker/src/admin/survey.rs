@@ -39,6 +39,8 @@ pub(super) struct Survey {
     pub topics: Vec<TopicFigures>,
     pub retention_holds: BTreeSet<(String, u32, RetentionHold)>,
     pub groups: Vec<GroupFigures>,
+    /// The name, use and value of each limit on groups.
+    pub group_limits: Vec<(&'static str, u64, u64)>,
     pub transactions: TransactionFigures,
     /// The producers in all replicas, and those that were evicted.
     pub producers: (u64, u64),
@@ -189,8 +191,9 @@ impl Survey {
         }
         let asked = broker.clone();
         // There may be very many, and clients are not to wait for that.
-        let counting = spawn_blocking(move || TransactionFigures::of(&asked.transactions));
-        let transactions = counting.await.unwrap_or_default();
+        let counting =
+            spawn_blocking(move || (TransactionFigures::of(&asked.transactions), asked.groups.limits()));
+        let (transactions, group_limits) = counting.await.unwrap_or_default();
         let tiering = broker.history.as_ref().map(|tiering| tiering.status());
         let remote = broker.history.as_ref().map(|tiering| tiering.remote_stats());
         let cluster = ClusterFigures::of(broker, deadline).await;
@@ -210,6 +213,7 @@ impl Survey {
             topics,
             retention_holds: broker.topics.retention_holds(),
             groups,
+            group_limits,
             transactions,
             producers,
             tiering,

@@ -40,6 +40,11 @@ impl Memory {
         Arc::new(Memory { used: AtomicU64::new(0), bytes_max, full: AtomicBool::new(false) })
     }
 
+    /// The bytes in use, and their limit.
+    pub(crate) fn usage(&self) -> (u64, u64) {
+        (self.used.load(Ordering::Relaxed), self.bytes_max)
+    }
+
     /// A part without anything in it yet.
     pub(crate) fn share(self: &Arc<Self>) -> Share {
         Share { memory: self.clone(), bytes: 0 }

@@ -14,6 +14,7 @@ mod coordinator;
 mod entry;
 mod group;
 mod lag;
+mod limits;
 mod memory;
 mod offsets;
 mod pending;

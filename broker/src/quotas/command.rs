@@ -10,7 +10,7 @@ use super::entity::{Entity, KEYS, Rate};
 use crate::metadata::{Change, Command, Draft, Refusals, refusals};
 use crate::refusal::Refusal;
 
-pub(super) const ENTITIES_MAX: usize = 10_000;
+pub(crate) const ENTITIES_MAX: usize = 10_000;
 
 /// New values for some of an entity's quotas. None removes one.
 pub(super) type Edit = (Entity, Vec<(Rate, Option<NonZeroU64>)>);

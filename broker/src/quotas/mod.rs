@@ -9,7 +9,7 @@ mod meter;
 mod requests;
 mod table;
 
-pub(crate) use command::AlterQuotas;
+pub(crate) use command::{AlterQuotas, ENTITIES_MAX};
 pub(crate) use entity::Rate;
 pub(crate) use meter::Meter;
 pub(crate) use requests::{alter_client_quotas, describe_client_quotas};

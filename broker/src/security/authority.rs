@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio_rustls::rustls::ServerConnection;
 
 use super::access::{Access, Authorizer};
-use super::acl::Lists;
+use super::acl::{ENTRIES_MAX, Lists};
 use super::commands::{ACLS, USERS};
 use super::config::AuthenticationConfig;
 use super::credential::{Credential, ITERATIONS_DEFAULT};
@@ -21,7 +21,7 @@ use super::exchange::{Exchange, Step};
 use super::hash::Hash;
 use super::mapping::MappingRules;
 use super::oauth::{ISSUER_KEYS, Storage, Validator};
-use super::users::{User, Users};
+use super::users::{USERS_MAX, User, Users};
 use crate::config::{ConfigError, FirstUser, SecurityConfig};
 use crate::metadata::{Change, CommitError, Found, Initialize, Journal, JournalError, View};
 use crate::session::{Identity, Principal};
@@ -198,6 +198,13 @@ impl Security {
             done
         });
         work.await.unwrap_or((None, Step::Refused("the broker is shutting down")))
+    }
+
+    /// The name, use and value of the limits on users and ACLs.
+    pub(crate) fn limits(&self) -> [(&'static str, u64, u64); 2] {
+        let users = self.users().names.len();
+        let acls = self.lists().read().entries().len();
+        [("users", users as u64, USERS_MAX as u64), ("acls", acls as u64, ENTRIES_MAX as u64)]
     }
 
     pub(super) fn users(&self) -> RwLockReadGuard<'_, Users> {

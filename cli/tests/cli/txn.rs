@@ -1,9 +1,14 @@
 //! `thalweg txn`, and the bounds on transactions.
 
+use std::io::Write;
+use std::net::TcpStream;
+
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, TransactionalId};
 use kafka_protocol::records::Record;
 use serde_json::json;
 
+use crate::home::Home;
+use crate::port::Port;
 use crate::served::Served;
 use crate::wire::{call, produce, record};
 
@@ -54,12 +59,33 @@ fn a_transaction_is_listed_described_and_aborted() {
 }
 
 #[test]
-fn the_bounds_refuse_new_ids_and_transactions_until_there_is_room() {
-    let broker = Served::new("transactions.ids_max = 2\ntransactions.open_max = 1");
+fn the_bounds_count_only_open_transactions_and_the_metrics_show_their_use() {
+    let (home, admin) = (Home::new(), Port::reserve());
+    let engine = String::from_utf8(home.read("config.toml")).unwrap().replace("16777216", "33554432");
+    let bounds = "transactions.ids_max = 2\ntransactions.open_max = 1\ngroups.groups_max = 5";
+    home.write(
+        "config.toml",
+        format!("admin.address = \"{}\"\n{bounds}\n[engine]\n{engine}", admin.address()),
+    );
+    let broker = Served::in_home(home);
     broker.run("topic create orders --partitions 2").quiet();
-    assert_eq!(["a", "b", "c"].map(|id| begin(&broker, id)), [0, POLICY_VIOLATION, POLICY_VIOLATION]);
+    broker.run("group reset-offsets billing -t orders --to earliest --yes").quiet();
+    assert_eq!(["a", "c", "b"].map(|id| begin(&broker, id)), [0, POLICY_VIOLATION, POLICY_VIOLATION]);
     let ids = broker.run("txn list --json").json().into_iter().map(|it| it["transactional_id"].clone());
     assert_eq!(Vec::from_iter(ids), ["a", "b"]);
+
+    let mut stream = TcpStream::connect(admin.address()).unwrap();
+    write!(stream, "GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
+    let metrics = std::io::read_to_string(stream).unwrap();
+    assert!(metrics.contains("thalweg_transactional_ids_evicted_total 1\n"), "{metrics}");
+    for (limit, used, max) in
+        [("transactions.ids_max", 1, 2), ("transactions.open_max", 1, 1), ("groups.groups_max", 1, 5)]
+    {
+        for (family, value) in [("used", used), ("max", max)] {
+            let series = format!("thalweg_limit_{family}{{limit=\"{limit}\"}} {value}\n");
+            assert!(metrics.contains(&series), "{series} is not in {metrics}");
+        }
+    }
     broker.run("txn abort a --yes").quiet();
     assert_eq!(begin(&broker, "b"), 0);
 }

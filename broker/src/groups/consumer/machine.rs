@@ -173,6 +173,16 @@ impl ConsumerGroup {
         self.is_unsaved = true;
     }
 
+    /// What counts against `groups.group_bytes_max`.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.held.bytes()
+    }
+
+    /// How many topics and partitions its members subscribe to.
+    pub(crate) fn subscribed(&self) -> (u64, u64) {
+        (self.topics.len() as u64, self.topics.values().map(|(_, count)| *count as u64).sum())
+    }
+
     /// Whether the group may take so many bytes more.
     pub(super) fn may_hold(&self, more: u64) -> Result<(), Rejection> {
         let limit = self.limits.group_bytes_max;

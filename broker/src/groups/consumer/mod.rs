@@ -31,4 +31,4 @@ pub(super) use member::{Member, Partitions, by_topic};
 pub(super) use pattern::{Matches, Pattern};
 pub(super) use records::{Stored, group_of_key, take_records};
 pub(crate) use target::Topics;
-pub(super) use target::{NoTopics, PARTITIONS_MAX};
+pub(super) use target::{NoTopics, PARTITIONS_MAX, TOPICS_MAX};

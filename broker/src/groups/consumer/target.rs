@@ -12,7 +12,7 @@ use super::member::Member;
 use super::pattern::{Matches, Pattern};
 
 /// The most topics and partitions of one group. A single member with all of them must fit into one batch.
-const TOPICS_MAX: usize = 20_000;
+pub(crate) const TOPICS_MAX: usize = 20_000;
 pub(crate) const PARTITIONS_MAX: usize = 200_000;
 const POOL_ENTRIES_MAX: usize = 4_000_000;
 /// Approximate memory of a subscribed topic without its name, and of a partition, bytes.

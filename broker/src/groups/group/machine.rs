@@ -197,6 +197,11 @@ impl Group {
         if known { Ok(()) } else { Err(ResponseError::UnknownMemberId) }
     }
 
+    /// What counts against `groups.group_bytes_max`.
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.held.bytes()
+    }
+
     /// Whether members may take so many bytes more. What they have they may keep, however full it is. Only
     /// their own group's bound is final: what others have they may give back.
     ///
