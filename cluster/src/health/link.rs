@@ -9,7 +9,7 @@ use crate::peer::delivery::{Fault, RESPONSES_MIN, TIMEOUT_TICKS_MIN};
 use crate::peer::link::Link;
 
 /// Frames are probed this often, and more rarely in a cluster with more nodes than that.
-const PROBE_TICKS_MIN: u32 = 5;
+pub(super) const PROBE_TICKS_MIN: u32 = 5;
 /// While all is well, probes are this many times rarer.
 const QUIET_FACTOR: u32 = 10;
 /// The Raft listener of a voter is tested once in each failure timeout, and a learner's once in so many.
@@ -24,6 +24,7 @@ const RELAPSE_TICKS: u32 = 300;
 const HOLD_TICKS: u32 = 100;
 
 /// What is the same for all peers at one tick.
+#[derive(Default)]
 pub(super) struct Round {
     pub timeout_ticks: u32,
     pub peers: usize,
@@ -31,6 +32,8 @@ pub(super) struct Round {
     pub is_in_doubt: bool,
     /// Whether one of this node's links is suspect.
     pub is_shaky: bool,
+    /// Whether one of this node's links fails. Less evidence is then enough against the others.
+    pub is_failing: bool,
 }
 
 #[derive(Default)]
@@ -38,6 +41,8 @@ pub(super) struct LinkHealth {
     /// The last fault, and the ticks since it was found.
     last: Option<(String, u32)>,
     is_relapse: bool,
+    /// Whether it had a fault at the last tick, whatever the other links do.
+    pub is_failing: bool,
     /// Why the Raft listener has failed its last test, and the responses to heartbeats since it began to.
     raft: Option<(String, u32)>,
     /// Since the last probe, and since a test of the Raft listener last began or ended.
@@ -75,8 +80,13 @@ impl LinkHealth {
         }
         self.test_ticks = self.test_ticks.saturating_add(1);
         self.late_tests |= u8::from(self.is_test_late(round));
-        let lossy = (self.late_tests.count_ones() >= LATE_TESTS_MIN).then_some(Fault::Slow);
-        let found = self.describe(link, link.check_delivery(round.timeout_ticks, has_responded).or(lossy));
+        let late_tests = self.late_tests.count_ones();
+        let lossy = (late_tests >= LATE_TESTS_MIN).then_some(Fault::Slow);
+        let fault = link.check_delivery(round.timeout_ticks, has_responded).or(lossy);
+        self.is_failing = fault.is_some();
+        // If this node's port is the cause, its links must fail together, or the first one's peer is blamed.
+        let is_weak = link.is_strained(round.timeout_ticks) || 2 * late_tests >= LATE_TESTS_MIN;
+        let found = self.describe(link, fault.or((round.is_failing && is_weak).then_some(Fault::Slow)));
         self.last = match (found, self.last.take()) {
             (Some(reason), before) => {
                 self.is_relapse = before.is_some_and(|(_, ticks)| self.is_relapse || ticks > 0);
@@ -108,6 +118,7 @@ impl LinkHealth {
     /// The peer is down, or was until now.
     pub(super) fn forgive(&mut self, link: &Link) {
         (self.last, self.raft, self.fastest_test_ticks, self.late_tests) = (None, None, None, 0);
+        self.is_failing = false;
         link.forgive();
     }
 
@@ -174,7 +185,7 @@ mod tests {
             for ticks in heartbeats {
                 health.heartbeat_took(ticks);
             }
-            health.is_test_late(&Round { timeout_ticks: 20, peers: 2, is_in_doubt: false, is_shaky: false })
+            health.is_test_late(&Round { timeout_ticks: 20, ..Round::default() })
         };
         assert!(!is_late([3, 3, 3]));
         assert!(is_late([3, 0, 3]));

@@ -33,13 +33,26 @@ use tokio::time::Instant;
 
 use crate::controller::Request;
 use crate::health::lease::Lease;
-use crate::health::peers::Peers;
+use crate::health::link::PROBE_TICKS_MIN;
+use crate::health::peers::{HEARTBEAT_TICKS, Peers};
+use crate::health::triage::CONFIRM_AFTER_MIN;
 use crate::health::vitals::Checkup;
 use crate::image::{Image, NodeId};
 use crate::local::Local;
 use crate::messages::Heartbeat;
+use crate::peer::delivery::TIMEOUT_TICKS_MIN;
 
 pub(crate) const TICK: Duration = Duration::from_millis(100);
+
+/// How long a write can wait on a failing link until a node is demoted, at the default failure timeout.
+#[doc(hidden)]
+pub const LINK_DEMOTION_TIME_MAX: Duration = {
+    // The step before the write's own may end just short of a stall.
+    let first_link = 2 * TIMEOUT_TICKS_MIN;
+    // Heartbeats spread the doubt, a probe stalls on a second link, and heartbeats move the blame.
+    let second_link = 2 * HEARTBEAT_TICKS + PROBE_TICKS_MIN + TIMEOUT_TICKS_MIN;
+    TICK.saturating_mul(first_link + second_link).saturating_add(CONFIRM_AFTER_MIN)
+};
 
 pub(crate) struct Health {
     pub local: Arc<Local>,

@@ -7,6 +7,7 @@
 //! of its own, between the threads that run Raft, so that a busy node is not taken for dead.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -16,19 +17,23 @@ use tokio::time::Instant;
 
 use crate::health::TICK;
 use crate::health::clocks::Reading;
-use crate::health::link::{LinkHealth, Round};
+use crate::health::link::{LinkHealth, PROBE_TICKS_MIN, Round};
 use crate::health::triage::View;
 use crate::ids::Member;
 use crate::image::NodeId;
 use crate::messages::{Call, Heartbeat, Reply, Vitals};
+use crate::peer::delivery::TIMEOUT_TICKS_MIN;
 use crate::peer::link::Link;
 use crate::peer::transport::{Greeting, Process};
 
 /// Heartbeats are sent every so many ticks.
-const HEARTBEAT_TICKS: u32 = 2;
+pub(super) const HEARTBEAT_TICKS: u32 = 2;
 /// A peer that responds only to repeated heartbeats for this many failure timeouts is not merely busy.
 const BUSY_TIMEOUTS_MAX: u32 = 3;
 const WARN_EVERY_TICKS: u32 = 100;
+/// A node loads so many links for so many failure timeouts. The load would keep a narrow port strained.
+const LOADED_LINKS_MAX: usize = 2;
+const LOAD_TIMEOUTS_MAX: u32 = 4;
 
 struct Peer {
     link: Arc<Link>,
@@ -108,6 +113,8 @@ impl Peer {
 pub(crate) struct Peers {
     peers: Mutex<BTreeMap<NodeId, Peer>>,
     timeout_ticks: u32,
+    /// For how long some link has been strained.
+    strained_ticks: AtomicU32,
 }
 
 /// What a node knows of a peer.
@@ -124,7 +131,7 @@ pub(crate) enum Liveness {
 impl Peers {
     pub(super) fn new(failure_timeout: Duration) -> Peers {
         let timeout_ticks = (failure_timeout.as_millis() / TICK.as_millis()) as u32;
-        Peers { peers: Mutex::default(), timeout_ticks }
+        Peers { peers: Mutex::default(), timeout_ticks, strained_ticks: 0.into() }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
@@ -249,7 +256,9 @@ impl Peers {
         let doubts = |it: &Peer| it.vitals.iter().any(|it| !it.unreachable.is_empty());
         let is_shaky = peers.values().any(|it| it.link_health.is_suspect());
         let is_in_doubt = is_shaky || peers.values().any(doubts);
-        let round = Round { timeout_ticks, peers: peers.len(), is_in_doubt, is_shaky };
+        let is_failing = peers.values().any(|it| it.link_health.is_failing);
+        let round = Round { timeout_ticks, peers: peers.len(), is_in_doubt, is_shaky, is_failing };
+        self.load_other_links(&peers);
         let due = peers.iter_mut().filter_map(|(node, peer)| {
             peer.check_link(*node, &round);
             peer.check_metadata(applied);
@@ -257,6 +266,21 @@ impl Peers {
             (must_test && peer.link_health.start_test(&round, voters.contains(node))).then_some(*node)
         });
         due.collect()
+    }
+
+    /// A narrow or lossy port shows only on links with a backlog. So when one link is strained, this node
+    /// loads others. They fail too if the port is its own, and otherwise the receiver gets the blame.
+    fn load_other_links(&self, peers: &BTreeMap<NodeId, Peer>) {
+        let strained = Vec::from_iter(peers.iter().filter(|(_, it)| it.link.is_strained(self.timeout_ticks)));
+        let ticks = self.strained_ticks.load(Ordering::Relaxed);
+        let next = if strained.is_empty() { 0 } else { ticks.saturating_add(1) };
+        self.strained_ticks.store(next, Ordering::Relaxed);
+        let load_ticks = LOAD_TIMEOUTS_MAX * self.timeout_ticks.max(TIMEOUT_TICKS_MIN);
+        if ticks < load_ticks && ticks.is_multiple_of(PROBE_TICKS_MIN) {
+            let alive = peers.iter().filter(|(_, it)| it.silent_ticks < self.timeout_ticks);
+            let others = alive.filter(|(id, _)| strained.iter().any(|(other, _)| other != id));
+            others.take(LOADED_LINKS_MAX).for_each(|(_, it)| it.link.load());
+        }
     }
 
     /// How long a test of a peer's Raft listener may take.

@@ -12,7 +12,7 @@ use crate::image::{Demotion, Image, NodeId};
 use crate::messages::{Problem, Vitals};
 
 /// A node must be worse off than another for at least this long. Nodes notice a shared fault within it.
-const CONFIRM_AFTER_MIN: Duration = Duration::from_secs(3);
+pub(super) const CONFIRM_AFTER_MIN: Duration = Duration::from_secs(3);
 /// A node that had a problem this recently is no better than one that still has it.
 const DOUBT_FOR: Duration = Duration::from_secs(10);
 /// A demotion outlasts its cause by this much, and by twice as much after each relapse.
@@ -84,24 +84,28 @@ fn is_avoidable(view: &View, (from, to): (NodeId, NodeId)) -> bool {
 }
 
 impl Triage {
-    /// One end of each link: the one with more of them, or else the one whose demotion moves the least. Each
-    /// comes with the nodes at the other ends of its links.
+    /// One end of each link: the one with more of them, or else the receiver, because the sender has tested
+    /// its other links. If both directions fail, it is the one whose demotion moves the least. Each comes
+    /// with the nodes at the other ends of its links.
     pub(super) fn blame_links(
         &self,
         view: &View,
         image: &Image,
         broken: impl Iterator<Item = (NodeId, NodeId)>,
     ) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
-        let mut links = BTreeMap::<NodeId, BTreeSet<NodeId>>::new();
-        for (from, to) in broken.flat_map(both_ways) {
+        let (mut links, mut receivers) = (BTreeMap::<NodeId, BTreeSet<NodeId>>::new(), BTreeSet::new());
+        for (from, to) in broken {
             links.entry(from).or_default().insert(to);
+            links.entry(to).or_default().insert(from);
+            receivers.insert(to);
         }
         let controller = image.partitions.get(&METADATA).and_then(|it| it.leader);
         let rank = |id: &NodeId| {
             let is_out = !view.contains_key(id) || !image.is_alive(*id);
             // The links of a node that loses packets do not all fail at the same time.
             let recent = self.nodes.get(id).map_or(0, |it| it.broken_at.len()).max(links[id].len());
-            (links[id].len(), is_out, recent, image.demotion(*id), controller != Some(*id), *id)
+            let evidence = (links[id].len(), is_out, recent, image.demotion(*id), receivers.contains(id));
+            (evidence, controller != Some(*id), *id)
         };
         let blamed = links.iter().filter(|(id, peers)| peers.iter().any(|peer| rank(peer) < rank(id)));
         blamed.map(|(id, peers)| (*id, peers.clone())).collect()

@@ -14,6 +14,8 @@ pub use running::{RunningNode, Startup};
 pub use status::{ClusterStatus, NodeState, NodeStatus};
 
 pub use crate::error::{ChangeError, NodeError};
+#[doc(hidden)]
+pub use crate::health::LINK_DEMOTION_TIME_MAX;
 pub use crate::health::Monitor;
 pub use crate::ids::{FEATURE_LEVEL_MAX, METADATA, METADATA_NAME, Member};
 pub use crate::membership::announcing::NODES_MAX;

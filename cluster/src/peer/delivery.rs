@@ -87,6 +87,11 @@ impl Delivery {
         self.waited_ticks > 2
     }
 
+    /// Whether it has a third of the strikes that make it slow.
+    pub(super) fn is_strained(&self, timeout_ticks: u32) -> bool {
+        3 * self.strikes >= STRIKES_PER_TICK * timeout_ticks.max(TIMEOUT_TICKS_MIN)
+    }
+
     /// Returns what is wrong, and whether the connection should be replaced.
     pub(super) fn tick(&mut self, timeout_ticks: u32, has_responded: bool) -> (Option<Fault>, bool) {
         let timeout = timeout_ticks.max(TIMEOUT_TICKS_MIN);

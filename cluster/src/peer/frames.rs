@@ -22,6 +22,9 @@ use crate::replication::Frame;
 const PROBE: u8 = 2;
 /// More than a jumbo frame holds, so that a probe takes a packet of the largest size.
 pub(super) const PROBE_BYTES: usize = 10_000;
+/// The [step](super::delivery) of live frames: 2 Mbit/s at the default failure timeout. Nobody waits for a
+/// copy, so that only has to move.
+pub(super) const LIVE_STEP_BYTES: usize = 128 << 10;
 const RECEIPT_DELAY: Duration = Duration::from_millis(50);
 const RECEIPT_BYTES_MAX: usize = 64;
 /// A connection that is silent for this long is closed. A live peer opens it again.
@@ -33,19 +36,22 @@ pub(super) type Receipt = (u64, bool);
 /// The sending end. It outlives its connections.
 pub(super) struct Sender {
     delivery: Mutex<Delivery>,
-    /// Has a probe sent.
+    /// Asks the connection to send a probe.
     pub probe: Notify,
+    /// Asks for a probe as large as a step, which tests the bandwidth.
+    pub load: Notify,
 }
 
-pub(super) fn probe() -> Vec<u8> {
-    let mut probe = vec![0; PROBE_BYTES];
+pub(super) fn probe(bytes: usize) -> Vec<u8> {
+    let mut probe = vec![0; bytes];
     probe[HEADER_BYTES] = PROBE;
     probe
 }
 
 impl Sender {
     pub(super) fn new(step_bytes: usize) -> Sender {
-        Sender { delivery: Mutex::new(Delivery::new(step_bytes as u64)), probe: Notify::new() }
+        let delivery = Mutex::new(Delivery::new(step_bytes as u64));
+        Sender { delivery, probe: Notify::new(), load: Notify::new() }
     }
 
     pub(super) fn delivery(&self) -> MutexGuard<'_, Delivery> {
@@ -71,7 +77,7 @@ impl Sender {
         self.delivery().opened(has_receipts);
         let (input, mut output) = tokio::io::split(stream);
         let sending = async {
-            let (mut parts, mut frame) = (Vec::from_iter(has_receipts.then(probe)), None);
+            let (mut parts, mut frame) = (Vec::from_iter(has_receipts.then(|| probe(PROBE_BYTES))), None);
             // The peer would close an idle connection, and a new one restarts every stream.
             let mut keepalive = interval_at(Instant::now() + IDLE_MAX / 4, IDLE_MAX / 4);
             keepalive.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -82,12 +88,13 @@ impl Sender {
                     }
                     wire::send(&mut output, part).await?;
                 }
-                // It counts against its window until it is dropped.
+                // A frame occupies the replication window until it is dropped.
                 drop(frame.take());
                 parts = tokio::select! {
                     biased;
-                    () = self.probe.notified(), if has_receipts => vec![probe()],
-                    _ = keepalive.tick(), if has_receipts => vec![probe()],
+                    () = self.load.notified(), if has_receipts => vec![probe(LIVE_STEP_BYTES)],
+                    () = self.probe.notified(), if has_receipts => vec![probe(PROBE_BYTES)],
+                    _ = keepalive.tick(), if has_receipts => vec![probe(PROBE_BYTES)],
                     next = queue.recv() => match next {
                         Some((lane, next)) => self.encode(lane, frame.insert(next)),
                         None => return Ok(()),

@@ -69,7 +69,7 @@ async fn receipts_are_the_golden_frames_and_a_probe_is_skipped() {
         check_sent(wire::encode(&serde_json::from_str::<Receipt>(meaning).unwrap()), &bytes, meaning).await;
     }
     let (mut bytes, receiver) = (Vec::new(), sending::Receiver::default());
-    wire::send(&mut bytes, sending::probe()).await.unwrap();
+    wire::send(&mut bytes, sending::probe(sending::PROBE_BYTES)).await.unwrap();
     assert_eq!(bytes[wire::HEADER_BYTES], 2);
     bytes.extend(frames("replication").next().unwrap().0);
     assert_eq!(receiver.read(&bytes[..]).next(bytes.len()).await.unwrap().1.to(), 2);

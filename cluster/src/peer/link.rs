@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use crate::image::NodeId;
 use crate::messages::{Call, Lane, REQUEST_BYTES_MAX, Reply};
 use crate::peer::delivery::Fault;
-use crate::peer::frames::{PROBE_BYTES, Sender};
+use crate::peer::frames::{LIVE_STEP_BYTES, PROBE_BYTES, Sender};
 use crate::peer::transport::{Dialer, Purpose};
 use crate::peer::wire;
 use crate::replication::Frame;
@@ -22,9 +22,6 @@ use crate::replication::Frame;
 const RECONNECT_AFTER: Duration = Duration::from_millis(100);
 /// Requests, and frames, that may wait for their connection. The replication window bounds their bytes.
 const QUEUE_MAX: usize = 4096;
-/// The [step](super::delivery) of live frames: 2 Mbit/s at the default failure timeout. Nobody waits for a
-/// copy, so that only has to move.
-const LIVE_STEP_BYTES: usize = 128 << 10;
 
 type Queued = (Call, oneshot::Sender<Reply>);
 
@@ -101,6 +98,18 @@ impl Link {
         if !self.live.sender.delivery().is_waiting() {
             self.live.sender.probe.notify_one();
         }
+    }
+
+    /// Tests the bandwidth of the connection for live frames, unless it has a backlog already.
+    pub(crate) fn load(&self) {
+        if !self.live.sender.delivery().is_waiting() {
+            self.live.sender.load.notify_one();
+        }
+    }
+
+    /// Whether a connection for frames is well on its way to a fault.
+    pub(crate) fn is_strained(&self, timeout_ticks: u32) -> bool {
+        [&self.live, &self.copies].iter().any(|it| it.sender.delivery().is_strained(timeout_ticks))
     }
 
     /// Replaces all connections, because the peer has not responded.

@@ -1,5 +1,6 @@
 //! Faults of the network between nodes that let heartbeats pass.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use kafka_protocol::messages::InitProducerIdRequest;
@@ -72,6 +73,46 @@ fn a_fault_between_its_peers_does_not_excuse_a_node_whose_links_all_fail() {
 #[test]
 fn a_controller_with_a_narrow_link_hands_over() {
     is_routed_around(1, Narrow(10_000), "check the");
+}
+
+/// Only one partition gets records, so only the links from its leader, `replicas[0]`, have a backlog.
+fn demotes_only(narrow: i32, replicas: &'static [i32]) {
+    simulate(Setup::cluster(3), async move |sim| {
+        let (partition, witness, record) = (replicas[0] - 1, narrow % 3 + 1, "x".repeat(150_000));
+        sim.create_topic("t", 3, &[("min.insync.replicas", "1")]).await;
+        sim.reassign(1, "t", partition, replicas).await.unwrap();
+        sim.healthy().await;
+        assert_eq!(sim.leader("t", partition).await, replicas[0]);
+        let (mut producer, mut demoted) = (Producer::plain(&sim.new_with_timeout(30_000)), BTreeSet::new());
+        sim.break_links(narrow, Narrow(125_000));
+        let began = Instant::now();
+        loop {
+            let start = Instant::now();
+            producer.send("t", partition, &[&record]).await.unwrap();
+            assert!(began.elapsed() < Duration::from_secs(10), "{narrow} of {replicas:?} slows writes down");
+            if start.elapsed() < Duration::from_millis(500) {
+                break;
+            }
+        }
+        for _ in 0..4 {
+            let nodes = sim.status(witness).await.unwrap().nodes;
+            demoted.extend(sim.nodes().zip(nodes).filter(|(_, it)| it.is_demoted).map(|(id, _)| id));
+            pass(1000).await;
+        }
+        assert_eq!(demoted, [narrow].into(), "{replicas:?}");
+    });
+}
+
+#[test]
+fn a_narrow_follower_is_demoted_and_not_its_leader() {
+    demotes_only(2, &[3, 1, 2]);
+    demotes_only(1, &[2, 1]);
+}
+
+#[test]
+fn a_narrow_leader_is_demoted_and_not_its_only_follower() {
+    demotes_only(2, &[2, 3]);
+    demotes_only(1, &[1, 3]);
 }
 
 #[test]

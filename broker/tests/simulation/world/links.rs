@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use thalweg_cluster::node::LINK_DEMOTION_TIME_MAX;
 use tokio::time::timeout;
 
 use super::network::{self, Link};
 use super::{Sim, State};
 
-/// The time in which writes resume after a fault of one node's links.
-pub(crate) const RESUME_WITHIN: Duration = Duration::from_secs(10);
+/// The time in which writes resume after a fault of one node's links. After the verdict, Raft may need a
+/// failure timeout to replace its leader.
+pub(crate) const RESUME_WITHIN: Duration = LINK_DEMOTION_TIME_MAX.saturating_add(Duration::from_secs(2));
 /// What the system's resolver takes while its first name server is down.
 pub(crate) const SLOW_LOOKUP_MS: u64 = 5000;
 const LOAD_MS: u64 = 10_000;
