@@ -1,7 +1,7 @@
 //! Restores a cluster from its backups, and keeps copies of nodes from starting where they would do harm.
 
 use thalweg::Log;
-use thalweg_cluster::node::{Member, NodeError, is_node_backup, is_rebuilt, mark_repaired};
+use thalweg_cluster::node::{Member, NodeError, is_node_backup, is_rebuilt, withdraw_rebuild};
 use thalweg_io::small_file;
 
 use crate::config::{BrokerConfig, ConfigError};
@@ -65,16 +65,12 @@ pub(super) async fn check_rebuilt_quorum(config: &BrokerConfig) -> Result<(), Cl
         return Ok(());
     }
     let Some(store) = open_store(config).map_err(BrokerError::from)? else { return Ok(()) };
-    let reason = match roll_call::is_in_use(&*store).await {
-        Ok(false) => return Ok(()),
-        Ok(true) => {
-            // Its supervisor would otherwise retry until the cluster is down for a moment.
-            mark_repaired(data_dir)?;
-            "its quorum was rebuilt, but the cluster still runs on store.url. To rejoin that cluster, empty \
-             this directory. To test a backup, run `thalweg cluster restore --new-cluster`"
-                .to_owned()
+    match roll_call::is_in_use(&*store).await {
+        Ok(false) => Ok(()),
+        Ok(true) => Err(withdraw_rebuild(data_dir, "on store.url").into()),
+        Err(error) => {
+            let reason = format!("the first start of a rebuilt quorum needs the object store: {error}");
+            Err(NodeError::Directory(data_dir.clone(), reason).into())
         }
-        Err(error) => format!("the first start of a rebuilt quorum needs the object store: {error}"),
-    };
-    Err(NodeError::Directory(data_dir.clone(), reason).into())
+    }
 }

@@ -15,7 +15,7 @@ use crate::error::NodeError;
 use crate::health::Liveness;
 use crate::ids::Member;
 use crate::image::NodeId;
-use crate::membership::{Membership, rebuild};
+use crate::membership::{Membership, rebuild, rivals};
 use crate::messages::Command;
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Rejection, Transport};
@@ -97,8 +97,10 @@ impl Membership {
         caller: Announcement,
     ) -> Result<(Discovered, Option<(NodeId, Member)>), Rejection> {
         let quorum = &self.local.quorum;
-        let response = Discovered::Member { node: self.local.id, moved: quorum.addresses.unrecorded() };
-        if caller.incarnation == self.local.registration.incarnation {
+        let is_rival = caller.cluster.as_ref().is_some_and(|it| it.is_rival_of(&self.local.dialer.cluster));
+        let (moved, rival) = (quorum.addresses.unrecorded(), is_rival.then(|| rivals::standing(self)));
+        let response = Discovered::Member { node: self.local.id, moved, rival };
+        if is_rival || caller.incarnation == self.local.registration.incarnation {
             return Ok((response, None));
         }
         if caller.cluster.as_ref().is_some_and(|it| it.is_rebuild_of(&self.local.dialer.cluster)) {

@@ -96,8 +96,7 @@ pub fn is_node_backup(log: &Log, data_dir: &Path) -> bool {
 /// Whether the next start of a directory founds a quorum that was rebuilt.
 #[must_use]
 pub fn is_rebuilt(data_dir: &Path) -> bool {
-    let identity = Identity::load(data_dir).ok().flatten();
-    identity.is_some_and(|it| matches!(it.stage, Stage::Founder(_)) && it.cluster.generation > 0)
+    Identity::load(data_dir).ok().flatten().is_some_and(|it| it.rebuilt_seed().is_some())
 }
 
 /// Makes a backup a member again once its cluster calls. It then catches up as any old copy does.

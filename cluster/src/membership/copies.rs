@@ -8,17 +8,14 @@
 use std::io;
 use std::path::Path;
 
-use thalweg_io::small_file;
-
 use crate::error::NodeError;
 use crate::health::{Health, Liveness};
 use crate::ids::ClusterId;
 use crate::image::{FEATURE_LEVEL_2, NodeId};
-use crate::local::Local;
-use crate::membership::identity::unusable;
+use crate::membership::identity::{is_marked, mark, unusable};
 use crate::peer::transport::{Greeting, Purpose, Rejection};
 
-/// Marks a refused copy. It names the cluster, so it does not outlive a restore or a rebuilt quorum.
+/// Marks a refused copy.
 const MARKER: &str = "COPY";
 
 /// The copy recognizes this text, so it is part of the peer protocol.
@@ -60,26 +57,13 @@ pub(super) fn stop_if_refused(health: &Health, peer: NodeId, error: &io::Error) 
         // A member does not yield to one peer, which may have an old member list.
         return health.peers.disowned_by(peer);
     }
-    local.fail_with(|| {
-        mark(local).map_or_else(|it| unusable(&local.data_dir, it), |()| refusal(&local.data_dir))
-    });
-}
-
-fn marker_for(cluster: &ClusterId) -> Vec<u8> {
-    serde_json::to_vec(cluster).expect("an id serializes to JSON")
-}
-
-fn mark(local: &Local) -> io::Result<()> {
-    small_file::replace(&local.data_dir, MARKER, &marker_for(&local.dialer.cluster))
+    let data_dir = &local.data_dir;
+    local.fail_with(|| mark(data_dir, MARKER, &local.dialer.cluster).err().unwrap_or(refusal(data_dir)));
 }
 
 /// Fails if this cluster has refused the directory as a copy.
 pub(crate) fn check_start(data_dir: &Path, cluster: &ClusterId) -> Result<(), NodeError> {
-    match small_file::read(data_dir, MARKER) {
-        Ok(marker) if marker == marker_for(cluster) => Err(refusal(data_dir)),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(&data_dir.join(MARKER), error)),
-        _ => Ok(()),
-    }
+    if is_marked(data_dir, MARKER, cluster)? { Err(refusal(data_dir)) } else { Ok(()) }
 }
 
 fn refusal(data_dir: &Path) -> NodeError {

@@ -12,6 +12,7 @@ use crate::membership::backups::{is_node_backup, rejoin};
 use crate::membership::bootstrap::{Bootstrap, Bootstrapped};
 use crate::membership::founding::{delete_partitions, forget_quorum};
 use crate::membership::identity::{Identity, Stage, unusable};
+use crate::membership::refusal;
 use crate::peer::transport::Process;
 use crate::quorum::Quorum;
 
@@ -74,6 +75,7 @@ pub(crate) async fn prepare(
              cluster, or give a joining node an empty directory",
         );
     };
+    refusal::check_start(data_dir, &identity)?;
     match identity.stage {
         Stage::Incomplete | Stage::Bootstrapping => {
             refuse("it is not a complete node yet; run `thalweg cluster init`")

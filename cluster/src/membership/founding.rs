@@ -11,7 +11,8 @@ use crate::error::NodeError;
 use crate::ids::{ClusterId, METADATA_NAME, Member};
 use crate::image::{Assignment, Change, Node, NodeId, PartitionKey, Registration};
 use crate::membership::bootstrap::FORMING_KEY;
-use crate::membership::identity::{Identity, Stage, unusable};
+use crate::membership::identity::{Identity, Stage, is_marked, unusable};
+use crate::membership::refusal::REFUSED;
 use crate::membership::set_aside::set_aside;
 use crate::messages::Seed;
 use crate::metadata_log::batches;
@@ -20,6 +21,10 @@ use crate::records::{Metadata, REBUILT_KEY, Record, feature_level};
 
 /// Metadata that was restored may be behind, so its epochs leap past any that were given out since.
 const EPOCH_LEAP: u32 = 10_000;
+/// Each of so many members leaps by another multiple of this, so that rival quorums share no epoch. Their
+/// replicas would otherwise pass for equal when a later rebuild brings them together.
+const RIVALS_APART: u32 = 50;
+const RIVAL_EPOCHS: u32 = 100;
 const BATCH_BYTES: usize = 512 << 10;
 
 /// A data directory on its way to be the only node of a new cluster. It does not start until that is
@@ -160,9 +165,10 @@ pub fn recover_quorum(
     let mut identity = identity.ok_or_else(|| unusable(data_dir, "it is not a node of a cluster"))?;
     let metadata = Metadata::read(log)?;
     let members = metadata.members();
-    if !members.contains_key(&identity.node)
-        || matches!(identity.stage, Stage::Incomplete | Stage::Superseded)
-    {
+    // A refused node has not started since, so it has set nothing aside.
+    let is_superseded =
+        identity.stage == Stage::Superseded && !is_marked(data_dir, REFUSED, &identity.cluster)?;
+    if !members.contains_key(&identity.node) || identity.stage == Stage::Incomplete || is_superseded {
         return Err(unusable(data_dir, "it has no complete copy of the metadata log; use another node"));
     }
     // An object store may have more of the lost log than this node. The new log continues beyond that, and
@@ -176,13 +182,18 @@ pub fn recover_quorum(
         controller.decide(Request::Fence(*id)).map_err(NodeError::metadata)?;
         all.push(Record::of(&Change::Node(*id, controller.image().nodes[id].clone())));
     }
+    // The lowest id usually wins, and clients that come from its rival would ignore lower epochs.
+    let leap = EPOCH_LEAP + members.range(own..).skip(1).count() as u32 % RIVALS_APART * RIVAL_EPOCHS;
     for (key, before) in controller.image().partitions.clone() {
-        let (epoch, version) = (LeaderEpoch(before.epoch.0 + EPOCH_LEAP), before.version + 1);
+        let (epoch, version) = (LeaderEpoch(before.epoch.0 + leap), before.version + 1);
         all.push(Record::of(&Change::Partition(key, Some(Assignment { epoch, version, ..before }))));
     }
     all.push(Record::json(REBUILT_KEY.into(), Some(&start)));
     let epoch = append(log, all)?;
-    identity.cluster.generation += 1;
+    // A command that is only repeated must not make this quorum the successor of a rival.
+    if identity.rebuilt_seed().is_none() {
+        identity.cluster.rebuild_on(own);
+    }
     identity.stage = Stage::Founder(Seed { members: members.clone(), epoch });
     identity.save(data_dir)?;
     Ok(members)

@@ -66,10 +66,30 @@ impl Identity {
         }
     }
 
+    /// The seed of the rebuilt quorum that the next start founds, if it does.
+    pub(crate) fn rebuilt_seed(&self) -> Option<&Seed> {
+        let (Stage::Founder(seed), 1..) = (&self.stage, self.cluster.generation) else { return None };
+        Some(seed)
+    }
+
     /// Replaces the file atomically and durably.
     pub(crate) fn save(&self, data_dir: &Path) -> Result<(), NodeError> {
         let write = || small_file::replace(data_dir, FILE, &serde_json::to_vec_pretty(self)?);
         write().map_err(|error| unusable(&data_dir.join(FILE), error))
+    }
+}
+
+/// Writes a marker file. It names the cluster, so it does not outlive a restore or a rebuilt quorum.
+pub(super) fn mark(data_dir: &Path, name: &str, cluster: &ClusterId) -> Result<(), NodeError> {
+    let write = || small_file::replace(data_dir, name, &serde_json::to_vec(cluster)?);
+    write().map_err(|error| unusable(&data_dir.join(name), error))
+}
+
+pub(super) fn is_marked(data_dir: &Path, name: &str, cluster: &ClusterId) -> Result<bool, NodeError> {
+    match small_file::read(data_dir, name) {
+        Ok(marker) => Ok(serde_json::from_slice::<ClusterId>(&marker).is_ok_and(|it| it == *cluster)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(unusable(&data_dir.join(name), error)),
     }
 }
 

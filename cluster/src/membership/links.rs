@@ -59,6 +59,8 @@ pub(crate) async fn check_greeting(
     let reject = |reason: String| Err(Rejection::Other(reason));
     if (&own.id, own.founder) != (&other.id, other.founder) {
         reject(format!("node {id} belongs to cluster {}, and its peer to another one, {}", own.id, other.id))
+    } else if other.is_rival_of(own) {
+        rebuild::respond_to_rival(node, &greeting)
     } else if other.generation < own.generation {
         reject(rebuild::outdated(greeting.from))
     } else if other.generation > own.generation {

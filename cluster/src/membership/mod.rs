@@ -7,6 +7,7 @@
 //! | `backups` | A node's part of a backup waits for its cluster. |
 //! | `rebuild` | Whether a rebuilt quorum may replace the previous one. |
 //! | `set_aside` | Keeps copies of the logs of that one. |
+//! | `rivals`, `refusal` | Which of two rebuilt quorums goes on; keeps a refused one stopped. |
 //! | `bootstrap` | An empty directory finds its cluster through the seeds, or founds it. |
 //! | `announcing` | New nodes and new addresses reach the member list. |
 //! | `links` | Connects to the members, and checks the greetings of callers. |
@@ -33,6 +34,8 @@ pub(crate) mod links;
 pub(crate) mod raft_leader;
 pub(crate) mod readiness;
 pub(crate) mod rebuild;
+pub(crate) mod refusal;
+pub(crate) mod rivals;
 pub(crate) mod set_aside;
 
 use std::sync::Arc;

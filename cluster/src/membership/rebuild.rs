@@ -5,12 +5,11 @@
 //!
 //! 1. A node that serves with a majority refuses, and keeps refusing until it is restarted. Otherwise the
 //!    restart of another node, which takes the majority away for a moment, would make it give in.
-//! 2. A rebuilt node that is refused stops, because it would share that cluster's object store. It stays
-//!    stopped until the operator rebuilds it again, or its supervisor would retry until the cluster is down.
+//! 2. A rebuilt node that is refused [stops](super::refusal), because it would share that cluster's store.
 //! 3. A node joins only if no member refuses, and if it finds the rebuilt quorum at an address that it knows
 //!    already. A copy on another machine therefore cannot take over even a cluster that is starting.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,9 +25,9 @@ use crate::ids::{ClusterId, Member};
 use crate::image::NodeId;
 use crate::membership::Membership;
 use crate::membership::announcing::{ANNOUNCE_EVERY, announce_to, invalid_addresses};
-use crate::membership::founding::mark_repaired;
-use crate::membership::identity::{Identity, Stage, unusable};
+use crate::membership::identity::{Identity, Stage};
 use crate::membership::readiness::Waiting;
+use crate::membership::refusal::{withdraw_after_start, withdraw_rebuild};
 use crate::peer::discovery::{Announcement, Discovered};
 use crate::peer::transport::{Dialer, Greeting, Purpose, Rejection, Transport};
 use crate::peer::wire::within;
@@ -72,11 +71,19 @@ pub(super) async fn confirm_join(node: &Membership) {
     rebuilds.has_joined.store(true, Ordering::Relaxed);
 }
 
+pub(super) fn is_serving(node: &Membership) -> bool {
+    node.has_joined() && node.health.lost_majority().is_none()
+}
+
+/// A node that no Raft leader has reached knows no member, and has no metadata to lose.
+fn is_blank(node: &Membership) -> bool {
+    node.local.quorum.voters().is_empty() && node.local.quorum.last_entry().1 == 0
+}
+
 /// Fails if this node refuses a rebuilt quorum.
 pub(super) fn check_replaceable(node: &Membership) -> Result<(), Rejection> {
     let has_refused = &node.rebuilds.has_refused;
-    let is_serving = node.has_joined() && node.health.lost_majority().is_none();
-    if is_serving && !has_refused.swap(true, Ordering::Relaxed) {
+    if is_serving(node) && !has_refused.swap(true, Ordering::Relaxed) {
         tracing::warn!("refused a quorum that `cluster recover-quorum` has rebuilt: this one has a majority");
     }
     if has_refused.load(Ordering::Relaxed) { Err(Rejection::Other(STILL_RUNNING.into())) } else { Ok(()) }
@@ -89,6 +96,18 @@ pub(super) fn respond(node: &Membership, greeting: &Greeting) -> Result<(), Reje
     Err(Rejection::Other(format!("node {} has not joined the rebuilt quorum; see its log", node.local.id)))
 }
 
+/// Responds to the greeting of a [rival](super::rivals). Only a blank node may change sides.
+pub(super) fn respond_to_rival(node: &Membership, greeting: &Greeting) -> Result<(), Rejection> {
+    if is_blank(node) {
+        node.rebuilds.greeting.send_replace(Some(greeting.clone()));
+    }
+    Err(Rejection::Other(
+        "the quorum was rebuilt twice, on different nodes; if neither side stops, stop all nodes and repeat \
+         `thalweg cluster recover-quorum` on one"
+            .into(),
+    ))
+}
+
 /// Fails if this start would found a rebuilt quorum beside another one.
 pub(crate) async fn check_start(
     identity: &Identity,
@@ -96,54 +115,52 @@ pub(crate) async fn check_start(
     transport: &Transport,
     config: &ClusterConfig,
 ) -> Result<(), NodeError> {
-    let (Stage::Founder(seed), 1..) = (&identity.stage, identity.cluster.generation) else { return Ok(()) };
+    let Some(seed) = identity.rebuilt_seed() else { return Ok(()) };
     // The last two come from nodes of release 0.1.1, and from a quorum that was rebuilt after this backup.
     let reasons = [STILL_RUNNING.into(), invalid_addresses(identity.node), Rejection::Removed.to_string()];
-    let running = ask_members(&identity.cluster, seed.members.clone(), transport, config, &reasons).await;
-    running.map_or(Ok(()), |address| Err(withdraw(data_dir, &address)))
+    let objects = |response: &io::Result<Discovered>| match response {
+        Ok(found) => matches!(found, Discovered::Member { rival: Some(_), .. }),
+        Err(error) => reasons.iter().any(|reason| Rejection::is(error, reason)),
+    };
+    let others = other_addresses(&seed.members, identity.node);
+    let running = ask(&identity.cluster, others, transport, config, objects).await;
+    running.map_or(Ok(()), |address| Err(withdraw_rebuild(data_dir, &format!("at {address}"))))
 }
 
 /// Stops a rebuilt node that a peer refuses, unless others have joined it.
 pub(super) fn stop_if_refused(node: &Membership, peer: NodeId, error: &io::Error) {
     if Rejection::is(error, STILL_RUNNING) && node.local.quorum.voters() == [node.local.id].into() {
-        node.local.fail_with(|| withdraw(&node.local.data_dir, &format!("node {peer}")));
+        node.local.fail_with(|| withdraw_after_start(&node.local.data_dir, &format!("at node {peer}")));
     }
 }
 
-/// Keeps the directory from starting again, and says why.
-fn withdraw(data_dir: &Path, peer: &str) -> NodeError {
-    let reason = format!(
-        "its quorum was rebuilt, but the cluster still runs at {peer}. To rejoin that cluster, empty this \
-         directory. To replace its metadata with this copy, stop all its nodes and repeat `thalweg cluster \
-         recover-quorum`. To test a backup, run `thalweg cluster restore --new-cluster`"
-    );
-    mark_repaired(data_dir).err().unwrap_or_else(|| unusable(data_dir, reason))
+fn other_addresses(members: &BTreeMap<NodeId, Member>, own: NodeId) -> BTreeSet<String> {
+    members.iter().filter(|(id, _)| **id != own).map(|(_, member)| member.wal.clone()).collect()
 }
 
-/// The address of another member that rejects a quorum for one of these reasons. It asks with an
-/// announcement, because a greeting would make an empty node join.
-async fn ask_members(
+/// The first of `nodes` whose response `objects` to a quorum. It asks with an announcement, because a
+/// greeting would make an empty node join.
+pub(super) async fn ask(
     rebuilt: &ClusterId,
-    mut members: BTreeMap<NodeId, Member>,
+    nodes: BTreeSet<String>,
     transport: &Transport,
     config: &ClusterConfig,
-    reasons: &[String],
+    objects: impl Fn(&io::Result<Discovered>) -> bool,
 ) -> Option<String> {
     let Transport { node: from, directory, .. } = *transport;
-    members.remove(&from);
     // No node records these addresses, because they are invalid.
     let (cluster, addresses) = (Some(rebuilt.clone()), Member::new("", "", ""));
     let question = Announcement { from, directory, incarnation: 0, cluster, addresses, name: None };
-    let others = members.into_values().map(|member| member.wal).collect();
-    let rejects = |(_, response): &(String, io::Result<Discovered>)| {
-        response.as_ref().is_err_and(|error| reasons.iter().any(|reason| Rejection::is(error, reason)))
-    };
-    announce_to(others, &question, transport, config).await.into_iter().find(rejects).map(|it| it.0)
+    let responses = announce_to(nodes, &question, transport, config).await;
+    responses.into_iter().find(|(_, response)| objects(response)).map(|(address, _)| address)
 }
 
 async fn refusing_member(node: &Membership, rebuilt: &ClusterId) -> Option<String> {
     let (Dialer { transport, .. }, config) = (&node.local.dialer, &node.local.config);
-    ask_members(rebuilt, node.local.members(), transport, config, &[STILL_RUNNING.into()]).await
+    let refuses = |response: &io::Result<Discovered>| {
+        response.as_ref().is_err_and(|it| Rejection::is(it, STILL_RUNNING))
+    };
+    ask(rebuilt, other_addresses(&node.local.members(), node.local.id), transport, config, refuses).await
 }
 
 /// Ends the node once it has verified a rebuilt quorum, which its next start then joins.
@@ -168,8 +185,12 @@ pub(crate) async fn follow(node: Arc<Membership>) -> Result<(), NodeError> {
 }
 
 async fn verify(node: &Membership, caller: NodeId, rebuilt: &ClusterId) -> Result<(), String> {
-    // A node that no Raft leader has reached knows no member, and has no metadata to lose.
-    if node.local.quorum.voters().is_empty() && node.local.quorum.last_entry().1 == 0 {
+    if rebuilt.is_rival_of(&node.local.dialer.cluster) {
+        // If its own quorum runs too, a node that followed each greeting would change sides for ever.
+        sleep(node.local.config.failure_timeout()).await;
+        return if is_blank(node) { Ok(()) } else { Err("this node has joined its rival".into()) };
+    }
+    if is_blank(node) {
         return Ok(());
     }
     if !is_rebuilt_at_known_address(node, caller).await {

@@ -24,6 +24,8 @@ pub use crate::membership::founding::{
     Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs,
 };
 pub use crate::membership::identity::{founder_of, is_node};
+#[doc(hidden)]
+pub use crate::membership::refusal::withdraw_rebuild;
 pub use crate::membership::set_aside::{SET_ASIDE_PREFIX, superseded_metadata};
 pub use crate::messages::{Outcome, Problem, Proposal};
 pub use crate::metadata_log::Host;

@@ -26,7 +26,7 @@ use crate::membership::directory::{Found, become_member, prepare};
 use crate::membership::identity::unusable;
 use crate::membership::leaving::HANDOVER_TIMEOUT;
 use crate::membership::readiness::{Waiting, warn_of_lost_majority};
-use crate::membership::{copies, links, raft_leader, rebuild};
+use crate::membership::{copies, links, raft_leader, rebuild, rivals};
 use crate::metadata_log::{Driver, Event, Host, read_metadata};
 use crate::net::TcpListener;
 use crate::node::handle::Parts;
@@ -155,6 +155,7 @@ impl RunningNode {
         let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
         let quorum =
             run_on(&control.0, Quorum::start(log.clone(), dialer.clone(), config.failure_timeout())).await?;
+        let is_rebuilt = identity.rebuilt_seed().is_some();
         become_member(identity, data_dir, &quorum, directory, process).await?;
         let registration =
             Registration { listeners, ..Registration::new(directory, incarnation, config.rack.clone()) };
@@ -164,7 +165,10 @@ impl RunningNode {
         let mut running = RunningNode { node: node.clone(), events, tasks, control, waiting, announcement };
         running.spawn(rebuild::follow(node.0.membership.clone()));
         running.spawn(server::listen(node.clone(), wal, false));
-        running.spawn_control(server::listen(node, raft, true));
+        running.spawn_control(server::listen(node.clone(), raft, true));
+        if is_rebuilt {
+            rivals::check_start(&node.0.membership).await?;
+        }
         Ok(running)
     }
 
@@ -206,6 +210,7 @@ impl RunningNode {
             self.tasks.spawn(Driver::new(metadata_log.clone(), host, events).run());
             self.spawn(read_metadata(metadata_log.clone()));
             self.spawn(links::follow_quorum(membership.clone()));
+            self.spawn(rivals::give_way(membership.clone()));
             let driver = metadata_log.events.clone();
             self.spawn_control(health.clone().run(move |count| drop(driver.try_send(Event::Tick(count)))));
             self.spawn(defer_to_longest_log(health.clone()));

@@ -59,7 +59,21 @@ pub(crate) enum Discovered {
     /// A node with an empty directory that knows of no cluster. `seeds` is a checksum of its seed list.
     Empty { node: NodeId, directory: u128, addresses: Member, seeds: u32 },
     /// A member of a cluster, with the replication addresses that others have announced to it.
-    Member { node: NodeId, moved: Vec<String> },
+    Member {
+        node: NodeId,
+        moved: Vec<String>,
+        /// Only for a caller from a rival quorum. Releases before 0.1.4 ignore it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rival: Option<Standing>,
+    },
+}
+
+/// What decides between two quorums that were rebuilt after the same loss.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Standing {
+    pub generation: u32,
+    pub has_several_voters: bool,
+    pub is_serving: bool,
 }
 
 impl Discovered {

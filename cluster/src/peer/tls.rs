@@ -205,7 +205,7 @@ mod tests {
         let listener = TcpListener::bind(([127, 0, 0, 1], 0).into()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let accept = async || {
-            let respond = |_| Ok(Discovered::Member { node, moved: Vec::new() });
+            let respond = |_| Ok(Discovered::Member { node, moved: Vec::new(), rival: None });
             loop {
                 let _ =
                     server.accept(listener.accept().await.unwrap().0, |_| async { Ok(()) }, respond).await;

@@ -40,6 +40,7 @@ mod replicas;
 mod reserve;
 mod restarts;
 mod retention;
+mod rival_quorums;
 mod set_aside;
 mod shards;
 mod slow_store;
