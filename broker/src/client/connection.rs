@@ -22,6 +22,8 @@ use crate::protocol::check_answer;
 
 /// Largest answer, bytes: what Kafka's brokers send at most.
 const ANSWER_BYTES_MAX: u32 = 100 << 20;
+/// The longest throttle time that is honoured, so that no broker can make a request wait for days.
+const THROTTLE_MAX: Duration = Duration::from_secs(600);
 /// What brokers' logs call this client.
 const CLIENT_ID: &str = "thalweg";
 /// The version of ApiVersions that is tried first, and the one that every broker understands.
@@ -55,6 +57,8 @@ pub struct Connection {
     stream: Option<Box<dyn Stream>>,
     versions: Versions,
     timeout: Duration,
+    /// A broker that enforces a quota reads no request before this time (KIP-219).
+    throttled_until: Instant,
     sent: i32,
 }
 
@@ -73,6 +77,7 @@ impl Connection {
             stream: Some(stream),
             versions: Versions::default(),
             timeout: settings.timeout,
+            throttled_until: Instant::now(),
             sent: 0,
         };
         connection.agree().await?;
@@ -143,9 +148,14 @@ impl Connection {
         Ok(())
     }
 
-    fn decode<R: Request>(&self, answer: &mut Bytes, version: i16) -> Result<R::Response, ClientError> {
+    fn decode<R: Request>(&mut self, answer: &mut Bytes, version: i16) -> Result<R::Response, ClientError> {
         // The codec takes memory for as many elements as are claimed.
-        check_answer(R::KEY, version, answer).map_err(|error| self.malformed::<R>(error))?;
+        let throttle_ms =
+            check_answer(R::KEY, version, answer).map_err(|error| self.malformed::<R>(error))?;
+        if throttle_ms > 0 {
+            let pause = Duration::from_millis(throttle_ms.unsigned_abs().into()).min(THROTTLE_MAX);
+            self.throttled_until = self.throttled_until.max(Instant::now() + pause);
+        }
         R::Response::decode(answer, version).map_err(|error| self.malformed::<R>(error))
     }
 
@@ -155,12 +165,16 @@ impl Connection {
     }
 
     /// Runs I/O on the stream within what is left of the timeout, of which the request has `spent` some.
+    /// The timeout does not run while the broker throttles the connection.
     async fn io<R: Request, T>(
         &mut self,
         spent: Duration,
         io: impl Future<Output = io::Result<T>>,
     ) -> Result<T, ClientError> {
-        let done = timeout(self.timeout.saturating_sub(spent), io).await;
+        let now = Instant::now();
+        let spent = spent.min(now.saturating_duration_since(self.throttled_until));
+        let pause = self.throttled_until.saturating_duration_since(now);
+        let done = timeout(self.timeout.saturating_sub(spent).saturating_add(pause), io).await;
         let (address, api) = (|| self.address.clone(), versions::name::<R>);
         let late = |_| ClientError::Late { address: address(), api: api(), after: self.timeout };
         let closed = |source| ClientError::Closed { address: address(), api: api(), source };

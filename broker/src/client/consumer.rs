@@ -217,6 +217,10 @@ impl Consumer {
         let Some((node, sent)) = self.in_flight.pop_front() else { return Ok(()) };
         let response = self.topic.response::<FetchRequest>(node, sent).await?;
         ClientError::check(response.error_code, None, || format!("fetching from {:?}", self.topic.name()))?;
+        if response.throttle_time_ms > 0 {
+            // A consumer over its quota gets no records, although the broker has them.
+            self.idle_since = None;
+        }
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             let partition = data.partition_index;
             let Some(next) = self.ranges.get(&partition).map(|left| left.start) else { continue };

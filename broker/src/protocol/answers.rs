@@ -14,13 +14,12 @@ use super::transaction_shapes;
 const ELEMENTS_MAX: usize = 1 << 22;
 
 /// Proves that an answer consists of what it should: then no count in it is more than was sent. Says what is
-/// wrong otherwise. Bytes behind it do no harm.
-pub(crate) fn check(key: i16, version: i16, body: &[u8]) -> Result<(), String> {
+/// wrong otherwise. Bytes behind it do no harm. Returns its `throttle_time_ms`.
+pub(crate) fn check(key: i16, version: i16, body: &[u8]) -> Result<i32, String> {
     let known = ApiKey::try_from(key).ok().and_then(|key| Some((key, fields(key)?)));
     let (key, fields) = known.ok_or("this client cannot validate responses of this API")?;
     let flexible = key.request_header_version(version) == 2;
-    let walked = bounds::walk(fields, version, flexible, ELEMENTS_MAX, body);
-    walked.map(drop).map_err(|error| error.to_string())
+    bounds::walk(fields, version, flexible, ELEMENTS_MAX, body).map_err(|error| error.to_string())
 }
 
 pub(super) fn fields(key: ApiKey) -> Option<&'static [Field]> {

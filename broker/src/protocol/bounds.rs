@@ -74,17 +74,26 @@ pub(super) fn check(api: &Api, version: i16, body: &[u8]) -> Result<Option<Vec<u
     Ok(walk.normalised)
 }
 
-/// Walks over values of these kinds; returns how many bytes are behind them.
+/// Walks over a response with these fields. Returns its `throttle_time_ms`, or 0 if it has none.
 pub(super) fn walk(
     fields: &[Field],
     version: i16,
     flexible: bool,
     elements_max: usize,
     body: &[u8],
-) -> Result<usize, BodyError> {
-    let mut walk = Walk::new(body, version, flexible, elements_max);
-    walk.fields(fields)?;
-    Ok(walk.left.len())
+) -> Result<i32, BodyError> {
+    const THROTTLE: &str = "throttle_time_ms";
+    let (mut walk, mut throttle_ms) = (Walk::new(body, version, flexible, elements_max), 0);
+    for field in fields.iter().filter(|field| field.tag.is_none() && field.is_in(version)) {
+        match field.name {
+            THROTTLE => throttle_ms = i32::from_be_bytes(walk.take(THROTTLE)?),
+            _ => walk.value(field)?,
+        }
+    }
+    if flexible {
+        walk.tagged(fields)?;
+    }
+    Ok(throttle_ms)
 }
 
 /// The length of a request header's tagged fields.

@@ -210,7 +210,7 @@ fn what_our_client_walks_over_is_what_the_codec_reads() {
             for seed in 0..100 {
                 let mut body = Draw::values(fields, version, flexible, seed, None);
                 let what = format!("{key:?} version {version}, seed {seed}");
-                assert_eq!(answers::check(key as i16, version, &body), Ok(()), "{what}");
+                assert_eq!(answers::check(key as i16, version, &body).map(drop), Ok(()), "{what}");
                 ResponseKind::decode(key, &mut body, version).expect(&what);
                 assert!(body.is_empty(), "{what}: {} B are left", body.len());
             }

@@ -77,6 +77,28 @@ async fn after_a_request_without_an_answer_no_other_takes_it() {
 }
 
 #[tokio::test]
+async fn the_timeout_begins_after_a_throttle_of_at_most_ten_minutes() {
+    /// Throttles the first ListGroups, which follows two ApiVersions, and does not respond to the second.
+    fn throttling<const MS: i32>(key: i16, version: i16, id: i32) -> Option<Vec<u8>> {
+        let mut body = Vec::new();
+        ListGroupsResponse::default().with_throttle_time_ms(MS).encode(&mut body, 2).unwrap();
+        if id < 3 { old(key, version, id) } else { (id == 3).then(|| frame(id, &body)) }
+    }
+    let cases: [(Answer, u64); 3] =
+        [(throttling::<-1>, 60), (throttling::<300_000>, 360), (throttling::<{ i32::MAX }>, 660)];
+    for (answer, seconds) in cases {
+        let mut connection = open(answer).await.unwrap();
+        let start = Instant::now();
+        connection.call(&ListGroupsRequest::default()).await.unwrap();
+        tokio::time::pause();
+        let late = connection.call(&ListGroupsRequest::default()).await.unwrap_err();
+        assert!(matches!(late, ClientError::Late { .. }), "{late}");
+        assert!((seconds..seconds + 60).contains(&start.elapsed().as_secs()), "{:?}", start.elapsed());
+        tokio::time::resume();
+    }
+}
+
+#[tokio::test]
 async fn what_is_no_answer_is_refused() {
     let other: Answer = |_, _, id| Some(frame(id + 1, &[0; 20]));
     let short: Answer = |_, _, id| Some(frame(id, &[0; 3]));
