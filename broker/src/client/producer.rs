@@ -168,6 +168,21 @@ impl Producer {
         self.queues.len() as i32
     }
 
+    /// Looks the topic up again, and takes on the partitions that were added. The producer must be idle.
+    ///
+    /// # Errors
+    /// An error that is not transient, or has lasted too long.
+    #[doc(hidden)]
+    pub async fn refresh(&mut self) -> Result<(), ClientError> {
+        assert!(self.is_idle(), "the lookup may need a connection that has requests in flight");
+        if let Err(error) = self.topic.look_up().await {
+            self.topic.recover(error).await?;
+        }
+        self.topic.note_success();
+        self.queues.resize_with(self.topic.partitions() as usize, Queue::default);
+        Ok(())
+    }
+
     /// Bytes of the records that have not been delivered.
     #[must_use]
     pub fn queued_bytes(&self) -> usize {

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::mpsc::{TryRecvError, sync_channel};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 use kafka_protocol::error::ResponseError;
@@ -38,6 +38,8 @@ const INPUT_BYTES: u64 = 256 << 10;
 const LARGE_RECORD_BYTES: usize = 900_000;
 /// Records without a key move on to the next partition after this much, as in the Java client.
 const STICKY_BYTES: usize = 256 << 10;
+/// How often the command looks for added partitions, while it has input.
+const LOOK_UP_EVERY: Duration = Duration::from_secs(5);
 
 /// Arguments of `thalweg topic produce`.
 #[derive(Debug, clap::Args)]
@@ -206,6 +208,7 @@ struct Producing<'a> {
     last_stored: u64,
     /// The partition for records without a key, and the bytes that it has got.
     sticky: (i32, usize),
+    looked_up_at: Instant,
     progress: Progress,
     source_bytes: u64,
 }
@@ -221,14 +224,13 @@ impl<'a> Producing<'a> {
                 Some(path) => format!("{path}: {}", format.name_of(number)),
                 None => format!("record {number}"),
             }),
-            pending: vec![VecDeque::new(); partitions as usize],
-            stored: (0..partitions)
-                .map(|partition| Stored { partition, records: 0, last_offset: None })
-                .collect(),
+            pending: Vec::new(),
+            stored: Vec::new(),
             refused: None,
             last_stored: 0,
             // Otherwise short runs would all write to the same partition.
             sticky: ((std::process::id() % partitions.unsigned_abs()) as i32, STICKY_BYTES),
+            looked_up_at: Instant::now(),
             progress: Progress::start(args.progress, Unit::Bytes, source.and_then(|source| source.len)),
             source_bytes: 0,
         }
@@ -236,6 +238,7 @@ impl<'a> Producing<'a> {
 
     /// Produces up to the end of the input, or up to its first bad record.
     async fn run(&mut self, batches: Batches) -> anyhow::Result<()> {
+        self.track_partitions();
         let mut read = Ok(());
         while read.is_ok() && self.refused.is_none() {
             let received = match batches.try_recv() {
@@ -262,6 +265,10 @@ impl<'a> Producing<'a> {
 
     /// The outer error is the producer's, and the inner one the input's.
     async fn add(&mut self, batch: &InputBatch) -> anyhow::Result<anyhow::Result<()>> {
+        self.find_added_partitions(batch).await?;
+        if self.refused.is_some() {
+            return Ok(Ok(()));
+        }
         let now_ms = now_ms();
         self.source_bytes += batch.source_bytes;
         for (record, line) in batch.records.iter().zip(&batch.lines) {
@@ -283,6 +290,26 @@ impl<'a> Producing<'a> {
             }
         }
         Ok(Ok(()))
+    }
+
+    async fn find_added_partitions(&mut self, batch: &InputBatch) -> anyhow::Result<()> {
+        let known = i64::from(self.producer.partitions());
+        let names_another =
+            self.args.keep_partitions && batch.lines.iter().any(|line| line.partition >= Some(known));
+        if names_another || self.args.partition.is_none() && self.looked_up_at.elapsed() >= LOOK_UP_EVERY {
+            self.settle_all().await?;
+            self.producer.refresh().await.map_err(|error| self.explain_failure(error))?;
+            self.looked_up_at = Instant::now();
+            self.track_partitions();
+        }
+        Ok(())
+    }
+
+    fn track_partitions(&mut self) {
+        for partition in self.stored.len() as i32..self.producer.partitions() {
+            self.pending.push(VecDeque::new());
+            self.stored.push(Stored { partition, records: 0, last_offset: None });
+        }
     }
 
     fn choose(&mut self, record: &NewRecord<'_>, line: &Line) -> anyhow::Result<i32> {

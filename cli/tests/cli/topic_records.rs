@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::{Value, json};
 
-use crate::home::{Ran, signal, wait_for};
+use crate::home::{Ran, signal, wait_for, wait_until};
 use crate::served::Served;
 
 /// Records that lose something in most formats.
@@ -197,4 +197,44 @@ fn an_import_into_a_topic_leaves_it_readable() {
     broker.restart();
     broker.run("topic produce orders after").quiet();
     assert_eq!(broker.run("topic consume orders").quiet(), "before\nafter\n");
+}
+
+#[test]
+fn a_running_produce_uses_added_partitions() {
+    let broker = Served::new("");
+    broker.run("topic create t").quiet();
+    let start = |flags: &str| {
+        let args = format!("topic produce t --format jsonl{flags} --broker {}", broker.address);
+        let mut producer = broker.home.spawn(&args, Stdio::piped());
+        writeln!(producer.stdin.as_mut().unwrap(), r#"{{"value":"old","partition":0}}"#).unwrap();
+        producer
+    };
+    let (mut named, mut keyed) = (start(" --keep-partitions"), start(""));
+    let has = |partition: i32, text: &str| {
+        broker.run(&format!("topic consume t -p {partition}")).quiet().contains(text)
+    };
+    wait_until("both have started", || has(0, "old\nold\n"));
+    broker.run("topic alter t --partitions 2").quiet();
+    writeln!(named.stdin.as_mut().unwrap(), r#"{{"value":"named","partition":1}}"#).unwrap();
+    wait_until("a key leads to the new partition", || {
+        std::thread::sleep(std::time::Duration::from_millis(500));
+        writeln!(keyed.stdin.as_mut().unwrap(), r#"{{"value":"keyed","key":"abc"}}"#).unwrap();
+        has(1, "keyed")
+    });
+    for producer in [named, keyed] {
+        Ran::from(producer.wait_with_output().unwrap()).quiet();
+    }
+    assert!(has(1, "named"));
+}
+
+#[test]
+fn consume_waits_out_a_pause_that_is_longer_than_its_timeout() {
+    let broker = Served::new("");
+    broker.run("topic create t").quiet();
+    // The quota lets ten seconds' worth pass, so this record causes a pause of four seconds.
+    let large = "x".repeat(14_000);
+    broker.run(&format!("topic produce t {large}")).quiet();
+    broker.run("topic produce t small").quiet();
+    broker.run("quota set --default-user --consumer-byte-rate 1000").quiet();
+    assert_eq!(broker.run("topic consume t --timeout 3s").succeeds(), format!("{large}\nsmall\n"));
 }
