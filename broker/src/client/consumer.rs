@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::batch::{BatchError, BatchHeader, checksum, is_abort_marker};
 use crate::client::connection::pipeline::Sent;
-use crate::client::{ClientError, Isolation, Lookup, TopicClient, is_transient};
+use crate::client::{ClientError, Isolation, Lookup, To, TopicClient, is_transient};
 
 /// The last version that names topics.
 const FETCH_VERSION_MAX: i16 = 12;
@@ -23,6 +23,8 @@ const PARTITION_BYTES: i32 = 2 << 20;
 /// How long a fetch waits for records. With several leaders, an idle one delays the others by that much.
 const WAIT_MS: i32 = 500;
 const WAIT_AMONG_SEVERAL_MS: i32 = 100;
+/// How often a single batch is asked for while a quota leaves the responses empty.
+const THROTTLED_FETCHES_MAX: usize = 3;
 /// How often a consumer of the whole topic looks for new partitions.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(5);
 
@@ -252,6 +254,51 @@ impl Consumer {
         });
         self.assign(partition, to..left.end);
         self.topic.note_success();
+    }
+}
+
+impl TopicClient {
+    /// The batch or marker that has `offset`, committed or not. None if retention or compaction has removed
+    /// it, or if the broker does not hand it out.
+    ///
+    /// # Errors
+    /// [`ClientError`]. There is no retry.
+    #[doc(hidden)]
+    pub async fn batch_at(
+        &mut self,
+        partition: i32,
+        offset: i64,
+    ) -> Result<Option<(BatchHeader, Bytes)>, ClientError> {
+        use ResponseError as E;
+        let wanted = FetchPartition::default().with_partition(partition).with_fetch_offset(offset);
+        let topic = FetchTopic::default().with_topic(self.name.clone());
+        let request = FetchRequest::default()
+            .with_max_wait_ms(WAIT_MS.min(self.cluster.broker_timeout_ms()))
+            .with_min_bytes(1)
+            .with_max_bytes(1)
+            .with_topics(vec![topic.with_partitions(vec![wanted.with_partition_max_bytes(1)])]);
+        for _ in 0..THROTTLED_FETCHES_MAX {
+            let leader = To::Node(self.leader(partition)?);
+            let response =
+                self.cluster.connection(leader).await?.call_up_to(&request, FETCH_VERSION_MAX).await?;
+            let data =
+                response.responses.into_iter().flat_map(|topic| topic.partitions).next().unwrap_or_default();
+            match E::try_from_code(response.error_code).or(E::try_from_code(data.error_code)) {
+                None => {}
+                Some(E::OffsetOutOfRange | E::CorruptMessage | E::TopicAuthorizationFailed) => break,
+                Some(code) => return Err(self.error(partition, code, None)),
+            }
+            let mut batch = data.records.unwrap_or_default();
+            if let Ok(header) = BatchHeader::read(&batch) {
+                batch.truncate(header.len);
+                // Our broker fills a gap with a marker of no producer.
+                let is_filler = header.is_control() && header.producer_id < 0;
+                return Ok((header.base_offset <= offset && !is_filler).then_some((header, batch)));
+            } else if response.throttle_time_ms <= 0 {
+                break;
+            }
+        }
+        Ok(None)
     }
 }
 

@@ -93,6 +93,9 @@ pub struct Delivery {
     pub partition: i32,
     /// How many records.
     pub records: u32,
+    /// The sequence number of the first, if the producer is idempotent.
+    #[doc(hidden)]
+    pub sequence: i32,
     /// The time since their batch was complete, with retries.
     pub latency: Duration,
     /// The offset of the first, if the broker has said it; or why the broker refuses them. An idempotent
@@ -160,6 +163,13 @@ impl Producer {
     /// Its client, which takes other requests only while the producer [is idle](Self::is_idle).
     pub fn topic(&mut self) -> &mut TopicClient {
         &mut self.topic
+    }
+
+    /// Its producer id and epoch, or -1 for both unless it is idempotent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn id(&self) -> (i64, i16) {
+        self.identity.as_ref().map_or((-1, -1), |identity| identity.producer)
     }
 
     /// The number of partitions that it can write to.
@@ -374,9 +384,9 @@ impl Producer {
             }
         };
         self.topic.note_success();
-        let is_stored = result.is_ok();
+        let (is_stored, sequence) = (result.is_ok(), self.queues[partition as usize].sequence);
         let (records, latency) = self.change(partition, |queue, _| queue.remove_oldest(is_stored));
-        self.deliveries.push_back(Delivery { partition, records, latency, result });
+        self.deliveries.push_back(Delivery { partition, records, sequence, latency, result });
         Ok(())
     }
 

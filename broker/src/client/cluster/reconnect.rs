@@ -53,9 +53,7 @@ impl Cluster {
     }
 
     /// The longest wait for a connection, and for each response.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn request_timeout(&self) -> Duration {
+    pub(in crate::client) fn request_timeout(&self) -> Duration {
         self.timeout
     }
 

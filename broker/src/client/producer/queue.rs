@@ -31,7 +31,7 @@ pub(super) struct Queue {
     /// How many of the batches are in flight.
     sent: usize,
     /// The sequence number of the oldest record.
-    sequence: i32,
+    pub(super) sequence: i32,
     /// A broker takes any sequence number from a producer that it does not know, so a batch could overtake
     /// one that was refused. Until one is stored, only one is in flight.
     pub(super) may_pipeline: bool,

@@ -18,9 +18,9 @@ use crate::broker::{BrokerArgs, Connector};
 use crate::errors;
 use crate::interrupt::Interrupt;
 use crate::log::forward::forwarder::{Forwarder, Shared};
+use crate::log::forward::options::Options;
 use crate::log::forward::route::Route;
 use crate::log::forward::source::Source;
-use crate::log::records::Place;
 use crate::open;
 use crate::output::{Out, table};
 use crate::progress::{Progress, ProgressKind, Unit};
@@ -36,15 +36,13 @@ pub(crate) struct ForwardArgs {
     /// name]
     #[arg(value_name = "NAME[=TOPIC[:PARTITION]]", required = true, value_parser = Route::parse)]
     routes: Vec<Route>,
-    /// Where to start if the broker has no position: earliest, latest, an offset, or -N [default: earliest if
-    /// the topic's partition is new]
-    #[arg(long, value_name = "OFFSET", allow_hyphen_values = true, value_parser = Place::parse)]
-    from: Option<Place>,
+    #[command(flatten)]
+    options: Options,
     /// Exit when the records that the log has now are forwarded
     #[arg(long)]
     once: bool,
     /// Only show the positions and the lag
-    #[arg(long, conflicts_with_all = ["from", "once"])]
+    #[arg(long, conflicts_with_all = ["from", "once", "resend"])]
     status: bool,
     /// The consumer group and the transactional id of each destination are PREFIX-TOPIC-PARTITION
     #[arg(long, value_name = "PREFIX", default_value = "thalweg-forward")]
@@ -133,9 +131,14 @@ impl ForwardArgs {
         select(&topic, &[shared.route.partition])?;
         let mut options = ProducerOptions::default();
         options.compression = self.compression.into();
-        let limit =
-            (self.once || self.status).then_some((shared.source.describe()?.flushed.0, connector.timeout()));
-        Ok(Forwarder::new(shared.clone(), Producer::new(topic, options), self.from, limit))
+        let limit = (self.once || self.status).then_some(shared.source.describe()?.flushed.0);
+        Ok(Forwarder::new(
+            shared.clone(),
+            connector.clone(),
+            Producer::new(topic, options),
+            self.options,
+            limit,
+        ))
     }
 }
 

@@ -4,22 +4,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, anyhow};
+use anyhow::{anyhow, ensure};
 use kafka_protocol::error::ResponseError;
-use thalweg_broker::client::{ClientError, Isolation, Lookup, NewRecord, Producer, is_transient};
+use thalweg::RecordView;
+use thalweg_broker::client::{ClientError, NewRecord, Producer, TopicClient, is_transient};
+use thalweg_tuning::shell_word;
 use tokio::time::sleep;
 
+use crate::broker::Connector;
 use crate::errors::{Hint, WithHint};
-use crate::log::forward::position::Position;
+use crate::log::forward::loss::{self, END, Lost, Missing, how_to_resend};
+use crate::log::forward::options::Options;
+use crate::log::forward::outage::Outage;
+use crate::log::forward::pace::Pace;
+use crate::log::forward::position::{Commit, OFFSET_HEADER, Position};
 use crate::log::forward::route::Route;
 use crate::log::forward::source::{Mismatch, Source, Stretch, records};
 use crate::log::records::Place;
 use crate::output::remark;
 
-/// The pause before a retry is a quarter of the outage's age, within these bounds.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
-/// How often an outage is reported.
-const WARN_EVERY: Duration = Duration::from_secs(60);
+/// How often an idle route looks whether the topic still has its records.
+const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// An idle route commits its position this often, because a broker lets old commits expire.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
 /// How often a standby looks at the position.
@@ -29,10 +34,10 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 const TAKE_OVER_AFTER: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 /// It also does if nothing has happened for this long, in case nobody renews the position.
 const TAKE_OVER_IDLE: Duration = Duration::from_secs(3600);
-/// The most that one transaction takes, apart from its last batch.
-const STRETCH_BYTES_MAX: u32 = 4 << 20;
-/// After a transfer that took less, one of twice the size is still far from a timeout.
-const QUICK_TRANSFER: Duration = Duration::from_secs(5);
+/// The producer gets no more than this ahead, so that a transaction can end soon when the link slows down.
+const QUEUED_BYTES_MAX: usize = 1 << 20;
+/// About what a batch spends on a record apart from its key, value and headers.
+const RECORD_OVERHEAD_BYTES: usize = 8;
 
 /// What a forwarder shares with the command.
 pub(super) struct Shared {
@@ -58,57 +63,43 @@ impl Shared {
 
     /// Says how to go on from another offset.
     fn how_to_restart(&self, from: &str) -> String {
-        format!("run `thalweg group delete {}`, and then forward with --from {from}", self.id)
+        format!("run `thalweg group delete {}`, and then forward with --from {from}", shell_word(&self.id))
     }
 }
 
 pub(super) struct Forwarder {
     shared: Arc<Shared>,
+    connector: Connector,
     producer: Producer,
-    /// Where to start if the broker has no position.
-    from: Option<Place>,
-    /// The offset at which to end, and how long an outage may then last.
-    limit: Option<(u64, Duration)>,
-    /// When the present outage began, and how often it has been reported.
-    outage: Option<(Instant, u32)>,
-    /// When TLS or the login first failed in that outage.
-    refused_at: Option<Instant>,
+    options: Options,
+    /// The offset at which to end.
+    limit: Option<u64>,
+    outage: Option<Outage>,
+    /// Whether the position was compared with the topic. Until then, a lag of 0 proves nothing.
+    is_checked: bool,
     is_standby: bool,
     take_over_after: Duration,
-    /// How much the next transaction takes. It has at least one batch.
-    stretch_bytes: u32,
-}
-
-/// A position, and the offset of the topic that is committed with it.
-type Commit = (Position, i64);
-
-/// The size of a stretch after a transfer that took so long, or has failed. On a slow link, a stretch that
-/// kept its size would time out at every attempt.
-fn next_stretch_bytes(bytes: u32, took: Option<Duration>) -> u32 {
-    match took {
-        None => bytes.div_ceil(2),
-        Some(took) if took < QUICK_TRANSFER => (bytes * 2).min(STRETCH_BYTES_MAX),
-        Some(_) => bytes,
-    }
 }
 
 impl Forwarder {
     pub(super) fn new(
         shared: Arc<Shared>,
+        connector: Connector,
         producer: Producer,
-        from: Option<Place>,
-        limit: Option<(u64, Duration)>,
+        options: Options,
+        limit: Option<u64>,
     ) -> Forwarder {
+        let (outage, is_checked, is_standby, take_over_after) = (None, false, false, TAKE_OVER_AFTER.0);
         Forwarder {
             shared,
+            connector,
             producer,
-            from,
+            options,
             limit,
-            outage: None,
-            refused_at: None,
-            is_standby: false,
-            take_over_after: TAKE_OVER_AFTER.0,
-            stretch_bytes: STRETCH_BYTES_MAX,
+            outage,
+            is_checked,
+            is_standby,
+            take_over_after,
         }
     }
 
@@ -130,18 +121,28 @@ impl Forwarder {
 
     /// Reads and checks the position, without disturbing a forwarder.
     pub(super) async fn observe(mut self) -> anyhow::Result<()> {
-        let mut done = self.committed(false).await;
+        let mut done = self.look().await;
         while let Err(error) = done {
             self.handle(error).await.map_err(|error| self.explain(error))?;
             done = match self.producer.topic().reconnect().await {
-                Ok(()) => self.committed(false).await,
+                Ok(()) => self.look().await,
                 Err(error) => Err(error.into()),
             };
         }
         Ok(())
     }
 
-    fn explain(&self, error: anyhow::Error) -> anyhow::Error {
+    async fn look(&mut self) -> anyhow::Result<()> {
+        match self.committed(false).await? {
+            Some(commit) if !self.is_intact(&commit, false).await? => {
+                Err(anyhow!("{Lost}")).hint(how_to_resend(false))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn explain(&self, mut error: anyhow::Error) -> anyhow::Error {
+        let code = error.downcast_ref::<ClientError>().and_then(ClientError::code);
         let hint = match error.downcast_ref() {
             Some(Mismatch::OtherLog(_)) => Some(format!(
                 "give each log its own partition of the topic, or its own --id; to replace the old log, {}",
@@ -154,6 +155,14 @@ impl Forwarder {
                 "find the first offset that the topic lacks, {}",
                 self.shared.how_to_restart("OFFSET")
             )),
+            // The client's error for a topic that was created again.
+            None if code == Some(ResponseError::InvalidTopicException) => {
+                if let (Ok(log_start), Some(next)) = (self.shared.source.start(), self.shared.next()) {
+                    error =
+                        error.context(Missing { offsets: 0..next, is_exact: true, log_start }.to_string());
+                }
+                Some(how_to_resend(true))
+            }
             None => None,
         };
         let error = error.context(format!("cannot forward {}", self.shared.route));
@@ -161,8 +170,8 @@ impl Forwarder {
     }
 
     fn is_done(&self) -> bool {
-        let is_at_limit = self.limit.zip(self.shared.next()).is_some_and(|((end, _), next)| next >= end);
-        is_at_limit || self.shared.is_stopping.load(Ordering::Relaxed)
+        let is_at_limit = self.limit.zip(self.shared.next()).is_some_and(|(end, next)| next >= end);
+        is_at_limit && self.is_checked || self.shared.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Waits before the next attempt, or returns an error that no attempt can overcome.
@@ -175,6 +184,10 @@ impl Forwarder {
             self.is_standby = true;
             return Ok(());
         }
+        // The next epoch aborts what is open, and then decides whether records are lost.
+        if error.is::<Lost>() {
+            return self.back_off(error).await;
+        }
         let Some(cause) = error.downcast_ref::<ClientError>() else { return Err(error) };
         match cause.code() {
             // A transaction that has timed out looks the same, so this is no reason to exit.
@@ -182,7 +195,6 @@ impl Forwarder {
                 let route = &self.shared.route;
                 remark(format_args!("{route}: fenced by another forwarder or a timeout; standing by"));
                 self.is_standby = true;
-                return Ok(());
             }
             // A new epoch ends these.
             Some(
@@ -195,38 +207,34 @@ impl Forwarder {
                 | E::UnknownProducerId
                 | E::UnknownServerError,
             ) => {}
-            // A renewal may be a little late. After that, only an operator can help.
-            _ if cause.is_authentication() => {
-                let timeout = self.producer.topic().cluster().request_timeout();
-                if self.refused_at.get_or_insert_with(Instant::now).elapsed() >= timeout {
-                    return Err(error);
-                }
-            }
-            _ if is_transient(cause) => {}
+            _ if is_transient(cause) || cause.is_authentication() => {}
             _ => {
                 // An open transaction would hold consumers back until its timeout.
                 _ = self.producer.end_transaction(false).await;
                 return Err(error);
             }
         }
-        let (since, warnings) = self.outage.get_or_insert_with(|| (Instant::now(), 0));
-        let age = since.elapsed();
-        if self.limit.is_some_and(|(_, timeout)| age > timeout) {
-            return Err(error);
+        self.back_off(error).await
+    }
+
+    /// Pauses after a failure, unless the failures have lasted too long.
+    async fn back_off(&mut self, error: anyhow::Error) -> anyhow::Result<()> {
+        let (outage, timeout) = (self.outage.get_or_insert_with(Outage::new), self.connector.timeout());
+        let retry_for = if self.limit.is_some() { timeout } else { self.options.retry_for };
+        if let Some(limit) = outage.passed_limit(error.downcast_ref(), retry_for, timeout) {
+            return Err(error.context(format!("still failing after {}", humantime::format_duration(limit))));
         }
-        if age >= BACKOFF.1 + WARN_EVERY * *warnings {
-            *warnings += 1;
+        if outage.take_warning() {
             let (route, end) = (&self.shared.route, self.shared.source.describe()?.flushed.0);
             let lag = self.shared.next().map(|next| format!(", with a lag of {}", end.saturating_sub(next)));
-            remark(format_args!("warning: {route}: {cause}; retrying{}", lag.unwrap_or_default()));
+            remark(format_args!("warning: {route}: {error}; retrying{}", lag.unwrap_or_default()));
         }
-        sleep((age / 4).clamp(BACKOFF.0, BACKOFF.1)).await;
+        sleep(outage.backoff()).await;
         Ok(())
     }
 
     fn end_outage(&mut self) {
-        self.refused_at = None;
-        if self.outage.take().is_some_and(|(_, warnings)| warnings > 0) {
+        if self.outage.take().is_some_and(|outage| outage.warnings > 0) {
             remark(format_args!("{}: the broker responds again", self.shared.route));
         }
     }
@@ -239,6 +247,7 @@ impl Forwarder {
         if self.is_done() {
             return Ok(());
         }
+        self.is_checked = false;
         let is_first = self.shared.next().is_none();
         // A forwarder of the wrong log must not fence the right one.
         if is_first {
@@ -249,8 +258,13 @@ impl Forwarder {
         }
         self.producer.make_transactional(&self.shared.id).await?;
         let mut commit = self.starting_point(true).await?;
+        if !self.is_intact(&commit, true).await? {
+            commit = self.rewind(&commit).await?;
+        }
         // So a topic never has a forwarder's records, even aborted ones, without its position.
+        let start = Instant::now();
         self.commit(&commit).await?;
+        self.is_checked = true;
         if std::mem::take(&mut self.is_standby) || is_first {
             let (route, next, end) =
                 (&self.shared.route, commit.0.next, self.shared.source.describe()?.flushed.0);
@@ -259,23 +273,39 @@ impl Forwarder {
                 end.saturating_sub(next)
             ));
         }
-        let mut committed_at = Instant::now();
+        self.follow(commit, Pace::new(start.elapsed())).await
+    }
+
+    /// Forwards records as they come.
+    async fn follow(&mut self, mut commit: Commit, mut pace: Pace) -> anyhow::Result<()> {
+        let now = Instant::now();
+        let (mut sent_at, mut committed_at, mut checked_at) = (now, now, now);
+        let (mut interval, mut topic_end) = (Duration::ZERO, commit.1);
         while !self.is_done() {
-            let stretch = self.shared.source.read(commit.0.next, self.stretch_bytes).await?;
-            if stretch.next > commit.0.next {
-                let start = Instant::now();
-                let done = self.transfer(&stretch, &mut commit).await;
-                let took = done.is_ok().then(|| start.elapsed());
-                self.stretch_bytes = next_stretch_bytes(self.stretch_bytes, took);
-                done?;
-            } else if committed_at.elapsed() >= RENEW_EVERY {
+            if checked_at.elapsed() >= CHECK_EVERY {
+                self.producer.refresh().await?;
+                let end = self.producer.topic().offset(self.shared.route.partition, END).await?;
+                ensure!(end == topic_end || self.is_intact(&commit, true).await?, Lost);
+                (topic_end, checked_at) = (end, Instant::now());
+            }
+            if committed_at.elapsed() >= RENEW_EVERY {
                 self.commit(&commit).await?;
-            } else {
-                self.end_outage();
+                committed_at = Instant::now();
+            }
+            if let Some(left) = interval.checked_sub(sent_at.elapsed()) {
+                sleep(left.min(WATCH_EVERY)).await;
                 continue;
             }
+            let stretch = self.shared.source.read(commit.0.next, pace.bytes).await?;
+            if stretch.next > commit.0.next {
+                let start = Instant::now();
+                let bytes = self.transfer(&stretch, &mut commit, &pace).await?;
+                let (has_backlog, now) = (commit.0.next < stretch.end, Instant::now());
+                pace.adapt(bytes, now - start, has_backlog);
+                interval = if has_backlog { Duration::ZERO } else { self.options.commit_interval };
+                (sent_at, committed_at, checked_at, topic_end) = (now, now, now, commit.1);
+            }
             self.end_outage();
-            committed_at = Instant::now();
         }
         if self.limit.is_some() {
             // A transaction waits for the markers of the one before, so consumers now see every record.
@@ -286,18 +316,24 @@ impl Forwarder {
 
     /// Returns when it is time to take over, or to end.
     async fn stand_by(&mut self) -> anyhow::Result<()> {
+        // The other forwarder watches the topic.
+        self.is_checked = true;
         let (mut changed_at, mut idle_at) = (Instant::now(), Instant::now());
         while !self.is_done() {
             let before = self.shared.next();
             self.committed(false).await?;
-            self.end_outage();
+            // Only progress ends an outage, because a route's own transactions may keep timing out.
             if self.shared.next() != before {
                 changed_at = Instant::now();
+                self.end_outage();
             }
             if self.shared.next() >= Some(self.shared.source.describe()?.flushed.0) {
                 idle_at = Instant::now();
+                self.end_outage();
             }
-            if changed_at.max(idle_at).elapsed() >= self.take_over_after {
+            if changed_at.max(idle_at).elapsed()
+                >= self.take_over_after.saturating_add(self.options.commit_interval)
+            {
                 self.take_over_after = (self.take_over_after * 2).min(TAKE_OVER_AFTER.1);
                 break;
             } else if changed_at.elapsed() >= TAKE_OVER_IDLE {
@@ -328,13 +364,12 @@ impl Forwarder {
     /// The position in the broker, or the first one of a new route.
     async fn starting_point(&mut self, stable: bool) -> anyhow::Result<Commit> {
         // In this order, because another forwarder commits its position before its first record.
-        let lookup = Lookup::End(Isolation::ReadUncommitted);
-        let topic_end = self.producer.topic().offset(self.shared.route.partition, lookup).await?;
+        let topic_end = self.producer.topic().offset(self.shared.route.partition, END).await?;
         if let Some(commit) = self.committed(stable).await? {
             return Ok(commit);
         }
         let id = &self.shared.id;
-        let place = match (self.shared.next(), self.from) {
+        let place = match (self.shared.next(), self.options.from) {
             (Some(next), _) => {
                 let hint = "give the first offset that the topic lacks with --from";
                 return Err(anyhow!("group {id:?} has lost its position, last seen at {next}")).hint(hint);
@@ -342,8 +377,9 @@ impl Forwarder {
             (None, Some(place)) => place,
             (None, None) if topic_end == 0 => Place::Earliest,
             (None, None) => {
-                let hint = "if none of them came from this log, add `--from earliest`; otherwise the \
-                            position has expired or was deleted: give the first offset that the topic lacks";
+                let hint = "if none of them came from this log, or the topic was created again, add `--from \
+                            earliest`; otherwise the position has expired or was deleted: give the first \
+                            offset that the topic lacks, which follows its last thalweg-offset header";
                 return Err(anyhow!("the topic has had records, but group {id:?} has no position"))
                     .hint(hint);
             }
@@ -351,40 +387,92 @@ impl Forwarder {
         Ok((self.shared.source.position_at(place)?, topic_end))
     }
 
-    /// Writes records in one transaction. If the broker refuses one, those before it are committed.
-    async fn transfer(&mut self, stretch: &Stretch, commit: &mut Commit) -> anyhow::Result<()> {
-        let partition = self.shared.route.partition;
-        let (mut headers, mut last) = (Vec::new(), None);
-        for record in records(&stretch.batches) {
-            let record = record?;
-            headers.clear();
-            headers.extend(record.headers());
-            let new = NewRecord::new(record.timestamp_ms, record.key(), record.value(), &headers);
-            self.producer.append(partition, &new)?;
-            last = Some(record);
+    async fn is_intact(&mut self, commit: &Commit, has_ended: bool) -> Result<bool, ClientError> {
+        loss::is_intact(self.producer.topic(), self.shared.route.partition, commit, has_ended).await
+    }
+
+    /// After a loss, fails with the missing offsets. With `--resend`, returns the position before them.
+    async fn rewind(&mut self, commit: &Commit) -> anyhow::Result<Commit> {
+        let Shared { route, source, .. } = &*self.shared;
+        // The loss may have cut a transaction off from its marker. This aborts the part that is left.
+        self.producer.add_to_transaction(route.partition).await?;
+        self.producer.end_transaction(false).await?;
+        let timeout = self.connector.timeout();
+        let topic = TopicClient::open(self.connector.connect().await?, &route.topic, timeout).await?;
+        let id = self.producer.id().0;
+        let producers = [id, commit.0.batch.map_or(id, |(earlier_id, ..)| earlier_id)];
+        let missing = loss::find_missing(
+            (topic, route.partition),
+            source,
+            commit,
+            producers,
+            self.options.offset_header,
+        )
+        .await
+        .map_err(|error| anyhow!("{Lost}, and the search for them has failed: {error:#}"))
+        .hint("start again; `thalweg txn describe --topic` shows whether a transaction holds readers back")?;
+        if !self.options.resend {
+            return Err(anyhow!("{missing}")).hint(how_to_resend(false));
         }
-        self.producer.add_to_transaction(partition).await?;
-        let (mut stored, mut refusal) = (0, None);
-        while let Some(delivery) = self.producer.deliver().await? {
+        remark(format_args!("warning: {route}: {missing}; sending them again"));
+        let position = source.position_at(Place::Offset(missing.offsets.start.max(missing.log_start)))?;
+        Ok((position, self.producer.topic().offset(route.partition, END).await?))
+    }
+
+    /// Queues a record, and returns about how many bytes it takes.
+    fn append(&mut self, record: &RecordView<'_>) -> Result<usize, ClientError> {
+        let offset = self.options.offset_header.then(|| record.offset.0.to_string());
+        let mut headers = Vec::new();
+        headers.extend(record.headers());
+        headers.extend(offset.as_ref().map(|offset| (OFFSET_HEADER, Some(offset.as_bytes()))));
+        let new = NewRecord::new(record.timestamp_ms, record.key(), record.value(), &headers);
+        self.producer.append(self.shared.route.partition, &new)?;
+        Ok(new.bytes() + RECORD_OVERHEAD_BYTES)
+    }
+
+    /// Writes as many records as `pace` allows in one transaction, and returns their size. If the broker
+    /// refuses one, those before it are committed.
+    async fn transfer(
+        &mut self,
+        stretch: &Stretch,
+        commit: &mut Commit,
+        pace: &Pace,
+    ) -> anyhow::Result<usize> {
+        let (start, before, (id, epoch)) = (Instant::now(), commit.clone(), self.producer.id());
+        self.producer.add_to_transaction(self.shared.route.partition).await?;
+        let (mut unsent, mut bytes) = (records(&stretch.batches), 0);
+        let (mut stored, mut first_offset, mut refusal) = (0, None, None);
+        loop {
+            let age = start.elapsed();
+            while refusal.is_none()
+                && self.producer.queued_bytes() < QUEUED_BYTES_MAX
+                && pace.has_room(bytes, age)
+                && let Some(record) = unsent.next()
+            {
+                bytes += self.append(&record?)?;
+            }
+            let Some(delivery) = self.producer.deliver().await? else { break };
             match delivery.result {
                 Ok(base_offset) => {
                     stored += delivery.records as usize;
-                    // The transaction's marker takes an offset too.
-                    commit.1 = base_offset.map_or(commit.1, |base| base + i64::from(delivery.records) + 1);
+                    first_offset = first_offset.or(base_offset);
+                    if let Some(base) = base_offset {
+                        commit.1 = base + i64::from(delivery.records) + 1;
+                        commit.0.batch = Some((id, epoch, delivery.sequence));
+                    }
                 }
                 Err(error) => refusal = Some(error),
             }
         }
-        commit.0.next = stretch.next;
-        if refusal.is_some() {
-            let mut all = records(&stretch.batches).flatten();
-            last = all.by_ref().take(stored).last();
-            commit.0.next = all.next().context("the broker has refused more records than it got")?.offset.0;
-        }
+        // The new position would replace the evidence of a loss. Another producer also moves the offsets.
+        ensure!(first_offset == Some(before.1) || self.is_intact(&before, true).await?, Lost);
+        let mut all = records(&stretch.batches);
+        let last = all.by_ref().take(stored).last().transpose()?;
         commit.0.last = last.as_ref().map(Into::into).or(commit.0.last);
+        commit.0.next = all.next().transpose()?.map_or(stretch.next, |record| record.offset.0);
         self.commit(commit).await?;
         self.shared.forwarded.fetch_add(stored as u64, Ordering::Relaxed);
-        let Some(error) = refusal else { return Ok(()) };
+        let Some(error) = refusal else { return Ok(bytes) };
         let (offset, skip) = (commit.0.next, self.shared.how_to_restart(&(commit.0.next + 1).to_string()));
         // As text, so that no error code is taken for a reason to retry.
         Err(anyhow!("the broker has refused the record at offset {offset}: {error}"))
@@ -398,20 +486,5 @@ impl Forwarder {
         self.producer.end_transaction(true).await?;
         next.store(position.next, Ordering::Relaxed);
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stretch_shrinks_after_failures_and_grows_after_quick_transfers() {
-        let after = |bytes, took, times| (0..times).fold(bytes, |bytes, _| next_stretch_bytes(bytes, took));
-        assert_eq!(after(STRETCH_BYTES_MAX, None, 1), STRETCH_BYTES_MAX / 2);
-        assert_eq!(after(STRETCH_BYTES_MAX, None, 40), 1);
-        assert_eq!(after(1000, Some(QUICK_TRANSFER), 1), 1000);
-        assert_eq!(after(1000, Some(Duration::ZERO), 1), 2000);
-        assert_eq!(after(1, Some(Duration::ZERO), 40), STRETCH_BYTES_MAX);
     }
 }

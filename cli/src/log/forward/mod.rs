@@ -7,6 +7,10 @@
 
 mod command;
 mod forwarder;
+mod loss;
+mod options;
+mod outage;
+mod pace;
 mod position;
 mod route;
 mod source;

@@ -17,7 +17,18 @@ pub(super) struct Position {
     pub next: u64,
     /// A backup has its log's identity, so only this tells a log that was restored and has grown again.
     pub last: Option<Fingerprint>,
+    /// The producer id, epoch and first sequence number of the topic's batch with the `last` record. Release
+    /// 0.1.3 does not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<(i64, i16, i32)>,
 }
+
+/// A position, and the offset of the topic that is committed with it. If the position has a `last` record,
+/// that offset is two past the record, because the transaction's marker takes an offset too.
+pub(super) type Commit = (Position, i64);
+
+/// The header in which `--offset-header` gives a record's offset in the log, as decimal text.
+pub(super) const OFFSET_HEADER: &[u8] = b"thalweg-offset";
 
 /// Identifies a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -56,7 +67,10 @@ mod tests {
         let batch = partition.read(ReadFrom::Earliest).next().unwrap().unwrap();
         let last = Some(Fingerprint::from(&batch.records().next().unwrap().unwrap()));
         let stored = r#"{"log":"ab","partition":3,"next":1,"last":{"offset":0,"crc32c":3066098918}}"#;
-        let position = Position { log: "ab".into(), partition: 3, next: 1, last };
+        let position = Position { log: "ab".into(), partition: 3, next: 1, last, batch: None };
         assert_eq!(serde_json::to_string(&position).unwrap(), stored);
+        assert_eq!(serde_json::from_str::<Position>(stored).unwrap(), position);
+        let with_batch = serde_json::to_string(&Position { batch: Some((7, 1, 0)), ..position }).unwrap();
+        assert_eq!(with_batch, stored.replace("}}", r#"},"batch":[7,1,0]}"#));
     }
 }

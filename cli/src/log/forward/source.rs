@@ -40,12 +40,14 @@ pub(super) enum Mismatch {
 pub(super) struct Stretch {
     pub batches: Vec<BatchView>,
     pub next: u64,
+    /// The end of the partition when they were read.
+    pub end: u64,
 }
 
 pub(super) struct Source {
     view: LogView,
     partition: Partition,
-    is_compacted: bool,
+    pub is_compacted: bool,
     /// Whether a gap that compaction has left was reported.
     has_warned: AtomicBool,
 }
@@ -63,6 +65,11 @@ impl Source {
         Ok(info)
     }
 
+    /// The first offset that can be read.
+    pub(super) fn start(&self) -> anyhow::Result<u64> {
+        self.describe().map(|info| info.log_start.max(info.local_start).0)
+    }
+
     fn identity(&self) -> String {
         format!("{:032x}", self.view.identity())
     }
@@ -70,7 +77,13 @@ impl Source {
     /// The position of a route that starts at `place`.
     pub(super) fn position_at(&self, place: Place) -> anyhow::Result<Position> {
         let next = place.resolve(&self.describe()?)?.0;
-        Ok(Position { log: self.identity(), partition: self.partition.id().0.into(), next, last: None })
+        Ok(Position {
+            log: self.identity(),
+            partition: self.partition.id().0.into(),
+            next,
+            last: None,
+            batch: None,
+        })
     }
 
     /// Fails unless this partition is the one that `position` was taken of, and still has what follows it.
@@ -99,7 +112,7 @@ impl Source {
     /// The batches from `from` on, of which there may be none after a short wait. The last one may exceed
     /// `bytes_max`.
     pub(super) async fn read(&self, from: u64, bytes_max: u32) -> anyhow::Result<Stretch> {
-        let (mut stretch, mut bytes) = (Stretch { batches: Vec::new(), next: from }, 0);
+        let (mut stretch, mut bytes) = (Stretch { batches: Vec::new(), next: from, end: from }, 0);
         loop {
             let wait = stretch.next == from;
             let options = FetchOptions { bytes_max: bytes_max - bytes, wait, ..FetchOptions::default() };
@@ -124,6 +137,7 @@ impl Source {
             bytes = bytes.saturating_add(u32::try_from(fetched.memory_bytes()).unwrap_or(u32::MAX));
             let is_last = fetched.next >= fetched.end || fetched.next.0 <= stretch.next;
             stretch.next = stretch.next.max(fetched.next.0);
+            stretch.end = fetched.end.0;
             stretch.batches.extend(fetched.batches);
             if is_last || bytes >= bytes_max {
                 return Ok(stretch);
@@ -178,13 +192,13 @@ fn check_start(info: &PartitionInfo, next: u64) -> anyhow::Result<()> {
     }
 }
 
-/// Names the record in an error of its decoding.
+/// Names the record in an error of its decoding. Boxed, so that a task can keep it across an `await`.
 pub(super) fn records(
     batches: &[BatchView],
-) -> impl Iterator<Item = anyhow::Result<thalweg::RecordView<'_>>> {
-    batches.iter().flat_map(|batch| {
+) -> Box<dyn Iterator<Item = anyhow::Result<thalweg::RecordView<'_>>> + Send + '_> {
+    Box::new(batches.iter().flat_map(|batch| {
         batch
             .records()
             .map(|record| record.with_context(|| format!("batch at offset {}", batch.base_offset())))
-    })
+    }))
 }
