@@ -7,6 +7,7 @@
 import contextlib
 import json
 import random
+import shlex
 import signal
 import subprocess
 import threading
@@ -231,6 +232,47 @@ def the_commands_follow_a_leader_whose_node_was_their_only_address(rig):
         until("the forwarder's last record", lambda: values(read(rig, "events")) == logged)
 
 
+def the_forwarder_notices_what_an_unclean_election_has_lost(rig):
+    """One route is idle in a running forwarder, and the other starts after the election."""
+    def append(numbers):
+        for topic in topics:
+            rig.run("log", "append", topic, "--create", LOG, *map(str, numbers))
+        run(rig, "log", "forward", "restarted", "--once", LOG)
+        until("the running forwarder", lambda: len(consume(rig, "idle")) == numbers.stop)
+
+    topics = ["idle", "restarted"]
+    for topic in topics:
+        rig.create(topic, "min.insync.replicas=1", on=[1, 2])
+        rig.run("log", "create", topic, LOG)
+    with processes(rig) as start:
+        running = start("forwarder", "log", "forward", "idle", LOG, "--broker", rig.bootstrap())
+        append(range(10))
+        # The follower gets the start of a transaction, and never its marker.
+        cut_off = producer(rig, transactional_id="thalweg-forward-restarted-0")
+        cut_off.init_transactions(TIMEOUT_SECONDS)
+        cut_off.begin_transaction()
+        cut_off.produce("restarted", "10")
+        assert cut_off.flush(TIMEOUT_SECONDS) == 0
+        rig.stop(2)
+        rig.await_fencing()
+        append(range(10, 60))
+        append(range(60, 110))
+        rig.stop(1)
+        rig.start(2)
+        rig.await_fencing()
+        rig.ask("cluster", "elect", "--unclean")
+        assert running.wait(TIMEOUT_SECONDS) == 1
+    others = ["other"] * 200
+    run(rig, "topic", "produce", "restarted", *others)
+    done = rig.attempt("log", "forward", "restarted", "--once", LOG, "--broker", rig.bootstrap())
+    assert done.returncode == 1, done
+    said = [(rig.folder / "forwarder.log").read_text(), done.stderr]
+    for topic, text, between in zip(topics, said, [[], others], strict=True):
+        assert "has lost the offsets 10..110 of the log" in text, text
+        rig.run(*shlex.split(text.split("`")[-2])[1:])
+        assert values(read(rig, topic)) == [*map(str, range(10)), *between, *map(str, range(10, 110))]
+
+
 def an_offline_partition_does_not_stop_the_others(rig):
     rig.create_with_flags("split", "--partitions=2", "--replication-factor=1")
     for partition in "01":
@@ -266,6 +308,7 @@ def main():
                aborted_and_open_transactions_are_hidden_by_the_broker_and_on_its_disk],
               Operated.single, "single"),
         Suite([the_commands_follow_a_leader_whose_node_was_their_only_address], Operated.form, "cluster"),
+        Suite([the_forwarder_notices_what_an_unclean_election_has_lost], Operated.form, "cluster"),
         Suite([an_offline_partition_does_not_stop_the_others], Operated.form, "cluster"),
     ]
     with workspace() as folder:

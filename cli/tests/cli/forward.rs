@@ -1,11 +1,14 @@
-//! `thalweg log forward`. Its kills are in `tests/clients/commands.py`.
+//! `thalweg log forward`. Its kills and an unclean election are in `tests/clients/commands.py`.
+
+mod link;
+mod loss;
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
 
-use crate::home::{Home, Ran, signal, wait_until};
+use crate::home::{Home, Ran, signal, wait_for, wait_until};
 use crate::served::Served;
 use crate::topic_records::{contents, numbers};
 
@@ -32,7 +35,11 @@ impl Rig {
     }
 
     fn follow(&self) -> Child {
-        self.log.spawn(&format!("log forward events --broker {}", self.broker.address), Stdio::null())
+        self.follow_at(&self.broker.address, "events")
+    }
+
+    fn follow_at(&self, address: &str, args: &str) -> Child {
+        self.log.spawn(&format!("log forward --broker {address} {args}"), Stdio::null())
     }
 
     fn topic(&self) -> String {
@@ -49,6 +56,27 @@ impl Rig {
         let delete = || self.broker.run("group delete thalweg-forward-events-0 --yes").code == Some(0);
         wait_until("the group is deleted", delete);
     }
+}
+
+fn ended(mut forwarder: Child) -> Ran {
+    wait_for(&mut forwarder);
+    Ran::from(forwarder.wait_with_output().unwrap())
+}
+
+fn stopped(forwarder: Child) -> Ran {
+    signal(&forwarder, "TERM");
+    ended(forwarder)
+}
+
+#[test]
+fn the_offset_header_says_where_to_go_on_without_a_position() {
+    let rig = Rig::new("");
+    rig.log.run("log append events -H a=1 3").quiet();
+    rig.forward("events --once --offset-header").succeeds();
+    rig.forget_position();
+    let last = rig.broker.run("topic consume events --last 1 --json").json().remove(0);
+    let want = json!([{"name": "a", "value": "1"}, {"name": "thalweg-offset", "value": "3"}]);
+    assert_eq!(last["headers"], want);
 }
 
 #[test]

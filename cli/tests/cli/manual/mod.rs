@@ -58,11 +58,15 @@ fn run_examples(name: &str) {
         let mut lines = example.lines();
         let command = lines.next().expect("a command follows the prompt");
         let want: Vec<_> = lines.collect();
-        let output = shell.run(command);
-        let got: Vec<_> = output.lines().collect();
+        let [stdout, stderr] = shell.outputs(command);
         // `...` must not hide a failure.
         let fails = |lines: &[&str]| lines.iter().any(|line| line.starts_with("error:"));
-        assert!(matches(&want, &got) && fails(&want) == fails(&got), "{name}: $ {command}\n{output}");
+        let is_shown = |output: String| {
+            let got: Vec<_> = output.lines().collect();
+            matches(&want, &got) && fails(&want) == fails(&got)
+        };
+        let in_either_order = [format!("{stdout}{stderr}"), format!("{stderr}{stdout}")];
+        assert!(in_either_order.into_iter().any(is_shown), "{name}: $ {command}\n{stdout}{stderr}");
     }
 }
 

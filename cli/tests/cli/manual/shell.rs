@@ -46,6 +46,11 @@ impl Shell {
 
     /// Runs one command line, and returns its stdout followed by its stderr.
     pub(crate) fn run(&mut self, line: &str) -> String {
+        self.outputs(line).concat()
+    }
+
+    /// Runs one command line, and returns its stdout and its stderr.
+    pub(crate) fn outputs(&mut self, line: &str) -> [String; 2] {
         if self.ports.is_empty() {
             self.move_nodes_to_free_ports();
         }
@@ -59,12 +64,14 @@ impl Shell {
             self.exports = format!("{}{line}\n", self.exports);
         } else {
             let output = self.command(&line).output().expect("sh is installed");
-            let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-            let text = text.strip_prefix(JOURNAL_PREAMBLE).unwrap_or(&text);
-            assert!(output.status.success() || !text.is_empty(), "$ {line}\n{}", output.status);
-            return text.to_owned();
+            let texts = [output.stdout, output.stderr].map(|bytes| {
+                let text = String::from_utf8_lossy(&bytes);
+                text.strip_prefix(JOURNAL_PREAMBLE).unwrap_or(&text).to_owned()
+            });
+            assert!(output.status.success() || !texts.concat().is_empty(), "$ {line}\n{}", output.status);
+            return texts;
         }
-        String::new()
+        Default::default()
     }
 
     fn brokers(&self) -> impl Iterator<Item = &Job> {
