@@ -23,7 +23,7 @@ use crate::log::forward::source::{Mismatch, Source, Stretch, records};
 use crate::log::records::Place;
 use crate::output::remark;
 
-/// How often an idle route looks whether the topic still has its records.
+/// How often an idle route checks that the topic still has its records.
 const CHECK_EVERY: Duration = Duration::from_secs(5);
 /// An idle route commits its position this often, because a broker lets old commits expire.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
@@ -34,9 +34,9 @@ const WATCH_EVERY: Duration = Duration::from_millis(250);
 const TAKE_OVER_AFTER: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 /// It also does if nothing has happened for this long, in case nobody renews the position.
 const TAKE_OVER_IDLE: Duration = Duration::from_secs(3600);
-/// The producer gets no more than this ahead, so that a transaction can end soon when the link slows down.
+/// The bound on the producer's queue, so that a transaction can end soon when the link slows down.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
-/// About what a batch spends on a record apart from its key, value and headers.
+/// The approximate size of a record in a batch, without its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 8;
 
 /// What a forwarder shares with the command.
@@ -133,12 +133,15 @@ impl Forwarder {
     }
 
     async fn look(&mut self) -> anyhow::Result<()> {
-        match self.committed(false).await? {
-            Some(commit) if !self.is_intact(&commit, false).await? => {
-                Err(anyhow!("{Lost}")).hint(how_to_resend(false))
-            }
-            _ => Ok(()),
-        }
+        // This command line lacks the forwarder's other flags, such as --offset-header.
+        let hint = "to send them again, run the forwarder's command with `--once --resend`";
+        if self.shows_no_loss().await? { Ok(()) } else { Err(anyhow!("{Lost}")).hint(hint) }
+    }
+
+    /// Compares the position with the topic, without fencing another forwarder.
+    async fn shows_no_loss(&mut self) -> anyhow::Result<bool> {
+        let Some(commit) = self.committed(false).await? else { return Ok(true) };
+        Ok(self.is_intact(&commit, false).await?)
     }
 
     fn explain(&self, mut error: anyhow::Error) -> anyhow::Error {
@@ -262,7 +265,6 @@ impl Forwarder {
             commit = self.rewind(&commit).await?;
         }
         // So a topic never has a forwarder's records, even aborted ones, without its position.
-        let start = Instant::now();
         self.commit(&commit).await?;
         self.is_checked = true;
         if std::mem::take(&mut self.is_standby) || is_first {
@@ -273,12 +275,12 @@ impl Forwarder {
                 end.saturating_sub(next)
             ));
         }
-        self.follow(commit, Pace::new(start.elapsed())).await
+        self.follow(commit).await
     }
 
     /// Forwards records as they come.
-    async fn follow(&mut self, mut commit: Commit, mut pace: Pace) -> anyhow::Result<()> {
-        let now = Instant::now();
+    async fn follow(&mut self, mut commit: Commit) -> anyhow::Result<()> {
+        let (mut pace, now) = (Pace::new(), Instant::now());
         let (mut sent_at, mut committed_at, mut checked_at) = (now, now, now);
         let (mut interval, mut topic_end) = (Duration::ZERO, commit.1);
         while !self.is_done() {
@@ -316,10 +318,10 @@ impl Forwarder {
 
     /// Returns when it is time to take over, or to end.
     async fn stand_by(&mut self) -> anyhow::Result<()> {
-        // The other forwarder watches the topic.
-        self.is_checked = true;
+        // The other forwarder may have stopped at a loss, which a lag of 0 would hide.
+        self.is_checked = self.shows_no_loss().await?;
         let (mut changed_at, mut idle_at) = (Instant::now(), Instant::now());
-        while !self.is_done() {
+        while self.is_checked && !self.is_done() {
             let before = self.shared.next();
             self.committed(false).await?;
             // Only progress ends an outage, because a route's own transactions may keep timing out.
@@ -464,7 +466,7 @@ impl Forwarder {
                 Err(error) => refusal = Some(error),
             }
         }
-        // The new position would replace the evidence of a loss. Another producer also moves the offsets.
+        // An unexpected offset means a loss or another producer. After the commit, nothing would tell which.
         ensure!(first_offset == Some(before.1) || self.is_intact(&before, true).await?, Lost);
         let mut all = records(&stretch.batches);
         let last = all.by_ref().take(stored).last().transpose()?;

@@ -25,8 +25,8 @@ const SEARCH_BYTES: u32 = 1 << 20;
 #[error("the topic has lost records that were forwarded")]
 pub(super) struct Lost;
 
-/// Whether nothing shows that the topic has lost the records of `commit`. A marker follows its commit after a
-/// delay, so a missing one counts only if the transaction `has_ended`.
+/// Returns false if the topic has lost records of `commit`, and true in doubt. The broker writes a marker
+/// some time after the commit, so a missing marker counts as a loss only if the transaction `has_ended`.
 pub(super) async fn is_intact(
     topic: &mut TopicClient,
     partition: i32,
@@ -53,7 +53,7 @@ pub(super) async fn is_intact(
 /// Offsets of the log that the topic has lost.
 pub(super) struct Missing {
     pub offsets: Range<u64>,
-    /// Otherwise the topic may have the first of them, or they were never forwarded.
+    /// If false, the range may also have offsets that the topic still has, or that were never forwarded.
     pub is_exact: bool,
     pub log_start: u64,
 }
@@ -69,8 +69,8 @@ impl fmt::Display for Missing {
     }
 }
 
-/// Finds the last record that the topic has of `producers`, and then that record in the log. In doubt it
-/// names too many offsets, never too few.
+/// Finds the topic's last record from `producers`, and then its original in the log. Without the original, it
+/// estimates the range from the number of offsets that the topic has lost.
 pub(super) async fn find_missing(
     (mut topic, partition): (TopicClient, i32),
     source: &Source,
@@ -153,12 +153,12 @@ async fn find(
     Ok(None)
 }
 
-/// Gives the command line of this process, changed to send lost records again. A topic that `is_new` has lost
-/// the position too.
+/// A hint with this process's command line, changed to send the lost records again. If the topic `is_new`,
+/// the position is lost too, so the command needs `--from`.
 pub(super) fn how_to_resend(is_new: bool) -> String {
     let mut words = Vec::from_iter(std::env::args_os().skip(1).map(shell_word));
     let after_flags = words.split_off(words.iter().position(|word| word == "--").unwrap_or(words.len()));
-    words.retain(|word| !["--once", "--resend", "--status"].contains(&word.as_str()));
+    words.retain(|word| !["--once", "--resend"].contains(&word.as_str()));
     if is_new {
         if let Some(at) = words.iter().position(|word| word == "--from") {
             words.drain(at..words.len().min(at + 2));

@@ -83,6 +83,24 @@ fn lost_records_are_named_and_the_printed_command_sends_them_again() {
     }
 }
 
+/// A service manager keeps restarting the forwarder that has stopped, and each start fences the other.
+#[test]
+fn a_resend_that_is_fenced_does_not_take_a_lag_of_0_for_success() {
+    let (rig, is_fenced) = (Rig::new(""), AtomicBool::new(false));
+    rig.set_commit(rig.lose_two_runs(""));
+    let address = proxy(&rig, move |key, request| {
+        if key == ApiKey::AddPartitionsToTxn && !is_fenced.swap(true, Ordering::Relaxed) {
+            // The producer id and the epoch follow the transactional id.
+            let id_end = request.windows(8).position(|bytes| bytes == b"events-0").unwrap() + 8;
+            request[id_end + 9] ^= 1;
+        }
+        true
+    });
+    let ran = ended(rig.follow_at(&address, "events --once --resend"));
+    assert!(ran.succeeds().contains("LAG") && ran.stderr.contains("standing by"), "{ran:?}");
+    assert_eq!(rig.topic(), numbers(0..9));
+}
+
 #[test]
 fn another_transaction_in_the_place_of_the_lost_one_does_not_hide_the_loss() {
     let rig = Rig::new("");
