@@ -65,6 +65,11 @@ impl Source {
         Ok(info)
     }
 
+    /// The end as far as the view has followed the log. Unlike `describe`, this reads nothing from the disk.
+    async fn known_end(&self) -> anyhow::Result<u64> {
+        Ok(self.partition.describe().await.map_or_else(|| self.describe(), Ok)?.flushed.0)
+    }
+
     /// The first offset that can be read.
     pub(super) fn start(&self) -> anyhow::Result<u64> {
         self.describe().map(|info| info.log_start.max(info.local_start).0)
@@ -122,7 +127,7 @@ impl Source {
             let fetched = loop {
                 match tokio::time::timeout(WAIT, &mut fetching).await {
                     Ok(fetched) => break fetched,
-                    Err(_) if self.describe()?.flushed.0 <= stretch.next => return Ok(stretch),
+                    Err(_) if self.known_end().await? <= stretch.next => return Ok(stretch),
                     Err(_) => {}
                 }
             };
