@@ -1,4 +1,4 @@
-//! Small reads of a partition: one record, and the last few records.
+//! Small reads of a partition: its state, one record, and the last few records.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -9,6 +9,7 @@ use crate::api::fetching::{FetchKind, FetchOptions, send};
 use crate::api::partition::Partition;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
+use crate::mailbox::query::PartitionInfo;
 use crate::mailbox::slot::block_on;
 use crate::record::{BatchView, Record, RecordView};
 
@@ -58,6 +59,22 @@ impl Partition {
     /// Adds this partition's name to an error: `.map_err(|error| orders.named(error))`.
     pub fn named<E: std::error::Error>(&self, error: E) -> PartitionError<E> {
         PartitionError { partition: self.name.clone(), source: error }
+    }
+
+    /// The partition's offsets, size and settings. Unlike [`describe`](Self::describe), it says why it fails.
+    ///
+    /// # Errors
+    /// [`FetchError::NoSuchPartition`] if it was deleted, and [`FetchError::Ended`] if its shard has ended.
+    pub fn info(&self) -> Lookup<PartitionInfo> {
+        let this = self.clone();
+        Lookup::new(self.clone(), async move {
+            if let Some(info) = this.describe().await {
+                return Ok(info);
+            }
+            // A query's response has no cause, but a fetch fails for the same one.
+            this.latest().await?;
+            Err(FetchError::NoSuchPartition(this.id))
+        })
     }
 
     /// The durable record at `offset`. None if it was trimmed, compacted away or not written yet. An opaque

@@ -234,7 +234,9 @@ impl Partition {
         Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Strict)
     }
 
-    /// Advances the log start offset, which permanently removes the records below it.
+    /// Advances the log start offset, which permanently removes the records below it. The ticket resolves
+    /// once that is durable, to the partition's id. An offset at or below the log start changes nothing, and
+    /// [`info`](Self::info) tells where the log starts.
     ///
     /// # Errors
     /// [`ControlError::BeyondEnd`] if it is beyond the flushed end; [`ControlError::HistoryUnknown`] for a
@@ -243,12 +245,11 @@ impl Partition {
         self.link.control(Control::Trim { partition: self.id, log_start })
     }
 
-    /// Lets a partition that was never written to begin at `offset`: its older records are in remote storage.
+    /// Lets a partition that was never written to begin at `offset`, because a snapshot or remote storage has
+    /// what came before. On any other partition, it **acts as [`trim`](Self::trim)**.
     ///
     /// # Errors
-    /// [`ControlError::BeyondEnd`] if anything was appended to it; [`ControlError::BeginsTooLate`] above
-    /// [`Offset::BEGIN_MAX`].
-    #[doc(hidden)]
+    /// As `trim`; [`ControlError::BeginsTooLate`] above [`Offset::BEGIN_MAX`].
     pub fn begin_at(&self, offset: Offset) -> Ticket<Result<PartitionId, ControlError>> {
         if offset > Offset::BEGIN_MAX {
             let (partition, wanted, limit) = (self.id, offset, Offset::BEGIN_MAX);
@@ -296,6 +297,7 @@ impl Partition {
     }
 
     /// A snapshot of the partition's state; none if it was deleted or the engine is closed.
+    /// [`info`](Self::info) returns an error that says which.
     pub fn describe(&self) -> Ticket<Option<PartitionInfo>> {
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::Describe(self.id, slot))
     }
