@@ -1,5 +1,4 @@
-//! Embedding, second way: the shard in the program's own loop. No second thread, no hand-over;
-//! the fastest way to a durable record.
+//! Embedding, second way: the shard in the program's own loop. It needs no second thread.
 //!
 //! `cargo run --release -p thalweg --example turn [DIR]`
 

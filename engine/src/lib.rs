@@ -32,18 +32,20 @@
 //! | To | Call |
 //! |---|---|
 //! | append, and get a ticket to await or wait for | [`Partition::append`] |
-//! | append and wait, with the lowest latency | [`Partition::append_blocking`] |
+//! | append from a thread that waits anyway | [`Partition::append_blocking`] |
 //! | append with an expected offset, a deadline or an early acknowledgement | [`Partition::prepare`] |
 //! | append to several partitions | [`Log::append_many`], or [`Log::append_atomic`] for all or nothing |
 //! | read in order, and follow | [`Partition::read`] |
 //! | read one record, or the last few | [`Partition::get`], [`Partition::last`] |
 //! | serve a client that tracks its own offset | [`Partition::fetch`] |
+//! | drop what a snapshot covers, and replay the rest | [`Partition::trim`], [`Reader::strict`] |
+//! | learn a partition's offsets and size | [`Partition::info`] |
 //!
 //! # Three ways to embed
 //! | | Who runs the shard | For |
 //! |---|---|---|
 //! | [`Engine`] | a pinned thread per shard | any program, any async runtime or none |
-//! | [`OwnedShard`] | your loop calls [`turn`](OwnedShard::turn) | the last microsecond: no hand-over |
+//! | [`OwnedShard`] | your loop calls [`turn`](OwnedShard::turn) | programs with an event loop of their own |
 //! | [`OwnedShard::open_within`] | a glommio or tokio-uring runtime | programs that live in one |
 //!
 //! Other processes read a running log through a [`LogView`], or one partition with a [`SharedReader`].

@@ -7,6 +7,7 @@ mod clock;
 mod faulty;
 mod leases;
 mod modes;
+mod outbox;
 #[cfg(any(feature = "etcd", feature = "remote"))]
 mod port;
 #[cfg(any(feature = "etcd", feature = "remote"))]

@@ -8,6 +8,7 @@ mod footprint;
 mod lifetimes;
 mod preparing;
 mod processes;
+mod programs;
 mod restarts;
 mod shared;
 mod views;
@@ -117,6 +118,21 @@ fn a_small_log_is_small_and_threads_that_create_one_name_get_one_partition() {
     let files = std::fs::read_dir(directory.path().join("shard-0")).unwrap();
     assert!(files.map(|file| file.unwrap().metadata().unwrap().len()).sum::<u64>() < 4 << 20);
     assert!(format!("{engine:?}").starts_with("Engine { log: Log { shards: 1"));
+}
+
+#[test]
+fn info_tells_a_deleted_partition_from_a_closed_log() {
+    let directory = Directory::new();
+    let engine = Engine::open(Config::small(directory.path())).unwrap();
+    let [kept, deleted] = ["kept", "deleted"].map(|name| engine.create(name, Default::default()).unwrap());
+    kept.begin_at(Offset(7)).wait().unwrap();
+    kept.append_blocking("a").unwrap();
+    let info = kept.info().wait().unwrap();
+    assert_eq!((info.log_start, info.log_end), (Offset(7), Offset(8)));
+    engine.delete("deleted").unwrap();
+    assert_eq!(deleted.info().wait().unwrap_err().source, FetchError::NoSuchPartition(deleted.id()));
+    engine.close().unwrap();
+    assert_eq!(kept.info().wait().unwrap_err().source, FetchError::Ended(AppendError::Closed));
 }
 
 #[test]

@@ -44,7 +44,8 @@ impl Subscription {
     }
 
     /// Records that everything before `next` is processed, and returns the position. That never moves back:
-    /// a late or repeated checkpoint changes nothing.
+    /// a late or repeated checkpoint changes nothing. Each call waits for a sync, so a consumer that must
+    /// keep up makes one after many records or some time.
     pub fn checkpoint(&self, next: Offset) -> Operation<Offset> {
         let moving = self.apply(Move::Forward(next));
         Operation::new(async move { Ok(moving.await?.unwrap_or(next)) })

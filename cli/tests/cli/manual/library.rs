@@ -67,9 +67,12 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     use thalweg_remote::subscriptions::{Cursors, DurableLog, LocalLog};
 
     let log = LocalLog::new(orders.clone(), Cursors::in_log(&engine)?);
-    for batch in log.create_reader("billing").wait()?.to_end() {
+    let mut batches = log.create_reader("billing").wait()?.to_end().enumerate().peekable();
+    while let Some((count, batch)) = batches.next() {
         let batch = batch?; // process its records, and then:
-        log.checkpoint("billing", batch.end_offset()).wait()?;
+        if count % 1000 == 999 || batches.peek().is_none() {
+            log.checkpoint("billing", batch.end_offset()).wait()?;
+        }
     }
     assert_eq!(log.subscription("billing").lag().wait()?, 0);
 
