@@ -69,6 +69,8 @@ class Blocking(Case):
             (thalweg.StorageError, "none", lambda: thalweg.open(self.folder / "none", read_only=True)),
             (thalweg.LockedError, str(os.getpid()), self.open),
             (TypeError, "int", lambda: events.append(3)),
+            (TypeError, "a list is not a record: to append several", lambda: events.append([b"a", b"b"])),
+            (TypeError, "not dict: encode it first", lambda: events.append({"a": 1})),
             (TimeoutError, "no record", lambda: events.tail().next(0.01)),
         ]:
             self.assertRaisesRegex(kind, words, call)

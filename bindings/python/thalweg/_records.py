@@ -32,8 +32,14 @@ Appendable = Data | NewRecord | Record
 def _bytes(data: Data) -> bytes:
     if isinstance(data, bytes):
         return data
-    # `bytes(3)` would be three zeros, and not an error.
-    return data.encode() if isinstance(data, str) else memoryview(data).tobytes()
+    if isinstance(data, str):
+        return data.encode()
+    try:
+        # `bytes(3)` would be three zeros, and not an error.
+        return memoryview(data).tobytes()
+    except TypeError:
+        kind = type(data).__name__
+        raise TypeError(f"a record holds bytes or str, not {kind}: encode it first") from None
 
 
 def _optional(data: Data | None) -> bytes | None:
@@ -42,7 +48,13 @@ def _optional(data: Data | None) -> bytes | None:
 
 def to_fields(record: Appendable) -> Fields:
     if not isinstance(record, (NewRecord, Record)):
-        return _bytes(record), None, [], None
+        try:
+            return _bytes(record), None, [], None
+        except TypeError:
+            if isinstance(record, Mapping) or not isinstance(record, Iterable):
+                raise
+            kind = type(record).__name__
+            raise TypeError(f"a {kind} is not a record: to append several, write append(*records)") from None
     pairs = record.headers.items() if isinstance(record.headers, Mapping) else record.headers
     headers = [(_bytes(name), _optional(value)) for name, value in pairs]
     return _optional(record.value), _optional(record.key), headers, record.timestamp_ms
