@@ -76,6 +76,7 @@ ENGINE_MAY = {  # file: what it may use, and why
         "std::thread::ThreadId std::thread::current", "a caller waits"),
     "engine/src/api/shared/running.rs": ("std::thread::Builder::new std::thread::JoinHandle", "it reads files"),
     "engine/src/api/shared/reader.rs": ("std::thread::sleep", "the writer wakes nobody"),
+    "engine/src/api/shared/named.rs": ("std::thread::sleep", "the writer wakes nobody"),
     "engine/src/api/shared/attachment.rs": ("std::thread::sleep", "it waits for a ring to start"),
     "engine/src/api/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
     "engine/src/api/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),

@@ -49,6 +49,7 @@
 //! | [`OwnedShard::open_within`] | a glommio or tokio-uring runtime | programs that live in one |
 //!
 //! Other processes read a running log through a [`LogView`], or one partition with a [`SharedReader`].
+//! A [`NamedReader`] also stores its position, and resumes there.
 //!
 //! # What is promised
 //! - A ticket that resolves without error under [`Ack::Flushed`] (the default) names an offset at
@@ -123,7 +124,7 @@ pub use api::partition::{AppendOptions, AppendResult, Partition, TryAppendError}
 pub use api::prepared::PreparedAppend;
 pub use api::reader::{Reader, Records, Streaming};
 pub use api::replica::{OpeningReplica, Replica};
-pub use api::shared::{AttachError, LogView, SharedReader};
+pub use api::shared::{AttachError, LogView, NamedReader, PositionError, SharedReader};
 pub use api::ticket::Ticket;
 pub use api::write::ReplicaWrite;
 pub use backup::{BackupError, BackupProgress, RestoreError, restore, restore_with_progress};

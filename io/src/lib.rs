@@ -49,6 +49,8 @@ cfg_if::cfg_if! {
         pub mod isolation;
         mod lazy_map;
         pub mod lock;
+        #[doc(hidden)]
+        pub mod locked_file;
         pub mod memory;
         #[doc(hidden)]
         pub mod mounts;

@@ -33,7 +33,7 @@ typedef enum {
   THALWEG_STATUS_INVALID = -1,
   // There is no such partition, or no process shares the log.
   THALWEG_STATUS_NOT_FOUND = -2,
-  // Another process has the data directory open.
+  // Another process has the data directory open, or another reader has that name.
   THALWEG_STATUS_LOCKED = -3,
   // The disk or a queue is full. Nothing was stored, and a retry may succeed.
   THALWEG_STATUS_FULL = -4,
@@ -45,7 +45,7 @@ typedef enum {
   THALWEG_STATUS_STORAGE = -7,
   // A bug in Thalweg. Free the handle.
   THALWEG_STATUS_INTERNAL = -8,
-  // The partition does not end at the expected offset. Nothing was stored.
+  // The partition does not end at the expected offset, or a position is not its own. Nothing was stored.
   THALWEG_STATUS_CONFLICT = -9,
   // The append would miss its deadline. Nothing was stored.
   THALWEG_STATUS_TOO_SLOW = -10,
@@ -380,6 +380,43 @@ ThalwegStatus thalweg_reader_open(const char *directory,
 // # Safety
 // `directory` and `name` are C strings.
 ThalwegStatus thalweg_attach(const char *directory, const char *name, int64_t from, ThalwegReader **reader);
+
+// As `thalweg_reader_open`, at the position that the directory `positions` has for `name`. A new name starts
+// at `from`. One reader at a time has a name; another gets `THALWEG_STATUS_LOCKED`.
+//
+// It returns `THALWEG_STATUS_CONFLICT` if the log or the partition was replaced or restored, and
+// `THALWEG_STATUS_OUT_OF_RANGE` if records after the position were trimmed. See `thalweg_reader_reset`.
+//
+// # Safety
+// `directory`, `partition`, `positions` and `name` are C strings.
+ThalwegStatus thalweg_reader_open_named(const char *directory,
+                                        const char *partition,
+                                        const char *positions,
+                                        const char *name,
+                                        int64_t from,
+                                        ThalwegReader **reader);
+
+// As `thalweg_reader_open_named`, but it durably replaces any stored position with `from`.
+//
+// # Safety
+// `directory`, `partition`, `positions` and `name` are C strings.
+ThalwegStatus thalweg_reader_reset(const char *directory,
+                                   const char *partition,
+                                   const char *positions,
+                                   const char *name,
+                                   int64_t from,
+                                   ThalwegReader **reader);
+
+// Records that a named reader has processed everything before `offset`. It is cheap enough to follow each
+// record. The position survives `kill -9` at once, and a power cut after the next sync. The reader syncs
+// every 100 ms while it is read from, and when it is freed.
+ThalwegStatus thalweg_reader_store(ThalwegReader *reader, uint64_t offset);
+
+// Waits until a named reader's stored position survives a power cut.
+ThalwegStatus thalweg_reader_sync(ThalwegReader *reader);
+
+// Gets a named reader's stored position.
+ThalwegStatus thalweg_reader_stored(ThalwegReader *reader, uint64_t *offset);
 
 // Gets the next record, whose pointers are valid until the reader's next call. It returns
 // `THALWEG_STATUS_AGAIN` after `timeout_ms`, unless that is negative, and `THALWEG_STATUS_END` at the end.

@@ -2,11 +2,12 @@
 
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
+use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use thalweg::{Offset, ReadFrom, Record, SharedReader};
+use thalweg::{NamedReader, Offset, ReadFrom, Record, SharedReader};
 
 use crate::log::ThalwegPartition;
 use crate::pointers::{self, create, free, required};
@@ -138,6 +139,104 @@ pub unsafe extern "C" fn thalweg_attach(
         let (directory, name) = unsafe { (pointers::path(directory, "directory")?, pointers::name(name)?) };
         let reader = SharedReader::attach(directory, name, start(from)?)?;
         Ok(ThalwegReader::new(RecordStream::shared(reader, true)))
+    })
+}
+
+/// Checks the arguments that identify a named reader.
+///
+/// # Safety
+/// Each is null, or a C string that outlives `'a`.
+unsafe fn texts<'a>(
+    directory: *const c_char,
+    partition: *const c_char,
+    positions: *const c_char,
+    name: *const c_char,
+) -> Result<(&'a Path, &'a str, &'a Path, &'a str), Failure> {
+    // SAFETY: as the caller promises.
+    unsafe {
+        let (directory, partition) = (pointers::path(directory, "directory")?, pointers::name(partition)?);
+        Ok((directory, partition, pointers::path(positions, "positions")?, pointers::text(name, "name")?))
+    }
+}
+
+/// As `thalweg_reader_open`, at the position that the directory `positions` has for `name`. A new name starts
+/// at `from`. One reader at a time has a name; another gets `THALWEG_STATUS_LOCKED`.
+///
+/// It returns `THALWEG_STATUS_CONFLICT` if the log or the partition was replaced or restored, and
+/// `THALWEG_STATUS_OUT_OF_RANGE` if records after the position were trimmed. See `thalweg_reader_reset`.
+///
+/// # Safety
+/// `directory`, `partition`, `positions` and `name` are C strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_reader_open_named(
+    directory: *const c_char,
+    partition: *const c_char,
+    positions: *const c_char,
+    name: *const c_char,
+    from: i64,
+    reader: Option<&mut MaybeUninit<*mut ThalwegReader>>,
+) -> Status {
+    create(reader, || {
+        // SAFETY: as the caller promises.
+        let (directory, partition, positions, name) =
+            unsafe { texts(directory, partition, positions, name) }?;
+        let reader = NamedReader::open(directory, partition, positions, name, start(from)?)?;
+        Ok(ThalwegReader::new(RecordStream::named(reader, true)))
+    })
+}
+
+/// As `thalweg_reader_open_named`, but it durably replaces any stored position with `from`.
+///
+/// # Safety
+/// `directory`, `partition`, `positions` and `name` are C strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_reader_reset(
+    directory: *const c_char,
+    partition: *const c_char,
+    positions: *const c_char,
+    name: *const c_char,
+    from: i64,
+    reader: Option<&mut MaybeUninit<*mut ThalwegReader>>,
+) -> Status {
+    create(reader, || {
+        // SAFETY: as the caller promises.
+        let (directory, partition, positions, name) =
+            unsafe { texts(directory, partition, positions, name) }?;
+        let reader = NamedReader::reset(directory, partition, positions, name, start(from)?)?;
+        Ok(ThalwegReader::new(RecordStream::named(reader, true)))
+    })
+}
+
+/// Records that a named reader has processed everything before `offset`. It is cheap enough to follow each
+/// record. The position survives `kill -9` at once, and a power cut after the next sync. The reader syncs
+/// every 100 ms while it is read from, and when it is freed.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_store(reader: Option<&mut ThalwegReader>, offset: u64) -> Status {
+    guard(|| {
+        required(reader, "reader")?.stream.named_reader()?.store(Offset(offset))?;
+        Ok(Status::Ok)
+    })
+}
+
+/// Waits until a named reader's stored position survives a power cut.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_sync(reader: Option<&mut ThalwegReader>) -> Status {
+    guard(|| {
+        required(reader, "reader")?.stream.named_reader()?.sync()?;
+        Ok(Status::Ok)
+    })
+}
+
+/// Gets a named reader's stored position.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_stored(
+    reader: Option<&mut ThalwegReader>,
+    offset: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    guard(|| {
+        let (reader, offset) = (required(reader, "reader")?, required(offset, "offset")?);
+        offset.write(reader.stream.named_reader()?.stored().0);
+        Ok(Status::Ok)
     })
 }
 

@@ -7,7 +7,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use thalweg::{
     AppendError, AttachError, BackupError, ControlError, DeadlineError, FetchError, LockError, OpenError,
-    PrepareError, RestoreError,
+    PositionError, PrepareError, RestoreError,
 };
 
 use crate::last_error;
@@ -27,7 +27,7 @@ pub enum Status {
     Invalid = -1,
     /// There is no such partition, or no process shares the log.
     NotFound = -2,
-    /// Another process has the data directory open.
+    /// Another process has the data directory open, or another reader has that name.
     Locked = -3,
     /// The disk or a queue is full. Nothing was stored, and a retry may succeed.
     Full = -4,
@@ -39,7 +39,7 @@ pub enum Status {
     Storage = -7,
     /// A bug in Thalweg. Free the handle.
     Internal = -8,
-    /// The partition does not end at the expected offset. Nothing was stored.
+    /// The partition does not end at the expected offset, or a position is not its own. Nothing was stored.
     Conflict = -9,
     /// The append would miss its deadline. Nothing was stored.
     TooSlow = -10,
@@ -228,6 +228,21 @@ impl Coded for AttachError {
             AttachError::Open(error) => error.status(),
             AttachError::Fetch(error) => error.status(),
             _ => Status::Invalid,
+        }
+    }
+}
+
+impl Coded for PositionError {
+    fn status(&self) -> Status {
+        match self {
+            PositionError::InvalidName(_) | PositionError::Unread { .. } => Status::Invalid,
+            PositionError::InUse(_) => Status::Locked,
+            PositionError::Mismatch { .. } => Status::Conflict,
+            PositionError::Overtaken { .. } => Status::OutOfRange,
+            PositionError::Forked(_) => Status::Closed,
+            PositionError::Io { source, .. } => status_of_io(source),
+            PositionError::Attach(error) => error.status(),
+            _ => Status::Storage,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use thalweg::{BatchView, Offset, Partition, Reader, Record, RecordView, SharedReader};
+use thalweg::{BatchView, NamedReader, Offset, Partition, Reader, Record, RecordView, SharedReader};
 
 use crate::read_only::ReadOnlyLog;
 use crate::status::{Failure, Status};
@@ -14,6 +14,12 @@ use crate::status::{Failure, Status};
 enum Source {
     Own(Partition, Box<Reader>),
     Shared(Box<SharedReader>),
+    Named(Box<NamedReader>),
+    Closed,
+}
+
+fn closed() -> Failure {
+    Failure::new(Status::Closed, "the reader is closed")
 }
 
 /// It never skips trimmed records.
@@ -42,6 +48,28 @@ impl RecordStream {
         RecordStream::new(Source::Shared(Box::new(reader.strict())), follows)
     }
 
+    pub fn named(reader: NamedReader, follows: bool) -> RecordStream {
+        let reader = if follows { reader } else { reader.to_end() };
+        RecordStream::new(Source::Named(Box::new(reader)), follows)
+    }
+
+    /// The reader that stores the stream's position.
+    pub fn named_reader(&mut self) -> Result<&mut NamedReader, Failure> {
+        match &mut self.source {
+            Source::Named(reader) => Ok(reader.as_mut()),
+            Source::Closed => Err(closed()),
+            _ => Err(Failure::new(Status::Invalid, "the reader has no name, and so no stored position")),
+        }
+    }
+
+    /// Syncs a named reader's position, and releases its name whatever the result. Later reads fail.
+    pub fn close(&mut self) -> Result<(), Failure> {
+        match std::mem::replace(&mut self.source, Source::Closed) {
+            Source::Named(mut reader) => Ok(reader.sync()?),
+            _ => Ok(()),
+        }
+    }
+
     /// Makes the stream fail once `log` is closed.
     pub(crate) fn closing_with(self, log: Arc<ReadOnlyLog>) -> RecordStream {
         RecordStream { log: Some(log), ..self }
@@ -54,13 +82,14 @@ impl RecordStream {
 
     /// Whether the writer is another process, which wakes nobody.
     pub fn is_shared(&self) -> bool {
-        matches!(self.source, Source::Shared(_))
+        matches!(self.source, Source::Shared(_) | Source::Named(_))
     }
 
     /// The longest sleep before the next poll.
     pub fn pause(&self) -> Duration {
         match &self.source {
-            Source::Own(..) => Duration::MAX,
+            Source::Own(..) | Source::Closed => Duration::MAX,
+            Source::Named(reader) => reader.poll_interval(),
             Source::Shared(reader) => reader.poll_interval(),
         }
     }
@@ -98,14 +127,18 @@ impl RecordStream {
     }
 
     fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, Failure>>> {
-        match &mut self.source {
+        let next = match &mut self.source {
             Source::Own(partition, reader) => {
-                pin!(reader.next_batch()).poll(context).map_err(|error| partition.named(error).into())
+                let polled = pin!(reader.next_batch()).poll(context);
+                return polled.map_err(|error| partition.named(error).into());
             }
-            Source::Shared(reader) => match reader.try_next() {
-                Ok(None) if self.follows => Poll::Pending,
-                next => Poll::Ready(next.map_err(Failure::from).transpose()),
-            },
+            Source::Shared(reader) => reader.try_next().map_err(Failure::from),
+            Source::Named(reader) => reader.try_next().map_err(Failure::from),
+            Source::Closed => Err(closed()),
+        };
+        match next {
+            Ok(None) if self.follows => Poll::Pending,
+            next => Poll::Ready(next.transpose()),
         }
     }
 }

@@ -91,6 +91,12 @@ fn a_program_looks_after_its_log() {
     }
 }
 
+#[test]
+fn a_named_reader_resumes_after_it_is_killed() {
+    // The address sanitizer does not support its forks.
+    check_under("undefined", "tests/positions.c", false, "");
+}
+
 /// In Rust, because C cannot make a replica.
 #[test]
 fn a_read_only_log_opens_a_replica_and_unlocks_when_it_closes() {

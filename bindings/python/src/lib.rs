@@ -32,6 +32,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<subscription::Subscription>()?;
     module.add_function(wrap_pyfunction!(arrow::schema_capsule, module)?)?;
     module.add_function(wrap_pyfunction!(log::restore, module)?)?;
+    module.add_function(wrap_pyfunction!(reader::open_named_reader, module)?)?;
     module.add_function(wrap_pyfunction!(reader::open_reader, module)?)?;
     module.add_function(wrap_pyfunction!(warnings::take_warnings, module)?)?;
     thalweg_c::events::forward_to(warnings::enqueue).map_err(values::raise)?;

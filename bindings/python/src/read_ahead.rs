@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use thalweg::{NamedReader, PositionError};
 use thalweg_c::status::Failure;
 use thalweg_c::stream::RecordStream;
 use thalweg_c::wait::poll_paced;
@@ -41,6 +42,22 @@ impl ReadAhead {
     pub(crate) fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration) {
         let mut stream = lock(&self.stream);
         (self.fill(&mut stream, context), stream.pause())
+    }
+
+    /// Call it without the GIL, because it may wait for a sync.
+    pub(crate) fn with_named<T>(
+        &self,
+        call: impl FnOnce(&mut NamedReader) -> Result<T, PositionError>,
+    ) -> Result<T, Failure> {
+        let mut stream = lock(&self.stream);
+        call(stream.named_reader()?).map_err(Failure::from)
+    }
+
+    /// Also drops the records that have not been taken. Call it without the GIL.
+    pub(crate) fn close(&self) -> Result<(), Failure> {
+        let mut stream = lock(&self.stream);
+        *lock(&self.buffer) = Buffer::default();
+        stream.close()
     }
 
     fn fill(&self, stream: &mut RecordStream, context: &mut Context<'_>) -> Poll<()> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
-use thalweg::{AppendError, Offset, ReadFrom, SharedReader};
+use thalweg::{AppendError, NamedReader, Offset, PositionError, ReadFrom, SharedReader};
 use thalweg_c::status::{Failure, Status};
 use thalweg_c::stream::RecordStream;
 use thalweg_io::fork::ProcessLocal;
@@ -47,6 +47,25 @@ pub(crate) fn open_reader(
     Ok(Reader::new(RecordStream::shared(reader.map_err(raise)?, follow), None))
 }
 
+/// `position` is the directory of the positions, and the reader's name.
+#[pyfunction]
+pub(crate) fn open_named_reader(
+    py: Python<'_>,
+    directory: PathBuf,
+    partition: &str,
+    position: (PathBuf, String),
+    start: (String, i64),
+    follow: bool,
+    reset: bool,
+) -> PyResult<Reader> {
+    let ((positions, name), from) = (position, read_from(start)?);
+    let reader = py.detach(|| match reset {
+        true => NamedReader::reset(directory, partition, positions, &name, from),
+        false => NamedReader::open(directory, partition, positions, &name, from),
+    });
+    Ok(Reader::new(RecordStream::named(reader.map_err(raise)?, follow), None))
+}
+
 #[pyclass(frozen)]
 pub(crate) struct Reader {
     ahead: Arc<ProcessLocal<ReadAhead>>,
@@ -62,6 +81,17 @@ impl Reader {
         let (follows, is_shared) = (stream.follows(), stream.is_shared());
         Reader { ahead: Arc::new(ProcessLocal::new(ReadAhead::new(stream))), follows, is_shared, owner }
     }
+
+    fn with_named<T: Send>(
+        &self,
+        py: Python<'_>,
+        call: impl FnOnce(&mut NamedReader) -> Result<T, PositionError> + Send,
+    ) -> PyResult<T> {
+        if self.ahead.is_inherited() {
+            return Err(raise(AppendError::Forked));
+        }
+        py.detach(|| self.ahead.with_named(call)).map_err(raise)
+    }
 }
 
 #[pymethods]
@@ -70,6 +100,23 @@ impl Reader {
     fn operations(&self) -> (Operation, Operation) {
         let operation = |in_batches| Operation::new(Reading { ahead: self.ahead.clone(), in_batches });
         (operation(false), operation(true))
+    }
+
+    fn store(&self, py: Python<'_>, offset: u64) -> PyResult<()> {
+        self.with_named(py, |reader| reader.store(Offset(offset)))
+    }
+
+    fn sync(&self, py: Python<'_>) -> PyResult<()> {
+        self.with_named(py, NamedReader::sync)
+    }
+
+    fn stored(&self, py: Python<'_>) -> PyResult<u64> {
+        self.with_named(py, |reader| Ok(reader.stored().0))
+    }
+
+    /// Does nothing in a forked child, which leaves its parent's `with` blocks when it exits.
+    fn close(&self, py: Python<'_>) -> PyResult<()> {
+        if self.ahead.is_inherited() { Ok(()) } else { py.detach(|| self.ahead.close()).map_err(raise) }
     }
 
     /// It takes no record before the consumer does: DuckDB asks for streams only to see their schema.

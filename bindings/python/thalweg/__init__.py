@@ -2,7 +2,7 @@
 
 from ._log import BackupProgress, Log, Partition, PartitionInfo, Subscription, open, restore
 from ._native import __version__
-from ._reader import Batch, Reader, attach, open_reader
+from ._reader import Batch, NamedReader, Reader, attach, open_named_reader, open_reader
 from ._records import NewRecord, Record
 from .errors import (
     ClosedError,
@@ -31,6 +31,7 @@ __all__ = [
     "LockedError",
     "Log",
     "LostError",
+    "NamedReader",
     "NewRecord",
     "NotFoundError",
     "OutOfRangeError",
@@ -44,6 +45,7 @@ __all__ = [
     "__version__",
     "attach",
     "open",
+    "open_named_reader",
     "open_reader",
     "restore",
 ]

@@ -109,6 +109,38 @@ class Reader:
         return await self._wait_async(operation)
 
 
+class NamedReader(Reader):
+    """A reader that resumes where it last called `store`. It has its name until it is closed."""
+
+    def __enter__(self) -> NamedReader:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    def store(self, offset: int) -> None:
+        """Records that all before `offset` is processed. It is cheap enough to follow each record.
+
+        The position survives `kill -9` at once, and a power cut after the next sync. The reader syncs every
+        100 ms while it is read from, and when it is closed.
+        """
+        if offset < 0:
+            raise InvalidError(f"{offset} is not an offset")
+        self._native.store(offset)
+
+    def sync(self) -> None:
+        """Waits until the stored position survives a power cut."""
+        self._native.sync()
+
+    def stored(self) -> int:
+        """The offset at which the next reader of this name would start."""
+        return self._native.stored()
+
+    def close(self) -> None:
+        """Syncs the position and releases the name. A second call does nothing."""
+        self._native.close()
+
+
 def open_reader(
     directory: str | PathLike[str], partition: str, start: Start = "earliest", *, follow: bool = True
 ) -> Reader:
@@ -118,6 +150,28 @@ def open_reader(
     """
     _warnings.forward()
     return Reader(_native.open_reader(directory, partition, to_start(start), follow, ends_with_writer=False))
+
+
+def open_named_reader(
+    directory: str | PathLike[str],
+    partition: str,
+    positions: str | PathLike[str],
+    name: str,
+    start: Start = "earliest",
+    *,
+    follow: bool = True,
+    reset: bool = False,
+) -> NamedReader:
+    """As `open_reader`, at the position that the directory `positions` has for `name`.
+
+    A new name begins at `start`, and with `reset` so does any other. Raises LockedError if another reader has
+    the name, ConflictError if the log or the partition was replaced or restored, and OutOfRangeError if
+    records after the position were trimmed.
+    """
+    _warnings.forward()
+    place = (positions, name)
+    native = _native.open_named_reader(directory, partition, place, to_start(start), follow, reset)
+    return NamedReader(native)
 
 
 def attach(

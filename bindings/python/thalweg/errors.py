@@ -14,7 +14,7 @@ class NotFoundError(Error, LookupError):
 
 
 class LockedError(Error):
-    """The data directory is open elsewhere."""
+    """The data directory is open elsewhere, or another reader has that name."""
 
 
 class FullError(Error):
@@ -30,7 +30,7 @@ class OutOfRangeError(Error, LookupError):
 
 
 class ConflictError(Error):
-    """The partition does not end at the expected offset. Nothing was stored."""
+    """The partition does not end at the expected offset, or a position is not its own. Nothing was stored."""
 
 
 class ClosedError(Error):

@@ -8,6 +8,7 @@ mod hanging;
 mod polling;
 mod presets;
 mod reading;
+mod resuming;
 mod retaining;
 mod viewing;
 

@@ -64,6 +64,15 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
         println!("another process has read offset {}", batch?.base_offset());
     }
 
+    use thalweg::NamedReader;
+
+    let reader = NamedReader::open(dir, "orders", dir.join("own"), "billing", ReadFrom::Earliest)?;
+    let mut reader = reader.to_end(); // otherwise it waits for more
+    while let Some(batch) = reader.next() {
+        let batch = batch?; // process its records, and then:
+        reader.store(batch.end_offset())?;
+    }
+
     use thalweg_remote::subscriptions::{Cursors, DurableLog, LocalLog};
 
     let log = LocalLog::new(orders.clone(), Cursors::in_log(&engine)?);
@@ -86,6 +95,7 @@ fn rust_examples_match_their_compiled_copies() {
     // The guide's first block is `engine/examples/hello.rs`.
     for (name, first) in [("README.md", 0), ("docs/embed/rust.md", 1)] {
         let code = blocks(&page(name), "rust")[first..].concat().replace("\"./data\"", "dir");
+        let code = code.replace("\"./positions\"", "dir.join(\"own\")");
         assert!(!code.is_empty() && compiled.contains(&without_spaces(&code)), "{name} differs:\n{code}");
     }
 }

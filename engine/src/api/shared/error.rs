@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use crate::api::lookup::PartitionError;
+use crate::ids::Offset;
 use crate::mailbox::fetch::FetchError;
 use crate::recovery::open::OpenError;
 
@@ -33,4 +34,82 @@ pub enum AttachError {
     /// The directory no longer holds the log that the reader has read, as after a restore from a backup.
     #[error("{0} was removed, replaced or rolled back while it was being read")]
     Replaced(PathBuf),
+}
+
+/// Why a [`NamedReader`](crate::NamedReader) cannot open, read or store its position.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum PositionError {
+    /// The name is empty, or too long for a file's name.
+    #[error(
+        "{0:?} cannot name a reader: use 1 to 246 bytes, where `/`, `%` and control characters count as 3"
+    )]
+    InvalidName(String),
+    /// Another reader has this name.
+    #[error("another reader is using the position {0:?}; stop it, or choose another name")]
+    InUse(PathBuf),
+    /// The log or the partition was replaced or rolled back, so the offset may mean other records.
+    #[error(
+        "the position {path:?}, at offset {offset}, belongs to {reason}; \
+         reset the reader to the offset from which it should go on, or delete that file"
+    )]
+    #[non_exhaustive]
+    Mismatch {
+        /// The position's file.
+        path: PathBuf,
+        /// The stored offset.
+        offset: Offset,
+        /// What the position belongs to.
+        reason: &'static str,
+    },
+    /// Records after the position were trimmed before the reader had processed them.
+    #[error(
+        "the position {path:?} is at offset {offset}, but the records before {log_start} were trimmed; \
+         to go on without them, reset the reader to the earliest offset"
+    )]
+    #[non_exhaustive]
+    Overtaken {
+        /// The position's file.
+        path: PathBuf,
+        /// The stored offset.
+        offset: Offset,
+        /// The partition's first offset.
+        log_start: Offset,
+    },
+    /// The file holds no intact position that this release can read.
+    #[error(
+        "cannot read the position {path:?}: {reason}; \
+         reset the reader to the offset from which it should go on, or delete that file"
+    )]
+    #[non_exhaustive]
+    Corrupt {
+        /// The position's file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// Storing this offset would skip records that the reader has not returned.
+    #[error("cannot store offset {offset}: the reader has only reached {reached}")]
+    #[non_exhaustive]
+    Unread {
+        /// The offset to store.
+        offset: Offset,
+        /// The offset after the last batch that was read.
+        reached: Offset,
+    },
+    /// The reader was inherited through `fork`.
+    #[error("the position {0:?} belongs to the parent of this forked process")]
+    Forked(PathBuf),
+    /// A file cannot be opened, written or synced.
+    #[error("{path:?}: {source}")]
+    #[non_exhaustive]
+    Io {
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        source: std::io::Error,
+    },
+    /// The log cannot be read.
+    #[error(transparent)]
+    Attach(#[from] AttachError),
 }

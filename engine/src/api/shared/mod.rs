@@ -12,6 +12,8 @@
 mod attachment;
 mod directory;
 mod error;
+mod named;
+mod position;
 mod reader;
 mod ring_tail;
 mod running;
@@ -22,7 +24,8 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
-pub use error::AttachError;
+pub use error::{AttachError, PositionError};
+pub use named::NamedReader;
 pub use reader::SharedReader;
 use thalweg_io::shared::{RingWriter, remove_abandoned};
 pub use view::LogView;

@@ -250,7 +250,7 @@ impl SharedReader {
         Ok(())
     }
 
-    fn is_at_end(&self) -> bool {
+    pub(super) fn is_at_end(&self) -> bool {
         self.to_end && self.next >= self.end && !self.is_end_hidden
     }
 

@@ -76,8 +76,8 @@ impl LogView {
     }
 
     /// As [`Log::identity`](crate::Log::identity). A backup has the identity of its log. An open view fails
-    /// with `Replaced` after a restore. To notice one between two runs, a program checks that the last record
-    /// that it has processed is still at its offset.
+    /// with `Replaced` after a restore. A [`NamedReader`](crate::NamedReader) also notices one between two
+    /// runs.
     #[must_use]
     pub fn identity(&self) -> u128 {
         self.running.directory.superblock.directory
