@@ -63,6 +63,30 @@ fn a_full_disk_refuses_appends_and_serves_reads_until_there_is_room() {
     });
 }
 
+/// Large commits ask for a second spare file, which an idle log no longer wants.
+#[test]
+fn a_shortage_ends_although_the_file_that_did_not_fit_is_no_longer_wanted() {
+    let mut host = Sim::new(Config { shards: Some(2), ..thalweg_tests::small() }, 1);
+    block_on(async {
+        host.open().await;
+        let both = [host.create("a").await, host.create("b").await];
+        host.pause(2000).await;
+        leave_room(&host, 0);
+        for _ in 0..12 {
+            host.append(&both[0], vec![b'v'; 31_000]).await;
+        }
+        host.pause(2000).await;
+        assert!(host.stats().await.background_errors > 0);
+        host.disk.set_capacity(1 << 40);
+        host.pause(2000).await;
+        for _ in 0..3 {
+            let parts = both.iter().map(|partition| (partition.clone(), "stored".into())).collect();
+            let ticket = host.log().append_atomic(parts);
+            host.drive(ticket).await.unwrap();
+        }
+    });
+}
+
 #[test]
 fn flush_confirms_only_what_a_filling_disk_has_stored() {
     on_disks(async |mut host| {

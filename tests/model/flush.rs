@@ -241,9 +241,9 @@ impl World {
         self.drop_ticket(index);
         (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, false));
         self.finish_calls().await;
-        let have_succeeded =
-            self.history.waits[waits..].iter().all(|it| matches!(it.outcome, Outcome::Flushed(_)));
-        assert!(have_succeeded || self.host.log().ended().is_some(), "way out {way} does not work");
+        let outcomes = Vec::from_iter(self.history.waits[waits..].iter().map(|it| it.outcome.name()));
+        let have_succeeded = outcomes.iter().all(|name| *name == "Flushed");
+        assert!(have_succeeded || self.host.log().ended().is_some(), "way out {way} fails: {outcomes:?}");
     }
 
     /// Closes the log or cuts the power, and reads what has survived.

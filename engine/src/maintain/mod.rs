@@ -61,7 +61,7 @@ use crate::maintain::rewrite::keep_rewriting;
 use crate::maintain::schedule::keep_schedule;
 use crate::maintain::seal::{request_roll_by_age, seal_due};
 use crate::maintain::source::SealMemory;
-use crate::maintain::space::{check_space, require_wal_space};
+use crate::maintain::space::{check_space, end_shortage, require_wal_space};
 use crate::maintain::watch::start_watching;
 use crate::manifest::{ManifestError, is_full};
 use crate::paging::PageError;
@@ -229,6 +229,7 @@ async fn keep_spares(core: Rc<Core>) {
             None => {
                 // The ring needs no new file, perhaps because sealing has freed one.
                 core.state_mut().failures.succeeded(Job::Prepare);
+                end_shortage(&core);
                 wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
                 continue;
             }

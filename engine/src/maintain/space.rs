@@ -5,6 +5,7 @@ use std::io;
 
 use crate::mailbox::append::AppendError;
 use crate::planted::{Planted, planted};
+use crate::state::failures::Job;
 use crate::state::{Core, State};
 
 /// For each shard: a segment that is being sealed, a spare WAL file, and the growth between two checks.
@@ -92,6 +93,23 @@ pub(super) fn require_wal_space(core: &Core) -> io::Result<()> {
         return Ok(());
     }
     Err(error)
+}
+
+/// Accepts appends again once another WAL file would fit. For when the ring wants no file any more, so that
+/// no retry would find the space.
+pub(super) fn end_shortage(core: &Core) {
+    let mut state = core.state_mut();
+    let has_recovered = state.out_of_space
+        && !state.borrows_reserve
+        && !state.wal.spares.is_empty()
+        && !state.failures.is_retrying(Job::Seal)
+        && core.free_bytes() >= reserve_bytes(core, &state) + state.wal.file_bytes;
+    if has_recovered {
+        state.out_of_space = false;
+        drop(state);
+        check_space(core);
+        core.mailbox.wake();
+    }
 }
 
 /// Measures the free space, and publishes why appends are refused.
