@@ -133,14 +133,11 @@ fn garbage_is_deleted_although_no_controller_outlives_the_grace_period() {
 }
 
 #[test]
-fn a_lost_index_page_is_written_again_or_else_costs_only_its_records() {
+fn a_lost_index_page_costs_only_its_records() {
     simulate(quick(Setup::single()), async |old| {
         fill(&old, "paged", 40).await;
         fill(&old, "intact", 2).await;
         let page = store::objects("index/").pop().unwrap();
-        store::remove(&page);
-        until("the page is back", async || !store::objects(&page).is_empty()).await;
-
         kill_all(&old);
         store::remove(&page);
         let new = old.recover().await;

@@ -4,7 +4,7 @@
 //!   `paging`, and the `scrub` of paged objects. It also reports the `holds` of its retention.
 //! - Each node deletes the garbage that it has written (`gc`), and runs `disk_tombstones`.
 //! - The node that maintains the store applies `retention`, finds garbage (`sweep`, `lost_pages`), keeps
-//!   `spares` of the metadata, reads the snapshots of derived `states`, and runs the `index_check` and the
+//!   `spares` of the metadata, reads the snapshots of derived `states`, and runs the `root_check` and the
 //!   `scrub` of the root's objects.
 //!
 //! In a cluster, that node is the controller, which also deletes the garbage that no other node does. Key
@@ -16,7 +16,6 @@ mod from_disk;
 mod gaps;
 mod gc;
 pub(crate) mod holds;
-mod index_check;
 mod key_compaction;
 mod layout;
 mod lost_pages;
@@ -30,6 +29,7 @@ mod repair;
 mod retention;
 mod rewrite;
 mod rewrites;
+mod root_check;
 mod scrub;
 mod single_object;
 mod sources;

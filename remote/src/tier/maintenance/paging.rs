@@ -143,8 +143,7 @@ async fn write_page(
     let Some(summary) = summarize(&runs) else { return Ok(None) };
     let (meta, bytes) = page::encode(names.next_file(), &runs);
     create_new(&*cx.store, &page_name(meta.file), bytes).await?;
-    // The page is about to be the only record of its runs. Read it into the cache, from where it can be
-    // written again if the store loses it.
+    // The page is about to be the only record of its runs, so check that it can be read.
     cx.index.page(&Page::new(meta, partition)).await?;
     let catalog = cx.catalog();
     let now = catalog.partitions.get(&partition).map(|kept| &kept.runs[kept.covered_by(&summary)]);

@@ -6,10 +6,9 @@ use std::collections::BTreeSet;
 use thalweg::FileNumber;
 use tokio::time::Instant;
 
-use super::index_check::restore_page;
 use super::key_compaction::Compactions;
 use super::{paging, repair};
-use crate::store::{Failure, StoreError};
+use crate::store::StoreError;
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
@@ -272,17 +271,13 @@ impl Scrub {
     }
 }
 
-/// Reports a page that cannot be read, and writes it again if that is possible.
+/// Reports a page that cannot be read, unless another page has replaced it.
 async fn judge_page(cx: &Context, page: &Page, error: StoreError) -> Result<(), TierError> {
     cx.confirm_manifest().await?;
     if !cx.catalog().pages.contains_key(&page.meta.file) {
         return Ok(());
     } else if error.is_loss() {
         cx.shared.scrubbed(false);
-    }
-    if error.failure == Failure::NotFound && restore_page(cx, page).await? {
-        return Ok(());
-    } else if error.is_loss() {
         tracing::error!(%error, "an index page is corrupt or missing; restore it from a backup");
     }
     Err(error.into())

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep};
 
 use super::disk_tombstones::DiskTombstones;
 use super::gc::Collector;
-use super::index_check::IndexCheck;
 use super::key_compaction::Compactions;
 use super::rewrites::Rewrites;
+use super::root_check::RootCheck;
 use super::scrub::Scrub;
 use super::spares::Spares;
 use super::states::Refresher;
@@ -60,7 +60,7 @@ pub(crate) struct Maintainer {
     compactions: Compactions,
     collector: Collector,
     scrub: Scrub,
-    index_check: IndexCheck,
+    root_check: RootCheck,
     spares: Spares,
     states: Refresher,
     tombstones: DiskTombstones,
@@ -70,7 +70,7 @@ pub(crate) struct Maintainer {
 
 impl Maintainer {
     pub(crate) fn new(cx: Arc<Context>) -> Maintainer {
-        let (rewrites, compactions, collector, scrub, index_check, spares, states, tombstones) =
+        let (rewrites, compactions, collector, scrub, root_check, spares, states, tombstones) =
             Default::default();
         Maintainer {
             cx,
@@ -78,7 +78,7 @@ impl Maintainer {
             compactions,
             collector,
             scrub,
-            index_check,
+            root_check,
             spares,
             states,
             tombstones,
@@ -149,7 +149,7 @@ impl Maintainer {
         }
         cx.take_ownership().await?;
         cx.catch_up(false).await?;
-        failures.note(cx, self.index_check.run(cx, is_requested).await).await?;
+        failures.note(cx, self.root_check.run(cx, is_requested).await).await?;
         failures.note(cx, self.states.run(cx).await).await?;
         failures.note(cx, cx.uploader.submit(UploadJob::Sync).await).await?;
         failures.note(cx, ages::date_objects(cx).await).await?;

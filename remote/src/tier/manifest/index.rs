@@ -97,10 +97,6 @@ impl Index {
         self.cache.get_or_insert_async(&page.meta.file, read_page(&*self.store, page)).await
     }
 
-    pub(crate) fn cached(&self, page: &Page) -> Option<PageRuns> {
-        self.cache.peek(&page.meta.file)
-    }
-
     pub(crate) fn cached_bytes(&self) -> u64 {
         self.cache.weight()
     }
