@@ -1,12 +1,9 @@
-//! The Raft store that each release left by `kill -9`. Each round reads what the earlier ones wrote, and
-//! writes more. Round 0 is the release's, so what it writes must not change.
-//! `THALWEG_RELEASE=NAME` stores it.
+//! The Raft store that each release left by `kill -9`.
+//! What round 0 writes must not change.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::Command;
 
 use thalweg::Engine;
 use thalweg_raft::kv::{MemoryMachine, Query, RedbMachine, Transaction};
@@ -17,8 +14,8 @@ use thalweg_raft::{Applied, Bytes, GroupLog, HardState, RaftStore, Storage, open
 
 use crate::hosts::{DEADLINE, config, entries};
 
-const ARCHIVE: &str = "raft.tar.xz";
-const ROUND: &str = "THALWEG_ROUND";
+#[path = "../../../tests/compat/rounds.rs"]
+mod rounds;
 
 /// Entries for several WAL files, a suffix that is replaced, a snapshot and a compaction.
 fn write_log(log: &GroupLog, number: u64) {
@@ -118,41 +115,7 @@ fn round(dir: &Path, number: u64, before_closing: fn()) {
     runtime.block_on(raft.shutdown()).unwrap();
 }
 
-/// Runs a round in a child process, which ends by `kill -9`.
-fn killed_round(dir: &Path, number: u64) {
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", std::thread::current().name().unwrap()]).env(ROUND, number.to_string());
-    let ended = child.current_dir(dir).output().unwrap();
-    assert_eq!(ended.status.signal(), Some(9), "{}", String::from_utf8_lossy(&ended.stdout));
-}
-
-fn tar(dir: &Path, action: &str, archive: &Path) {
-    let mut tar = Command::new("tar");
-    tar.args(["--owner=0", "--group=0", action]).arg(archive).arg(".").current_dir(dir);
-    assert!(tar.status().unwrap().success(), "{tar:?}");
-}
-
 #[test]
 fn the_raft_store_of_each_release_opens_and_takes_more_writes() {
-    if let Ok(number) = std::env::var(ROUND) {
-        let kill = || _ = Command::new("sh").args(["-c", "kill -9 $PPID"]).status();
-        return round(Path::new("."), number.parse().unwrap(), kill);
-    }
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/released");
-    if let Some(name) = std::env::var_os("THALWEG_RELEASE") {
-        let (dir, archive) = (tempfile::tempdir().unwrap(), releases.join(name).join(ARCHIVE));
-        assert!(!archive.exists(), "the data of a release never changes");
-        killed_round(dir.path(), 0);
-        tar(dir.path(), "-cJf", &archive);
-    }
-    let archives = releases.read_dir().unwrap().map(|release| release.unwrap().path().join(ARCHIVE));
-    let archives = Vec::from_iter(archives.filter(|archive| archive.exists()));
-    assert!(!archives.is_empty());
-    for archive in archives {
-        let dir = tempfile::tempdir().unwrap();
-        tar(dir.path(), "-xJf", &archive);
-        round(dir.path(), 1, || ());
-        killed_round(dir.path(), 2);
-        round(dir.path(), 3, || ());
-    }
+    rounds::run("raft.tar.xz", round);
 }

@@ -1,10 +1,7 @@
-//! The cursors and the object log that each release left by `kill -9`. Each round reads what the earlier ones
-//! wrote, and writes more. Round 0 is the release's, so what it writes must not change.
-//! `THALWEG_RELEASE=NAME` stores it.
+//! The cursors and the object log that each release left by `kill -9`.
+//! What round 0 writes must not change.
 
-use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 
 use thalweg::{Config, Engine, Offset, PartitionConfig};
@@ -14,8 +11,8 @@ use thalweg_remote::subscriptions::{Cursors, DurableLog, LocalLog};
 
 use super::small_engine;
 
-const ARCHIVE: &str = "cursors.tar.xz";
-const ROUND: &str = "THALWEG_ROUND";
+#[path = "../../../tests/compat/rounds.rs"]
+mod rounds;
 
 fn read_and_write(log: &dyn DurableLog, number: u64) {
     let (end, value) = (10 * number, |offset| format!("record {offset}"));
@@ -56,41 +53,7 @@ fn round(dir: &Path, number: u64, before_closing: fn()) {
     log.close().unwrap();
 }
 
-/// Runs a round in a child process, which ends by `kill -9`.
-fn killed_round(dir: &Path, number: u64) {
-    let mut child = Command::new(std::env::current_exe().unwrap());
-    child.args(["--exact", std::thread::current().name().unwrap()]).env(ROUND, number.to_string());
-    let ended = child.current_dir(dir).output().unwrap();
-    assert_eq!(ended.status.signal(), Some(9), "{}", String::from_utf8_lossy(&ended.stdout));
-}
-
-fn tar(dir: &Path, action: &str, archive: &Path) {
-    let mut tar = Command::new("tar");
-    tar.args(["--owner=0", "--group=0", action]).arg(archive).arg(".").current_dir(dir);
-    assert!(tar.status().unwrap().success(), "{tar:?}");
-}
-
 #[test]
 fn the_cursors_of_each_release_open_and_advance() {
-    if let Ok(number) = std::env::var(ROUND) {
-        let kill = || _ = Command::new("sh").args(["-c", "kill -9 $PPID"]).status();
-        return round(Path::new("."), number.parse().unwrap(), kill);
-    }
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/released");
-    if let Some(name) = std::env::var_os("THALWEG_RELEASE") {
-        let (dir, archive) = (tempfile::tempdir().unwrap(), releases.join(name).join(ARCHIVE));
-        assert!(!archive.exists(), "the data of a release never changes");
-        killed_round(dir.path(), 0);
-        tar(dir.path(), "-cJf", &archive);
-    }
-    let archives = releases.read_dir().unwrap().map(|release| release.unwrap().path().join(ARCHIVE));
-    let archives = Vec::from_iter(archives.filter(|archive| archive.exists()));
-    assert!(!archives.is_empty());
-    for archive in archives {
-        let dir = tempfile::tempdir().unwrap();
-        tar(dir.path(), "-xJf", &archive);
-        round(dir.path(), 1, || ());
-        killed_round(dir.path(), 2);
-        round(dir.path(), 3, || ());
-    }
+    rounds::run("cursors.tar.xz", round);
 }
