@@ -55,6 +55,13 @@ TIER_LAYERS = [  # and for remote/src/tier
     "names", "state", "read", "ranges", "health", "status", "committer", "context", "follow", "upload", "maintenance",
     "recovery", "handle",
 ]
+CLI_LAYERS = [  # and for cli/src, below main.rs
+    "global", "terminal", "values", "ratio", "records", "config", "open", "broker", "arguments", "commands",
+]
+COMMAND_LAYERS = [  # and for cli/src/commands
+    "acl", "backup", "config", "group", "quota", "restore", "shell", "soak", "txn", "user", "topic", "log", "serve",
+    "probe", "verify", "dump", "repair", "tier", "doctor", "recover", "cluster", "meta", "bench",
+]
 UNSAFE = ("io/", "bindings/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
@@ -207,11 +214,12 @@ def engine_bans(tree):
             yield path, 1, f"`{what}` is allowed and not used: take it off the list in {SELF}"
 
 def layers(tree: Tree, root: str, order: list[str]) -> Iterator[tuple[str, int, str]]:
+    """The modules below `root` import downwards only, so that no two form a cycle."""
     rank = {name: at for at, name in enumerate(order)}
     module = "crate::" + root.partition("/src/")[2].replace("/", "::")
     for path, code in shipped(tree, root):
         parts = path.removeprefix(root).removesuffix(".rs").removesuffix("/mod").split("/")
-        if parts in (["lib"], ["mod"]):
+        if parts in (["lib"], ["main"], ["mod"]):
             continue
         if parts[0] not in rank:
             yield path, 1, f"`{parts[0]}` is in no layer: add it to its crate's list in {SELF}"
@@ -222,14 +230,6 @@ def layers(tree: Tree, root: str, order: list[str]) -> Iterator[tuple[str, int, 
                 yield path, line, f"`{match.group()}` hides the layer: name the module that defines the item"
             elif above := [name for name in names if rank[name] > rank[parts[0]]]:
                 yield path, line, f"{parts[0]} must not import {above[0]}: move the shared item down"
-
-def engine_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
-    """The engine's modules import downwards only, so that no two form a cycle."""
-    return layers(tree, "engine/src/", ENGINE_LAYERS)
-
-def broker_layers(tree: Tree) -> Iterator[tuple[str, int, str]]:
-    """So do the broker's."""
-    return layers(tree, "broker/src/", BROKER_LAYERS)
 
 def impls(tree: Tree, root: str) -> Iterator[tuple[str, int, str]]:
     """A type's methods are in the module that defines it; other modules write functions that take it."""
@@ -309,11 +309,13 @@ RULES = {  # each gives path, line, and what is wrong and what to do
                                       if not root.startswith(UNSAFE) and "#![forbid(unsafe_code)]" not in tree.code.get(root, "")),
     "unsafe_explained": unsafe_explained,
     "engine_bans": engine_bans,
-    "engine_layers": engine_layers,
-    "broker_layers": broker_layers,
+    "engine_layers": lambda tree: layers(tree, "engine/src/", ENGINE_LAYERS),
+    "broker_layers": lambda tree: layers(tree, "broker/src/", BROKER_LAYERS),
     "cluster_layers": lambda tree: layers(tree, "cluster/src/", CLUSTER_LAYERS),
     "remote_layers": lambda tree: layers(tree, "remote/src/", REMOTE_LAYERS),
     "tier_layers": lambda tree: layers(tree, "remote/src/tier/", TIER_LAYERS),
+    "cli_layers": lambda tree: layers(tree, "cli/src/", CLI_LAYERS),
+    "command_layers": lambda tree: layers(tree, "cli/src/commands/", COMMAND_LAYERS),
     "engine_impls": lambda tree: impls(tree, "engine/src/"),
     "cluster_impls": lambda tree: impls(tree, "cluster/src/"),
     "leftovers": lambda tree: find(tree.of("", but=SELF), r"\b(?:TODO|FIXME|XXX)\b|\b(?:todo|unimplemented|dbg)!",
@@ -347,7 +349,8 @@ dependencies.elsewhere.path = "../../elsewhere" # ~imports
 dependencies.thalweg-io.path = "../io"
 dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == cli/src/main.rs: // #![forbid(unsafe_code)] ~unsafe_forbidden
-== cli/src/utils.rs: // ~names
+== cli/src/values/utils.rs: use crate::Cli; use crate::commands::log; // ~names ~cli_layers*2
+== cli/src/commands/topic/list.rs: use crate::records::A; use crate::commands::log::B; // ~command_layers
 == broker/src/metadata/view.rs: use crate::refusal::Refusal; use crate::node::Running; // ~broker_layers
 == cluster/src/health/peers.rs: use crate::local::Local; use crate::node::Node; // ~cluster_layers
 impl Node {} // ~cluster_impls
@@ -428,7 +431,7 @@ pip --index-url x; cd /root/x /home/me http://10.0.0.1 registry+https://x [sourc
 ```
 ### Limits
 [a](#limits) [a](#Limits) [a](../README.md#gone) ~anchors*2
-== cli/src/messages.rs: const A: &str = "shard {shard} has \
+== cli/src/terminal/messages.rs: const A: &str = "shard {shard} has \
     stopped";
 // "only a comment"
 == docs/operate/troubleshooting.md: | `shard ... has stopped`, `ERROR_CODE` | `any command` |

@@ -8,7 +8,7 @@ use clap::error::ContextValue;
 use clap::{Arg, Command, Parser};
 use thalweg_remote::redact;
 
-use crate::output::remark;
+use crate::terminal::output::remark;
 use crate::values::path;
 
 /// Parses the command line, or prints what is wrong with it and exits.

@@ -1,52 +1,30 @@
-//! `thalweg`: the one binary. Partitions from a shell, and the tools that look at a closed data
-//! directory.
+//! `thalweg`: the one binary. It parses the command line and runs one of the `commands`.
 
 #![forbid(unsafe_code)]
 
-mod acl;
 mod arguments;
-mod ask;
-mod backup;
-mod bench;
 mod broker;
-mod cluster;
+mod commands;
 mod config;
-mod doctor;
-mod dump;
-mod entry;
-mod errors;
-mod escape;
-mod group;
-mod interrupt;
-mod log;
-mod logging;
-mod meta;
+mod global;
 mod open;
-mod output;
-mod probe;
-mod progress;
-mod quota;
 mod ratio;
-mod recover;
-mod repair;
-mod restore;
-mod serve;
-mod shell;
-mod soak;
-mod tier;
-mod times;
-mod topic;
-mod txn;
-mod user;
+mod records;
+mod terminal;
 mod values;
-mod verify;
 
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, Parser, Subcommand};
 use thalweg_io::allocations::Counted;
+
+use crate::commands::{
+    acl, backup, bench, cluster, doctor, dump, group, log, meta, probe, quota, recover, repair, restore,
+    serve, shell, soak, tier, topic, txn, user, verify,
+};
+use crate::global::Global;
+use crate::terminal::{errors, logging, output};
 
 static VERSION: LazyLock<String> = LazyLock::new(|| match thalweg_bench::machine::COMMIT {
     "" => env!("CARGO_PKG_VERSION").to_owned(),
@@ -63,20 +41,6 @@ struct Cli {
     global: Global,
     #[command(subcommand)]
     command: Command,
-}
-
-/// Options that every command takes.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct Global {
-    /// The data directory [default: `data_dir` of the configuration, or ./thalweg-data]
-    #[arg(long, global = true, value_name = "DIR", env = "THALWEG_DATA_DIR")]
-    data_dir: Option<PathBuf>,
-    /// A TOML configuration file with the broker's or the engine's settings; unknown keys are errors
-    #[arg(long, global = true, value_name = "FILE", env = "THALWEG_CONFIG")]
-    config: Option<PathBuf>,
-    /// Print JSON: one object, or one object per line for lists
-    #[arg(long, global = true)]
-    json: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -138,7 +102,7 @@ enum Command {
     /// Show the broker's settings and the source of each
     Config {
         #[command(subcommand)]
-        command: config::ConfigCommand,
+        command: commands::config::ConfigCommand,
     },
     /// Benchmark appends, reads and restarts, and compare them with the raw device
     Bench(bench::BenchArgs),
@@ -210,8 +174,8 @@ fn main() -> ExitCode {
         Command::Repair(args) => repair::run(&global, &args),
         Command::Probe(args) => probe::run(&global, &args),
         Command::Doctor(args) => doctor::run(&global, &args),
-        Command::Completions(args) => shell::completions(&args),
-        Command::Man(args) => shell::man(&args),
+        Command::Completions(args) => shell::completions(Cli::command(), &args),
+        Command::Man(args) => shell::man(Cli::command(), &args),
     };
     match done {
         Ok(code) => code,

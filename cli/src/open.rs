@@ -13,14 +13,33 @@ use thalweg::{
     ReadFrom, SharedReader,
 };
 
-use crate::Global;
 pub(crate) use crate::config::engine::for_data_dir as config;
-use crate::errors::WithHint;
-use crate::output::remark;
+use crate::global::Global;
+use crate::terminal::errors::{Hint, WithHint};
+use crate::terminal::output::remark;
+use crate::values::size;
 
 /// Opening takes less than this unless there is much to recover, or another owner to wait for.
 const SPINNER_AFTER: Duration = Duration::from_millis(400);
 const SPINNER_TICK: Duration = Duration::from_millis(100);
+
+/// The flag of the commands that write.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ShareArgs {
+    /// Let readers in other processes, such as `log tail -f`, follow this command through SIZE of shared
+    /// memory for each shard instead of polling its files [default: 32MiB]
+    #[arg(
+        long, value_name = "SIZE", num_args = 0..=1, require_equals = true, default_missing_value = "32MiB",
+        value_parser = size::bytes
+    )]
+    share_tail: Option<u64>,
+}
+
+impl ShareArgs {
+    pub(crate) fn apply(&self, engine: &Engine) -> std::io::Result<()> {
+        self.share_tail.map_or(Ok(()), |bytes| engine.share_tail(bytes))
+    }
+}
 
 /// The data directory a command is about, which must exist.
 pub(crate) fn existing_dir(global: &Global) -> anyhow::Result<PathBuf> {
@@ -140,13 +159,13 @@ fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     };
     let error = anyhow!(error).context(format!("cannot open {}", data_dir.display()));
     match hint {
-        Some(hint) => error.context(crate::errors::Hint(hint.to_owned())),
+        Some(hint) => error.context(Hint(hint.to_owned())),
         None => error,
     }
 }
 
 fn no_partition(name: &str) -> anyhow::Error {
-    anyhow!("there is no partition {name:?}").context(crate::errors::Hint(
+    anyhow!("there is no partition {name:?}").context(Hint(
         "`thalweg log list` shows the existing partitions; `thalweg log create` creates one".into(),
     ))
 }
@@ -159,7 +178,7 @@ fn no_partition_to_read(data_dir: &Path, name: &str) -> anyhow::Error {
         return no_partition(name);
     };
     anyhow!("there is no partition {name:?}, but the directory has a broker's topic of that name").context(
-        crate::errors::Hint(format!(
+        Hint(format!(
             "`thalweg topic consume {name}` reads it from the running broker; without one, give the name \
              of one of its partitions, such as {}",
             first.name

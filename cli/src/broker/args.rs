@@ -14,8 +14,8 @@ use crate::broker::client_file::ClientFile;
 use crate::broker::credentials::Credentials;
 use crate::broker::hints::{explain, explain_connected};
 use crate::broker::password::Asked;
-use crate::errors::WithHint;
-use crate::output::{remark, warn};
+use crate::terminal::errors::WithHint;
+use crate::terminal::output::{remark, warn};
 use crate::values::{boolean, duration};
 
 const DEFAULT_BROKER: &str = "127.0.0.1:9092";

@@ -3,7 +3,7 @@
 use thalweg_broker::client::ClientError;
 
 use crate::broker::hints::explain;
-use crate::output::remark;
+use crate::terminal::output::remark;
 
 /// The steps that a command has completed, as clauses such as "node 4 was added".
 #[derive(Default)]
@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
     use crate::broker::Checked;
-    use crate::errors::parts;
+    use crate::terminal::errors::parts;
 
     #[test]
     fn an_error_says_what_was_changed_before_it_and_what_may_have_been() {

@@ -11,7 +11,7 @@ use thalweg_remote::text_file;
 use crate::broker::args::Sasl;
 use crate::broker::bootstrap::Brokers;
 use crate::broker::properties::{JAAS, entries, is_key, unescape};
-use crate::output::warn;
+use crate::terminal::output::warn;
 use crate::values::path;
 
 /// What a file says. Flags and variables take precedence over it.

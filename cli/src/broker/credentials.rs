@@ -7,8 +7,8 @@ use thalweg_broker::client::{Settings, Token};
 
 use crate::broker::BrokerArgs;
 use crate::broker::client_file::ClientFile;
-use crate::errors;
-use crate::output::warn;
+use crate::terminal::errors;
+use crate::terminal::output::warn;
 
 /// Connections within this time share one reading: an outage causes many, and the system has many CAs.
 const READ_EVERY: Duration = Duration::from_millis(500);

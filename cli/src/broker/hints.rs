@@ -6,7 +6,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use thalweg_broker::client::ClientError;
 
-use crate::errors::Hint;
+use crate::terminal::errors::Hint;
 
 /// An error code of an answer, with the message beside it.
 pub(crate) struct Checked<'a>(pub(crate) i16, pub(crate) Option<&'a StrBytes>);

@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::broker::retry::{PAUSE, RETRY_FOR};
 use crate::broker::{Gaps, Key, PerPartition, hints, topics};
-use crate::errors::WithHint;
-use crate::output::warn;
+use crate::terminal::errors::WithHint;
+use crate::terminal::output::warn;
 
 /// A message names this many partitions, and counts the rest.
 const NAMED_MAX: usize = 10;

@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, anyhow, bail, ensure};
 use thalweg_remote::text_file;
 
-use crate::errors::WithHint;
+use crate::terminal::errors::WithHint;
 
 /// Where a password may come from: a file, else a variable, else a person.
 pub(crate) struct Asked<'a> {
@@ -42,7 +42,7 @@ impl Asked<'_> {
             return Err(anyhow!("cannot prompt for a password: stdin is not a terminal"))
                 .hint(format!("set {}, or give a password file (see --help)", self.variable));
         }
-        let password = rpassword::prompt_password(crate::escape::escaped(question))?;
+        let password = rpassword::prompt_password(crate::terminal::escape::escaped(question))?;
         if self.twice && rpassword::prompt_password("Repeat the password: ")? != password {
             bail!("the passwords do not match");
         }

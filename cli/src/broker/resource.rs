@@ -9,7 +9,7 @@ use thalweg_broker::cluster::OPERATION_KEY;
 
 use crate::broker::Checked;
 use crate::broker::hints::leaves_change_open;
-use crate::errors::WithHint;
+use crate::terminal::errors::WithHint;
 
 pub(crate) struct Resource<'a> {
     pub kind: i8,

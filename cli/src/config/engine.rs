@@ -8,11 +8,11 @@ use thalweg::Config;
 use thalweg_broker::batch::KafkaRecords;
 use thalweg_broker::config::BrokerConfig;
 
-use crate::Global;
 use crate::config::file::File;
 use crate::config::keys::Keys;
-use crate::config::layers::{Layers, Source};
-use crate::config::{env, show, stored};
+use crate::config::layers::{Layers, Source, leaves};
+use crate::config::{env, stored};
+use crate::global::Global;
 
 /// The tail cache of a command, unless the configuration says otherwise. Below the usual limit on
 /// locked memory, 8 MiB, and an import runs within a tenth of its speed with the engine's default.
@@ -23,7 +23,7 @@ pub(crate) fn for_data_dir(global: &Global) -> anyhow::Result<Config> {
     let (mut config, mut layers) = load(global)?;
     stored::adopt(&mut config, &mut layers, "");
     let mut given = Vec::new();
-    show::leaves(&layers.tree, "", &mut |key, _| {
+    leaves(&layers.tree, "", &mut |key, _| {
         if !matches!(layers.source(key), Source::Default | Source::DataDir) {
             given.push(key.to_owned());
         }

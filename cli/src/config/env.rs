@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use crate::config::kafka;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source};
-use crate::output::warn;
+use crate::terminal::output::warn;
 
 const PREFIX: &str = "THALWEG_";
 /// Separates the parts of a key, which contain single underscores.

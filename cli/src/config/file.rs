@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 use crate::config::kafka;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source};
-use crate::errors::Hint;
+use crate::terminal::errors::Hint;
 
 /// A configuration file that is valid TOML.
 pub(super) struct File {

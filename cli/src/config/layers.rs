@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::config::keys::Keys;
 use crate::config::{renamed, typed};
-use crate::errors::{Hint, WithHint};
+use crate::terminal::errors::{Hint, WithHint};
 
 /// Where a value is from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -204,6 +204,21 @@ fn around(key: &str) -> impl Iterator<Item = &str> {
 /// `listeners[0].address` as the key that sets it.
 pub(super) fn dotted(path: &str) -> String {
     path.replace('[', ".").replace(']', "")
+}
+
+/// Goes through all values; what has values below it is none.
+pub(crate) fn leaves(tree: &Value, path: &str, found: &mut impl FnMut(&str, &Value)) {
+    let below = |name: &str| if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") };
+    match tree {
+        Value::Object(fields) => fields.iter().for_each(|(name, value)| leaves(value, &below(name), found)),
+        Value::Array(elements) if tree.get(0).is_some_and(Value::is_object) => {
+            elements
+                .iter()
+                .enumerate()
+                .for_each(|(index, value)| leaves(value, &below(&index.to_string()), found));
+        }
+        _ => found(path, tree),
+    }
 }
 
 /// A list, table or quoted string in TOML's syntax. Other text is parsed once its type is known.

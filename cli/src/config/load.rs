@@ -7,12 +7,12 @@ use serde_json::Value;
 use thalweg_broker::broker::BrokerOptions;
 use thalweg_broker::config::BrokerConfig;
 
-use crate::Global;
 use crate::config::extra::Extra;
 use crate::config::file::File;
 use crate::config::keys::Keys;
-use crate::config::layers::{Layers, Source, dotted};
-use crate::config::{env, placeholders, renamed, show, stored, topic_defaults};
+use crate::config::layers::{Layers, Source, dotted, leaves};
+use crate::config::{env, placeholders, renamed, stored, topic_defaults};
+use crate::global::Global;
 use crate::values::address::{HostPort, KAFKA_PORT};
 
 /// The variable that every command takes for --data-dir.
@@ -53,7 +53,7 @@ impl Effective {
     }
 
     /// All settings as a tree; null is unset.
-    pub(super) fn tree(&self) -> &Value {
+    pub(crate) fn tree(&self) -> &Value {
         &self.layers.tree
     }
 }
@@ -103,7 +103,7 @@ fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     extra.put(&mut layers.tree);
     let (mut options, cluster) = extra.into_options(config);
     options.topic_defaults = topic_defaults;
-    show::leaves(&layers.tree, "", &mut |key, _| {
+    leaves(&layers.tree, "", &mut |key, _| {
         if !matches!(layers.source(key), Source::Default | Source::DataDir) {
             options.given.push(renamed::current(key));
         }

@@ -20,7 +20,7 @@ const RENAMED: [(&str, &str, &str); 11] = [
 ];
 
 /// The current and the former name of a setting in `table`. They are equal unless it was renamed.
-pub(super) fn names<'a>(table: &str, name: &'a str) -> (&'a str, &'a str) {
+pub(crate) fn names<'a>(table: &str, name: &'a str) -> (&'a str, &'a str) {
     let table = table.rsplit('.').next().unwrap_or(table);
     let row = RENAMED.iter().find(|row| row.0 == table && (row.1 == name || row.2 == name));
     row.map_or((name, name), |row| (row.1, row.2))

@@ -6,6 +6,7 @@ use serde_json::Value;
 use thalweg_broker::topics::{Settings, defaultable_settings};
 
 use crate::config::layers::Layers;
+use crate::values::topic_setting;
 
 pub(super) const TABLE: &str = "topic_defaults";
 
@@ -33,7 +34,7 @@ pub(super) fn take(layers: &mut Layers) -> anyhow::Result<(Settings, Value)> {
         if shown.get(field).is_none() {
             return Err(refused("there is no such default".to_owned()));
         }
-        let (_, plain) = crate::topic::parse_setting(&format!("{name}={}", text(value))).map_err(refused)?;
+        let (_, plain) = topic_setting::parse(&format!("{name}={}", text(value))).map_err(refused)?;
         settings.set(&name, &plain).map_err(|error| refused(error.rule))?;
         shown[field] = plain.into();
     }

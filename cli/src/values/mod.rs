@@ -11,4 +11,5 @@ pub(crate) mod number;
 pub(crate) mod path;
 pub(crate) mod size;
 pub(crate) mod time;
+pub(crate) mod topic_setting;
 mod zone;

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::output::warn;
+use crate::terminal::output::warn;
 
 /// Expands a leading `~`, `~user` or `$HOME`, and drops the carriage return of a Windows line ending.
 ///

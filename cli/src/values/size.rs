@@ -2,7 +2,7 @@
 
 use bytesize::Unit;
 
-use crate::output::warn;
+use crate::terminal::output::warn;
 use crate::values::number::{self, Decimal, TOO_LARGE};
 
 /// Parses a size in bytes. `MB` is 10^6 bytes and `MiB` 2^20, in any letter case.

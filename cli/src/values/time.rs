@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use jiff::civil::{Date, DateTime, Time};
 use jiff::tz::{Offset, TimeZone};
 
-use crate::output::warn;
-use crate::times::rfc3339;
+use crate::terminal::output::warn;
+use crate::terminal::times::rfc3339;
 use crate::values::number::{self, Decimal, TOO_LARGE};
 use crate::values::{duration, zone};
 

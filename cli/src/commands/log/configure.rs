@@ -1,0 +1,70 @@
+//! `thalweg log configure`.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use clap::ArgGroup;
+use thalweg::PartitionConfig;
+
+use crate::commands::log::describe::show;
+use crate::commands::log::ownership::{self, Change};
+use crate::commands::log::settings::Bound;
+use crate::global::Global;
+use crate::open;
+use crate::values::{boolean, duration};
+
+/// Arguments of `thalweg log configure`.
+#[derive(Debug, clap::Args)]
+#[command(group(ArgGroup::new("change").required(true).multiple(true)))]
+pub(crate) struct ConfigureArgs {
+    /// The partition's name
+    name: String,
+    /// Approximate size limit, such as 10GiB, or none for no limit
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true,
+          value_parser = Bound::bytes, group = "change")]
+    retention_bytes: Option<Bound>,
+    /// Keep records this long, such as 7d, or none for no limit
+    #[arg(long, value_name = "DURATION", allow_negative_numbers = true,
+          value_parser = Bound::ms, group = "change")]
+    retention_age: Option<Bound>,
+    /// Whether to keep only the last record of each key; records without a key are kept
+    #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
+    compact: Option<bool>,
+    /// Keep the tombstones of a compacted partition this long
+    #[arg(long, value_name = "DURATION", value_parser = duration::millis, group = "change")]
+    tombstone_age: Option<u64>,
+}
+
+impl ConfigureArgs {
+    fn change(&self, mut config: PartitionConfig) -> PartitionConfig {
+        if let Some(Bound(bytes_max)) = self.retention_bytes {
+            config.retention.bytes_max = bytes_max;
+        }
+        if let Some(Bound(age_max_ms)) = self.retention_age {
+            config.retention.age_max_ms = age_max_ms;
+        }
+        config.compact = self.compact.unwrap_or(config.compact);
+        config.tombstone_age_ms = self.tombstone_age.unwrap_or(config.tombstone_age_ms);
+        config
+    }
+}
+
+/// Changes the settings that are given, and shows the partition.
+pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitCode> {
+    let config = open::config(global)?;
+    let engine = open::open_existing(config.clone())?;
+    ownership::check(&engine, &config.data_dir, &args.name, Change::Shrink)?;
+    let partition = open::partition(&engine, &args.name)?;
+    let config = args.change(open::describe(&engine, &partition)?.config);
+    ensure!(
+        config.compact || args.tombstone_age.is_none(),
+        "{:?} is not compacted, so --tombstone-age does not apply; add --compact true",
+        args.name
+    );
+    let configured = partition.configure(config).wait();
+    configured.with_context(|| format!("{:?} was not changed", args.name))?;
+    let info = open::describe(&engine, &partition)?;
+    engine.close()?;
+    show(global, &info)?;
+    Ok(ExitCode::SUCCESS)
+}

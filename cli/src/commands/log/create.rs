@@ -1,0 +1,97 @@
+//! `thalweg log create`.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use anyhow::anyhow;
+use serde::Serialize;
+use thalweg::{ControlError, PartitionConfig, Retention};
+
+use crate::commands::log::info::JsonPartition;
+use crate::commands::log::ownership::{self, Change};
+use crate::commands::log::settings::Bound;
+use crate::global::Global;
+use crate::open;
+use crate::terminal::errors::WithHint;
+use crate::terminal::output::{Out, remark};
+use crate::values::duration;
+
+/// Arguments of `thalweg log create`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct CreateArgs {
+    /// The partition's name
+    name: String,
+    /// Approximate size limit, such as 10GiB; the oldest records are deleted first
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = Bound::bytes)]
+    retention_bytes: Option<Bound>,
+    /// Keep records this long, such as 7d
+    #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms)]
+    retention_age: Option<Bound>,
+    /// Keep only the last record of each key; every record then needs a key
+    #[arg(long)]
+    compact: bool,
+    /// Keep the tombstones of a compacted partition this long [default: 1d]
+    #[arg(long, value_name = "DURATION", value_parser = duration::millis, requires = "compact")]
+    tombstone_age: Option<u64>,
+    /// Succeed if the partition already exists, and leave its settings unchanged
+    #[arg(long)]
+    if_not_exists: bool,
+}
+
+/// For `--json`.
+#[derive(Serialize)]
+struct Created<'a> {
+    #[serde(flatten)]
+    info: JsonPartition<'a>,
+    created: bool,
+}
+
+impl CreateArgs {
+    fn config(&self) -> PartitionConfig {
+        let defaults = PartitionConfig::default();
+        PartitionConfig {
+            retention: Retention {
+                bytes_max: self.retention_bytes.unwrap_or_default().0,
+                age_max_ms: self.retention_age.unwrap_or_default().0,
+            },
+            compact: self.compact,
+            tombstone_age_ms: self.tombstone_age.unwrap_or(defaults.tombstone_age_ms),
+            ..defaults
+        }
+    }
+}
+
+/// Makes a partition, and the data directory if there is none.
+pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode> {
+    let config = open::config(global)?;
+    let engine = open::open_or_make(config.clone())?;
+    ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
+    let (partition, made) = match engine.create(&args.name, args.config()) {
+        Ok(partition) => (partition, true),
+        Err(ControlError::NameTaken(_)) if args.if_not_exists => {
+            (open::partition(&engine, &args.name)?, false)
+        }
+        Err(error @ ControlError::NameTaken(_)) => {
+            return Err(anyhow!(error)).hint("add --if-not-exists to accept an existing partition");
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let info = open::describe(&engine, &partition)?;
+    let mut out = Out::new()?;
+    if global.json {
+        out.json(&Created { info: (&info).into(), created: made })?;
+    } else if made {
+        out.line(format_args!("created {:?}, partition {}", info.name, info.id))?;
+    } else {
+        out.line(format_args!("{:?} exists, partition {}", info.name, info.id))?;
+    }
+    if !made && info.config != args.config() {
+        remark(format_args!(
+            "warning: {:?} exists with different settings, which were not changed",
+            info.name
+        ));
+    }
+    out.flush()?;
+    engine.close()?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,209 @@
+//! The partition that a route reads, through a view of its log.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use thalweg::{AttachError, BatchView, FetchError, FetchOptions, LogView, Offset, Partition, PartitionInfo};
+
+use crate::commands::log::decoder::kafka_header;
+use crate::commands::log::forward::position::{Fingerprint, Position};
+use crate::records::reading::Place;
+use crate::terminal::errors::WithHint;
+use crate::terminal::output::remark;
+
+/// How long a read waits for new records.
+const WAIT: Duration = Duration::from_millis(200);
+
+/// The log no longer continues from a route's position.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Mismatch {
+    #[error(
+        "its position belongs to another log ({0}): the log was replaced, or another one uses this topic"
+    )]
+    OtherLog(String),
+    #[error("its position belongs to another partition, or this one was deleted and created again")]
+    Recreated,
+    #[error(
+        "it was forwarded up to offset {next}, but now ends at {end}: the log was restored or rolled back"
+    )]
+    Shorter { next: u64, end: Offset },
+    #[error("the record at offset {0} is not the one that was forwarded: the log was restored or repaired")]
+    OtherRecord(u64),
+    #[error("the offsets {next}..{start} were deleted by retention or a trim before they were forwarded")]
+    Trimmed { next: u64, start: Offset },
+    #[error("the offsets {next}..{start} are only in tiered storage, which this command does not read")]
+    Tiered { next: u64, start: Offset },
+}
+
+/// Consecutive batches, and the offset after them.
+pub(super) struct Stretch {
+    pub batches: Vec<BatchView>,
+    pub next: u64,
+    /// The end of the partition when they were read.
+    pub end: u64,
+}
+
+pub(super) struct Source {
+    view: LogView,
+    partition: Partition,
+    pub is_compacted: bool,
+    /// Whether a gap that compaction has left was reported.
+    has_warned: AtomicBool,
+}
+
+impl Source {
+    pub(super) fn open(view: &LogView, name: &str) -> Result<Source, AttachError> {
+        let (partition, is_compacted) = (view.partition(name)?, view.describe(name)?.config.compact);
+        Ok(Source { view: view.clone(), partition, is_compacted, has_warned: false.into() })
+    }
+
+    /// The partition with all that has been acknowledged.
+    pub(super) fn describe(&self) -> anyhow::Result<PartitionInfo> {
+        let info = self.view.describe(self.partition.name())?;
+        ensure!(info.id == self.partition.id(), Mismatch::Recreated);
+        Ok(info)
+    }
+
+    /// The end as far as the view has followed the log. Unlike `describe`, this reads nothing from the disk.
+    async fn known_end(&self) -> anyhow::Result<u64> {
+        Ok(self.partition.describe().await.map_or_else(|| self.describe(), Ok)?.flushed.0)
+    }
+
+    /// The first offset that can be read.
+    pub(super) fn start(&self) -> anyhow::Result<u64> {
+        self.describe().map(|info| info.log_start.max(info.local_start).0)
+    }
+
+    fn identity(&self) -> String {
+        format!("{:032x}", self.view.identity())
+    }
+
+    /// The position of a route that starts at `place`.
+    pub(super) fn position_at(&self, place: Place) -> anyhow::Result<Position> {
+        let next = place.resolve(&self.describe()?)?.0;
+        Ok(Position {
+            log: self.identity(),
+            partition: self.partition.id().0.into(),
+            next,
+            last: None,
+            batch: None,
+        })
+    }
+
+    /// Fails unless this partition is the one that `position` was taken of, and still has what follows it.
+    pub(super) async fn check(&self, position: &Position) -> anyhow::Result<()> {
+        let (info, next) = (self.describe()?, position.next);
+        ensure!(position.log == self.identity(), Mismatch::OtherLog(position.log.clone()));
+        ensure!(position.partition == u64::from(info.id.0), Mismatch::Recreated);
+        ensure!(next <= info.flushed.0, Mismatch::Shorter { next, end: info.flushed });
+        check_start(&info, next)?;
+        let Some(last) = position.last else { return Ok(()) };
+        let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
+        let batches = match self.partition.fetch(Offset(last.offset), options).await {
+            // Retention has taken the evidence.
+            Err(FetchError::BelowLogStart { .. }) => return Ok(()),
+            Err(_) if last.offset < info.local_start.0 => return Ok(()),
+            fetched => fetched?.batches,
+        };
+        let found =
+            batches.iter().flat_map(BatchView::records).flatten().find(|it| it.offset.0 == last.offset);
+        // So may compaction.
+        let is_same = found.map_or(info.config.compact, |record| Fingerprint::from(&record) == last);
+        ensure!(is_same, Mismatch::OtherRecord(last.offset));
+        Ok(())
+    }
+
+    /// The batches from `from` on, of which there may be none after a short wait. The last one may exceed
+    /// `bytes_max`.
+    pub(super) async fn read(&self, from: u64, bytes_max: u32) -> anyhow::Result<Stretch> {
+        let (mut stretch, mut bytes) = (Stretch { batches: Vec::new(), next: from, end: from }, 0);
+        loop {
+            let wait = stretch.next == from;
+            let options = FetchOptions { bytes_max: bytes_max - bytes, wait, ..FetchOptions::default() };
+            let fetching = self.partition.fetch(Offset(stretch.next), options);
+            // Only a fetch at the end is given up: one from a slow disk would never finish otherwise.
+            let mut fetching = std::pin::pin!(fetching);
+            let fetched = loop {
+                match tokio::time::timeout(WAIT, &mut fetching).await {
+                    Ok(fetched) => break fetched,
+                    Err(_) if self.known_end().await? <= stretch.next => return Ok(stretch),
+                    Err(_) => {}
+                }
+            };
+            let fetched = match fetched {
+                Ok(fetched) => fetched,
+                // What has been read is forwarded first.
+                Err(_) if !wait => return Ok(stretch),
+                Err(error) => return check_start(&self.describe()?, from).and(Err(error.into())),
+            };
+            self.inspect(&fetched.batches, stretch.next)?;
+            self.warn_of_compaction(&fetched.batches, stretch.next, fetched.next.0);
+            bytes = bytes.saturating_add(u32::try_from(fetched.memory_bytes()).unwrap_or(u32::MAX));
+            let is_last = fetched.next >= fetched.end || fetched.next.0 <= stretch.next;
+            stretch.next = stretch.next.max(fetched.next.0);
+            stretch.end = fetched.end.0;
+            stretch.batches.extend(fetched.batches);
+            if is_last || bytes >= bytes_max {
+                return Ok(stretch);
+            }
+        }
+    }
+
+    /// Counts the records, because compaction also leaves gaps inside batches and after the last one.
+    fn warn_of_compaction(&self, batches: &[BatchView], from: u64, to: u64) {
+        if !self.is_compacted || self.has_warned.load(Ordering::Relaxed) {
+            return;
+        }
+        let count = batches.iter().flat_map(BatchView::records).count() as u64;
+        if count < to.saturating_sub(from) {
+            self.has_warned.store(true, Ordering::Relaxed);
+            let name = self.partition.name();
+            remark(format_args!(
+                "warning: {name:?}: compaction has removed records of the offsets {from}..{to} before they \
+                 were forwarded; if one was a tombstone, the topic may keep its key"
+            ));
+        }
+    }
+
+    fn inspect(&self, batches: &[BatchView], mut next: u64) -> anyhow::Result<()> {
+        let name = self.partition.name();
+        for batch in batches {
+            if kafka_header(name, batch).is_some() {
+                return Err(anyhow!("it belongs to a broker's topic")).hint(
+                    "pipe `thalweg topic consume` or `thalweg log export` into `thalweg topic produce`",
+                );
+            }
+            let base = batch.base_offset().0;
+            if base > next && !self.is_compacted {
+                remark(format_args!(
+                    "warning: {name:?}: the offsets {next}..{base} have no record: they were compacted, or \
+                     lost in a repair"
+                ));
+            }
+            next = batch.end_offset().0;
+        }
+        Ok(())
+    }
+}
+
+fn check_start(info: &PartitionInfo, next: u64) -> anyhow::Result<()> {
+    // A view does not know how far back tiered storage reaches.
+    let start = info.log_start.max(info.local_start);
+    match next < start.0 {
+        true if info.config.tiered => bail!(Mismatch::Tiered { next, start }),
+        true => bail!(Mismatch::Trimmed { next, start }),
+        false => Ok(()),
+    }
+}
+
+/// Names the record in an error of its decoding. Boxed, so that a task can keep it across an `await`.
+pub(super) fn records(
+    batches: &[BatchView],
+) -> Box<dyn Iterator<Item = anyhow::Result<thalweg::RecordView<'_>>> + Send + '_> {
+    Box::new(batches.iter().flat_map(|batch| {
+        batch
+            .records()
+            .map(|record| record.with_context(|| format!("batch at offset {}", batch.base_offset())))
+    }))
+}

@@ -1,0 +1,41 @@
+//! `thalweg log list`.
+
+use std::io::Write;
+use std::process::ExitCode;
+
+use anyhow::Context;
+use thalweg::PartitionInfo;
+
+use crate::commands::log::info::{JsonPartition, keeps};
+use crate::global::Global;
+use crate::open;
+use crate::terminal::output::{Out, remark, size, table};
+
+/// Lists the partitions by name. If a shard cannot be read, lists those of the others, and then fails.
+pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
+    let (found, failure) = open::view(global, |view| view.readable_partitions())?;
+    let mut out = Out::new()?;
+    if global.json {
+        found.iter().try_for_each(|info| out.json(&JsonPartition::from(info)))?;
+    } else if found.is_empty() && failure.is_none() {
+        remark(format_args!("no partitions yet; create one with `thalweg log create NAME`"));
+    } else {
+        let rows: Vec<_> = found.iter().map(row).collect();
+        let heads = ["NAME", "ID", "LOG START", "FLUSHED END", "BYTES", "SEGMENTS", "KEEPS"];
+        table(&mut out, heads, &rows)?;
+    }
+    out.flush()?;
+    failure.map_or(Ok(ExitCode::SUCCESS), |error| Err(error).context("the list is incomplete"))
+}
+
+fn row(info: &PartitionInfo) -> [String; 7] {
+    [
+        info.name.clone(),
+        info.id.to_string(),
+        info.log_start.to_string(),
+        info.flushed.to_string(),
+        size(info.bytes),
+        info.segments.to_string(),
+        keeps(&info.config),
+    ]
+}

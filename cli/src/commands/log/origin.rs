@@ -1,0 +1,169 @@
+//! Where a reading command gets its records: a reader that takes no lock, or an open engine.
+
+use std::ops::ControlFlow;
+
+use anyhow::Context;
+use thalweg::{BatchView, Config, Engine, Offset, Partition, PartitionInfo, ReadFrom, SharedReader};
+
+use crate::commands::log::decoder::{Decoder, Hidden, Uncommitted};
+use crate::open;
+use crate::records::entry::Visit;
+use crate::records::reading::{IsolationLevel, Place, Printer, Start};
+use crate::terminal::output::remark;
+
+enum Access {
+    Engine(Box<Engine>, Partition),
+    Shared(Box<SharedReader>),
+}
+
+/// A partition that is open for reading, up to where it ended then.
+pub(crate) struct Origin {
+    pub info: PartitionInfo,
+    /// Which records of a topic are shown; at first all.
+    pub isolation: IsolationLevel,
+    access: Access,
+}
+
+impl Origin {
+    pub(crate) fn open(config: Config, name: &str) -> anyhow::Result<Origin> {
+        if let Some(reader) = open::reader(&config.data_dir, name, ReadFrom::Earliest)? {
+            let info = reader.info().clone();
+            return Ok(Origin {
+                info,
+                isolation: IsolationLevel::ReadUncommitted,
+                access: Access::Shared(Box::new(reader.to_end())),
+            });
+        }
+        // A running writer may truncate a replica, so the lock has to keep writers out.
+        let engine = open::open_read_only(config)?;
+        let partition = open::partition_to_read(&engine, name)?;
+        Origin::of(engine, partition)
+    }
+
+    pub(crate) fn of(engine: Engine, partition: Partition) -> anyhow::Result<Origin> {
+        let info = open::describe(&engine, &partition)?;
+        Ok(Origin {
+            info,
+            isolation: IsolationLevel::ReadUncommitted,
+            access: Access::Engine(Box::new(engine), partition),
+        })
+    }
+
+    /// The offset that `place` means. Fails if that depends on an end that an unreadable shard hides.
+    pub(crate) fn resolve(&self, place: Place) -> anyhow::Result<Offset> {
+        let (name, known) = (&self.info.name, self.info.flushed);
+        let needs_end = match place {
+            Place::Earliest => false,
+            Place::Offset(wanted) => wanted > known.0,
+            Place::Latest | Place::BeforeEnd(_) => true,
+        };
+        if needs_end && let Access::Shared(reader) = &self.access {
+            let unknown =
+                || format!("cannot find the end of {name:?}, which is readable up to offset {known}");
+            reader.view().describe(name).with_context(unknown)?;
+        }
+        place.resolve(&self.info)
+    }
+
+    /// Prints the records from `start` to the end.
+    pub(crate) fn print(&mut self, printer: &mut Printer, start: Start) -> anyhow::Result<()> {
+        if !printer.is_done() {
+            self.visit(start, &mut |record| printer.record(record))?;
+        }
+        printer.flush()
+    }
+
+    /// Visits the records from `start` to the end, until `visit` breaks.
+    pub(crate) fn visit(&mut self, start: Start, visit: &mut Visit<'_>) -> anyhow::Result<()> {
+        self.visit_before(start, Offset(u64::MAX), visit).map(drop)
+    }
+
+    /// As [`visit`](Self::visit), up to the offset `end`.
+    pub(crate) fn visit_before(
+        &mut self,
+        start: Start,
+        end: Offset,
+        visit: &mut Visit<'_>,
+    ) -> anyhow::Result<Hidden> {
+        let (name, mut decoder) = (self.info.name.clone(), Decoder::new(&self.info, start, end));
+        let (hides, mut first_transaction) = (self.isolation == IsolationLevel::ReadCommitted, None);
+        let mut skipped = self.batches(start.into(), &mut |batch| {
+            if hides && decoder.is_transactional(batch) {
+                first_transaction = Some(batch.base_offset());
+                return Ok(ControlFlow::Break(()));
+            }
+            decoder.visit(batch, visit)
+        })?;
+        if let Some(first) = first_transaction.filter(|first| *first < end) {
+            // The outcome of a transaction follows its records, so the rest is read twice.
+            let (from, mut uncommitted) =
+                (ReadFrom::Offset(first.max(self.info.log_start)), Uncommitted::default());
+            self.batches(from, &mut |batch| {
+                uncommitted.add(&name, batch);
+                Ok(ControlFlow::Continue(()))
+            })?;
+            decoder.uncommitted = Some(uncommitted);
+            skipped += self.batches(from, &mut |batch| decoder.visit(batch, visit))?;
+        }
+        warn_if_skipped(&name, skipped);
+        if decoder.hidden.uncommitted > 0 {
+            remark(format_args!(
+                "{name:?}: left out {} offsets of aborted or open transactions; \
+                 `--isolation read-uncommitted` shows them",
+                decoder.hidden.uncommitted
+            ));
+        }
+        Ok(decoder.hidden)
+    }
+
+    /// Returns how many offsets were trimmed before they were read.
+    fn batches(&mut self, from: ReadFrom, visit: &mut VisitBatch<'_>) -> anyhow::Result<u64> {
+        let name = &self.info.name;
+        match &mut self.access {
+            Access::Engine(_, partition) => {
+                let mut reader = partition.read(from).to_end();
+                visit_all(name, &mut reader, visit)?;
+                Ok(reader.skipped())
+            }
+            Access::Shared(reader) => {
+                let before = reader.skipped();
+                reader.seek(from)?;
+                // A search by time finds the base of a Kafka batch, which a trim may have cut.
+                if SharedReader::position(reader) < self.info.log_start {
+                    reader.seek(ReadFrom::Offset(self.info.log_start))?;
+                }
+                visit_all(name, &mut *reader, visit)?;
+                Ok(reader.skipped() - before)
+            }
+        }
+    }
+
+    pub(crate) fn close(self) -> anyhow::Result<()> {
+        match self.access {
+            Access::Engine(engine, _) => Ok(engine.close()?),
+            Access::Shared(_) => Ok(()),
+        }
+    }
+}
+
+type VisitBatch<'a> = dyn FnMut(&BatchView) -> anyhow::Result<ControlFlow<()>> + 'a;
+
+fn visit_all<E: std::error::Error + Send + Sync + 'static>(
+    name: &str,
+    batches: impl Iterator<Item = Result<BatchView, E>>,
+    visit: &mut VisitBatch<'_>,
+) -> anyhow::Result<()> {
+    for batch in batches {
+        if visit(&batch.with_context(|| format!("cannot read {name:?}"))?)?.is_break() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Retention may overtake a reader.
+pub(crate) fn warn_if_skipped(name: &str, skipped: u64) {
+    if skipped > 0 {
+        remark(format_args!("warning: {name:?}: {skipped} offsets were trimmed before they were read"));
+    }
+}

@@ -1,0 +1,59 @@
+//! `thalweg log read`.
+
+use std::process::ExitCode;
+
+use crate::commands::log::origin::Origin;
+use crate::commands::log::subscription::SubscriptionArgs;
+use crate::global::Global;
+use crate::open;
+use crate::records::reading::{IsolationLevel, Place, Printer, RecordFormat, Start};
+use crate::values::{number, time};
+
+/// Arguments of `thalweg log read`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReadArgs {
+    /// The partition's name
+    name: String,
+    /// Where to start: earliest, latest, an offset, or -N for N offsets before the end
+    #[arg(
+        long, value_name = "OFFSET", default_value = "earliest", allow_hyphen_values = true,
+        value_parser = Place::parse
+    )]
+    from: Place,
+    /// Start at the first record with this time or later: RFC 3339, the output of `date`, @SECONDS, "2h ago",
+    /// or milliseconds since 1970
+    #[arg(
+        long, value_name = "TIME", allow_hyphen_values = true,
+        value_parser = time::timestamp_ms, conflicts_with = "from"
+    )]
+    from_timestamp: Option<i64>,
+    /// Stop after this many records
+    #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
+    max: Option<u64>,
+    /// How to print a record [default: value, or json with --json]
+    #[arg(long, value_enum)]
+    format: Option<RecordFormat>,
+    /// Which records of a topic's transactions to print
+    #[arg(long, value_name = "LEVEL", value_enum, default_value_t, conflicts_with = "subscription")]
+    isolation: IsolationLevel,
+    #[command(flatten)]
+    cursor: SubscriptionArgs,
+}
+
+/// Prints records up to the end of the log.
+pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> {
+    let config = open::config(global)?;
+    let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
+    if args.cursor.subscription.is_some() {
+        return args.cursor.read(config, &args.name, &mut printer).map(|()| ExitCode::SUCCESS);
+    }
+    let mut origin = Origin::open(config, &args.name)?;
+    origin.isolation = args.isolation;
+    let start = match args.from_timestamp {
+        Some(timestamp_ms) => Start::Timestamp(timestamp_ms),
+        None => Start::Offset(origin.resolve(args.from)?),
+    };
+    origin.print(&mut printer, start)?;
+    origin.close()?;
+    Ok(ExitCode::SUCCESS)
+}

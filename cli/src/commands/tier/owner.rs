@@ -1,0 +1,55 @@
+//! Opens the closed data directory that owns a store.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use anyhow::anyhow;
+use thalweg::{Config, Engine};
+use thalweg_remote::store::ObjectStore;
+use thalweg_remote::tier::catalog::Catalog;
+
+use crate::global::Global;
+use crate::open;
+use crate::terminal::errors::WithHint;
+
+/// A data directory's local copy of the remote manifest.
+pub(crate) fn copy_in(data_dir: &Path) -> anyhow::Result<Arc<dyn ObjectStore>> {
+    Ok(thalweg_broker::history::copy(data_dir)?)
+}
+
+/// Opens the data directory, if it owns the tiered storage of `catalog`.
+pub(super) fn open(
+    global: &Global,
+    store: &dyn ObjectStore,
+    catalog: &Catalog,
+) -> anyhow::Result<(Engine, Arc<dyn ObjectStore>)> {
+    let config = open::config(global)?;
+    let data_dir = config.data_dir.clone();
+    let engine = open_as_owner(config, open::open_existing, store, catalog)?;
+    thalweg_broker::history::heal_metadata(&engine, &data_dir)?;
+    Ok((engine, copy_in(&data_dir)?))
+}
+
+/// Opens the data directory with `open`, if it owns the tiered storage of `catalog`.
+pub(super) fn open_as_owner(
+    config: Config,
+    open: fn(Config) -> anyhow::Result<Engine>,
+    store: &dyn ObjectStore,
+    catalog: &Catalog,
+) -> anyhow::Result<Engine> {
+    let data_dir = config.data_dir.clone();
+    // Even a cluster's first node holds only some of the partitions, and would take the others for deleted.
+    let is_node = thalweg_cluster::node::is_node(&data_dir);
+    anyhow::ensure!(
+        !is_node,
+        "{} belongs to a cluster, whose controller maintains the store",
+        data_dir.display()
+    );
+    let engine = open(config)?;
+    if engine.log().identity() != catalog.owner {
+        let (data_dir, store, owner) = (data_dir.display(), store.url(), catalog.owner);
+        return Err(anyhow!("{store} belongs to log {owner:032x}, not to the log in {data_dir}"))
+            .hint("give that log's --data-dir, or rebuild it from the store with `thalweg recover`");
+    }
+    Ok(engine)
+}
