@@ -17,6 +17,7 @@ use crate::mailbox::slot::Slot;
 use crate::maintain::prepare::zero_fill;
 use crate::maintain::space::{headroom_bytes, reserve_bytes};
 use crate::manifest::{Change, ManifestError, is_full};
+use crate::planted::{Planted, planted};
 use crate::state::{Core, State};
 
 /// The result of a task that the commit pipeline waits for.
@@ -54,6 +55,8 @@ impl Committer {
         self.core.scheduler.backpressure.set_lacks_spare(false);
         let Some(active) = &state.wal.active else { unreachable!("the caller has started a file") };
         let (file, from) = (active.id, active.len);
+        let is_unused = from >= active.position || planted(Planted::WalFileOverfilled);
+        assert!(is_unused, "an extension zeroes or truncates only the bytes after the last group");
         let to = (active.position + bytes + GROUP_OVERHEAD + BLOCK as u64).next_multiple_of(BLOCK as u64);
         if to <= from {
             return None;

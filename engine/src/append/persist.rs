@@ -79,6 +79,8 @@ impl Pipeline {
         stamp: Stamp,
         now_ms: i64,
     ) -> GroupWrite {
+        assert!(state.halted.is_none(), "a halted shard writes no group");
+        assert!(self.open.is_none(), "no group overtakes the open one, whose offsets are acknowledged");
         self.spacing.commit_started(formed.started_at);
         state.backup.save_wal(&state.wal);
         let age = state.arrival_rule(now_ms);

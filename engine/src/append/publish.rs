@@ -30,6 +30,7 @@ pub(super) fn make_visible(state: &mut State, formed: &mut Formed) {
     state.backup.published = formed.number;
     for placed in &formed.placed {
         let Some(partition) = state.partitions.get_mut(placed.partition) else { continue };
+        assert!(placed.base_offset >= partition.flushed, "a flushed offset is not assigned again");
         partition.flushed = placed.base_offset.plus(u64::from(placed.span));
         partition.check();
         partition.show();
@@ -41,6 +42,7 @@ impl Pipeline {
     /// Responds to the fetches that wait for a visible group, and then to its callers, so that an
     /// acknowledged append is always readable. [`wake_callers`](Self::wake_callers) must follow.
     pub(super) fn acknowledge(&mut self, state: &mut State, formed: &mut Formed) {
+        assert_eq!(formed.number, state.backup.published, "an acknowledged group is durable and readable");
         let grown = formed.placed.iter().map(|placed| placed.partition);
         for partition in formed.committed.iter().copied().chain(grown) {
             wake_from_memory(&self.config.read, state, partition);

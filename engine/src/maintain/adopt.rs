@@ -60,8 +60,8 @@ pub(super) async fn drop_sealed_entries(
 fn drop_sealed_entries_of(state: &mut State, id: PartitionId, floor: WalPosition) {
     let cached_from = state.cache.start().unwrap_or(WalPosition(u64::MAX));
     let Some(partition) = state.partitions.get_mut(id) else { return };
-    while partition.tail.front().is_some_and(|e| e.position < floor && e.position < cached_from) {
-        partition.tail.pop_front();
+    while let Some(entry) = partition.tail.pop_front_if(|entry| entry.position < floor.min(cached_from)) {
+        assert!(partition.is_sealed(&entry), "a batch leaves the WAL only once it is sealed or trimmed");
     }
     if partition.tail.is_empty() {
         partition.tail.shrink_to_fit();

@@ -256,6 +256,7 @@ pub(super) async fn remove_spare(core: &Rc<Core>, number: FileNumber) -> Result<
         spares.iter().position(|spare| spare.number == number).and_then(|at| spares.remove(at))
     };
     let Some(spare) = spare else { return Ok(()) };
+    assert!(!core.state().wal.is_filling(number), "a spare is not closed while it is being filled");
     if let Err(error) = core.commit_manifest(vec![Change::WalFileRemoved(number)]).await {
         core.state_mut().wal.spares.push_back(spare);
         return Err(error.into());
@@ -289,6 +290,7 @@ async fn write_zeros(core: &Core, spare: SpareFile) -> io::Result<()> {
         if core.is_stopping() || !set_writing(&core.state, number, true) {
             return Ok(());
         }
+        assert!(core.state().wal.spares.iter().any(|it| it.number == number), "zeros go only to a spare");
         zeros.set_len(permit.bytes());
         let (back, written) = core.reactor.write(file, at, zeros, Durability::Volatile).await;
         zeros = back;

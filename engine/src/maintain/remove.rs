@@ -120,6 +120,7 @@ fn defer_removal(state: &StateCell, file: FileNumber, error: &io::Error) {
 }
 
 async fn try_remove(core: &Core, file: FileNumber) -> io::Result<()> {
+    core.check_manifest(|it| !it.knows(file), "a file leaves the manifest before it is removed");
     match core.reactor.run(Op::Remove { path: core.path(file) }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),

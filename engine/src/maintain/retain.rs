@@ -299,6 +299,7 @@ pub(super) async fn recycle(core: &Rc<Core>, number: FileNumber) -> Result<(), M
             return Err(error.into());
         }
     };
+    core.check_manifest(|it| !it.knows(number), "a segment leaves the manifest before it is recycled");
     let ready = async {
         if len > file_bytes {
             core.reactor.run(Op::Truncate { file: id, len: file_bytes }).await?;

@@ -29,7 +29,7 @@ use crate::segment::{Built, IndexBuilder, SegmentIdentity, SegmentWriter, promot
 use crate::state::lifetime::Lifetime;
 use crate::state::partitions::TailEntry;
 use crate::state::{Core, State, StateCell};
-use crate::wal::ring::{SpareFile, WalFile};
+use crate::wal::ring::{SpareFile, WalFile, WalRing};
 
 /// The interval between checks whether a file that waits to be closed still has readers, µs.
 const CLOSE_AGAIN_US: u64 = 1000;
@@ -82,6 +82,15 @@ impl Job {
     fn last_atomic(&self) -> u64 {
         self.files.iter().map(|file| file.last_atomic).max().unwrap_or_default()
     }
+
+    /// Asserts that the new floor gives up only what `built` holds.
+    fn check_floor(&self, wal: &WalRing, built: &[Built]) {
+        let runs: usize = built.iter().map(|built| built.runs.len()).sum();
+        assert_eq!(runs, self.partitions.len(), "every run of the sealed files is in a segment");
+        let next = wal.full.get(self.files.len()).or(wal.active.as_ref());
+        let unsealed = next.map(|file| (file.sequence, file.first_group));
+        assert_eq!(Some(self.floor), unsealed, "the floor stops at the first unsealed group");
+    }
 }
 
 /// Asks for a new WAL file when the oldest record in the active one is old enough.
@@ -125,6 +134,7 @@ pub(super) async fn seal_due(
     };
     let _sealing = core.sealing.lock().await;
     mark_leaving(core, &mut job, promoted);
+    job.check_floor(&core.state().wal, &built);
     let (sequence, group) = job.floor;
     let mut changes: Vec<_> = Vec::new();
     changes.extend(job.files.iter().filter(|it| it.leaves).map(|it| Change::WalFileRemoved(it.number)));
@@ -424,6 +434,7 @@ async fn build_one(
 
 /// Switches readers to the new segments, which the manifest now lists, and frees the sealed WAL files.
 async fn adopt_sealed(core: &Rc<Core>, job: &Job, built: &[Built]) {
+    core.check_manifest(|it| it.floor == job.floor.0, "the floor passes a WAL file before it is reused");
     adopt(&core.reactor, &core.state, built, &Replaced::default()).await;
     let (touched, floor) = {
         let mut state = core.state_mut();
@@ -440,6 +451,7 @@ async fn adopt_sealed(core: &Rc<Core>, job: &Job, built: &[Built]) {
             state.wal.retiring.retain(|retiring| *retiring != file.number);
             close_later(core, file.id);
         } else {
+            assert!(!file.is_resized, "a promoted or extended file does not become a spare");
             let filled_to = file.filled_to.max(file.position);
             state.wal.spares.push_back(SpareFile { number: file.number, id: file.id, filled_to });
         }

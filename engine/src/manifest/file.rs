@@ -9,7 +9,7 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use thalweg_io::{AlignedBuf, AnyBackend, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::read_settled;
 use crate::ids::ShardId;
@@ -342,6 +342,7 @@ impl<B: Backend> ManifestFile<B> {
     }
 
     async fn append(&self, buf: AlignedBuf) -> io::Result<()> {
+        assert!(self.end.is_multiple_of(BLOCK as u64), "a torn edit shares no block with a durable one");
         write(&self.reactor, self.scheduler.as_deref(), self.file, self.end, buf).await?;
         if planted(Planted::ManifestNotSynced) {
             return Ok(());

@@ -118,6 +118,12 @@ impl Core {
         }
     }
 
+    /// Asserts an invariant of the manifest, unless another task is editing it.
+    #[track_caller]
+    pub(crate) fn check_manifest(&self, holds: impl FnOnce(&Manifest) -> bool, invariant: &str) {
+        assert!(self.manifest.try_lock().is_none_or(|pair| holds(&pair.manifest)), "{invariant}");
+    }
+
     /// Commits `changes` to the manifest, together with the pending changes to the partition table.
     ///
     /// # Errors
@@ -125,6 +131,7 @@ impl Core {
     pub(crate) async fn commit_manifest(self: &Rc<Self>, changes: Vec<Change>) -> Result<(), ManifestError> {
         let mut pair = self.manifest.lock().await;
         self.save_for_backup(&pair);
+        changes.iter().for_each(|change| self.state().check_change(change));
         let (catalog, replicas, next_file) = {
             let mut state = self.state_mut();
             (std::mem::take(&mut state.catalog), std::mem::take(&mut state.replica_changes), state.next_file)

@@ -82,7 +82,9 @@ impl State {
 
     /// Forgets a segment that has left the manifest.
     pub(crate) fn remove_segment(&mut self, file: FileNumber) {
-        self.indexes.outdated.extend(self.segments.remove(file).and_then(|segment| segment.index));
+        let Some(segment) = self.segments.remove(file) else { return };
+        assert_eq!(segment.live_runs, 0, "a segment is removed or recycled only when it has no live run");
+        self.indexes.outdated.extend(segment.index);
     }
 
     /// Whether all records of a partition before `end` are trimmed or deleted.

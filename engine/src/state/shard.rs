@@ -146,6 +146,15 @@ impl State {
         if self.derived.is_announced(name) { self.arrival_rule(host_ms) } else { AgeRule::Timestamp }
     }
 
+    /// Asserts that a change of the manifest agrees with the WAL, because recovery will trust it.
+    pub(super) fn check_change(&self, change: &Change) {
+        if let Change::Durable(group) = change {
+            assert!(*group <= self.wal.durable, "the manifest calls only a durable group durable");
+        } else if let (Change::WalFileRemoved(file), Some(active)) = (change, &self.wal.active) {
+            assert_ne!(*file, active.number, "the active WAL file stays in the manifest");
+        }
+    }
+
     /// Allocates a file number that has never been used.
     pub(crate) fn take_file_number(&mut self) -> FileNumber {
         let number = self.next_file;

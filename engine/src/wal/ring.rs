@@ -228,6 +228,7 @@ impl WalRing {
     pub(crate) fn check_next_group(&self) {
         let Some(active) = &self.active else { return };
         assert!(active.position.is_multiple_of(BLOCK as u64), "a group starts at a block boundary");
+        assert!(!self.is_filling(active.number), "no group goes to a file that is being filled with zeros");
         if active.position == 0 {
             assert_eq!(active.first_group, self.next_group, "a file's header names its first group");
             assert!(self.durable.next() >= self.next_group, "all groups before a new file are durable");
