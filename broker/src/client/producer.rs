@@ -16,7 +16,7 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{ProduceRequest, TransactionalId};
 
-use self::queue::Queue;
+use self::queue::{Phase, Queue};
 use crate::batch::Compression;
 use crate::client::connection::pipeline::Sent;
 use crate::client::{ClientError, TopicClient};
@@ -354,14 +354,14 @@ impl Producer {
     fn settle(&mut self, partition: i32, response: &PartitionProduceResponse) -> Result<(), ClientError> {
         use ResponseError as E;
         let queue = &mut self.queues[partition as usize];
-        if queue.has_failed {
+        if queue.phase != Phase::Sending {
             // It is sent again after the batch that failed. The broker recognizes it if it was stored.
             return Ok(());
         }
         let result = match E::try_from_code(response.error_code) {
             None | Some(E::DuplicateSequenceNumber) => Ok(Some(response.base_offset).filter(|it| *it >= 0)),
             Some(code) => {
-                (queue.has_failed, self.is_draining) = (true, true);
+                (queue.phase, self.is_draining) = (Phase::Failed, true);
                 let of_record = response.record_errors.first().map(|it| &it.batch_index_error_message);
                 let message = of_record.and_then(Option::as_deref).or(response.error_message.as_deref());
                 let error = self.topic.error(partition, code, message);

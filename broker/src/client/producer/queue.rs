@@ -22,6 +22,17 @@ struct Batch {
     has_sequence: bool,
 }
 
+/// What a queue does with responses and new records.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Phase {
+    #[default]
+    Sending,
+    /// A batch has failed. Responses are ignored until [`Queue::rewind`], after which all is sent again.
+    Failed,
+    /// The broker has refused a record with an error that is not retriable. Later records are dropped.
+    Stopped,
+}
+
 #[derive(Default)]
 pub(super) struct Queue {
     /// The batch that takes the next record.
@@ -37,11 +48,8 @@ pub(super) struct Queue {
     pub(super) may_pipeline: bool,
     /// When the last batch was acknowledged.
     stored_at: Option<Instant>,
-    /// Whether the broker has refused a record with an error that is not retriable.
-    is_stopped: bool,
-    /// Whether a batch has failed since the last [`rewind`](Self::rewind).
-    pub(super) has_failed: bool,
-    /// Whether the producer has it among those with records to send.
+    pub(super) phase: Phase,
+    /// Whether the partition is in the producer's `unsent` list.
     pub(super) is_listed: bool,
 }
 
@@ -71,7 +79,7 @@ impl Queue {
         if self.open.as_ref().is_some_and(|open| open.len() + record.bytes() > options.batch_bytes) {
             self.close(options)?;
         }
-        if !self.is_stopped {
+        if self.phase != Phase::Stopped {
             let open = self.open.get_or_insert_with(BatchBuilder::new);
             open.push_record(open.count(), record.timestamp_ms, record.key, record.value, record.headers);
         }
@@ -92,7 +100,10 @@ impl Queue {
         if self.batches.is_empty() && self.stored_at.is_some_and(|at| at.elapsed() > REMEMBERED_FOR) {
             self.may_pipeline = false;
         }
-        if self.is_stopped { Ok(()) } else { self.insert(self.batches.len(), bytes, Instant::now()) }
+        match self.phase {
+            Phase::Sending | Phase::Failed => self.insert(self.batches.len(), bytes, Instant::now()),
+            Phase::Stopped => Ok(()),
+        }
     }
 
     fn insert(&mut self, at: usize, bytes: Bytes, since: Instant) -> Result<(), ClientError> {
@@ -132,7 +143,7 @@ impl Queue {
             self.may_pipeline = true;
             self.stored_at = Some(Instant::now());
         } else {
-            *self = Queue { is_stopped: true, has_failed: true, ..Queue::default() };
+            *self = Queue { phase: Phase::Stopped, ..Queue::default() };
         }
         (batch.records, batch.since.elapsed())
     }
@@ -158,7 +169,10 @@ impl Queue {
     }
 
     pub(super) fn rewind(&mut self) {
-        (self.sent, self.has_failed, self.is_listed) = (0, false, false);
+        (self.sent, self.is_listed) = (0, false);
+        if self.phase == Phase::Failed {
+            self.phase = Phase::Sending;
+        }
     }
 }
 
