@@ -50,31 +50,31 @@ pub(super) async fn load_with_copy(
 ) -> Result<Loaded, TierError> {
     let loaded = load_with_versions(store).await;
     let Some(copy) = copy.filter(|it| it.last() > 0) else { return loaded };
-    match loaded {
+    let loaded = match loaded {
         Err(error) if is_lost(&error) && copy.is_of(store.url()).await? => {
             let completed = complete_from(store, &*copy.folder).await?;
-            completed.ok_or(error)
+            return completed.ok_or(error);
         }
-        Ok(loaded)
-            if is_exclusive
-                && loaded.root.number > 0
-                && loaded.root.number + 1 == copy.last()
-                && copy.is_of(store.url()).await?
-                && restore_newest(store, &*copy.folder, &loaded.root).await? =>
-        {
-            load_with_versions(store).await
-        }
-        loaded => loaded,
+        loaded => loaded?,
+    };
+    let may_restore = is_exclusive && loaded.root.number > 0 && loaded.root.number + 1 == copy.last();
+    if !may_restore || !copy.is_of(store.url()).await? {
+        return Ok(loaded);
     }
+    let is_restored = restore_newest(store, &*copy.folder, &loaded.root).await?;
+    if is_restored { load_with_versions(store).await } else { Ok(loaded) }
 }
 
 /// Reads each version from the store, or else from the copy. Their checksums prove that they belong together.
 async fn complete_from(store: &dyn ObjectStore, copy: &dyn ObjectStore) -> Result<Option<Loaded>, TierError> {
     let (mut loaded, mut next) = (Loaded::default(), last_number(store).await?);
     while let Some(number) = next {
-        let stored = read(store, number).await?;
-        loaded.lost = loaded.lost.max(stored.is_none().then_some(number));
-        let stored = if stored.is_some() { stored } else { read(copy, number).await? };
+        let mut stored = read(store, number).await?;
+        if stored.is_none() {
+            // The versions are read newest first.
+            loaded.lost.get_or_insert(number);
+            stored = read(copy, number).await?;
+        }
         let Some(stored) = stored else { return Ok(None) };
         next = (stored.header.snapshot < number).then(|| number - 1);
         loaded.versions.push(stored);
@@ -147,7 +147,7 @@ pub(crate) async fn find_lost(
 impl ManifestLog {
     /// Whether a start would fail without the local copy, until the next snapshot.
     pub(crate) fn has_lost_version(&self) -> bool {
-        self.lost >= Some(self.catalog.read().snapshot)
+        self.lost.is_some_and(|lost| lost >= self.catalog.read().snapshot)
     }
 
     /// Makes the next commit a snapshot, if the root needs this version. Returns whether it does. The caller
@@ -166,7 +166,9 @@ impl ManifestLog {
             std::cmp::Ordering::Less => create_again(store, newest).await?,
             _ => read(store, newest.header.number).await?.is_none_or(|it| it.crc == newest.crc),
         };
-        self.lost = self.lost.max(is_own.then_some(lost));
+        if is_own && self.lost.is_none_or(|known| known < lost) {
+            self.lost = Some(lost);
+        }
         Ok(is_own)
     }
 }
