@@ -1,4 +1,4 @@
-//! `/overview`: what the page shows. Made for it, and changed with it: programs read `/metrics`.
+//! `/overview`: the JSON behind the status page. It changes with the page, so programs should use `/metrics`.
 
 use std::sync::Arc;
 
@@ -26,15 +26,15 @@ pub(super) struct Overview {
     cluster_id: String,
     #[serde(flatten)]
     headline: Headline,
-    /// Why the log takes nothing any more.
+    /// Why the log has stopped accepting appends, if it has.
     ended: Option<String>,
     connections: u64,
-    /// Seconds that `moments` can have.
+    /// The most samples that `moments` holds, at one per second.
     moments_max: usize,
     moments: Vec<Moment>,
     /// How long producers waited in the last minute.
     appends: Option<Latency>,
-    /// Where that time goes: the slowest shard, and the object store, since the start.
+    /// The latency of each commit stage on its slowest shard, and of the object store, since the start.
     stages: Vec<(&'static str, Latency)>,
     /// The disk's limits, and how long they have slowed commits.
     disk: DiskStats,

@@ -29,7 +29,8 @@ use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX, shown};
 /// Changes in one append.
 const CHANGES_BYTES: usize = 512 << 10;
 
-fn found_in(metadata: &Metadata) -> Found {
+/// The last value of each key, in the form in which a single broker reads its metadata log.
+fn last_values(metadata: &Metadata) -> Found {
     metadata
         .values
         .iter()
@@ -61,24 +62,25 @@ pub(super) fn found_cluster(
     seeds: BTreeMap<NodeId, Member>,
 ) -> Result<String, ClusterError> {
     let metadata = Metadata::read(log)?;
-    let mut found = found_in(&metadata);
-    let (id, new_id) = cluster_id(&mut found).map_err(BrokerError::from)?;
+    let mut values = last_values(&metadata);
+    let (id, new_id) = cluster_id(&mut values).map_err(BrokerError::from)?;
     let mut founding = Founding::begin_with_seeds(log, &config.engine.data_dir, config.node_id, &id, seeds)?;
     if log.partition(node::METADATA_NAME).is_err() {
         Journal::open(log).map_err(BrokerError::from)?;
     }
     let mut changes =
-        Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut found).map_err(BrokerError::from)?));
-    // These precede the deletion of the terms, which a repeated call would need.
+        Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut values).map_err(BrokerError::from)?));
+    // The keys in `terms` hold the settings that an earlier cluster agreed on, among them its topic defaults.
+    // Store each topic's retention before deleting them: a call that is repeated after a crash needs them.
     let new_defaults = DefaultsChange::new(&metadata, &metadata, &defaults);
-    let topics = found.read::<TopicRecord>(KEYS).map_err(BrokerError::from)?;
+    let topics = values.read::<TopicRecord>(KEYS).map_err(BrokerError::from)?;
     changes.extend(topics.into_iter().filter_map(|(name, topic)| new_defaults.keep_retention(&name, topic)));
     changes.extend(
-        found.take_where(|key| key.starts_with(terms::ALL)).into_iter().map(|it| Change::delete(it.key)),
+        values.take_where(|key| key.starts_with(terms::ALL)).into_iter().map(|it| Change::delete(it.key)),
     );
-    changes.extend(move_groups(log, &mut found).map_err(BrokerError::from)?);
+    changes.extend(move_groups(log, &mut values).map_err(BrokerError::from)?);
     let partitions =
-        partitions(&mut found, with_cluster_defaults(defaults), &mut founding).map_err(BrokerError::from)?;
+        partitions(&mut values, with_cluster_defaults(defaults), &mut founding).map_err(BrokerError::from)?;
     founding.finish(log, member, &partitions, changes.into_iter().map(Record::from).collect())?;
     Ok(id)
 }
@@ -121,8 +123,8 @@ fn close(engine: Engine) -> Result<(), ClusterError> {
 
 /// Copies the groups and transactions to their partitions, and returns the changes that delete them from the
 /// metadata log.
-fn move_groups(log: &Log, found: &mut Found) -> Result<Vec<Change>, JournalError> {
-    let all = found.take_where(|key| coordinator_of(key).is_some());
+fn move_groups(log: &Log, values: &mut Found) -> Result<Vec<Change>, JournalError> {
+    let all = values.take_where(|key| coordinator_of(key).is_some());
     for index in 0..GROUP_PARTITIONS {
         let name = format!("{GROUPS_PREFIX}{index}");
         let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
@@ -146,17 +148,17 @@ fn move_groups(log: &Log, found: &mut Found) -> Result<Vec<Change>, JournalError
 
 /// Every partition, with its minimum ISR and its leader epoch as a single broker.
 fn partitions(
-    found: &mut Found,
+    values: &mut Found,
     file: Settings,
     founding: &mut Founding,
 ) -> Result<Vec<(PartitionKey, usize, LeaderEpoch)>, JournalError> {
-    let defaults = Arc::new(stored_defaults(found, file)?);
-    let epochs: HashMap<String, Vec<LeaderEpochs>> = found.take(EPOCHS)?.into_iter().collect();
+    let defaults = Arc::new(stored_defaults(values, file)?);
+    let epochs: HashMap<String, Vec<LeaderEpochs>> = values.take(EPOCHS)?.into_iter().collect();
     let mut all = Vec::from_iter(
         (0..GROUP_PARTITIONS as u32).map(|index| (PartitionKey::new(GROUPS, index), 2, LeaderEpoch(0))),
     );
-    let storage: HashMap<String, StorageRecord> = found.take(STORAGE)?.into_iter().collect();
-    for (_, topic) in found.take::<TopicRecord>(KEYS)? {
+    let storage: HashMap<String, StorageRecord> = values.take(STORAGE)?.into_iter().collect();
+    for (_, topic) in values.take::<TopicRecord>(KEYS)? {
         let (id, partitions) = (topic.id, topic.partitions);
         for key in (0..partitions).map(|index| PartitionKey::new(id.as_u128(), index)) {
             if topic.location(storage.get(&partition_record_key("", key))).0 != StorageMode::Local {
@@ -193,7 +195,7 @@ pub fn recover_quorum_with_topics(
     let restored = forgotten::records_of(&engine, topics)?;
     // The copy may lack the last blocks of producer ids that were given out.
     let leap = |metadata: &Metadata| {
-        ProducerIds::leap(&mut found_in(metadata)).map(Record::from).into_iter().chain(restored).collect()
+        ProducerIds::leap(&mut last_values(metadata)).map(Record::from).into_iter().chain(restored).collect()
     };
     let members = node::recover_quorum(&engine, &config.engine.data_dir, leap)?;
     close(engine).map(|()| members)

@@ -27,8 +27,8 @@ const RIVALS_APART: u32 = 50;
 const RIVAL_EPOCHS: u32 = 100;
 const BATCH_BYTES: usize = 512 << 10;
 
-/// A data directory on its way to be the only node of a new cluster. It does not start until that is
-/// finished.
+/// The conversion of a data directory into the first node of a new cluster. The node does not start until
+/// the conversion is finished.
 #[derive(Debug)]
 pub struct Founding {
     data_dir: PathBuf,

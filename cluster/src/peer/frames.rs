@@ -22,8 +22,8 @@ use crate::replication::Frame;
 const PROBE: u8 = 2;
 /// More than a jumbo frame holds, so that a probe takes a packet of the largest size.
 pub(super) const PROBE_BYTES: usize = 10_000;
-/// The [step](super::delivery) of live frames: 2 Mbit/s at the default failure timeout. Nobody waits for a
-/// copy, so that only has to move.
+/// The [step](super::delivery) of live frames: 2 Mbit/s at the default failure timeout. No client waits for a
+/// replica that is catching up, so its connection only has to make progress.
 pub(super) const LIVE_STEP_BYTES: usize = 128 << 10;
 const RECEIPT_DELAY: Duration = Duration::from_millis(50);
 const RECEIPT_BYTES_MAX: usize = 64;

@@ -58,8 +58,8 @@ pub struct Tier {
 }
 
 impl Tier {
-    /// Connects a replica to what a shared store has under its name. Returns the partition's end offset in
-    /// the store, as far as this log knows. The call does not wait for the store.
+    /// Lets a replica read the records of the partition with its name in a shared store. Returns the end
+    /// offset of those records in the manifest as last read, so the call does not wait for the store.
     pub async fn attach(&self, partition: &Partition) -> Offset {
         self.publisher.attach(partition).await
     }
@@ -70,8 +70,8 @@ impl Tier {
         self.started_offline
     }
 
-    /// How often this log has read a shared store's manifest and told its replicas their ranges. That happens
-    /// about once a second while the store responds and a caller watches this count.
+    /// The number of refreshes so far. A refresh reads a shared store's manifest, and gives each replica its
+    /// remote range. Each call requests two more, which run about a second apart while the store responds.
     #[must_use]
     pub fn refreshes(&self) -> u64 {
         let count = self.shared.refreshes.load(Ordering::Acquire);
