@@ -9,12 +9,13 @@ use thalweg::{BackupError, Log, PartitionConfig, Retention};
 
 use crate::append::us;
 use crate::bench::Bench;
-use crate::catch_up::{BACKLOG_BYTES, BACKLOG_BYTES_QUICK, FILL_RECORDS, INGEST_MB_PER_S};
-use crate::load::{self, RECORD_BYTES};
+use crate::catch_up::INGEST_MB_PER_S;
+use crate::load::RECORD_BYTES;
 use crate::meter::space_limit;
 use crate::result::{Target, Unit, over};
+use crate::scan::{self, BACKLOG_BYTES, BACKLOG_BYTES_QUICK, Trials};
 use crate::suite::Folder;
-use crate::{Result, clock, scan};
+use crate::{Result, clock};
 
 const NAME: &str = "backup";
 /// Another file system, so that nothing is linked. It is fast, so only the scheduler slows the backup.
@@ -25,39 +26,31 @@ pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     let bytes = bench.if_quick(BACKLOG_BYTES_QUICK, BACKLOG_BYTES / 4).min(space_limit(target.path())? / 2);
     (bench.progress)("writing the log");
     let engine = bench.engine(NAME, |_| {})?;
-    load::fill(&engine.create("backlog", PartitionConfig::default())?, bytes, RECORD_BYTES, FILL_RECORDS)?;
+    scan::backlog(&engine, "backlog", bytes)?;
     let retention = Retention { bytes_max: Some(bytes), ..Retention::default() };
     let ingest = engine.create("ingest", PartitionConfig { retention, ..PartitionConfig::default() })?;
     let (log, path) = (&*engine, target.path().join(NAME));
     for mb_per_s in INGEST_MB_PER_S {
         let per_s = f64::from(mb_per_s) * 1e6 / RECORD_BYTES as f64;
-        let p99 =
-            || clock::open(slice::from_ref(&ingest), per_s, bench.time()).map(|it| us(&it.latency, 0.99));
+        let append = || clock::open(slice::from_ref(&ingest), per_s, bench.time());
         let (id, what) = (format!("backup.{mb_per_s}"), format!("{mb_per_s} MB/s of appends"));
-        let (mut alone, mut together, mut speeds) = (Vec::new(), Vec::new(), Vec::new());
-        let mut after = Vec::new();
+        let (mut trials, mut after) = (Trials::default(), Vec::new());
         for _ in bench.rounds(&what) {
             bench.settle(&engine)?;
-            alone.push(p99()?);
-            let (latency, speed) = scan::repeat_during(|is_done| back_up(log, &path, is_done), p99)?;
-            together.push(latency);
-            speeds.push(speed);
+            trials.alone.push(append()?);
+            trials.add(scan::repeat_during(|is_done| back_up(log, &path, is_done), append)?);
             // The log now removes the files that it has kept for the backup.
-            after.push(p99()?);
+            after.push(us(&append()?.latency, 0.99));
         }
+        let ([alone, together], speeds) = (trials.latencies_us(0.99), trials.speeds);
         let mut report = bench.report.borrow_mut();
         report.figure(&format!("{id}.speed"), &format!("backup during {what}"), Unit::BytesPerS, &speeds);
         report.figure(&format!("{id}.p99.alone"), &format!("{what}: p99 alone"), Unit::Us, &alone);
         report.figure(&format!("{id}.p99.after"), &format!("{what}: p99 after a backup"), Unit::Us, &after);
         let (id, what) = (format!("{id}.p99"), format!("{what}: p99 with a backup"));
         report.figure(&format!("{id}.backup"), &what, Unit::Us, &together);
-        report.row(
-            &id,
-            &format!("{what} / alone"),
-            Unit::Ratio,
-            Target::AtMost(2.0),
-            &over(&together, &alone),
-        );
+        let ratios = over(&together, &alone);
+        report.row(&id, &format!("{what} / alone"), Unit::Ratio, Target::AtMost(2.0), &ratios);
     }
     engine.close()?;
     bench.clear(NAME)

@@ -5,20 +5,15 @@ use std::time::Duration;
 
 use thalweg::{Engine, PartitionConfig, Retention};
 
-use crate::append::us;
 use crate::bench::{Bench, quiet};
-use crate::load::{self, Loaded, RECORD_BYTES, Waiting};
+use crate::load::{self, RECORD_BYTES, Waiting};
 use crate::meter::space_limit;
 use crate::mixed::COMMIT_P99;
 use crate::result::{Target, Unit, over};
-use crate::{Result, clock, kafka, partitions, scan, sustained};
+use crate::scan::{self, BACKLOG_BYTES, BACKLOG_BYTES_QUICK, Trials};
+use crate::{Result, clock, kafka, partitions, sustained};
 
 const NAME: &str = "catch-up";
-/// Bytes that a reader has to catch up on, and the same in a quick run.
-pub(crate) const BACKLOG_BYTES: u64 = 1 << 30;
-pub(crate) const BACKLOG_BYTES_QUICK: u64 = 64 << 20;
-/// Records of an append that writes the backlog.
-pub(crate) const FILL_RECORDS: usize = 64;
 /// The two ingest rates, MB/s.
 pub(crate) const INGEST_MB_PER_S: [u32; 2] = [20, 100];
 /// Partitions that are read one after the other.
@@ -35,13 +30,6 @@ pub(crate) struct Plan {
     pub(crate) together: Duration,
     /// How long a reader or a writer runs alone, in each trial.
     pub(crate) alone: Duration,
-}
-
-/// One trial at one ingest rate.
-struct Trial {
-    read_bytes_per_s: f64,
-    alone: Loaded,
-    together: Loaded,
 }
 
 /// Runs each combination of a reader and a writer for `duration`.
@@ -67,14 +55,13 @@ fn reopen(bench: &Bench<'_>, engine: Engine) -> Result<Engine> {
 fn during_appends(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     (bench.progress)("writing the backlog");
     let engine = bench.engine(NAME, |_| {})?;
-    let backlog = engine.create("backlog", PartitionConfig::default())?;
-    load::fill(&backlog, plan.backlog_bytes, RECORD_BYTES, FILL_RECORDS)?;
+    scan::backlog(&engine, "backlog", plan.backlog_bytes)?;
     let engine = reopen(bench, engine)?;
     let backlog = engine.partition("backlog")?;
     let bytes_max = Some(space_limit(&bench.dir)?.saturating_sub(plan.backlog_bytes));
     let retention = Retention { bytes_max, ..Retention::default() };
     let ingest = engine.create("ingest", PartitionConfig { retention, ..PartitionConfig::default() })?;
-    let (mut read_alone, mut by_rate) = (Vec::new(), INGEST_MB_PER_S.map(|_| Vec::new()));
+    let (mut read_alone, mut by_rate) = (Vec::new(), INGEST_MB_PER_S.map(|_| Trials::default()));
     for trial in 1..=plan.trials {
         (bench.progress)(&format!("a cold reader during appends: trial {trial} of {}", plan.trials));
         bench.settle(&engine)?;
@@ -82,9 +69,8 @@ fn during_appends(bench: &Bench<'_>, plan: Plan) -> Result<()> {
         for (mb_per_s, trials) in INGEST_MB_PER_S.into_iter().zip(&mut by_rate) {
             let per_s = f64::from(mb_per_s) * 1e6 / RECORD_BYTES as f64;
             let append = |time| clock::open(slice::from_ref(&ingest), per_s, time);
-            let alone = append(plan.alone)?;
-            let (together, read_bytes_per_s) = scan::during(&backlog, || append(plan.together))?;
-            trials.push(Trial { read_bytes_per_s, alone, together });
+            trials.alone.push(append(plan.alone)?);
+            trials.add(scan::during(&backlog, || append(plan.together))?);
         }
     }
     engine.close()?;
@@ -95,35 +81,32 @@ fn during_appends(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     bench.clear(NAME)
 }
 
-fn report_reader(bench: &Bench<'_>, alone: &[f64], by_rate: &[Vec<Trial>; 2]) {
+fn report_reader(bench: &Bench<'_>, alone: &[f64], by_rate: &[Trials; 2]) {
     let mut report = bench.report.borrow_mut();
-    let speeds =
-        by_rate.each_ref().map(|trials| trials.iter().map(|of| of.read_bytes_per_s).collect::<Vec<_>>());
+    let speeds = by_rate.each_ref().map(|trials| trials.speeds.as_slice());
     report.figure("catch_up.alone", "cold reader alone", Unit::BytesPerS, alone);
-    for (mb_per_s, speeds) in INGEST_MB_PER_S.into_iter().zip(&speeds) {
+    for (mb_per_s, speeds) in INGEST_MB_PER_S.into_iter().zip(speeds) {
         let what = format!("cold reader during {mb_per_s} MB/s of appends");
         report.figure(&format!("catch_up.{mb_per_s}.speed"), &what, Unit::BytesPerS, speeds);
     }
     let [low, high] = INGEST_MB_PER_S;
     let (id, what) = (format!("catch_up.{low}"), format!("cold reader during {low} MB/s of appends / alone"));
-    report.row(&id, &what, Unit::RateRatio, Target::AtLeast(0.25), &over(&speeds[0], alone));
+    report.row(&id, &what, Unit::RateRatio, Target::AtLeast(0.25), &over(speeds[0], alone));
     // Divided by the offered rate, so that slowing the writer down does not improve the result.
     let gains: Vec<_> = speeds[1].iter().map(|speed| speed / (f64::from(high) * 1e6)).collect();
     let what = format!("cold reader during {high} MB/s of appends / that rate");
     report.row(&format!("catch_up.{high}"), &what, Unit::RateRatio, Target::AtLeast(2.0), &gains);
 }
 
-fn report_writer(bench: &Bench<'_>, mb_per_s: u32, trials: &[Trial]) {
+fn report_writer(bench: &Bench<'_>, mb_per_s: u32, trials: &Trials) {
     let mut report = bench.report.borrow_mut();
-    let each = |value: &dyn Fn(&Trial) -> f64| trials.iter().map(value).collect::<Vec<_>>();
     let (id, appends) = (format!("catch_up.{mb_per_s}"), format!("{mb_per_s} MB/s of appends"));
-    let achieved = each(&|trial| trial.together.per_s() * RECORD_BYTES as f64);
+    let achieved: Vec<_> = trials.together.iter().map(|it| it.per_s() * RECORD_BYTES as f64).collect();
     let what = format!("{appends}: rate achieved with a cold reader");
     report.figure(&format!("{id}.ingest"), &what, Unit::BytesPerS, &achieved);
     for (name, quantile, target) in [("p50", 0.5, Target::AtMost(1.5)), ("p99", 0.99, COMMIT_P99)] {
         let (id, what) = (format!("{id}.{name}"), format!("{appends}: {name}"));
-        let alone = each(&|trial| us(&trial.alone.latency, quantile));
-        let together = each(&|trial| us(&trial.together.latency, quantile));
+        let [alone, together] = trials.latencies_us(quantile);
         report.figure(&format!("{id}.alone"), &format!("{what} alone"), Unit::Us, &alone);
         let what = format!("{what} with a cold reader");
         report.figure(&format!("{id}.reader"), &what, Unit::Us, &together);
@@ -158,12 +141,8 @@ fn many_partitions(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     let mut report = bench.report.borrow_mut();
     let what = format!("cold read of {PARTITIONS} partitions in turn");
     report.figure("catch_up.partitions.speed", &what, Unit::BytesPerS, &of_many);
-    report.figure(
-        "catch_up.partitions.one",
-        "cold read of the same records in 1 partition",
-        Unit::BytesPerS,
-        &of_one,
-    );
+    let in_one = "cold read of the same records in 1 partition";
+    report.figure("catch_up.partitions.one", in_one, Unit::BytesPerS, &of_one);
     let what = format!("{what} / 1 partition");
     report.row("catch_up.partitions", &what, Unit::RateRatio, Target::AtLeast(0.3), &over(&of_many, &of_one));
     bench.clear(NAME)

@@ -11,11 +11,10 @@ use std::time::{Duration, Instant};
 use thalweg::{Config, Engine, PartitionConfig};
 use thalweg_io::{AlignedBuf, BLOCK, CommitStrategy, FileId, OpenMode, Reactor, UringBackend};
 
-use crate::Result;
 use crate::bench::Bench;
-use crate::catch_up::{BACKLOG_BYTES, BACKLOG_BYTES_QUICK};
 use crate::result::{Target, Unit};
-use crate::{load, scan};
+use crate::scan::{self, BACKLOG_BYTES, BACKLOG_BYTES_QUICK};
+use crate::{Result, load};
 
 /// Bytes of one request to the device.
 const REQUEST_BYTES: usize = 1 << 20;
@@ -90,38 +89,30 @@ impl Round {
 /// # Errors
 /// The engine's and the host's.
 pub fn measure(config: &Config, reading: &Config, options: &Options) -> Result<Vec<Round>> {
-    fill(config, options)?;
-    let (dir, mut rounds) = (&config.data_dir, Vec::new());
+    let engine = Engine::open(config.clone())?;
+    let Options { bytes, record_bytes, batch_records, .. } = *options;
+    load::fill(&engine.create(NAME, PartitionConfig::default())?, bytes, record_bytes, batch_records)?;
+    engine.close()?;
+    let records = bytes.div_ceil(record_bytes as u64).next_multiple_of(batch_records as u64);
+    let mut rounds = Vec::new();
     for _ in 0..options.rounds.max(1) {
-        let (one, bytes) = read_device(dir, 1)?;
-        let (four, _) = read_device(dir, 4)?;
-        let (log, batches) = read_log(reading, options)?;
-        let speed = |bytes: u64, took: Duration| bytes as f64 / took.as_secs_f64();
-        rounds.push(Round {
-            device_one: speed(bytes, one),
-            device_four: speed(bytes, four),
-            log: speed(batches, log),
-        });
+        let (device_one, device_four, _) = device_speeds(&config.data_dir)?;
+        let engine = Engine::open(reading.clone())?;
+        let log = speed(scan::once(&[engine.partition(NAME)?], records)?);
+        engine.close()?;
+        rounds.push(Round { device_one, device_four, log });
     }
     Ok(rounds)
 }
 
-fn fill(config: &Config, options: &Options) -> Result<()> {
-    let engine = Engine::open(config.clone())?;
-    let partition = engine.create(NAME, PartitionConfig::default())?;
-    load::fill(&partition, options.bytes, options.record_bytes, options.batch_records)?;
-    engine.close()?;
-    Ok(())
+fn speed((took, bytes): (Duration, u64)) -> f64 {
+    bytes as f64 / took.as_secs_f64()
 }
 
-/// Reads the whole partition. Returns the time it took and the bytes of its batches.
-fn read_log(config: &Config, options: &Options) -> Result<(Duration, u64)> {
-    let engine = Engine::open(config.clone())?;
-    let records =
-        options.bytes.div_ceil(options.record_bytes as u64).next_multiple_of(options.batch_records as u64);
-    let read = scan::once(&[engine.partition(NAME)?], records)?;
-    engine.close()?;
-    Ok(read)
+/// The device's bytes per second with one and with four requests in flight, and the bytes of the files.
+pub(crate) fn device_speeds(dir: &Path) -> Result<(f64, f64, u64)> {
+    let one = read_device(dir, 1)?;
+    Ok((speed(one), speed(read_device(dir, 4)?), one.1))
 }
 
 /// Reads every file of the first shard, in order of their names, with `depth` requests in flight.

@@ -4,10 +4,47 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use thalweg::{Partition, ReadFrom};
+use thalweg::{Engine, Partition, PartitionConfig, ReadFrom};
 
 use crate::Result;
+use crate::append::us;
 use crate::bench::{Place, run_at};
+use crate::load::{self, Loaded, RECORD_BYTES};
+
+/// The bytes that a cold reader reads, in a full run and in a quick one.
+pub(crate) const BACKLOG_BYTES: u64 = 1 << 30;
+pub(crate) const BACKLOG_BYTES_QUICK: u64 = 64 << 20;
+/// Records in each append that writes a backlog.
+const FILL_RECORDS: usize = 64;
+
+/// Creates the partition `name`, and writes `bytes` of records to it.
+pub(crate) fn backlog(engine: &Engine, name: &str, bytes: u64) -> Result<Partition> {
+    let partition = engine.create(name, PartitionConfig::default())?;
+    load::fill(&partition, bytes, RECORD_BYTES, FILL_RECORDS)?;
+    Ok(partition)
+}
+
+/// Appends alone and beside a reader. Each list has one entry for each trial.
+#[derive(Default)]
+pub(crate) struct Trials {
+    pub(crate) alone: Vec<Loaded>,
+    pub(crate) together: Vec<Loaded>,
+    /// The reader's bytes per second.
+    pub(crate) speeds: Vec<f64>,
+}
+
+impl Trials {
+    /// Adds the result of [`during`] or [`repeat_during`].
+    pub(crate) fn add(&mut self, (together, speed): (Loaded, f64)) {
+        self.together.push(together);
+        self.speeds.push(speed);
+    }
+
+    /// Each trial's latency at `quantile` in µs: alone, and beside the reader.
+    pub(crate) fn latencies_us(&self, quantile: f64) -> [Vec<f64>; 2] {
+        [&self.alone, &self.together].map(|loads| loads.iter().map(|it| us(&it.latency, quantile)).collect())
+    }
+}
 
 /// Reads each partition from its start, unless `is_done` is set first. Returns the records and their bytes.
 fn read(partitions: &[Partition], is_done: &AtomicBool) -> Result<(u64, u64)> {
