@@ -3,25 +3,15 @@
 //! When a directory is made, the speed at which its WAL reads back is measured, and the ring gets as many
 //! files as that reads in the target. A child fills the ring faster than it is sealed, and is killed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
-use thalweg::{Config, Engine, PartitionConfig};
+use thalweg::{Config, Engine};
 
+use crate::Result;
 use crate::bench::Bench;
-use crate::recover::{Until, crash, filler};
+use crate::crash::{Until, crash, filler, reopen};
 use crate::result::{Report, Target, Unit};
-use crate::{Result, load};
-
-/// So many partitions share the files, so that none of those becomes a segment where it lies.
-const PARTITIONS: usize = 8;
-/// Bytes of a record's value, and records an append carries.
-const RECORD_BYTES: usize = 1024;
-const BATCH_RECORDS: usize = 64;
-/// Bytes between two looks at how full the WAL is.
-const STEP_BYTES: u64 = 4 << 20;
-/// So many times the wanted bytes are appended, at most.
-const TRIES_MAX: u64 = 4;
 
 /// Files of the ring that are not full when it can't grow any more: the active one, and a spare.
 const NOT_FULL: u64 = 2;
@@ -52,26 +42,6 @@ pub struct Bound {
     pub allowed_bytes: u64,
 }
 
-/// Appends to several partitions until `bytes` of the WAL are in no segment.
-///
-/// # Errors
-/// The engine's.
-pub(crate) fn fill(engine: &Engine, bytes: u64) -> Result<()> {
-    let name = |nth| format!("filled-{nth}");
-    let partitions: Vec<_> = (0..PARTITIONS)
-        .map(|nth| engine.create(&name(nth), PartitionConfig::default()))
-        .collect::<std::result::Result<_, _>>()?;
-    for step in 0..TRIES_MAX * bytes.div_ceil(STEP_BYTES) {
-        let partition = &partitions[step as usize % PARTITIONS];
-        load::fill(partition, STEP_BYTES, RECORD_BYTES, BATCH_RECORDS)?;
-        let stats = engine.stats(0).wait().ok_or("the shard has stopped")?;
-        if stats.unsealed_bytes >= bytes {
-            return Ok(());
-        }
-    }
-    Ok(())
-}
-
 /// Fills a ring, kills whoever did, and opens: once each round, in a new directory.
 ///
 /// # Errors
@@ -89,11 +59,7 @@ pub fn measure(bench: &Bench<'_>) -> Result<Vec<Bound>> {
         let files = (allowed_bytes / config.wal.file_bytes).clamp(FILES_MIN, FILES_MAX);
         let full = (files - NOT_FULL) * config.wal.file_bytes;
         crash(&config, &mut filler(&config)?, Until::Unsealed(full))?;
-        let start = Instant::now();
-        let engine = Engine::open(config.clone())?;
-        let open = start.elapsed();
-        let wal_bytes = engine.recovery().iter().map(|report| report.wal_bytes).sum();
-        engine.close()?;
+        let (open, wal_bytes) = reopen(&config)?;
         let target = Duration::from_millis(config.wal.recovery_target_ms.into());
         bounds.push(Bound { open, target, wal_bytes, allowed_bytes });
         bench.clear("bound")?;

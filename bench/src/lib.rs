@@ -17,6 +17,7 @@ pub mod bound;
 mod catch_up;
 pub mod clock;
 pub mod columns;
+mod crash;
 pub mod embed;
 pub mod floor;
 pub mod kafka;
