@@ -12,7 +12,8 @@ use super::json::read;
 use super::text::wrap;
 use super::units;
 use crate::Result;
-use crate::result::{Report, Target, Unit};
+use crate::columns::Align::{Left, Right};
+use crate::result::{Figure, Report, Target, Unit};
 
 /// How the later of two runs differs from the earlier.
 #[derive(Clone, Debug, Serialize)]
@@ -33,14 +34,8 @@ pub struct Comparison {
     pub only_after: Vec<String>,
 }
 
-/// What is compared of a row, a figure, or a percentile of a curve.
-struct Entry {
-    id: String,
-    what: String,
-    unit: Unit,
-    target: Option<Target>,
-    rounds: Rounds,
-}
+/// A result, and its target if it has one.
+type Entry = (Figure, Option<Target>);
 
 /// Compares the reports in two files, or in two folders of saved reports.
 ///
@@ -57,16 +52,16 @@ impl Comparison {
         let (old, new) = (entries(before), entries(after));
         let mut warnings = differing_conditions(before, after);
         let mut changes = Vec::new();
-        for entry in &new {
-            let Some(earlier) = old.iter().find(|earlier| earlier.id == entry.id) else { continue };
-            if earlier.unit != entry.unit {
-                warnings.push(format!("{}: not compared, because its unit has changed", entry.id));
+        for (later, target) in &new {
+            let Some((earlier, old_target)) = old.iter().find(|it| it.0.id == later.id) else { continue };
+            if earlier.unit != later.unit {
+                warnings.push(format!("{}: not compared, because its unit has changed", later.id));
                 continue;
             }
-            if earlier.target != entry.target {
-                warnings.push(format!("{}: its target has changed", entry.id));
+            if old_target != target {
+                warnings.push(format!("{}: its target has changed", later.id));
             }
-            changes.push(change(earlier, entry));
+            changes.push(change(earlier, later, *target));
         }
         let regressed = changes.iter().filter(|change| change.outcome == Outcome::Regressed);
         Comparison {
@@ -89,104 +84,72 @@ impl Comparison {
     /// Everything as text for a terminal, warnings first.
     #[must_use]
     pub fn table(&self) -> String {
+        let wrapped = |text: String| wrap(&text, WIDTH_MAX).join("\n") + "\n";
         let mut out = format!("before: {}\nafter:  {}\n", self.before, self.after);
-        for warning in &self.warnings {
-            let text = format!("WARNING: {warning}");
-            out += &(wrap(&text, WIDTH_MAX).join("\n") + "\n");
-        }
-        if self.conditions_differ() {
+        out.extend(self.warnings.iter().map(|warning| wrapped(format!("WARNING: {warning}"))));
+        if self.warnings.iter().any(|warning| warning.contains(CONDITION_DIFFERS)) {
             out += "WARNING: the conditions differ, so they may explain a change rather than the code\n";
         }
         out.push('\n');
-        let columns = [
-            Column("result", false),
-            Column("before", true),
-            Column("after", true),
-            Column("after/before", true),
-            Column("", false),
-            Column("", false),
-        ];
-        out += &grid(&columns, &self.changes.iter().map(cells).collect::<Vec<_>>());
+        out += &grid(&COLUMNS, &self.changes.iter().map(cells).collect::<Vec<_>>());
         for (name, ids) in [("before", &self.only_before), ("after", &self.only_after)] {
             if !ids.is_empty() {
-                let text = format!("only {name}: {}", ids.join(", "));
-                out += &(wrap(&text, WIDTH_MAX).join("\n") + "\n");
+                out += &wrapped(format!("only {name}: {}", ids.join(", ")));
             }
         }
-        out + &self.last_line()
-    }
-
-    fn conditions_differ(&self) -> bool {
-        self.warnings.iter().any(|warning| warning.contains(CONDITION_DIFFERS))
-    }
-
-    fn last_line(&self) -> String {
-        let compared = self.changes.len();
-        match self.regressions.len() {
-            0 => format!("no regression among {compared} results\n"),
-            1 => format!("1 REGRESSION among {compared} results\n"),
-            count => format!("{count} REGRESSIONS among {compared} results\n"),
-        }
+        let found = match self.regressions.len() {
+            0 => "no regression".to_owned(),
+            1 => "1 REGRESSION".to_owned(),
+            count => format!("{count} REGRESSIONS"),
+        };
+        format!("{out}{found} among {} results\n", self.changes.len())
     }
 }
 
+const COLUMNS: [Column; 6] =
+    [("result", Left), ("before", Right), ("after", Right), ("after/before", Right), ("", Left), ("", Left)];
 /// Between a condition's name and its two values.
 const CONDITION_DIFFERS: &str = " differs: ";
 
 fn differing_conditions(before: &Report, after: &Report) -> Vec<String> {
     let both = conditions(before).into_iter().zip(conditions(after));
-    let differing = both.filter(|(old, new)| old.text != new.text);
-    differing
-        .map(|(old, new)| format!("{}{CONDITION_DIFFERS}{}, then {}", old.name, old.text, new.text))
-        .collect()
+    let differing = both.filter(|(old, new)| old != new);
+    differing.map(|((name, old), (_, new))| format!("{name}{CONDITION_DIFFERS}{old}, then {new}")).collect()
 }
 
+/// The rows, the figures, and the percentiles of each curve, which have no values for single trials.
 fn entries(report: &Report) -> Vec<Entry> {
-    let rows = report.rows.iter().map(|row| Entry {
-        id: row.id.clone(),
-        what: row.what.clone(),
-        unit: row.unit,
-        target: Some(row.target),
-        rounds: Rounds::new(row.value, &row.rounds),
-    });
-    let figures = report.figures.iter().map(|figure| Entry {
-        id: figure.id.clone(),
-        what: figure.what.clone(),
-        unit: figure.unit,
-        target: None,
-        rounds: Rounds::new(figure.value, &figure.rounds),
-    });
-    let curves = report.curves.iter().filter(|curve| curve.count > 0).flat_map(|curve| {
+    let percentiles = report.curves.iter().filter(|curve| curve.count > 0).flat_map(|curve| {
         let times =
             [("p50", curve.p50_ns), ("p99", curve.p99_ns), ("p99.9", curve.p999_ns), ("max", curve.max_ns)];
-        times.map(|(name, ns)| Entry {
-            id: format!("{} {name}", curve.id),
-            what: format!("{}, {name}", curve.what),
-            unit: Unit::Ns,
-            target: None,
-            rounds: Rounds::pooled(ns as f64),
+        times.map(|(name, ns)| {
+            let (id, what) = (format!("{} {name}", curve.id), format!("{}, {name}", curve.what));
+            Figure { id, what, unit: Unit::Ns, value: ns as f64, rounds: Vec::new() }
         })
     });
-    rows.chain(figures).chain(curves).collect()
+    let targets = report.rows.iter().map(|row| Some(row.target)).chain(std::iter::repeat(None));
+    report.results().chain(percentiles).zip(targets).collect()
 }
 
-fn change(before: &Entry, after: &Entry) -> Change {
-    let better = after.target.map_or(Better::of_unit(after.unit), Better::of_target);
+fn change(before: &Figure, after: &Figure, target: Option<Target>) -> Change {
+    let better = target.map_or(Better::of_unit(after.unit), Better::of_target);
+    let rounds = |figure: &Figure| Rounds::new(figure.value, &figure.rounds);
     Change {
         id: after.id.clone(),
         what: after.what.clone(),
         unit: after.unit,
         better,
-        before: before.rounds.median,
-        after: after.rounds.median,
-        ratio: ratio(before.rounds.median, after.rounds.median),
-        outcome: judge(better, before.rounds, after.rounds),
+        before: before.value,
+        after: after.value,
+        ratio: ratio(before.value, after.value),
+        outcome: judge(better, rounds(before), rounds(after)),
     }
 }
 
+/// The ids in `of` that `other` lacks.
 fn only(of: &[Entry], other: &[Entry]) -> Vec<String> {
-    let known: BTreeSet<&str> = other.iter().map(|entry| entry.id.as_str()).collect();
-    of.iter().filter(|entry| !known.contains(entry.id.as_str())).map(|entry| entry.id.clone()).collect()
+    let known: BTreeSet<&str> = other.iter().map(|it| it.0.id.as_str()).collect();
+    of.iter().map(|it| it.0.id.clone()).filter(|id| !known.contains(id.as_str())).collect()
 }
 
 fn cells(change: &Change) -> Vec<String> {

@@ -1,52 +1,28 @@
 //! The conditions of a run, by name.
 
-use super::units::{NO_VALUE, grouped};
+use super::units::NO_VALUE;
 use crate::machine::Machine;
 use crate::result::{Effort, Report};
 
-/// One condition, for people.
-pub(crate) struct Condition {
-    /// What it is.
-    pub(crate) name: &'static str,
-    /// What it was.
-    pub(crate) text: String,
-}
-
-/// What two runs must share for their figures to be compared.
-pub(crate) fn conditions(report: &Report) -> Vec<Condition> {
-    let Machine {
-        cpu,
-        cores,
-        memory_bytes,
-        kernel,
-        file_system,
-        device,
-        write_cache,
-        fua,
-        scheduler,
-        backend,
-        strategy,
-        ack,
-        ..
-    } = &report.machine;
-    let memory = format!("{:.1} GiB", *memory_bytes as f64 / f64::from(1 << 30));
-    let fua = if *fua { "yes" } else { "no" };
-    let all = [
-        ("kernel", kernel.clone()),
-        ("file system", file_system.clone()),
-        ("device", device.clone()),
-        ("write cache", write_cache.clone()),
-        ("fua", fua.into()),
-        ("scheduler", scheduler.clone()),
-        ("cpu", cpu.clone()),
-        ("cores", cores.to_string()),
-        ("memory", memory),
-        ("backend", backend.clone()),
-        ("strategy", strategy.clone()),
-        ("ack", ack.clone()),
+/// The conditions that two runs must share to be comparable, each with its name.
+pub(crate) fn conditions(report: &Report) -> [(&'static str, String); 13] {
+    let machine = &report.machine;
+    [
+        ("kernel", machine.kernel.clone()),
+        ("file system", machine.file_system.clone()),
+        ("device", machine.device.clone()),
+        ("write cache", machine.write_cache.clone()),
+        ("fua", String::from(if machine.fua { "yes" } else { "no" })),
+        ("scheduler", machine.scheduler.clone()),
+        ("cpu", machine.cpu.clone()),
+        ("cores", machine.cores.to_string()),
+        ("memory", format!("{:.1} GiB", machine.memory_bytes as f64 / f64::from(1 << 30))),
+        ("backend", machine.backend.clone()),
+        ("strategy", machine.strategy.clone()),
+        ("ack", machine.ack.clone()),
         ("effort", effort(report.effort)),
-    ];
-    all.into_iter().map(|(name, text)| Condition { name, text: or_no_value(text) }).collect()
+    ]
+    .map(|(name, text)| (name, or_no_value(text)))
 }
 
 /// What was run and when, such as `thalweg 0.1.0 (1a2b3c4), 2025-11-21 17:30 UTC`.
@@ -79,11 +55,6 @@ fn date(unix_s: u64) -> String {
     let year = era * 400 + year_of_era + u64::from(month <= 2);
     let (hour, minute) = (unix_s % 86_400 / 3600, unix_s % 3600 / 60);
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02} UTC")
-}
-
-/// Samples, for people.
-pub(crate) fn samples(count: u64) -> String {
-    grouped(count as f64)
 }
 
 #[cfg(test)]

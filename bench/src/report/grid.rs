@@ -8,11 +8,10 @@ pub(crate) const WIDTH_MAX: usize = 110;
 /// The first column keeps at least this, even if a line then is longer than [`WIDTH_MAX`].
 const FIRST_MIN: usize = 16;
 
-/// A column: its head, and whether it is pushed to the right, as numbers are.
-pub(crate) struct Column(pub(crate) &'static str, pub(crate) bool);
+/// A column's header and alignment.
+pub(crate) type Column = (&'static str, Align);
 
-/// Rows below their heads. The first column wraps so that no line is over [`WIDTH_MAX`]; empty without
-/// rows.
+/// Formats `rows` for a terminal. The first column wraps at [`WIDTH_MAX`]. Empty if there are no rows.
 pub(crate) fn grid(columns: &[Column], rows: &[Vec<String>]) -> String {
     if rows.is_empty() {
         return String::new();
@@ -29,8 +28,7 @@ pub(crate) fn grid(columns: &[Column], rows: &[Vec<String>]) -> String {
         lines.push(wrapped.next().into_iter().chain(row[1..].iter().cloned()).collect());
         lines.extend(wrapped.map(|rest| vec![rest]));
     }
-    let align = |column: &Column| if column.1 { Align::Right } else { Align::Left };
-    columns::format(&columns.iter().map(align).collect::<Vec<_>>(), &lines)
+    columns::format(&columns.iter().map(|column| column.1).collect::<Vec<_>>(), &lines)
 }
 
 #[cfg(test)]
@@ -41,11 +39,12 @@ mod tests {
     fn the_first_column_wraps_and_the_others_line_up() {
         let row = |first: &str, second: &str| vec![first.to_owned(), second.to_owned()];
         let long = "word ".repeat(40);
-        let text = grid(&[Column("what", false), Column("value", true)], &[row(&long, "1"), row("b", "100")]);
+        let text =
+            grid(&[("what", Align::Left), ("value", Align::Right)], &[row(&long, "1"), row("b", "100")]);
         assert!(text.lines().all(|line| line.chars().count() <= WIDTH_MAX), "{text}");
         let ends: Vec<_> = text.lines().filter(|line| line.ends_with(['1', '0', 'e'])).collect();
         assert_eq!(ends.len(), 3, "{text}");
         assert!(ends.iter().all(|line| line.chars().count() == ends[0].chars().count()), "{text}");
-        assert_eq!(grid(&[Column("what", false)], &[]), "");
+        assert_eq!(grid(&[("what", Align::Left)], &[]), "");
     }
 }

@@ -5,6 +5,7 @@
 
 mod axis;
 mod change;
+mod charts;
 mod compare;
 mod conditions;
 mod grid;
@@ -14,7 +15,6 @@ mod json;
 mod plot;
 mod ratios;
 mod save;
-mod sparkline;
 mod table;
 mod text;
 mod units;

@@ -1,12 +1,12 @@
 //! A chart of the throughput relative to the best peer: each load's median, and the range of its trials.
 
 use super::axis::Axis;
+use super::plot::{WIDTH, image, label};
 use super::text::escape;
 use crate::result::{Figure, Unit};
 
 const TITLE: &str = "Thalweg's throughput / the best peer's: median and range of the trials";
 /// In pixels.
-const WIDTH: f64 = 720.0;
 const LABELS_WIDTH: f64 = 290.0;
 const BARS_WIDTH: f64 = 300.0;
 const ROW_HEIGHT: f64 = 28.0;
@@ -24,15 +24,9 @@ pub(super) fn ratios_image(figures: &[Figure]) -> Option<String> {
     let x = |ratio| LABELS_WIDTH + BARS_WIDTH * axis.place(ratio);
     let rows: String = figures.iter().zip(0..).map(|(figure, index)| row(figure, index, x)).collect();
     let (level, bottom) = (x(1.0), TOP + ROW_HEIGHT * figures.len() as f64);
-    let (height, style) = (bottom + ROW_HEIGHT, include_str!("image.css"));
-    Some(format!(
-        r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}"
- viewBox="0 0 {WIDTH} {height}" role="img"><title>{TITLE}</title><style>{style}</style>
-<rect class="card" width="100%" height="100%"/><text class="title" x="12" y="22">{TITLE}</text>
-{rows}<path class="line floor" d="M{level:.1} {TOP}V{bottom}"/>
-<text x="{level:.1}" y="{bottom}" dy="16" text-anchor="middle">the best peer</text></svg>
-"#
-    ))
+    let baseline = format!(r#"<path class="line floor" d="M{level:.1} {TOP}V{bottom}"/>"#);
+    let body = [rows, baseline, label(level, bottom + 16.0, "middle", "the best peer")].concat();
+    Some(image(TITLE, bottom + ROW_HEIGHT, &body))
 }
 
 fn range(figure: &Figure) -> (f64, f64) {

@@ -7,67 +7,39 @@ use crate::result::{Effort, Line, Loop, Report, Sweep, Target, Unit};
 
 pub(crate) const EFFORT: Effort = Effort { rounds: 7, seconds: 2.0, quick: false };
 
-/// A report with six targets reached and two not.
+/// A typical report.
 pub(crate) fn report() -> Report {
     let mut report = Report::new(machine(), EFFORT);
-    let row = |report: &mut Report, id: &str, what: &str, unit, target, value: f64| {
-        report.row(id, what, unit, target, &around(value, (value * 1e3) as u64));
-    };
-    let (most, least) = (Target::AtMost, Target::AtLeast);
-    for (id, what, bound, value) in [
-        ("append.turn.p50", "turn: one append, median over the floor's", 1.05, 1.02),
-        ("append.turn.p99", "turn: one append, p99 over the floor's", 1.25, 1.11),
-        ("append.spin.p50", "spin: one append, median over the floor's", 1.2, 1.15),
-        ("append.wait.p50", "wait: one append, median over the floor's", 1.5, 1.6),
-        ("append.open.p999", "open loop at half load, p99.9 over the floor's", 2.0, 1.74),
-    ] {
-        row(&mut report, id, what, Unit::Ratio, most(bound), value);
-    }
-    row(&mut report, "append.cpu", "processor time of an append", Unit::Us, most(6.0), 4.31);
-    row(
-        &mut report,
-        "group.records",
-        "throughput, 256 in flight",
-        Unit::RecordsPerS,
-        least(750e3),
-        912_340.0,
-    );
-    row(&mut report, "group.bytes", "throughput in bytes, of the device's", Unit::Ratio, least(0.9), 0.82);
-    report.figure("floor.p50", "the device: one write and flush, median", Unit::Us, &around(100.4, 1));
-    report.figure("floor.bytes", "the device: writes of 1 MiB", Unit::BytesPerS, &around(1.3e9, 2));
-    report.figure("append.turn.cpu_ns", "turn: processor time of an append", Unit::Ns, &around(3120.0, 3));
-    report.figure("append.syscalls", "system calls of an append", Unit::Count, &[1.0; 7]);
-    report.figure("idle.cpu", "an idle shard", Unit::CorePercent, &around(0.42, 5));
-    report.figure("recovery", "opening after a crash, 1 GiB of WAL", Unit::S, &around(0.81, 6));
+    let around = |value: f64| [0.98, 1.0, 1.02].map(|factor| value * factor);
+    report.row("append.wait.p50", "wait: p50 / baseline", Unit::Ratio, Target::AtMost(1.5), &around(1.6));
+    report.row("group.records", "throughput", Unit::RecordsPerS, Target::AtLeast(750e3), &around(912e3));
+    report.figure("floor.p50", "device baseline: p50", Unit::Us, &around(100.4));
+    report.figure("idle.cpu", "an idle shard", Unit::CorePercent, &around(0.42));
     report.curves = recorded().into_iter().map(|recorded| recorded.curve).collect();
-    report.sweeps = vec![sweep()];
+    let line = |name: &str, most: f64| {
+        let points = [1.0, 8.0, 64.0, 512.0].map(|x: f64| (x, most * x / (x + 90.0)));
+        Line { name: name.into(), points: points.to_vec() }
+    };
+    let lines = vec![line("1 shard", 930e3), line("2 shards", 1.42e6), line("the floor", 9960.0)];
+    let [id, what, x, y] = ["in_flight", "Closed loop", "appends in flight", "records/s"].map(String::from);
+    report.sweeps = vec![Sweep { id, what, x, y, lines }];
     report
 }
 
 /// The curves of [`report`] with their histograms.
 pub(crate) fn recorded() -> Vec<Recorded> {
-    let alone = "One append at a time, 1 KiB";
-    let loaded = "Open loop, 40,000 appends a second, 1 KiB";
-    [
-        ("device.floor", "the device: write and flush", alone, Loop::Closed, 98_000.0, 60_000),
-        ("append.turn", "turn", alone, Loop::Closed, 100_000.0, 60_000),
-        ("append.spin", "spin", alone, Loop::Closed, 113_000.0, 52_000),
-        ("append.wait", "wait", alone, Loop::Closed, 158_000.0, 37_000),
-        (
-            "device.open.floor",
-            "the device: write and flush, one at a time",
-            loaded,
-            Loop::Closed,
-            98_000.0,
-            60_000,
-        ),
-        ("open.one", "1 partition, flushed, spinning producer", loaded, Loop::Open, 176_000.0, 160_000),
-        ("open.many", "64 partitions", loaded, Loop::Open, 191_000.0, 160_000),
+    let curve = |id: &str, what: &str, group: &str, load: Loop, least_ns: u64| {
+        let mut latencies = histogram();
+        for rank in 1..=20_000_u64 {
+            latencies.record(least_ns + 20 * least_ns / rank).unwrap();
+        }
+        Recorded::new(id, what, group, load, latencies)
+    };
+    vec![
+        curve("device.floor", "device baseline", "One append at a time", Loop::Closed, 98_000),
+        curve("append.turn", "turn", "One append at a time", Loop::Closed, 110_000),
+        curve("open.many", "64 partitions", "40,000 appends/s", Loop::Open, 191_000),
     ]
-    .map(|(id, what, group, load, floor_ns, count)| {
-        Recorded::new(id, what, group, load, latencies(floor_ns, count))
-    })
-    .into()
 }
 
 /// A report of awkward text and of values that are missing, none, or alone.
@@ -113,63 +85,6 @@ fn machine() -> Machine {
         version: "0.1.0".into(),
         commit: "1a2b3c4".into(),
         began_unix_s: 1_763_746_200,
-    }
-}
-
-fn sweep() -> Sweep {
-    let line = |name: &str, most: f64, half: f64| {
-        let of = |power: i32| {
-            let x = 2f64.powi(power);
-            (x, most * x / (x + half))
-        };
-        Line { name: name.into(), points: (0..=10).map(of).collect() }
-    };
-    let lines = vec![
-        line("1 shard, turn", 930e3, 92.0),
-        line("1 shard, wait", 870e3, 130.0),
-        line("2 shards", 1.42e6, 210.0),
-        Line {
-            name: "one sync for each append: the floor".into(),
-            points: vec![(1.0, 9960.0), (1024.0, 9960.0)],
-        },
-    ];
-    Sweep {
-        id: "append.in_flight".into(),
-        what: "Closed loop, 1 KiB".into(),
-        x: "appends in flight".into(),
-        y: "records/s".into(),
-        lines,
-    }
-}
-
-/// Seven rounds around `value`, their median, the same for every call with `seed`.
-fn around(value: f64, seed: u64) -> Vec<f64> {
-    let mut dice = Dice(seed << 32);
-    dice.roll();
-    let away = [-1.0, 1.0, 1.0, 0.0, -1.0, 1.0, -1.0];
-    away.map(|side| value * (1.0 + 0.03 * side * dice.roll())).into()
-}
-
-/// Latencies like a device's: near `floor_ns`, with a tail, and now and then a stall.
-fn latencies(floor_ns: f64, count: u64) -> hdrhistogram::Histogram<u64> {
-    let (mut dice, mut histogram) = (Dice(floor_ns as u64), histogram());
-    for _ in 0..count {
-        let usual = 0.86 + 0.15 * (dice.roll() + dice.roll());
-        let tail = if dice.roll() < 0.03 { 1.0 - 0.6 * dice.roll().max(1e-9).ln() } else { 0.0 };
-        let stall = if dice.roll() < 0.000_4 { 30.0 * dice.roll() } else { 0.0 };
-        histogram.record((floor_ns * (usual + tail + stall)) as u64).unwrap();
-    }
-    histogram
-}
-
-/// Numbers from 0 to 1 that look random.
-struct Dice(u64);
-
-impl Dice {
-    fn roll(&mut self) -> f64 {
-        // Knuth's MMIX.
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.0 >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 

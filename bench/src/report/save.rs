@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 
 use hdrhistogram::Histogram;
 
+use super::charts::charts;
 use super::hgrm::{curve, write_hgrm};
-use super::html::{html, latency_images, sweep_images};
+use super::html::html;
 use super::json::to_json;
-use super::ratios::ratios_image;
 use crate::Result;
 use crate::result::{Curve, Loop, Report};
 
@@ -50,13 +50,7 @@ pub fn save(report: &Report, recorded: &[Recorded], dir: &Path) -> Result<Vec<Pa
         write_hgrm(histogram, &mut text)?;
         files.push((file_name(&curve.id), text));
     }
-    for (image, number) in latency_images(&report.curves).into_iter().zip(1..) {
-        files.push((format!("latency-{number}.svg"), image.into_bytes()));
-    }
-    for (image, number) in sweep_images(&report.sweeps).zip(1..) {
-        files.push((format!("throughput-{number}.svg"), image.into_bytes()));
-    }
-    files.extend(ratios_image(&report.figures).map(|image| ("peers.svg".to_owned(), image.into_bytes())));
+    files.extend(charts(report).into_iter().map(|(name, svg)| (name, svg.into_bytes())));
     let mut names = BTreeSet::new();
     if let Some((name, _)) = files.iter().find(|(name, _)| !names.insert(name.as_str())) {
         return Err(format!("{name}: two histograms have this file name").into());

@@ -1,75 +1,56 @@
-//! A report for a terminal: plain text, at most [`WIDTH_MAX`] columns.
+//! The tables of a report, and their text for a terminal.
 
-use super::conditions::{build, conditions, samples};
+use super::conditions::{build, conditions};
 use super::grid::{Column, WIDTH_MAX, grid};
 use super::text::{pack, wrap};
 use super::units;
+use crate::columns::Align::{Left, Right};
 use crate::result::{Curve, Figure, Loop, Report};
+
+pub(super) const QUICK_NOTE: &str = "A quick run: good for an overview, too noisy to quote.";
+pub(super) const RESULT_COLUMNS: [Column; 3] =
+    [("results", Left), ("median", Right), ("range of trials", Right)];
+pub(super) const LATENCY_COLUMNS: [Column; 7] = [
+    ("latencies", Left),
+    ("loop", Left),
+    ("samples", Right),
+    ("p50", Right),
+    ("p99", Right),
+    ("p99.9", Right),
+    ("max", Right),
+];
 
 /// The conditions, results and latencies of a run. Only the HTML page has the sweeps.
 #[must_use]
 pub fn table(report: &Report) -> String {
-    let mut parts = vec![head(report)];
-    let results = Vec::from_iter(report.results());
-    if !results.is_empty() {
-        parts.push(figures(&results));
-    }
-    if !report.curves.is_empty() {
-        parts.push(curves(&report.curves));
-    }
+    let results = Vec::from_iter(report.results().map(|figure| result_cells(&figure)));
+    let latencies = Vec::from_iter(report.curves.iter().map(latency_cells));
+    let mut parts = vec![head(report), grid(&RESULT_COLUMNS, &results), grid(&LATENCY_COLUMNS, &latencies)];
+    parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
 
-/// How a load was made, in a word.
-pub(crate) fn loop_word(load: Loop) -> &'static str {
-    match load {
-        Loop::Open => "open",
-        Loop::Closed => "closed",
-    }
-}
-
 fn head(report: &Report) -> String {
-    let all = conditions(report).into_iter();
-    let all: Vec<String> = all.map(|condition| format!("{} {}", condition.name, condition.text)).collect();
+    let all = conditions(report).map(|(name, text)| format!("{name} {text}"));
     let mut lines = wrap(&build(&report.machine), WIDTH_MAX);
     lines.extend(pack(&all, " · ", WIDTH_MAX - 2).into_iter().map(|line| format!("  {line}")));
     if report.effort.quick {
-        lines.push("  A quick run: good for an overview, too noisy to quote.".into());
+        lines.push(format!("  {QUICK_NOTE}"));
     }
     lines.join("\n") + "\n"
 }
 
-fn figures(figures: &[Figure]) -> String {
-    let columns = [Column("results", false), Column("median", true), Column("range of trials", true)];
-    let cells = |figure: &Figure| {
-        let spread = units::spread(figure.unit, &figure.rounds);
-        vec![figure.what.clone(), units::text(figure.unit, figure.value), spread]
-    };
-    grid(&columns, &figures.iter().map(cells).collect::<Vec<_>>())
+pub(super) fn result_cells(figure: &Figure) -> Vec<String> {
+    let spread = units::spread(figure.unit, &figure.rounds);
+    vec![figure.what.clone(), units::text(figure.unit, figure.value), spread]
 }
 
-fn curves(curves: &[Curve]) -> String {
-    let columns = [
-        Column("latencies", false),
-        Column("loop", false),
-        Column("samples", true),
-        Column("p50", true),
-        Column("p99", true),
-        Column("p99.9", true),
-        Column("max", true),
-    ];
-    let cells = |curve: &Curve| {
-        let times = [curve.p50_ns, curve.p99_ns, curve.p999_ns, curve.max_ns];
-        let times = times.map(|ns| units::time(ns as f64));
-        let what = if curve.group.is_empty() {
-            curve.what.clone()
-        } else {
-            format!("{}: {}", curve.group, curve.what)
-        };
-        let first = [what, loop_word(curve.load).into(), samples(curve.count)];
-        first.into_iter().chain(times).collect()
-    };
-    grid(&columns, &curves.iter().map(cells).collect::<Vec<Vec<String>>>())
+pub(super) fn latency_cells(curve: &Curve) -> Vec<String> {
+    let Curve { group, what, .. } = curve;
+    let name = if group.is_empty() { what.clone() } else { format!("{group}: {what}") };
+    let load = if curve.load == Loop::Open { "open" } else { "closed" };
+    let times = [curve.p50_ns, curve.p99_ns, curve.p999_ns, curve.max_ns].map(|ns| units::time(ns as f64));
+    [name, load.to_owned(), units::grouped(curve.count as f64)].into_iter().chain(times).collect()
 }
 
 #[cfg(test)]

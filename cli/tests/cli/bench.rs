@@ -17,7 +17,7 @@ fn a_run_leaves_its_reports_and_nothing_else_and_can_be_compared() {
     }
     assert_eq!(std::fs::read_dir(home.path("device")).unwrap().count(), 0, "the folder is removed");
     let page = std::fs::read_to_string(home.path("one/report.html")).unwrap();
-    assert!(page.contains("<svg") && page.contains("from ack to a spinning reader"));
+    assert!(page.contains("<table") && page.contains("from ack to a spinning reader"));
     home.run("bench compare one one/report.json").succeeds();
     let found = home.run("bench compare one one --json").json().remove(0);
     assert_eq!(found["regressions"], serde_json::json!([]), "{found}");
