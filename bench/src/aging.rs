@@ -23,14 +23,14 @@ const SEGMENTS: u64 = 40_000;
 const SEGMENTS_QUICK: u64 = 20;
 const YEAR_MS: u64 = 365 * 86_400_000;
 
-/// What the child is told, as a line of JSON on its standard input.
+/// The child's input: one line of JSON.
 #[derive(Serialize, Deserialize)]
 struct Orders {
     config: Config,
     idle: Duration,
 }
 
-/// What it prints.
+/// The child's output.
 #[derive(Serialize, Deserialize)]
 struct Cost {
     runs: u64,
@@ -99,7 +99,7 @@ fn measure_in_child(orders: &Orders) -> Result<Cost> {
 /// `thalweg bench aging`.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn reopen_aged(dir: &Path, orders: impl BufRead) -> Result<()> {
     let line = orders.lines().next().ok_or("expected a line of JSON on standard input")??;
     let Orders { config, idle } = serde_json::from_str(&line)?;
@@ -115,7 +115,7 @@ pub fn reopen_aged(dir: &Path, orders: impl BufRead) -> Result<()> {
     engine.stats(0).wait();
     let tickets = Vec::from_iter(partitions.iter().map(Partition::describe));
     let runs = tickets.into_iter().filter_map(|ticket| ticket.wait()).map(|info| info.segments).sum();
-    // The kernel adds a thread's time up when it sleeps.
+    // The kernel updates a thread's CPU time when the thread sleeps.
     std::thread::sleep(Duration::from_millis(20));
     let scrape_cpu_us = shard_cpu_ns().saturating_sub(before_ns) as f64 / 1e3;
     engine.close()?;

@@ -20,7 +20,7 @@ use crate::result::{Line, Loop, Sweep, Target, Unit, median};
 pub(crate) const LONE_GROUP_BYTES: usize = RECORD_BYTES + 256;
 /// Appends in flight that are measured, for the chart.
 const IN_FLIGHT: [usize; 6] = [1, 4, 16, 64, 256, 512];
-/// What a log keeps that is not to grow: its dead segments become WAL files again.
+/// The retention of a log that must not grow. Its expired segments are reused as WAL files.
 pub(crate) const KEPT_BYTES: u64 = 256 << 20;
 /// The longest warm-up of a quick run.
 const WARM_UP_QUICK: Duration = Duration::from_millis(600);
@@ -28,7 +28,7 @@ const WARM_UP_QUICK: Duration = Duration::from_millis(600);
 /// Runs the benchmark.
 ///
 /// # Errors
-/// The engine's or the host's.
+/// If the engine or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     one_in_flight(bench)?;
     many_in_flight(bench)?;
@@ -85,7 +85,7 @@ fn one_in_flight(bench: &Bench<'_>) -> Result<()> {
     let mut wakeups = Vec::new();
     for _ in bench.rounds("one append in flight") {
         let time = bench.time();
-        quiet(&styles.engine)?; // the floor is the device alone
+        quiet(&styles.engine)?; // the baseline needs an idle device
         run_at(Place::Shard);
         let dsync = styles.floor.measure(FloorKind::Dsync, LONE_GROUP_BYTES, time)?;
         let sync = styles.floor.measure(FloorKind::WriteThenSync, LONE_GROUP_BYTES, time)?;
@@ -149,8 +149,8 @@ fn report_one_in_flight(bench: &Bench<'_>, ratios: [Vec<f64>; 5], wakeups: &[f64
     report.figure("wakeup", "thread wake-up on another core after 100 µs of sleep: p50", Unit::Us, wakeups);
 }
 
-/// What it takes to wake a thread on another core, µs, p50: half of a round trip of two threads, one
-/// of which has slept for about a commit before it is asked.
+/// The p50 of waking a thread on another core, in µs. It is half of a round trip between two threads, one
+/// of which has slept for about the time of a commit.
 fn wakeup_us(time: Duration) -> f64 {
     let [asked, answered, over] = [const { AtomicBool::new(false) }; 3];
     let mut trips = load::histogram();
@@ -185,10 +185,10 @@ fn wakeup_us(time: Duration) -> f64 {
     us(&trips, 0.5)
 }
 
-/// What one closed loop and its floor came to.
+/// The results of one closed loop and of its baseline.
 struct Throughput {
     per_s: f64,
-    /// Against the better floor's bytes a second at the same bytes a group.
+    /// Relative to the faster baseline's throughput with writes of the same size.
     of_floor: f64,
 }
 
@@ -205,7 +205,7 @@ fn throughput(
     let after = counted(engine)?;
     let groups = (after.groups - before.groups).max(1);
     let group_bytes = (after.group_bytes - before.group_bytes) / groups;
-    quiet(engine)?; // the floor is the device alone
+    quiet(engine)?; // the baseline needs an idle device
     run_at(Place::Shard);
     let mut alone_ns = f64::INFINITY;
     for kind in [FloorKind::Dsync, FloorKind::WriteThenSync] {
@@ -294,7 +294,7 @@ pub(crate) fn warm_up(bench: &Bench<'_>, partition: &Partition) -> Result<()> {
     Ok(())
 }
 
-/// Latency by a schedule, at parts of what the machine can take.
+/// Open-loop latency at fractions of the maximum throughput.
 fn open_loop(bench: &Bench<'_>) -> Result<()> {
     let engine = bench.engine("open", |_| {})?;
     let partition = engine.create("log", kept())?;

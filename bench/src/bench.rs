@@ -1,4 +1,4 @@
-//! What every benchmark is given, and the few things they all do.
+//! The context of a benchmark, and helpers that several benchmarks use.
 
 use std::cell::RefCell;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub struct Bench<'a> {
     pub report: RefCell<Report>,
     /// Distributions of the report's curves, over all rounds.
     pub recorded: RefCell<Vec<Recorded>>,
-    /// Told what is being measured.
+    /// Receives progress messages.
     pub progress: &'a dyn Fn(&str),
 }
 
@@ -52,7 +52,7 @@ impl Bench<'_> {
         if self.effort.quick { quiet(engine) } else { settle(engine) }
     }
 
-    /// The rounds, each announced.
+    /// Iterates over the trials, and reports each as progress.
     pub fn rounds<'a>(&'a self, what: &'a str) -> impl Iterator<Item = usize> + 'a {
         let rounds = self.effort.rounds;
         (0..rounds).inspect(move |round| (self.progress)(&format!("{what}: trial {} of {rounds}", round + 1)))
@@ -64,8 +64,8 @@ impl Bench<'_> {
         Config { data_dir: self.dir.join(name), ..self.config.clone() }
     }
 
-    /// The same for one shard and a tail cache as small as may be, of `cache_bytes` at least: what is read
-    /// is not in it.
+    /// Like [`config`](Bench::config), with one shard and the smallest tail cache of at least
+    /// `cache_bytes`, so that reads go to the disk.
     #[must_use]
     pub fn config_with_little_cache(&self, name: &str, cache_bytes: u64) -> Config {
         let mut config = Config { shards: None, ..self.config(name) };
@@ -73,14 +73,14 @@ impl Bench<'_> {
         config
     }
 
-    /// An engine on the folder `name`, with what `change` changes.
+    /// Opens an engine in the folder `name`, after `change` has adjusted its settings.
     ///
     /// # Errors
-    /// The engine's.
+    /// If the engine fails.
     pub fn engine(&self, name: &str, change: impl FnOnce(&mut Config)) -> Result<Engine> {
         let mut config = self.config(name);
         change(&mut config);
-        run_at(Place::Anywhere); // the engine chooses from the cores of whoever opens it
+        run_at(Place::Anywhere); // the engine chooses among the calling thread's cores
         // The first shard is at `Place::Shard`, whichever other engines are open.
         let cores = CORES.get().filter(|cores| config.threads.pin && !cores.is_empty());
         Ok(match cores {
@@ -92,7 +92,7 @@ impl Bench<'_> {
     /// Removes the folder of an engine that is closed.
     ///
     /// # Errors
-    /// The host's.
+    /// If a system call fails.
     pub fn clear(&self, name: &str) -> Result<()> {
         Ok(std::fs::remove_dir_all(self.dir.join(name))?)
     }
@@ -108,11 +108,11 @@ impl Bench<'_> {
 /// Where a thread of a measurement runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// On the core of the first shard: what takes its place, such as the floor.
+    /// The first shard's core, which baselines use too.
     Shard,
-    /// As far from it as the process may go: what asks it.
+    /// The last allowed core, for threads that call the shard.
     Caller,
-    /// Wherever the kernel likes: threads started from here on are not held to one core.
+    /// Any allowed core. New threads inherit this.
     Anywhere,
 }
 
@@ -124,7 +124,7 @@ pub fn run_at(place: Place) {
         Place::Caller => cores.len().checked_sub(1).and_then(|last| cores.get(last..)),
         Place::Anywhere => Some(&cores[..]),
     };
-    // A figure of a thread that can't be moved is a figure all the same.
+    // The measurement is still valid if pinning fails.
     let _ = some.map(pin::pin_to_any);
 }
 
@@ -194,8 +194,7 @@ pub(crate) fn await_regrouping(engine: &Log, time: Duration) -> Result<()> {
     if time >= Duration::from_secs(1) && has_scattered(engine) { settle(engine) } else { Ok(()) }
 }
 
-/// Waits until the background has caught up, so that it is not measured as a part of what comes next.
-/// One that never does is measured as it is.
+/// Waits up to 2 s for a pause in background work, so that it does not disturb the next measurement.
 ///
 /// # Errors
 /// The engine is closed.

@@ -1,7 +1,7 @@
-//! Opening after a crash with as much WAL as `wal.recovery_target_ms` allows, against that target.
+//! Startup after a crash with the largest WAL that `wal.recovery_target_ms` allows.
 //!
-//! When a directory is made, the speed at which its WAL reads back is measured, and the ring gets as many
-//! files as that reads in the target. A child fills the ring faster than it is sealed, and is killed.
+//! The engine measures the replay speed when it creates a directory, and limits the WAL to what it can
+//! replay within the target. A child process fills that WAL faster than it is sealed, and is killed.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::bench::Bench;
 use crate::crash::{Until, crash, filler, reopen};
 use crate::result::{Report, Target, Unit};
 
-/// Files of the ring that are not full when it can't grow any more: the active one, and a spare.
+/// A ring at its limit has two files that are not full: the active one and a spare.
 const NOT_FULL: u64 = 2;
 
-/// Bytes per second for sealing while commits are in flight: the least there is.
+/// The lowest allowed rate of sealing, so that the WAL fills up.
 const BACKGROUND_BYTES_PER_S: u64 = 1 << 20;
 const CACHE_BYTES: u64 = 8 << 20;
 /// The files a ring has at least and at most.
@@ -34,7 +34,7 @@ const OVER_MAX: f64 = 1.2;
 pub struct Bound {
     /// Time that [`Engine::open`] took.
     pub open: Duration,
-    /// Time it should have taken at most: the setting.
+    /// The configured recovery target.
     pub target: Duration,
     /// Bytes it read from the WAL.
     pub wal_bytes: u64,
@@ -42,10 +42,10 @@ pub struct Bound {
     pub allowed_bytes: u64,
 }
 
-/// Fills a ring, kills whoever did, and opens: once each round, in a new directory.
+/// Runs each trial in a new directory: fills the WAL, kills the writer, and times the startup.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn measure(bench: &Bench<'_>) -> Result<Vec<Bound>> {
     let mut config = bench.config_with_little_cache("bound", CACHE_BYTES);
     config.segment.background_bytes_per_s = BACKGROUND_BYTES_PER_S;
@@ -67,7 +67,7 @@ pub fn measure(bench: &Bench<'_>) -> Result<Vec<Bound>> {
     Ok(bounds)
 }
 
-/// Bytes that the speed measured when the directory was made reads in the target.
+/// The bytes that the superblock's replay speed allows within the target.
 fn allowed(config: &Config) -> Result<u64> {
     let bytes = std::fs::read(config.data_dir.join(SUPERBLOCK_NAME))?;
     let made = Superblock::decode(bytes.get(..SUPERBLOCK_BYTES).ok_or("the superblock is truncated")?)?;

@@ -40,7 +40,7 @@ pub(crate) enum Until {
 /// of `orders`, so that it exits if its parent dies without killing it.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn load(dir: &Path, orders: impl BufRead) -> Result<()> {
     let mut orders = orders.lines();
     let Orders { config, until } =

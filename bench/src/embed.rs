@@ -111,7 +111,7 @@ fn shared_reader(bench: &Bench<'_>) -> Result<()> {
         }
         let (held, syscalls): (Vec<u64>, Option<u64>) = serde_json::from_str(&line()?)?;
         child.wait()?;
-        // A reader that has the record before its appender knows of it counts as 0.
+        // A reader that gets the record before the acknowledgement counts as 0.
         let mut after = load::histogram();
         held.iter().zip(acked).try_for_each(|(held, acked)| after.record(held.saturating_sub(acked)))?;
         p50.push(us(&after, 0.5));
@@ -126,10 +126,11 @@ fn shared_reader(bench: &Bench<'_>) -> Result<()> {
     bench.clear(NAME)
 }
 
-/// The reader's process: prints a line when it is at the end, and then when it held each of `count` records.
+/// Runs in the reader's process. Prints a line when it has reached the end, and then the arrival time of
+/// each of `count` records.
 ///
 /// # Errors
-/// The engine's.
+/// If the engine fails.
 pub fn follow(dir: &Path, count: usize) -> Result<()> {
     let mut reader = SharedReader::attach(dir, NAME, ReadFrom::Latest)?;
     reader.try_next()?;
@@ -145,7 +146,7 @@ pub fn follow(dir: &Path, count: usize) -> Result<()> {
     Ok(())
 }
 
-/// What one load with deadlines came to.
+/// The results of one load with deadlines.
 struct Offered {
     accepted: Histogram<u64>,
     refused: Histogram<u64>,

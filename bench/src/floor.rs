@@ -1,9 +1,8 @@
-//! The device itself: what the same bytes cost without a log.
+//! The device baseline, or floor: the cost of writing the same bytes durably without a log.
 //!
-//! One file, written before, so that no commit changes an extent; one blocking O_DIRECT write at a
-//! time, from aligned memory, on the thread that asks, which sleeps until the device is done. Faster
-//! than the better of the two is only who looks for the end instead of sleeping, or has several groups
-//! in flight.
+//! The calling thread makes one blocking `O_DIRECT` write at a time. The file is written in advance, so
+//! that no commit changes its extents. A log can beat this only by polling for completions, or by keeping
+//! several writes in flight.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -38,7 +37,7 @@ impl Floor {
     /// Makes the file in `dir` and writes every block of it.
     ///
     /// # Errors
-    /// The host's; a file system without direct I/O is one of them.
+    /// If a system call fails, as on a file system without direct I/O.
     pub fn open(dir: &Path) -> io::Result<Floor> {
         Floor::at(&dir.join("floor"))
     }
@@ -67,7 +66,7 @@ impl Floor {
     /// One durable write of `bytes`, rounded up to whole blocks.
     ///
     /// # Errors
-    /// The host's.
+    /// If a system call fails.
     pub fn commit(&mut self, kind: FloorKind, bytes: usize) -> io::Result<()> {
         let len = bytes.next_multiple_of(BLOCK);
         if self.buf.len() != len {
@@ -91,7 +90,7 @@ impl Floor {
     /// Commits of `bytes` one after the other, for `time`.
     ///
     /// # Errors
-    /// The host's.
+    /// If a system call fails.
     pub fn measure(&mut self, kind: FloorKind, bytes: usize, time: Duration) -> io::Result<Histogram<u64>> {
         let mut histogram = crate::load::histogram();
         self.commit(kind, bytes)?;

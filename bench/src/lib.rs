@@ -1,9 +1,8 @@
 //! Benchmarks of Thalweg, against the device in the same run.
 //!
-//! The machines that logs run on are shared and drift: a figure in microseconds says little. So every
-//! run measures **the device floor** ([`floor`]) alternating with the log, round by round, and gives
-//! the ratio of the two within a round; what is printed is the median over the rounds. Throughput is
-//! measured with closed loops, latency with open ones or one append at a time ([`load`]).
+//! Hosts are shared and their speed drifts, so a time alone says little. Each trial therefore measures both
+//! the log and a device baseline ([`floor`]), and a result is the median of their ratios. Closed loops
+//! measure throughput ([`load`]). Open loops ([`clock`]) and single appends measure latency.
 
 #![forbid(unsafe_code)]
 // Only the command and the tests call this crate.
@@ -41,5 +40,5 @@ pub mod tier;
 
 /// Why a benchmark ended early.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;
-/// What a benchmark comes to.
+/// The result of a benchmark.
 pub type Result<T> = std::result::Result<T, Error>;

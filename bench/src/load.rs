@@ -148,8 +148,8 @@ pub(crate) fn pipeline(
     }
 }
 
-/// Keeps `in_flight` appends in flight on a shard of the calling thread, which turns and sleeps as the
-/// shard says.
+/// Keeps `in_flight` appends in flight on a shard that the calling thread drives. The thread parks when the
+/// shard is idle.
 ///
 /// # Errors
 /// An append fails.

@@ -1,4 +1,4 @@
-//! Where a run was made: a figure travels with its conditions.
+//! The machine and settings of a run, which each report includes.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -49,7 +49,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// What can be known of the machine below `dir`, without the engine's part.
+    /// Describes the machine and the device of `dir`. The caller fills in the engine's fields.
     #[must_use]
     pub fn below(dir: &Path) -> Machine {
         let queue = device_of(dir).map(|device| device.join("queue"));
@@ -86,15 +86,15 @@ pub fn device_of(dir: &Path) -> Option<PathBuf> {
     Some(disk)
 }
 
-/// The block device of `dir`, a partition as it may be, as a folder below `/sys/devices`.
+/// The block device or disk partition of `dir`, as a folder under `/sys/devices`.
 fn block_of(dir: &Path) -> Option<PathBuf> {
     let dev = fs::metadata(dir).ok()?.dev();
     let (major, minor) = (rustix::fs::major(dev), rustix::fs::minor(dev));
     fs::canonicalize(format!("/sys/dev/block/{major}:{minor}")).ok()
 }
 
-/// Type of the file system of `dir`, from the longest mount point above it, and whether an ext4 lacks a
-/// journal: without one a file that grows costs little more to sync than one that does not.
+/// The type of the file system that holds `dir`. It notes an ext4 without a journal, on which syncing a
+/// growing file is unusually cheap.
 fn file_system(dir: &Path) -> String {
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
@@ -120,8 +120,7 @@ fn has_journal(dir: &Path) -> Option<bool> {
     Some(journals.any(|entry| entry.file_name().to_string_lossy().starts_with(&start)))
 }
 
-/// The time that a host has given to others so far while this machine had work, as the average of its cores;
-/// seconds. 0 where the kernel does not tell.
+/// The steal time so far in seconds, averaged over the cores. 0 if the kernel does not report it.
 #[must_use]
 pub fn stolen_s() -> f64 {
     // proc_stat(5): the eighth time of the line of all cores, in hundredths of a second.

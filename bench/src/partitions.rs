@@ -20,12 +20,12 @@ const CREATED_AT_ONCE: usize = 4096;
 /// Payload for which the bytes that reach the device are counted, unless that takes too long.
 const WEIGHED_BYTES_MIN: u64 = 768 << 20;
 const WEIGHED_MAX: Duration = Duration::from_secs(6);
-/// A weighing during which the WAL grew all the same is done again, so often at most.
+/// The most attempts to measure write amplification. An attempt is repeated if the WAL grew during it.
 const WEIGHINGS_MAX: usize = 3;
 /// The WAL has stopped growing when so many of its files were sealed since it last grew.
 const STEADY_FILES: u64 = 12;
 const GROWING_MAX: Duration = Duration::from_secs(6);
-/// A quick run spends at most this long on growing the WAL, and on its only weighing.
+/// A quick run spends at most this long on growing the WAL, and on measuring write amplification.
 const PHASE_QUICK: Duration = Duration::from_secs(1);
 
 /// An engine with so many partitions.
@@ -34,7 +34,7 @@ struct Case {
     partitions: Vec<Partition>,
 }
 
-/// What a round of one case came to.
+/// The results of one case.
 #[derive(Default)]
 struct Rounds {
     per_s: Vec<f64>,
@@ -42,10 +42,10 @@ struct Rounds {
     syncs_per_record: Vec<f64>,
 }
 
-/// Runs it all.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// The engine's or the host's.
+/// If the engine or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     let mut cases = Vec::new();
     for count in COUNTS {
@@ -64,7 +64,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
             let groups = counted(&case.engine)?.groups - before;
             rounds.syncs_per_record.push(groups as f64 / loaded.records as f64);
             latency.add(loaded.latency)?;
-            quiet(&case.engine)?; // what it left to do is not to slow the next one
+            quiet(&case.engine)?; // its background work would slow the next case
         }
     }
     for (count, latency) in COUNTS.iter().zip(latencies) {
@@ -136,10 +136,9 @@ fn report(bench: &Bench<'_>, rounds: &[Rounds]) {
     });
 }
 
-/// Bytes the device was given for each byte of payload, until all of it is sealed and merged, in the
-/// steady state. While the ring of WAL files grows each new one is filled with zeros, once: that is no
-/// matter of how much is appended, so the ring is let grow before. What the WAL holds at the end and did
-/// not before is counted as if it were sealed.
+/// The write amplification in the steady state, including sealing and merging. The WAL grows to its full
+/// size first, because zeroing its new files is a one-time cost. Bytes that remain in the WAL count as if
+/// they had been sealed.
 fn device_bytes(bench: &Bench<'_>, case: &Case) -> Result<Vec<f64>> {
     (bench.progress)("write amplification with 10,000 partitions: waiting for the WAL to stop growing");
     grow(bench, case)?;
@@ -155,8 +154,7 @@ fn device_bytes(bench: &Bench<'_>, case: &Case) -> Result<Vec<f64>> {
     Ok(Vec::new())
 }
 
-/// Bytes the device was given for each byte of payload, on an engine that has settled; `None` where the
-/// device does not count.
+/// Device bytes written per byte of payload, on an idle engine. `None` if the device has no counters.
 fn weigh(bench: &Bench<'_>, case: &Case) -> Result<Option<f64>> {
     let unsealed_before = counted(&case.engine)?.unsealed_bytes;
     let Some(device) = Device::start(&bench.dir) else { return Ok(None) };

@@ -1,8 +1,7 @@
-//! Reading one big partition from its start, far out of the tail cache, against the device's own
-//! sequential read of the same files, alternating in one run.
+//! Reading a large partition from disk, compared with the device's sequential read of the same files.
 //!
-//! The device is read with direct I/O through our own ring, in requests of 1 MiB, one and four in
-//! flight; the better of the two is what the log is compared with.
+//! The baseline uses direct I/O through io_uring, with one and with four requests of 1 MiB in flight. The
+//! faster of the two counts.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -18,14 +17,14 @@ use crate::{Result, load};
 
 /// Bytes of one request to the device.
 const REQUEST_BYTES: usize = 1 << 20;
-/// Tail cache while reading, bytes: nothing that is read is in it.
+/// The size of the tail cache while reading, which is too small to matter.
 const CACHE_BYTES: u64 = 8 << 20;
 const NAME: &str = "cold";
 
 /// Runs the benchmark.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("reading one partition from its start");
     let bytes = bench.if_quick(BACKLOG_BYTES_QUICK, BACKLOG_BYTES);
@@ -83,11 +82,11 @@ impl Round {
     }
 }
 
-/// Fills a log, with `config`, whose directory should be empty, and reads it, with `reading`. Both are of
-/// one shard and of one directory.
+/// Fills a log with `config`, and reads it with `reading`. Both must have one shard and the same directory,
+/// which must be empty.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn measure(config: &Config, reading: &Config, options: &Options) -> Result<Vec<Round>> {
     let engine = Engine::open(config.clone())?;
     let Options { bytes, record_bytes, batch_records, .. } = *options;
@@ -119,7 +118,7 @@ pub(crate) fn device_speeds(dir: &Path) -> Result<(f64, f64, u64)> {
 /// Returns the time it took and the bytes read.
 ///
 /// # Errors
-/// The host's.
+/// If a system call fails.
 pub fn read_device(dir: &Path, depth: usize) -> Result<(Duration, u64)> {
     let reactor = Reactor::new(UringBackend::open(dir, CommitStrategy::Dsync)?);
     let mut pieces = VecDeque::new();

@@ -18,17 +18,17 @@ use crate::{Result, bound, scan};
 
 /// The size of the tail cache, which does not affect startup.
 const CACHE_BYTES: u64 = 8 << 20;
-/// Bytes in segments that a clean reopening finds; a quick run has fewer.
+/// The size of the log that is opened after a clean shutdown.
 const CLEAN_BYTES: u64 = 10 << 30;
 const CLEAN_BYTES_QUICK: u64 = 256 << 20;
-/// Length of the WAL that is read back, and of a quick run's.
+/// The size of the WAL that is replayed.
 const WAL_BYTES: u64 = 1 << 30;
 const WAL_BYTES_QUICK: u64 = 128 << 20;
 
-/// Runs it all. The program itself is run again as `bench fill-wal DIR`, which calls [`load()`].
+/// Runs the benchmark. Its child process is this program's `bench fill-wal DIR`, which calls [`load()`].
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("startup after a crash");
     let wal_bytes = bench.if_quick(WAL_BYTES_QUICK, WAL_BYTES);
@@ -81,7 +81,7 @@ pub struct Round {
     pub open: Duration,
     /// Bytes it read from the WAL, the spare file not counted.
     pub wal_bytes: u64,
-    /// Bytes of all files, which opening looks through.
+    /// Bytes of all files that startup scans.
     pub file_bytes: u64,
     /// The device with one request of 1 MiB in flight, bytes/s.
     pub device_one: f64,
@@ -90,7 +90,7 @@ pub struct Round {
 }
 
 impl Round {
-    /// Bytes of all files by the time of opening, against the better speed of the device.
+    /// The speed of recovery over all files, relative to the faster device baseline.
     #[must_use]
     pub fn ratio(&self) -> f64 {
         self.file_bytes as f64 / self.open.as_secs_f64() / self.device_one.max(self.device_four)
@@ -101,7 +101,7 @@ impl Round {
 /// on its standard input; it is killed when the WAL is full.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn measure(config: &Config, mut child: Command, options: &Options) -> Result<Vec<Round>> {
     crash(config, &mut child, Until::File)?;
     let mut rounds = Vec::new();
@@ -113,11 +113,10 @@ pub fn measure(config: &Config, mut child: Command, options: &Options) -> Result
     Ok(rounds)
 }
 
-/// Fills the directory of `config`, which should be empty, with `bytes` of records, closes it, and says
-/// how long it takes to open, `rounds` times.
+/// Writes `bytes` of records to the empty directory of `config`, and then times `rounds` startups.
 ///
 /// # Errors
-/// The engine's.
+/// If the engine fails.
 pub fn measure_clean(config: &Config, bytes: u64, rounds: usize) -> Result<Vec<Duration>> {
     let engine = Engine::open(config.clone())?;
     scan::backlog(&engine, "filled", bytes)?;

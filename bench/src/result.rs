@@ -186,7 +186,7 @@ pub struct Figure {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Loop {
-    /// By a schedule, whatever the answers do: latency counts from when a request was due.
+    /// At a fixed rate, regardless of responses. Latency counts from when a request was due.
     Open,
     /// When an earlier request is answered: a stall stops the load with it.
     Closed,
@@ -235,7 +235,7 @@ pub struct Sweep {
 /// A line of a sweep.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Line {
-    /// What it is of.
+    /// The line's label.
     pub name: String,
     /// x and y, ascending in x.
     #[serde(deserialize_with = "line_points")]

@@ -1,12 +1,9 @@
-//! The strategy `auto` against every way to commit that could have been asked for.
+//! Compares the commit strategy `auto` with each strategy that can be configured.
 //!
-//! Two engines that are open at once disturb each other: their threads poll on the same core, and
-//! their files lie elsewhere on the device. So one is open at a time, all on one directory: how it
-//! commits is a setting of its opening. The shard belongs to the calling thread, so that no second
-//! thread polls: where the device is a loop over a file, or the ring's writes run in kernel threads,
-//! on a small machine those would wait for it. A second measurement of one strategy in every round
-//! shows how far apart two equal ones are; where that is further than the target allows, so is the
-//! noise, and the run says that it can't tell.
+//! The candidates open one directory in turn. Two open engines would poll on the same core, and their files
+//! would lie in different parts of the device. The calling thread drives the shard, because a second
+//! polling thread could starve the kernel's I/O threads on a small machine. Each trial measures one
+//! strategy twice, and the difference shows the noise.
 
 use std::time::{Duration, Instant};
 
@@ -21,20 +18,20 @@ use crate::result::{Line, Sweep, Target, Unit, median, over};
 
 /// The directory and the partition that all share.
 const NAME: &str = "strategies";
-/// Everything that can be asked for by name.
+/// The strategies that can be configured.
 const FORCED: [CommitSetting; 4] =
     [CommitSetting::Dsync, CommitSetting::WriteThenSync, CommitSetting::Hybrid, CommitSetting::Blocking];
-/// Appends in flight where records a second are counted.
+/// Appends in flight while throughput is measured.
 const MANY: usize = 64;
 /// Before the first measurement on an engine that was just opened.
 const WARM_UP: Duration = Duration::from_millis(100);
-/// The background is quiet when it wrote nothing for so long. It is waited for so many times.
+/// Background work counts as finished after this long without a write. The number of waits is limited.
 const QUIET: Duration = Duration::from_millis(50);
 const QUIET_WAITS_MAX: u32 = 40;
 /// How long a shard with nothing to do sleeps meanwhile.
 const STEP: Duration = Duration::from_millis(1);
 
-/// One way to open the directory, and what it came to, round by round.
+/// A strategy, and its results in each trial.
 struct Candidate {
     /// Last part of the names of its figures.
     id: String,
@@ -69,10 +66,10 @@ impl Candidate {
     }
 }
 
-/// Runs it.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// The engine's or the host's.
+/// If the engine or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     let chosen = prepare(bench)?;
     let mut candidates: Vec<Candidate> =
@@ -89,7 +86,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Fills the directory until its files are used again; the strategy that `auto` means there.
+/// Appends until the log reuses its files. Returns the strategy that `auto` selects.
 fn prepare(bench: &Bench<'_>) -> Result<CommitSetting> {
     let engine = bench.engine(NAME, |config| config.commit.strategy = CommitSetting::Auto)?;
     let strategy = engine.commit().strategy;
@@ -107,8 +104,7 @@ fn open(bench: &Bench<'_>, setting: CommitSetting) -> Result<OwnedShard> {
     Ok(OwnedShard::open(config)?)
 }
 
-/// Turns until the background has caught up with what was left at the last closing. A shard that
-/// never does is measured as it is.
+/// Drives the shard until it has finished the previous candidate's background work, or the wait times out.
 fn quiet(shard: &mut OwnedShard) -> Result<()> {
     let mut before = None;
     for _ in 0..QUIET_WAITS_MAX {
@@ -127,8 +123,8 @@ fn quiet(shard: &mut OwnedShard) -> Result<()> {
     Ok(())
 }
 
-/// Who is measured when: another one begins each round, every other round runs backwards, and each
-/// is in every place once in as many rounds as there are candidates, if that is an even number.
+/// The order of the candidates in a trial: rotated, and reversed in every other trial. With an even
+/// `count`, each candidate has each position once in `count` trials.
 fn order(count: usize, round: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..count).collect();
     order.rotate_left((round + round % 2) % count.max(1));
@@ -142,8 +138,8 @@ fn word(setting: CommitSetting) -> String {
     setting.forced().map_or_else(|| "auto".to_owned(), |strategy| strategy.to_string())
 }
 
-/// Ratios are to the forced strategy that was best over all rounds: the best of each round would be
-/// the luckiest of four, and every other one would look worse than it is.
+/// Ratios refer to the strategy with the best median. Picking the best in each trial would select for luck,
+/// and make every strategy look worse than it is.
 fn report(bench: &Bench<'_>, candidates: &[Candidate], chosen: CommitSetting) {
     let (forced, others) = candidates.split_at(FORCED.len());
     let by_p50 = |a: &&Candidate, b: &&Candidate| median(&a.p50_us).total_cmp(&median(&b.p50_us));

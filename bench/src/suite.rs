@@ -50,7 +50,7 @@ impl Folder {
     /// Makes one below `dir`.
     ///
     /// # Errors
-    /// The host's.
+    /// If a system call fails.
     pub fn below(dir: &Path) -> Result<Folder> {
         Ok(Folder(tempfile::Builder::new().prefix("thalweg-bench-").tempdir_in(std::path::absolute(dir)?)?))
     }
@@ -267,13 +267,13 @@ pub struct Loads {
     pub selection: Selection,
 }
 
-/// What a run came to.
+/// The outcome of a run.
 pub struct Ran {
-    /// What was found, until it ended.
+    /// The results up to the end of the run, or up to its failure.
     pub report: Report,
     /// The distributions of its curves.
     pub recorded: Vec<Recorded>,
-    /// The benchmark that failed, and why, if one did: those behind it did not run.
+    /// The error of a benchmark that failed. Later benchmarks did not run.
     pub ended: Result<()>,
 }
 
@@ -281,7 +281,7 @@ pub struct Ran {
 /// is told what is being measured.
 ///
 /// # Errors
-/// The engine's or the host's, before anything is measured. Later ones are in [`Ran::ended`].
+/// If the setup fails. Later errors are in [`Ran::ended`].
 pub fn run(
     folder: &Folder,
     config: &Config,

@@ -1,9 +1,9 @@
-//! From the acknowledgement to a waiting reader that holds the record.
+//! The latency from an acknowledgement until a tailing reader has the record.
 //!
-//! One thread turns a shard of its own and appends one record at a time; a second one reads at the end,
-//! spinning or parked. The clock starts when the append's ticket is ready and stops when the reader
-//! has the batch; a reader may well have it first. A wake-up of a parked thread by this one is measured
-//! in the same rounds: that is what a parked reader can't be without.
+//! One thread drives its own shard and appends one record at a time. A second thread reads at the end of
+//! the partition, spinning or parked. The time runs from when the ticket is ready until the reader has the
+//! batch. Each trial also measures a plain thread wake-up, which is the least that a parked reader can
+//! cost.
 
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::thread;
@@ -16,13 +16,13 @@ use crate::Result;
 use crate::bench::{Bench, Place, run_at};
 use crate::result::{Target, Unit};
 
-/// Pause between two appends: the reader is back at the end, and asleep if it sleeps.
+/// The pause between appends, which lets the reader return to the end and park.
 const PAUSE: Duration = Duration::from_micros(300);
 
-/// Runs it all.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("reading at the end of a partition");
     let appends = if bench.effort.quick { 500 } else { 2000 };
@@ -59,7 +59,7 @@ impl Default for Options {
     }
 }
 
-/// Nanoseconds of one round, medians. A reader that has the record before its appender counts as 0.
+/// The medians of one trial, in ns. A reader that gets the record before the acknowledgement counts as 0.
 #[derive(Clone, Copy, Debug)]
 pub struct Round {
     /// From the ready ticket to a spinning reader.
@@ -70,10 +70,10 @@ pub struct Round {
     pub wake_up_ns: u64,
 }
 
-/// Measures with these settings, of one shard and a directory that should be empty.
+/// Runs the trials. `config` must have one shard and an empty directory.
 ///
 /// # Errors
-/// The engine's and the host's.
+/// If the engine or the operating system fails.
 pub fn measure(config: Config, options: &Options) -> Result<Vec<Round>> {
     let mut shard = OwnedShard::open(config)?;
     let creating = shard.log().start_create("tail", PartitionConfig::default());
@@ -102,7 +102,7 @@ fn after_ack(
 ) -> Result<Histogram<u64>> {
     let clock = Instant::now();
     let (held, read, ended) = (AtomicI64::new(0), AtomicU64::new(0), AtomicBool::new(false));
-    // By offset: a reader that comes late to "the latest" would wait for a record that was already there.
+    // Start at an offset: a reader that started late at "latest" would miss the first record.
     let info = shard.block_on(partition.describe()).ok_or("the shard is closed")?;
     thread::scope(|scope| {
         run_at(Place::Shard);
@@ -119,7 +119,7 @@ fn after_ack(
             }
         });
         let mut histogram = Histogram::new(3)?;
-        // The first only brings the reader to the end.
+        // The first append is not measured: it lets the reader reach the end.
         for index in 0..=options.appends {
             let pause = Instant::now();
             while pause.elapsed() < PAUSE {
@@ -139,7 +139,7 @@ fn after_ack(
                 if reading.is_finished() && read.load(Ordering::Acquire) <= index {
                     return Err("the reader ended early".into());
                 }
-                // A reader that had no core meanwhile asks only now.
+                // A reader that was descheduled may fetch only now, so the shard must run again.
                 if clock.elapsed().as_nanos() as i64 - acked > PAUSE.as_nanos() as i64 {
                     shard.turn();
                 }

@@ -93,7 +93,7 @@ pub(crate) fn groups(criterion: &mut Criterion) {
             bench.iter(|| parts.build(black_box(&mut out)));
         });
     }
-    // Where the bytes are few, the fields around them are what costs.
+    // With small values, the headers dominate the cost.
     let batches = (0..64).map(|_| Batch::One(thalweg::Record::new(vec![b'x'; 16])));
     let mut parts = GroupParts::new(batches, 1);
     let mut out = vec![0; 4 * thalweg_io::BLOCK];

@@ -1,8 +1,8 @@
 //! CRC-32C: `crc32c`, which the engine uses, beside `crc-fast`.
 //!
-//! `crc32c` is one instruction of the processor, three streams at a time, and has no dependencies of
-//! its own at run time. `crc-fast` multiplies without carry in wide registers where there are any; it
-//! is here so that what the choice costs on a machine is seen on that machine.
+//! `crc32c` uses the CRC instruction on three streams at a time, and has no runtime dependencies.
+//! `crc-fast` uses carry-less multiplication in wide registers. The comparison shows what the engine's
+//! choice costs on a machine.
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use std::hint::black_box;

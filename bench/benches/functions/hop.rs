@@ -8,7 +8,7 @@ use thalweg::{Config, Engine, PartitionConfig};
 
 use crate::record_of_1_kib;
 
-/// The queue by itself, by one thread: what an append pays to be sent and taken, nobody asleep.
+/// The cost of sending and receiving an append on one thread, without any wake-up.
 pub(crate) fn queue(criterion: &mut Criterion) {
     let letterbox = Letterbox::new(64, 1 << 20).expect("an eventfd");
     let mut letter = Some(Letter::new(record_of_1_kib()));
@@ -21,8 +21,7 @@ pub(crate) fn queue(criterion: &mut Criterion) {
     });
 }
 
-/// A question to a shard's thread, which answers it from memory: no device is on the way. `spin`
-/// is a caller that burns its core; `wait` one that sleeps until it is woken.
+/// A request that the shard's thread answers from memory. The caller spins in `spin`, and sleeps in `wait`.
 pub(crate) fn hop(criterion: &mut Criterion) {
     let dir = tempfile::tempdir().expect("a folder for the log");
     let mut config = Config::new(dir.path());

@@ -9,8 +9,7 @@ use thalweg::{LeaderEpoch, Offset, PartitionId};
 /// Records under one entry of the index.
 const ENTRY_RECORDS: u64 = 64;
 
-/// An offset to its run and entry: two binary searches. Offsets jump, so that no cache line is the
-/// last one again.
+/// Finds an offset's run and entry with two binary searches. The offsets jump, to defeat the CPU cache.
 pub(crate) fn index(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("index: offset to entry");
     for (runs, entries) in [(1, 1 << 8), (16, 1 << 12), (64, 1 << 14)] {

@@ -1,7 +1,6 @@
 //! Single functions on the way of an append and of a read, with criterion.
 //!
-//! What is private in the engine is reached through its feature `stages`. Quoted for means, never
-//! for tails.
+//! The engine's feature `stages` exposes its private functions. Use these results for means, not for tails.
 
 #![forbid(unsafe_code)]
 

@@ -1,5 +1,5 @@
-//! The least that a server on the engine takes for a produce request: one thread that reads it, appends,
-//! sleeps until the record is safe, and answers. Its responses are encoded in advance.
+//! A minimal server, as a baseline for produce requests. One thread reads a request, appends, waits for the
+//! acknowledgement, and sends a response that was encoded in advance.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -23,8 +23,8 @@ const REQUEST_BYTES: usize = 16 << 10;
 /// The version of Produce and of Metadata.
 const VERSION: i16 = 9;
 
-/// Serves one client on loopback until it hangs up: each produce request appends `batch` to `partition`. If
-/// that fails it is the server that hangs up.
+/// Serves one client on loopback until it disconnects. Each produce request appends `batch` to `partition`.
+/// If an append fails, the server closes the connection.
 pub(super) fn serve(partition: Partition, batch: Batch) -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let (address, mut responses) = (listener.local_addr()?, responses()?);
@@ -34,7 +34,7 @@ pub(super) fn serve(partition: Partition, batch: Batch) -> Result<SocketAddr> {
     Ok(address)
 }
 
-/// Those of a lone broker with a topic of one partition.
+/// The responses of a single broker with a topic of one partition.
 fn responses() -> Result<[(ApiKey, Vec<u8>); 3]> {
     let api = |key: ApiKey| ApiVersion::default().with_api_key(key as i16).with_max_version(VERSION);
     let versions =

@@ -1,4 +1,4 @@
-//! From a producer by the clock to a consumer that waits in a long poll.
+//! The latency from a fixed-rate producer to a consumer that waits in a long poll.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -15,11 +15,11 @@ use crate::kafka::frames;
 use crate::kafka::sender::{PATIENCE, Sender};
 use crate::load::{histogram, note};
 
-/// From the start of the consumer to the first record: it waits by then.
+/// The delay before the first record, which lets the consumer begin its long poll.
 const LEAD: Duration = Duration::from_millis(20);
 
-/// Sends `per_s` records a second by the clock to a topic of one partition. Returns, for each, the time from
-/// when it was due until the consumer held it.
+/// Sends `per_s` records a second to a topic of one partition. Returns the latencies from when each record
+/// was due until the consumer received it.
 pub(super) fn deliver(
     address: SocketAddr,
     topic: &Topic,
@@ -66,7 +66,7 @@ impl Consumer {
         Ok(Consumer { stream, topic: topic.to_owned(), next })
     }
 
-    /// Asks for what is new; returns how many records that is.
+    /// Fetches new records, and returns their number.
     pub(super) fn poll(&mut self) -> Result<u32> {
         self.stream.write_all(&frames::fetch(&self.topic, self.next)?)?;
         let mut len = [0; 4];

@@ -10,7 +10,7 @@ use thalweg_broker::topics::now_ms;
 use crate::Result;
 use crate::load::RECORD_BYTES;
 
-/// What clients of today speak with any broker of the last years.
+/// A version that current clients and recent brokers support.
 const FETCH_VERSION: i16 = 12;
 /// Longest wait of a fetch for something new, ms: the default of most clients.
 const FETCH_WAIT_MS: i32 = 500;
@@ -58,7 +58,7 @@ fn encode(values: Vec<Bytes>, producer: Option<(i64, i16)>) -> Result<Bytes> {
     Ok(bytes.freeze())
 }
 
-/// A request for what follows `offset` in partition 0, however little it is.
+/// A fetch request for partition 0 from `offset`, with no minimum size.
 pub(super) fn fetch(topic: &str, offset: i64) -> Result<Bytes> {
     let partition = FetchPartition::default().with_fetch_offset(offset).with_partition_max_bytes(1 << 20);
     let topic = FetchTopic::default().with_topic(name(topic)).with_partitions(vec![partition]);
@@ -87,7 +87,7 @@ pub(super) fn frame<R: Request>(request: &R, version: i16, number: i32) -> Resul
     finish(frame)
 }
 
-/// Says how long a frame is, in its first four bytes.
+/// Writes a frame's length into its first four bytes.
 fn finish(mut frame: BytesMut) -> Result<Bytes> {
     let len = i32::try_from(frame.len() - 4)?;
     frame[..4].copy_from_slice(&len.to_be_bytes());
@@ -120,7 +120,7 @@ pub(super) fn response<R: Request>(response: &R::Response, version: i16) -> Resu
     finish(frame)
 }
 
-/// The record batches that a fetch came to, one behind the other.
+/// The record batches of a fetch response, concatenated.
 pub(super) fn fetched(answer: Bytes) -> Result<Bytes> {
     let answer: FetchResponse = decode::<FetchRequest>(answer, FETCH_VERSION, 0)?;
     let part = answer.responses.into_iter().flat_map(|topic| topic.partitions).next();

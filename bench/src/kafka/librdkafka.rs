@@ -1,4 +1,4 @@
-//! librdkafka, which most clients outside Java are made of. It has its own threads, and makes the batches.
+//! librdkafka, on which most clients outside Java are built. It batches records on its own threads.
 
 use std::net::SocketAddr;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -15,10 +15,10 @@ use crate::kafka::client::{Client, Load};
 use crate::kafka::sender::PATIENCE;
 use crate::load::{Loaded, RECORD_BYTES, histogram, note};
 
-/// For so long a new producer sends before it is measured: it has its connection and knows its topic then.
+/// A new producer sends for this long before it is measured, to connect and to get its metadata.
 const WARM_UP: Duration = Duration::from_millis(1);
 
-/// A producer for each load: for every request it looks at all partitions that it has ever known.
+/// Each load gets a new producer, because librdkafka scans every partition it knows for each request.
 pub(super) struct Librdkafka(pub(super) SocketAddr);
 
 impl Client for Librdkafka {
@@ -41,10 +41,10 @@ struct Connected(ThreadedProducer<Answers>);
 
 impl Connected {
     fn to(address: SocketAddr) -> Result<Connected> {
-        run_at(Place::Anywhere); // its threads run where this one may
+        run_at(Place::Anywhere); // new threads inherit this thread's affinity
         let mut config = ClientConfig::new();
         config.set("bootstrap.servers", address.to_string()).set("acks", "all");
-        // What is there leaves at once: batches are what came together meanwhile.
+        // Do not linger: a batch holds the records that arrived during the previous request.
         config.set("linger.ms", "0");
         let producer = config.create_with_context(Answers::default())?;
         run_at(Place::Caller);
@@ -146,7 +146,7 @@ impl DefaultProducer {
     }
 }
 
-/// What librdkafka has said of the records it was given, on a thread of its own.
+/// The delivery reports, which librdkafka provides on its own thread.
 #[derive(Default)]
 struct Answers {
     answered: Mutex<Answered>,

@@ -1,5 +1,5 @@
-//! The broker in this process, under clients that speak to it over loopback, against the engine below it
-//! and the device in the same rounds.
+//! Benchmarks of an in-process broker with clients on loopback. The same trials measure the engine and the
+//! device as baselines.
 
 mod backends;
 mod bare;

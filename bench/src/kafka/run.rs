@@ -28,20 +28,20 @@ const IN_FLIGHT: [usize; 4] = [1, 8, 64, 128];
 const PARTITIONS: [i32; 3] = [1, 3, 1000];
 /// Records of a batch, where clients fill theirs.
 const BATCH_RECORDS: u32 = 100;
-/// What a broker should reach of the engine's throughput where clients fill their batches.
+/// The target for the broker's throughput with full batches, relative to the engine's.
 const ENOUGH: Target = Target::AtLeast(0.6);
-/// Records a second by the clock, from a producer to a consumer.
+/// The rate at which latency from producer to consumer is measured, in records/s.
 const DELIVERED_PER_S: u32 = 1000;
-/// A latency measurement lasts so many times longer than others: it is about one in a hundred.
+/// A p99 needs many samples, so its trials last this many times longer than others.
 const LONGER: u32 = 4;
 /// Measurements whose medians are subtracted alternate at this interval. The device drifts by more than their
 /// difference within a second, and the last one would otherwise bear the background work of the others.
 const TURN: Duration = Duration::from_millis(23);
 
-/// Runs it all.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// The broker's or the host's.
+/// If the broker or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     let served = Served::start(bench, NAME)?;
     let engine = served.log().create("beside the topics", kept())?;
@@ -76,7 +76,7 @@ fn one_in_flight(bench: &Bench<'_>, served: &Served, engine: &Partition) -> Resu
     let (mut more, mut more_if_bare, mut of_floor) = (Vec::new(), Vec::new(), Vec::new());
     for _ in bench.rounds("one request in flight") {
         let time = bench.time();
-        quiet(served.log())?; // the floor is the device alone
+        quiet(served.log())?; // the baseline needs an idle device
         run_at(Place::Shard);
         let dsync = floor.measure(FloorKind::Dsync, LONE_GROUP_BYTES, time)?;
         let sync = floor.measure(FloorKind::WriteThenSync, LONE_GROUP_BYTES, time)?;
@@ -203,8 +203,8 @@ fn batched(bench: &Bench<'_>, served: &Served, engine: &Partition, client: &mut 
     Ok(())
 }
 
-/// Latency from a producer by the clock to a waiting consumer, beside the engine's appends by the same clock:
-/// a host that stalls shows in both.
+/// Latency from a fixed-rate producer to a waiting consumer. The engine's appends are measured at the same
+/// rate, so that a stalling host shows in both.
 fn delivered(bench: &Bench<'_>, served: &Served, engine: &Partition) -> Result<()> {
     let topic = served.topic("delivered", 1)?;
     let (mut all, mut p99, mut alone) = (load::histogram(), Vec::new(), Vec::new());

@@ -13,11 +13,11 @@ use crate::kafka::client::{Client, Load};
 use crate::kafka::frames;
 use crate::load::{Loaded, histogram, note};
 
-/// Longest wait for an answer: a broker that has none by then will have none.
+/// The timeout for a response.
 pub(super) const PATIENCE: Duration = Duration::from_secs(30);
 /// Most requests in flight of one producer. A larger load is spread over more connections.
 const EACH_MAX: usize = 16;
-/// A producer by the clock reads responses only beyond this many, so that it never waits for one.
+/// A fixed-rate producer reads responses only when more than this many are outstanding, so it never waits.
 const UNREAD_MAX: usize = 512;
 
 /// A producer that sends the same batch to each partition of a topic in turn, in a request of its own.
@@ -124,7 +124,7 @@ impl Sender {
     }
 }
 
-/// As many producers as the requests in flight take, on this thread.
+/// The built-in client: as many producers on this thread as the requests in flight need.
 pub(super) struct Producers(pub(super) SocketAddr);
 
 impl Client for Producers {

@@ -19,7 +19,7 @@ use crate::bench::{Bench, Place, run_at};
 
 /// A broker that serves clients on loopback.
 pub(super) struct Served {
-    /// Where.
+    /// The address on which it listens.
     pub(super) address: SocketAddr,
     runtime: Handle,
     broker: Arc<Broker>,
@@ -28,7 +28,7 @@ pub(super) struct Served {
 }
 
 impl Served {
-    /// Opens one on the folder `name`.
+    /// Starts a broker in the folder `name`.
     pub(super) fn start(bench: &Bench<'_>, name: &str) -> Result<Served> {
         Served::start_on(bench, name, bench.config.threads.backend)
     }
@@ -37,7 +37,7 @@ impl Served {
     pub(super) fn start_on(bench: &Bench<'_>, name: &str, backend: BackendSetting) -> Result<Served> {
         let mut config = config(bench, name);
         config.engine.threads.backend = backend;
-        run_at(Place::Anywhere); // its threads run where this one may
+        run_at(Place::Anywhere); // new threads inherit this thread's affinity
         let runtime = runtime(None)?;
         let running = runtime.block_on(Running::start(config))?;
         let address = running.listeners().first().ok_or("the broker has no listener")?.address;
@@ -49,7 +49,7 @@ impl Served {
         Ok(Served { address, runtime: handle, broker, serving, stop })
     }
 
-    /// The log below: what the broker is compared with runs on the same shards.
+    /// The broker's log. Baselines use it, so that they run on the same shards.
     pub(super) fn log(&self) -> &Log {
         &self.broker.log
     }
@@ -66,7 +66,7 @@ impl Served {
         Ok(self.runtime.block_on(self.broker.topics.create(name, partitions, settings))?)
     }
 
-    /// Ends it.
+    /// Stops the broker.
     pub(super) fn close(self) -> Result<()> {
         let Served { broker, serving, stop, .. } = self;
         drop(broker);
@@ -75,7 +75,7 @@ impl Served {
     }
 }
 
-/// The broker's defaults on the engine settings of the run, with what names and batches of topics need.
+/// The broker's defaults, with the run's engine settings adjusted for topic names and batch sizes.
 fn config(bench: &Bench<'_>, name: &str) -> BrokerConfig {
     let mut config = BrokerConfig::default();
     let needed = std::mem::replace(&mut config.engine, bench.config(name)).limits;

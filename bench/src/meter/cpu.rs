@@ -23,14 +23,14 @@ impl Cpu {
     }
 }
 
-/// Nanoseconds that the threads of the engine's shards have used so far, and those that the kernel keeps
-/// for their rings. Work that it has done by threads of its own (`kworker`) is not among it.
+/// The CPU time so far of the shards' threads and of their io_uring threads, in ns. It excludes `kworker`
+/// threads.
 #[must_use]
 pub fn shard_cpu_ns() -> u64 {
     threads_ns(|name| name.starts_with("thalweg-") || name.starts_with("iou-"))
 }
 
-/// Of threads that have ended, too.
+/// Includes threads that have exited.
 fn own_ns() -> u64 {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64

@@ -8,13 +8,13 @@ use std::time::Duration;
 /// Unit of the counters, whatever the device's own sector.
 const SECTOR_BYTES: u64 = 512;
 
-/// A device is quiet when nothing was written or flushed for so many probes; it is waited for through
-/// so many at most, because others may use it.
+/// A device is quiet after this many probes without a write or flush. The wait is limited, because other
+/// processes may use the device.
 const QUIET_PROBES: usize = 2;
 const PROBES_MAX: usize = 20;
 const PROBE: Duration = Duration::from_millis(20);
 
-/// What a device has written and flushed since a point in time, for everybody on the machine.
+/// Counts a device's writes and flushes, including those of other processes.
 pub struct Device {
     stat: PathBuf,
     start: Counters,
@@ -42,14 +42,13 @@ impl Device {
         Some(counters(&self.stat)?.written_bytes.saturating_sub(self.start.written_bytes))
     }
 
-    /// Times since that the device was made to keep what its cache held. A write with `RWF_DSYNC` is
-    /// one where the device has no forced unit access.
+    /// Cache flushes since the start. Without FUA, each write with `RWF_DSYNC` causes one.
     #[must_use]
     pub fn flushes(&self) -> Option<u64> {
         Some(counters(&self.stat)?.flushes?.saturating_sub(self.start.flushes?))
     }
 
-    /// Waits until the device is quiet, so that what somebody writes behind an answer is counted.
+    /// Waits until the device is quiet, so that writes which follow an acknowledgement are counted.
     pub fn wait_until_quiet(&self) {
         let (mut last, mut quiet) = (counters(&self.stat), 0);
         for _ in 0..PROBES_MAX {

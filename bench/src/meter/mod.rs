@@ -1,4 +1,4 @@
-//! What a measurement cost beside time: processor, device and kernel.
+//! Meters for CPU time, memory, disk traffic and system calls.
 
 mod cpu;
 mod device;

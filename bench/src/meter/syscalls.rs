@@ -32,7 +32,7 @@ impl Syscalls {
     /// System calls so far.
     ///
     /// # Errors
-    /// The kernel's.
+    /// If a system call fails.
     pub fn count(&mut self) -> io::Result<u64> {
         self.counter.read()
     }

@@ -5,7 +5,7 @@
 pub(crate) struct Axis {
     /// What runs along it, with its unit.
     pub(crate) label: String,
-    /// Powers lie evenly.
+    /// Whether the scale is logarithmic.
     pub(crate) log: bool,
     /// The value at its beginning; over 0 if `log`.
     pub(crate) from: f64,

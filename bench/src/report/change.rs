@@ -1,13 +1,13 @@
-//! What a figure did between two runs: the decision, without files.
+//! Decides whether a figure has changed between two runs.
 
 use serde::Serialize;
 use thalweg::probe::stats::Estimate;
 
 use crate::result::{Target, Unit, median};
 
-/// A change below this part of the lesser of two figures is not spoken of.
+/// Changes up to this fraction of the smaller figure are ignored.
 const CHANGE_MIN: f64 = 0.10;
-/// Fewer rounds than this have no spread worth the name.
+/// The fewest trials from which noise can be estimated.
 const SPREAD_ROUNDS_MIN: usize = 3;
 
 /// Which way a figure should go.
@@ -21,7 +21,7 @@ pub enum Better {
 }
 
 impl Better {
-    /// By what a target asks for.
+    /// The direction that a target implies.
     #[must_use]
     pub fn of_target(target: Target) -> Better {
         match target {
@@ -30,7 +30,7 @@ impl Better {
         }
     }
 
-    /// By what is counted, where no target says it.
+    /// The direction for a figure without a target.
     #[must_use]
     pub fn of_unit(unit: Unit) -> Better {
         match unit {
@@ -40,7 +40,7 @@ impl Better {
     }
 }
 
-/// What a change comes to.
+/// The verdict on a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
@@ -105,7 +105,7 @@ pub struct Change {
     pub after: f64,
     /// The later over the earlier.
     pub ratio: f64,
-    /// What that comes to.
+    /// The verdict.
     pub outcome: Outcome,
 }
 
@@ -119,7 +119,7 @@ pub fn judge(better: Better, before: Rounds, after: Rounds) -> Outcome {
         return Outcome::Unknown;
     }
     let (low, high) = (old.min(new), old.max(new));
-    // What is left of a time after another is taken off may be below 0.
+    // A difference of two times may be negative.
     if high - low <= low.abs().min(high.abs()) * (CHANGE_MIN + f64::EPSILON) {
         return Outcome::Within;
     }

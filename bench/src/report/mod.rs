@@ -1,4 +1,4 @@
-//! What a run found, for people: a table, a page, percentile files, and the difference of two runs.
+//! The output of a run: a table, an HTML page, charts, percentile files, and the comparison of two runs.
 //!
 //! Everything here is a pure function of a [`Report`](crate::result::Report), but for [`save`] and
 //! [`read`], which touch files.

@@ -1,4 +1,4 @@
-//! Reports to try the reports on: one as a run may be, and one as no run should be.
+//! Sample reports for tests: a typical one, and one with awkward contents.
 
 use super::Recorded;
 use crate::load::histogram;

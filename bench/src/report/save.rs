@@ -15,7 +15,7 @@ use super::json::to_json;
 use crate::Result;
 use crate::result::{Curve, Loop, Report};
 
-/// A curve with all that it was drawn from.
+/// A curve and its histogram.
 #[derive(Clone, Debug)]
 pub struct Recorded {
     /// What the report holds of it.
@@ -64,7 +64,7 @@ pub fn save(report: &Report, recorded: &[Recorded], dir: &Path) -> Result<Vec<Pa
     written.collect()
 }
 
-/// The file of a histogram: an id without what a path could take for more than a name.
+/// The file name of a histogram: its id, with characters that are special in paths replaced.
 fn file_name(id: &str) -> String {
     let plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '.' | '_' | '-');
     let name: String = id.chars().map(|letter| if plain(letter) { letter } else { '_' }).collect();
@@ -84,7 +84,7 @@ fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
         fs::rename(&beside, path)
     };
     write().inspect_err(|_| {
-        // It is the error of writing that matters.
+        // Report the write's error, not the cleanup's.
         let _ = fs::remove_file(&beside);
     })
 }

@@ -1,4 +1,4 @@
-//! What the records of a soak hold, and whether those that are read do.
+//! The contents of a soak's records, and their verification.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,12 +8,12 @@ use thalweg::{Log, Offset, Partition, ReadFrom, Record, RecordView};
 /// Keys of a compacted partition: offset `o` has the key `o % KEYS`.
 pub const KEYS: u64 = 512;
 
-/// Why a log is not as it should be.
+/// Why a check failed.
 #[derive(Debug)]
 pub enum Found {
-    /// The log did not do what it was asked for.
+    /// An operation returned an error.
     Failed(crate::Error),
-    /// It did, and what it holds is wrong.
+    /// The log returned wrong data.
     Wrong(String),
 }
 
@@ -26,7 +26,7 @@ impl fmt::Display for Found {
     }
 }
 
-// No error itself, so that every error becomes one of these.
+// This type does not implement `Error`, so that any error can be converted into it.
 impl<E: std::error::Error + Send + Sync + 'static> From<E> for Found {
     fn from(error: E) -> Found {
         Found::Failed(error.into())
@@ -112,7 +112,8 @@ impl Follower {
         Follower { places: partitions.iter().cloned().zip(from.iter().copied()).collect(), keyed }
     }
 
-    /// Reads on to the end of each; `seen` is told how far it is. Returns how many records it read.
+    /// Reads each partition to its end, and stores the progress in `seen`. Returns the number of records
+    /// read.
     pub(super) fn step(&mut self, mut seen: impl FnMut(usize, u64)) -> Result<u64, Found> {
         let mut read = 0;
         for (index, (partition, next)) in self.places.iter_mut().enumerate() {

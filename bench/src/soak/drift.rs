@@ -1,4 +1,4 @@
-//! What a run looks like over time, and whether that changes.
+//! The samples of a soak, and their drift over time.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -34,7 +34,7 @@ pub struct Sample {
 }
 
 impl Sample {
-    /// The process as it is now, with what a part took to append, and the latencies in that, ns.
+    /// Samples the process, and adds the interval's append time and latencies in ns.
     pub(super) fn take(at_s: f64, appending: Duration, latency: &Histogram<u64>) -> Sample {
         let us = |quantile: f64| latency.value_at_quantile(quantile) as f64 / 1000.0;
         Sample {
@@ -61,7 +61,7 @@ pub struct Drift {
 
 impl Drift {
     fn of(samples: &[Sample], value: impl Fn(&Sample) -> f64) -> Drift {
-        // What a process fills once is no drift.
+        // Skip the first sample: caches that fill once are not drift.
         let samples = if samples.len() > 4 { &samples[1..] } else { samples };
         let quarter = samples.len().div_ceil(4);
         let median = |part: &[Sample]| match part {
@@ -78,7 +78,7 @@ impl Drift {
     }
 }
 
-/// What a run came to.
+/// The results of a soak.
 #[derive(Clone, Debug, Serialize)]
 pub struct SoakReport {
     /// Where it ran.
@@ -101,9 +101,9 @@ pub struct SoakReport {
     pub descriptors: Drift,
     /// 99.9th percentile of the latency of an append, µs.
     pub p999_us: Drift,
-    /// How it went on, part by part.
+    /// The samples, in order.
     pub samples: Vec<Sample>,
-    /// What the checker found, if it did: the run ended there.
+    /// The failure that ended the run, if any.
     pub found: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! One opening of the log: appends by the clock, a follower that checks, trims.
+//! One life of the log, from opening to closing: fixed-rate appends, a verifying reader, and trims.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,9 +11,9 @@ use super::check::{Follower, Found, check_all, check_running, record};
 use super::run::{PARTITIONS, Plan, Tally, keyed};
 use crate::load::note;
 
-/// Appends in flight at most: past that they are late, and their latency says so.
+/// The most appends in flight. Further ones are delayed, which their latency shows.
 const IN_FLIGHT_MAX: usize = 1024;
-/// Pause of whoever has nothing to do.
+/// How long an idle thread sleeps.
 const PAUSE: Duration = Duration::from_micros(200);
 /// Pause of the follower at the end of all partitions.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(5);
@@ -137,7 +137,7 @@ impl Appending<'_> {
         Ok(())
     }
 
-    /// Takes the answers that are there, or all of them.
+    /// Collects the acknowledgements that are ready, or waits for all of them.
     fn land(&mut self, tally: &mut Tally, all: bool) -> Result<u64, Found> {
         let mut landed = 0;
         while self.flying.front().is_some_and(|(.., ticket)| all || ticket.is_ready()) {
@@ -157,7 +157,7 @@ impl Appending<'_> {
         Ok(landed)
     }
 
-    /// Trims what is longer than it should be, as far as it was checked.
+    /// Trims partitions that exceed their length, but only records that have been verified.
     fn trim(&mut self, tally: &mut Tally) -> Result<(), Found> {
         if self.trimmed_at.elapsed() < TRIM_EVERY {
             return Ok(());

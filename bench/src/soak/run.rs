@@ -1,4 +1,4 @@
-//! The whole of a soak: life after life on one data directory.
+//! Runs a soak: opens, loads and closes one data directory repeatedly.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -18,11 +18,11 @@ use crate::machine::Machine;
 pub(super) const PARTITIONS: u32 = 24;
 /// The last of them are compacted.
 const COMPACTED: u32 = 4;
-/// Lives, unless they would be shorter or longer than these.
+/// The number of lives in a run, and the limits of a life's length.
 const LIVES: u32 = 12;
 const LIFE_LEAST: Duration = Duration::from_secs(2);
 const LIFE_MOST: Duration = Duration::from_secs(300);
-/// Samples, unless they would be closer together.
+/// The number of samples in a run, and their minimum interval.
 const SAMPLES: u32 = 30;
 const SAMPLE_LEAST: Duration = Duration::from_millis(500);
 
@@ -38,7 +38,7 @@ impl Folder {
     /// Makes one below `dir`.
     ///
     /// # Errors
-    /// The host's.
+    /// If a system call fails.
     pub fn below(dir: &Path) -> Result<Folder> {
         Ok(Folder(tempfile::Builder::new().prefix("thalweg-soak-").tempdir_in(std::path::absolute(dir)?)?))
     }
@@ -49,7 +49,7 @@ impl Folder {
         self.0.path()
     }
 
-    /// Leaves it there.
+    /// Keeps the folder after the run.
     #[must_use]
     pub fn keep(self) -> PathBuf {
         self.0.keep()
@@ -115,7 +115,7 @@ impl Tally {
         self.began.elapsed().as_secs_f64() - last >= plan.sample().as_secs_f64()
     }
 
-    /// Takes it.
+    /// Takes a sample.
     pub(super) fn sample(&mut self) {
         let appending = std::mem::take(&mut self.appending);
         self.samples.push(Sample::take(self.began.elapsed().as_secs_f64(), appending, &self.latency));
@@ -123,12 +123,11 @@ impl Tally {
     }
 }
 
-/// Runs `plan` in the empty directory `dir`, with the settings of `config`, until it is over or `stop`
-/// says so. `progress` is told how many seconds have passed and what was done. What the checker finds ends
-/// the run and is in the report.
+/// Runs `plan` in the empty directory `dir`, until its time is up or `stop` returns true. `progress`
+/// receives the elapsed seconds and a summary. A failed check ends the run, and is in the report.
 ///
 /// # Errors
-/// The host's, before anything was appended.
+/// If the setup fails before the first append.
 pub fn run(
     dir: &Path,
     config: &Config,
@@ -159,7 +158,7 @@ fn run_for(
     let ends = tally.began + time;
     let mut found = None;
     loop {
-        // The last life appends nothing: it only looks once more at everything.
+        // The last life only verifies the whole log.
         let last = Instant::now() >= ends || stop();
         let until = if last { Instant::now() } else { ends.min(Instant::now() + plan.life()) };
         if let Err(what) = live(&config, plan, &mut tally, until, stop, &mut show) {

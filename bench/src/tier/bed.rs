@@ -11,7 +11,7 @@ use tokio::runtime::{Handle, Runtime};
 use crate::bench::{Bench, quiet};
 use crate::{Result, load};
 
-/// Tail cache, bytes: a backlog lies on the disk.
+/// The tail cache is small, so that a backlog is read from disk.
 const CACHE_BYTES: u64 = 16 << 20;
 /// Records of an append that fills a partition.
 const FILL_RECORDS: usize = 64;
@@ -64,7 +64,7 @@ impl Bed {
         Ok(partition)
     }
 
-    /// Uploads what tiered partitions have; bytes a second.
+    /// Uploads all tiered partitions. Returns the bytes per second.
     pub(super) fn upload(&self) -> Result<f64> {
         let (before, begin) = (self.tier.status().uploaded_bytes, Instant::now());
         self.runtime.block_on(self.tier.flush())?;
@@ -79,7 +79,7 @@ impl Bed {
     }
 }
 
-/// Lets the disk forget a partition: what is read of it comes from the store.
+/// Removes a partition's local data, so that reads go to the store.
 pub(super) fn forget(partition: &Partition) -> Result<Offset> {
     let end = partition.describe().wait().ok_or("the engine is closed")?.flushed;
     partition.trim(end).wait()?;

@@ -1,14 +1,12 @@
 //! What uploads and reads from the store do to concurrent appends.
 //!
-//! Appends come by the clock. In a turn they have each [`Company`] for some tenths of a second, in an order
-//! that changes: a shared host is another one a few seconds later. A p99 of so short a time says something
-//! only over many turns, and on a shared host one turn in four has a stall for its p99, in any company: so a
-//! round has the [`shift`] of its turns. What company does in a few turns only shows in their geometric mean
-//! and in the p99 of all appends together, which are told too. Appends alone are measured twice, which shows
-//! the noise of all three, and the others are compared with both.
+//! Appends run at a fixed rate. In a turn, they run beside each background load ([`Company`]) for a
+//! fraction of a second, in a changing order, because a shared host drifts within seconds. There, a stall
+//! decides the p99 of about one turn in four, so a trial reports the robust [`shift`] of its turns. The
+//! geometric mean and the p99 of all appends are reported too, because they show rare effects. Appends
+//! alone are measured twice, which gives both the baseline and the noise.
 //!
-//! The store is in memory, as if it were elsewhere: on the log's disk it would show what any other writer
-//! does to appends.
+//! The store is in memory, because a store on the log's disk would compete with the appends for it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -30,8 +28,8 @@ use crate::mixed::COMMIT_P99;
 use crate::result::{Loop, Unit, median};
 use crate::{Result, clock};
 
-/// Appends a second. At the highest no core is ever idle for long, and a host that counts its guests' time
-/// may stop the machine in each of its periods: then that is the p99, in any company.
+/// Appends per second. At the highest rate, a host with a CPU quota may pause the machine in each period,
+/// and that pause is then the p99 beside any load.
 const RATES: [u32; 3] = [1_000, 2_000, 5_000];
 /// Turns at each rate in a round, and in one of a quick run.
 const TURNS: usize = 12;
@@ -43,14 +41,14 @@ const READ_BYTES: u64 = 128 << 20;
 const READ_BYTES_QUICK: u64 = 32 << 20;
 /// The tier's cache holds one part in so many of them.
 const CACHED_ONE_IN: u64 = 8;
-/// The rest before a round, on top of that until the log has settled. Two seconds after memory is freed a
-/// guest gives it back to its host, and the disk stands still for 10 ms or more.
+/// An extra pause before a trial. A virtual machine returns freed memory to its host after two seconds,
+/// which stalls the disk for 10 ms or more.
 const REST: Duration = Duration::from_millis(1500);
-/// For how long appends come before they are measured, in parts of a second: work that began before their
-/// first commit would take the device for its own.
+/// The warm-up of the appends, as a fraction of a second. Background work that began before their first
+/// commit would assume that the device is idle.
 const LEAD_IN_ONE_IN: u32 = 20;
-/// How long companies last before there was an upload. Then they last as long as the last one did: the longer
-/// a turn is, the more likely it has one of the host's stalls for its p99.
+/// How long a background load runs before the first upload. Later ones match the last upload's time,
+/// because a longer turn is more likely to include a stall of the host.
 const TIME_FIRST: Duration = Duration::from_millis(250);
 
 /// What goes on beside the appends.
@@ -62,8 +60,8 @@ enum Company {
     AloneAgain,
 }
 
-/// The order of the `nth` turn. In twelve each company has every place equally often, and follows every
-/// other about as often.
+/// The order of the `nth` turn. In twelve turns, each load has each position equally often, and follows
+/// each other load about equally often.
 fn order(nth: usize) -> [Company; 4] {
     const ALL: [Company; 4] = [Company::Alone, Company::Upload, Company::Reader, Company::AloneAgain];
     const ORDERS: [[usize; 4]; 3] = [[0, 1, 2, 3], [1, 0, 3, 2], [0, 2, 1, 3]];
@@ -83,17 +81,18 @@ struct Appends {
     per_s: u32,
     /// By [`Company`].
     seen: [Seen; 4],
-    /// How long companies last that are no upload.
+    /// How long the background loads other than uploads run.
     time: Duration,
-    /// By round: the part of the time that the host gave to others, percent.
+    /// The steal time of each trial, in percent.
     stolen: Vec<f64>,
 }
 
-/// What is appended to, on one shard.
+/// The partitions that take the appends. They are on one shard.
 struct Hot {
-    /// Beside an upload, and the next one takes that: so it is in a log that uploads all the time.
+    /// Takes the appends during an upload. The next upload includes them, as in a log that uploads
+    /// continuously.
     tiered: Partition,
-    /// In other company. If uploads had to take that too, each would be longer than the last.
+    /// Takes all other appends. If uploads included these too, each would take longer than the last.
     local: Partition,
 }
 
@@ -160,7 +159,7 @@ impl Beside {
         Ok(())
     }
 
-    /// Ends it, and adds what was found to the report.
+    /// Closes the log, and adds the results to the report.
     pub(super) fn tell(self, bench: &Bench<'_>) -> Result<()> {
         self.appends.into_iter().for_each(|appends| appends.tell(bench));
         self.stage.bed.close(bench)
@@ -168,7 +167,7 @@ impl Beside {
 }
 
 impl Hot {
-    /// Makes both, and adds what it has made to `names`.
+    /// Creates both partitions, and adds the names of all created partitions to `names`.
     fn create(bed: &Bed, names: &mut Vec<String>) -> Result<Hot> {
         let mut create = |config| {
             let name = format!("hot-{}", names.len());
@@ -188,7 +187,7 @@ impl Hot {
 }
 
 impl Stage {
-    /// Appends in each company. The upload is of `backlog`, and of what came in during the last.
+    /// Runs one turn. Its upload covers `backlog` and the appends made during the previous upload.
     fn turn(&self, appends: &mut Appends, hot: &Hot, backlog: &Partition) -> Result<()> {
         backlog.configure(tiered()).wait()?;
         for company in order(appends.seen[0].p99.len()) {
@@ -210,15 +209,15 @@ impl Stage {
             seen.speed.push(speed);
             seen.latency.add(loaded.latency)?;
         }
-        // Nobody reads it, and its memory goes to the next, as it does when a store elsewhere has the object.
+        // These objects are never read. Deleting them frees their memory, as a remote store would.
         for name in objects(&self.bed)?.difference(&self.objects) {
             self.bed.runtime.block_on(self.bed.store.delete(name))?;
         }
         Ok(())
     }
 
-    /// Reads from the store for `time`, as fast as it is given; bytes a second. It begins beyond what was
-    /// read ahead the last time, so that next to nothing comes from the cache.
+    /// Reads from the store at full speed for `time`, and returns the bytes per second. It starts beyond
+    /// the previous read-ahead, so that almost nothing comes from the cache.
     fn read_for(&self, time: Duration) -> Result<f64> {
         let (old, end) = (&self.old.0, self.old.1.0);
         let mut from = Offset((self.read_to.load(Ordering::Relaxed) + end / CACHED_ONE_IN) % end);
@@ -236,7 +235,7 @@ impl Stage {
     }
 }
 
-/// Appends for as long as `other` takes, on a thread of its own; with what it says.
+/// Appends while `other` runs on another thread. Also returns the result of `other`.
 fn append_beside(
     hot: &Partition,
     per_s: u32,

@@ -1,4 +1,4 @@
-//! What an upload is measured against: the same objects as plain files, copied to the same store.
+//! The baseline for uploads: the same objects as plain files, copied to the same store.
 
 use std::fs;
 use std::io::Read;
@@ -34,7 +34,7 @@ pub(super) struct PlainCopy {
     files: Vec<PathBuf>,
     /// Copies made so far: each has a name of its own.
     copies: u64,
-    /// What they go through: an upload has its memory from the one before too.
+    /// Buffers that the copies reuse, as uploads do.
     memory: Vec<Vec<u8>>,
 }
 
@@ -52,8 +52,8 @@ impl PlainCopy {
         Ok(PlainCopy { store, files, copies: 0, memory: Vec::new() })
     }
 
-    /// Copies the files to the store, sending and reading ahead as many at once as an upload does; bytes a
-    /// second. They come from the disk, as records do that are no longer in memory.
+    /// Copies the files from disk to the store, with the concurrency and read-ahead of an upload. Returns
+    /// the bytes per second.
     pub(super) fn run(&mut self, runtime: &Handle, check: Check) -> Result<f64> {
         for file in &self.files {
             fadvise(fs::File::open(file)?, 0, None, Advice::DontNeed)?;

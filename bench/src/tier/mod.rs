@@ -1,8 +1,7 @@
-//! Tiered storage: uploads, against a plain copy of the same bytes to the same store, alternating in one run;
-//! reading back; and what both do to appends beside them.
+//! Tiered storage: uploads compared with a plain copy of the same bytes, remote reads, and the effect of
+//! both on appends.
 //!
-//! Unless one is named, the store is a folder on the log's own disk, so nothing of a network is in the
-//! figures.
+//! The default store is a folder on the log's disk, so the figures include no network.
 
 mod bed;
 mod beside;
@@ -30,7 +29,7 @@ const BYTES: u64 = 512 << 20;
 const BYTES_QUICK: u64 = 16 << 20;
 /// One part in so many of them fits into the tier's cache.
 const CACHED_ONE_IN: u64 = 8;
-/// So long after the last commit, a trim too, readers are no longer held back for the next.
+/// Readers yield to commits until this long after the last commit or trim.
 const QUIET_AFTER: Duration = Duration::from_millis(1100);
 /// Places that are fetched from, far from each other.
 const FETCHES: u64 = 32;
@@ -52,8 +51,8 @@ enum Way {
     CheckedCopy,
 }
 
-/// The two orders of the `nth` round, in which upload and copy change places: who is first may be a third
-/// faster, with a disk and a host that have rested.
+/// The two orders of the `nth` trial. Upload and copy change places, because the first may be a third
+/// faster on a rested disk.
 fn orders(nth: usize) -> [[Way; 3]; 2] {
     let mut orders = [[Way::Upload, Way::Copy, Way::CheckedCopy], [Way::Copy, Way::Upload, Way::CheckedCopy]];
     orders.iter_mut().for_each(|order| order.rotate_left(nth % 3));
@@ -75,10 +74,10 @@ struct Fetches {
     warm: Histogram<u64>,
 }
 
-/// Runs it all.
+/// Runs the benchmark.
 ///
 /// # Errors
-/// The engine's, the store's or the host's.
+/// If the engine, the store or the operating system fails.
 pub fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("writing the data to upload");
     let folder = format!("file://{}", bench.dir.join("tier-store").display());
@@ -91,7 +90,7 @@ pub fn run(bench: &Bench<'_>) -> Result<()> {
             format!("{} already contains {}: give a prefix that is empty", store.url(), found.name).into()
         );
     }
-    // Opened twice: a connection is served by the threads that made it, whoever uses it next.
+    // Open the store twice, because a connection stays on the runtime that created it.
     let race = Race::open(bench, &runtime, open()?, store.clone(), bytes);
     let measured = race.and_then(|race| measure(bench, &runtime, race));
     let emptied = runtime.block_on(empty(&*store, ""));
