@@ -98,26 +98,23 @@ def table(results, features):
 
 
 def summary(results):
-    """The matrix for the manual: what each client did not pass, grouped by the reason."""
-    def named(features):
-        """Scenarios that share a prefix, such as `transaction:`, have it once."""
-        groups = {}
-        for feature in features:
-            group, _, name = feature.partition(": ")
-            groups.setdefault(group, []).append(name)
-        for group, names in groups.items():
-            is_whole = len(names) == sum(it.partition(": ")[0] == group for it in FEATURES)
-            yield group if is_whole else f"{group} ({'; '.join(names)})"
+    """The matrix for the manual: the scenarios that some client does not pass, with numbered reasons."""
+    reasons = []
 
-    lines = ["| Client | Scenarios that it does not pass |", "|---|---|"]
-    for client, ends in results.items():
-        reasons = {}
-        for feature in FEATURES:
-            if (verdict := cell(ends.get(feature, "")) or "not run") != "yes":
-                reasons.setdefault(verdict.removeprefix("no: "), []).append(feature)
-        gaps = [f"{', '.join(named(features))}: {reason}." for reason, features in reasons.items()]
-        lines.append(f"| {client} | {' '.join(gap[0].upper() + gap[1:] for gap in gaps) or 'None.'} |")
-    return "\n".join(lines)
+    def mark(end):
+        if (verdict := cell(end) or "not run") == "yes":
+            return verdict
+        if (reason := verdict.removeprefix("no: ")) not in reasons:
+            reasons.append(reason)
+        return f"no ({reasons.index(reason) + 1})"
+
+    lines = ["| Scenario | " + " | ".join(results) + " |", "|---|" + "---|" * len(results)]
+    for feature in FEATURES:
+        marks = [mark(ends.get(feature, "")) for ends in results.values()]
+        if set(marks) != {"yes"}:
+            lines.append(f"| {feature[0].upper()}{feature[1:]} | {' | '.join(marks)} |")
+    notes = [f"{n}. {reason[0].upper()}{reason[1:]}." for n, reason in enumerate(reasons, 1)]
+    return "\n".join([*lines, "", *notes])
 
 
 def main():

@@ -12,6 +12,9 @@ Entry = tuple[str, str]
 #: Only some builds have these flags, and the page must not depend on the build.
 BEHIND_FEATURES = ("`--etcd ",)
 
+#: The most described values that stay readable in one cell.
+VALUES_IN_CELL_MAX = 12
+
 
 def description(text: str) -> str:
     """An entry's paragraphs as one line, with clap's notes in brackets as sentences."""
@@ -67,6 +70,20 @@ def prose(text: str) -> Iterator[str]:
             yield escape(paragraph).removesuffix(".") + ".\n"
 
 
+def option_tables(options: list[Entry]) -> Iterator[str]:
+    """The table of options, and one for the values of each option that has too many for a cell."""
+    rows, lists = [], []
+    for name, meaning in options:
+        head, *parts = re.split(r" (`[\w-]+`): ", meaning)
+        values = list(zip(parts[::2], parts[1::2], strict=True))
+        if len(values) > VALUES_IN_CELL_MAX:
+            meaning = f"{head} See the table below."
+            lists.append(table([name, "Meaning"], values))
+        rows.append((name, meaning))
+    yield table(["Option", "Meaning"], rows)
+    yield from lists
+
+
 def command(sandbox: Sandbox, words: list[str], common: list[Entry], broker: list[Entry]) -> Iterator[str]:
     """The section of a command, followed by those of its subcommands."""
     shown = Help(sandbox, words)
@@ -77,7 +94,7 @@ def command(sandbox: Sandbox, words: list[str], common: list[Entry], broker: lis
         usage = "\n".join(line.strip() for line in shown.usage.splitlines())
         yield f"```text\n{usage}\n```\n"
         if own := [entry for entry in shown.options + shown.broker if entry not in common + broker]:
-            yield table(["Option", "Meaning"], own)
+            yield from option_tables(own)
         if shown.broker:
             yield "It also takes the [connection options](#connection-options).\n"
     yield from prose(shown.notes)
