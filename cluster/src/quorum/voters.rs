@@ -1,4 +1,6 @@
 //! Chooses the voters, so that a majority of them survives the loss of any one rack.
+//!
+//! There are up to five voters, or three if a majority survives such a loss only with three.
 
 use std::collections::BTreeSet;
 

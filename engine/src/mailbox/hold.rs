@@ -1,4 +1,7 @@
 //! Why retention is held back in a partition. Retention on disk and in tiered storage both report it here.
+//!
+//! Except for a future timestamp, a hold is reported once it has lasted 15 s. In the store, the reasons
+//! `store` and `snapshot` also wait for twice `tier.check_interval_ms`.
 
 use std::collections::BTreeMap;
 

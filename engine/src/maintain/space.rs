@@ -1,5 +1,13 @@
 //! The free space that the log leaves: a *reserve* that only reclaiming may use, so that a deletion always
 //! frees a full disk, and *headroom* above it, so that small writes go on after bulk writes have stopped.
+//!
+//! A broker refuses records first. At the reserve it refuses offset commits, new transactions, producer
+//! snapshots, and markers in partitions where their transaction has no records. Other markers, commits and
+//! aborts, changes of topics and a cluster's metadata may use the reserve up. Clients cannot repeat those
+//! writes to drain it, because each transaction has to begin first.
+//!
+//! When a full follower catches up to the end of a transaction, a topic's records stay outside the reserve.
+//! Those of the partitions that store groups and transactions may use it.
 
 use std::io;
 

@@ -11,6 +11,10 @@
 //! - An arrival that lies ahead of the clock. While a broker doubts its clock, it can't know whether the
 //!   clock has jumped or has just been set right. The earlier time could expire the records at once, so it
 //!   stores the later one, and that counts only when the trusted time has reached it.
+//!
+//! While such an arrival lies ahead, the record counts from its segment or object, from later records, or
+//! from when the running broker first found it. Offsets, producers and transactional ids that are dated
+//! ahead count from when it first found them.
 
 use thalweg_io::Clock;
 

@@ -4,6 +4,8 @@
 //! it has set the timestamp, and some file systems keep none. So the follower also *audits* all blocks in
 //! turn, at a fixed rate. Timestamps only affect how soon a poll finds a group, and never whether that group
 //! counts as stable or whether an update finds it.
+//!
+//! Following an idle log takes under ten reads a second, and each refresh about as many for each shard.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,6 +2,9 @@
 //!
 //! An unclean election removes the end of a partition, and new records then get the same offsets. So the
 //! evidence is the last batch that was forwarded: if that is in its place, so are all before it.
+//!
+//! The forwarder checks at its start, before it commits, and every 5 s while idle. It finds the missing
+//! offsets by looking up the topic's last forwarded record in the log.
 
 use std::fmt;
 use std::ops::Range;
