@@ -167,6 +167,16 @@ impl Tally {
         is_telling && self.commits >= SAMPLE_MIN.0 && now.since(self.since) >= SAMPLE_MIN.1
     }
 
+    /// Whether the commits behind another request were slow. Enough others must have run alone, because only
+    /// those keep the usual latency up to date with the commits' size.
+    fn shows_queue_behind(&self) -> bool {
+        let (lone, slow_lone) = (self.commits - self.behind, self.slow_commits - self.slow_behind);
+        // A contrast with the lone commits rules out noise at a smaller share.
+        let has_contrast = 3 * slow_lone <= lone && 3 * self.slow_behind >= 2 * self.behind;
+        let is_comparable = self.behind >= QUEUE_COMMITS_MIN && 4 * lone >= self.commits;
+        is_comparable && (has_contrast || shows_queue(self.slow_behind, self.behind))
+    }
+
     /// Whether the device was hardly ever idle.
     fn is_busy(&self, now: Nanos) -> bool {
         self.busy_ns >= now.since(self.since) / 10 * 9
@@ -276,15 +286,15 @@ impl Estimator {
     fn judge_commit(&mut self, done: &Completed, is_alone: bool, stated: Stated) {
         let writes = if done.origin == Origin::UnwrittenCommit { UNWRITTEN_WRITES } else { 1 };
         let delay_ns = done.end.since(done.start).saturating_sub(self.latency.slow_ns(writes));
-        let transfer_ns = 1e9 * done.bytes as f64 / self.estimate(stated).limit(Resource::Bytes);
+        // A large commit may wait for the one before it.
+        let transfer_ns = 2e9 * done.bytes as f64 / self.estimate(stated).limit(Resource::Bytes);
         for tally in [&mut self.sample, &mut self.period] {
             tally.commits += 1;
             tally.commit_bytes += done.bytes;
             tally.slow_commits += u32::from(delay_ns > 0);
-            // A large commit may wait for the one before it.
-            tally.delayed_commits += u32::from(delay_ns as f64 > 2.0 * transfer_ns);
+            tally.delayed_commits += u32::from(delay_ns as f64 > transfer_ns);
             tally.behind += u32::from(!is_alone);
-            tally.slow_behind += u32::from(!is_alone && delay_ns as f64 > transfer_ns);
+            tally.slow_behind += u32::from(!is_alone && delay_ns > 0);
         }
     }
 
@@ -298,8 +308,8 @@ impl Estimator {
         let resource = if is_bandwidth { Resource::Bytes } else { Resource::Operations };
         let at = resource as usize;
         let is_scarce = resource == Resource::Operations && rates[at] <= SCARCE_OPERATIONS;
-        let is_queued = shows_queue(sample.delayed_commits, sample.commits)
-            || (is_scarce && shows_queue(sample.slow_behind, sample.behind));
+        let is_queued =
+            shows_queue(sample.delayed_commits, sample.commits) || (is_scarce && sample.shows_queue_behind());
         let is_congested = sample.is_busy(now) && is_queued;
         // The first congested sample may still include burst credit.
         if std::mem::replace(&mut self.was_congested, is_congested) && is_congested {
