@@ -91,9 +91,7 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let (from, to) = (origin.resolve(args.from)?, origin.resolve(args.to)?);
     ensure!(from <= to, "--from {from} is after --to {to}");
     let start = Instant::now();
-    let mut sink = Sink::open(&args.file)?;
-    // A stream may end anywhere; a file is taken away first.
-    let interrupt = if sink.is_file() { Some(Interrupt::install()?) } else { None };
+    let (mut sink, interrupt) = Sink::open(&args.file)?;
     let stopped = || interrupt.as_ref().is_some_and(Interrupt::is_set);
     let mut progress = Progress::start(args.progress, Unit::Records, Some(to.0 - from.0));
     let (mut written, mut hidden) = (Written::default(), Hidden::default());

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
+use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::Out;
 
 /// Bytes gathered before they are written.
@@ -22,10 +23,11 @@ pub(crate) enum Sink {
 }
 
 impl Sink {
-    /// Opens a file, or standard output for `-`.
-    pub(crate) fn open(path: &Path) -> anyhow::Result<Sink> {
+    /// Opens a file, or standard output for `-`. A stream may end anywhere. A partial file has to be removed,
+    /// so signals are caught from before it exists.
+    pub(crate) fn open(path: &Path) -> anyhow::Result<(Sink, Option<Interrupt>)> {
         if path == Path::new("-") {
-            return Ok(Sink::Stdout(Out::new()?));
+            return Ok((Sink::Stdout(Out::new()?), None));
         }
         // Behind a symbolic link it is the file that is replaced.
         let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
@@ -33,20 +35,18 @@ impl Sink {
         match fs::metadata(&path) {
             Ok(found) if !found.is_file() => {
                 let stream = OpenOptions::new().write(true).open(&path).with_context(what)?;
-                Ok(Sink::Stream(BufWriter::with_capacity(SINK_BUFFER_BYTES, stream)))
+                Ok((Sink::Stream(BufWriter::with_capacity(SINK_BUFFER_BYTES, stream)), None))
             }
-            _ => PartialFile::create(path.clone()).map(Sink::File).with_context(what),
+            _ => {
+                let interrupt = Interrupt::install()?;
+                Ok((Sink::File(PartialFile::create(path.clone()).with_context(what)?), Some(interrupt)))
+            }
         }
     }
 
     /// Whether what is written goes to standard output.
     pub(crate) fn is_stdout(&self) -> bool {
         matches!(self, Sink::Stdout(_))
-    }
-
-    /// Whether it is a file that appears whole or not at all.
-    pub(crate) fn is_file(&self) -> bool {
-        matches!(self, Sink::File(_))
     }
 
     /// Writes the rest, and gives a file its name when its bytes are on the disk.
