@@ -23,7 +23,7 @@ pub(super) fn families(shards: &[ShardStats]) -> Vec<Family> {
     vec![
         Family {
             name: "disk_limited",
-            help: "Time in which commits were slow while the disk was at one of its limits.",
+            help: "Time in which commits were slow or spaced while the disk was at one of its limits.",
             unit: Some(Unit::Seconds),
             kind: MetricType::Counter,
             series: limited.into(),
