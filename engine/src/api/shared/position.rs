@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn a_position_has_the_documented_bytes() {
-        let golden: &[u8] = include_bytes!("../../../../tests/golden/position_v1.bin");
+        let golden: &[u8] = include_bytes!("../../../golden/position_v1.bin");
         let dir = tempfile::tempdir().unwrap();
         let mut file = PositionFile::open(dir.path(), "a/b%").unwrap();
         file.replace(at(0)).unwrap();
