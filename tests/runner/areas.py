@@ -22,9 +22,11 @@ class Area:
         return [*(f"--package={name}" for name in packages), *features]
 
 
-SIMULATION = "binary(suites) & test(/^(sim|model|fuzz)::/)"
-RECOVERY = "binary(suites) & test(/^(recovery|failures)::/)"
-CRASH = "binary(suites) & test(/^(crash|kills|scale)::/)"
+SIMULATION = "binary(suites) & test(/^(simulated::random_faults|model|fuzz)::/)"
+RECOVERY = (
+    "binary(suites) & test(/^(simulated::(power_cuts|corruption|scenarios)|real_kernel::directories)::/)"
+)
+CRASH = "binary(suites) & test(/^(real_kernel::(power_cuts|kills)|scale)::/)"
 AREAS = {
     "io": Area("thalweg-io", "--lib --test suites"),
     "engine": Area(

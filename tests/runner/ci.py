@@ -18,7 +18,7 @@ LEFT_OUT = [
     "test(/^scale::|^scenarios::(weeks|busy_bucket)::/)",
     f"test(/^({'|'.join(SLOW_TESTS)})$/)",
     "test(/^campaign::/)",  # apart from the seeds of the quick tier, it tests the simulator
-    "test(/^crash::.*(_xfs_|live_power_cut)/)",  # both need XFS
+    "test(/^real_kernel::power_cuts::.*(_xfs_|live_power_cut)/)",  # both need XFS
     "binary(cli) & test(/^(bench|crowd|experiment|probe|soak)::/)",  # they generate load
     "binary_id(thalweg-remote::suites) & test(/azurite|gcs/)",
 ]

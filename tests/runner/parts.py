@@ -4,6 +4,8 @@ import os
 import subprocess
 from pathlib import Path
 
+from areas import RECOVERY
+
 ROOT = Path(__file__).parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or "target").resolve()
 #: It has a folder for each part, with a file PASSED if the part's last run has passed.
@@ -11,11 +13,11 @@ FULL_RESULTS, PASSED = TARGET / "full-results", "passed"
 
 #: These parts use the test build. A Rust test belongs to the first whose nextest filter matches it.
 RUST_PARTS = {
-    "planted": "package(thalweg-tests) & test(/^sim::planted::/)",
-    "simulation": "package(thalweg-tests) & test(/^sim::/)",
-    "aging": "package(thalweg-tests) & test(/^(year|model|fuzz)::/)",
-    "recovery": "package(thalweg-tests) & test(/^(recovery|failures)::/)",
-    "crash": "package(thalweg-tests) & test(/^(crash|kills|scale|embedding)::/)",
+    "planted": "package(thalweg-tests) & test(/^simulated::random_faults::planted::/)",
+    "simulation": "package(thalweg-tests) & test(/^simulated::random_faults::/)",
+    "aging": "package(thalweg-tests) & test(/^(simulated::year|model|fuzz)::/)",
+    "recovery": f"package(thalweg-tests) & {RECOVERY}",
+    "crash": "package(thalweg-tests) & test(/^(real_kernel::(power_cuts|kills)|scale|embedding)::/)",
     "replication": "package(thalweg-raft) | package(thalweg-cluster)",
     "seeds": "test(=campaign::seeds::clients_lose_nothing_under_faults)",
     "brokers": "package(thalweg-broker)",

@@ -1,0 +1,338 @@
+//! Checks the contract that `Partition::flush` states, in seeded runs.
+//!
+//! Several threads append to two shards, and hold, read or drop their tickets, while the disk fills and a
+//! shard stops. The threads take turns, so a seed repeats its run. [`History`] judges the calls afterwards,
+//! by what the reopened log holds. `THALWEG_FLUSH_SEEDS=from..to` runs other seeds.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::mpsc;
+use std::task::{Context, Poll, Waker};
+
+use thalweg::{
+    Ack, AppendError, Batch, Config, Engine, FetchError, Lookup, Offset, Partition, PartitionConfig,
+    ReadFrom, Record,
+};
+use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
+use thalweg_tests::{Directory, Host, HostExt, Sim, block_on, small};
+
+use crate::model::history::{Append, Fate, History, Outcome, Wait};
+use crate::simulated::random_faults::run::seeds;
+
+const THREADS: usize = 3;
+/// The first and the last share a shard, and the last is compacted.
+const PARTITIONS: [&str; 3] = ["a", "b", "c"];
+const STEPS: u32 = 250;
+const DISK_BYTES: u64 = 1 << 40;
+
+type Ticket = Pin<Box<dyn Future<Output = Result<(), AppendError>> + Send>>;
+type Job = Box<dyn FnOnce() + Send>;
+
+/// A thread that makes one call at a time for the test's thread.
+struct Caller(mpsc::Sender<Job>);
+
+impl Caller {
+    fn spawn() -> Caller {
+        let (sender, jobs) = mpsc::channel::<Job>();
+        std::thread::spawn(move || jobs.into_iter().for_each(|job| job()));
+        Caller(sender)
+    }
+
+    fn call<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> T {
+        let (sender, result) = mpsc::channel();
+        self.0.send(Box::new(move || sender.send(call()).unwrap())).unwrap();
+        result.recv().unwrap()
+    }
+}
+
+fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
+    future.poll(&mut Context::from_waker(Waker::noop()))
+}
+
+/// A flush or a `resume` that has not ended.
+struct Waiting {
+    lookup: Lookup<Offset>,
+    thread: usize,
+    partition: usize,
+    is_resume: bool,
+    began: u64,
+}
+
+struct World {
+    host: Sim,
+    random: SimRandom,
+    callers: [Caller; THREADS],
+    partitions: Vec<Partition>,
+    /// By the index of their append in the history.
+    held: BTreeMap<usize, Ticket>,
+    waiting: Vec<Waiting>,
+    history: History,
+}
+
+impl World {
+    async fn new(seed: u64) -> World {
+        let mut host = Sim::new(Config { shards: Some(2), ..small() }, seed);
+        host.open().await;
+        let mut partitions = Vec::new();
+        for name in PARTITIONS {
+            let config = PartitionConfig { compact: name == "c", ..PartitionConfig::default() };
+            partitions.push(host.create_with(name, config).await.unwrap());
+        }
+        assert_ne!(partitions[0].shard(), partitions[1].shard());
+        let (random, callers) = (SimRandom::new(seed, "flush"), std::array::from_fn(|_| Caller::spawn()));
+        let (held, waiting, history) = Default::default();
+        World { host, random, callers, partitions, held, waiting, history }
+    }
+
+    fn below(&mut self, end: usize) -> usize {
+        self.random.below(end as u64) as usize
+    }
+
+    /// Without a running shard's timers, virtual time passes slowly.
+    async fn pause(&mut self, ms: u64) {
+        self.host.pause(if self.host.log().ended().is_some() { 2 } else { ms }).await;
+    }
+
+    /// A batch for the next append. Unless it `is_valid`, it is sometimes empty, too large or without a key.
+    fn batch(&mut self, is_valid: bool) -> Batch {
+        let id = self.history.appends.len().to_string();
+        let record = |bytes: usize| Record::new(id.clone() + &" ".repeat(bytes));
+        match if is_valid { usize::MAX } else { self.below(60) } {
+            0 => Batch::Many(Vec::new()),
+            1 => record(40_000).with_key(id.clone()).into(),
+            2 => record(0).into(),
+            _ => record(9000).with_key(id.clone()).into(),
+        }
+    }
+
+    /// Makes an append, and holds its ticket. Returns its index in the history.
+    fn append(&mut self, thread: usize, to: &[usize], is_valid: bool) -> usize {
+        let batches = Vec::from_iter(to.iter().map(|_| self.batch(is_valid)));
+        let conditional = (!is_valid && self.random.chance(0.05)).then(|| to[self.below(to.len())]);
+        let with_records = to.iter().zip(&batches).filter(|(_, batch)| batch.count() > 0);
+        let partitions = with_records.map(|(partition, _)| *partition).collect();
+        let mut parts = Vec::from_iter(to.iter().zip(batches).map(|(index, batch)| {
+            (self.partitions[*index].clone(), (conditional == Some(*index)).then_some(Offset(0)), batch)
+        }));
+        let (log, ack) = (self.host.log(), [Ack::Flushed, Ack::Accepted][self.below(2)]);
+        let ticket = self.callers[thread].call(move || -> Ticket {
+            if parts.len() > 1 {
+                let ticket = log.append_atomic_if(parts);
+                return Box::pin(async { ticket.await.map(drop) });
+            }
+            let (partition, expected, batch) = parts.remove(0);
+            let prepared = partition.prepare(batch).ack(ack);
+            let ticket = expected.into_iter().fold(prepared, |prepared, at| prepared.at(at)).submit();
+            Box::pin(async { ticket.await.map(drop) })
+        });
+        let (index, made) = (self.history.appends.len(), self.history.tick());
+        let append = Append { thread, made, to: to.to_vec(), partitions, conditional, fate: Fate::Held };
+        self.history.appends.push(append);
+        self.held.insert(index, ticket);
+        index
+    }
+
+    fn drop_ticket(&mut self, index: usize) {
+        self.held.remove(&index);
+        self.history.appends[index].fate = Fate::Dropped { at: self.history.tick() };
+    }
+
+    /// Reads the ticket if it is ready.
+    fn read_ticket(&mut self, index: usize) {
+        let Some(Poll::Ready(result)) = self.held.get_mut(&index).map(|it| poll(it.as_mut())) else { return };
+        self.held.remove(&index);
+        self.history.appends[index].fate = Fate::Read { at: self.history.tick(), error: result.err() };
+    }
+
+    fn start_waiting(&mut self, thread: usize, partition: usize, is_resume: bool) {
+        let handle = self.partitions[partition].clone();
+        let lookup =
+            self.callers[thread].call(move || if is_resume { handle.resume() } else { handle.flush() });
+        self.waiting.push(Waiting { lookup, thread, partition, is_resume, began: self.history.tick() });
+        self.poll_waiting();
+    }
+
+    fn poll_waiting(&mut self) {
+        self.waiting.retain_mut(|Waiting { lookup, thread, partition, is_resume, began }| {
+            let Poll::Ready(result) = poll(Pin::new(lookup)) else { return true };
+            let outcome = match result.map_err(|error| error.source) {
+                Ok(_) if *is_resume => Outcome::Resumed,
+                Ok(end) => Outcome::Flushed(end),
+                Err(FetchError::Ended(AppendError::EarlierAppendLost { cause, .. })) => Outcome::Lost(cause),
+                Err(FetchError::Ended(error)) if error.needs_reopen() => Outcome::Ended,
+                Err(error) => panic!("{error}"),
+            };
+            let (thread, partition, began, ended) = (*thread, *partition, *began, self.history.tick());
+            self.history.waits.push(Wait { thread, partition, began, ended, outcome });
+            false
+        });
+    }
+
+    async fn step(&mut self, may_stop_a_shard: bool) {
+        let (thread, partition) = (self.below(THREADS), self.below(PARTITIONS.len()));
+        let held = self.below(self.held.len().max(1));
+        let held = self.held.keys().nth(held).copied();
+        match self.below(200) {
+            0..100 => {
+                let to = [&[0][..], &[1], &[2], &[0], &[1], &[2], &[0, 2], &[2, 0], &[1, 0], &[2, 1]];
+                let to = to[self.below(to.len())];
+                let index = self.append(thread, to, false);
+                match self.below(4) {
+                    0 => {}
+                    1 => self.read_ticket(index),
+                    _ => self.drop_ticket(index),
+                }
+            }
+            100..120 => held.into_iter().for_each(|index| self.read_ticket(index)),
+            120..128 => held.into_iter().for_each(|index| self.drop_ticket(index)),
+            128..155 => self.start_waiting(thread, partition, false),
+            155..160 => self.start_waiting(thread, partition, true),
+            160..175 => _ = self.host.shard().turn(),
+            175..193 => self.pause(20).await,
+            193..197 => self.fill_disk().await,
+            197 if may_stop_a_shard => {
+                self.host.disk.plan(FaultRule::new(OpKind::Write, Effect::Error(5)).on("shard-1/"));
+            }
+            _ => self.go_on(thread).await,
+        }
+        self.poll_waiting();
+    }
+
+    /// Takes the disk's free space, and most of what the WAL's files have left.
+    async fn fill_disk(&mut self) {
+        self.host.disk.set_capacity(DISK_BYTES);
+        self.host.disk.set_capacity(DISK_BYTES - self.host.disk.free_bytes());
+        let (thread, partition) = (self.below(THREADS), self.below(PARTITIONS.len()));
+        for _ in 0..self.below(120) {
+            let index = self.append(thread, &[partition], true);
+            self.drop_ticket(index);
+        }
+    }
+
+    /// Reads every ticket, and waits for every flush.
+    async fn finish_calls(&mut self) {
+        for _ in 0..10_000 {
+            Vec::from_iter(self.held.keys().copied()).into_iter().for_each(|index| self.read_ticket(index));
+            self.poll_waiting();
+            if self.held.is_empty() && self.waiting.is_empty() {
+                return;
+            }
+            self.pause(10).await;
+        }
+        panic!("a call does not end");
+    }
+
+    /// Frees the disk, and after a flush takes one of the ways out. Appends must then be stored.
+    async fn go_on(&mut self, thread: usize) {
+        self.host.disk.set_capacity(DISK_BYTES);
+        self.pause(3000).await;
+        self.finish_calls().await;
+        let way = self.below(3);
+        (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, false));
+        self.finish_calls().await;
+        match way {
+            0 => (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, true)),
+            1 => (0..PARTITIONS.len()).for_each(|partition| _ = self.append(thread, &[partition], true)),
+            _ => _ = self.append(thread, &[0, 1, 2], true),
+        }
+        self.finish_calls().await;
+
+        let (index, waits) = (self.append(thread, &[0, 1, 2], true), self.history.waits.len());
+        self.drop_ticket(index);
+        (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, false));
+        self.finish_calls().await;
+        let outcomes = Vec::from_iter(self.history.waits[waits..].iter().map(|it| it.outcome.name()));
+        let have_succeeded = outcomes.iter().all(|name| *name == "Flushed");
+        assert!(have_succeeded || self.host.log().ended().is_some(), "way out {way} fails: {outcomes:?}");
+    }
+
+    /// Closes the log or cuts the power, and reads what has survived.
+    async fn end(mut self) -> History {
+        if self.random.chance(0.5) {
+            let is_closed = self.host.take().unwrap().close().is_ok();
+            self.history.closed = is_closed.then(|| self.history.tick());
+        }
+        self.host.crash().await;
+        self.host.disk.clear_faults();
+        self.host.disk.set_capacity(DISK_BYTES);
+        self.host.open().await;
+        for (partition, name) in PARTITIONS.into_iter().enumerate() {
+            for row in self.host.read(&self.host.partition(name), ReadFrom::Earliest).await {
+                let value = String::from_utf8(row.record.value.unwrap().to_vec()).unwrap();
+                self.history.stored.insert((value.trim().parse().unwrap(), partition), Offset(row.offset));
+            }
+        }
+        self.history
+    }
+}
+
+pub(crate) fn flush_keeps_its_contract() {
+    let mut outcomes = BTreeMap::new();
+    for seed in seeds("THALWEG_FLUSH_SEEDS", 24) {
+        println!("seed {seed}");
+        let history = block_on(async {
+            let mut world = World::new(seed).await;
+            for _ in 0..STEPS {
+                world.step(seed % 3 == 0).await;
+            }
+            world.end().await
+        });
+        history.check();
+        history.waits.iter().for_each(|wait| *outcomes.entry(wait.outcome.name()).or_insert(0) += 1);
+    }
+    println!("{outcomes:?}");
+    let is_default = std::env::var_os("THALWEG_FLUSH_SEEDS").is_none();
+    let expected = ["Flushed", "Resumed", "Ended", "OutOfSpace", "EmptyBatch", "UnexpectedOffset", "Halted"];
+    assert!(!is_default || expected.iter().all(|name| outcomes.contains_key(*name)), "{outcomes:?}");
+}
+
+#[test]
+fn flush_keeps_its_contract_in_every_world() {
+    flush_keeps_its_contract();
+}
+
+#[test]
+fn partitions_resume_together_while_atomic_appends_are_dropped() {
+    block_on(async {
+        let mut world = World::new(0).await;
+        let lost = Record::new(vec![0; 40_000]);
+        let (log, both) = (world.host.log(), world.partitions[..2].to_vec());
+        let append = |record: &Record| {
+            log.append_atomic(
+                both.iter().map(|partition| (partition.clone(), record.clone().into())).collect(),
+            )
+        };
+        drop(append(&lost));
+        let mut resuming = log.resume(&both);
+        while poll(Pin::new(&mut resuming)).is_pending() {
+            drop(append(&Record::new("lost too")));
+            world.pause(1).await;
+        }
+        world.host.drive(append(&Record::new("stored"))).await.unwrap();
+    });
+}
+
+/// The threads of the seeded runs take turns. These race, and each goes on after its own losses.
+#[test]
+fn no_thread_is_told_that_its_lost_append_is_stored() {
+    let directory = Directory::new();
+    let engine = Engine::open(Config::small(directory.path())).unwrap();
+    let p = engine.create("p", PartitionConfig { compact: true, ..PartitionConfig::default() }).unwrap();
+    let write = |thread: u64| {
+        let mut random = SimRandom::new(thread, "race");
+        let is_confirmed = |key: &String| {
+            let is_keyed = !random.chance(0.05);
+            drop(p.append(Record { key: is_keyed.then(|| key.clone().into()), ..Record::new("value") }));
+            p.flush().wait().inspect_err(|_| _ = p.resume().wait().unwrap()).is_ok()
+        };
+        Vec::from_iter((0..300).map(|n| format!("{thread}/{n}")).filter(is_confirmed))
+    };
+    let confirmed = std::thread::scope(|scope| {
+        let threads = Vec::from_iter((0..4).map(|thread| scope.spawn(move || write(thread))));
+        Vec::from_iter(threads.into_iter().flat_map(|thread| thread.join().unwrap()))
+    });
+    let stored = p.read(ReadFrom::Earliest).to_end().records().map(|record| record.unwrap().1.key.unwrap());
+    let stored = std::collections::BTreeSet::from_iter(stored);
+    assert!(!confirmed.is_empty());
+    confirmed.iter().for_each(|key| assert!(stored.contains(key.as_bytes()), "{key}"));
+}

@@ -1,0 +1,9 @@
+//! Cuts the simulated disk's power after each step of a short workload, and again during recovery. The log
+//! must then open, with every acknowledged record at its offset.
+
+mod every_operation;
+pub(crate) mod oversized;
+mod points;
+mod replicas;
+mod torn;
+pub(crate) mod world;
