@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Has the builds for x86-64 and aarch64 continue each other's data, and form one cluster.
 
-`tests/arm/run` builds the one for aarch64, and calls this.
+`tests/release/arm/run` builds the one for aarch64, and calls this.
 """
 
 import itertools

@@ -1,4 +1,4 @@
-"""An object store that can be away: MinIO, an S3 of one process, which `tests/stores/install` installs."""
+"""An object store that can be away: MinIO, an S3 of one process, which `tests/install/stores` installs."""
 
 import http.client
 import os

@@ -319,7 +319,7 @@ def parse():
     if arguments.rate > 15:
         parser.error("above --rate 15, retention by size removes records that a replay expects")
     if not program(arguments.stores).is_file():
-        parser.error(f"MinIO is missing: run tests/stores/install {arguments.stores} minio")
+        parser.error(f"MinIO is missing: run tests/install/stores {arguments.stores} minio")
     if arguments.out.exists():
         parser.error(f"{arguments.out} exists already")
     return arguments

@@ -12,7 +12,7 @@ Then another broker's store is away while producers go on: they are slowed when 
 nothing fails or is lost.
 
 Needs confluent-kafka, which `tests/clients/install` puts below --home, kcat, and MinIO, which
-`tests/stores/install` puts below --stores. Without MinIO the store is a folder, which is never away.
+`tests/install/stores` puts below --stores. Without MinIO the store is a folder, which is never away.
 """
 
 import json

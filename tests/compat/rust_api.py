@@ -3,7 +3,7 @@
 
     tests/compat/rust_api.py [--release] CARGO_ARGUMENTS...
 
-The cargo arguments select the test build (see tests/selection). Additions pass. An item may move if its old
+Cargo's arguments select the test build (tests/runner/selection). Additions pass. An item may move if its old
 path remains as a `pub use` or a type alias, also to another crate of the workspace. The items behind the
 feature `etcd` are checked only with that feature. With --release, a passing check rewrites the list.
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Runs the contracts of the I/O backends and of the engine on io_uring, in an aarch64 guest.
 
-`tests/arm/run` builds the programs, and calls this.
+`tests/release/arm/run` builds the programs, and calls this.
 """
 
 import argparse

@@ -32,7 +32,7 @@ def broker_seed() -> str:
 
 def quick_tests() -> str:
     """The tests that `./tests/run` selects."""
-    words = re.findall(r"^[^#\s]+", (Path(__file__).parents[1] / "quick-filters").read_text(), re.M)
+    words = re.findall(r"^[^#\s]+", (Path(__file__).parent / "quick-filters").read_text(), re.M)
     wanted = " | ".join(f"test({word})" for word in words if not word.startswith("--skip="))
     skips = [f"not test({word.removeprefix('--skip=')})" for word in words if word.startswith("--skip=")]
     binaries = "(package(thalweg-tests) | package(thalweg-broker)) & kind(test)"

@@ -9,7 +9,7 @@
 All but the quick tier install what they need, and end with the line `N passed, N failed, N skipped`. The
 output of each step stays in target/test-results, or in target/full-results/PART.
 
-  THALWEG_NO_SKIPS=1     a test that does not run fails, unless tests/allowed-skips lists it (CI sets this)
+  THALWEG_NO_SKIPS=1     a skipped test fails, unless tests/runner/allowed-skips lists it (CI sets this)
   THALWEG_CHANGE_HOST=1  also run the test that changes, and then restores, a kernel setting of this host
   THALWEG_FIRST_SEED     repeats the seeds of an earlier full run
 """
@@ -67,10 +67,10 @@ def install_tools(needs: set[str], tier: str, part: str | None, may_sudo: bool) 
         tools |= {"protoc"} if uses_nextest else set()
     tools |= {"clients": {"javac", "openssl-headers"}, "lint": {"openssl-headers"}}.get(part or "", set())
     # A test that lacks its tool reports that.
-    subprocess.run(["tests/tools", *["--install"] * may_sudo, *sorted(tools)], check=False)
+    subprocess.run(["tests/install/tools", *["--install"] * may_sudo, *sorted(tools)], check=False)
     version = ["cargo", "nextest", "show-config", "version"]
     if uses_nextest and subprocess.run(version, capture_output=True).returncode:
-        sys.exit("cargo-nextest is missing or too old: `tests/tools nextest` installs it")
+        sys.exit("cargo-nextest is missing or too old: `tests/install/tools nextest` installs it")
 
 
 def run_steps(steps: Steps, folder: Path, may_sudo: bool) -> None:

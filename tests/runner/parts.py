@@ -34,7 +34,7 @@ PARTS = ["lint", *RUST_PARTS, *BINARY_PARTS, *BUILDING_PARTS]
 #: The building parts are due after a change to one of these files.
 PACKAGING = [
     "*Cargo.toml", "Cargo.lock", "*/build.rs", "*pyproject.toml", "rust-toolchain.toml", "bindings/c/install",
-    "raft/tests/outside", "tests/compat/unlocked.py", "tests/packages", "tests/advisories",
+    "raft/tests/outside", "tests/compat/unlocked.py", "tests/release/packages", "tests/release/advisories",
     ".cargo/audit.toml",
 ]
 #: Our own version changes after every release. That of a dependency also changes a checksum in Cargo.lock.

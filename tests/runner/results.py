@@ -6,7 +6,7 @@ none if the step is one case. The verdicts are `ok`, `FAILED`, `ignored, REASON`
 may end with a variant too.
 
 A case counts once, in however many variants it runs. A run that printed `!! NOT RUN: what (why)` has not
-passed. With THALWEG_NO_SKIPS=1 it has failed, unless tests/allowed-skips lists the notice.
+passed. With THALWEG_NO_SKIPS=1 it has failed, unless tests/runner/allowed-skips lists the notice.
 """
 
 import os
@@ -17,7 +17,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from xml.etree import ElementTree
 
-ALLOWED = Path(__file__).parent.with_name("allowed-skips")
+ALLOWED = Path(__file__).with_name("allowed-skips")
 NOTICE = re.compile(r"!! NOT RUN: (.*)")
 RUN = re.compile(r"^test (.*?) \.\.\. (ok|FAILED|failed|ignored.*|skipped.*|left out)", re.M)
 VARIANT = re.compile(r" \[[^\[]*\]$")
@@ -54,7 +54,7 @@ class Results:
     def skip(self, case: tuple[str, str], run: str, notices: list[str]) -> None:
         self.notices += notices
         refused = [it for it in notices if not any(fnmatchcase(it, allow) for allow in self.allowed_skips)]
-        self.causes += [f"did not run, and is not in tests/{ALLOWED.name}: {it}" for it in refused]
+        self.causes += [f"did not run, and is not in tests/runner/{ALLOWED.name}: {it}" for it in refused]
         self.add(case, run, Verdict.FAILED if refused else Verdict.SKIPPED)
 
     def add_report(self, report: str, variant: str) -> None:

@@ -20,7 +20,7 @@ class Step:
     command: Sequence[str | Path]
     #: The areas that include it.
     areas: Sequence[str] = ()
-    #: What it cannot run without: a tool of tests/tools, or a key of `PREPARED` in main.py.
+    #: What it cannot run without: a tool of tests/install/tools, or a key of `PREPARED` in main.py.
     needs: Sequence[str] = ()
     #: The JUnit report that it writes.
     report: Path | None = None

@@ -113,8 +113,8 @@ class Steps:
         return {
             "arrow": step("install Arrow libraries", "bindings/python/tests/install", "arrow"),
             "clients": step("install clients", "tests/clients/install", "clients", *more),
-            "minio": step("install MinIO", "tests/stores/install", "stores", "minio"),
-            "stores": step("install object stores", "tests/stores/install", "stores"),
+            "minio": step("install MinIO", "tests/install/stores", "stores", "minio"),
+            "stores": step("install object stores", "tests/install/stores", "stores"),
         }
 
     def beside_the_build(self) -> Iterator[Step]:
@@ -148,11 +148,12 @@ class Steps:
             guest = "echo '!! NOT RUN: doctor in a QEMU guest (it needs x86-64 and apt-get)'"
         yield step("doctor in a QEMU guest", "guest", ["sh", "-c", guest, "-", TARGET / "guest", self.binary],
                    "qemu-system-x86_64", "sysctl")
-        yield step("the installed release", "installed", ["tests/installed", "--binary", self.binary],
+        yield step("the installed release", "installed", ["tests/release/installed", "--binary", self.binary],
                    "dpkg-shlibdeps", "ip", "kcat")
-        yield step("aarch64 under emulation", "arm", ["tests/arm/run", self.binary], "aarch64-linux-gnu-gcc",
-                   "qemu-aarch64", "qemu-system-aarch64", "dpkg-shlibdeps", "kcat", "mkfs.ext4")
-        yield step("security advisories", "dependencies", ["tests/advisories"])
+        yield step("aarch64 under emulation", "arm", ["tests/release/arm/run", self.binary],
+                   "aarch64-linux-gnu-gcc", "qemu-aarch64", "qemu-system-aarch64", "dpkg-shlibdeps", "kcat",
+                   "mkfs.ext4")
+        yield step("security advisories", "dependencies", ["tests/release/advisories"])
         # openraft 0.9 changes the features of serde and tokio, so the engine is compiled again.
         old = "-p thalweg-raft --no-default-features --features openraft-0-9 --test=openraft_0_9".split()
         yield replace(self.nextest("openraft 0.9", "full", "all()", old), part="dependencies")
@@ -168,7 +169,7 @@ class Steps:
         yield from (replace(each, part="features") for each in with_features)
         # CI runs it on the workspace's build, whose dependencies have more features.
         yield step("the quick tier on its own build", "lint", ["./tests/run"])
-        yield step("packages", "packages", ["tests/packages"], "kcat", "pkg-config", "venv")
+        yield step("packages", "packages", ["tests/release/packages"], "kcat", "pkg-config", "venv")
 
     def nextest(self, name: str, profile: str, tests: str, selection: Sequence[str] = ()) -> Step:
         # Parts run at the same time, and only its configuration can give nextest another name for the report.

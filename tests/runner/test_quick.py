@@ -9,7 +9,7 @@ from pathlib import Path
 
 from parts import ROOT
 
-FILTERS = re.findall(r"^\w\S*", (ROOT / "tests/quick-filters").read_text(), re.M)
+FILTERS = re.findall(r"^\w\S*", (ROOT / "tests/runner/quick-filters").read_text(), re.M)
 CARGO = """#!/bin/sh
 case "$*" in *--list*) echo "$LISTED" ;; *) echo "$OUTPUT"; exit "$CODE" ;; esac
 """
@@ -47,4 +47,4 @@ class Quick(unittest.TestCase):
     def test_a_filter_that_matches_no_test_fails_it(self):
         code, output = self.run_script(filters=FILTERS[:-1])
         self.assertEqual(code, 1)
-        self.assertIn(f"{FILTERS[-1]} in tests/quick-filters matches no test", output)
+        self.assertIn(f"{FILTERS[-1]} in tests/runner/quick-filters matches no test", output)

@@ -1,6 +1,6 @@
 //! Stores that others wrote, each a process of its own on this machine.
 //!
-//! `tests/stores/install` installs them in the folder that `THALWEG_STORES` names. A test that needs one
+//! `tests/install/stores` installs them in the folder that `THALWEG_STORES` names. A test that needs one
 //! has `minio`, `azurite` or `gcs` in its name, as that script calls them, so that a filter can select it.
 
 use std::io::{Read, Write};
@@ -77,7 +77,7 @@ pub(crate) fn start(program: &str, arguments: &str) -> Option<Elsewhere> {
     let path = home.join(program);
     if !path.is_file() {
         let name = path.file_name().expect("a program has a name").display();
-        let why = "tests/stores/install FOLDER installs it, THALWEG_STORES names the folder";
+        let why = "tests/install/stores FOLDER installs it, THALWEG_STORES names the folder";
         // Not by a macro: the output of a test that passes is not shown.
         let _ = writeln!(std::io::stderr(), "!! NOT RUN: the object store {name} ({why})");
         return None;
