@@ -1,4 +1,5 @@
-//! Deliberate bugs for mutation testing: the simulation must find each of them (`tests/sim/planted.rs`).
+//! Deliberate bugs for mutation testing: the simulation must find each of them
+//! (`tests/engine/simulated/random_faults/planted.rs`).
 //!
 //! Each bug is a call to `planted` at the place where it would occur. Only a build with the feature `planted`
 //! can enable a bug. Otherwise the function is a constant `false`, and the compiler removes the faulty code.

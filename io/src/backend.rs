@@ -1,8 +1,8 @@
 //! The interface through which a shard uses files, clocks and randomness.
 //!
 //! # Contract
-//! Every backend passes the suite in `tests/contract`, except for tests that need a clock or thread that it
-//! lacks. The simulator exercises the worst behaviour that the contract allows.
+//! Every backend passes the suite in `tests/engine/contract`, except for tests that need a clock or thread
+//! that it lacks. The simulator exercises the worst behaviour that the contract allows.
 //!
 //! 1. A completed [`Durability::Durable`] write survives a power cut. It says nothing about any
 //!    other write.

@@ -1,5 +1,5 @@
 //! Refused appends that no caller has seen. [`Partition::flush`](crate::Partition::flush) states the
-//! contract, and `tests/model/flush.rs` checks it.
+//! contract, and `tests/engine/model/flush.rs` checks it.
 //!
 //! Every refusal carries a [`Receipt`], and counts as *unread* while it waits in its ticket. If the ticket is
 //! dropped, the refusal becomes a *loss*, which has two effects that end separately:
