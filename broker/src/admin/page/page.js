@@ -6,7 +6,7 @@ const POLL_MS = 1000;
 const PATIENCE_MS = 5000;
 const TYPING_MS = 150;
 const SMOOTH_SECONDS = 3;
-const STAGES = { queue: "Waiting", group: "Copying", device: "Device", publish: "Answering", store: "Object store" };
+const STAGES = { queue: "Queue", group: "Group", device: "Device", publish: "Publish", store: "Object store" };
 const MANIFESTS = { disk: "Tiered and hybrid", diskless: "Diskless" };
 const STATES = {
   Stable: ["Stable", "good"],
