@@ -278,7 +278,7 @@ async fn judge_page(cx: &Context, page: &Page, error: StoreError) -> Result<(), 
         return Ok(());
     } else if error.is_loss() {
         cx.shared.scrubbed(false);
-        tracing::error!(%error, "an index page is corrupt or missing; restore it from a backup");
+        tracing::error!(%error, "an index page is corrupt or missing; restore it from a copy of the bucket");
     }
     Err(error.into())
 }
