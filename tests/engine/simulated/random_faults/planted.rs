@@ -305,8 +305,11 @@ fn planted_bugs_are_found_and_nothing_where_there_is_none() {
 #[test]
 fn regression_tests_fail_with_their_bugs() {
     let mut missed = Vec::new();
-    for &(bug, test) in REGRESSIONS {
-        test();
+    for (index, &(bug, test)) in REGRESSIONS.iter().enumerate() {
+        // A test that passes runs all its seeds, which takes minutes in the full tier.
+        if !REGRESSIONS[..index].iter().any(|(_, earlier)| std::ptr::fn_addr_eq(*earlier, test)) {
+            test();
+        }
         thalweg::planted::plant(Some(bug));
         missed.extend(catch_unwind(test).ok().map(|()| bug));
         thalweg::planted::plant(None);
