@@ -9,7 +9,7 @@ import os
 import subprocess
 from functools import partial
 
-from nodes import MODES, TIMEOUT_SECONDS, Cluster
+from rig import MODES, TIMEOUT_SECONDS, Cluster
 from runner import Suite, needs, options, run_suites, workspace
 
 #: The broker decompresses each batch to validate it.
@@ -23,8 +23,7 @@ class Mixed(Cluster):
     def __init__(self, emulated, thalweg, folder):
         super().__init__(thalweg, folder)
         self.builds = {"x86-64": thalweg, "aarch64": emulated}
-        (self.folder / "store").mkdir()
-        self.common.append(f"store.url=file://{self.folder}/store")
+        self.use_directory()
         self.produced = {}
 
     def turns(self):

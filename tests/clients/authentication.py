@@ -4,7 +4,6 @@
 """
 
 import contextlib
-import http.client
 import json
 import os
 import socket
@@ -17,8 +16,8 @@ import wire
 from confluent_kafka import KafkaError, Producer
 from issuer import AUDIENCE, NAME, Issuer
 from kafka.net.sasl.oauth import AbstractTokenProvider
-from network import split
-from nodes import TIMEOUT_SECONDS, free_address, until
+from rig import split
+from rig import TIMEOUT_SECONDS, free_address, get, until
 from operated import CLIENT, Operated, read_messages, send, value
 from runner import Suite, options, run_suites, workspace
 
@@ -34,15 +33,15 @@ class Rig(Operated):
     def __init__(self, thalweg, folder):
         super().__init__(thalweg, folder)
         self.issuer = Issuer(self.folder)
-        self.sasl, self.mutual = ({node: free_address() for node in self.own} for _ in range(2))
+        self.mutual = {node: free_address() for node in self.own}
+        self.use_logins()
         self.common += [
             "security.authorization=true", "security.super_users=User:ANONYMOUS;User:admin",
             f"security.oauth.jwks_url={self.issuer.https}/keys", "security.oauth.jwks_ca=root.pem",
             f"security.oauth.issuer={NAME}", f"security.oauth.audience=other,{AUDIENCE}",
             r"security.principal_mapping_rules=RULE:^(1\.2\.840[\d.]+=#\w+,)?CN=([^,]+),OU=Apps$/$2/L"]
         for node, own in self.own.items():
-            own += [f"listeners.1.address={self.sasl[node]}", "listeners.1.authentication=true",
-                    f"listeners.2.address={self.mutual[node]}", "listeners.2.tls.certificate=server.pem",
+            own += [f"listeners.2.address={self.mutual[node]}", "listeners.2.tls.certificate=server.pem",
                     "listeners.2.tls.key=server.key", "listeners.2.tls.client_roots=root.pem"]
 
     def set_up(self):
@@ -75,7 +74,7 @@ class Rig(Operated):
     def error_with(self, token, command="topic list", node=1):
         """The error of a command that signs in with the token; empty if it succeeds."""
         (self.folder / "token").write_text(f"{token}\n")
-        done = self.attempt(*command.split(), "--token-file=token", "--broker", self.sasl[node])
+        done = self.attempt(*command.split(), "--token-file=token", "--broker", self.logins[node])
         return done.stderr if done.returncode else ""
 
     def await_log(self, text):
@@ -83,15 +82,15 @@ class Rig(Operated):
 
 
 def librdkafka_gets_a_token_and_has_the_acls_and_quota_of_its_user(rig):
-    assert not send(rig.sasl[1], "orders", range(3), rig.oidc("alice"))
+    assert not send(rig.logins[1], "orders", range(3), rig.oidc("alice"))
     rig.ask("acl", "add", "alice", "--allow=read", "--group=none")
-    found = read_messages(rig.sasl[1], "orders", settings=rig.oidc("alice"))
+    found = read_messages(rig.logins[1], "orders", settings=rig.oidc("alice"))
     assert [it.value() for it in found] == [value(it) for it in range(3)]
-    assert send(rig.sasl[1], "orders", [0], {**rig.oidc("bob"), **NOT_IDEMPOTENT}) == DENIED
+    assert send(rig.logins[1], "orders", [0], {**rig.oidc("bob"), **NOT_IDEMPOTENT}) == DENIED
     rig.ask("acl", "add", "slow", "--allow=write", "--topic=orders")
     rig.ask("quota", "set", "--for-user=slow", "--producer-byte-rate=50")
     pauses = []
-    assert not send(rig.sasl[1], "orders", [3], {**rig.oidc("slow"), "throttle_cb": pauses.append})
+    assert not send(rig.logins[1], "orders", [3], {**rig.oidc("slow"), "throttle_cb": pauses.append})
     assert any(it.throttle_time > 0 for it in pauses)
 
 
@@ -102,7 +101,7 @@ def kafka_python_signs_in_with_a_large_token(rig):
 
         def extensions(self):
             return {"trace": "1"}
-    producer = kafka.KafkaProducer(bootstrap_servers=rig.sasl[1], security_protocol="SASL_PLAINTEXT",
+    producer = kafka.KafkaProducer(bootstrap_servers=rig.logins[1], security_protocol="SASL_PLAINTEXT",
                                    sasl_mechanism="OAUTHBEARER", sasl_oauth_token_provider=Provider())
     with contextlib.closing(producer):
         offset = producer.send("orders", b"python").get(TIMEOUT_SECONDS).offset
@@ -111,7 +110,7 @@ def kafka_python_signs_in_with_a_large_token(rig):
 
 def a_client_learns_why_its_token_is_rejected(rig):
     errors, token = [], rig.issuer.token("alice", aud="payroll")
-    producer = Producer({**CLIENT, "bootstrap.servers": rig.sasl[1], "security.protocol": "SASL_PLAINTEXT",
+    producer = Producer({**CLIENT, "bootstrap.servers": rig.logins[1], "security.protocol": "SASL_PLAINTEXT",
                          "sasl.mechanism": "OAUTHBEARER", "error_cb": errors.append,
                          "oauth_cb": lambda _: (token, time.time() + 3600)})
     until("the reason", lambda: producer.poll(0.1) and any("`aud`" in it.str() for it in errors))
@@ -189,7 +188,7 @@ def a_cluster_authorizes_tokens_and_certificates_on_every_node(rig):
         assert "acl add" in rig.error_with(rig.issuer.token("alice"), create, node)
         assert not (error := rig.error_with(rig.issuer.token("admin"), create, node)), error
     rig.place("orders", [3, 2, 1])
-    assert not send(rig.sasl[2], "orders", [0], rig.oidc("alice"))
+    assert not send(rig.logins[2], "orders", [0], rig.oidc("alice"))
     assert not send(rig.mutual[2], "orders", [0], rig.certificate("/OU=Apps/CN=Alice"))
 
 
@@ -199,14 +198,12 @@ def keys_rotate_and_outlast_an_outage(rig):
     rig.restart_with("security.oauth.jwks_ca=")
     rig.await_log("UnknownIssuer")
     issuer.fault = 200, {"keys": [], "padding": "x" * (1 << 20)}
-    admin, token_file = free_address(), rig.folder / "jwks-token"
-    settings = [f"security.oauth.jwks_url={issuer.http}/keys", f"security.oauth.jwks_token_file={token_file}",
-                "admin.enabled=true", f"admin.address={admin}"]
+    token_file = rig.folder / "jwks-token"
+    settings = [f"security.oauth.jwks_url={issuer.http}/keys", f"security.oauth.jwks_token_file={token_file}"]
+    rig.use_admin_ports(1)
 
     def readiness():
-        with contextlib.closing(http.client.HTTPConnection(admin, timeout=TIMEOUT_SECONDS)) as connection:
-            connection.request("GET", "/readyz")
-            return connection.getresponse().read().decode()
+        return get(rig.admin_addresses[1], "/readyz").body
     token_file.write_text("first\n")
     rig.restart_with(*settings)
     rig.await_log("over the limit")
@@ -231,7 +228,7 @@ def keys_rotate_and_outlast_an_outage(rig):
 def librdkafka_reauthenticates_on_the_same_connection(rig):
     rig.restart_with("security.session_lifetime_ms=2s")
     brokers, errors = [], []
-    producer = Producer({**CLIENT, **rig.oidc("alice"), "bootstrap.servers": rig.sasl[1],
+    producer = Producer({**CLIENT, **rig.oidc("alice"), "bootstrap.servers": rig.logins[1],
                          "statistics.interval.ms": 200,
                          "stats_cb": lambda text: brokers.extend(json.loads(text)["brokers"].values())})
 
@@ -261,7 +258,7 @@ def after_its_token_expires_a_client_may_only_reauthenticate(rig):
     def attempt(renews):
         """It is repeated if the machine is too slow for the short token."""
         with (contextlib.suppress(ConnectionError),
-              socket.create_connection(split(rig.sasl[1]), TIMEOUT_SECONDS) as connection,
+              socket.create_connection(split(rig.logins[1]), TIMEOUT_SECONDS) as connection,
               connection.makefile("rwb") as stream):
             if not (lifetime_ms := log_in(stream, 2)):
                 return False

@@ -6,8 +6,8 @@ import time
 
 from kafka.record.default_records import DefaultRecordBatchBuilder
 from kafka.record.memory_records import MemoryRecords
-from network import split
-from nodes import TIMEOUT_SECONDS
+from rig import split
+from rig import TIMEOUT_SECONDS
 from wire import Response, string
 
 PRODUCE, FETCH = 0, 1

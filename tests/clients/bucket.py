@@ -6,7 +6,7 @@ import signal
 import time
 from contextlib import contextmanager
 
-from nodes import TIMEOUT_SECONDS, free_address, spawn
+from rig import TIMEOUT_SECONDS, free_address, spawn
 from runner import MISSING
 
 #: MinIO's own, until it is told others.

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from bucket import minio
 from matrix import run_matrix, select
-from nodes import MODES
+from rig import MODES
 from runner import options, report, workspace
 from suite import CLUSTER_FEATURES, FEATURES
 

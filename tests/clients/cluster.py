@@ -19,7 +19,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from disk import Disk
 from network import Network
-from nodes import TIMEOUT_SECONDS, spawn, until
+from rig import TIMEOUT_SECONDS, spawn, until
 from operated import CLIENT, Operated
 from runner import Suite, count, options, report, run_suites, shares, workspace
 

@@ -3,20 +3,17 @@
 import json
 import re
 import signal
-import urllib.request
 
 from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
+from rig import STEADY, TIMEOUT_SECONDS, until
 from operated import CLIENT
 from runner import Suite
 
 
 def with_events(cluster):
     """Each node has one partition of `events`, with 10 records. `safe` is on all of them."""
-    cluster.admins = [free_address() for _ in range(3)]
-    for node, address in enumerate(cluster.admins, 1):
-        cluster.own[node] += ["admin.enabled=true", f"admin.address={address}"]
+    cluster.use_admin_ports()
     cluster.common += STEADY
     cluster.form()
     settings = {**CLIENT, "bootstrap.servers": cluster.bootstrap()}
@@ -41,12 +38,8 @@ def are_offline(status):
 
 def lags(cluster, group):
     """In the command, the metrics and the page."""
-    def get(address, path):
-        direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with direct.open(f"http://{address}/{path}", timeout=TIMEOUT_SECONDS) as response:
-            return response.read().decode()
-    metrics = "".join(get(address, "metrics") for address in cluster.admins)
-    rows = json.loads(get(cluster.admins[0], f"overview?groups_filter={group}"))["groups"]["shown"]
+    metrics = "".join(cluster.get("/metrics", node) for node in (1, 2, 3))
+    rows = json.loads(cluster.get(f"/overview?groups_filter={group}", 1))["groups"]["shown"]
     return [cluster.eventually("group", "describe", group)["lag"], *(it["lag"] for it in rows),
             *map(int, re.findall(rf'lag_records\{{group="{group}",topic="events"\}} (\d+)', metrics))]
 

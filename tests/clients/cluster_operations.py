@@ -8,9 +8,7 @@ This file has the tests of administration; the files cluster_*.py that it import
 
 import contextlib
 import os
-import random
 import signal
-import socket
 import struct
 import subprocess
 import time
@@ -25,7 +23,7 @@ import kafka
 import wire
 from confluent_kafka import Consumer, KafkaError
 from confluent_kafka.admin import AdminClient
-from nodes import RESERVED, STEADY, TIMEOUT_SECONDS, free_address, until
+from rig import free_ports, STEADY, TIMEOUT_SECONDS, until
 from operated import CLIENT, Operated, check_records, send, value
 from runner import Suite, options, run_suites, workspace
 
@@ -34,11 +32,8 @@ METADATA, CREATE_TOPICS, DELETE_TOPICS, ALTER_CONFIGS, CREATE_PARTITIONS = 3, 19
 
 def with_authentication(cluster):
     """Leaders stay where they are put, and each node has a second listener that requires a login."""
-    cluster.common += [*STEADY, "security.authorization=true",
-                       'security.super_users=["User:ANONYMOUS"]', "listeners.1.authentication=true"]
-    cluster.logins = {node: free_address() for node in cluster.own}
-    for node, address in cluster.logins.items():
-        cluster.own[node].append(f"listeners.1.address={address}")
+    cluster.common += [*STEADY, "security.authorization=true", 'security.super_users=["User:ANONYMOUS"]']
+    cluster.use_logins()
     cluster.form()
 
 
@@ -169,21 +164,8 @@ def a_throttled_move_is_no_faster_than_its_rate(cluster):
     cluster.ask("cluster", "rebalance", "--topic", "slow", "--throttle=100MiB")
 
 
-def free_dev_port():
-    """A first port whose companions are free too. It is below the range that the kernel hands out."""
-    port = random.randrange(10000, 30000)
-    with contextlib.suppress(OSError):
-        for offset in (0, 100, 200, 552):
-            for node in range(3):
-                # Only one test can bind it. The option, set afterwards, then lets the node bind it too.
-                RESERVED.append(held := socket.socket())
-                held.bind(("127.0.0.1", port + offset + node))
-                held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        return port
-
-
 def cluster_dev_serves_and_ends_with_its_children(cluster):
-    port, log = until("free ports", free_dev_port), cluster.folder / "dev.log"
+    port, log = free_ports(3), cluster.folder / "dev.log"
     command = [cluster.thalweg, "cluster", "dev", "--nodes", "3", "--port", str(port)]
     with log.open("wb") as out:
         dev = subprocess.Popen(command, cwd=cluster.folder, stdout=out, stderr=out, start_new_session=True)

@@ -3,15 +3,13 @@
 cluster_operations.py runs it.
 """
 
-import http.client
-import os
 import shutil
 import signal
 from functools import partial
 
 from kills import compare
 from load import PARTITIONS, Producers, read_all
-from nodes import free_address, spawn, until
+from rig import free_address, get, until
 from runner import Suite
 
 NODES = (1, 2, 3)
@@ -42,26 +40,21 @@ class Orchestrator:
 
     def start(self, node):
         cluster, ip = self.cluster, host(node, self.moves[node])
-        env = {**os.environ, "HOSTNAME": f"thalweg-{node}", "POD_IP": ip,
+        env = {**cluster.env, "HOSTNAME": f"thalweg-{node}", "POD_IP": ip,
                "THALWEG_DATA_DIR": str(cluster.data(node))}
         command = [cluster.thalweg, "serve", "--config=thalweg.toml",
                    *(f"--set={it}" for it in cluster.common if not it.startswith("admin."))]
-        with cluster.log(node).open("ab") as log:
-            cluster.running[node] = spawn(command, stdout=log, stderr=log, cwd=cluster.folder, env=env)
+        cluster.launch(node, command, env=env)
         cluster.addresses[node] = [f"{ip}:{self.ports[name]}" for name in ("kafka", "wal", "raft")]
         cluster.starters[node], cluster.is_cluster = partial(self.start, node), True
 
     def readyz(self, node):
         self.cluster.check_alive()
-        connection = http.client.HTTPConnection(host(node, self.moves[node]), self.ports["admin"], timeout=10)
         try:
-            connection.request("GET", "/readyz")
-            response = connection.getresponse()
-            return response.status, response.read().decode()
+            response = get(f"{host(node, self.moves[node])}:{self.ports['admin']}", "/readyz", timeout=10)
+            return response.status, response.body
         except OSError as error:
             return None, str(error)
-        finally:
-            connection.close()
 
     def await_ready(self, node):
         until(f"node {node} to be ready", lambda: self.readyz(node)[0] == 200, pause_max=0.1)

@@ -11,7 +11,7 @@ import socket
 import ssl
 import struct
 
-from nodes import TIMEOUT_SECONDS, Cluster
+from rig import TIMEOUT_SECONDS, Cluster
 from runner import Suite
 
 MAGIC = b"TLWPER\0\1"

@@ -1,13 +1,11 @@
 """Real consumers with fetch sessions and `client.rack`. Part of cluster_operations.py."""
 
 import contextlib
-import re
-import urllib.request
 
 import kafka
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AdminClient
-from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
+from rig import STEADY, until
 from operated import READER
 from runner import Suite
 
@@ -17,14 +15,8 @@ def with_racks(cluster):
     cluster.common += STEADY
     for node, own in cluster.own.items():
         own.append(f"cluster.rack=rack-{node}")
-    cluster.monitored = free_address()
-    cluster.own[3] += ["admin.enabled=true", f"admin.address={cluster.monitored}"]
+    cluster.use_admin_ports(3)
     cluster.form()
-
-
-def metric(cluster, name):
-    with urllib.request.urlopen(f"http://{cluster.monitored}/metrics", timeout=TIMEOUT_SECONDS) as response:
-        return int(re.search(rf"^thalweg_{name} (\d+)$", response.read().decode(), re.MULTILINE)[1])
 
 
 def consumers_read_in_their_rack_until_its_replica_is_removed(cluster):
@@ -50,12 +42,12 @@ def consumers_read_in_their_rack_until_its_replica_is_removed(cluster):
             assert seen[0] == seen[1] == list(range(end)), seen
 
         def follower_serves_both():
-            before = metric(cluster, "fetched_records_total")
+            before = cluster.metric("fetched_records_total", 3)
             write_and_read()
-            return metric(cluster, "fetched_records_total") >= before + 20
+            return cluster.metric("fetched_records_total", 3) >= before + 20
 
         until("the follower to serve both consumers", follower_serves_both)
-        assert metric(cluster, "fetch_sessions") > 0
+        assert cluster.metric("fetch_sessions", 3) > 0
         cluster.place("orders", [1, 2])
         write_and_read()
 

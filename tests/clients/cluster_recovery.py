@@ -7,7 +7,7 @@ import subprocess
 from functools import partial
 from pathlib import Path
 
-from nodes import STEADY, TIMEOUT_SECONDS, until
+from rig import STEADY, TIMEOUT_SECONDS, until
 from operated import Operated
 from runner import Suite, needs
 
@@ -108,9 +108,8 @@ def await_upload(cluster, store, topic):
 
 
 def with_store(cluster):
-    (cluster.folder / "bucket").mkdir()
-    cluster.store = f"file://{cluster.folder}/bucket"
-    cluster.common += [f"store.url={cluster.store}", "tier.upload_age_max_ms=200"]
+    cluster.use_directory("bucket")
+    cluster.common.append("tier.upload_age_max_ms=200")
     cluster.form()
 
 

@@ -17,7 +17,7 @@ from functools import partial
 from itertools import count
 
 from confluent_kafka import Producer
-from nodes import TIMEOUT_SECONDS, spawn, until
+from rig import TIMEOUT_SECONDS, spawn, until
 from operated import CLIENT, Operated, read_messages
 from runner import Suite, needs, options, report, run_suites, workspace
 

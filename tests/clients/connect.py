@@ -11,7 +11,7 @@ import urllib.error
 import urllib.request
 from functools import partial
 
-from nodes import TIMEOUT_SECONDS, Cluster, free_address, spawn, until
+from rig import TIMEOUT_SECONDS, Cluster, free_address, spawn, until
 from operated import read
 from runner import MISSING, Suite, needs, options, report, run_suites, workspace
 

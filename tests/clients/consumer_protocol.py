@@ -9,7 +9,6 @@ import threading
 import time
 from collections import Counter
 from functools import partial
-from http.client import HTTPConnection
 
 from confluent_kafka import (
     Consumer,
@@ -21,8 +20,7 @@ from confluent_kafka import (
     TopicPartition,
 )
 from confluent_kafka.admin import AdminClient, NewPartitions
-from network import split
-from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
+from rig import STEADY, TIMEOUT_SECONDS, until
 from operated import CLIENT, Operated
 from runner import Suite, options, run_suites, workspace
 from wire import coordinator
@@ -35,14 +33,14 @@ COOPERATIVE = {"partition.assignment.strategy": "cooperative-sticky"}
 
 
 class Rig(Operated):
-    """ACLs apply only to the listener `login`, which node 1 has."""
+    """ACLs apply only to the listener in `logins`, which only node 1 has."""
 
     def deploy(self, kind):
-        self.kind, self.login, self.admin_address = kind, free_address(), free_address()
+        self.kind = kind
         # librdkafka's admin client does not follow a coordinator that moves back to its preferred node.
         self.common += [*SETTINGS, *STEADY]
-        self.own[1] += [f"listeners.1.address={self.login}", "listeners.1.authentication=true",
-                        "admin.enabled=true", f"admin.address={self.admin_address}"]
+        self.use_logins(1)
+        self.use_admin_ports(1)
         if kind == "cluster":
             self.form()
         else:
@@ -54,11 +52,6 @@ class Rig(Operated):
 
     def client(self):
         return {**CLIENT, "bootstrap.servers": self.bootstrap()}
-
-    def get(self, path):
-        connection = HTTPConnection(*split(self.admin_address), timeout=TIMEOUT_SECONDS)
-        connection.request("GET", path)
-        return connection.getresponse().read().decode()
 
 
 class Group:
@@ -233,7 +226,8 @@ def a_regular_expression_follows_the_topics(rig):
 def subscriptions_honour_acls(rig):
     (password := rig.folder / "password").write_text("not a secret")
     rig.ask("user", "create", "reader", "--new-password-file", str(password))
-    login = {"bootstrap.servers": rig.login, "security.protocol": "SASL_PLAINTEXT", "sasl.username": "reader",
+    login = {"bootstrap.servers": rig.logins[1], "security.protocol": "SASL_PLAINTEXT",
+             "sasl.username": "reader",
              "sasl.mechanism": "SCRAM-SHA-512", "sasl.password": password.read_text()}
     rig.ask("acl", "add", "reader", "--allow", "read", "--topic", rig.topic("acl-open", 2))
     rig.ask("acl", "add", "reader", "--allow", "read", "--group", "acl")
@@ -335,9 +329,9 @@ def the_commands_the_page_and_the_metrics_show_the_group(rig):
         found = rig.ask("group", "describe", topic)
         assert (found["type"], found["assignor"]) == ("consumer", "uniform")
         assert [(it["lag"], it["client"]) for it in found["offsets"]] == [(0, "shown-client")] * 2
-        until("the metrics", lambda: f'consumer_group_members{{group="{topic}"}} 1' in rig.get("/metrics"))
-        assert 'consumer_groups_by_state{type="consumer",state="Stable"} 1' in rig.get("/metrics")
-        [row] = [it for it in json.loads(rig.get("/overview"))["groups"]["shown"] if it["name"] == topic]
+        until("the metrics", lambda: f'consumer_group_members{{group="{topic}"}} 1' in rig.get("/metrics", 1))
+        assert 'consumer_groups_by_state{type="consumer",state="Stable"} 1' in rig.get("/metrics", 1)
+        [row] = [it for it in json.loads(rig.get("/overview", 1))["groups"]["shown"] if it["name"] == topic]
         assert (row["type"], row["members"]) == ("consumer", 1)
         assert rig.attempt("group", "delete", topic, "--yes", "--broker", rig.bootstrap()).returncode
     until("an empty group", lambda: rig.ask("group", "describe", topic)["state"] == "Empty")

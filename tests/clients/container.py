@@ -12,29 +12,14 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from functools import partial
-from pathlib import Path
 
-from confine import USER
 from confluent_kafka import Consumer, Producer, TopicPartition
-from nodes import PATIENT, TIMEOUT_SECONDS, Cluster
-from runner import Suite, options, report, run_suites, workspace
+from rig import PATIENT, TIMEOUT_SECONDS, Cluster, memory_group
+from runner import Suite, options, run_suites, workspace
 
-MIB = 1 << 20
+#: The user of the image in deploy/.
+USER = 10001
 PARTITIONS = 12
-
-
-def memory_group():
-    """The group in which this process can make others with a memory limit, if any."""
-    groups = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
-    if "memory" in groups:
-        found = Path("/sys/fs/cgroup/memory" + groups["memory"])
-    else:
-        # In version 2, a group that has processes cannot limit its children.
-        own = Path("/sys/fs/cgroup" + groups.get("", "/"))
-        controls = (it / "cgroup.subtree_control" for it in [own, *own.parents])
-        found = next((it.parent for it in controls if it.exists() and "memory" in it.read_text()), None)
-    return found if found and os.geteuid() == 0 and os.access(found, os.W_OK) else None
 
 
 class Containers(Cluster):
@@ -42,57 +27,22 @@ class Containers(Cluster):
 
     def __init__(self, thalweg, folder):
         super().__init__(thalweg, folder)
-        self.common, self.groups, self.binary = ["admin.enabled=false", PATIENT], {}, thalweg
+        self.common = ["admin.enabled=false", PATIENT]
         self.folder.parent.chmod(0o755)
         os.chown(self.folder, USER, USER)
 
     def confine(self, node, mib):
-        """Returns a script that runs the binary in the node's container."""
-        group = self.groups[node] = memory_group() / f"thalweg-{self.folder.name}-{node}"
-        group.mkdir()
-        limits = {"memory.max": mib * MIB, "memory.swap.max": 0, "memory.limit_in_bytes": mib * MIB,
-                  "memory.memsw.limit_in_bytes": mib * MIB}
-        for name, value in limits.items():
-            if (group / name).exists():
-                (group / name).write_text(str(value))
-        cores, script = sorted(os.sched_getaffinity(0)), self.folder / f"container-{node}"
-        confine = Path(__file__).resolve().with_name("confine.py")
-        words = [sys.executable, confine, group, cores[node % len(cores)]]
-        script.write_text(f"#!/bin/sh\nexec {' '.join(map(str, words))} {self.binary} \"$@\"\n")
-        script.chmod(0o755)
-        return str(script)
-
-    def check_alive(self):
-        for node, process in self.running.items():
-            assert process.poll() is None, f"node {node} has ended with {process.returncode}"
-        super().check_alive()
-
-    def __exit__(self, *_):
-        super().__exit__()
-        for node, group in self.groups.items():
-            for peak in group / "memory.peak", group / "memory.max_usage_in_bytes":
-                if peak.exists():
-                    report(f"{self.folder.name}: node {node} had at most {int(peak.read_text()) >> 20} MiB")
-            group.rmdir()
+        cores = sorted(os.sched_getaffinity(0))
+        super().confine(node, mib, f"--core={cores[node % len(cores)]}", f"--user={USER}")
 
 
 def single(mib, *flags, mode="local"):
     def set_up(containers):
-        containers.thalweg, containers.mode = containers.confine(1, mib), mode
+        containers.mode = mode
+        containers.confine(1, mib)
         store = [f"--set=store.url=file://{containers.folder}/bucket"] if mode != "local" else []
         containers.single(*store, *flags)
-        # The commands of the tests stay outside.
-        containers.starters[1] = partial(inside, containers, containers.thalweg, containers.starters[1])
-        containers.thalweg = containers.binary
     return set_up
-
-
-def inside(containers, script, work):
-    containers.thalweg = script
-    try:
-        return work()
-    finally:
-        containers.thalweg = containers.binary
 
 
 def cluster(mib):
@@ -100,7 +50,7 @@ def cluster(mib):
         containers.mode = "local"
         containers.common.append("cluster.seeds=" + ",".join(containers.addresses[it][1] for it in (1, 2, 3)))
         for node in 1, 2, 3:
-            containers.binaries[node] = containers.confine(node, mib)
+            containers.confine(node, mib)
             containers.start(node)
         containers.healthy()
     return set_up
@@ -186,7 +136,8 @@ def an_explicit_setting_wins_with_a_warning(containers):
 
 def a_library_leaves_room_for_its_program(containers):
     """The command `log` embeds the engine. It has a small cache by default, so this gives it less memory."""
-    command = [containers.confine(1, 48), "log", "import", "events", "-", "--data-dir=log", "--json"]
+    containers.confine(1, 48)
+    command = [containers.binaries[1], "log", "import", "events", "-", "--data-dir=log", "--json"]
     done = subprocess.run(command, input=(b"x" * 9999 + b"\n") * 30_000, cwd=containers.folder,
                           capture_output=True, timeout=TIMEOUT_SECONDS)
     assert done.returncode == 0 and json.loads(done.stdout), done

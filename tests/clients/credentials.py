@@ -11,8 +11,8 @@ import struct
 import subprocess
 import threading
 
-from network import split
-from nodes import TIMEOUT_SECONDS, spawn, until
+from rig import split
+from rig import TIMEOUT_SECONDS, spawn, until
 from operated import read_messages
 
 CONSUMER_GROUP_DESCRIBE, UNSUPPORTED_VERSION = 69, 35
@@ -64,8 +64,9 @@ def a_forwarder_waits_for_a_renewed_token_until_its_timeout(rig):
     token = rig.folder / "late.token"
     token.write_text(rig.issuer.token("admin"))
     shutil.copy(token, rig.folder / "old.token")
-    with (Forwarder(rig, "late", "-b", rig.sasl[1], "--token-file=late.token", "--timeout=1h") as forwarder,
-          Forwarder(rig, "never", "-b", rig.sasl[1], "--token-file=old.token", "--timeout=5s") as forgotten):
+    with (Forwarder(rig, "late", "-b", rig.logins[1], "--token-file=late.token", "--timeout=1h") as forwarder,
+          Forwarder(rig, "never", "-b", rig.logins[1], "--token-file=old.token",
+                    "--timeout=5s") as forgotten):
         rig.restart_with("security.oauth.audience=new")
         forgotten.append()
         forwarder.append()

@@ -5,7 +5,7 @@ import os
 import struct
 import subprocess
 
-from nodes import until
+from rig import until
 
 EXT4_IOC_SHUTDOWN, NO_LOG_FLUSH = 0x8004587D, 2
 

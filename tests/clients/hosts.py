@@ -9,8 +9,8 @@ import signal
 
 from bucket import minio
 from confluent_kafka import Producer
-from hosts_rig import LOCAL_NAME, NAME_SERVER, NODES, RAFT_PORT, SILENT_NAME_SERVER, Hosts, enter_namespaces
-from nodes import TIMEOUT_SECONDS, until
+from hosts_rig import LOCAL_NAME, NAME_SERVER, NODES, RAFT_PORT, SILENT_NAME_SERVER, Hosts, isolate
+from rig import TIMEOUT_SECONDS, until
 from operated import CLIENT
 from runner import MISSING, Suite, needs, options, run_suites, workspace
 
@@ -120,7 +120,7 @@ def a_quiet_topic_is_written_while_a_node_catches_up(cluster):
 def a_broker_reaches_its_store_through_the_second_name_server(cluster):
     cluster.use_name_servers(SILENT_NAME_SERVER, NAME_SERVER)
     # Node 4 has no host of its own, so it reaches the store's loopback address.
-    cluster.thalweg = str(cluster.launcher("single"))
+    cluster.thalweg = cluster.launcher("single")
     cluster.single(f"--set=store.url={cluster.bucket.url('names').replace('127.0.0.1', LOCAL_NAME)}", node=4)
     cluster.create("orders", "storage.mode=diskless")
     cluster.produce("orders", range(ROUND))
@@ -129,7 +129,7 @@ def a_broker_reaches_its_store_through_the_second_name_server(cluster):
 
 def main():
     asked = options(__doc__).parse_args()
-    if not enter_namespaces():
+    if not isolate():
         MISSING.add("root")
     short = [a_controller_that_loses_large_packets_hands_over, a_node_behind_a_closed_raft_port_is_not_ready,
              a_failover_needs_only_the_second_name_server]

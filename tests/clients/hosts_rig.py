@@ -11,13 +11,9 @@ import shlex
 import socket
 import struct
 import subprocess
-import sys
 import threading
-import urllib.error
-import urllib.request
-from pathlib import Path
 
-from nodes import TIMEOUT_SECONDS
+from rig import enter_namespaces, write_launcher
 from operated import Operated
 
 NODES = (1, 2, 3)
@@ -26,7 +22,7 @@ NAME_SERVER, SILENT_NAME_SERVER = "198.18.0.1", "198.18.0.2"
 #: It has the address 127.0.0.1.
 LOCAL_NAME = "local.test"
 NETWORKS = itertools.count(1)
-UNSHARE = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+NAMESPACES = "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"
 
 
 def shell(script: str, *prefix: str) -> str:
@@ -35,14 +31,11 @@ def shell(script: str, *prefix: str) -> str:
     return done.stdout
 
 
-def enter_namespaces() -> bool:
+def isolate() -> bool:
     """Starts this script again as the first process of new namespaces. False if that is not allowed."""
-    if os.getpid() != 1 or "THALWEG_IN_NAMESPACES" not in os.environ:
-        if subprocess.run([*UNSHARE, "true"], capture_output=True).returncode:
-            return False
-        environment = {**os.environ, "THALWEG_IN_NAMESPACES": "1"}
-        os.execvpe(UNSHARE[0], [*UNSHARE, sys.executable, *sys.argv], environment)
-    assert not shell("ip -oneline address"), "the network namespace is not a new one"
+    if not enter_namespaces(*NAMESPACES):
+        return False
+    assert os.getpid() == 1 and not shell("ip -oneline address"), "the namespaces are not new ones"
     shell(f"""mkdir -p /run/netns; mount -t tmpfs tmpfs /run/netns; ip link set lo up
               ip address add {NAME_SERVER} dev lo; ip address add {SILENT_NAME_SERVER} dev lo""")
     for address in NAME_SERVER, SILENT_NAME_SERVER:
@@ -102,15 +95,12 @@ class Hosts(Operated):
     def on(self, node: int, script: str) -> str:
         return shell(script, *self.enter(node))
 
-    def launcher(self, name: str, *prefix: str) -> Path:
+    def launcher(self, name: str, *prefix: str) -> str:
         """A script that becomes the binary, with this cluster's name servers."""
         files = "resolv.conf", "nsswitch.conf"
         mounts = "".join(f"mount --bind {shlex.quote(str(self.folder / it))} /etc/{it}; " for it in files)
         command = [*prefix, "unshare", "--mount", "sh", "-ec", mounts + 'exec "$0" "$@"', self.thalweg]
-        path = self.folder / f"{name}.sh"
-        path.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
-        path.chmod(0o755)
-        return path
+        return write_launcher(self.folder / f"{name}.sh", *command)
 
     def use_name_servers(self, *servers: str) -> None:
         """Running nodes notice the change."""
@@ -119,8 +109,9 @@ class Hosts(Operated):
     def form(self) -> None:
         seeds = ",".join(f"{self.host(node)}.test" for node in NODES)
         for node in NODES:
-            self.own[node] += [f"cluster.seeds={seeds}", f"cluster.advertised_host={self.host(node)}.test",
-                               "admin.enabled=true", f"admin.address={self.ip(node)}:{ADMIN_PORT}"]
+            self.own[node] += [f"cluster.seeds={seeds}", f"cluster.advertised_host={self.host(node)}.test"]
+            self.admin_addresses[node] = f"{self.ip(node)}:{ADMIN_PORT}"
+            self.use_admin_ports(node)
             self.start(node)
         self.healthy()
 
@@ -142,12 +133,3 @@ class Hosts(Operated):
         sockets = self.on(node, f"ss -HOtin state established dst {self.addresses[peer][1]}")
         found = re.findall(rf"{self.ip(node)}:(\d+) .*bytes_sent:(\d+)", sockets)
         return int(max(found, key=lambda it: int(it[1]))[0])
-
-    def unreadiness(self, node: int) -> str:
-        """Why a node fails /readyz. Empty if it is ready."""
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        try:
-            opener.open(f"http://{self.ip(node)}:{ADMIN_PORT}/readyz", timeout=TIMEOUT_SECONDS).close()
-        except urllib.error.HTTPError as error:
-            return str(error.read().decode())
-        return ""

@@ -14,7 +14,7 @@ import time
 from functools import partial
 
 from load import PARTITIONS, Group, Producers, read_all
-from nodes import Cluster, until
+from rig import Cluster, until
 from runner import Suite, count, options, report, run_suites, workspace
 
 TOPIC, METHOD = "kills", "single broker"

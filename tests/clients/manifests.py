@@ -19,7 +19,7 @@ from pathlib import Path
 
 import tomllib
 import yaml
-from nodes import PATIENT, SMALL, TIMEOUT_SECONDS, Cluster, spawn, until
+from rig import PATIENT, SMALL, TIMEOUT_SECONDS, Cluster, until
 from runner import Suite, options, run_suites, workspace
 
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
@@ -99,9 +99,9 @@ class Deployment(Cluster):
             # A new ext4 volume is not empty.
             (self.folder / name / "lost+found").mkdir(parents=True, exist_ok=True)
             command += ["--bind", self.folder / name, path]
-        with self.log(node).open("ab") as log, open(root / "process.json", "wb") as info:
+        with open(root / "process.json", "wb") as info:
             command += ["--remount-ro", "/", "--info-fd", str(info.fileno()), *container.command, *SHARING]
-            self.running[node] = spawn(command, stdout=log, stderr=log, pass_fds=[info.fileno()])
+            self.launch(node, command, pass_fds=[info.fileno()])
 
     def terminate(self, node):
         """Bubblewrap does not forward signals."""

@@ -11,7 +11,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
-from nodes import MODES, STEADY, Cluster, free_address, until
+from rig import MODES, STEADY, Cluster, until
 from runner import failure, record
 from suite import (
     CLUSTER_FEATURES,
@@ -67,9 +67,7 @@ class SaslCluster(Cluster):
         (folder / "password").write_text(PASSWORD)
         self.common += [*settings, f"security.first_user.name={USER}",
                         f"security.first_user.password_file={folder}/password"]
-        self.sasl_addresses = {node: free_address() for node in nodes}
-        for node, address in self.sasl_addresses.items():
-            self.own[node] += [f"listeners.1.address={address}", "listeners.1.authentication=true"]
+        self.use_logins(*nodes)
 
     def mode_of(self, topic):
         """In the whole matrix of a mixed cluster, each client meets every mode, and so does each feature."""
@@ -173,7 +171,7 @@ class ClientRun:
     def bootstrap_from(self, nodes):
         """Gives new drivers one of these nodes. They must discover the others."""
         node = nodes[self.number % len(nodes)]
-        self.address, self.sasl_address = self.cluster.addresses[node][0], self.cluster.sasl_addresses[node]
+        self.address, self.sasl_address = self.cluster.addresses[node][0], self.cluster.logins[node]
 
     def create(self, topic, partitions=1):
         replicas = None
@@ -189,7 +187,7 @@ class ClientRun:
     def logged_in(self, mechanism):
         login = {"CERTIFY_MECHANISM": mechanism, "CERTIFY_USER": USER, "CERTIFY_PASSWORD": PASSWORD}
         self.drivers.append(ClusterDriver(self.cluster, [*self.command, self.sasl_address], self.log, login))
-        assert not any(map(serves_without_login, self.cluster.sasl_addresses.values())), "a login is optional"
+        assert not any(map(serves_without_login, self.cluster.logins.values())), "a login is optional"
         return self.drivers[-1]
 
     def kill_and_restart(self):

@@ -14,7 +14,7 @@ import modes_single
 import modes_spreading
 import modes_stateless
 from bucket import minio
-from modes_rig import Rig
+from operated import Operated
 from runner import options, run_suites, workspace
 
 SUITES = [*modes_cluster.SUITES, *modes_faults.SUITES, *modes_stateless.SUITES, *modes_single.SUITES,
@@ -23,4 +23,4 @@ SUITES = [*modes_cluster.SUITES, *modes_faults.SUITES, *modes_stateless.SUITES, 
 if __name__ == "__main__":
     asked = options(__doc__).parse_args()
     with workspace() as folder, minio(asked.stores, folder, "storage modes on S3") as bucket:
-        run_suites(asked, folder, SUITES, partial(Rig, bucket), together=5)
+        run_suites(asked, folder, SUITES, partial(Operated.with_store, bucket), together=5)

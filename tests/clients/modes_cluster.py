@@ -6,10 +6,10 @@ import time
 import kafka
 from batches import NOT_LEADER_OR_FOLLOWER, Connection, batch, produce
 from load import PARTITIONS, Group
-from modes_rig import REMOTE_MODES, advance, check
+from modes_load import Load, REMOTE_MODES, advance, check
 from modes_single import check_deletions
 from network import Network
-from nodes import STEADY, TIMEOUT_SECONDS, until
+from rig import STEADY, TIMEOUT_SECONDS, until
 from operated import value
 from runner import Suite, needs, report
 from store_proxy import HANG, hold_uploads_of
@@ -31,7 +31,7 @@ def three_nodes_with_a_counted_network(rig):
 
 
 def start_loads(rig, prefix):
-    loads = [rig.load(f"{prefix}-{mode}", mode, "--replication-factor=3") for mode in REMOTE_MODES]
+    loads = [Load(rig, f"{prefix}-{mode}", mode, "--replication-factor=3") for mode in REMOTE_MODES]
     advance(loads)
     return loads
 

@@ -7,9 +7,9 @@ from functools import partial
 
 from batches import ALL, KAFKA_STORAGE_ERROR, REQUEST_TIMED_OUT, Connection, batch, fetch, produce
 from confluent_kafka import Producer
-from modes_rig import REMOTE_MODES, advance, check
+from modes_load import Load, REMOTE_MODES, advance, check
 from modes_stateless import move
-from nodes import TIMEOUT_SECONDS, until
+from rig import TIMEOUT_SECONDS, until
 from operated import read
 from runner import Suite, count, needs, report
 from store_proxy import ERROR, ERROR_AFTER_SUCCESS, HANG, LATE, LOST_RESPONSE, NOT_FOUND, SLOW_DOWN, latency
@@ -63,7 +63,7 @@ def survive_faults(rig, loads, restart):
 
 @needs("MinIO")
 def store_faults_lose_and_duplicate_nothing(rig):
-    loads = [rig.load(mode, mode, "--remote-storage-batch-timeout-ms=20") for mode in rig.modes]
+    loads = [Load(rig, mode, mode, "--remote-storage-batch-timeout-ms=20") for mode in rig.modes]
     survive_faults(rig, loads, rig.restart)
 
 
@@ -88,7 +88,7 @@ def a_hanging_store_pushes_back_on_producers(rig):
     rig.single()
     rig.create("flooded", f"storage.mode={mode}")
     rig.create("local")
-    load, records = rig.load("loaded", mode), batch([b"x" * (MIB - 1000)])
+    load, records = Load(rig, "loaded", mode), batch([b"x" * (MIB - 1000)])
     [producer] = producer_ids(rig.address(), 1)
     numbered = [batch([b"numbered"], producer, sequence) for sequence in range(3)]
     rig.create("numbered", f"storage.mode={mode}")
@@ -122,8 +122,8 @@ def a_hanging_store_pushes_back_on_producers(rig):
     report(f"{mode}: the store hangs; {taken} MiB were taken, the next request waited {waited:.1f} s, "
            f"and memory grew by {growth // MIB} MiB")
     assert growth < MEMORY_GROWTH_MAX
-    assert rig.metric("overflows_total", mode) > 0
-    assert BUFFER_BYTES <= rig.metric("buffer_bytes", mode) < BUFFER_BYTES + 2 * MIB
+    assert rig.metric("storage_overflows_total", mode=mode) > 0
+    assert BUFFER_BYTES <= rig.metric("storage_buffer_bytes", mode=mode) < BUFFER_BYTES + 2 * MIB
     assert fetch(rig.address(), "flooded", 0)[1] == 0, "the high watermark has moved without the store"
     rig.produce("local", range(1000))
     rig.check("local", range(1000))
@@ -151,7 +151,7 @@ def a_default_producer_is_not_limited_to_a_few_requests_per_upload(rig):
     def is_buffered():
         producer.poll(0)
         assert not results, f"a response without the store: {results[:3]}"
-        return rig.metric("buffer_bytes", "diskless") >= sum(map(len, values))
+        return rig.metric("storage_buffer_bytes", mode="diskless") >= sum(map(len, values))
     rig.single()
     rig.create("events", "storage.mode=diskless")
     # Batching and pipelining are the defaults. No request times out while the test holds the upload.

@@ -7,9 +7,9 @@ import kafka
 from batches import OFFSET_OUT_OF_RANGE, batch, fetch, produce
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from modes_rig import REMOTE_MODES, Rig, advance, check
-from nodes import TIMEOUT_SECONDS, until
-from operated import CLIENT, value
+from modes_load import Load, REMOTE_MODES, advance, check
+from rig import TIMEOUT_SECONDS, until
+from operated import CLIENT, Operated, value
 from runner import Suite, needs, report
 from store_proxy import ERROR, HANG
 from wire import start_offset, topic_configs
@@ -26,7 +26,8 @@ def create_both(rig, *settings):
 
 def await_merging(rig):
     for mode in REMOTE_MODES:
-        until(f"{mode} objects to be merged", lambda mode=mode: rig.metric("unmerged_objects", mode) == 0)
+        until(f"{mode} objects to be merged",
+              lambda mode=mode: rig.metric("storage_unmerged_objects", mode=mode) == 0)
 
 
 def assert_invalid(futures, *words):
@@ -105,7 +106,7 @@ def diskless_records_never_reach_the_disk(rig):
         before = rig.counter("io", "write_bytes")
         rig.produce(topic, numbers)
         rig.check(topic, numbers)
-        until("the merge", lambda: rig.metric("unmerged_objects", "diskless") == 0)
+        until("the merge", lambda: rig.metric("storage_unmerged_objects", mode="diskless") == 0)
         return rig.counter("io", "write_bytes") - before
 
     def is_on_disk():
@@ -169,7 +170,7 @@ def a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill(rig):
 def recover_finds_every_record_that_the_store_has_acknowledged(rig):
     """Only some of them are in segments. The topics are as new as they can be."""
     rig.single()
-    loads = [rig.load(mode, mode) for mode in REMOTE_MODES]
+    loads = [Load(rig, mode, mode) for mode in REMOTE_MODES]
     advance(loads)
     rig.stop(1)
     rig.recover()
@@ -269,16 +270,17 @@ def wal_objects_are_deleted_after_they_are_merged_and_not_before(rig):
     rig.single()
     for mode in REMOTE_MODES:
         rig.check(mode, range(40))
-    assert rig.metric("cache_misses_total", "diskless") > 0, "the records did not come from segments"
+    misses = rig.metric("storage_cache_misses_total", mode="diskless")
+    assert misses > 0, "the records did not come from segments"
 
 
 SUITES = [
     Suite([recover_finds_every_record_that_the_store_has_acknowledged], full=True),
-    Suite([a_single_broker_becomes_a_cluster_with_its_topics], Rig.prefer_directory),
+    Suite([a_single_broker_becomes_a_cluster_with_its_topics], Operated.prefer_directory),
     Suite([a_hybrid_tail_is_acknowledged_without_the_store_and_survives_a_kill]),
-    Suite([deleted_records_and_topics_stay_deleted], Rig.prefer_directory, "single"),
+    Suite([deleted_records_and_topics_stay_deleted], Operated.prefer_directory, "single"),
     Suite([wal_objects_are_deleted_after_they_are_merged_and_not_before]),
     Suite([diskless_records_never_reach_the_disk]),
-    Suite([invalid_settings_are_refused_with_the_reason], Rig.prefer_directory),
+    Suite([invalid_settings_are_refused_with_the_reason], Operated.prefer_directory),
     Suite([the_command_line_sets_and_shows_the_mode]),
 ]

@@ -1,21 +1,13 @@
 """An idempotent librdkafka producer over many partitions, which the brokers spread over connections."""
 
-import contextlib
-from http.client import HTTPConnection
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
-from nodes import TIMEOUT_SECONDS, until
+from rig import TIMEOUT_SECONDS, until
 from operated import CLIENT, READER
 from runner import Suite
 
 #: More than 16 for each node of the cluster.
 PARTITIONS = 72
-
-
-def metrics(rig):
-    with contextlib.closing(HTTPConnection(rig.admin_addresses[1], timeout=TIMEOUT_SECONDS)) as connection:
-        connection.request("GET", "/metrics")
-        return connection.getresponse().read().decode()
 
 
 def a_spread_producer_stores_each_record_once_across_a_kill(rig):
@@ -41,7 +33,8 @@ def a_spread_producer_stores_each_record_once_across_a_kill(rig):
     producer = Producer({**CLIENT, **servers, "enable.idempotence": True})
     until("the producer to be spread", is_spread)
     # A cluster's partitions may still have been opening.
-    assert len(rig.running) > 1 or "NotLeaderOrFollower" not in metrics(rig), "a redirect counts as an error"
+    if len(rig.running) == 1:
+        assert "NotLeaderOrFollower" not in rig.get("/metrics", 1), "a redirect counts as an error"
     send()
     producer.poll(0.05)
     rig.stop(1)

@@ -5,9 +5,9 @@ import time
 
 from batches import Connection, batch, fetch, produce
 from confluent_kafka.admin import AdminClient, NewTopic
-from modes_rig import advance
+from modes_load import Load, advance
 from modes_single import assert_invalid, check_deletions
-from nodes import TIMEOUT_SECONDS, until
+from rig import TIMEOUT_SECONDS, until
 from operated import CLIENT, value
 from runner import Suite, needs, report
 from store_proxy import ERROR, LATE, hold_uploads_of
@@ -30,7 +30,7 @@ def a_stateless_broker_is_killed_and_has_everything_elsewhere(rig):
     admin = AdminClient({**CLIENT, "bootstrap.servers": rig.bootstrap()})
     for mode in "local", "hybrid":
         assert_invalid(admin.create_topics([NewTopic(mode, 1, config={"storage.mode": mode})]), "diskless")
-    load = rig.load("loaded", "diskless")
+    load = Load(rig, "loaded", "diskless")
     rig.create("quiet", "retention.ms=123456789")
     ids = producer_ids(rig.address(), 1)
     [producer] = ids
@@ -78,7 +78,7 @@ def recover_at_the_bound(rig, size):
             count += 1
             assert count <= UNMERGED_OBJECTS_MAX and (count - 5) * size <= UNMERGED_BYTES_MAX, "no bound"
     assert response[0] and is_full(), f"{response} after {count} records"
-    objects = rig.metric("unmerged_objects", "diskless")
+    objects = rig.metric("storage_unmerged_objects", mode="diskless")
     rig.stop(1)
     rig.proxy.set_rule(None)
     began = time.monotonic()
@@ -112,7 +112,7 @@ def a_stateless_broker_recovers_the_most_unmerged_bytes(rig):
 def a_paused_stateless_broker_commits_nothing_after_its_successor(rig):
     """It has uploads in flight when it stops, and finds new requests when it wakes."""
     rig.stateless(1)
-    load = rig.load("loaded", "diskless")
+    load = Load(rig, "loaded", "diskless")
     rig.create("quiet")
     rig.produce("quiet", range(10))
     rig.commit("readers", "quiet", 3)

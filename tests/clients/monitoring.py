@@ -8,13 +8,12 @@ import json
 import re
 import subprocess
 import time
-from http.client import HTTPConnection
 from pathlib import Path
 from string import Template
 from urllib.parse import urlencode
 
 import yaml
-from nodes import MODES, TIMEOUT_SECONDS, free_address, spawn, until
+from rig import MODES, free_address, get, spawn, until
 from operated import Operated
 from runner import Suite, options, run_suites, workspace
 
@@ -28,21 +27,11 @@ GROUPING = re.compile(r"\b(?:by|without|on|ignoring) ?\(([^)]*)\)")
 
 
 class Scraped(Operated):
-    prometheus = None
-
-    def __exit__(self, *_):
-        if self.prometheus:
-            self.prometheus.kill()
-            self.prometheus.wait()
-        super().__exit__()
-
     def set_up(self):
         """Uses each feature whose series appear only then."""
-        (self.folder / "bucket").mkdir()
-        self.common.append(f"store.url=file://{self.folder}/bucket")
-        targets = [free_address() for _ in range(3)]
-        for node, address in enumerate(targets, 1):
-            self.own[node] += ["admin.enabled=true", f"admin.address={address}"]
+        self.use_directory()
+        self.use_admin_ports(1, 2, 3)
+        targets = list(self.admin_addresses.values())
         self.form()
         for mode in MODES:
             self.ask("topic", "create", mode, f"--storage-mode={mode}")
@@ -58,20 +47,19 @@ class Scraped(Operated):
         command = ["prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=series",
                    f"--web.listen-address={self.api}"]
         with open(self.folder / "prometheus.log", "wb") as log:
-            self.prometheus = spawn(command, stderr=log, cwd=self.folder)
+            prometheus = self.cleanup.enter_context(spawn(command, stderr=log, cwd=self.folder))
+        self.cleanup.callback(prometheus.kill)
 
         def has_scraped_all():
-            assert self.prometheus.poll() is None, "Prometheus has exited"
+            assert prometheus.poll() is None, "Prometheus has exited"
             with contextlib.suppress(ConnectionError, AssertionError):
                 return len(self.query("up == 1")) == len(targets)
         until("Prometheus to scrape all nodes", has_scraped_all)
 
     def query(self, expression):
-        with contextlib.closing(HTTPConnection(self.api, timeout=TIMEOUT_SECONDS)) as http:
-            http.request("GET", "/api/v1/query?" + urlencode({"query": expression}))
-            response = http.getresponse()
-            assert response.status == 200, f"{expression}: {response.read()}"
-            return json.load(response)["data"]["result"]
+        response = get(self.api, "/api/v1/query?" + urlencode({"query": expression}))
+        assert response.status == 200, f"{expression}: {response.body}"
+        return json.loads(response.body)["data"]["result"]
 
     def check_series(self, expression, labels):
         for series in until(f"a series for {expression}", lambda: self.query(expression)):

@@ -9,12 +9,9 @@ import time
 from functools import cache, partial
 from pathlib import Path
 
+from rig import split
+
 NETLINK_SOCK_DIAG, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST = 4, 20, 1
-
-
-def split(address):
-    host, port = address.rsplit(":", 1)
-    return host, int(port)
 
 
 def peer_inode(connection):

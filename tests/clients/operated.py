@@ -6,6 +6,7 @@ who commits, and idempotence where duplicates are checked. Any other has its rea
 """
 
 import contextlib
+import os
 import shutil
 import signal
 import struct
@@ -14,8 +15,9 @@ import uuid
 import kafka
 import wire
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
-from nodes import TIMEOUT_SECONDS, Cluster, until
+from rig import TIMEOUT_SECONDS, Cluster, until
 from offsets import commit, committed
+from store_proxy import StoreProxy
 
 #: The tests break connections on purpose, and librdkafka would log each.
 CLIENT = {"log_level": 0}
@@ -70,6 +72,38 @@ def check_records(bootstrap, topic, numbers):
 class Operated(Cluster):
     """A cluster with clients. Its methods are about partition 0 of a topic."""
 
+    #: Makes the requests to MinIO fail. There is none if the store is a directory.
+    proxy = None
+
+    @classmethod
+    def with_store(cls, bucket, thalweg, folder):
+        """The nodes have admin ports, and their own prefix in the bucket or else a directory."""
+        rig = cls(thalweg, folder)
+        rig.use_admin_ports()
+        if bucket:
+            rig.proxy = StoreProxy(bucket.port)
+            rig.cleanup.callback(lambda: rig.proxy and rig.proxy.close())
+            rig.objects_folder = rig.folder.parent / "store/bucket" / rig.folder.name
+            rig.use_store(f"s3://bucket/{rig.folder.name}?endpoint=http://127.0.0.1:{rig.proxy.port}")
+        else:
+            rig.use_directory()
+        return rig
+
+    def prefer_directory(self):
+        """Leaves MinIO to --full, because S3 costs much more CPU time. Call it before a broker starts."""
+        if self.proxy and not self.is_full:
+            self.proxy.close()
+            self.proxy = None
+            self.common.remove(f"store.url={self.store}")
+            self.use_directory()
+
+    def objects(self, prefix):
+        """The objects below a prefix. MinIO keeps each as a folder, whose name is the object's."""
+        found = os.walk(self.objects_folder / prefix)
+        if not self.proxy:
+            return {f"{folder}/{file}" for folder, _, files in found for file in files}
+        return {folder for folder, _, files in found if "xl.meta" in files}
+
     def admin(self):
         return contextlib.closing(kafka.KafkaAdminClient(bootstrap_servers=self.bootstrap()))
 
@@ -91,6 +125,9 @@ class Operated(Cluster):
 
     def partition(self, topic):
         return self.eventually("topic", "describe", topic)["partitions"][0]
+
+    def mode(self, topic):
+        return self.eventually("topic", "describe", topic)["storage_mode"]
 
     def reassign(self, topic, replicas):
         partition = kafka.TopicPartition(topic, 0)

@@ -23,8 +23,8 @@ from browser import Browser
 from bucket import minio
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from modes_rig import Rig
-from nodes import TIMEOUT_SECONDS, Cluster, free_address, until
+from operated import Operated
+from rig import TIMEOUT_SECONDS, Cluster, free_address, until
 from runner import failure, options, record, workspace
 from store_proxy import SLOW_DOWN
 
@@ -330,7 +330,7 @@ def main():
                 picture = browser.call("Page.captureScreenshot")["data"]
                 Path(given.picture).write_bytes(base64.b64decode(picture))
         with minio(given.stores, folder, "a store outage on the page") as bucket:
-            with Rig(bucket, given.thalweg, folder) as rig:
+            with Operated.with_store(bucket, given.thalweg, folder) as rig:
                 admin = prepare_stateless(rig)
                 check(given, folder, "store size", store_size, browser, rig, admin)
                 if bucket:

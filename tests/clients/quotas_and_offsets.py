@@ -5,16 +5,13 @@
 
 import contextlib
 import io
-import re
 import signal
 import struct
 import time
-from http.client import HTTPConnection
 
 import kafka
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
-from network import split
-from nodes import STEADY, TIMEOUT_SECONDS, free_address, until
+from rig import STEADY, TIMEOUT_SECONDS, until
 from operated import CLIENT, Operated
 from runner import Suite, options, run_suites, workspace
 
@@ -29,8 +26,7 @@ RECORD_BYTES = [800_000, 300_000]
 class Rig(Operated):
     def __init__(self, thalweg, folder):
         super().__init__(thalweg, folder, ["groups.initial_rebalance_delay_ms=0"])
-        self.admin_address = free_address()
-        self.own[1] += ["admin.enabled=true", f"admin.address={self.admin_address}"]
+        self.use_admin_ports(1)
 
     def client(self, **settings):
         own = {name if callable(it) else name.replace("_", "."): it for name, it in settings.items()}
@@ -41,13 +37,7 @@ class Rig(Operated):
                                     auto_offset_reset="earliest", check_crcs=True, **settings))
 
     def listing(self, *words, node=None):
-        return self.run(*words, "--broker", self.addresses[node or max(self.running)][0])
-
-    def metric(self, series):
-        with contextlib.closing(HTTPConnection(*split(self.admin_address), timeout=TIMEOUT_SECONDS)) as http:
-            http.request("GET", "/metrics")
-            text = http.getresponse().read().decode()
-        return float(re.search(rf"^{re.escape(series)} (\S+)", text, re.M)[1])
+        return self.run(*words, "--broker", self.address(node))
 
 
 class Fields(io.BytesIO):
@@ -173,8 +163,8 @@ def quotas_slow_down_producers_and_consumers(rig):
     assert (seconds := time.monotonic() - start) > 4, seconds
     for quota in "producer_byte_rate", "consumer_byte_rate":
         for name in "requests", "seconds":
-            assert rig.metric(f'thalweg_quota_throttled_{name}_total{{quota="{quota}"}}') > 0
-    assert rig.metric("thalweg_quota_entities") == 1
+            assert rig.metric(f"quota_throttled_{name}_total", 1, quota=quota) > 0
+    assert rig.metric("quota_entities", 1) == 1
 
 
 def a_cluster_keeps_and_replicates_the_quotas_of_its_founder(rig):
@@ -212,14 +202,13 @@ def the_offsets_topic_of_a_cluster_follows_its_leaders(rig):
 
 
 def a_stateless_broker_keeps_quotas_and_offsets_in_its_store(rig):
-    (bucket := rig.folder / "bucket").mkdir()
-    flags = "--stateless", f"--set=store.url=file://{bucket}"
-    rig.single(*flags)
+    rig.use_directory()
+    rig.single("--stateless")
     rig.create_with_flags("orders")
     quota = rig.ask("quota", "set", "--for-user", SECRET_USER, "--consumer-byte-rate=1MiB")
     rig.commit("before", "orders", 1)
     rig.stop(1)
-    rig.single(*flags)
+    rig.single("--stateless")
     rig.commit("after", "orders", 2)
     assert rig.listing("quota", "list") == [quota]
     wanted = {("before", "orders", 0): 1, ("after", "orders", 0): 2}

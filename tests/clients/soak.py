@@ -11,13 +11,13 @@ import threading
 import time
 import unittest
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import soak_trend
 from bucket import KEYS, Bucket, program
-from nodes import TIMEOUT_SECONDS, Cluster, free_address
+from rig import TIMEOUT_SECONDS, Cluster, get
 from runner import count
 from soak_load import MODES, Churn, Clients, Steady
 from soak_trend import FENCES, QUARANTINE, VICTIMS
@@ -132,9 +132,8 @@ class Deployment(Cluster):
         self.common = [f"store.url={bucket.url(name)}", f"backup_dir={self.backups}",
                        *(ACCELERATED if arguments.accelerated else []), *arguments.set]
         self.disks, self.objects = arguments.out / "data" / name, arguments.out / "data/store/bucket" / name
-        self.admins, self.log_positions = {node: free_address() for node in self.own}, Counter()
-        for node, own in self.own.items():
-            own += [f"admin.address={self.admins[node]}"]
+        self.log_positions = Counter()
+        self.use_admin_ports()
         self.kills = itertools.cycle(itertools.product(DOWN_SECONDS, VICTIMS))
         self.cached_bytes_max = ACCELERATED_CACHED_BYTES_MAX if arguments.accelerated else CACHED_BYTES_MAX
         self.backup_names = itertools.cycle(["even", "odd"])
@@ -182,17 +181,16 @@ class Deployment(Cluster):
                 self.results.fail("the quarantine exceeds its bound", f"{self.label(node)}: {sizes}")
 
     def metrics(self, node):
-        with closing(http.client.HTTPConnection(self.admins[node], timeout=SAMPLE_SECONDS)) as admin:
-            admin.request("GET", "/metrics")
-            if (response := admin.getresponse()).status != http.HTTPStatus.OK:
-                raise http.client.HTTPException(response.status)
-            return [it for it in response.read().splitlines() if not it.startswith(b"#")]
+        response = get(self.admin_addresses[node], "/metrics", SAMPLE_SECONDS)
+        if response.status != http.HTTPStatus.OK:
+            raise http.client.HTTPException(response.status)
+        return [it for it in response.body.splitlines() if not it.startswith("#")]
 
     def measure_node(self, node, pid):
         series = self.metrics(node)
         yield "metric series", len(series)
         # The replays take hours to fill these caches, so the memory counts without what they may hold.
-        caches = [float(it.split()[-1]) for it in series if it.startswith(b"thalweg_manifest_cached_bytes")]
+        caches = [float(it.split()[-1]) for it in series if it.startswith("thalweg_manifest_cached_bytes")]
         cached = sum(min(it, self.cached_bytes_max) for it in caches)
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
         yield "anonymous memory (MB)", (int(status["RssAnon"].split()[0]) * 1024 - cached) / MB

@@ -8,7 +8,7 @@ from functools import partial
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from nodes import TIMEOUT_SECONDS
+from rig import TIMEOUT_SECONDS
 from soak_audit import ABORTED, ACKNOWLEDGED, IN_DOUBT, OPEN, Audit
 
 MINUTE_MS = 60_000

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import unquote, urlsplit
 
-from nodes import TIMEOUT_SECONDS
+from rig import TIMEOUT_SECONDS
 
 ERROR_CODES = {404: "NoSuchKey", 500: "InternalError", 503: "SlowDown"}
 

@@ -5,7 +5,7 @@ A driver's command `join_consumer_protocol` takes the arguments of `join`.
 
 import time
 
-from nodes import TIMEOUT_SECONDS
+from rig import TIMEOUT_SECONDS
 
 JOIN = "join_consumer_protocol"
 

@@ -70,4 +70,4 @@ if __name__ == "__main__":
     wanted = [suite for suite in suites(asked.on or kind, asked.kills or kills)
               if not (asked.no_banks and bank in suite.tests)]
     with workspace() as folder, minio(asked.stores, folder, "transactions on S3") as bucket:
-        run_suites(asked, folder, wanted, partial(Deployment, bucket))
+        run_suites(asked, folder, wanted, partial(Deployment.with_store, bucket))

@@ -1,11 +1,9 @@
 """What an operator sees of transactions and can do about them, and ACLs on transactional ids."""
 
 import contextlib
-import re
 import shutil
 import signal
 import time
-from http.client import HTTPConnection
 
 import kafka
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
@@ -16,8 +14,7 @@ from kafka.errors import (
     TransactionalIdAuthorizationFailedError,
     TransactionalIdNotFoundError,
 )
-from network import split
-from nodes import TIMEOUT_SECONDS, until
+from rig import TIMEOUT_SECONDS, until
 from operated import READER
 from txn_protocol import started, write
 from txn_rig import Writer
@@ -83,17 +80,9 @@ def the_admin_client_lists_describes_and_aborts_transactions(rig):
     assert ongoing.end(False) == 0
 
 
-def metric(rig, series):
-    """The sum over all brokers."""
-    total = 0
-    for node in rig.running:
-        connection = HTTPConnection(*split(rig.admin_addresses[node]), timeout=TIMEOUT_SECONDS)
-        with contextlib.closing(connection):
-            connection.request("GET", "/metrics")
-            text = connection.getresponse().read().decode()
-        [value] = re.findall(rf"^thalweg_{re.escape(series)} (\S+)$", text, re.M)
-        total += float(value)
-    return total
+def metric(rig, name, **labels):
+    """The sum over all brokers, each of which has one such series."""
+    return sum(value for [value] in (rig.series(name, node, **labels) for node in rig.running))
 
 
 def txn(rig, *words):
@@ -102,14 +91,15 @@ def txn(rig, *words):
 
 def an_operator_finds_and_aborts_a_transaction(rig):
     """The metrics and `thalweg txn` show it, and the abort fences its producer."""
-    oldest = [f'transaction_oldest_seconds{{observer="{it}"}}' for it in ("coordinator", "partition")]
-    aborts, topics = 'transactions_ended_total{outcome="aborted"}', rig.topics("stuck")
-    until("earlier transactions to end", lambda: not any(metric(rig, it) for it in oldest))
-    aborted = metric(rig, aborts)
+    def oldest():
+        return [metric(rig, "transaction_oldest_seconds", observer=it) for it in ("coordinator", "partition")]
+    topics = rig.topics("stuck")
+    until("earlier transactions to end", lambda: not any(oldest()))
+    aborted = metric(rig, "transactions_ended_total", outcome="aborted")
     writer = Writer(rig, "stuck", topics)
     writer.send("a").commit()
     writer.send("stuck")
-    until("the transaction's age", lambda: all(metric(rig, it) >= 1 for it in oldest))
+    until("the transaction's age", lambda: min(oldest()) >= 1)
     until("one open transaction", lambda: metric(rig, "transactions_open") == 1)
     [found] = txn(rig, "list", "--older-than=1s")
     assert (found["transactional_id"], found["coordinator"]) == ("stuck", coordinator(rig, "stuck")), found
@@ -124,8 +114,8 @@ def an_operator_finds_and_aborts_a_transaction(rig):
         rig.await_stable(topic)
         rig.expect(topic, ["a"])
     assert txn(rig, "list", "--open") == []
-    until("no open transaction", lambda: not any(metric(rig, it) for it in [*oldest, "transactions_open"]))
-    assert metric(rig, aborts) == aborted + 1
+    until("no open transaction", lambda: not any([*oldest(), metric(rig, "transactions_open")]))
+    assert metric(rig, "transactions_ended_total", outcome="aborted") == aborted + 1
 
 
 def an_operator_aborts_a_transaction_that_hangs_after_a_restored_backup(rig):

@@ -19,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from confluent_kafka import Consumer, Producer, TopicPartition
-from nodes import TIMEOUT_SECONDS, until
+from rig import TIMEOUT_SECONDS, until
 from offsets import committed
 from operated import CLIENT, READER
 from runner import count, report

@@ -5,7 +5,7 @@ import itertools
 import random
 import time
 
-from nodes import MODES, until
+from rig import MODES, until
 from runner import report
 from txn_bank import TRANSFERS, Bank
 

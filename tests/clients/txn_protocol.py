@@ -4,7 +4,7 @@ import copy
 import time
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
-from nodes import TIMEOUT_SECONDS
+from rig import TIMEOUT_SECONDS
 from offsets import committed
 from operated import READER
 from txn_rig import Writer

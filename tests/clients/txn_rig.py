@@ -4,9 +4,8 @@ import contextlib
 import signal
 
 from confluent_kafka import OFFSET_BEGINNING, Producer
-from modes_rig import Rig
-from nodes import MODES, TIMEOUT_SECONDS, free_address, until
-from operated import CLIENT, read_messages
+from rig import MODES, TIMEOUT_SECONDS, until
+from operated import CLIENT, Operated, read_messages
 from txn_wire import leader, list_offset
 
 #: Background work starts soon, so that records reach the store and leave the disk during a test.
@@ -15,16 +14,14 @@ SETTINGS = ["topic_defaults.remote_storage_batch_timeout_ms=10", "tier.upload_ag
             "security.authorization=true", 'security.super_users=["User:ANONYMOUS"]']
 
 
-class Deployment(Rig):
+class Deployment(Operated):
     """`kind` is "cluster", "single" or "stateless". ACLs apply only to the listeners in `logins`."""
 
     def deploy(self, kind, kills):
         self.kills = kills
         self.kind, self.modes = kind, ["diskless"] if kind == "stateless" else MODES
         self.common += SETTINGS
-        self.logins = {node: free_address() for node in self.own}
-        for node, address in self.logins.items():
-            self.own[node] += [f"listeners.1.address={address}", "listeners.1.authentication=true"]
+        self.use_logins()
         if kind == "cluster":
             self.form()
         else:

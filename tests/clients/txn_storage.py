@@ -3,7 +3,7 @@
 import signal
 
 import kafka
-from nodes import until
+from rig import until
 from txn_rig import Writer
 from txn_wire import EARLIEST, EARLIEST_LOCAL, leader, list_offset
 

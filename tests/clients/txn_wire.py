@@ -21,7 +21,7 @@ from kafka.protocol.producer import (
     TxnOffsetCommitResponse,
 )
 from kafka.record.default_records import DefaultRecordBatchBuilder
-from nodes import TIMEOUT_SECONDS, until
+from rig import TIMEOUT_SECONDS, until
 from wire import ask, metadata
 
 GROUP, TRANSACTION = 0, 1

@@ -16,7 +16,7 @@ from bucket import minio
 from cluster_recovery import refusal
 from kills import compare
 from load import PARTITIONS, Group, Producers, read_all
-from nodes import until
+from rig import until
 from runner import TARGET, Suite, options, run_suites, workspace
 from txn_bank import Bank
 from txn_rig import Deployment, Writer
@@ -74,7 +74,7 @@ def administer(rig, step):
 def a_rolling_upgrade_loses_and_repeats_nothing(rig):
     rig.create_with_flags("load", f"--partitions={PARTITIONS}")
     producers, group = Producers(rig.every_address(), "load"), Group(rig.every_address(), "load")
-    rig.loads.append(producers)
+    rig.cleanup.callback(producers.ending.set)
     # These two transactions stay open throughout.
     topics = rig.topics("spanning")
     committed, aborted = (Writer(rig, it, topics).send(it) for it in ("committed", "aborted"))
@@ -131,4 +131,4 @@ if __name__ == "__main__":
                      level=LEVELS[asked.release])
     suite = Suite([a_rolling_upgrade_loses_and_repeats_nothing], set_up, asked.release)
     with workspace() as folder, minio(asked.stores, folder, "a rolling upgrade on S3") as bucket:
-        run_suites(asked, folder, [suite], partial(Mixed, bucket))
+        run_suites(asked, folder, [suite], partial(Mixed.with_store, bucket))

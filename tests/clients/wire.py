@@ -5,7 +5,7 @@ import struct
 import time
 from io import BytesIO
 
-from nodes import TIMEOUT_SECONDS
+from rig import TIMEOUT_SECONDS
 
 LIST_OFFSETS, METADATA, INIT_PRODUCER_ID = 2, 3, 22
 FIND_COORDINATOR, DESCRIBE_CONFIGS = 10, 32

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 
 from listing import Fact
-from sandbox import Sandbox
+from rig import Cluster
 
 #: Documented commands that the help does not list.
 HIDDEN = ["thalweg completions", "thalweg man"]
@@ -31,9 +31,9 @@ def values(entry: str) -> list[str]:
     return re.findall(r" - ([\w-]+)", entry.partition("Possible values:")[2])
 
 
-def facts(sandbox: Sandbox, command: str) -> Iterator[Fact]:
+def facts(rig: Cluster, command: str) -> Iterator[Fact]:
     """The facts of a command and of all commands below it."""
-    shown = sandbox.attempt(*command.split()[1:], "--help")
+    shown = rig.attempt(*command.split()[1:], "--help")
     if shown.returncode:
         return
     yield command, "command"
@@ -51,22 +51,22 @@ def facts(sandbox: Sandbox, command: str) -> Iterator[Fact]:
     for entry in entries(shown.stdout, "Commands"):
         aliases = re.findall(r"\[alias(?:es)?: (.*?)\]", entry)
         for name in {entry.split()[0], *", ".join(aliases).replace(",", "").split()} - {"help"}:
-            yield from facts(sandbox, f"{command} {name}")
+            yield from facts(rig, f"{command} {name}")
 
 
-def observe(sandbox: Sandbox, listed: set[Fact]) -> set[Fact]:
+def observe(rig: Cluster, listed: set[Fact]) -> set[Fact]:
     """What the help shows, and what of the listed facts still works although the help hides it."""
-    found = {fact for command in ["thalweg", *HIDDEN] for fact in facts(sandbox, command)}
+    found = {fact for command in ["thalweg", *HIDDEN] for fact in facts(rig, command)}
     for command, fact in sorted(listed):
         if fact == "command" and (command, fact) not in found:
-            found.update(facts(sandbox, command))
+            found.update(facts(rig, command))
     aliases = {
         (at, it.removesuffix(old) + new) for at, it in found for old, new in ALIASES if it.endswith(old)
     }
     for command, fact in (listed | aliases) - found:
         kind, _, word = fact.partition(" ")
         if kind in ("flag", "value", "option"):
-            tried = sandbox.attempt(*command.split()[1:], f"{word}=1" if kind == "option" else word, "--help")
+            tried = rig.attempt(*command.split()[1:], f"{word}=1" if kind == "option" else word, "--help")
             # "1" may not suit the option, but only a known option gets as far as checking its value.
             if tried.returncode == 0 or (kind == "option" and "invalid value" in tried.stderr):
                 found.add((command, fact))

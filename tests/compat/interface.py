@@ -8,6 +8,7 @@ list what the binary has gained. --without-etcd is for a binary that lacks the f
 """
 
 import json
+import os
 import re
 import sys
 import tempfile
@@ -20,7 +21,7 @@ import commands
 import listing
 import scenario
 from listing import Fact
-from sandbox import Sandbox
+from rig import Cluster
 from scenario import EMPTY
 
 LIST = Path(__file__).resolve().with_name("interface.txt")
@@ -79,20 +80,20 @@ def toml_assignments(shown: str) -> Iterator[str]:
             yield f"{table}{setting[1]}={setting[2]}"
 
 
-def settings(sandbox: Sandbox, listed: set[Fact], has_etcd: bool) -> Iterator[Fact]:
+def settings(rig: Cluster, listed: set[Fact], has_etcd: bool) -> Iterator[Fact]:
     """The settings that the binary shows, and the listed ones that it still accepts."""
-    (sandbox.folder / "settings.toml").write_text(ETCD_SETTING * has_etcd + SETTINGS)
+    (rig.folder / "settings.toml").write_text(ETCD_SETTING * has_etcd + SETTINGS)
     show = "config show --config settings.toml"
-    shown = sandbox.json(show)[0]
+    shown = rig.run(*show.split())[0]
     sample = {**shown, "sources": {"node_id": shown["sources"]["node_id"]}}  # its names repeat the settings
     yield from (("output of thalweg config show", fact) for fact in scenario.fields(sample))
     released = {fact for subject, fact in listed if subject == "settings"}
     keys = {fact.partition("=")[0] for fact in released}
     # The JSON has the former names of settings, and the TOML their present ones.
-    offered = {*assignments(shown["config"]), *toml_assignments(sandbox.attempt(*show.split()).stdout)}
+    offered = {*assignments(shown["config"]), *toml_assignments(rig.attempt(*show.split()).stdout)}
     added = {fact for fact in offered if fact.partition("=")[0] not in keys}
     for fact in released | added:
-        if sandbox.attempt(*show.split(), "--set", fact).returncode == 0:
+        if rig.attempt(*show.split(), "--set", fact).returncode == 0:
             yield "settings", fact
 
 
@@ -126,10 +127,9 @@ def main() -> int:
         sys.exit(__doc__)
     has_etcd = "--without-etcd" not in sys.argv
     listed = {(subject, fact) for subject, fact in listing.read(LIST) if has_etcd or "etcd" not in fact}
-    with tempfile.TemporaryDirectory() as folder:
-        sandbox = Sandbox(Path(binaries[0]).resolve(), Path(folder))
-        found = {*commands.observe(sandbox, listed), *settings(sandbox, listed, has_etcd)}
-        found |= {*scenario.observe(sandbox), *cluster_scenario.observe(sandbox), *documented_metrics()}
+    with tempfile.TemporaryDirectory() as folder, Cluster(os.path.realpath(binaries[0]), folder) as rig:
+        found = {*commands.observe(rig, listed), *settings(rig, listed, has_etcd)}
+        found |= {*scenario.observe(rig), *cluster_scenario.observe(rig), *documented_metrics()}
     breaks = [f"{subject}: {fact}" for subject, fact in sorted(listed) if not is_met(subject, fact, found)]
     code = listing.report("interface", listed, breaks)
     if code == 0 and "--release" in sys.argv:

@@ -4,16 +4,14 @@ import json
 import os
 import re
 import subprocess
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import takewhile
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from listing import Fact
-from sandbox import TIMEOUT_S, Sandbox
+from rig import TIMEOUT_SECONDS, Cluster, get, until
 
 ROUTES = "/ /page.css /page.js /icon.svg /overview /metrics /healthz /readyz /debug/latency".split()
 EMPTY = ": empty"
@@ -122,31 +120,13 @@ def fields(value: Any, path: str = "") -> Iterator[str]:
         yield f"field {path}: {kind}"
 
 
-def run_all(sandbox: Sandbox, lines: str, codes: tuple[int, ...] = (0,)) -> Iterator[Fact]:
-    places = {"bucket": f"file://{sandbox.folder}/bucket", "core": min(os.sched_getaffinity(0))}
+def run_all(rig: Cluster, lines: str, codes: tuple[int, ...] = (0,)) -> Iterator[Fact]:
+    places = {"bucket": f"file://{rig.folder}/bucket", "core": min(os.sched_getaffinity(0))}
     for line in lines.format(**places).strip().splitlines():
         command = " ".join(takewhile(lambda word: word[0] != "-", line.split()[:2]))
-        for document in sandbox.json(line, codes):
+        for document in rig.run(*line.split(), codes=codes):
             kind = f" ({document['kind']})" if command == "dump" else ""
             yield from ((f"output of thalweg {command}{kind}", fact) for fact in fields(document))
-
-
-def wait_until(what: str, condition: Callable[[], Any]) -> None:
-    end = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > end:
-            raise SystemExit(f"BROKEN timed out waiting until {what}")
-        time.sleep(0.2)
-
-
-def get(admin: str, route: str) -> tuple[int, str, str]:
-    """The status, media type and body of a response."""
-    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    try:
-        with direct.open(admin.rstrip("/") + route, timeout=TIMEOUT_S) as response:
-            return response.status, response.headers.get_content_type(), response.read().decode()
-    except urllib.error.HTTPError as error:
-        return error.code, "", ""
 
 
 def admin_facts(admin: str) -> Iterator[Fact]:
@@ -155,62 +135,62 @@ def admin_facts(admin: str) -> Iterator[Fact]:
         yield f"route {route}", f"{status} {media_type}"
         if media_type == "application/json":
             yield from ((f"route {route}", fact) for fact in fields(json.loads(body)))
-    metrics = get(admin, "/metrics")[2]
+    metrics = get(admin, "/metrics").body
     yield from ((f"metric {name}", kind) for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", metrics, re.M))
     for name, labels in re.findall(r"^(\w+)(\{.*\})? ", metrics, re.M):
         yield f"metric {name}", "series"
         yield from ((f"metric {name}", f"label {label}") for label in re.findall(r'(\w+)="', labels))
 
 
-def broker_facts(sandbox: Sandbox) -> Iterator[Fact]:
+def broker_facts(rig: Cluster) -> Iterator[Fact]:
     serve = f"""serve --json --data-dir broker --listen 127.0.0.1:0 --set admin.address=127.0.0.1:0
-        --set store.url=file://{sandbox.folder}/bucket --set tier.upload_age_max_ms=200
+        --set store.url=file://{rig.folder}/bucket --set tier.upload_age_max_ms=200
         --set engine.threads.pin=false --set backup_dir=backups
         --set security.authorization=true --set security.super_users=["User:ANONYMOUS"]"""
-    with sandbox.background(sandbox.thalweg, *serve.split()) as broker:
+    with rig.background(rig.thalweg, *serve.split()) as broker:
         assert broker.stdout
         ready = json.loads(broker.stdout.readline())
         yield from (("output of thalweg serve", fact) for fact in fields(ready))
-        address, admin = ready["listeners"][0], ready["admin"]
-        sandbox.env |= {"THALWEG_BROKER": address, "THALWEG_NEW_PASSWORD": "pencil"}
-        yield from run_all(sandbox, "topic create orders --set remote.storage.enable=true")
+        address, admin = ready["listeners"][0], urlsplit(ready["admin"]).netloc
+        rig.env |= {"THALWEG_BROKER": address, "THALWEG_NEW_PASSWORD": "pencil"}
+        yield from run_all(rig, "topic create orders --set remote.storage.enable=true")
         kcat = ["kcat", "-b", address, "-q"]
-        subprocess.run([*kcat, "-P", "-t", "orders"], input=b"a\nb\n", timeout=TIMEOUT_S, check=True)
-        subprocess.run([*kcat, "-C", "-t", "orders", "-e", "-f", ""], timeout=TIMEOUT_S, check=True)
-        yield from run_all(sandbox, BROKER_COMMANDS)
-        settings = sandbox.json("topic describe orders")[0]["settings"]
+        subprocess.run([*kcat, "-P", "-t", "orders"], input=b"a\nb\n", timeout=TIMEOUT_SECONDS, check=True)
+        subprocess.run([*kcat, "-C", "-t", "orders", "-e", "-f", ""], timeout=TIMEOUT_SECONDS, check=True)
+        yield from run_all(rig, BROKER_COMMANDS)
+        settings = rig.run("topic", "describe", "orders")[0]["settings"]
         yield from (("topic settings", setting["key"]) for setting in settings)
-        sandbox.json("topic describe missing", codes=(1,))  # for the error metric
-        with sandbox.background(*kcat, "-G", "billing", "orders"):
-            wait_until("the consumer has its partitions", lambda: "Stable" in str(sandbox.json("group list")))
-            wait_until("a segment is uploaded", lambda: any(sandbox.folder.glob("bucket/segment/*")))
-            wait_until("the page has figures", lambda: json.loads(get(admin, "/overview")[2])["moments"])
-            yield from run_all(sandbox, "group describe billing")
+        rig.run("topic", "describe", "missing", codes=(1,))  # for the error metric
+        with rig.background(*kcat, "-G", "billing", "orders"):
+            until("the consumer has its partitions", lambda: "Stable" in str(rig.run("group", "list")))
+            until("a segment is uploaded", lambda: any(rig.folder.glob("bucket/segment/*")))
+            until("the page has figures", lambda: json.loads(get(admin, "/overview").body)["moments"])
+            yield from run_all(rig, "group describe billing")
             yield from admin_facts(admin)
-        wait_until("the consumer has left", lambda: "Empty" in str(sandbox.json("group list")))
-        yield from run_all(sandbox, CLEANUP_COMMANDS)
+        until("the consumer has left", lambda: "Empty" in str(rig.run("group", "list")))
+        yield from run_all(rig, CLEANUP_COMMANDS)
 
 
-def file_facts(sandbox: Sandbox) -> Iterator[Fact]:
+def file_facts(rig: Cluster) -> Iterator[Fact]:
     for archive in ("7fdd883.tar.xz", "e0d8571/raft.tar.xz", "e0d8571/cluster.tar.xz"):
-        subprocess.check_call(["tar", "-xJf", RELEASED / archive, "--exclude=bucket"], cwd=sandbox.folder)
-    yield from run_all(sandbox, "dump --data-dir raft-data\ndump --data-dir node-1")
-    yield from run_all(sandbox, FILE_COMMANDS)
-    with (sandbox.folder / "log-data/shard-1/0000000000000000.log").open("r+b") as file:
+        subprocess.check_call(["tar", "-xJf", RELEASED / archive, "--exclude=bucket"], cwd=rig.folder)
+    yield from run_all(rig, "dump --data-dir raft-data\ndump --data-dir node-1")
+    yield from run_all(rig, FILE_COMMANDS)
+    with (rig.folder / "log-data/shard-1/0000000000000000.log").open("r+b") as file:
         file.seek(100_000)
         file.write(b"corrupt")
-    yield from run_all(sandbox, FILE_COMMANDS, codes=(0, 1))
+    yield from run_all(rig, FILE_COMMANDS, codes=(0, 1))
 
 
-def observe(sandbox: Sandbox) -> Iterator[Fact]:
-    (sandbox.folder / "lines.txt").write_text("a\nb\n")
+def observe(rig: Cluster) -> Iterator[Fact]:
+    (rig.folder / "lines.txt").write_text("a\nb\n")
     # `doctor --root host` reads and changes this copy of a host's settings, never the real ones.
     huge_pages = "host/sys/kernel/mm/transparent_hugepage"
     for folder in (huge_pages, "host/proc/sys", "host/etc/tmpfiles.d", "bucket-2", "bucket-3"):
-        (sandbox.folder / folder).mkdir(parents=True)
-    (sandbox.folder / huge_pages / "enabled").write_text("always madvise [never]\n")
-    yield from run_all(sandbox, LOG_COMMANDS)
-    yield from file_facts(sandbox)
-    yield from broker_facts(sandbox)
-    yield from run_all(sandbox, STORE_COMMANDS)
-    yield from run_all(sandbox, MEASURING_COMMANDS, codes=(0, 1))
+        (rig.folder / folder).mkdir(parents=True)
+    (rig.folder / huge_pages / "enabled").write_text("always madvise [never]\n")
+    yield from run_all(rig, LOG_COMMANDS)
+    yield from file_facts(rig)
+    yield from broker_facts(rig)
+    yield from run_all(rig, STORE_COMMANDS)
+    yield from run_all(rig, MEASURING_COMMANDS, codes=(0, 1))

@@ -2,9 +2,10 @@
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 from markdown_table import escape, table
-from sandbox import Sandbox
+from rig import Cluster
 
 #: An option or argument, and its description.
 Entry = tuple[str, str]
@@ -46,10 +47,10 @@ def entries(section: str) -> Iterator[Entry]:
 class Help:
     """What one command prints for `--help`."""
 
-    def __init__(self, sandbox: Sandbox, words: list[str]) -> None:
-        ran = sandbox.attempt(*words, "--help")
+    def __init__(self, rig: Cluster, words: list[str]) -> None:
+        ran = rig.attempt(*words, "--help")
         ran.check_returncode()
-        text = ran.stdout.replace(f"{sandbox.thalweg.name} ", "thalweg ")
+        text = ran.stdout.replace(f"{Path(rig.thalweg).name} ", "thalweg ")
         self.about, rest = text.split("\nUsage: ", 1)
         self.usage, _, rest = rest.partition("\n\n")
         section = re.compile(r"^([A-Z][\w ]*):\n((?: {2}.*\n|\n)+)", re.M)
@@ -84,9 +85,9 @@ def option_tables(options: list[Entry]) -> Iterator[str]:
     yield from lists
 
 
-def command(sandbox: Sandbox, words: list[str], common: list[Entry], broker: list[Entry]) -> Iterator[str]:
+def command(rig: Cluster, words: list[str], common: list[Entry], broker: list[Entry]) -> Iterator[str]:
     """The section of a command, followed by those of its subcommands."""
-    shown = Help(sandbox, words)
+    shown = Help(rig, words)
     yield f"#{'#' * len(words)} thalweg {' '.join(words)}\n"
     yield from prose(shown.about)
     # A command that only has subcommands shares its options with them.
@@ -99,16 +100,16 @@ def command(sandbox: Sandbox, words: list[str], common: list[Entry], broker: lis
             yield "It also takes the [connection options](#connection-options).\n"
     yield from prose(shown.notes)
     for name, _ in shown.commands:
-        yield from command(sandbox, [*words, name.strip("`")], common, broker)
+        yield from command(rig, [*words, name.strip("`")], common, broker)
 
 
-def sections(sandbox: Sandbox) -> str:
-    sandbox.env["COLUMNS"] = "100"  # the page keeps the line breaks of the help's paragraphs
-    root, broker = Help(sandbox, []), Help(sandbox, ["topic", "list"]).broker
+def sections(rig: Cluster) -> str:
+    rig.env["COLUMNS"] = "100"  # the page keeps the line breaks of the help's paragraphs
+    root, broker = Help(rig, []), Help(rig, ["topic", "list"]).broker
     names = [name.strip("`") for name, _ in root.commands]
     index = [(f"[`{name}`](#thalweg-{name})", it[1]) for name, it in zip(names, root.commands, strict=True)]
     parts = [table(["Command", "Purpose"], index)]
     parts += ["## Common options\n", table(["Option", "Meaning"], root.options)]
     parts += ["## Connection options\n", table(["Option", "Meaning"], broker)]
-    parts += [part for name in names for part in command(sandbox, [name], root.options, broker)]
+    parts += [part for name in names for part in command(rig, [name], root.options, broker)]
     return "\n".join(parts)

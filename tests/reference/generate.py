@@ -23,7 +23,7 @@ import command_help  # noqa: E402
 import metric_rows  # noqa: E402
 import setting_rows  # noqa: E402
 from markdown_table import table  # noqa: E402
-from sandbox import Sandbox  # noqa: E402
+from rig import Cluster  # noqa: E402
 
 Rows = Mapping[str, Sequence[str]]
 
@@ -53,12 +53,12 @@ def distribute(page: str, kind: str, header: Sequence[str], rows: Rows) -> str:
     return page
 
 
-def commands(page: str, sandbox: Sandbox) -> str:
-    return fill(page, "commands", lambda _: command_help.sections(sandbox))
+def commands(page: str, rig: Cluster) -> str:
+    return fill(page, "commands", lambda _: command_help.sections(rig))
 
 
-def settings(page: str, sandbox: Sandbox) -> str:
-    rows = setting_rows.observe(sandbox, ROOT)
+def settings(page: str, rig: Cluster) -> str:
+    rows = setting_rows.observe(rig, ROOT)
 
     def summary(keys: list[str]) -> str:
         brief = [[f"`{key}`", rows[key].default, re.split(r"(?<=\.) ", rows[key].meaning)[0]] for key in keys]
@@ -68,8 +68,8 @@ def settings(page: str, sandbox: Sandbox) -> str:
     return distribute(page, "settings", ["Setting", "Default", "Range", "Meaning"], rows)
 
 
-def metrics(page: str, sandbox: Sandbox) -> str:
-    return distribute(page, "metrics", ["Metric", "Type", "Labels", "Meaning"], metric_rows.observe(sandbox))
+def metrics(page: str, rig: Cluster) -> str:
+    return distribute(page, "metrics", ["Metric", "Type", "Labels", "Meaning"], metric_rows.observe(rig))
 
 
 PAGES = {"commands": commands, "settings": settings, "metrics": metrics}
@@ -85,8 +85,8 @@ def main() -> int:
     for name in [asked.only] if asked.only else PAGES:
         path = Path(f"docs/reference/{name}.md")
         old = (ROOT / path).read_text()
-        with tempfile.TemporaryDirectory() as folder:
-            new = PAGES[name](old, Sandbox(asked.binary.resolve(), Path(folder)))
+        with tempfile.TemporaryDirectory() as folder, Cluster(str(asked.binary.resolve()), folder) as rig:
+            new = PAGES[name](old, rig)
         if asked.write:
             (ROOT / path).write_text(new)
         elif new != old:

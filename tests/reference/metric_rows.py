@@ -2,11 +2,9 @@
 
 import re
 import time
-from contextlib import ExitStack
 
-from cluster_scenario import ADMIN, RAFT, WAL, free_port, node_flags
-from sandbox import TIMEOUT_S, Sandbox
-from scenario import get
+from cluster_scenario import configure
+from rig import TIMEOUT_SECONDS, Cluster, get
 
 #: A record of tomorrow holds retention back. The last line fails, which gives the counter of errors a series.
 WORKLOAD = f"""
@@ -35,13 +33,13 @@ def parse(text: str) -> dict[str, list[str] | None]:
     return rows
 
 
-def scrape(ports: list[int]) -> dict[str, list[str]]:
+def scrape(rig: Cluster) -> dict[str, list[str]]:
     """Scrapes the nodes until each metric has had a series on one of them."""
     names: set[str] = set()
     rows: dict[str, list[str]] = {}
-    deadline = time.monotonic() + TIMEOUT_S
+    deadline = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < deadline:
-        scraped = [parse(get(f"http://127.0.0.1:{port + ADMIN}", "/metrics")[2]) for port in ports]
+        scraped = [parse(get(rig.admin_addresses[node], "/metrics").body) for node in rig.running]
         for found in scraped:
             names |= found.keys()
             rows |= {name: row for name, row in found.items() if row}
@@ -51,26 +49,13 @@ def scrape(ports: list[int]) -> dict[str, list[str]]:
     raise SystemExit(f"extend the workload in {__file__}, which gives no series to {names - rows.keys()}")
 
 
-def observe(sandbox: Sandbox) -> dict[str, list[str]]:
-    (sandbox.folder / "cluster-bucket").mkdir()
-    sandbox.env["THALWEG_LOG"] = "off"  # node 2 may still be starting when it is added
-    ports: list[int] = []
-    with ExitStack() as nodes:
-        for node in 1, 2:
-            ports.append(free_port())
-            flags = node_flags(sandbox, node, ports[-1]) + " --set tier.upload_age_max_ms=100"
-            if node == 1:
-                sandbox.json(f"cluster init {flags}")
-            process = nodes.enter_context(sandbox.background(sandbox.thalweg, "serve", *flags.split()))
-            nodes.callback(process.kill)
-            assert process.stdout
-            if node == 1 and not process.stdout.readline():  # the second is ready only once it is added
-                raise SystemExit("`thalweg serve` did not start")
-        sandbox.env["THALWEG_BROKER"] = f"127.0.0.1:{ports[0]}"
-        kafka, wal, raft = (f"127.0.0.1:{ports[1] + distance}" for distance in (0, WAL, RAFT))
-        sandbox.json(f"cluster add-node 2 --kafka {kafka} --wal {wal} --raft {raft} --no-rebalance")
-        *succeeding, failing = WORKLOAD.strip().splitlines()
-        for line in succeeding:
-            sandbox.json(line)
-        sandbox.json(failing, codes=(1,))
-        return scrape(ports)
+def observe(rig: Cluster) -> dict[str, list[str]]:
+    configure(rig)
+    rig.common.append("tier.upload_age_max_ms=100")
+    rig.init()
+    rig.add(2, "--no-rebalance")
+    *succeeding, failing = WORKLOAD.strip().splitlines()
+    for line in succeeding:
+        rig.run(*line.split())
+    rig.run(*failing.split(), codes=(1,))
+    return scrape(rig)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from sandbox import Sandbox
+from rig import Cluster
 
 #: For each source file, the structs that define tables of settings.
 STRUCTS = {
@@ -58,9 +58,9 @@ def fields(root: Path) -> Iterator[tuple[str, tuple[str, str]]]:
                 yield f"{structs[name]}.{alias or own_name}".lstrip("."), (kind, text)
 
 
-def defaults(sandbox: Sandbox) -> dict[str, str]:
+def defaults(rig: Cluster) -> dict[str, str]:
     """Each setting with its default as TOML, or with "unset". Topic settings have a page of their own."""
-    ran = sandbox.attempt("config", "show", *(f"--set={key}=x" for key in REQUIRED))
+    ran = rig.attempt("config", "show", *(f"--set={key}=x" for key in REQUIRED))
     ran.check_returncode()
     found, table = {}, ""
     for line in ran.stdout.splitlines():
@@ -83,20 +83,20 @@ def shown_default(key: str, value: str) -> str:
     return value if value == "unset" else "`" + value.strip('"') + "`"
 
 
-def broken_rule(sandbox: Sandbox, key: str, value: int | str) -> str:
+def broken_rule(rig: Cluster, key: str, value: int | str) -> str:
     """Why the binary rejects this value; empty if it accepts it, or blames another setting."""
-    error = sandbox.attempt("config", "show", f"--set={key}={value}").stderr
+    error = rig.attempt("config", "show", f"--set={key}={value}").stderr
     rule = re.search(rf"error: --set: {re.escape(key)}(?:=\w+)?: ([^:\n]*)", error)
     return rule[1] if rule else ""
 
 
-def numeric_range(sandbox: Sandbox, key: str, largest: int, values: dict[str, str]) -> str:
+def numeric_range(rig: Cluster, key: str, largest: int, values: dict[str, str]) -> str:
     """Reads the bounds from the errors for extreme values. cli/tests/cli/settings.rs tries each bound."""
     def default_of(name: re.Match[str]) -> str:
         return values.get(name[0]) or values.get(f"{key.rpartition('.')[0]}.{name[0]}") or name[0]
 
-    at_zero = broken_rule(sandbox, key, 0)
-    rules = f"{at_zero or broken_rule(sandbox, key, 1)}; {broken_rule(sandbox, key, largest)}"
+    at_zero = broken_rule(rig, key, 0)
+    rules = f"{at_zero or broken_rule(rig, key, 1)}; {broken_rule(rig, key, largest)}"
     rules = re.sub(r"[a-z_.]+_[a-z]+", default_of, rules)
     rules = re.sub(r"(\d+) ([KMG]iB)", lambda size: str(int(size[1]) * SIZES[size[2]]), rules)
 
@@ -113,20 +113,20 @@ def numeric_range(sandbox: Sandbox, key: str, largest: int, values: dict[str, st
     return f"{least} {end}" + f", a multiple of {step}" * (step > 1)
 
 
-def observe(sandbox: Sandbox, root: Path) -> dict[str, Row]:
-    documented, values, rows = dict(fields(root)), defaults(sandbox), {}
+def observe(rig: Cluster, root: Path) -> dict[str, Row]:
+    documented, values, rows = dict(fields(root)), defaults(rig), {}
     for key, value in values.items():
         if (name := FIELDS.get(key, key)) not in documented:
             raise SystemExit(f"{key} has no rustdoc, or its struct is not listed in {Path(__file__).name}")
         kind, meaning = documented[name]
         if kind in LARGEST:
-            allowed = numeric_range(sandbox, key, LARGEST[kind], values)
+            allowed = numeric_range(rig, key, LARGEST[kind], values)
         elif kind in KINDS or key in FIELDS:
             allowed = KINDS.get(kind, "text")
         elif kind.startswith("Vec<"):
             allowed = "a list"
         else:
-            choices = broken_rule(sandbox, key, "x").removeprefix("expected one of ").split(", ")[:-1]
+            choices = broken_rule(rig, key, "x").removeprefix("expected one of ").split(", ")[:-1]
             allowed = ", ".join(f"`{choice}`" for choice in choices)
         rows[key] = Row(shown_default(key, value), allowed, meaning)
     return rows

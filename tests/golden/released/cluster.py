@@ -8,17 +8,20 @@ Run it with the Python of tests/clients/install, which has confluent-kafka.
 """
 
 import argparse
+import fcntl
 import hashlib
 import json
 import os
 import signal
+import socket
+import struct
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
-from deployment import TIMEOUT_S, Deployment, settings, use_own_network, wait_until
+from rig import PATIENT, TIMEOUT_SECONDS, Cluster, enter_namespaces, until
 
 HERE = Path(__file__).resolve().parent
 COMPACTED_SOON = ["cleanup.policy=compact", "segment.ms=1000", "max.compaction.lag.ms=1000"]
@@ -46,11 +49,75 @@ GROUPS = ("classic", "consumer")
 BACKUP = "cluster-backup.tar.xz"
 #: The feature level of the next release's cluster.
 FEATURE_LEVEL = 3
+CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
+SIOCSIFFLAGS, IFF_UP = 0x8914, 1
+
+
+class Released(Cluster):
+    """A cluster or a stateless broker, with the addresses and folders that the archives have stored."""
+
+    def __init__(self, thalweg, folder, kind):
+        super().__init__(thalweg, folder)
+        self.kind, self.nodes = kind, (1, 2, 3) if kind == "cluster" else (1,)
+        # No other test uses this part of loopback.
+        for node in self.nodes:
+            *self.addresses[node], admin = (f"127.84.87.{node}:{port}" for port in range(19411, 19415))
+            self.advertised[node], self.admin_addresses[node] = self.addresses[node], admin
+        self.use_admin_ports(*self.nodes)
+        self.client = {"bootstrap.servers": self.address(1), "log_level": 0}
+        self.env |= {"THALWEG_BROKER": self.address(1), "THALWEG_NEW_PASSWORD": "not-a-secret"}
+        # A directory remembers its bucket's URL, and this one is the same wherever the archive is unpacked.
+        self.common = f"""store.url=file:///proc/self/cwd/bucket engine.threads.pin=false
+            engine.threads.poll_us=0 security.authorization=true security.super_users=["User:ANONYMOUS"]
+            groups.offsets_retention_ms={CENTURY_MS} transactions.id_retention_ms={CENTURY_MS}""".split()
+        if kind == "cluster":
+            self.common += [PATIENT, "engine.wal.file_bytes=4MiB", "backup_dir=backups"]
+
+    def __exit__(self, failure, *_):
+        super().__exit__()
+        for log in sorted(self.folder.glob("node-?.log")) if failure else []:
+            print(f"--- {log.name}\n{log.read_text()[-3000:]}", file=sys.stderr)
+
+    def data(self, node):
+        return self.folder / f"node-{node}"
+
+    def settings(self, node):
+        if self.kind == "cluster":
+            return super().settings(node)
+        given = [f"listeners.0.address={self.address(node)}", *self.common, *self.own[node]]
+        return ["--stateless", *(f"--set={it}" for it in given)]
+
+    def is_ready(self):
+        self.check_alive()
+        try:
+            if any(map(self.unreadiness, self.running)):
+                return False
+        except OSError:
+            return False
+        if self.kind == "stateless":
+            return True
+        [status] = self.run("cluster", "status")
+        are_up = all(node["state"] == "up" for node in status["nodes"])
+        return are_up and not status["offline"] and not status["under_replicated"]
+
+    def settle(self):
+        until("the brokers are ready", self.is_ready)
+
+    def found(self):
+        os.mkdir("bucket")
+        if self.kind == "cluster":
+            self.run("cluster", "init", *self.settings(1))
+        for node in self.nodes:
+            (self.add if node > 1 else self.start)(node)
+            self.settle()
+
+    def total(self, metric):
+        return sum(sum(self.series(metric, node)) for node in self.nodes)
 
 
 def new_producer(brokers, name):
     producer = Producer({**brokers.client, "transactional.id": name})
-    producer.init_transactions(TIMEOUT_S)
+    producer.init_transactions(TIMEOUT_SECONDS)
     return producer
 
 
@@ -67,8 +134,8 @@ def begin(brokers, producer, turn):
                 topic, value, key, n % PARTITIONS, lambda _, it: sent.append(it), headers=headers
             )
     offsets = [TopicPartition("diskless", 0, turn)]
-    producer.send_offsets_to_transaction(offsets, group.consumer_group_metadata(), TIMEOUT_S)
-    assert producer.flush(TIMEOUT_S) == 0 and not any(record.error() for record in sent)
+    producer.send_offsets_to_transaction(offsets, group.consumer_group_metadata(), TIMEOUT_SECONDS)
+    assert producer.flush(TIMEOUT_SECONDS) == 0 and not any(record.error() for record in sent)
     group.close()
     return sent
 
@@ -84,9 +151,9 @@ def write(brokers, turn):
     """Commits one transaction and aborts another. Returns the committed records."""
     producer = new_producer(brokers, "writer")
     committed = begin(brokers, producer, turn)
-    producer.commit_transaction(TIMEOUT_S)
+    producer.commit_transaction(TIMEOUT_SECONDS)
     begin(brokers, producer, 1000 + turn)
-    producer.abort_transaction(TIMEOUT_S)
+    producer.abort_transaction(TIMEOUT_SECONDS)
     return dict(map(row, committed))
 
 
@@ -96,11 +163,11 @@ def read(brokers):
     producer, end, records = Producer(brokers.client), os.urandom(8), []
     for topic, partition in left:
         producer.produce(topic, end, "end", partition)
-    assert producer.flush(TIMEOUT_S) == 0
+    assert producer.flush(TIMEOUT_SECONDS) == 0
     consumer = Consumer({**brokers.client, "group.id": "none"})
     consumer.assign([TopicPartition(*each, OFFSET_BEGINNING) for each in left])
     while left:
-        record = consumer.poll(TIMEOUT_S)
+        record = consumer.poll(TIMEOUT_SECONDS)
         assert record is not None, f"timed out reading {left}"
         assert not record.error(), record.error()
         if record.value() == end:
@@ -118,14 +185,14 @@ def committed_offset(brokers, group):
 
     def is_fetched():
         try:
-            found.extend(consumer.committed([TopicPartition("diskless", 0)], TIMEOUT_S))
+            found.extend(consumer.committed([TopicPartition("diskless", 0)], TIMEOUT_SECONDS))
         except KafkaException as error:
             # A coordinator can move just after a start, and this call of librdkafka does not retry.
             if error.args[0].code() != KafkaError.NOT_COORDINATOR:
                 raise
         return found
 
-    wait_until("the coordinator responds", is_fetched)
+    until("the coordinator responds", is_fetched)
     consumer.close()
     return found[0].offset
 
@@ -133,14 +200,14 @@ def committed_offset(brokers, group):
 def metadata(brokers):
     return {
         "offsets": {group: committed_offset(brokers, group) for group in ("readers", *GROUPS)},
-        "groups": [brokers.ask("group", "describe", group)[0]["type"] for group in GROUPS],
-        "producer": brokers.ask("txn", "describe", "writer")[0]["producer_id"],
+        "groups": [brokers.run("group", "describe", group)[0]["type"] for group in GROUPS],
+        "producer": brokers.run("txn", "describe", "writer")[0]["producer_id"],
         "settings": {
             topic: {it["key"]: it["value"] for it in described["settings"] if it["key"] in str(given)}
             for topic, given in brokers.topics.items()
-            for described in brokers.ask("topic", "describe", topic)
+            for described in brokers.run("topic", "describe", topic)
         },
-        **{kind: brokers.ask(kind, "list") for kind in ("user", "acl", "quota")},
+        **{kind: brokers.run(kind, "list") for kind in ("user", "acl", "quota")},
     }
 
 
@@ -164,27 +231,27 @@ def compare(expected, found, path):
 
 def change_mode(brokers, topic, mode):
     def has_moved():
-        [described] = brokers.ask("topic", "describe", topic)
+        [described] = brokers.run("topic", "describe", topic)
         return described["storage_mode"] == mode and "partitions_to_move" not in described
 
-    brokers.ask("topic", "alter", topic, "--set", f"storage.mode={mode}")
-    wait_until(f"{topic} has moved", has_moved)
+    brokers.run("topic", "alter", topic, "--set", f"storage.mode={mode}")
+    until(f"{topic} has moved", has_moved)
 
 
 def is_compacted_in_bucket(brokers):
     bucket = Path("bucket", "stateless" if brokers.kind == "stateless" else "").resolve()
-    [status] = brokers.ask("tier", "status", "--from", bucket.as_uri())
+    [status] = brokers.run("tier", "status", "--from", bucket.as_uri())
     sizes = [it["bytes"] for it in status["partitions"] if "compacted-" in it["partition"]]
     # Four transactions have been uploaded, and the values of little more than one remain.
     return len(sizes) == PARTITIONS and sum(sizes) < 2 * RECORDS * 300
 
 
 def feature_level(brokers):
-    return brokers.ask("cluster", "status")[0]["feature_level"]
+    return brokers.run("cluster", "status")[0]["feature_level"]
 
 
 def pack(archive, left_out):
-    flags = ["--owner=0", "--group=0", "--exclude=*.stderr", f"--exclude=./{left_out}"]
+    flags = ["--owner=0", "--group=0", "--exclude=./node-?.log", f"--exclude=./{left_out}"]
     subprocess.run(["tar", *flags, "-cJf", archive, "."], check=True)
 
 
@@ -192,13 +259,13 @@ def make(brokers, archive):
     brokers.topics = TOPICS[brokers.kind]
     brokers.found()
     if brokers.kind == "cluster":
-        wait_until("the level has risen", lambda: feature_level(brokers) == FEATURE_LEVEL)
+        until("the level has risen", lambda: feature_level(brokers) == FEATURE_LEVEL)
     for name, given in brokers.topics.items():
-        flags = settings([*given, "retention.ms=-1"])
-        brokers.ask("topic", "create", name, "--partitions", str(PARTITIONS), *flags)
-    brokers.ask("user", "create", "alice")
-    brokers.ask("acl", "add", "alice", "--allow", "read", "--topic", "diskless")
-    brokers.ask("quota", "set", "--for-user", "alice", "--producer-byte-rate", "1MiB")
+        flags = [f"--set={it}" for it in (*given, "retention.ms=-1")]
+        brokers.run("topic", "create", name, "--partitions", str(PARTITIONS), *flags)
+    brokers.run("user", "create", "alice")
+    brokers.run("acl", "add", "alice", "--allow", "read", "--topic", "diskless")
+    brokers.run("quota", "set", "--for-user", "alice", "--producer-byte-rate", "1MiB")
     records = write(brokers, 1)
     for topic in brokers.topics:
         if topic.startswith("to-"):
@@ -207,23 +274,23 @@ def make(brokers, archive):
     for offset, group in enumerate(GROUPS, 7):
         member = Consumer({**brokers.client, "group.id": group, "group.protocol": group})
         member.subscribe(["diskless"])
-        wait_until("a consumer has joined", lambda it=member: it.poll(0) is None and it.assignment())
+        until("a consumer has joined", lambda it=member: it.poll(0) is None and it.assignment())
         member.commit(offsets=[TopicPartition("diskless", 0, offset)], asynchronous=False)
         member.close()
     # The records so far end up in segments, and the rest stay in WAL objects.
-    wait_until("all is merged", lambda: brokers.metric("thalweg_storage_unmerged_objects") == 0)
-    wait_until("all is uploaded", lambda: brokers.metric("thalweg_history_backlog_bytes") == 0)
-    wait_until("the bucket is compacted", lambda: is_compacted_in_bucket(brokers))
+    until("all is merged", lambda: brokers.total("storage_unmerged_objects") == 0)
+    until("all is uploaded", lambda: brokers.total("history_backlog_bytes") == 0)
+    until("the bucket is compacted", lambda: is_compacted_in_bucket(brokers))
     records |= write(brokers, 3)
     assert read(brokers) == records
     Path("expected.json").write_text(json.dumps({"records": digests(records), "metadata": metadata(brokers)}))
     unfinished = new_producer(brokers, "unfinished")
     begin(brokers, unfinished, 2000)
     if brokers.kind == "cluster":
-        [backup] = brokers.ask("backup", "release")
+        [backup] = brokers.run("backup", "release")
         assert backup["complete"] and not backup["skipped_nodes"], backup
-    assert brokers.metric("thalweg_storage_unmerged_objects") > 0
-    brokers.stop(signal.SIGKILL)
+    assert brokers.total("storage_unmerged_objects") > 0
+    brokers.stop_all()
     pack(archive, left_out="backups")
     if brokers.kind == "cluster":
         pack(archive.with_name(BACKUP), left_out="node-?")
@@ -234,8 +301,12 @@ def check(brokers, archive):
     expected = json.loads(Path("expected.json").read_text())
     brokers.topics = {name: TOPICS[brokers.kind][name] for name in expected["records"]}
     if archive.name == BACKUP:
-        brokers.restore()
-    brokers.start()
+        # This makes a cluster of one node.
+        brokers.nodes, parts = (1,), sorted(Path().glob("backups/*/node-*"))
+        brokers.run("cluster", "restore", *parts, "--yes", *brokers.settings(1))
+    for node in brokers.nodes:
+        brokers.start(node)
+    brokers.settle()
     # This aborts the transaction that the release left open, unless it has timed out.
     new_producer(brokers, "unfinished")
     records, found = read(brokers), metadata(brokers)
@@ -244,14 +315,13 @@ def check(brokers, archive):
         expected["metadata"]["producer"] = found["producer"]
     compare(expected, {"records": digests(records), "metadata": found}, "released")
     for turn, ending in [(4, signal.SIGTERM), (5, signal.SIGKILL)]:
-        brokers.ask("topic", "create", f"new-{turn}")
+        brokers.run("topic", "create", f"new-{turn}")
         records |= write(brokers, turn)
         expected["metadata"]["offsets"]["readers"] = turn
-        brokers.stop(ending)
-        brokers.start()
+        brokers.restart_all(ending)
     compare(digests(records), digests(read(brokers)), "records")
     compare(expected["metadata"], metadata(brokers), "metadata")
-    assert brokers.ask("topic", "describe", "new-4") and brokers.ask("topic", "describe", "new-5")
+    assert brokers.run("topic", "describe", "new-4") and brokers.run("topic", "describe", "new-5")
     print(f"{archive.relative_to(HERE)} opens complete, and takes more transactions")
 
 
@@ -260,7 +330,10 @@ def main():
     parser.add_argument("binary", type=os.path.abspath)
     parser.add_argument("--release")
     arguments = parser.parse_args()
-    use_own_network()
+    # In a network of its own, every port is free.
+    if enter_namespaces("--net", *(["--map-root-user"] if os.geteuid() else [])):
+        with socket.socket() as control:
+            fcntl.ioctl(control, SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", IFF_UP))
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     for kind in TOPICS:
         name = f"{kind}.tar.xz"
@@ -270,7 +343,7 @@ def main():
             archives += sorted(HERE.glob(f"*/{BACKUP}"))
         for archive in archives:
             assert not (arguments.release and archive.exists()), "the data of a release never changes"
-            with tempfile.TemporaryDirectory() as folder, Deployment(arguments.binary, kind) as brokers:
+            with tempfile.TemporaryDirectory() as folder, Released(arguments.binary, folder, kind) as brokers:
                 os.chdir(folder)
                 (make if arguments.release else check)(brokers, archive)
 

@@ -24,7 +24,7 @@ import tempfile
 from pathlib import Path
 
 import thalweg
-from deployment import wait_until
+from rig import until
 
 HERE, ARCHIVE = Path(__file__).resolve().parent, "logs.tar.xz"
 PARTITIONS, FILE_BYTES = [f"p{n}" for n in range(12)], 2 << 20
@@ -103,8 +103,8 @@ def index_and_punch(binary, folder):
     subprocess.run(["mount", "-o", f"remount,size={size}", folder], check=True)
     with thalweg.open(folder, settings=SETTINGS | {"maintenance.index_bytes_max": 0}) as log:
         log.delete("deleted")
-        wait_until("every segment has a hole", lambda: all(map(has_hole, files)))
-        wait_until("there is an index file", lambda: log.metrics()["index_files"])
+        until("every segment has a hole", lambda: all(map(has_hole, files)))
+        until("there is an index file", lambda: log.metrics()["index_files"])
 
 
 def check_index_and_holes(binary, folder):
