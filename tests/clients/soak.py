@@ -5,6 +5,7 @@ import http.client
 import itertools
 import logging
 import os
+import re
 import shutil
 import sys
 import threading
@@ -17,7 +18,7 @@ from pathlib import Path
 
 import soak_trend
 from bucket import KEYS, Bucket, program
-from rig import TIMEOUT_SECONDS, Cluster, get
+from rig import TIMEOUT_SECONDS, Cluster, get, memory_group
 from runner import count
 from soak_load import MODES, Churn, Clients, Steady
 from soak_trend import FENCES, QUARANTINE, VICTIMS
@@ -137,6 +138,9 @@ class Deployment(Cluster):
         self.kills = itertools.cycle(itertools.product(DOWN_SECONDS, VICTIMS))
         self.cached_bytes_max = ACCELERATED_CACHED_BYTES_MAX if arguments.accelerated else CACHED_BYTES_MAX
         self.backup_names = itertools.cycle(["even", "odd"])
+        if arguments.container:
+            for node in (1, 2, 3) if name == "cluster" else (1,):
+                self.confine(node, arguments.container)
 
     def label(self, node):
         return f"node {node}" if self.is_cluster else self.name
@@ -152,6 +156,12 @@ class Deployment(Cluster):
         time.sleep(seconds)
         self.start(node)
         self.healthy()
+        self.check_containers()
+
+    def check_containers(self):
+        for node, container in self.confined.items():
+            for violation in container.violations(self.running[node].pid, self.log(node).read_text()):
+                self.results.fail(f"{self.label(node)} breaks the terms of its container", violation)
 
     def back_up(self):
         logging.info("backup: %s", self.ask("backup", next(self.backup_names)))
@@ -279,6 +289,7 @@ def soak(cluster, single, arguments, results):
         load.consumer.close()
         deployment.watch()
         deployment.check_quarantine()
+        deployment.check_containers()
 
 
 def conclude(out, results, is_accelerated):
@@ -301,6 +312,11 @@ def conclude(out, results, is_accelerated):
 def parse():
     def path(text):
         return Path(text).resolve()
+
+    def mebibytes(text):
+        if not (size := re.fullmatch(r"([1-9]\d*)(MiB|GiB)", text)):
+            raise argparse.ArgumentTypeError("expected a size such as 256MiB or 1GiB")
+        return int(size[1]) * (1024 if size[2] == "GiB" else 1)
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("minutes", type=int)
     parser.add_argument("--thalweg", type=path, required=True, help="the binary")
@@ -310,6 +326,8 @@ def parse():
     parser.add_argument("--rate", type=int, default=10, help="records a second in each partition, up to 15")
     parser.add_argument("--kill-every", type=int, default=240, metavar="SECONDS")
     parser.add_argument("--accelerated", action="store_true", help="use small caches and short retentions")
+    parser.add_argument("--container", type=mebibytes, metavar="SIZE",
+                        help="run each broker without io_uring, and with this memory limit, such as 256MiB")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker setting")
     arguments = parser.parse_args()
     if min(arguments.minutes, arguments.rate, arguments.kill_every) < 1:
@@ -318,6 +336,8 @@ def parse():
         parser.error("above --rate 15, retention by size removes records that a replay expects")
     if not program(arguments.stores).is_file():
         parser.error(f"MinIO is missing: run tests/install/stores {arguments.stores} minio")
+    if arguments.container and not memory_group():
+        parser.error("--container needs root, and a cgroup with the memory controller")
     if arguments.out.exists():
         parser.error(f"{arguments.out} exists already")
     return arguments
@@ -339,6 +359,10 @@ def main():
           Deployment("single", arguments, bucket, results) as single):
         cluster.form()
         single.single()
+        cluster.check_containers()
+        single.check_containers()
+        if results.failures:
+            sys.exit(f"the brokers are not confined as --container asks; see {arguments.out}")
         logging.info("soaking for %d minutes in %s", arguments.minutes, arguments.out)
         soak(cluster, single, arguments, results)
     conclude(arguments.out, results, arguments.accelerated)
