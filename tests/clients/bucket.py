@@ -7,7 +7,7 @@ import time
 from contextlib import contextmanager
 
 from rig import TIMEOUT_SECONDS, free_address, spawn
-from runner import MISSING
+from harness.runner import MISSING
 
 #: MinIO's own, until it is told others.
 KEYS = {"AWS_ACCESS_KEY_ID": "minioadmin", "AWS_SECRET_ACCESS_KEY": "minioadmin"}

@@ -19,9 +19,9 @@ from importlib.metadata import distributions
 from pathlib import Path
 
 from bucket import minio
-from matrix import run_matrix, select
+from matrix.runs import run_matrix, select
 from rig import MODES
-from runner import options, report, workspace
+from harness.runner import options, report, workspace
 from suite import CLUSTER_FEATURES, FEATURES
 
 HERE = Path(__file__).resolve().parent

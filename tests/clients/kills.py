@@ -15,7 +15,7 @@ from functools import partial
 
 from load import PARTITIONS, Group, Producers, read_all
 from rig import Cluster, until
-from runner import Suite, count, options, report, run_suites, workspace
+from harness.runner import Suite, count, options, report, run_suites, workspace
 
 TOPIC, METHOD = "kills", "single broker"
 #: Brokers at a time, which share the kills: most of a start is waiting for the disk.

@@ -11,7 +11,7 @@ import time
 import traceback
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
-from operated import CLIENT
+from harness.operated import CLIENT
 from wire import STALE_METADATA
 
 PARTITIONS, PRODUCERS, MEMBERS = 6, 3, 2

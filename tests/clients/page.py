@@ -23,10 +23,10 @@ from browser import Browser
 from bucket import minio
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from operated import Operated
+from harness.operated import Operated
 from rig import TIMEOUT_SECONDS, Cluster, free_address, until
-from runner import failure, options, record, workspace
-from store_proxy import SLOW_DOWN
+from harness.runner import failure, options, record, workspace
+from harness.store_proxy import SLOW_DOWN
 
 RUN = f"{os.getpid()}-{int(time.time())}"
 TOPIC = f"page.{RUN}"

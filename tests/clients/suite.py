@@ -12,8 +12,8 @@ import time
 from functools import partial
 
 from stored import CODECS, codec_at
-from suite_consumer_protocol import CONSUMER_PROTOCOL_FEATURES, await_shares
-from suite_transactions import TRANSACTION_FEATURES
+from matrix.consumer_protocol import CONSUMER_PROTOCOL_FEATURES, await_shares
+from matrix.transactions import TRANSACTION_FEATURES
 from wire import serves_without_login, start_offset
 
 #: Longest that a driver may take for one command, seconds.

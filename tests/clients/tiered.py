@@ -24,8 +24,8 @@ from functools import partial
 from bucket import minio
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from operated import Operated
-from runner import Suite, needs, options, run_suites, workspace
+from harness.operated import Operated
+from harness.runner import Suite, needs, options, run_suites, workspace
 from wire import producer_ids
 
 TOPIC, GROUP, PARTITIONS, VALUE_BYTES = "long", "readers", 2, 1000

@@ -49,7 +49,7 @@ class Container:
         """Compares a broker that is ready, and its log, with what the container promises."""
         [kills] = re.findall(r"^oom_kill (\d+)", self.read("memory.events", "memory.oom_control"), re.M)
         if int(kills):
-            yield f"the kernel has killed it {kills} times for lack of memory"
+            yield f"the kernel has killed it for lack of memory ({kills} in all)"
         if str(pid) not in self.read("cgroup.procs").split():
             yield "it is not in its cgroup"
         if f"under a limit of {self.mib} MiB" not in log:

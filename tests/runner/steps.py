@@ -22,34 +22,35 @@ WITH_MODULE = ("bindings/python/tests/with-module", f"{TARGET}/debug")
 BANK = "transfers_are_booked_once_through_kills_and_pauses"
 #: Name, area, part, and script with its arguments. Each of these runs several deployments or clients at once.
 HEAVY_CLIENT_SUITES = [
-    ("storage modes", "modes", "modes", "modes.py"),
-    ("transactions", "transactions", "transactions", "transactions.py"),
-    ("operating a cluster", "operations", "operations", "cluster_operations.py"),
-    ("Kafka clients [cluster]", "failover", "clients", "certify.py --cluster"),
-    ("Kafka clients", "clients", "clients", "certify.py"),
+    ("storage modes", "modes", "modes", "modes"),
+    ("transactions", "transactions", "transactions", "transactions"),
+    ("operating a cluster", "operations", "operations", "operations"),
+    ("Kafka clients [cluster]", "failover", "clients", "certify --cluster"),
+    ("Kafka clients", "clients", "clients", "certify"),
 ]
 #: The same, followed by the tools that the whole script needs.
 CLIENT_SUITES = [
-    ("a cluster under faults", "failover", "failover", "cluster.py"),
-    ("the consumer group protocol", "groups", "operations", "consumer_protocol.py"),
-    ("tiered topics", "modes", "modes", "tiered.py"),
-    ("kill -9 under Kafka clients", "failover", "modes", "kills.py"),
-    ("producing, consuming and forwarding", "clients", "operations", "commands.py"),
-    ("tokens and client certificates", "clients", "operations", "authentication.py", "openssl"),
-    ("quotas and __consumer_offsets", "groups", "operations", "quotas_and_offsets.py"),
-    ("the status page in a browser", "broker", "operations", "page.py", "chromium", "kcat"),
-    ("container manifests", "deploy", "operations", "manifests.py", "bwrap", "curl", "kcat", "openssl"),
-    ("a container's limits", "deploy", "operations", "container.py"),
-    ("alerts and the dashboard", "deploy", "operations", "monitoring.py", "prometheus", "promtool"),
+    ("a cluster under faults", "failover", "failover", "failover/processes"),
+    ("the consumer group protocol", "groups", "operations", "groups/consumer_protocol"),
+    ("tiered topics", "modes", "modes", "tiered"),
+    ("kill -9 under Kafka clients", "failover", "modes", "kills"),
+    ("producing, consuming and forwarding", "clients", "operations", "pipelines/commands"),
+    ("tokens and client certificates", "clients", "operations", "authentication", "openssl"),
+    ("quotas and __consumer_offsets", "groups", "operations", "groups/quotas_and_offsets"),
+    ("the status page in a browser", "broker", "operations", "page", "chromium", "kcat"),
+    ("container manifests", "deploy", "operations", "deployment/manifests",
+     "bwrap", "curl", "kcat", "openssl"),
+    ("a container's limits", "deploy", "operations", "deployment/container"),
+    ("alerts and the dashboard", "deploy", "operations", "deployment/monitoring", "prometheus", "promtool"),
 ]
 #: CI has these in place of all the above.
 CLIENT_SUITES_IN_CI = [
-    ("transactions [one bank]", f"transactions.py --only={BANK}"),
-    ("Kafka clients [librdkafka, cluster]", "certify.py --only=confluent-kafka --cluster"),
-    ("operating a cluster [commands]", "cluster_operations.py --only=[commands]"),
-    ("Kafka clients [librdkafka]", "certify.py --only=confluent-kafka"),
-    ("a container's limits [a kill]", "container.py --only=through_a_kill"),
-    ("producing, consuming and forwarding [single]", "commands.py --only=[single]"),
+    ("transactions [one bank]", f"transactions --only={BANK}"),
+    ("Kafka clients [librdkafka, cluster]", "certify --only=confluent-kafka --cluster"),
+    ("operating a cluster [commands]", "operations --only=[commands]"),
+    ("Kafka clients [librdkafka]", "certify --only=confluent-kafka"),
+    ("a container's limits [a kill]", "deployment/container --only=through_a_kill"),
+    ("producing, consuming and forwarding [single]", "pipelines/commands --only=[single]"),
 ]
 #: `cargo test --no-run` would leave out the benchmarks, which CI has to lint.
 EVERY_TARGET = ["--lib", "--bins", "--tests", "--examples", "--bench=*"]
@@ -200,7 +201,7 @@ class Steps:
 
     def client_suites(self) -> Iterator[Step]:
         def step(name: str, area: str | None, part: str | None, script: str, *tools: str) -> Step:
-            command = [PYTHON, *f"tests/clients/{script}".split(), *self.full]
+            command = [PYTHON, "tests/clients", *script.split(), *self.full]
             command += [f"--thalweg={self.binary}", f"--home={TARGET}/clients", f"--stores={TARGET}/stores"]
             command += ["--no-banks"] if self.full and part == "transactions" else []
             command += [f"--previous={self.previous}"] if self.previous and part == "upgrade" else []
@@ -209,13 +210,13 @@ class Steps:
 
         for name, script in CLIENT_SUITES_IN_CI:
             yield replace(step(name, None, None, script), in_ci=True)
-        hosts = step("separate hosts", "failover", "failover", "hosts.py", "ip", "nft", "ss", "tc")
+        hosts = step("separate hosts", "failover", "failover", "failover/hosts", "ip", "nft", "ss", "tc")
         yield replace(hosts, in_ci=True)
         yield from (replace(step(*suite), is_heavy=True) for suite in HEAVY_CLIENT_SUITES)
         yield from (step(*suite) for suite in CLIENT_SUITES)
-        yield step("Kafka Connect", None, "clients", "connect.py")
-        yield step("a rolling upgrade", None, "upgrade", "upgrade.py")
-        yield step("transactions [banks]", None, "banks", f"transactions.py --only={BANK}")
+        yield step("Kafka Connect", None, "clients", "pipelines/connect")
+        yield step("a rolling upgrade", None, "upgrade", "mixed_builds/upgrade")
+        yield step("transactions [banks]", None, "banks", f"transactions --only={BANK}")
 
     def bench(self, name: str, *arguments: str) -> Step:
         command = [str(THALWEG), "bench", name, "--quick", f"--on={self.scratch}", *arguments]

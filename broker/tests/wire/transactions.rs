@@ -1,4 +1,4 @@
-//! Transactions on a single broker. `tests/clients/transactions.py` has real clients, clusters and faults.
+//! Transactions on a single broker. `tests/clients/transactions/` has real clients, clusters and faults.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `thalweg log forward`. Its kills and an unclean election are in `tests/clients/commands.py`.
+//! `thalweg log forward`. `tests/clients/pipelines/commands.py` has its kills and an unclean election.
 
 mod link;
 mod loss;

@@ -9,7 +9,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource
 from confluent_kafka.admin import NewPartitions, NewTopic
 from driver import SECONDS, filled, headers, librdkafka_login, librdkafka_producer, serve, text
-from offsets import committed
+from harness.offsets import committed
 
 
 class Confluent:

@@ -9,7 +9,7 @@ import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** The driver's transactional producer. suite_transactions.py describes the commands. */
+/** The driver's transactional producer. matrix/transactions.py describes the commands. */
 final class Transactions {
     private KafkaProducer<String, String> producer;
 

@@ -1,4 +1,4 @@
-//! Which producers get aliases of the brokers. `tests/clients/modes_spreading.py` has the real librdkafka.
+//! Which producers get aliases of the brokers. `tests/clients/modes/spreading.py` has the real librdkafka.
 
 use std::collections::BTreeMap;
 

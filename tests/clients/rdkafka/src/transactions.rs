@@ -1,4 +1,4 @@
-//! The transactional producer. `suite_transactions.py` describes the commands.
+//! The transactional producer. `matrix/transactions.py` describes the commands.
 
 use std::time::Duration;
 
