@@ -231,9 +231,10 @@ class Cluster:
 
     # Commands.
 
-    def attempt(self, *words: str, binary: str | None = None) -> subprocess.CompletedProcess[str]:
+    def attempt(self, *words: str, binary: str | None = None,
+                stdin: str = "") -> subprocess.CompletedProcess[str]:
         """Runs a command that may fail."""
-        return subprocess.run([binary or self.thalweg, *words], input="", capture_output=True, text=True,
+        return subprocess.run([binary or self.thalweg, *words], input=stdin, capture_output=True, text=True,
                               cwd=self.folder, env=self.env, timeout=TIMEOUT_SECONDS)
 
     def run(self, *words: str, codes: tuple[int, ...] = (0,), binary: str | None = None) -> list[Any]:
@@ -257,8 +258,16 @@ class Cluster:
                 finally:
                     process.kill()
 
+    def kcat(self, *words: str, stdin: str = "") -> str:
+        done = self.attempt("-q", "-b", self.bootstrap(), *words, binary="kcat", stdin=stdin)
+        assert done.returncode == 0, f"kcat {words}: {done.stderr}"
+        return done.stdout
+
+    def listing(self, *words: str, node: int | None = None) -> list[Any]:
+        return self.run(*words, "--broker", self.address(node))
+
     def ask(self, *words: str, node: int | None = None) -> Any:
-        return self.run(*words, "--broker", self.address(node))[0]
+        return self.listing(*words, node=node)[0]
 
     def status(self, node: int | None = None) -> Any:
         try:

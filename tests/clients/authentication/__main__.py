@@ -1,7 +1,4 @@
-"""OAUTHBEARER and principal mapping rules with real clients, on a single broker and on a cluster.
-
-    target/clients/venv/bin/python3 tests/clients authentication --thalweg BINARY
-"""
+"""OAUTHBEARER and principal mapping rules with real clients, on a single broker and on a cluster."""
 
 import contextlib
 import json

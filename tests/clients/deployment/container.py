@@ -1,7 +1,5 @@
 """Brokers with default settings and a container's limits: little memory, one core, no root and no io_uring.
 
-    target/clients/venv/bin/python3 tests/clients deployment/container --thalweg BINARY
-
 It needs root, for the cgroups. They may be of either version.
 """
 
@@ -10,12 +8,11 @@ import os
 import re
 import subprocess
 import sys
-import time
 from collections import Counter
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 from harness.runner import Suite, options, run_suites, workspace
-from rig import PATIENT, TIMEOUT_SECONDS, Cluster, memory_group
+from rig import PATIENT, TIMEOUT_SECONDS, Cluster, memory_group, until
 
 #: The user of the image in deploy/.
 USER = 10001
@@ -68,10 +65,7 @@ def client(containers):
 
 
 def wait(containers, is_done):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not is_done():
-        containers.check_alive()
-        assert time.monotonic() < deadline, "timed out"
+    until("the clients", lambda: is_done() or containers.check_alive(), pause_max=0)
 
 
 def produce(containers, topic, producers, mib, meanwhile=lambda: None):

@@ -1,7 +1,5 @@
 """Runs the clusters of deploy/compose.yaml and deploy/kubernetes.yaml without a container engine.
 
-    target/clients/venv/bin/python3 tests/clients deployment/manifests --thalweg BINARY
-
 Bubblewrap gives each node the manifest's command, environment, host name, user id and mounts, on a read-only
 root. The nodes share one network, so each has a loopback address in place of 0.0.0.0 and 127.0.0.1.
 """
@@ -121,7 +119,7 @@ class Deployment(Cluster):
         return subprocess.run([*self.sandbox("--dev-bind", "/", "/"), *command], input=text, text=True,
                               capture_output=True, timeout=TIMEOUT_SECONDS)
 
-    def kcat(self, bootstrap, *words, text=""):
+    def kcat_as_admin(self, bootstrap, *words, text=""):
         password = (self.folder / "secrets/nodes/admin.password").read_text().strip()
         settings = ["sasl.mechanisms=SCRAM-SHA-512", "sasl.username=admin", f"sasl.password={password}",
                     f"security.protocol={'SASL_SSL' if self.ca else 'SASL_PLAINTEXT'}"]
@@ -209,18 +207,19 @@ def records_survive_the_restart_of_their_leader(deployment):
     deployment.up()
     first, last = deployment.bootstraps[0], deployment.bootstraps[-1]
     produce = ["-P", "-t", "events", "-Xenable.idempotence=true"]
-    deployment.kcat(first, *produce, text="before\n")
+    deployment.kcat_as_admin(first, *produce, text="before\n")
 
     def partitions():
-        listing = deployment.kcat(first, "-L", "-J", "-t", "events", "-m", str(TIMEOUT_SECONDS))
+        listing = deployment.kcat_as_admin(first, "-L", "-J", "-t", "events", "-m", str(TIMEOUT_SECONDS))
         return [it for it in json.loads(listing)["topics"][0]["partitions"] if it["leader"] >= 0]
     [partition] = until("the topic's leader", partitions)
     assert len(partition["replicas"]) == 3, partition
     deployment.terminate(partition["leader"])
     deployment.start(partition["leader"])
     deployment.settle()
-    deployment.kcat(last, *produce, text="after\n")
-    assert deployment.kcat(last, "-C", "-t", "events", "-e", "-m", str(TIMEOUT_SECONDS)) == "before\nafter\n"
+    deployment.kcat_as_admin(last, *produce, text="after\n")
+    found = deployment.kcat_as_admin(last, "-C", "-t", "events", "-e", "-m", str(TIMEOUT_SECONDS))
+    assert found == "before\nafter\n"
 
 
 def every_listener_requires_a_login(deployment):

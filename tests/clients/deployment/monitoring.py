@@ -1,7 +1,4 @@
-"""The alert rules and the dashboard of deploy/monitoring, with a real Prometheus that scrapes a cluster.
-
-    target/clients/venv/bin/python3 tests/clients deployment/monitoring --thalweg BINARY
-"""
+"""The alert rules and the dashboard of deploy/monitoring, with a real Prometheus that scrapes a cluster."""
 
 import contextlib
 import json

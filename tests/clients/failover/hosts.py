@@ -9,7 +9,6 @@ import signal
 from bucket import minio
 from confluent_kafka import Producer
 from failover.namespaces import LOCAL_NAME, NAME_SERVER, NODES, RAFT_PORT, SILENT_NAME_SERVER, Hosts, isolate
-from harness.operated import CLIENT
 from harness.runner import MISSING, Suite, needs, options, run_suites, workspace
 from rig import TIMEOUT_SECONDS, until
 
@@ -100,7 +99,7 @@ def a_quiet_topic_is_written_while_a_node_catches_up(cluster):
         late = controller % len(NODES) + 1
         cluster.create_with_flags("busy", f"--partitions={partitions}")
         cluster.stop(late, signal.SIGTERM)
-        producer = Producer({**CLIENT, "bootstrap.servers": cluster.bootstrap()})
+        producer = Producer(cluster.client())
         for number in range(2 * partitions):
             producer.produce("busy", bytes(900_000), partition=number % partitions)
         assert producer.flush(TIMEOUT_SECONDS) == 0

@@ -1,7 +1,5 @@
 """Three broker processes with mutual TLS, an idempotent producer and a consumer group, through faults.
 
-    target/clients/venv/bin/python3 tests/clients failover/processes --thalweg BINARY [--full] [--rounds N]
-
 Each step ends with every acknowledged record read by the group, all replicas in sync, and the same metadata
 on all nodes.
 """

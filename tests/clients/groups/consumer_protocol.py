@@ -1,7 +1,4 @@
-"""Groups with `group.protocol=consumer` (KIP-848), with real consumers, on one broker and on a cluster.
-
-    target/clients/venv/bin/python3 tests/clients groups/consumer_protocol --thalweg target/release/thalweg
-"""
+"""Groups with `group.protocol=consumer` (KIP-848), with real consumers, on one broker and on a cluster."""
 
 import json
 import threading
@@ -48,9 +45,6 @@ class Rig(Operated):
     def topic(self, name, partitions):
         self.ask("topic", "create", name, f"--partitions={partitions}")
         return name
-
-    def client(self):
-        return {**CLIENT, "bootstrap.servers": self.bootstrap()}
 
 
 class Group:
@@ -226,7 +220,8 @@ def subscriptions_honour_acls(rig):
     (password := rig.folder / "password").write_text("not a secret")
     rig.ask("user", "create", "reader", "--new-password-file", str(password))
     login = {"bootstrap.servers": rig.logins[1], "security.protocol": "SASL_PLAINTEXT",
-             "sasl.username": "reader", "sasl.mechanism": "SCRAM-SHA-512", "sasl.password": password.read_text()}
+             "sasl.username": "reader", "sasl.mechanism": "SCRAM-SHA-512",
+             "sasl.password": password.read_text()}
     rig.ask("acl", "add", "reader", "--allow", "read", "--topic", rig.topic("acl-open", 2))
     rig.ask("acl", "add", "reader", "--allow", "read", "--group", "acl")
     with Group(rig, "acl") as group:

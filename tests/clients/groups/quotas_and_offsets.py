@@ -1,7 +1,4 @@
-"""Quotas and `__consumer_offsets` with real clients: on a stateless broker, a single one, and its cluster.
-
-    target/clients/venv/bin/python3 tests/clients groups/quotas_and_offsets --thalweg BINARY
-"""
+"""Quotas and `__consumer_offsets` with real clients: on a stateless broker, a single one, and its cluster."""
 
 import contextlib
 import io
@@ -11,7 +8,7 @@ import time
 
 import kafka
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
-from harness.operated import CLIENT, Operated
+from harness.operated import Operated
 from harness.runner import Suite, options, run_suites, workspace
 from rig import STEADY, TIMEOUT_SECONDS, until
 
@@ -28,16 +25,9 @@ class Rig(Operated):
         super().__init__(thalweg, folder, ["groups.initial_rebalance_delay_ms=0"])
         self.use_admin_ports(1)
 
-    def client(self, **settings):
-        own = {name if callable(it) else name.replace("_", "."): it for name, it in settings.items()}
-        return {**CLIENT, "bootstrap.servers": self.bootstrap(), **own}
-
     def consumer(self, group, **settings):
         return Consumer(self.client(group_id=group, enable_auto_commit=False,
                                     auto_offset_reset="earliest", check_crcs=True, **settings))
-
-    def listing(self, *words, node=None):
-        return self.run(*words, "--broker", self.address(node))
 
 
 class Fields(io.BytesIO):

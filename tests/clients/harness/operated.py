@@ -104,6 +104,11 @@ class Operated(Cluster):
             return {f"{folder}/{file}" for folder, _, files in found for file in files}
         return {folder for folder, _, files in found if "xl.meta" in files}
 
+    def client(self, **settings):
+        """The settings of a librdkafka client. Underscores stand for dots, except in callbacks' names."""
+        own = {name if callable(it) else name.replace("_", "."): it for name, it in settings.items()}
+        return {**CLIENT, "bootstrap.servers": self.bootstrap(), **own}
+
     def admin(self):
         return contextlib.closing(kafka.KafkaAdminClient(bootstrap_servers=self.bootstrap()))
 
@@ -197,11 +202,11 @@ class Operated(Cluster):
         self.healthy()
 
     def commit(self, group, topic, offset):
-        with Consumer({**CLIENT, "bootstrap.servers": self.bootstrap(), "group.id": group}) as consumer:
+        with Consumer(self.client(group_id=group)) as consumer:
             commit(consumer, [TopicPartition(topic, 0, offset)], TIMEOUT_SECONDS)
 
     def committed(self, group, topic):
-        with Consumer({**CLIENT, "bootstrap.servers": self.bootstrap(), "group.id": group}) as consumer:
+        with Consumer(self.client(group_id=group)) as consumer:
             return committed(consumer, [TopicPartition(topic, 0)], TIMEOUT_SECONDS)[0]
 
     def await_metadata_upload(self, end):

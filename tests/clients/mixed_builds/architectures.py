@@ -5,11 +5,10 @@
 
 import itertools
 import os
-import subprocess
 from functools import partial
 
 from harness.runner import Suite, needs, options, run_suites, workspace
-from rig import MODES, TIMEOUT_SECONDS, Cluster
+from rig import MODES, Cluster
 
 #: The broker decompresses each batch to validate it.
 CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
@@ -31,16 +30,10 @@ class Mixed(Cluster):
             self.thalweg = self.builds[name]
             yield name
 
-    def kcat(self, *arguments, lines=None):
-        done = subprocess.run(["kcat", "-q", "-b", self.bootstrap(), *arguments], input=lines,
-                              capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
-        assert done.returncode == 0, f"kcat {arguments}: {done.stderr}"
-        return done.stdout
-
     def produce(self, topic, label):
         for codec in CODECS:
             lines = "".join(f"{label} {codec} {number}\n" for number in range(RECORDS_PER_BATCH))
-            self.kcat("-P", "-t", topic, "-p0", "-z", codec, "-Xenable.idempotence=true", lines=lines)
+            self.kcat("-P", "-t", topic, "-p0", "-z", codec, "-Xenable.idempotence=true", stdin=lines)
             self.produced[topic] = self.produced.get(topic, "") + lines
 
     def check_topics(self):

@@ -1,7 +1,5 @@
 """Hybrid and diskless topics on MinIO or else in a directory, with real processes and real clients.
 
-    target/clients/venv/bin/python3 tests/clients modes --thalweg BINARY [--full] [--only TEXT]
-
 The tests assert safety. The times that they print depend on the build and the machine, and are not checked.
 """
 

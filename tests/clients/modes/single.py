@@ -6,7 +6,7 @@ import signal
 import kafka
 from confluent_kafka import KafkaError, KafkaException
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from harness.operated import CLIENT, Operated, value
+from harness.operated import Operated, value
 from harness.runner import Suite, needs, report
 from harness.store_proxy import ERROR, HANG
 from modes.load import REMOTE_MODES, Load, advance, check
@@ -50,7 +50,7 @@ def invalid_settings_are_refused_with_the_reason(rig):
         entry = ConfigEntry(name, to, incremental_operation=AlterConfigOpType.SET)
         return admin.incremental_alter_configs([ConfigResource("topic", topic, incremental_configs=[entry])])
     rig.single()
-    admin, modes = AdminClient({**CLIENT, "bootstrap.servers": rig.bootstrap()}), ["local", *REMOTE_MODES]
+    admin, modes = AdminClient(rig.client()), ["local", *REMOTE_MODES]
     assert_invalid(create({"storage.mode": "cloud"}), "storage.mode", *modes)
     for name in "batch.size", "batch.timeout.ms", "upload.parallelism", "read.cache.size":
         assert_invalid(create({"storage.mode": "diskless", f"remote.storage.{name}": "-5"}), name)
@@ -63,7 +63,7 @@ def invalid_settings_are_refused_with_the_reason(rig):
 
     rig.common.remove(f"store.url={rig.store}")
     rig.single(node=2)
-    admin = AdminClient({**CLIENT, "bootstrap.servers": rig.bootstrap()})
+    admin = AdminClient(rig.client())
     for mode in REMOTE_MODES:
         assert_invalid(create({"storage.mode": mode}), "store.url")
     refused = rig.attempt("serve", "--stateless", f"--listen={rig.address(3)}", "--set=admin.enabled=false")

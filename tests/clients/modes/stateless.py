@@ -4,7 +4,7 @@ import signal
 import time
 
 from confluent_kafka.admin import AdminClient, NewTopic
-from harness.operated import CLIENT, value
+from harness.operated import value
 from harness.runner import Suite, needs, report
 from harness.store_proxy import ERROR, LATE, hold_uploads_of
 from modes.load import Load, advance
@@ -27,7 +27,7 @@ def move(rig, how=signal.SIGKILL):
 
 def a_stateless_broker_is_killed_and_has_everything_elsewhere(rig):
     rig.stateless(1)
-    admin = AdminClient({**CLIENT, "bootstrap.servers": rig.bootstrap()})
+    admin = AdminClient(rig.client())
     for mode in "local", "hybrid":
         assert_invalid(admin.create_topics([NewTopic(mode, 1, config={"storage.mode": mode})]), "diskless")
     load = Load(rig, "loaded", "diskless")

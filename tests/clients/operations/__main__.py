@@ -1,7 +1,5 @@
 """An operator's procedures on a cluster, with real processes and real clients.
 
-    target/clients/venv/bin/python3 tests/clients operations --thalweg BINARY [--only TEXT]
-
 The tests of a suite share a cluster, which is healthy when each starts. Several suites run at a time.
 """
 

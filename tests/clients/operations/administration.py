@@ -55,7 +55,7 @@ def committed_offsets_survive_the_coordinator(cluster):
     settings = {**CLIENT, "bootstrap.servers": cluster.bootstrap(), "group.id": "readers"}
     with Consumer(settings) as consumer:
         consumer.commit(offsets=[confluent_kafka.TopicPartition("consumed", 0, 7)], asynchronous=False)
-    admin = AdminClient({**CLIENT, "bootstrap.servers": cluster.bootstrap()})
+    admin = AdminClient(cluster.client())
     coordinator = admin.describe_consumer_groups(["readers"])["readers"].result().coordinator.id
     with cluster.without(coordinator), Consumer(settings) as consumer:
         consumer.subscribe(["consumed"])

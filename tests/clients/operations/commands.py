@@ -16,7 +16,7 @@ def with_events(cluster):
     cluster.use_admin_ports()
     cluster.common += STEADY
     cluster.form()
-    settings = {**CLIENT, "bootstrap.servers": cluster.bootstrap()}
+    settings = cluster.client()
     admin, producer = AdminClient(settings), Producer(settings)
     topics = [NewTopic(name, 3, replica_assignment=[[1], [2], [3]]) for name in ("events", "doomed")]
     topics.append(NewTopic("safe", 1, replica_assignment=[[3, 1, 2]]))

@@ -1,7 +1,4 @@
-"""Tests `topic produce`, `topic consume` and `log forward` against librdkafka and kcat, and under kills.
-
-    target/clients/venv/bin/python3 tests/clients pipelines/commands --thalweg target/release/thalweg
-"""
+"""Tests `topic produce`, `topic consume` and `log forward` against librdkafka and kcat, and under kills."""
 
 import contextlib
 import json
@@ -33,8 +30,7 @@ def text(data):
 
 
 def run(rig, *words, stdin=""):
-    done = subprocess.run([rig.thalweg, *words, "--broker", rig.bootstrap()], input=stdin, text=True,
-                          capture_output=True, cwd=rig.folder, timeout=TIMEOUT_SECONDS)
+    done = rig.attempt(*words, "--broker", rig.bootstrap(), stdin=stdin)
     assert done.returncode == 0, f"{words}: {done.stderr}"
     return done.stdout
 
@@ -108,17 +104,15 @@ def librdkafka_and_the_commands_agree_on_records_and_partitions(rig):
 
 @needs("kcat")
 def kcat_and_the_commands_read_each_other(rig):
-    def kcat(*words, stdin=""):
-        return subprocess.run(["kcat", "-q", "-b", rig.bootstrap(), *words], input=stdin, text=True,
-                              capture_output=True, check=True, timeout=TIMEOUT_SECONDS).stdout
     lines = "".join(f"key {n}:value:{n}\n" for n in range(1000))
     for topic in "to-kcat", "from-kcat", "dumped":
         rig.create(topic)
     run(rig, "topic", "produce", "to-kcat", "-K:", "-H", "h=1", stdin=lines)
-    assert kcat("-C", "-t", "to-kcat", "-e", "-K:") == lines
-    kcat("-P", "-t", "from-kcat", "-K:", "-z", "snappy", stdin=lines)
+    assert rig.kcat("-C", "-t", "to-kcat", "-e", "-K:") == lines
+    rig.kcat("-P", "-t", "from-kcat", "-K:", "-z", "snappy", stdin=lines)
     assert run(rig, "topic", "consume", "from-kcat", "-K:") == lines
-    run(rig, "topic", "produce", "dumped", "--format=jsonl", stdin=kcat("-C", "-t", "to-kcat", "-e", "-J"))
+    dump = rig.kcat("-C", "-t", "to-kcat", "-e", "-J")
+    run(rig, "topic", "produce", "dumped", "--format=jsonl", stdin=dump)
     assert consume(rig, "dumped") == consume(rig, "to-kcat")
 
 

@@ -1,7 +1,4 @@
-"""Transactions under faults, on a cluster, a single broker and a stateless one, in every storage mode.
-
-    target/clients/venv/bin/python3 tests/clients transactions --thalweg BINARY [--full] [--kills N]
-"""
+"""Transactions under faults, on a cluster, a single broker and a stateless one, in every storage mode."""
 
 from functools import partial
 

@@ -85,10 +85,6 @@ def metric(rig, name, **labels):
     return sum(value for [value] in (rig.series(name, node, **labels) for node in rig.running))
 
 
-def txn(rig, *words):
-    return rig.run("txn", *words, "--broker", rig.address())
-
-
 def an_operator_finds_and_aborts_a_transaction(rig):
     """The metrics and `thalweg txn` show it, and the abort fences its producer."""
     def oldest():
@@ -101,19 +97,19 @@ def an_operator_finds_and_aborts_a_transaction(rig):
     writer.send("stuck")
     until("the transaction's age", lambda: min(oldest()) >= 1)
     until("one open transaction", lambda: metric(rig, "transactions_open") == 1)
-    [found] = txn(rig, "list", "--older-than=1s")
+    [found] = rig.listing("txn", "list", "--older-than=1s")
     assert (found["transactional_id"], found["coordinator"]) == ("stuck", coordinator(rig, "stuck")), found
-    assert txn(rig, "describe", "stuck")[0]["partitions"] == dict.fromkeys(topics, [0])
+    assert rig.listing("txn", "describe", "stuck")[0]["partitions"] == dict.fromkeys(topics, [0])
     for topic in topics:
-        [found] = txn(rig, "describe", "--topic", topic)
+        [found] = rig.listing("txn", "describe", "--topic", topic)
         assert found["transactional_id"] == "stuck", found
         assert found["start_offset"] == list_offset(rig, topic, stable=True), found
-    txn(rig, "abort", "stuck", "--yes")
+    rig.listing("txn", "abort", "stuck", "--yes")
     assert_denied(KafkaError._FENCED, writer.commit)
     for topic in topics:
         rig.await_stable(topic)
         rig.expect(topic, ["a"])
-    assert txn(rig, "list", "--open") == []
+    assert rig.listing("txn", "list", "--open") == []
     until("no open transaction", lambda: not any([*oldest(), metric(rig, "transactions_open")]))
     assert metric(rig, "transactions_ended_total", outcome="aborted") == aborted + 1
 
@@ -140,9 +136,10 @@ def an_operator_aborts_a_transaction_that_hangs_after_a_restored_backup(rig):
     rig.single()
     Writer(rig, "behind", [topic]).send("b").commit()
     rig.expect(topic, ["a"])
-    [found] = txn(rig, "describe", "--topic", topic)
+    [found] = rig.listing("txn", "describe", "--topic", topic)
     assert (found["producer_id"], found["transactional_id"]) == (writer.id, None), found
-    txn(rig, "abort", "--yes", "--topic", topic, "--partition=0", f"--start-offset={found['start_offset']}")
+    rig.listing("txn", "abort", "--yes", "--topic", topic, "--partition=0",
+                f"--start-offset={found['start_offset']}")
     rig.await_stable(topic)
     rig.expect(topic, ["a", "b"])
     rig.check_goes_on(topic)
