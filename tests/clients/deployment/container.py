@@ -128,6 +128,15 @@ def an_explicit_setting_wins_with_a_warning(containers):
     assert "may be killed" in log and "engine.cache.bytes=" not in log, log
 
 
+def init_sizes_the_wal_files_as_a_start_does(containers):
+    for node in 1, 2:
+        containers.confine(node, 256)
+    containers.init()
+    containers.add(2)
+    sizes = [max(it.stat().st_size for it in containers.data(node).glob("shard-0/*.log")) for node in (1, 2)]
+    assert sizes[0] == sizes[1] < 32 << 20, sizes
+
+
 def a_library_leaves_room_for_its_program(containers):
     """The command `log` embeds the engine. It has a small cache by default, so this gives it less memory."""
     containers.confine(1, 48)
@@ -145,6 +154,7 @@ SUITES = [
     *(Suite([a_burst_slows_the_producers], cluster(mib), f"cluster, {mib} MiB", full=mib == 256)
       for mib in (128, 256)),
     Suite([an_explicit_setting_wins_with_a_warning], single(128, "--set=engine.cache.bytes=128MiB")),
+    Suite([init_sizes_the_wal_files_as_a_start_does]),
     Suite([a_library_leaves_room_for_its_program]),
 ]
 

@@ -50,8 +50,14 @@ impl InitArgs {
 }
 
 pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
-    let effective = load(global, &args.config)?;
+    let mut effective = load(global, &args.config)?;
     let member = args.member(&effective)?;
+    if let Some(limit) = thalweg_io::cgroup::memory_limit() {
+        // A new directory keeps the size of its WAL files, so choose the one that suits a running node.
+        let mut running = effective.options.clone();
+        running.fit_memory(Some(&mut effective.cluster), limit);
+        effective.options.config.engine.wal.file_bytes = running.config.engine.wal.file_bytes;
+    }
     let given = effective.options.given.iter().filter_map(|key| key.strip_prefix("engine."));
     thalweg::config::memory::set_given(given.map(str::to_owned).collect());
     let (config, topic_defaults) = (effective.options.config, effective.options.topic_defaults);
