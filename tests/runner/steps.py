@@ -230,6 +230,8 @@ class Steps:
             command = [TARGET / "debug/examples" / name, self.scratch / name]
             area = "remote" if name == "diskless" else "engine"
             yield Step(f"the {name} example", command, [area], in_ci=True)
+        levers = TARGET / "debug/examples/levers", self.scratch, "stream,reader,prepare", "wait,workers"
+        yield Step("the levers example", levers, ["engine"])
         references = ["python3", "-B", "tests/reference/generate.py", str(THALWEG)]
         yield Step("the generated references", references, ["cli", "compat"], ["thalweg"], in_ci=True)
         script = '"$0/backup" "$1" && "$0/restore" "$1"'
