@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::{Config, Engine, IoPolicy, MaintenanceConfig, Partition, PartitionConfig, ReadFrom};
+use thalweg::{Config, Engine, IoPolicy, MaintenanceConfig, Partition, PartitionConfig, ReadFrom, Ticket};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
@@ -97,7 +97,7 @@ impl Variant {
             (0..BACKLOG_MIB * 2).try_for_each(|_| backlog.append_blocking(vec![7; 512 << 10]).map(drop))?;
         }
         if self.prefaults {
-            engine.prefault_cache().into_iter().for_each(|ticket| _ = ticket.wait());
+            engine.prefault_cache().into_iter().try_for_each(Ticket::wait).ok_or("a shard has ended")?;
         }
         if self.prepares {
             engine.prepare().wait()?;
