@@ -216,6 +216,27 @@ fn what_a_closed_view_has_read_does_not_outlive_a_restore() {
     assert_eq!(last(), "kept");
 }
 
+/// Whether the restored WAL can pass for a continuation depends on timing, so this takes several rounds.
+#[test]
+fn what_a_closed_view_has_read_does_not_outlive_the_restore_of_a_backup() {
+    for _ in 0..12 {
+        let directory = Directory::new();
+        let backup = directory.path().with_file_name("backup");
+        let last_after = |engine: Engine, value: &'static str| {
+            engine.partition("p").unwrap().append(value).wait().unwrap();
+            let view = LogView::open(directory.path()).unwrap();
+            view.partition("p").unwrap().last(1).wait().unwrap().remove(0).1.value.unwrap()
+        };
+        let engine = Engine::open(Config::small(directory.path())).unwrap();
+        engine.create("p", Default::default()).unwrap().append("first").wait().unwrap();
+        engine.backup(&backup).wait().unwrap();
+        assert_eq!(last_after(engine, "lost"), "lost");
+        std::fs::remove_dir_all(directory.path()).unwrap();
+        thalweg::restore(&backup, directory.path()).unwrap();
+        assert_eq!(last_after(Engine::open(Config::small(directory.path())).unwrap(), "kept"), "kept");
+    }
+}
+
 #[test]
 fn a_corrupt_segment_is_reported_and_not_retried_for_ever() {
     let directory = Directory::new();

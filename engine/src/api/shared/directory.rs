@@ -13,7 +13,7 @@ use crate::ids::{GroupNumber, ShardId};
 use crate::recovery::host::Host;
 use crate::recovery::open::{OpenError, existing_superblock};
 use crate::recovery::recover::ShardPlace;
-use crate::superblock::Superblock;
+use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 
 /// A reactor for the calling thread.
 pub(super) fn reactor(root: &Path) -> Result<Reactor, OpenError> {
@@ -27,11 +27,14 @@ pub(super) struct DataDirectory {
     pub superblock: Superblock,
     /// A restored copy has the same superblock, and may have other records at the same offsets.
     shards: Vec<DirIdentity>,
+    /// When the superblock's file was written, which tells such a copy apart without an open descriptor.
+    /// None if that is unknown or too recent.
+    pub written_ns: Option<i64>,
 }
 
 impl DataDirectory {
     pub(super) fn open(root: &Path) -> Result<DataDirectory, OpenError> {
-        let reactor = reactor(root)?;
+        let (reactor, written_ns) = (reactor(root)?, settled_change_time(&root.join(SUPERBLOCK_NAME)));
         let superblock = reactor.block_on(existing_superblock(&reactor, &Config::new(root)))?;
         let root =
             std::path::absolute(root).map_err(|source| OpenError::Io { path: root.to_owned(), source })?;
@@ -44,7 +47,7 @@ impl DataDirectory {
             }
         };
         let shards = (0..superblock.shards).filter_map(identity).collect::<Result<_, _>>()?;
-        Ok(DataDirectory { root, superblock, shards })
+        Ok(DataDirectory { root, superblock, shards, written_ns })
     }
 
     /// The ring of a running writer.

@@ -31,6 +31,8 @@ type Job = Box<dyn FnOnce(&mut Server, &Progress) + Send>;
 
 struct Entry {
     root: PathBuf,
+    /// That of the [`DataDirectory`] from which the cache was read.
+    written_ns: Option<i64>,
     running: Weak<ProcessLocal<Running>>,
     cache: Cache,
 }
@@ -65,9 +67,12 @@ impl Running {
         if let Some(running) = at.and_then(|at| views[at].running.upgrade()) {
             return Ok(running);
         }
-        let (root, cache) = (directory.root.clone(), at.map(|at| views.remove(at).cache).unwrap_or_default());
+        let (root, written_ns) = (directory.root.clone(), directory.written_ns);
+        // The log may have been restored while no view was watching it.
+        let is_same_log = |entry: &Entry| written_ns.is_some() && entry.written_ns == written_ns;
+        let cache = at.map(|at| views.remove(at)).filter(is_same_log).map(|it| it.cache).unwrap_or_default();
         let running = Arc::new(ProcessLocal::new(Running::start(Arc::new(directory), cache.clone())?));
-        views.push(Entry { root, running: Arc::downgrade(&running), cache });
+        views.push(Entry { root, written_ns, running: Arc::downgrade(&running), cache });
         Ok(running)
     }
 
