@@ -6,6 +6,7 @@ It needs root, for the cgroups. They may be of either version.
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 from collections import Counter
@@ -50,6 +51,14 @@ def cluster(mib):
             containers.confine(node, mib)
             containers.start(node)
         containers.healthy()
+    return set_up
+
+
+def stopped_nodes(mib, *settings):
+    def set_up(containers):
+        containers.common += settings
+        for node in 1, 2, 3:
+            containers.confine(node, mib)
     return set_up
 
 
@@ -128,13 +137,27 @@ def an_explicit_setting_wins_with_a_warning(containers):
     assert "may be killed" in log and "engine.cache.bytes=" not in log, log
 
 
+def wal_file_bytes(containers, node):
+    return max(it.stat().st_size for it in containers.data(node).glob("shard-0/*.log"))
+
+
 def init_sizes_the_wal_files_as_a_start_does(containers):
-    for node in 1, 2:
-        containers.confine(node, 256)
     containers.init()
     containers.add(2)
-    sizes = [max(it.stat().st_size for it in containers.data(node).glob("shard-0/*.log")) for node in (1, 2)]
-    assert sizes[0] == sizes[1] < 32 << 20, sizes
+    assert wal_file_bytes(containers, 1) == wal_file_bytes(containers, 2)
+
+
+def restore_sizes_the_wal_files_as_a_start_does(containers):
+    """Node 1 is the backup, and has files of another size."""
+    containers.own[1].append("engine.wal.file_bytes=20MiB")
+    containers.init()
+    containers.stop(1, signal.SIGTERM)
+    restore = "cluster", "restore", containers.data(1), *containers.settings(2)
+    containers.run(*restore, binary=containers.binaries[2])
+    containers.start(2)
+    until("the restored node", containers.status)
+    containers.add(3)
+    assert wal_file_bytes(containers, 2) == wal_file_bytes(containers, 3) < 20 << 20
 
 
 def a_library_leaves_room_for_its_program(containers):
@@ -154,7 +177,10 @@ SUITES = [
     *(Suite([a_burst_slows_the_producers], cluster(mib), f"cluster, {mib} MiB", full=mib == 256)
       for mib in (128, 256)),
     Suite([an_explicit_setting_wins_with_a_warning], single(128, "--set=engine.cache.bytes=128MiB")),
-    Suite([init_sizes_the_wal_files_as_a_start_does]),
+    Suite([init_sizes_the_wal_files_as_a_start_does], stopped_nodes(256), "256 MiB"),
+    Suite([init_sizes_the_wal_files_as_a_start_does], stopped_nodes(4096, "engine.cache.bytes=2GiB"),
+          "a large cache", full=True),
+    Suite([restore_sizes_the_wal_files_as_a_start_does], stopped_nodes(256)),
     Suite([a_library_leaves_room_for_its_program]),
 ]
 

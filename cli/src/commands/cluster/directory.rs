@@ -20,7 +20,7 @@ pub(crate) struct InitArgs {
     #[arg(long, value_name = "HOST:PORT")]
     raft: Option<String>,
     #[command(flatten)]
-    pub config: ConfigArgs,
+    config: ConfigArgs,
 }
 
 fn reachable(given: Option<&String>, default: String, flag: &str) -> anyhow::Result<String> {
@@ -35,6 +35,20 @@ fn reachable(given: Option<&String>, default: String, flag: &str) -> anyhow::Res
 }
 
 impl InitArgs {
+    /// The settings with which to create the node's directory.
+    pub(super) fn load(&self, global: &Global) -> anyhow::Result<Effective> {
+        let mut effective = load(global, &self.config)?;
+        if let Some(limit) = thalweg_io::cgroup::memory_limit() {
+            // A new directory keeps the size of its WAL files, so choose the one that suits a running node.
+            let mut running = effective.options.clone();
+            running.fit_memory(Some(&mut effective.cluster.clone()), limit);
+            effective.options.config.engine.wal.file_bytes = running.config.engine.wal.file_bytes;
+        }
+        let given = effective.options.given.iter().filter_map(|key| key.strip_prefix("engine."));
+        thalweg::config::memory::set_given(given.chain(["wal.file_bytes"]).map(str::to_owned).collect());
+        Ok(effective)
+    }
+
     /// Where others reach the node.
     pub(super) fn member(&self, Effective { options, cluster, .. }: &Effective) -> anyhow::Result<Member> {
         let listener = &options.config.listeners[0];
@@ -50,16 +64,8 @@ impl InitArgs {
 }
 
 pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
-    let mut effective = load(global, &args.config)?;
+    let effective = args.load(global)?;
     let member = args.member(&effective)?;
-    if let Some(limit) = thalweg_io::cgroup::memory_limit() {
-        // A new directory keeps the size of its WAL files, so choose the one that suits a running node.
-        let mut running = effective.options.clone();
-        running.fit_memory(Some(&mut effective.cluster), limit);
-        effective.options.config.engine.wal.file_bytes = running.config.engine.wal.file_bytes;
-    }
-    let given = effective.options.given.iter().filter_map(|key| key.strip_prefix("engine."));
-    thalweg::config::memory::set_given(given.map(str::to_owned).collect());
     let (config, topic_defaults) = (effective.options.config, effective.options.topic_defaults);
     let (id, node) = (thalweg_broker::cluster::init(&config, topic_defaults, member)?, config.node_id);
     let mut out = Out::new()?;

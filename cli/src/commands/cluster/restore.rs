@@ -9,7 +9,6 @@ use thalweg_broker::cluster::{ClusterError, NodeBackup, RestoreError, RestoreOpt
 use super::directory::InitArgs;
 use crate::commands::recover::require_new;
 use crate::commands::tier::runtime;
-use crate::config::load;
 use crate::global::Global;
 use crate::open;
 use crate::terminal::ask::Consent;
@@ -37,13 +36,18 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(super) fn run(global: &Global, args: &RestoreArgs) -> anyhow::Result<()> {
-    let effective = load(global, &args.node.config)?;
+    let effective = args.node.load(global)?;
     let (member, config) = (args.node.member(&effective)?, &effective.options.config);
     let (dir, node) = (config.engine.data_dir.display(), config.node_id);
     require_new(&config.engine.data_dir)?;
     let (mut engines, mut backups) = (Vec::new(), Vec::new());
     for path in &args.backups {
-        let settings = Config { data_dir: path.clone(), shards: None, ..config.engine.clone() };
+        let mut settings = Config { data_dir: path.clone(), shards: None, ..config.engine.clone() };
+        if let Some(stored) = thalweg::read_stored(path) {
+            // The configured size of WAL files is for the new directory.
+            settings.wal.file_bytes = stored.wal_file_bytes;
+            settings.adopt_stored(stored.shards, stored.wal_file_bytes);
+        }
         let engine = open::open_read_only(settings)
             .with_context(|| format!("cannot open {} as one node's backup", path.display()))?;
         backups.push(NodeBackup::new(path, &engine)?);
