@@ -121,7 +121,8 @@ fn readers_that_open_one_after_the_other_share_one_pass_over_the_wal_and_leave_n
     if ran_in_child() {
         return;
     }
-    let directory = Directory::new();
+    let descriptors = || std::fs::read_dir("/proc/self/fd").unwrap().count();
+    let (directory, open_before) = (Directory::new(), descriptors());
     let mut config = Config::small(directory.path());
     config.wal.file_bytes = FILE_BYTES;
     let engine = Engine::open(config).unwrap();
@@ -130,21 +131,22 @@ fn readers_that_open_one_after_the_other_share_one_pass_over_the_wal_and_leave_n
     let appends = partitions.iter().cycle().take(100 * PARTITIONS as usize);
     let tickets = Vec::from_iter(appends.map(|partition| partition.append(vec![7; 1000])));
     tickets.into_iter().for_each(|ticket| _ = ticket.wait().unwrap());
-    let descriptors = || std::fs::read_dir("/proc/self/fd").unwrap().count();
     let count = |name: &str| {
         let reader = SharedReader::open(directory.path(), name, ReadFrom::Earliest).unwrap();
         reader.to_end().map(|batch| batch.unwrap().records().count()).sum::<usize>()
     };
-    let (before, open_before) = (bytes_read(), descriptors());
+    let before = bytes_read();
     assert_eq!(SharedReader::partitions(directory.path()).unwrap().len(), partitions.len());
     for partition in &partitions {
         assert_eq!(count(partition.name()), 100);
     }
     let (read, wal_files) = (bytes_read() - before, engine.stats(0).wait().unwrap().wal_files);
     assert!(read <= wal_files * FILE_BYTES + PARTITIONS * BYTES_PER_OPEN, "{read} B were read");
-    assert_eq!(descriptors(), open_before);
     partitions[0].append("acknowledged after the first pass").wait().unwrap();
     assert_eq!(count("p0"), 101);
+    // A running writer opens files of its own at any time.
+    drop((partitions, engine));
+    assert_eq!(descriptors(), open_before);
 }
 
 #[test]
