@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use bytes::Bytes;
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -132,7 +133,16 @@ impl Client {
         let (mut records, mut from) = (Vec::new(), self.start_offset(topic, partition).await);
         until("the consumer is at the end", async || {
             let fetch = async |node| self.fetch(node, (topic, partition), from, isolation, 500).await;
-            let fetched = self.route(To::Leader(topic, partition), fetch).await.unwrap();
+            let fetched = match self.route(To::Leader(topic, partition), fetch).await {
+                Err(ResponseError::OffsetOutOfRange) => {
+                    // Retention may remove records during the read.
+                    let start = self.start_offset(topic, partition).await;
+                    assert!(start > from, "{from} is out of range, but {topic} starts at {start}");
+                    (records, from) = (Vec::new(), start);
+                    return false;
+                }
+                fetched => fetched.unwrap(),
+            };
             let end = fetched.visible_end(isolation);
             records.extend(fetched.records.into_iter().map(|(_, record)| record));
             from = fetched.next;
