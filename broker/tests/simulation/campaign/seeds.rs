@@ -33,7 +33,7 @@ struct Bug {
 const BUGS: &[Bug] = &[
     Bug {
         name: "DecidedFromOwnCopy",
-        seed: 1030,
+        seed: 1062,
         plant: || broker::plant(Some(broker::Planted::DecidedFromOwnCopy)),
         can_show: |plan| plan.faults.len() == 4 && plan.count(Fault::Isolate) > 1,
     },
