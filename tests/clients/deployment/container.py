@@ -147,6 +147,11 @@ def init_sizes_the_wal_files_as_a_start_does(containers):
     assert wal_file_bytes(containers, 1) == wal_file_bytes(containers, 2)
 
 
+def init_makes_small_wal_files_in_little_memory(containers):
+    init_sizes_the_wal_files_as_a_start_does(containers)
+    assert wal_file_bytes(containers, 1) < 32 << 20
+
+
 def restore_sizes_the_wal_files_as_a_start_does(containers):
     """Node 1 is the backup, and has files of another size."""
     containers.own[1].append("engine.wal.file_bytes=20MiB")
@@ -177,7 +182,7 @@ SUITES = [
     *(Suite([a_burst_slows_the_producers], cluster(mib), f"cluster, {mib} MiB", full=mib == 256)
       for mib in (128, 256)),
     Suite([an_explicit_setting_wins_with_a_warning], single(128, "--set=engine.cache.bytes=128MiB")),
-    Suite([init_sizes_the_wal_files_as_a_start_does], stopped_nodes(256), "256 MiB"),
+    Suite([init_makes_small_wal_files_in_little_memory], stopped_nodes(256)),
     Suite([init_sizes_the_wal_files_as_a_start_does], stopped_nodes(4096, "engine.cache.bytes=2GiB"),
           "a large cache", full=True),
     Suite([restore_sizes_the_wal_files_as_a_start_does], stopped_nodes(256)),
