@@ -272,7 +272,8 @@ class Steps:
 
     def python_module(self) -> Iterator[Step]:
         run = ["bindings/python/tests/run", f"{TARGET}/debug"]
-        tests = sorted({path.stem for path in Path(run[0]).parent.glob("test_*.py")} - {"test_arrow"})
+        need_libraries = ["test_arrow", "test_buffers"]
+        tests = sorted({path.stem for path in Path(run[0]).parent.glob("test_*.py")} - {*need_libraries})
         yield Step("the Python module", [*WITH_MODULE, "python3", *run, *tests], ["bindings"], in_ci=True)
-        with_arrow = [*WITH_MODULE, f"{TARGET}/arrow/bin/python3", *run, "test_arrow"]
+        with_arrow = [*WITH_MODULE, f"{TARGET}/arrow/bin/python3", *run, *need_libraries]
         yield Step("the Python module with Arrow libraries", with_arrow, ["bindings"], ["arrow"])

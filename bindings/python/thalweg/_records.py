@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from ._buffers import NotABufferError, to_bytes
+
 Data = bytes | bytearray | memoryview | str
 Fields = tuple[bytes | None, bytes | None, list[tuple[bytes, bytes | None]], int | None]
 
@@ -34,27 +36,29 @@ def _bytes(data: Data) -> bytes:
         return data
     if isinstance(data, str):
         return data.encode()
-    try:
-        # `bytes(3)` would be three zeros, and not an error.
-        return memoryview(data).tobytes()
-    except TypeError:
-        kind = type(data).__name__
-        raise TypeError(f"a record holds bytes or str, not {kind}: encode it first") from None
+    return to_bytes(data)
 
 
 def _optional(data: Data | None) -> bytes | None:
     return None if data is None else _bytes(data)
 
 
+def _header(pair: tuple[Data, Data | None]) -> tuple[bytes, bytes | None]:
+    # Text of two characters would unpack as a name and a value.
+    if isinstance(pair, str):
+        raise TypeError("headers are a mapping, or a list of (name, value) pairs")
+    name, value = pair
+    return _bytes(name), _optional(value)
+
+
 def to_fields(record: Appendable) -> Fields:
     if not isinstance(record, (NewRecord, Record)):
         try:
             return _bytes(record), None, [], None
-        except TypeError:
+        except NotABufferError:
             if isinstance(record, Mapping) or not isinstance(record, Iterable):
                 raise
             kind = type(record).__name__
             raise TypeError(f"a {kind} is not a record: to append several, write append(*records)") from None
     pairs = record.headers.items() if isinstance(record.headers, Mapping) else record.headers
-    headers = [(_bytes(name), _optional(value)) for name, value in pairs]
-    return _optional(record.value), _optional(record.key), headers, record.timestamp_ms
+    return _optional(record.value), _optional(record.key), [*map(_header, pairs)], record.timestamp_ms
