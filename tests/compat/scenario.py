@@ -21,7 +21,7 @@ LOG_COMMANDS = """
 log create events --retention-bytes 1GiB --retention-age 7d
 log append events --key k --header h=v one two three
 log import events lines.txt
-log export events exported.txt
+log export events exported.txt --format lines
 log read events
 log read events --subscription billing
 log tail events -n 1

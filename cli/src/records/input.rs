@@ -15,6 +15,7 @@ use thalweg::{Batch, Header, Record};
 
 use crate::records::framing::{Cut, Framing, NO_NEWLINE_HEADER, PREFIX_BYTES};
 use crate::records::jsonl;
+use crate::records::text::{self, Head, NotText};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::warn;
 
@@ -27,17 +28,15 @@ const INTERRUPT_CHECK: Duration = Duration::from_millis(200);
 /// How far the end of a line that is too long is looked for, to say how long it is.
 const LONG_LINE_BYTES_MAX: u64 = 1 << 30;
 
-pub(crate) fn parse_header(text: &str) -> Result<Header, String> {
-    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
-    Ok(Header { name: name.to_owned().into(), value: Some(value.to_owned().into()) })
-}
-
 /// Why a file can't be imported from some record on.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum InputError {
     /// The host refused.
     #[error("{path}, byte {position}: {source}")]
     Read { path: String, position: u64, source: io::Error },
+    /// The input is not text.
+    #[error("{path} {reason}; to cut it at each newline as it is, use --binary")]
+    NotText { path: String, reason: NotText },
     /// A record is larger than the log takes.
     #[error(
         "{path}: {record}, at byte {position}, has {at_least}{size} B; the largest allowed record has \
@@ -126,6 +125,8 @@ pub(crate) struct Line {
 pub(crate) struct BatchShape {
     /// How records lie in the input.
     pub framing: Framing,
+    /// Whether lines are cut from input that is not text.
+    pub binary: bool,
     /// Every record is this one, with another value.
     pub template: Record,
     pub destination: Destination,
@@ -274,6 +275,8 @@ struct Cutter {
     /// Bytes of a batch beside its records.
     overhead: u64,
     jsonl: jsonl::Parser,
+    /// None if the input need not be text.
+    head: Option<Head>,
     has_warned_of_cr: bool,
 }
 
@@ -281,6 +284,7 @@ impl Cutter {
     fn new(source: Source, shape: BatchShape) -> Cutter {
         let overhead = Batch::Many(Vec::new()).encoded_len_max();
         let (buf, jsonl) = (BytesMut::new(), jsonl::Parser::new(shape.destination == Destination::Log));
+        let head = (!shape.binary && shape.framing != Framing::LengthPrefixed).then(Head::default);
         Cutter {
             source,
             shape,
@@ -291,6 +295,7 @@ impl Cutter {
             count: 0,
             overhead,
             jsonl,
+            head,
             has_warned_of_cr: false,
         }
     }
@@ -302,13 +307,16 @@ impl Cutter {
                 self.record(taken.slice(value), len as u64, false)
             }
             Cut::Unfinished { value_len: Some(len) } if len as u64 > self.room() => {
-                Err(self.too_long(len as u64, ""))
+                match text::signature(&self.buf).filter(|_| self.count == 0) {
+                    Some(reason) => Err(self.malformed(format!("the input {reason}"))),
+                    None => Err(self.too_long(len as u64, "")),
+                }
             }
             Cut::Unfinished { .. } if self.at_end => self.last(),
             Cut::Unfinished { value_len: None } if self.buf.len() as u64 > self.line_bytes_max() => {
-                match jsonl::other_format(&self.buf).filter(|_| self.shape.framing == Framing::Jsonl) {
-                    Some(reason) => Err(self.malformed(reason.to_owned())),
-                    None => Err(self.measure_long_line()),
+                match jsonl::refuse_array(&self.buf) {
+                    Err(reason) if self.shape.framing == Framing::Jsonl => Err(self.malformed(reason)),
+                    _ => Err(self.measure_long_line()),
                 }
             }
             Cut::Empty if self.at_end => Ok(Step::End),
@@ -343,7 +351,7 @@ impl Cutter {
                 let mut record = Record { value: Some(value), ..self.shape.template.clone() };
                 let name = Bytes::from_static(NO_NEWLINE_HEADER.as_bytes());
                 record.headers.extend(no_newline.then_some(Header { name, value: None }));
-                if self.shape.framing == Framing::Lines { self.for_topic(record)? } else { Some(record) }
+                if self.shape.framing == Framing::Lines { self.line(record)? } else { Some(record) }
             }
         };
         if self.overhead + record.as_ref().map_or(0, encoded_len_max) as u64 > u64::from(self.shape.limit) {
@@ -355,27 +363,21 @@ impl Cutter {
         Ok(record.map_or(Step::Blank, |record| Step::Record(record, source_bytes)))
     }
 
-    /// If a line is for a topic, takes its key off. Other programs will read it, so what an editor has added
-    /// gets a warning. Where lines have keys, a blank one is no record.
-    fn for_topic(&mut self, mut record: Record) -> Result<Option<Record>, InputError> {
-        let (Destination::Topic { key_separator }, Some(line)) = (&self.shape.destination, &mut record.value)
-        else {
-            return Ok(Some(record));
-        };
+    /// Warns of what an editor has added to a line, and takes its key off. Where lines have keys, a blank one
+    /// is no record.
+    fn line(&mut self, mut record: Record) -> Result<Option<Record>, InputError> {
+        let Some(line) = &mut record.value else { return Ok(Some(record)) };
         let path = &self.source.path;
-        match line[..] {
-            _ if self.count > 0 => {}
-            [0xef, 0xbb, 0xbf, ..] => {
-                warn(format_args!("{path}: a byte order mark stays in the first record"))
-            }
-            [b'[', ..] => {}
-            _ => jsonl::other_format(line).into_iter().for_each(|what| warn(format_args!("{path}: {what}"))),
+        if self.count == 0 && line.starts_with("\u{feff}".as_bytes()) {
+            warn(format_args!("{path}: a byte order mark stays in the first record"));
         }
         if line.last() == Some(&b'\r') && !std::mem::replace(&mut self.has_warned_of_cr, true) {
             let number = self.count + 1;
             warn(format_args!("{path}: line {number} ends in CR or CRLF, and each CR stays in its value"));
         }
-        let Some(separator) = key_separator else { return Ok(Some(record)) };
+        let Destination::Topic { key_separator: Some(separator) } = &self.shape.destination else {
+            return Ok(Some(record));
+        };
         match memchr::memmem::find(line, separator) {
             Some(at) => {
                 record.key = Some(line.split_to(at));
@@ -412,7 +414,8 @@ impl Cutter {
                 return Err(InputError::Read { path: self.source.path.clone(), position, source });
             }
         }
-        Ok(())
+        let checked = self.head.as_mut().map_or(Ok(()), |head| head.check(&self.buf[have..]));
+        checked.map_err(|reason| InputError::NotText { path: self.source.path.clone(), reason })
     }
 
     /// Most bytes of a value.

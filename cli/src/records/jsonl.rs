@@ -24,18 +24,11 @@ struct Line<'a> {
     #[serde(rename = "offset")]
     _offset: Option<IgnoredAny>,
     timestamp: Option<&'a RawValue>,
-    // The defaults keep a line valid that is an array of the six fields above, which releases accept.
-    #[serde(default)]
     topic: Option<String>,
-    #[serde(default)]
     partition: Option<Value>,
-    #[serde(default)]
     payload: Option<&'a RawValue>,
-    #[serde(default)]
     ts: Option<&'a RawValue>,
-    #[serde(default)]
     tstype: Option<String>,
-    #[serde(default)]
     broker: Option<IgnoredAny>,
 }
 
@@ -86,6 +79,7 @@ impl Parser {
         if bytes.is_empty() {
             return Ok(None);
         }
+        refuse_array(bytes)?;
         let fields = Fields::new(bytes);
         let line: Line<'_> = serde_json::from_str(fields.json()).map_err(|error| explain(bytes, &error))?;
         if !fields.is_utf8() && !line.is_from_kcat() {
@@ -147,40 +141,30 @@ fn trimmed(line: &[u8]) -> &[u8] {
     line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line).trim_ascii()
 }
 
-/// If the start of a line shows that the input has another format: which, and how to convert it.
-pub(super) fn other_format(start: &[u8]) -> Option<&'static str> {
-    Some(match trimmed(start) {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{' | b'[', 0, ..] | [0, b'{' | b'[', ..] => {
-            "the input is UTF-16: convert it with `iconv -f UTF-16 -t UTF-8 FILE`"
-        }
-        [0x1f, 0x8b, ..] => "the input is compressed with gzip: decompress it with `zcat FILE`",
-        [b'[', ..] => {
-            "found a JSON array, but JSON Lines has one object on each line: convert it with \
-             `jq -c '.[]' FILE`"
-        }
-        _ => return None,
-    })
+/// Fails if a line starts as an array, whose items serde would take for the fields in their order.
+pub(super) fn refuse_array(start: &[u8]) -> Result<(), String> {
+    if !trimmed(start).starts_with(b"[") {
+        return Ok(());
+    }
+    Err("found a JSON array, but JSON Lines has one object on each line: convert an array of records with \
+         `jq -c '.[]' FILE`, or store each whole line as a value with --format lines"
+        .to_owned())
 }
 
 fn explain(line: &[u8], error: &serde_json::Error) -> String {
     let message = error.to_string().replace(" at line 1 ", " at ");
-    match other_format(line) {
-        Some(reason) => reason.to_owned(),
-        None if error.is_eof() => format!(
+    if error.is_eof() {
+        format!(
             "{message}: the input is truncated or pretty-printed; `jq -c . FILE` puts each object on one line"
-        ),
-        None if message.starts_with("unknown field") => {
-            format!("{message}; to import each whole line as a value, use --format lines")
-        }
-        None if error.is_syntax() => {
-            let near: Vec<u8> =
-                line.iter().copied().skip(error.column().saturating_sub(10)).take(30).collect();
-            let near = String::from_utf8_lossy(&near);
-            format!(
-                "invalid JSON near `{near}`: {message}; each line must be one object, and end in LF or CRLF"
-            )
-        }
-        None => message,
+        )
+    } else if message.starts_with("unknown field") {
+        format!("{message}; to import each whole line as a value, use --format lines")
+    } else if error.is_syntax() {
+        let near: Vec<u8> = line.iter().copied().skip(error.column().saturating_sub(10)).take(30).collect();
+        let near = String::from_utf8_lossy(&near);
+        format!("invalid JSON near `{near}`: {message}; each line must be one object, and end in LF or CRLF")
+    } else {
+        message
     }
 }
 
@@ -233,13 +217,6 @@ mod tests {
     }
 
     #[test]
-    fn unusual_lines_that_releases_accept_keep_their_meaning() {
-        for line in [r#"[null,"hi",null,1,null,null]"#, r#"{"value":{"base64":"aGk=","size":2}}"#] {
-            assert_eq!(record(line).value.unwrap(), "hi", "{line}");
-        }
-    }
-
-    #[test]
     fn ambiguous_and_incomplete_lines_are_refused_with_the_cause() {
         let cases: &[(&[u8], &str)] = &[
             (br#"{"timestamp":1790000000}"#, "looks like seconds"),
@@ -258,8 +235,8 @@ mod tests {
             (br#"{"payload":null,"payload_error":"no schema"}"#, "payload_error"),
             (br#"{"topic":"t","value_size":3}"#, "value_size"),
             (b"{\"value\":\"gr\xf6\xdfe\"}", "not valid UTF-8"),
-            (b"\xff\xfe{\0}\0", "UTF-16"),
-            (b"\x1f\x8b\x08", "gzip"),
+            (br#"{"value":{"base64":"aGk=","size":2}}"#, "other fields"),
+            (br#"[null,"hi",null,1,null,null]"#, "JSON array"),
             (b"{", "pretty-printed"),
             (br#"{"value":NaN}"#, "NaN"),
             (b"% Reached end of topic", "invalid JSON near `% Reached"),

@@ -8,7 +8,9 @@ use thalweg::{Offset, PartitionInfo, ReadFrom};
 use thalweg_broker::client::Isolation;
 
 use crate::records::entry::{Entry, JsonRecord};
-use crate::terminal::output::Out;
+use crate::records::framing::Framing;
+use crate::records::loss::Loss;
+use crate::terminal::output::{Out, warn};
 use crate::values::number;
 
 /// How records are printed.
@@ -147,6 +149,7 @@ pub(crate) struct Printer {
     pub partition: Option<i32>,
     /// If keys are printed too: what follows each.
     pub key_separator: Option<Vec<u8>>,
+    warned_of: Vec<Loss>,
 }
 
 impl Printer {
@@ -157,6 +160,7 @@ impl Printer {
             left: max.unwrap_or(u64::MAX),
             partition: None,
             key_separator: None,
+            warned_of: Vec::new(),
         })
     }
 
@@ -165,6 +169,7 @@ impl Printer {
     }
 
     pub(crate) fn record(&mut self, record: &Entry<'_>) -> anyhow::Result<ControlFlow<()>> {
+        self.warn_of_loss(record);
         let (out, value) = (&mut self.out, record.value.unwrap_or_default());
         if let Some(separator) = &self.key_separator {
             out.write_all(record.key.unwrap_or_default())?;
@@ -184,6 +189,24 @@ impl Printer {
         }
         self.left -= 1;
         Ok(if self.is_done() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+    }
+
+    /// Names the first record with each kind of loss.
+    fn warn_of_loss(&mut self, record: &Entry<'_>) {
+        let framing = match self.format {
+            RecordFormat::Value => Framing::Lines,
+            RecordFormat::LengthPrefixed => Framing::LengthPrefixed,
+            // Nobody expects to read records back from raw output.
+            RecordFormat::Json | RecordFormat::Raw => return,
+        };
+        if let Some(loss) = Loss::of(record, framing, self.key_separator.as_deref())
+            && !self.warned_of.contains(&loss)
+        {
+            self.warned_of.push(loss);
+            let offset = record.offset;
+            let of = self.partition.map(|partition| format!(" of partition {partition}")).unwrap_or_default();
+            warn(format_args!("the record at offset {offset}{of} {loss}; --format jsonl keeps every record"));
+        }
     }
 
     pub(crate) fn flush(&mut self) -> anyhow::Result<()> {

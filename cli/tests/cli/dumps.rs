@@ -45,7 +45,7 @@ fn millisecond_timestamps_are_imported_and_losses_are_reported() {
         records,
         json!([["a", "b", 1_790_000_000_000_i64], [null, "\u{fffd}", 1_790_000_000_001_i64]])
     );
-    assert!(home.feed(IMPORT, br#"{"value":{"base64":"","name":"a"}}"#).stderr.contains("other fields"));
+    home.feed(IMPORT, br#"{"value":{"base64":"","name":"a"}}"#).fails(1, &["other fields"]);
     assert!(home.feed(IMPORT, br#"{"topic":"t","key":"k"}"#).stderr.contains("tombstones"));
 }
 

@@ -25,7 +25,9 @@ fn stored_names_are_escaped_and_record_values_are_not() {
         let all = format!("{}{}", ran.text(), ran.stderr);
         assert!(all.contains(r"a\u{202e}z") && !all.contains('\u{202e}'), "{args}: {all:?}");
     }
-    assert_eq!(home.run(&format!("log read {name}")).quiet(), format!("{NAME}\n"));
+    let read = home.run(&format!("log read {name}"));
+    read.fails(0, &["has a newline"]);
+    assert_eq!(read.text(), format!("{NAME}\n"));
     let json = home.run(&format!("log read {name} --json"));
     assert_eq!(json.json()[0]["value"], NAME);
     assert!(json.text().is_ascii(), "{:?}", json.text());

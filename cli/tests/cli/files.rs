@@ -61,7 +61,11 @@ fn a_missing_last_newline_stays_missing() {
 
 #[test]
 fn carriage_returns_belong_to_the_line() {
-    check(b"one\r\ntwo\r\n\r\nthree\r", 4);
+    let (home, content) = (Home::new(), "one\r\ntwo\r\n\r\nthree\r");
+    let ran = home.feed("log import p -", content.as_bytes());
+    ran.fails(0, &["line 1 ends in CR"]);
+    assert!(ran.text().starts_with("imported 4 records"), "{ran:?}");
+    assert_eq!(home.run("log export p -").quiet(), content);
 }
 
 #[test]
@@ -73,7 +77,9 @@ fn an_empty_file_is_no_record_and_an_empty_line_is_one() {
 
 #[test]
 fn any_bytes_are_a_line() {
-    check(b"\x00\xff\xfe\n\xc3\x28\n", 2);
+    check(b"gr\xf6\xdfe\n\xff\xfe\n\xc3\x28\n", 3);
+    check(format!("{}\0\0\0after a crash\n", lines(100)).as_bytes(), 101);
+    check_as("lines --binary", b"\x00\xff\xfe\n\xc3\x28\n", 2);
 }
 
 #[test]
@@ -104,15 +110,6 @@ fn an_import_does_not_ask_an_ordinary_user_for_more_locked_memory() {
 fn lengths_keep_records_apart_that_lines_can_not() {
     check_as("length-prefixed", &prefixed(&[b"a\nb", b"", &[0xff; 70_000], b"\n"]), 4);
     check_as("length-prefixed", b"", 0);
-}
-
-#[test]
-fn an_export_in_lines_says_what_it_lost() {
-    let home = Home::new();
-    home.write("in", prefixed(&[b"a\nb"]));
-    home.run("log import p in --format length-prefixed").quiet();
-    let ran = home.run("log export p out");
-    assert!(ran.stderr.contains("1 values contain newlines"), "{}", ran.stderr);
 }
 
 #[test]

@@ -79,7 +79,7 @@ fn a_record_has_key_headers_and_time() {
 #[test]
 fn bytes_that_are_no_text_are_base64_in_json_and_themselves_elsewhere() {
     let home = Home::new();
-    home.feed("log append p --create", b"\xff\x00\nb\n").quiet();
+    home.feed("log append p --create --binary", b"\xff\x00\nb\n").quiet();
     let got = home.run("log read p --json").json();
     assert_eq!((&got[0]["value"], &got[1]["value"]), (&json!({ "base64": "/wA=" }), &json!("b")));
     assert_eq!(home.run("log read p").stdout, b"\xff\x00\nb\n");

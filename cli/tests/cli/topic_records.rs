@@ -129,7 +129,7 @@ fn a_bad_line_is_named_and_the_records_before_it_are_stored() {
         let ran = feed(&broker, &format!("topic produce t{topic} {flags}"), input);
         ran.fails(1, words);
         assert!(ran.text().starts_with("stored 700 records"), "{ran:?}");
-        assert_eq!(broker.run(&format!("topic consume t{topic}")).quiet().lines().count(), 700);
+        assert_eq!(broker.run(&format!("topic consume t{topic} --json")).quiet().lines().count(), 700);
     }
     feed(&broker, "topic produce t0 --format jsonl -k key", "").fails(1, &["its own key"]);
     let edited = feed(&broker, "topic produce t0 -K :", "\u{feff}a:1\n \nb:2\r\n\n");

@@ -14,8 +14,10 @@ use crate::commands::log::ownership::{self, Change};
 use crate::commands::log::window::{Acked, Window};
 use crate::global::Global;
 use crate::open;
+use crate::records::arguments::{self, parse_header};
 use crate::records::framing::Framing;
-use crate::records::input::{self, BatchShape, Destination, Source, parse_header};
+use crate::records::input::{self, BatchShape, Destination, Source};
+use crate::records::text::TextArgs;
 use crate::terminal::errors::WithHint;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{Out, is_reader_gone};
@@ -48,6 +50,8 @@ pub(crate) struct AppendArgs {
     /// Create the partition if it does not exist
     #[arg(long)]
     create: bool,
+    #[command(flatten)]
+    text: TextArgs,
     #[command(flatten)]
     share: open::ShareArgs,
 }
@@ -119,13 +123,8 @@ struct Appending<'a> {
 
 impl Appending<'_> {
     fn values(&mut self, args: &AppendArgs) -> anyhow::Result<()> {
-        let template = args.template();
-        if args.tombstone {
-            self.send(Batch::One(template.clone()), 0)?;
-        }
-        for value in &args.values {
-            let value = Some(value.clone().into_vec().into());
-            self.send(Batch::One(Record { value, ..template.clone() }), 0)?;
+        for record in arguments::records(args.template(), &args.values, "`thalweg log import`") {
+            self.send(Batch::One(record), 0)?;
         }
         self.finish()
     }
@@ -135,6 +134,7 @@ impl Appending<'_> {
         let interrupt = Interrupt::install()?;
         let shape = BatchShape {
             framing: Framing::Lines,
+            binary: args.text.binary,
             template: args.template(),
             destination: Destination::Log,
             mark_no_newline: false,

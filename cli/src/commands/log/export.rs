@@ -1,12 +1,13 @@
 //! `thalweg log export`.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, anyhow, ensure};
 use serde::Serialize;
 use thalweg::{Offset, PartitionId};
 
@@ -17,7 +18,10 @@ use crate::global::Global;
 use crate::open;
 use crate::records::entry::{Entry, JsonRecord};
 use crate::records::framing::{Framing, NO_NEWLINE_HEADER};
+use crate::records::loss::Loss;
 use crate::records::reading::{IsolationLevel, Place, Start};
+use crate::records::text::Head;
+use crate::terminal::errors::WithHint;
 use crate::terminal::escape::write_json;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{Out, remark};
@@ -32,9 +36,13 @@ pub(crate) struct ExportArgs {
     name: String,
     /// The file, or - for stdout
     file: PathBuf,
-    /// How records are delimited in the file
-    #[arg(long, value_enum, default_value_t)]
-    format: Framing,
+    /// How records are delimited in the file; only jsonl has keys, headers, timestamps and tombstones
+    /// [default: lines, which fails at a record with a key or headers]
+    #[arg(long, value_enum)]
+    format: Option<Framing>,
+    /// Write lines even if they are binary, so that an import needs --binary too
+    #[arg(long)]
+    binary: bool,
     /// The first offset, or -N for N offsets before the end
     #[arg(
         long, value_name = "OFFSET", default_value = "earliest", allow_hyphen_values = true,
@@ -60,9 +68,9 @@ pub(crate) struct ExportArgs {
 struct Written {
     records: u64,
     bytes: u64,
-    /// Records whose value has a newline: read as lines, each is several.
+    /// Records whose value has a newline.
     with_newlines: u64,
-    /// Records without a value: read as lines, each is an empty one.
+    /// Tombstones.
     without_value: u64,
     /// The last line came without a newline. One is written if there is another record.
     #[serde(skip)]
@@ -95,13 +103,14 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let stopped = || interrupt.as_ref().is_some_and(Interrupt::is_set);
     let mut progress = Progress::start(args.progress, Unit::Records, Some(to.0 - from.0));
     let (mut written, mut hidden) = (Written::default(), Hidden::default());
-    let to_stdout = sink.is_stdout();
+    let (to_stdout, mut head) = (sink.is_stdout(), Head::default());
     if from < to {
         hidden = origin.visit_before(Start::Offset(from), to, &mut |record| {
             if stopped() {
                 return Ok(ControlFlow::Break(()));
             }
-            failed(written.write(&mut sink, args.format, record), &args.file)?;
+            args.check(record, &mut head)?;
+            failed(written.write(&mut sink, args.format.unwrap_or_default(), record), &args.file)?;
             progress.show(record.offset.0 - from.0, || progress_line(&written));
             Ok(ControlFlow::Continue(()))
         })?;
@@ -114,9 +123,6 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
         return Ok(interrupt.exit_code());
     }
     failed(sink.finish(), &args.file)?;
-    if args.format == Framing::Lines {
-        written.warn();
-    }
     let missing = to.0 - from.0 - written.records - hidden.markers - hidden.uncommitted;
     if missing > 0 {
         remark(format_args!(
@@ -136,6 +142,31 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
         (_, false) => say(global, &summary)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+impl ExportArgs {
+    /// Fails unless an import would get the record back. To name a format that has only values is to ask for
+    /// the values alone.
+    fn check(&self, record: &Entry<'_>, head: &mut Head) -> anyhow::Result<()> {
+        let refuse = |why: &dyn Display, otherwise: &str| {
+            Err(anyhow!("cannot export {:?}: the record at offset {} {why}", self.name, record.offset))
+                .hint(format!("use --format jsonl, which keeps every record{otherwise}"))
+        };
+        let format = self.format.unwrap_or_default();
+        if let Some(loss) = Loss::of(record, format, None) {
+            return refuse(&loss, "; for text that is not to be imported, use `thalweg log read`");
+        }
+        let has_headers = || record.headers().iter().any(|(name, _)| *name != NO_NEWLINE_HEADER.as_bytes());
+        if self.format.is_none() && (record.key.is_some() || has_headers()) {
+            let why = "has a key or headers, which a line does not hold";
+            return refuse(&why, ", or --format lines for the values alone");
+        }
+        let line = [record.value.unwrap_or_default(), b"\n"];
+        if format == Framing::Lines && !self.binary && line.iter().any(|part| head.check(part).is_err()) {
+            return refuse(&"is not text", ", or --binary for both the export and the import");
+        }
+        Ok(())
+    }
 }
 
 /// Names the file; standard output names itself.
@@ -172,11 +203,13 @@ impl Written {
     fn write(&mut self, sink: &mut Sink, format: Framing, record: &Entry<'_>) -> io::Result<()> {
         let value = record.value.unwrap_or_default();
         self.records += 1;
+        self.with_newlines += u64::from(memchr::memchr(b'\n', value).is_some());
         self.without_value += u64::from(record.value.is_none());
         match format {
             Framing::Lines => {
-                self.with_newlines += u64::from(memchr::memchr(b'\n', value).is_some());
-                let bare = record.headers().iter().any(|(name, _)| *name == NO_NEWLINE_HEADER.as_bytes());
+                let marked = record.headers().iter().any(|(name, _)| *name == NO_NEWLINE_HEADER.as_bytes());
+                // An empty line without its newline would be no line.
+                let bare = marked && !value.is_empty();
                 let (before, after) = (newline(self.newline_due), newline(!bare));
                 for part in [before, value, after] {
                     sink.write_all(part)?;
@@ -199,22 +232,5 @@ impl Written {
             }
         }
         Ok(())
-    }
-
-    /// Says what a file of lines can't say.
-    fn warn(&self) {
-        if self.with_newlines > 0 {
-            remark(format_args!(
-                "warning: {} values contain newlines; use --format length-prefixed to preserve \
-                 record boundaries",
-                self.with_newlines
-            ));
-        }
-        if self.without_value > 0 {
-            remark(format_args!(
-                "warning: {} records without a value became empty lines",
-                self.without_value
-            ));
-        }
     }
 }

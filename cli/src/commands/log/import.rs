@@ -18,6 +18,7 @@ use crate::global::Global;
 use crate::open;
 use crate::records::framing::Framing;
 use crate::records::input::{self, BatchShape, Batches, Destination, InputBatch, InputError, Source};
+use crate::records::text::TextArgs;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::Out;
 use crate::terminal::progress::{Progress, ProgressKind, Unit};
@@ -36,6 +37,8 @@ pub(crate) struct ImportArgs {
     /// How records are delimited in the file
     #[arg(long, value_enum, default_value_t)]
     format: Framing,
+    #[command(flatten)]
+    text: TextArgs,
     /// Maximum number of records in one append [default: as many as fit into --batch-bytes]
     #[arg(long, value_name = "N", value_parser = number::count_in(1..=u32::MAX))]
     batch: Option<u32>,
@@ -72,6 +75,7 @@ pub(crate) fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<ExitCode
     let acks = args.acks.as_ref().map(open_acks).transpose()?;
     let shape = BatchShape {
         framing: args.format,
+        binary: args.text.binary,
         template: Record::default(),
         destination: Destination::Log,
         mark_no_newline: true,

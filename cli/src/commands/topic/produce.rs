@@ -21,8 +21,10 @@ use thalweg_broker::topics::now_ms;
 use crate::broker::BrokerArgs;
 use crate::commands::topic::flags::{self, Codec, Separator};
 use crate::global::Global;
+use crate::records::arguments::{self, parse_header};
 use crate::records::framing::Framing;
-use crate::records::input::{self, BatchShape, Batches, Destination, InputBatch, Line, Source, parse_header};
+use crate::records::input::{self, BatchShape, Batches, Destination, InputBatch, Line, Source};
+use crate::records::text::TextArgs;
 use crate::terminal::errors::WithHint;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::print_result;
@@ -54,6 +56,8 @@ pub(crate) struct ProduceArgs {
     /// How records are delimited in the input
     #[arg(long, value_enum, default_value_t)]
     format: Framing,
+    #[command(flatten)]
+    text: TextArgs,
     /// The key of every record
     #[arg(long, short = 'k', value_name = "KEY")]
     key: Option<OsString>,
@@ -109,6 +113,12 @@ impl ProduceArgs {
 
     /// The source of the records, unless they are on the command line.
     fn source(&self) -> anyhow::Result<Option<Source>> {
+        // clap waives the need for --key if --key-separator is given, because the two conflict.
+        ensure!(
+            !self.tombstone || self.key.is_some(),
+            "--tombstone writes one record, for --key, and reads no input: for a list of keys, use \
+             --format jsonl with lines such as {{\"key\":\"a\",\"value\":null}}"
+        );
         let is_json = self.format == Framing::Jsonl;
         ensure!(is_json || !self.keep_partitions, "--keep-partitions needs --format jsonl");
         ensure!(
@@ -128,12 +138,8 @@ impl ProduceArgs {
 
     fn start(&self, source: Option<Source>, interrupt: &Interrupt) -> anyhow::Result<Batches> {
         let Some(source) = source else {
-            let record =
-                |value: &OsString| Record { value: Some(value.clone().into_vec().into()), ..self.template() };
             let mut batch = InputBatch::default();
-            batch
-                .records
-                .extend(self.values.iter().map(record).chain(self.tombstone.then(|| self.template())));
+            batch.records = arguments::records(self.template(), &self.values, "--file");
             batch
                 .lines
                 .extend((1..).take(batch.records.len()).map(|number| Line { number, partition: None }));
@@ -143,6 +149,7 @@ impl ProduceArgs {
         };
         let shape = BatchShape {
             framing: self.format,
+            binary: self.text.binary,
             template: self.template(),
             destination: Destination::Topic { key_separator: self.key_separator.clone().map(|it| it.0) },
             mark_no_newline: false,

@@ -11,8 +11,6 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use thalweg::Header;
 
-use crate::terminal::output::warn;
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with a name and a value")]
 struct JsonHeader<'a> {
@@ -99,10 +97,9 @@ fn decode_base64(object: &RawValue) -> Result<Option<Bytes>, String> {
     let found = entries.iter().find(|entry| parse::<String>(entry.0).is_ok_and(|name| name == "base64"));
     let Some(&(_, encoded)) = found else { return Ok(None) };
     if entries.len() > 1 {
-        warn(format_args!(
-            "an object with a `base64` field stands for those bytes, and its other fields are not imported; \
-             to keep the whole object, write it as a string"
-        ));
+        return Err("an object with a `base64` field stands for those bytes, so its other fields would be \
+                    lost: remove them, or write the whole object as a string"
+            .to_owned());
     }
     let decoded = BASE64_STANDARD.decode(parse::<String>(encoded)?);
     Ok(Some(decoded.map_err(|error| format!("bad base64: {error}"))?.into()))
