@@ -79,6 +79,11 @@ pub struct Config {
     /// compaction skips partitions that contain opaque batches, and compacted partitions reject them.
     #[serde(skip)]
     pub opaque: Option<OpaqueFormat>,
+    /// The format version that the directory is raised to. A node of a cluster stays at version 2, so that it
+    /// can return to the previous release.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub format_version: u8,
 }
 
 impl Default for Config {
@@ -95,6 +100,7 @@ impl Default for Config {
             segment: SegmentConfig::default(),
             read: ReadConfig::default(),
             opaque: None,
+            format_version: crate::superblock::HISTORY_VERSION,
         }
     }
 }

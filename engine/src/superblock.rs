@@ -14,13 +14,15 @@ pub const SUPERBLOCK_NAME: &str = "SUPERBLOCK";
 const MAGIC: [u8; 8] = *b"TLWDIR\x00\x01";
 
 /// The format version of a directory that has, or once had, a [`Replica`](crate::Replica).
-const REPLICA_VERSION: u8 = 2;
+pub const REPLICA_VERSION: u8 = 2;
+/// The newest format version, in which each shard has a [`History`](crate::manifest::History).
+pub const HISTORY_VERSION: u8 = 3;
 
 /// The superblock: one block. Only its version ever changes.
 ///
 /// | bytes  | field            | meaning (little-endian)                            |
 /// |--------|------------------|----------------------------------------------------|
-/// | 0..8   | magic            | `TLWDIR` 0, then the version: 1 or 2               |
+/// | 0..8   | magic            | `TLWDIR` 0, then the version: 1 to 3               |
 /// | 8..12  | `crc32c`         | over bytes `12..64`                                |
 /// | 12..16 | `shards`         | shards of the directory, fixed                     |
 /// | 16..32 | `directory`      | random identity                                    |
@@ -72,8 +74,8 @@ impl Superblock {
         if magic[..7] != MAGIC[..7] {
             return Err(Malformed::Impossible { field: "superblock magic", value: u64::from(magic[0]) });
         }
-        if !(MAGIC[7]..=REPLICA_VERSION).contains(&magic[7]) {
-            let (found, known) = (magic[7].into(), REPLICA_VERSION.into());
+        if !(MAGIC[7]..=HISTORY_VERSION).contains(&magic[7]) {
+            let (found, known) = (magic[7].into(), HISTORY_VERSION.into());
             return Err(Malformed::Version { what: "data directory", found, known });
         }
         let crc = fields.u32("superblock crc32c")?;
@@ -100,42 +102,57 @@ impl Superblock {
 /// # Errors
 /// An I/O error, of kind `InvalidData` if the superblock is corrupt.
 pub async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<Superblock>> {
+    Ok(read_with_version(&reactor.erased()).await?.map(|(superblock, _)| superblock))
+}
+
+async fn read_with_version(reactor: &Reactor) -> io::Result<Option<(Superblock, u8)>> {
     let (file, len) = match reactor.open(SUPERBLOCK_NAME, OpenMode::Read).await {
         Ok(opened) => opened,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(error),
     };
     let len = BLOCK.min(len as usize);
-    let read = read_settled(&reactor.erased(), file, 0, len).await;
+    let read = read_settled(reactor, file, 0, len).await;
     reactor.run(Op::Close { file }).await?;
-    let decoded = Superblock::decode(&read?[..len.min(64)]);
-    decoded.map(Some).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    let bytes = read?;
+    let decoded = Superblock::decode(&bytes[..len.min(64)]);
+    decoded
+        .map(|superblock| Some((superblock, bytes[7])))
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Writes the superblock. Both its contents and its name are durable when this returns.
-///
-/// # Errors
-/// An I/O error.
-pub async fn write<B: Backend>(reactor: &Reactor<B>, superblock: &Superblock) -> io::Result<()> {
-    replace(&reactor.erased(), format!("{SUPERBLOCK_NAME}.tmp").into(), &superblock.encode()).await
+/// Writes the superblock of a new directory. Both its contents and its name are durable when this returns.
+pub(crate) async fn write(reactor: &Reactor, superblock: &Superblock, version: u8) -> io::Result<()> {
+    replace(reactor, format!("{SUPERBLOCK_NAME}.tmp").into(), superblock, version).await
 }
 
-/// Raises the directory to format version 2, so that older programs refuse it. Shards may do this at the
+/// The directory's format version.
+pub(crate) async fn version(reactor: &Reactor) -> io::Result<u8> {
+    Ok(read_with_version(reactor).await?.ok_or(io::ErrorKind::NotFound)?.1)
+}
+
+/// Raises the directory to at least `version`, so that older programs refuse it. Shards may do this at the
 /// same time: each writes the same bytes through a file of its own.
-pub(crate) async fn upgrade(reactor: &Reactor, shard: ShardId) -> io::Result<()> {
-    let mut bytes = read(reactor).await?.ok_or(io::ErrorKind::NotFound)?.encode();
-    bytes[7] = REPLICA_VERSION;
-    replace(reactor, format!("{SUPERBLOCK_NAME}.{shard}.tmp").into(), &bytes).await
+pub(crate) async fn upgrade(reactor: &Reactor, shard: ShardId, version: u8) -> io::Result<()> {
+    let (superblock, found) = read_with_version(reactor).await?.ok_or(io::ErrorKind::NotFound)?;
+    replace(reactor, format!("{SUPERBLOCK_NAME}.{shard}.tmp").into(), &superblock, version.max(found)).await
 }
 
-async fn replace(reactor: &Reactor, temporary: PathBuf, bytes: &[u8]) -> io::Result<()> {
+async fn replace(
+    reactor: &Reactor,
+    temporary: PathBuf,
+    superblock: &Superblock,
+    version: u8,
+) -> io::Result<()> {
+    let mut bytes = superblock.encode();
+    bytes[7] = version;
     match reactor.run(Op::Remove { path: temporary.clone() }).await {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
     let (file, _) = reactor.open(&temporary, OpenMode::CreateNew).await?;
     let written = async {
-        reactor.write(file, 0, AlignedBuf::padded(bytes), Durability::Volatile).await.1?;
+        reactor.write(file, 0, AlignedBuf::padded(&bytes), Durability::Volatile).await.1?;
         reactor.run(Op::Sync { file }).await
     };
     written.await.and(reactor.run(Op::Close { file }).await)?;

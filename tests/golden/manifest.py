@@ -5,7 +5,7 @@ from fields import BLOCK, Fields, check, crc32c, padded, settings, show
 
 def superblock(data):
     fields = Fields(data[:64])
-    fields.magic(b"TLWDIR", 2)
+    fields.magic(b"TLWDIR", 3)
     check(fields.number("I") == crc32c(data[12:64]), "superblock checksum")
     shards, directory = fields.number("I"), fields.u128()
     file_bytes, speed, created_ms = fields.numbers("QQq")
@@ -21,6 +21,9 @@ def change(fields):
         return show("change", change="replica", partition=first, epochs=epochs)
     if tag == 15:
         return show("change", change="clipped", partition=first, file=fields.number("Q"), end=fields.number("Q"))
+    if tag == 16:
+        openings = " ".join("%d@%d" % fields.numbers("QQ") for _ in range(first))
+        return show("change", change="history", count=first, openings=openings)
     names = ["wal_file_added", "wal_file_removed", "floor", "segment_added", "segment_removed",
              "partition_created", "partition_deleted", "trimmed", "configured", "next_partition", "next_file",
              "joint_resolved", "durable"]
@@ -47,7 +50,7 @@ def manifest(data):
     at, before = 0, None
     while at < len(data) and any(data[at : at + BLOCK]):
         header = Fields(data[at : at + 52])
-        header.magic(b"TLWMAN", 2)
+        header.magic(b"TLWMAN", 3)
         crc, length, revision, previous, shard, snapshot = header.numbers("IIQIHB")
         header.reserved(1)
         directory, count = header.u128(), header.number("I")

@@ -1,7 +1,7 @@
 //! A specimen of every file: a small data directory of one shard, made with the encoders alone.
 //! The golden files are its bytes, and the fuzz targets start from them.
 
-use thalweg::manifest::{Change, Edit, SegmentKind, SegmentMeta, encode_edit};
+use thalweg::manifest::{Change, Edit, History, Opening, SegmentKind, SegmentMeta, encode_edit};
 use thalweg::probe::{BackendKind, CommitStrategy, Device, DeviceProfile, Profiled, Way, WriteCache};
 use thalweg::record::{
     BATCH_HEADER_BYTES, BatchHeader, BatchKind, Header, Record, encoded_len_max, write_record,
@@ -307,6 +307,18 @@ fn manifest_of_tiered() -> Vec<u8> {
     let (mut bytes, _) = encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0);
     bytes.resize(bytes.len().next_multiple_of(BLOCK), 0);
     bytes
+}
+
+/// What format version 3 adds, each with its name.
+#[must_use]
+pub fn version_3() -> Vec<(&'static str, Vec<u8>)> {
+    let opening = |(id, first_group)| Opening { id, first_group: GroupNumber(first_group) };
+    let openings = [(u64::MAX, 1), (0x0102_0304, 77)].map(opening);
+    let history = openings.into_iter().fold(History::default(), |history, it| history.with(it));
+    let edit = Edit { revision: 2, snapshot: true, changes: vec![Change::History(history)] };
+    let (mut bytes, _) = encode_edit(&edit, SHARD, DIRECTORY, 0);
+    bytes.resize(BLOCK, 0);
+    vec![("manifest_history", bytes)]
 }
 
 fn profile() -> DeviceProfile {

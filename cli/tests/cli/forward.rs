@@ -148,6 +148,8 @@ fn it_stops_if_the_log_was_restored_or_replaced() {
     rig.forward("events").fails(1, &["up to offset 6, but now ends at 3", "restored"]);
     rig.append(13..20);
     rig.forward("events").fails(1, &["offset 5 is not the one that was forwarded", "restored"]);
+    rig.log.run("log trim events --before 6").quiet();
+    rig.forward("events").fails(1, &["before offset 6 are not those that were forwarded", "--from"]);
     rig.log.run("log delete events --yes").quiet();
     rig.append(0..9);
     rig.forward("events").fails(1, &["deleted and created again"]);

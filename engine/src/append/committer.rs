@@ -80,7 +80,7 @@ pub(crate) struct Committer {
     pub(super) proving: Awaited<Result<(), ManifestError>>,
     /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
     pub(super) voted: Option<Arc<AtomicAppend>>,
-    /// Whether this shard has made format version 2 durable since it was opened.
+    /// Whether the directory is known to have at least [`Config::format_version`](crate::Config).
     pub(super) is_upgraded: bool,
     pub(super) pipeline: Pipeline,
     pub(super) handover: Arc<Handover<Loan>>,
@@ -92,7 +92,7 @@ pub(crate) struct Committer {
 }
 
 impl Committer {
-    pub(crate) fn new(core: Rc<Core>, proof: Proof) -> Committer {
+    pub(crate) fn new(core: Rc<Core>, proof: Proof, is_upgraded: bool) -> Committer {
         let handover = Arc::new(Handover::<Loan>::default());
         core.mailbox.callers.commit.get_or_init(|| handover.clone());
         Committer {
@@ -111,7 +111,7 @@ impl Committer {
             extending: None,
             proving: None,
             voted: None,
-            is_upgraded: false,
+            is_upgraded,
             pipeline: Pipeline::new(core.config.clone(), core.mailbox.clone(), core.shards),
             handover,
             shared_file: None,

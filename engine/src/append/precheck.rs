@@ -26,7 +26,7 @@ use crate::superblock;
 
 /// What the first queued request waits for.
 pub(super) enum Need {
-    /// The superblock must say version 2 before the WAL holds anything of that version.
+    /// The superblock must have a format version before the WAL holds anything of that version.
     Upgrade,
     /// A group stores controls before batches, so a truncation waits for its partition's earlier writes. It
     /// also waits for a merge that is replacing its segments.
@@ -106,7 +106,7 @@ impl Committer {
         let slot = Arc::new(Slot::new());
         let (core, reply) = (self.core.clone(), slot.clone());
         self.core.reactor.spawn(async move {
-            reply.fill(superblock::upgrade(&core.reactor, core.shard).await);
+            reply.fill(superblock::upgrade(&core.reactor, core.shard, core.config.format_version).await);
         });
         Precheck::Upgrade(slot)
     }

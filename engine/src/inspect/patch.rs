@@ -11,7 +11,7 @@ use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::inspect::InspectError;
 use crate::inspect::repair::Work;
 use crate::inspect::salvage::Saved;
-use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta, StoredManifest};
+use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta};
 use crate::paging::format::index_number;
 use crate::recovery::quarantine::Quarantine;
 use crate::scheduler::Scheduler;
@@ -39,9 +39,8 @@ impl Work<'_> {
             reactor.run(Op::Remove { path: dir.join(&entry.name) }).await.map_err(io)?;
         }
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
-        let StoredManifest { loaded, replicas, .. } = &self.loaded;
         let resumed =
-            ManifestFile::resume_with(reactor, dir, shard, directory, loaded, replicas, proven).await;
+            ManifestFile::resume(reactor, dir, shard, directory, &mut self.loaded, proven, None).await;
         let mut file: ManifestFile = resumed.map_err(fail)?;
         // If the manifest lost an edit, a file may exist with a number at or above its `next_file`.
         let first = self.loaded.manifest.next_file.max(self.next_file);

@@ -2,7 +2,7 @@
 //!
 //! | bytes  | field      | meaning (little-endian)                                       |
 //! |--------|------------|---------------------------------------------------------------|
-//! | 0..8   | magic      | `TLWMAN` 0, then the version: 2 with replica changes, else 1  |
+//! | 0..8   | magic      | `TLWMAN` 0, then the lowest version that has all its changes  |
 //! | 8..12  | `crc32c`   | over bytes `12..len`                                          |
 //! | 12..16 | `len`      | header and changes; the next edit starts at the next multiple of 4,096 |
 //! | 16..24 | `revision` | the revision the edit leads to, dense                         |
@@ -19,13 +19,16 @@
 use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
+use crate::manifest::history::History;
 use crate::manifest::replicas::ReplicaChange;
 use crate::planted::{Planted, planted};
+use crate::superblock::{HISTORY_VERSION, REPLICA_VERSION};
 use crate::wire::{Fields, Malformed, check_crc, push_prefixed};
 
 /// Bytes before the changes.
 pub const EDIT_HEADER_BYTES: usize = 52;
 const EDIT_MAGIC: [u8; 8] = *b"TLWMAN\x00\x01";
+const HISTORY_TAG: u8 = 16;
 
 /// An edit's header fields: which manifest it belongs to, and which edit it follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,6 +90,10 @@ fn push_change(out: &mut Vec<u8>, change: &Change) {
         Change::NextFile(file) => tagged(out, 11, file.0),
         Change::JointResolved(transaction) => tagged(out, 12, *transaction),
         Change::Durable(group) => tagged(out, 13, group.0),
+        Change::History(history) => {
+            out.push(HISTORY_TAG);
+            history.push(out);
+        }
     }
 }
 
@@ -149,7 +156,7 @@ pub fn encode_edit(edit: &Edit, shard: ShardId, directory: u128, previous: u32) 
     encode_any_edit(edit, &[], shard, directory, previous)
 }
 
-/// As [`encode_edit`]; of version 2 if there are replica changes.
+/// As [`encode_edit`], with replica changes.
 pub(crate) fn encode_any_edit(
     edit: &Edit,
     replicas: &[ReplicaChange],
@@ -159,7 +166,11 @@ pub(crate) fn encode_any_edit(
 ) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 32 * edit.changes.len());
     out.extend_from_slice(&EDIT_MAGIC[..7]);
-    out.push(if replicas.is_empty() { 1 } else { 2 });
+    out.push(match edit.changes.iter().any(|change| matches!(change, Change::History(_))) {
+        true => HISTORY_VERSION,
+        false if replicas.is_empty() => EDIT_MAGIC[7],
+        false => REPLICA_VERSION,
+    });
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&edit.revision.to_le_bytes());
     out.extend_from_slice(&previous.to_le_bytes());
@@ -176,29 +187,25 @@ pub(crate) fn encode_any_edit(
     (out, crc)
 }
 
-/// Reads the edit at the front of `bytes`.
+/// Reads the edit at the front of `bytes`, without its replica changes.
 ///
 /// # Errors
-/// [`Malformed`] if it is not a complete, intact edit of version 1. [`Edit`] can't hold one of version 2.
+/// [`Malformed`] if it is not a complete, intact edit.
 pub fn decode_edit(bytes: &[u8]) -> Result<(EditFrame, Edit), Malformed> {
-    decode_up_to(bytes, 1).map(|(frame, edit, _)| (frame, edit))
+    decode_any_edit(bytes).map(|(frame, edit, _)| (frame, edit))
 }
 
 /// An edit with its replica changes.
 pub(crate) type AnyEdit = (EditFrame, Edit, Vec<ReplicaChange>);
 
-/// As [`decode_edit`], of either version.
+/// As [`decode_edit`], with the replica changes.
 pub(crate) fn decode_any_edit(bytes: &[u8]) -> Result<AnyEdit, Malformed> {
-    decode_up_to(bytes, 2)
-}
-
-fn decode_up_to(bytes: &[u8], known: u16) -> Result<AnyEdit, Malformed> {
     let mut fields = Fields::new(bytes);
     let magic = fields.take(8, "manifest magic")?;
     if magic[..7] != EDIT_MAGIC[..7] {
         return Err(Malformed::Impossible { field: "manifest magic", value: u64::from(magic[0]) });
     }
-    let version = u16::from(magic[7]);
+    let (version, known) = (u16::from(magic[7]), HISTORY_VERSION.into());
     if !(1..=known).contains(&version) {
         return Err(Malformed::Version { what: "manifest", found: version, known });
     }
@@ -232,6 +239,9 @@ fn decode_up_to(bytes: &[u8], known: u16) -> Result<AnyEdit, Malformed> {
         match fields.u8("manifest change")? {
             tag if version > 1 && ReplicaChange::has_tag(tag) => {
                 replicas.push(ReplicaChange::read(tag, read_partition(&mut fields)?, &mut fields)?);
+            }
+            HISTORY_TAG if version >= HISTORY_VERSION.into() => {
+                changes.push(Change::History(History::read(&mut fields)?));
             }
             tag => changes.push(read_change(tag, &mut fields)?),
         }
@@ -290,6 +300,16 @@ mod tests {
     }
 
     #[test]
+    fn a_history_needs_version_3() {
+        let opening = crate::manifest::Opening { id: 5, first_group: GroupNumber(8) };
+        let edit = Edit { changes: vec![Change::History(History::default().with(opening))], ..sample() };
+        let (mut bytes, _) = encode_edit(&edit, ShardId(2), 99, 5);
+        assert_eq!((bytes[7], decode_edit(&bytes).unwrap().1), (3, edit));
+        bytes[7] = 2;
+        assert!(decode_edit(&bytes).is_err());
+    }
+
+    #[test]
     fn replica_changes_need_version_2() {
         let epochs = crate::manifest::EpochTable::new(vec![(crate::LeaderEpoch(3), Offset(7))]).unwrap();
         let replicas = vec![
@@ -299,7 +319,6 @@ mod tests {
         let (mut bytes, _) = encode_any_edit(&sample(), &replicas, ShardId(2), 99, 5);
         let (_, edit, decoded) = decode_any_edit(&bytes).unwrap();
         assert_eq!((edit, decoded), (sample(), replicas));
-        assert_eq!(decode_edit(&bytes), Err(Malformed::Version { what: "manifest", found: 2, known: 1 }));
         bytes[7] = 1;
         assert!(decode_any_edit(&bytes).is_err());
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
+use crate::manifest::history::History;
 
 /// How a segment was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +89,8 @@ pub enum Change {
     JointResolved(u64),
     /// Groups up to this one were durable when the log was last closed.
     Durable(GroupNumber),
+    /// Replaces the shard's history. It needs format version 3.
+    History(History),
 }
 
 impl Change {

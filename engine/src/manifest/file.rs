@@ -15,7 +15,8 @@ use crate::files::reread::read_settled;
 use crate::ids::ShardId;
 use crate::manifest::codec::encode_any_edit;
 use crate::manifest::edit::{Change, Edit};
-use crate::manifest::load::{Loaded, parse};
+use crate::manifest::history::Opening;
+use crate::manifest::load::{Loaded, StoredManifest, parse};
 use crate::manifest::predicate::Conflict;
 use crate::manifest::replicas::{ReplicaChange, Replicas};
 use crate::manifest::snapshot::{Named, write, write_snapshot};
@@ -158,39 +159,30 @@ impl<B: Backend> ManifestFile<B> {
         self.scheduler = Some(scheduler);
     }
 
-    /// Continues a loaded manifest in a new generation, and removes the old file with any torn edit. On a
-    /// full disk it continues in the old file. `proven` is a revision that the WAL shows to have been
+    /// Continues a loaded manifest in a new generation, which records the opening, and removes the old file
+    /// with any torn edit. On a full disk it continues in the old file without the opening, because the space
+    /// there is for the edits that free the disk. `proven` is a revision that the WAL shows to have been
     /// durable.
-    ///
-    /// # Errors
-    /// [`ManifestError::Io`].
-    pub async fn resume(
-        reactor: &Reactor<B>,
-        dir: &Path,
-        shard: ShardId,
-        directory: u128,
-        loaded: &Loaded,
-        proven: u64,
-    ) -> Result<Self, ManifestError> {
-        let reactor = &reactor.erased();
-        Self::resume_with(reactor, dir, shard, directory, loaded, &Replicas::default(), proven).await
-    }
-
-    /// As [`resume`](Self::resume), for either format version.
-    pub(crate) async fn resume_with(
+    pub(crate) async fn resume(
         reactor: &Reactor,
         dir: &Path,
         shard: ShardId,
         directory: u128,
-        loaded: &Loaded,
-        replicas: &Replicas,
+        stored: &mut StoredManifest,
         proven: u64,
+        opening: Option<Opening>,
     ) -> Result<Self, ManifestError> {
-        let generation = loaded.generation + 1;
-        let created =
-            Self::create_with(reactor, dir, shard, directory, &loaded.manifest, replicas, generation).await;
+        let StoredManifest { loaded, replicas, .. } = stored;
+        let (generation, manifest) = (loaded.generation + 1, &mut loaded.manifest);
+        let before = (manifest.revision, manifest.history.clone());
+        if let Some(opening) = opening {
+            // Each group has the revision, so a reader knows whether its manifest names the group's writer.
+            (manifest.revision, manifest.history) = (manifest.revision + 1, manifest.history.with(opening));
+        }
+        let created = Self::create_with(reactor, dir, shard, directory, manifest, replicas, generation).await;
         let mut next = match created {
             Err(ManifestError::Io { source, .. }) if is_full(&source) => {
+                (manifest.revision, manifest.history) = before;
                 let reopened = Self::reopen(reactor, dir, shard, directory, loaded, proven).await?;
                 reopened.remove_older_generations().await?;
                 return Ok(ManifestFile { replicas: replicas.clone(), ..reopened });

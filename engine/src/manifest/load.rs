@@ -115,7 +115,7 @@ async fn load_newest(
     }
     // Opening a backup writes its manifest again, and removes the original before any edit.
     match load_generation(reactor, dir, BACKUP_GENERATION, shard, directory, OpenMode::Read, writer).await {
-        Ok(backup) if stored.last_edit > 0 || backup.manifest != stored.manifest => {
+        Ok(backup) if stored.last_edit > 0 || !backup.manifest.has_contents_of(&stored.manifest) => {
             let reason = format!(
                 "this manifest of a backup lies beside {}, so the backup was copied over the files of a log, \
                  and the two are mixed. Restore the backup into an empty directory",

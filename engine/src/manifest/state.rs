@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentMeta};
+use crate::manifest::history::History;
 use crate::manifest::predicate::{self, Conflict};
 
 /// A partition's manifest entry.
@@ -22,7 +23,7 @@ pub struct PartitionMeta {
 /// The manifest of one shard at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
-    /// Grows by one with each edit.
+    /// Grows by one with each edit, and with each opening that enters the history.
     pub revision: u64,
     /// Files of the WAL ring.
     pub wal_files: BTreeSet<FileNumber>,
@@ -42,6 +43,8 @@ pub struct Manifest {
     pub joint_resolved: u64,
     /// Groups up to this one were durable when the log was last closed.
     pub durable: GroupNumber,
+    /// Which opening wrote which groups.
+    pub history: History,
 }
 
 impl Manifest {
@@ -129,6 +132,7 @@ impl Manifest {
             Change::NextFile(next) => Undo::NextFile(std::mem::replace(&mut self.next_file, *next)),
             Change::JointResolved(last) => Undo::Atomic(std::mem::replace(&mut self.joint_resolved, *last)),
             Change::Durable(group) => Undo::Durable(std::mem::replace(&mut self.durable, *group)),
+            Change::History(new) => Undo::History(std::mem::replace(&mut self.history, new.clone())),
         }
     }
 
@@ -136,6 +140,11 @@ impl Manifest {
     fn share(&self, config: &PartitionConfig) -> Arc<PartitionConfig> {
         let last = self.partitions.last_key_value().map(|(_, meta)| &meta.config);
         last.filter(|last| ***last == *config).cloned().unwrap_or_else(|| Arc::new(*config))
+    }
+
+    /// Whether the two differ at most by openings.
+    pub(crate) fn has_contents_of(&self, other: &Manifest) -> bool {
+        *other == Manifest { revision: other.revision, history: other.history.clone(), ..self.clone() }
     }
 
     /// Whether a file belongs to the shard, as WAL file or segment.
@@ -168,8 +177,9 @@ impl Manifest {
             Change::JointResolved(self.joint_resolved),
             Change::Durable(self.durable),
         ];
-        let changes = numbers.into_iter().chain(files).chain(segments).chain(partitions).collect();
-        Edit { revision: self.revision, snapshot: true, changes }
+        let history = (!self.history.openings().is_empty()).then(|| Change::History(self.history.clone()));
+        let changes = numbers.into_iter().chain(history).chain(files).chain(segments).chain(partitions);
+        Edit { revision: self.revision, snapshot: true, changes: changes.collect() }
     }
 }
 
@@ -184,6 +194,7 @@ enum Undo {
     NextFile(FileNumber),
     Atomic(u64),
     Durable(GroupNumber),
+    History(History),
 }
 
 impl Undo {
@@ -200,6 +211,7 @@ impl Undo {
             Undo::NextFile(next) => manifest.next_file = next,
             Undo::Atomic(last) => manifest.joint_resolved = last,
             Undo::Durable(group) => manifest.durable = group,
+            Undo::History(history) => manifest.history = history,
         }
     }
 }

@@ -19,8 +19,8 @@ use thalweg_io::{Nanos, Reactor, Region};
 
 use crate::config::Config;
 use crate::config::sizes::Sizes;
-use crate::ids::{PartitionId, ShardId};
-use crate::manifest::Manifest;
+use crate::ids::{Offset, PartitionId, ShardId};
+use crate::manifest::{HistoryPoint, Manifest};
 use crate::read::wait::wake_from_memory;
 use crate::recovery::changes::Changes;
 use crate::recovery::follow::{Follower, Setback};
@@ -108,8 +108,20 @@ impl LiveLog {
 
     /// How many files a shard's WAL has.
     pub(crate) fn wal_files(&self, shard: usize) -> usize {
-        let cursor = self.follower.as_ref().and_then(|it| it.cursors[shard].as_ref());
-        cursor.map_or(0, |it| it.loaded.manifest.wal_files.len())
+        self.manifest(shard).map_or(0, |manifest| manifest.wal_files.len())
+    }
+
+    /// The newest manifest that was read of a shard.
+    pub(crate) fn manifest(&self, shard: usize) -> Option<&Manifest> {
+        Some(&self.follower.as_ref()?.cursors[shard].as_ref()?.loaded.manifest)
+    }
+
+    /// The point in a shard's history at which a partition had its records before `end`. None if the manifest
+    /// that was read is too old to tell.
+    pub(crate) fn history_point(&self, state: &State, id: PartitionId, end: Offset) -> Option<HistoryPoint> {
+        let shard = usize::from(state.shard.0);
+        let (group, revision) = self.shards[shard].group_before(state, id, end);
+        Some(self.manifest(shard).filter(|it| it.revision >= revision)?.history.point_at(group))
     }
 
     /// Why shards are excluded.

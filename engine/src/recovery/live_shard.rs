@@ -11,7 +11,7 @@ use thalweg_io::{FileId, Reactor};
 
 use crate::config::ReadConfig;
 use crate::config::sizes::Sizes;
-use crate::ids::{FileNumber, GroupNumber, PartitionId, WalPosition, WalSequence};
+use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
 use crate::manifest::StoredManifest;
 use crate::read::wait::wake_from_memory;
 use crate::recovery::cursor::ReadGroup;
@@ -91,6 +91,19 @@ impl LiveShard {
 
     pub(super) fn next(&self) -> GroupNumber {
         self.next
+    }
+
+    /// The group that has the record before `end`, and the manifest revision under which it was written. For a
+    /// sealed record, it is the last sealed group.
+    pub(super) fn group_before(&self, state: &State, id: PartitionId, end: Offset) -> (GroupNumber, u64) {
+        let found = state.partitions.get(id).and_then(|partition| {
+            let batches = partition.tail.partition_point(|batch| batch.base_offset < end);
+            let place = partition.tail[batches.checked_sub(1)?].position.split(state.wal.stride());
+            let groups = self.groups.partition_point(|it| (it.header.sequence, it.header.position) <= place);
+            Some(self.groups[groups.checked_sub(1)?].header)
+        });
+        let sealed = GroupNumber(if end == Offset(0) { 0 } else { self.first().0.saturating_sub(1) });
+        found.map_or((sealed, 0), |header| (header.number, header.revision))
     }
 
     /// Whether the state can take the new groups.

@@ -26,6 +26,7 @@ pub(crate) mod quarantine;
 pub(crate) mod recover;
 mod refill;
 pub(crate) mod replay;
+mod resume;
 mod segments;
 pub(crate) mod shard_failure;
 mod truncations;

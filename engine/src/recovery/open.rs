@@ -223,7 +223,7 @@ async fn make(reactor: &Reactor, config: &Config) -> io::Result<Superblock> {
         let speed = format(reactor, &place).await?;
         made.replay_speed = speed.unwrap_or(made.replay_speed);
     }
-    superblock::write(reactor, &made).await?;
+    superblock::write(reactor, &made, config.format_version).await?;
     remove_mark(reactor).await?;
     tracing::info!(?made, "created a data directory");
     Ok(made)

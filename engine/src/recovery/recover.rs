@@ -16,7 +16,7 @@ use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
 use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
-use crate::manifest::{Change, Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
+use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
 use crate::metrics::Metrics;
 use crate::recovery::indexes::{Footers, FoundRuns};
 use crate::recovery::open::AtomicsOfShard;
@@ -184,6 +184,8 @@ pub(crate) struct WalTail {
     /// Whether the last group is an idle marker.
     pub marked: bool,
     pub truncation: Truncation,
+    /// Whether the directory has the newest format version.
+    pub is_upgraded: bool,
 }
 
 /// A recovered shard that has not started yet.
@@ -198,7 +200,7 @@ pub(crate) struct Recovered {
 pub(crate) struct Recovering {
     pub(super) place: ShardPlace,
     pub(super) reactor: Reactor,
-    config: Arc<Config>,
+    pub(super) config: Arc<Config>,
     pub(super) loaded: StoredManifest,
     pub(super) scan: Scan,
     /// [`OpenMode::Read`] for a log that is opened read-only.
@@ -297,8 +299,9 @@ impl Recovering {
         // Validation is complete, and no file has been changed so far. The steps below write.
         let entries = self.reactor.list(&self.place.dir).await.map_err(io)?;
         self.remove_unfinished(&entries).await.map_err(io)?;
+        let is_upgraded = self.upgrade().await.map_err(io)?;
         let began = self.reactor.now();
-        let manifest_file = self.resume_manifest().await?;
+        let manifest_file = self.resume_manifest(is_upgraded, state.wal.next_group).await?;
         // That took two syncs with changes of metadata, each of which costs about two commits.
         mailbox.forecast.guess(self.reactor.now().since(began) / 4, self.place.superblock.replay_speed);
         // Quarantine files only now that the manifest is durable as read. An edit whose sync failed may have
@@ -324,23 +327,7 @@ impl Recovering {
             None if fresh || report.dropped.is_some() => Truncation::TornWrite,
             None => Truncation::None,
         };
-        Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation }) })
-    }
-
-    async fn resume_manifest(&mut self) -> Result<ManifestFile, ManifestError> {
-        let ShardPlace { shard, superblock, dir } = &self.place;
-        let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
-        let StoredManifest { loaded, replicas, .. } = &self.loaded;
-        let (reactor, directory) = (&self.reactor, superblock.directory);
-        let mut file =
-            ManifestFile::resume_with(reactor, dir, *shard, directory, loaded, replicas, proven).await?;
-        // Any edit cancels the mark of a clean close. So does a new generation, which a full disk prevents.
-        if self.loaded.is_closed && file.has_edits() {
-            let manifest = &mut self.loaded.loaded.manifest;
-            let unchanged = Change::NextFile(manifest.next_file);
-            file.commit(manifest, vec![unchanged]).await?;
-        }
-        Ok(file)
+        Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation, is_upgraded }) })
     }
 
     /// Opens the shard without writing. An unfinished write is ignored, and stays on the disk.

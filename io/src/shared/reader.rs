@@ -77,8 +77,14 @@ impl RingReader {
     /// The writer's latest commit. `None` before the first commit, and once the ring is closed.
     #[must_use]
     pub fn progress(&self) -> Option<Progress> {
-        let progress = || Progress { committed: self.committed(), sequence: self.load(Field::Sequence) };
+        let progress = || Progress { committed: self.committed(), sequence: self.sequence() };
         (self.load(Field::State) == RUNNING).then(progress)
+    }
+
+    /// The number of the latest commit, also once the ring is closed.
+    #[must_use]
+    pub fn sequence(&self) -> u64 {
+        self.load(Field::Sequence)
     }
 
     /// See [`RingWriter::set_generation`](super::RingWriter::set_generation).

@@ -29,7 +29,8 @@ fn golden(name: &str) -> Vec<u8> {
 
 /// Every golden file with the bytes it should have.
 fn files() -> impl Iterator<Item = (String, Vec<u8>)> {
-    specimen::all().into_iter().map(|(name, bytes)| (format!("{name}_v1.bin"), bytes))
+    let first = specimen::all().into_iter().map(|(name, bytes)| (format!("{name}_v1.bin"), bytes));
+    first.chain(specimen::version_3().into_iter().map(|(name, bytes)| (format!("{name}_v3.bin"), bytes)))
 }
 
 /// The lines of `expected.txt` about one file.

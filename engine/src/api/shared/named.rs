@@ -14,6 +14,7 @@ use crate::api::lookup::PartitionError;
 use crate::backup::{MARKER_NAME, Marker};
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
+use crate::manifest::HistoryPoint;
 use crate::record::BatchView;
 
 /// A [`SharedReader`] that resumes where it last called [`store`](Self::store). Its position is a small file
@@ -40,8 +41,10 @@ use crate::record::BatchView;
 pub struct NamedReader {
     reader: SharedReader,
     file: PositionFile,
-    /// The stored offset, with the last record that was read as its witness.
+    /// The stored offset, with the evidence for the last record that was read.
     position: Position,
+    /// The position's point in the log's history holds for the records before this offset.
+    covered: Offset,
     has_failed: bool,
 }
 
@@ -88,10 +91,12 @@ impl NamedReader {
     ) -> Result<NamedReader, PositionError> {
         let reader = SharedReader::open(data_dir, partition, from)?;
         let witness = witness_from(&reader, reader.position() - 1)?;
-        let position = Position { witness, ..position_of(&reader, data_dir)? };
+        let present = position_of(&reader, data_dir)?;
+        let point = reader.view().history_point(present.partition, present.offset)?;
+        let position = Position { witness, point, ..present };
         check_kept(&reader, &file, position.offset)?;
         file.replace(position)?;
-        Ok(NamedReader { reader, file, position, has_failed: false })
+        Ok(NamedReader { reader, file, position, covered: Offset(0), has_failed: false })
     }
 
     fn resume(
@@ -118,7 +123,7 @@ impl NamedReader {
         }
         check_kept(&reader, &file, stored.offset)?;
         reader.seek(ReadFrom::Offset(stored.offset))?;
-        Ok(NamedReader { reader, file, position: stored, has_failed: false })
+        Ok(NamedReader { reader, file, position: stored, covered: Offset(0), has_failed: false })
     }
 
     /// As [`SharedReader::to_end`].
@@ -134,11 +139,17 @@ impl NamedReader {
     /// which the reader makes itself every 100 ms while it is read from, and when it is dropped.
     ///
     /// # Errors
-    /// [`PositionError::Unread`] for an offset that the reader has not reached; `Io`; `Forked`.
+    /// [`PositionError::Unread`] for an offset that the reader has not reached; `Io`; `Attach`; `Forked`.
     pub fn store(&mut self, offset: Offset) -> Result<(), PositionError> {
         let reached = self.reader.position();
         if offset > reached {
             return Err(PositionError::Unread { offset, reached });
+        }
+        if offset > self.covered {
+            self.file.check_process()?;
+            let (point, covered) = self.reader.history_point()?;
+            self.position.point = std::cmp::max_by_key(self.position.point, point, |it| it.group);
+            self.covered = covered;
         }
         self.file.write(Position { offset, ..self.position })?;
         self.position.offset = offset;
@@ -202,7 +213,7 @@ impl std::fmt::Debug for NamedReader {
     }
 }
 
-/// Where `reader` is, without a witness.
+/// Where `reader` is, without any evidence.
 fn position_of(reader: &SharedReader, data_dir: &Path) -> Result<Position, PositionError> {
     let backup_ms = match small_file::read(data_dir, MARKER_NAME) {
         Ok(bytes) => Marker::decode(&bytes).started_ms,
@@ -210,7 +221,8 @@ fn position_of(reader: &SharedReader, data_dir: &Path) -> Result<Position, Posit
         Err(source) => return Err(PositionError::Io { path: data_dir.join(MARKER_NAME), source }),
     };
     let (partition, directory) = (reader.info().id, reader.view().identity());
-    Ok(Position { partition, directory, backup_ms, offset: reader.position(), witness: None })
+    let (offset, point) = (reader.position(), HistoryPoint::default());
+    Ok(Position { partition, directory, backup_ms, offset, witness: None, point })
 }
 
 fn check_kept(reader: &SharedReader, file: &PositionFile, offset: Offset) -> Result<(), PositionError> {
@@ -221,9 +233,12 @@ fn check_kept(reader: &SharedReader, file: &PositionFile, offset: Offset) -> Res
     Ok(())
 }
 
-/// Whether the partition ends before what an earlier reader has seen, or has another record there. It finds
-/// what leaves no mark in the directory, such as a return to a file system's snapshot. It moves `reader`.
+/// Whether the log has lost what an earlier reader has seen, as after a return to a file system's snapshot.
+/// The witness is for positions and logs without a history. It moves `reader`.
 fn is_rolled_back(reader: &mut SharedReader, stored: &Position) -> Result<bool, AttachError> {
+    if reader.view().was_rolled_back(stored.partition, stored.point)? {
+        return Ok(true);
+    }
     let seen_end = stored.witness.map_or(stored.offset, |seen| stored.offset.max(seen.offset + 1));
     match reader.seek(ReadFrom::Offset(seen_end)) {
         Err(AttachError::Fetch(PartitionError { source: FetchError::BeyondEnd { .. }, .. })) => {

@@ -15,13 +15,14 @@ use thalweg_io::{BLOCK, Nanos, monotonic};
 
 use super::error::PositionError;
 use crate::ids::{Offset, PartitionId};
+use crate::manifest::HistoryPoint;
 use crate::record::RecordView;
 use crate::wire::{Fields, Malformed, check_crc};
 
 const MAGIC: &[u8] = b"TLWPOS\0";
-const VERSION: u8 = 1;
-/// The bytes of a slot that its checksum covers.
-const BODY_BYTES: usize = 56;
+const VERSION: u8 = 2;
+/// The bytes of a slot that its checksum covers, in each version.
+const BODY_BYTES: [usize; VERSION as usize] = [56, 72];
 const FILE_NAME_BYTES_MAX: usize = 255;
 /// The time from the end of one sync to the next, so that even a slow disk leaves the reader time to read.
 const SYNC_US: u64 = 100_000;
@@ -51,6 +52,7 @@ pub(super) struct Position {
     pub backup_ms: i64,
     pub offset: Offset,
     pub witness: Option<Witness>,
+    pub point: HistoryPoint,
 }
 
 /// Source: `docs/internals/format.md`, "Named position".
@@ -62,8 +64,8 @@ struct Slot {
 
 impl Slot {
     fn encode(&self) -> Vec<u8> {
-        let Position { partition, directory, backup_ms, offset, witness } = self.position;
-        let fields: [&[u8]; 7] = [
+        let Position { partition, directory, backup_ms, offset, witness, point } = self.position;
+        let fields: [&[u8]; 9] = [
             &partition.0.to_le_bytes(),
             &directory.to_le_bytes(),
             &backup_ms.to_le_bytes(),
@@ -71,6 +73,8 @@ impl Slot {
             &offset.0.to_le_bytes(),
             &witness.map_or(u64::MAX, |witness| witness.offset.0).to_le_bytes(),
             &witness.map_or(0, |witness| witness.checksum).to_le_bytes(),
+            &point.opening.to_le_bytes(),
+            &point.group.to_le_bytes(),
         ];
         let body = fields.concat();
         let parts: [&[u8]; 4] = [MAGIC, &[VERSION], &crc32c::crc32c(&body).to_le_bytes(), &body];
@@ -83,10 +87,11 @@ impl Slot {
         if magic != MAGIC {
             return Err(Malformed::Impossible { field: "magic", value: Fields::new(bytes).u64("magic")? });
         }
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             return Err(Malformed::Version { what: "it", found: version.into(), known: VERSION.into() });
         }
-        let (stored, body) = (fields.u32("crc32c")?, fields.take(BODY_BYTES, "position")?);
+        let stored = fields.u32("crc32c")?;
+        let body = fields.take(BODY_BYTES[usize::from(version) - 1], "position")?;
         check_crc("position", stored, crc32c::crc32c(body))?;
         let mut fields = Fields::new(body);
         let partition = PartitionId(fields.u32("partition")?);
@@ -95,7 +100,11 @@ impl Slot {
         let offset = Offset(fields.u64("offset")?);
         let witness = Witness { offset: Offset(fields.u64("witness")?), checksum: fields.u32("checksum")? };
         let witness = (witness.offset.0 != u64::MAX).then_some(witness);
-        Ok(Slot { sequence, position: Position { partition, directory, backup_ms, offset, witness } })
+        let point = match version {
+            1 => HistoryPoint::default(),
+            _ => HistoryPoint { opening: fields.u64("opening")?, group: fields.u64("group")? },
+        };
+        Ok(Slot { sequence, position: Position { partition, directory, backup_ms, offset, witness, point } })
     }
 }
 
@@ -204,7 +213,7 @@ impl PositionFile {
         self.file.write_at(&slot.encode(), (self.index * BLOCK) as u64)
     }
 
-    fn check_process(&self) -> Result<(), PositionError> {
+    pub(super) fn check_process(&self) -> Result<(), PositionError> {
         if self.origin.is_inherited() { Err(PositionError::Forked(self.path.clone())) } else { Ok(()) }
     }
 
@@ -232,12 +241,13 @@ mod tests {
             backup_ms: 1_700_000_000_000,
             offset: Offset(offset),
             witness: (offset > 0).then_some(Witness { offset: Offset(41), checksum: 0xe306_9283 }),
+            point: HistoryPoint { opening: 0x1817_1615_1413_1211, group: offset / 2 },
         }
     }
 
     #[test]
     fn a_position_has_the_documented_bytes() {
-        let golden: &[u8] = include_bytes!("../../../golden/position_v1.bin");
+        let golden: &[u8] = include_bytes!("../../../golden/position_v2.bin");
         let dir = tempfile::tempdir().unwrap();
         let mut file = PositionFile::open(dir.path(), "a/b%").unwrap();
         file.replace(at(0)).unwrap();
@@ -245,6 +255,13 @@ mod tests {
         assert_eq!(std::fs::read(dir.path().join("a%2Fb%25.position")).unwrap(), golden);
         assert_eq!(newest(golden), Ok(Some((0, Slot { sequence: 2, position: at(40) }))));
         assert_eq!(Slot::decode(&golden[BLOCK..]), Ok(Slot { sequence: 1, position: at(0) }));
+    }
+
+    #[test]
+    fn a_position_of_version_1_precedes_every_history() {
+        let position = Position { point: HistoryPoint::default(), ..at(40) };
+        let golden = include_bytes!("../../../golden/position_v1.bin");
+        assert_eq!(newest(golden), Ok(Some((0, Slot { sequence: 2, position }))));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use super::{AttachError, LogView};
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 use crate::mailbox::query::PartitionInfo;
+use crate::manifest::HistoryPoint;
 use crate::metrics::ShardStats;
 use crate::record::BatchView;
 
@@ -248,6 +249,17 @@ impl SharedReader {
             }
         }
         Ok(())
+    }
+
+    /// A point in the log's history at which it had all records that the reader has returned, and the offset
+    /// up to which that point holds.
+    pub(super) fn history_point(&self) -> Result<(HistoryPoint, Offset), AttachError> {
+        let (attachment, end) = (&self.attachment, self.attachment.end());
+        match &self.tail {
+            // The reader has refreshed the view since the ring's writer opened the log.
+            Some(tail) => Ok((attachment.found.history.point_at(tail.group()), self.next)),
+            None => Ok((attachment.view.history_point(self.info.id, end)?, end)),
+        }
     }
 
     pub(super) fn is_at_end(&self) -> bool {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use thalweg_io::shared::RingReader;
 use thalweg_io::{Nanos, monotonic};
 
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{GroupNumber, Offset, PartitionId};
 use crate::mailbox::fetch::ReadLevel;
 use crate::record::{BATCH_HEADER_BYTES, BatchKind, BatchView};
 use crate::wal::control::Control;
@@ -35,6 +35,11 @@ impl RingTail {
 
     pub(super) fn position(&self) -> u64 {
         self.position
+    }
+
+    /// A durable group that is not before any batch that was returned as durable.
+    pub(super) fn group(&self) -> GroupNumber {
+        GroupNumber(self.ring.sequence())
     }
 
     /// The batch that holds `next`, if the reader may see it yet.

@@ -8,12 +8,12 @@ use thalweg_io::{Nanos, Reactor};
 use crate::api::engine::make_log;
 use crate::api::log::Log;
 use crate::api::partition::Partition;
-use crate::ids::{PartitionId, WalSequence};
+use crate::ids::{Offset, PartitionId, WalSequence};
 use crate::mailbox::Mailbox;
 use crate::mailbox::fetch::{FetchError, FetchRequest};
 use crate::mailbox::query::PartitionInfo;
 use crate::mailbox::watermarks::Watermarks;
-use crate::manifest::{Manifest, SegmentMeta};
+use crate::manifest::{History, HistoryPoint, Manifest, SegmentMeta};
 use crate::metrics::ShardStats;
 use crate::read::fetch::serve_deferred;
 use crate::recovery::host::Host;
@@ -51,6 +51,7 @@ pub(in crate::api) struct Described {
     pub is_compacted: bool,
     /// Why the partition may have more records than the view shows.
     pub shortfall: Option<FetchError>,
+    pub history: History,
     /// The revision of the [`LiveLog`] when the partition was described.
     pub revision: u64,
 }
@@ -300,9 +301,30 @@ impl Server {
                 is_replica: found.replica.is_some(),
                 is_compacted: found.is_compacted(),
                 shortfall,
+                history: self.history(id),
                 revision: self.live.revision,
             })
         })
+    }
+
+    /// The history of a partition's shard.
+    pub(in crate::api) fn history(&self, id: PartitionId) -> History {
+        let manifest = self.live.manifest(id.0 as usize % self.shards.len());
+        manifest.map(|it| it.history.clone()).unwrap_or_default()
+    }
+
+    pub(in crate::api) fn history_point(
+        &mut self,
+        id: PartitionId,
+        end: Offset,
+    ) -> Result<HistoryPoint, UpdateError> {
+        let shard = id.0 as usize % self.shards.len();
+        let point = |this: &Server| this.live.history_point(&this.shards[shard].core.state(), id, end);
+        if let Some(point) = point(self) {
+            return Ok(point);
+        }
+        self.refresh()?;
+        point(self).map_or_else(|| self.check_whole().map(|()| HistoryPoint::default()), Ok)
     }
 
     pub(in crate::api) fn stats(&self, shard: usize) -> Result<Option<ShardStats>, UpdateError> {

@@ -11,8 +11,9 @@ use super::running::Running;
 use super::server::{Described, Server};
 use crate::api::partition::Partition;
 use crate::config::Config;
-use crate::ids::PartitionId;
+use crate::ids::{Offset, PartitionId};
 use crate::mailbox::query::PartitionInfo;
+use crate::manifest::HistoryPoint;
 use crate::metrics::ShardStats;
 use crate::recovery::live::UpdateError;
 use crate::recovery::open::{OpenError, check_fixed};
@@ -159,6 +160,19 @@ impl LogView {
     /// As [`refresh`](Self::refresh).
     pub fn stats(&self, shard: usize) -> Result<Option<ShardStats>, AttachError> {
         self.ask(move |server| server.refresh().and_then(|()| server.stats(shard)))
+    }
+
+    /// The point in the log's history at which a partition had its records before `end`. The view must have
+    /// them. A reader stores it with its position, for [`was_rolled_back`](Self::was_rolled_back).
+    #[doc(hidden)]
+    pub fn history_point(&self, partition: PartitionId, end: Offset) -> Result<HistoryPoint, AttachError> {
+        self.ask(move |server| server.history_point(partition, end))
+    }
+
+    /// Whether the log has returned to a state before `point`, and was opened for writing since.
+    #[doc(hidden)]
+    pub fn was_rolled_back(&self, partition: PartitionId, point: HistoryPoint) -> Result<bool, AttachError> {
+        self.ask(move |server| Ok(server.history(partition).has_replaced(point)))
     }
 
     pub(super) fn find(&self, name: &str, id: Option<PartitionId>) -> Result<Described, AttachError> {

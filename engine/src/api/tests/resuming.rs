@@ -149,6 +149,61 @@ fn a_position_follows_a_copy_of_its_log_unless_the_copy_is_older() {
 }
 
 #[test]
+fn a_rollback_is_noticed_without_the_last_record_that_was_read() {
+    let same = || Record::new("same").at_ms(1);
+    for (shares_tail, is_trimmed) in [(false, false), (false, true), (true, false), (true, true)] {
+        let site = Site::new();
+        site.write(|engine| {
+            // The copy is of the same opening as the records that it lacks.
+            let events = engine.partition("events").unwrap();
+            events.append_blocking("kept").unwrap();
+            engine.backup(site.path("snapshot")).wait().unwrap();
+            if shares_tail {
+                engine.share_tail(1 << 20).unwrap();
+            }
+            let mut reader = site.open("billing").unwrap();
+            while reader.try_next().unwrap().is_some() {}
+            reader.store(Offset(4)).unwrap();
+            events.append_blocking(vec![Record::new("lost"), same()]).unwrap();
+            assert_eq!(reader.next().unwrap().unwrap().end_offset(), Offset(6));
+            reader.store(Offset(6)).unwrap();
+        });
+        site.append("later", 1);
+        assert_eq!(site.open("billing").unwrap().stored(), Offset(6));
+        // Without its marker, the backup is like a file system's snapshot.
+        fs::remove_file(site.path("snapshot/BACKUP")).unwrap();
+        fs::remove_dir_all(site.path("data")).unwrap();
+        fs::rename(site.path("snapshot"), site.path("data")).unwrap();
+        site.write(|engine| {
+            let events = engine.partition("events").unwrap();
+            events.append_blocking(vec![Record::new("other"), same(), Record::new("next")]).unwrap();
+            events.trim(Offset(if is_trimmed { 6 } else { 0 })).wait().unwrap();
+        });
+        site.refuses("since lost");
+    }
+}
+
+#[test]
+fn a_position_outlasts_restarts_and_the_loss_of_later_records() {
+    let site = Site::new();
+    site.consume("billing");
+    for round in 0..3 {
+        site.write(|_| {});
+        // Enough to seal the records that were read.
+        site.append(&"x".repeat(100_000), 30);
+        assert_eq!(site.consume("billing").first(), Some(&(3 + 30 * round)));
+    }
+    site.append("kept", 1);
+    copy_tree(&site.path("data"), &site.path("older"));
+    site.write(|engine| _ = engine.create("other", PartitionConfig::default()).unwrap());
+    assert_eq!(site.consume("billing"), [93]);
+    fs::remove_dir_all(site.path("data")).unwrap();
+    fs::rename(site.path("older"), site.path("data")).unwrap();
+    site.append("new", 1);
+    assert_eq!(site.consume("billing"), [94]);
+}
+
+#[test]
 fn a_trim_is_reported_only_if_it_has_passed_the_position() {
     let site = Site::new();
     let trim = |offset| {

@@ -1,6 +1,6 @@
 //! Replicas under power cuts at every operation, and under repair.
 
-use thalweg::{FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Replica};
+use thalweg::{Config, FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Replica};
 use thalweg_io::sim::{OpKind, SimDisk};
 use thalweg_tests::simulated;
 
@@ -12,6 +12,12 @@ const OLD: u64 = 80;
 
 fn version(disk: &SimDisk) -> u8 {
     disk.contents("SUPERBLOCK").unwrap()[7]
+}
+
+/// Opens a new directory of version 1 as a node of a cluster does, which raises it only for a replica.
+fn open_as_node(disk: &SimDisk) -> OwnedShard {
+    simulated::open(disk, &Config { format_version: 1, ..config() }).unwrap().close().unwrap();
+    simulated::open(disk, &Config { format_version: 2, ..config() }).unwrap()
 }
 
 fn find(shard: &mut OwnedShard) -> Replica {
@@ -68,7 +74,7 @@ fn sealed() -> (SimDisk, OwnedShard, Replica) {
 fn the_superblock_is_raised_before_anything_of_version_2_is_stored() {
     for (ops, survival) in (0..16).flat_map(|ops| SURVIVALS.map(|survival| (ops, survival))) {
         let disk = SimDisk::with_options(ops, survival());
-        let mut shard = simulated::open(&disk, &config()).unwrap();
+        let mut shard = open_as_node(&disk);
         let creating = shard.log().start_create("r", PartitionConfig::default());
         let plain = shard.block_on(creating).unwrap();
         shard.block_on(plain.append("plain")).unwrap();
@@ -88,9 +94,40 @@ fn the_superblock_is_raised_before_anything_of_version_2_is_stored() {
 }
 
 #[test]
+fn an_opening_raises_the_superblock_before_it_stores_a_history() {
+    for (ops, survival) in (0..80).flat_map(|ops| SURVIVALS.map(|survival| (ops, survival))) {
+        let disk = SimDisk::with_options(ops, survival());
+        let mut shard = open_as_node(&disk);
+        let creating = shard.log().start_create("r", PartitionConfig::default());
+        shard.block_on(creating).unwrap();
+        shard.close().unwrap();
+        disk.crash_after(ops);
+        drop(simulated::open(&disk, &config()));
+        disk.crash();
+        let manifest = |generation| disk.contents(format!("shard-0/MANIFEST-{generation:016x}"));
+        assert!((0..9).filter_map(manifest).all(|it| it[7] <= version(&disk)), "after {ops} operations");
+        let mut shard = simulated::open(&disk, &config()).unwrap();
+        assert_eq!(version(&disk), 3);
+        find(&mut shard);
+    }
+}
+
+#[test]
+fn a_full_disk_postpones_the_upgrade_at_an_opening() {
+    let disk = SimDisk::new(1);
+    open_as_node(&disk).close().unwrap();
+    disk.set_capacity(0);
+    simulated::open(&disk, &config()).unwrap().close().unwrap();
+    assert_eq!(version(&disk), 1);
+    disk.set_capacity(1 << 40);
+    simulated::open(&disk, &config()).unwrap().close().unwrap();
+    assert_eq!(version(&disk), 3);
+}
+
+#[test]
 fn a_failed_upgrade_is_reported_and_can_be_retried() {
     let disk = SimDisk::new(1);
-    let mut shard = simulated::open(&disk, &config()).unwrap();
+    let mut shard = open_as_node(&disk);
     disk.fail_next(OpKind::Sync, "SUPERBLOCK", 5);
     let creating = shard.log().create_replica("r", PartitionConfig::default(), None);
     let error = shard.block_on(creating).unwrap_err().to_string();

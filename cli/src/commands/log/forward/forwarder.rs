@@ -472,6 +472,7 @@ impl Forwarder {
         let last = all.by_ref().take(stored).last().transpose()?;
         commit.0.last = last.as_ref().map(Into::into).or(commit.0.last);
         commit.0.next = all.next().transpose()?.map_or(stretch.next, |record| record.offset.0);
+        commit.0.point = Some(self.shared.source.point_at(commit.0.next)?);
         self.commit(commit).await?;
         self.shared.forwarded.fetch_add(stored as u64, Ordering::Relaxed);
         let Some(error) = refusal else { return Ok(bytes) };

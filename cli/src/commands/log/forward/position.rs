@@ -5,6 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 use thalweg::RecordView;
+use thalweg::manifest::HistoryPoint;
 
 /// Later releases must read this, and may only add fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,6 +17,10 @@ pub(super) struct Position {
     /// The next offset to forward.
     pub next: u64,
     /// A backup has its log's identity, so only this tells a log that was restored and has grown again.
+    /// Releases up to 0.1.4 do not store it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub point: Option<HistoryPoint>,
+    /// The last record that was forwarded. It tells the same, as long as the log keeps that record.
     pub last: Option<Fingerprint>,
     /// The producer id, epoch and first sequence number of the topic's batch with the `last` record. Release
     /// 0.1.3 does not store it.
@@ -67,9 +72,12 @@ mod tests {
         let batch = partition.read(ReadFrom::Earliest).next().unwrap().unwrap();
         let last = Some(Fingerprint::from(&batch.records().next().unwrap().unwrap()));
         let stored = r#"{"log":"ab","partition":3,"next":1,"last":{"offset":0,"crc32c":3066098918}}"#;
-        let position = Position { log: "ab".into(), partition: 3, next: 1, last, batch: None };
+        let position = Position { log: "ab".into(), partition: 3, next: 1, point: None, last, batch: None };
         assert_eq!(serde_json::to_string(&position).unwrap(), stored);
         assert_eq!(serde_json::from_str::<Position>(stored).unwrap(), position);
+        let point = Some(HistoryPoint { opening: 5, group: 6 });
+        let with_point = serde_json::to_string(&Position { point, ..position.clone() }).unwrap();
+        assert_eq!(with_point, stored.replace(r#""last""#, r#""point":{"opening":5,"group":6},"last""#));
         let with_batch = serde_json::to_string(&Position { batch: Some((7, 1, 0)), ..position }).unwrap();
         assert_eq!(with_batch, stored.replace("}}", r#"},"batch":[7,1,0]}"#));
     }

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use thalweg::manifest::HistoryPoint;
 use thalweg::{AttachError, BatchView, FetchError, FetchOptions, LogView, Offset, Partition, PartitionInfo};
 
 use crate::commands::log::decoder::kafka_header;
@@ -30,6 +31,10 @@ pub(super) enum Mismatch {
     Shorter { next: u64, end: Offset },
     #[error("the record at offset {0} is not the one that was forwarded: the log was restored or repaired")]
     OtherRecord(u64),
+    #[error(
+        "the records before offset {0} are not those that were forwarded: the log was restored or rolled back"
+    )]
+    RolledBack(u64),
     #[error("the offsets {next}..{start} were deleted by retention or a trim before they were forwarded")]
     Trimmed { next: u64, start: Offset },
     #[error("the offsets {next}..{start} are only in tiered storage, which this command does not read")]
@@ -79,6 +84,11 @@ impl Source {
         format!("{:032x}", self.view.identity())
     }
 
+    /// The point in the log's history at which the partition had its records before `end`.
+    pub(super) fn point_at(&self, end: u64) -> Result<HistoryPoint, AttachError> {
+        self.view.history_point(self.partition.id(), Offset(end))
+    }
+
     /// The position of a route that starts at `place`.
     pub(super) fn position_at(&self, place: Place) -> anyhow::Result<Position> {
         let next = place.resolve(&self.describe()?)?.0;
@@ -86,6 +96,7 @@ impl Source {
             log: self.identity(),
             partition: self.partition.id().0.into(),
             next,
+            point: Some(self.point_at(next)?),
             last: None,
             batch: None,
         })
@@ -98,6 +109,15 @@ impl Source {
         ensure!(position.partition == u64::from(info.id.0), Mismatch::Recreated);
         ensure!(next <= info.flushed.0, Mismatch::Shorter { next, end: info.flushed });
         check_start(&info, next)?;
+        self.check_last(position, &info).await?;
+        ensure!(
+            !self.view.was_rolled_back(info.id, position.point.unwrap_or_default())?,
+            Mismatch::RolledBack(next)
+        );
+        Ok(())
+    }
+
+    async fn check_last(&self, position: &Position, info: &PartitionInfo) -> anyhow::Result<()> {
         let Some(last) = position.last else { return Ok(()) };
         let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
         let batches = match self.partition.fetch(Offset(last.offset), options).await {
