@@ -81,7 +81,8 @@ def has_hole(path):
 
 
 def segments(binary, folder):
-    numbers = [it["file"] for it in dump(binary, folder) if it["kind"] == "segment"]
+    """The segments of several partitions. The large record may have one to itself."""
+    numbers = [it["file"] for it in dump(binary, folder) if it["kind"] == "segment" and it["runs"] > 1]
     return [Path(folder, f"shard-0/{number:016x}.log") for number in numbers]
 
 
