@@ -7,7 +7,7 @@ from pathlib import Path
 #: A subject, such as a type or a command, and one thing about it that programs may rely on.
 Fact = tuple[str, str]
 
-HEADER = "# What programs may rely on. Written by `tests/compat/release`; do not edit.\n"
+HEADER = "# What programs may rely on. Written by `tests/compat/release`.\n"
 
 
 def read(path: Path) -> set[Fact]:
@@ -34,7 +34,7 @@ def report(what: str, listed: set[Fact], breaks: list[str]) -> int:
         print(f"BROKEN {line}")
     print(f"{what}: {len(listed)} released facts checked, {len(breaks)} broken")
     if breaks:
-        print("Programs written for a release must keep working: restore these, or add a deprecated alias.")
+        print("Restore these, or remove them from the list and give the upgrade step in the changelog.")
     return 1 if breaks else 0
 
 

@@ -237,9 +237,12 @@ class Steps:
         script = '"$0/backup" "$1" && "$0/restore" "$1"'
         folders = TARGET / "debug/examples", self.scratch / "backup"
         yield Step("the backup and restore examples", ["sh", "-c", script, *folders], ["engine"], in_ci=True)
-        # It comes before clippy, which keeps Cargo's lock for minutes.
-        check = ["tests/compat/rust_api.py", *self.selection(WHOLE)]
-        yield Step("released Rust API", check, ["compat"], self.compatibility_needs(), in_ci=True)
+        # These come before clippy, which keeps Cargo's lock for minutes.
+        rustdoc = ["env", f"RUSTDOC={Path(__file__).resolve().with_name('rustdoc-lint')}"]
+        yield Step("lint [rustdoc]", [*rustdoc, *self.cargo("test", "--doc", "--no-fail-fast")], libraries,
+                   in_ci=True)
+        programs = [*WITH_MODULE, "tests/compat/programs.py", *self.selection(WHOLE)]
+        yield Step("released examples and guides", programs, ["compat"], ["thalweg", "xz"], in_ci=True)
 
     def clippy(self) -> Iterator[Step]:
         # Cargo repeats the warnings of a finished build, and with --quiet prints nothing else.

@@ -21,7 +21,7 @@ from transactions.bank import Bank
 from transactions.deployment import Deployment, Writer
 
 # The feature level of each release that can run a cluster.
-LEVELS = {"29965008": 3, "c7cf98f": 3, "4c0294e": 2, "e0d8571": 1}
+LEVELS = {"31efc55a": 3, "29965008": 3, "c7cf98f": 3, "4c0294e": 2, "e0d8571": 1}
 NEWEST_LEVEL = 3
 
 
@@ -123,7 +123,7 @@ def check_previous_release_is_refused(rig):
 
 if __name__ == "__main__":
     arguments = options(__doc__)
-    arguments.add_argument("--release", choices=LEVELS, default="29965008", help="the release to start with")
+    arguments.add_argument("--release", choices=LEVELS, default="31efc55a", help="the release to start with")
     arguments.add_argument("--previous", type=os.path.abspath, help="the binary of that release")
     asked = arguments.parse_args()
     set_up = partial(Mixed.found, previous=asked.previous or build_release(asked.release),
