@@ -100,7 +100,7 @@ impl Default for Config {
             segment: SegmentConfig::default(),
             read: ReadConfig::default(),
             opaque: None,
-            format_version: crate::superblock::HISTORY_VERSION,
+            format_version: crate::wire::HISTORY_VERSION,
         }
     }
 }

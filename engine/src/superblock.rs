@@ -7,16 +7,11 @@ use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, Op, OpenMode, Reactor};
 
 use crate::files::reread::read_settled;
 use crate::ids::ShardId;
-use crate::wire::{Fields, Malformed, Writer, check_crc};
+use crate::wire::{Fields, HISTORY_VERSION, Malformed, Writer, check_crc};
 
 /// Name of the superblock's file.
 pub const SUPERBLOCK_NAME: &str = "SUPERBLOCK";
 const MAGIC: [u8; 8] = *b"TLWDIR\x00\x01";
-
-/// The format version of a directory that has, or once had, a [`Replica`](crate::Replica).
-pub const REPLICA_VERSION: u8 = 2;
-/// The newest format version, in which each shard has a [`History`](crate::manifest::History).
-pub const HISTORY_VERSION: u8 = 3;
 
 /// The superblock: one block. Only its version ever changes.
 ///

@@ -3,6 +3,11 @@
 //! Everything on disk is written and read through this file. A decoder never allocates for a length before it
 //! has checked that length against the remaining input.
 
+/// The format version of a directory that has, or once had, a [`Replica`](crate::Replica).
+pub const REPLICA_VERSION: u8 = 2;
+/// The newest format version, in which each shard has a [`History`](crate::manifest::History).
+pub const HISTORY_VERSION: u8 = 3;
+
 /// Why bytes could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {

@@ -113,10 +113,10 @@ class Check:
             self.rust(source, ("", expected))
 
     def c(self) -> None:
-        for source in sorted(self.release.glob("bindings/c/examples/*.c")):
-            compiler = ["cc", "-Werror", str(source), f"-I{ROOT}/bindings/c/include", f"-L{self.deps}"]
+        for program in sorted(self.release.glob("bindings/c/examples/*.c")):
+            compiler = ["cc", "-Werror", str(program), f"-I{ROOT}/bindings/c/include", f"-L{self.deps}"]
             commands = [[*compiler, "-lthalweg_c", "-o", "program"], ["./program", "data"]]
-            self.run(source.name, commands, expected=C_RUNS[source.stem])
+            self.run(program.name, commands, expected=C_RUNS[program.stem])
 
     def python(self) -> None:
         hello, write, read, consumer, service, frames, backup = blocks(

@@ -98,7 +98,7 @@ async fn join(
 ) -> Result<(Engine, RunningNode, BrokerHost), ClusterError> {
     let (mut config, always_pins) = (options.config.clone(), options.always_pins());
     // Named readers cannot read replicas, so a node needs no history, and can still be rolled back.
-    config.engine.format_version = thalweg::superblock::REPLICA_VERSION;
+    config.engine.format_version = thalweg::wire::REPLICA_VERSION;
     let opening = move || open_placed(&config, always_pins).map(|engine| (config, engine));
     let (config, engine) = blocking(opening).await?;
     engine.reserve_space(priority_on_node);

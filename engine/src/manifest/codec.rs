@@ -22,8 +22,7 @@ use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
 use crate::manifest::history::History;
 use crate::manifest::replicas::ReplicaChange;
 use crate::planted::{Planted, planted};
-use crate::superblock::{HISTORY_VERSION, REPLICA_VERSION};
-use crate::wire::{Fields, Malformed, check_crc, push_prefixed};
+use crate::wire::{Fields, HISTORY_VERSION, Malformed, REPLICA_VERSION, check_crc, push_prefixed};
 
 /// Bytes before the changes.
 pub const EDIT_HEADER_BYTES: usize = 52;

@@ -379,8 +379,10 @@ async fn read_on(
         shards.iter_mut().zip(states).zip(polled.groups).zip(&follower.cursors)
     {
         groups.into_iter().try_for_each(|group| shard.keep(state, group))?;
-        if let Some(cursor) = cursor.as_ref().filter(|_| shard.failure.is_some()) {
-            shard.forget_sealed(cursor.loaded.manifest.floor_group);
+        let Some(manifest) = cursor.as_ref().map(|cursor| &cursor.loaded.manifest) else { continue };
+        shard.check_history(manifest)?;
+        if shard.failure.is_some() {
+            shard.forget_sealed(manifest.floor_group);
         }
     }
     let activity = match (polled.has_more, has_grown) {

@@ -12,7 +12,7 @@ use thalweg_io::{FileId, Reactor};
 use crate::config::ReadConfig;
 use crate::config::sizes::Sizes;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
-use crate::manifest::StoredManifest;
+use crate::manifest::{HistoryPoint, Manifest, StoredManifest};
 use crate::read::wait::wake_from_memory;
 use crate::recovery::cursor::ReadGroup;
 use crate::recovery::follow::Setback;
@@ -24,6 +24,7 @@ use crate::recovery::truncations::Truncations;
 use crate::state::State;
 use crate::wal::control::Control;
 use crate::wal::file_header::FileHeader;
+use crate::wal::group::GroupHeader;
 use crate::wal::ring::WalFile;
 use crate::wal::scan::FoundGroup;
 
@@ -56,6 +57,8 @@ pub(super) struct LiveShard {
     next: GroupNumber,
     /// The checksum of the group before `next`, unless that was skipped.
     last_crc: Option<u32>,
+    /// The last group with records whose writer is known.
+    point: HistoryPoint,
     /// Where the last group begins.
     last_position: WalPosition,
     /// The files of `groups`.
@@ -79,6 +82,7 @@ impl LiveShard {
             applied: 0,
             next: GroupNumber(0),
             last_crc: None,
+            point: HistoryPoint::default(),
             last_position: WalPosition(0),
             files: BTreeMap::new(),
             base: None,
@@ -93,8 +97,8 @@ impl LiveShard {
         self.next
     }
 
-    /// The group that has the record before `end`, and the manifest revision under which it was written. For a
-    /// sealed record, it is the last sealed group.
+    /// The group that has the record before `end`, and the manifest revision under which it was written. For
+    /// a sealed record, it is the last sealed group.
     pub(super) fn group_before(&self, state: &State, id: PartitionId, end: Offset) -> (GroupNumber, u64) {
         let found = state.partitions.get(id).and_then(|partition| {
             let batches = partition.tail.partition_point(|batch| batch.base_offset < end);
@@ -104,6 +108,21 @@ impl LiveShard {
         });
         let sealed = GroupNumber(if end == Offset(0) { 0 } else { self.first().0.saturating_sub(1) });
         found.map_or((sealed, 0), |header| (header.number, header.revision))
+    }
+
+    /// Fails if `manifest` shows that the files were overwritten with an earlier copy of themselves.
+    pub(super) fn check_history(&mut self, manifest: &Manifest) -> Result<(), Setback> {
+        if manifest.history.has_replaced(self.point) {
+            return Err(Setback::Replaced);
+        }
+        let is_known = |it: &&GroupHeader| !it.is_marker() && it.revision <= manifest.revision;
+        let last = self.groups.iter().rev().map(|group| &group.header).find(is_known);
+        let sealed = GroupNumber(manifest.floor_group.0.saturating_sub(1));
+        let group = last.map_or(sealed, |header| header.number);
+        if group.0 > self.point.group {
+            self.point = manifest.history.point_at(group);
+        }
+        Ok(())
     }
 
     /// Whether the state can take the new groups.

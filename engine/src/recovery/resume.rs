@@ -5,7 +5,8 @@ use std::io;
 use crate::ids::GroupNumber;
 use crate::manifest::{Change, ManifestError, ManifestFile, Opening, is_full};
 use crate::recovery::recover::{Recovering, ShardPlace};
-use crate::superblock::{self, HISTORY_VERSION};
+use crate::superblock;
+use crate::wire::HISTORY_VERSION;
 
 impl Recovering {
     /// Raises the directory to the newest format version, unless the settings or a full disk prevent that.
