@@ -24,6 +24,8 @@ def change(fields):
     if tag == 16:
         openings = " ".join("%d@%d" % fields.numbers("QQ") for _ in range(first))
         return show("change", change="history", count=first, openings=openings)
+    if tag == 17:
+        return show("change", change="tombstones_dropped", partition=first, end=fields.number("Q"))
     names = ["wal_file_added", "wal_file_removed", "floor", "segment_added", "segment_removed",
              "partition_created", "partition_deleted", "trimmed", "configured", "next_partition", "next_file",
              "joint_resolved", "durable"]

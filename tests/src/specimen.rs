@@ -315,7 +315,8 @@ pub fn version_3() -> Vec<(&'static str, Vec<u8>)> {
     let opening = |(id, first_group)| Opening { id, first_group: GroupNumber(first_group) };
     let openings = [(u64::MAX, 1), (0x0102_0304, 77)].map(opening);
     let history = openings.into_iter().fold(History::default(), |history, it| history.with(it));
-    let edit = Edit { revision: 2, snapshot: true, changes: vec![Change::History(history)] };
+    let dropped = Change::TombstonesDropped { partition: PartitionId(3), end: Offset(500) };
+    let edit = Edit { revision: 2, snapshot: true, changes: vec![Change::History(history), dropped] };
     let (mut bytes, _) = encode_edit(&edit, SHARD, DIRECTORY, 0);
     bytes.resize(BLOCK, 0);
     vec![("manifest_history", bytes)]

@@ -238,7 +238,7 @@ impl Coded for PositionError {
             PositionError::InvalidName(_) | PositionError::Unread { .. } => Status::Invalid,
             PositionError::InUse(_) => Status::Locked,
             PositionError::Mismatch { .. } => Status::Conflict,
-            PositionError::Overtaken { .. } => Status::OutOfRange,
+            PositionError::Overtaken { .. } | PositionError::MissedTombstones { .. } => Status::OutOfRange,
             PositionError::Forked(_) => Status::Closed,
             PositionError::Io { source, .. } => status_of_io(source),
             PositionError::Attach(error) => error.status(),

@@ -24,7 +24,9 @@ pub(crate) struct Subscription(Cursor);
 fn failure(log: &Log, error: LogError) -> Failure {
     match (error, log.ended()) {
         (error @ LogError::BadName(_), _) => Failure::new(Status::Invalid, error),
-        (error @ LogError::BeyondEnd { .. }, _) => Failure::new(Status::OutOfRange, error),
+        (error @ (LogError::BeyondEnd { .. } | LogError::MissedTombstones { .. }), _) => {
+            Failure::new(Status::OutOfRange, error)
+        }
         // A subscription cannot tell a closed log from a deleted partition.
         (_, Some(ended)) => ended.into(),
         (LogError::Fetch(error), _) => error.into(),

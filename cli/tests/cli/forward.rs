@@ -7,6 +7,7 @@ use std::fs;
 use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
+use thalweg::{Config, Engine, Offset, PartitionConfig, Record};
 
 use crate::home::{Home, Ran, signal, wait_for, wait_until};
 use crate::served::Served;
@@ -119,6 +120,23 @@ fn it_stops_where_retention_has_overtaken_it_and_never_guesses_a_position() {
     rig.forward("events").fails(1, &["has no position", "--from"]);
     rig.forward("events --once --from earliest").succeeds();
     rig.expect("0\n1\n2\n5\n6\n7\n");
+}
+
+#[test]
+fn it_stops_if_compaction_has_dropped_a_tombstone_that_it_has_not_forwarded() {
+    let rig = Rig::new("");
+    let engine = Engine::open(Config::small(rig.log.path("data"))).unwrap();
+    let config = PartitionConfig { compact: true, tombstone_age_ms: 0, ..PartitionConfig::default() };
+    let table = engine.create("table", config).unwrap();
+    table.append_blocking(Record::new("1").with_key("a")).unwrap();
+    rig.forward("table=events --once").succeeds();
+    table.append_blocking(Record::tombstone("a")).unwrap();
+    while table.get(Offset(1)).wait().unwrap().is_some() {
+        table.append_blocking(Record::new(vec![b'x'; 100_000]).with_key("busy")).unwrap();
+    }
+    rig.forward("table=events").fails(1, &["dropped tombstones among the offsets 1..2", "--from 1"]);
+    rig.forget_position();
+    rig.forward("table=events --once --from 1").succeeds();
 }
 
 #[test]

@@ -127,6 +127,10 @@ pub enum DumpedChange {
     Durable {
         group: u64,
     },
+    TombstonesDropped {
+        partition: u32,
+        end: u64,
+    },
     History {
         /// Each opening's id and first group.
         openings: Vec<(u64, u64)>,
@@ -167,6 +171,9 @@ impl From<&Change> for DumpedChange {
             Change::NextFile(number) => DumpedChange::NextFile { number: number.0 },
             Change::JointResolved(transaction) => DumpedChange::JointResolved { transaction: *transaction },
             Change::Durable(group) => DumpedChange::Durable { group: group.0 },
+            Change::TombstonesDropped { partition, end } => {
+                DumpedChange::TombstonesDropped { partition: partition.0, end: end.0 }
+            }
             Change::History(history) => DumpedChange::History {
                 openings: history.openings().iter().map(|it| (it.id, it.first_group.0)).collect(),
             },

@@ -117,6 +117,9 @@ pub struct PartitionInfo {
     /// The newest segment that a merge produced, not counting segments in index files. It changes whenever
     /// compaction has removed records.
     pub merged: Option<FileNumber>,
+    /// The offset after the last tombstone that compaction has dropped for its age, or 0. A reader that was
+    /// before it at that time has missed a deletion.
+    pub tombstones_end: Offset,
 }
 
 /// A sealed segment that is unreadable or corrupt.

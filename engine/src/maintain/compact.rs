@@ -141,6 +141,8 @@ pub(super) struct Rule {
     /// The first batch that could not be decoded. Later tombstones stay, because the values that they delete
     /// may be in that batch, which must still be compacted if it becomes readable.
     pub unread_from: Cell<Offset>,
+    /// The offset after the last tombstone that was dropped without being superseded.
+    pub tombstones_end: Cell<Offset>,
     /// Records older than this expire by retention, ms. Tombstones from `seen_to` on are exempt.
     pub records_before_ms: i64,
     /// Records before this offset expire in the same way.
@@ -197,7 +199,11 @@ impl Rule {
         let Some(key) = key else { return true };
         let old = self.is_old(since_ms) && !is_needed;
         let of_age = old || planted(Planted::TombstonesDroppedAtOnce);
-        self.keys.is_last(key, offset) && !(tombstone && of_age)
+        let (is_last, is_dropped) = (self.keys.is_last(key, offset), tombstone && of_age);
+        if is_last && is_dropped {
+            self.tombstones_end.set(self.tombstones_end.get().max(offset.plus(1)));
+        }
+        is_last && !is_dropped
     }
 }
 

@@ -28,6 +28,8 @@ struct Merged {
     built: Vec<Built>,
     /// The offset up to which each partition is compacted in the new segments.
     compacted: Vec<(PartitionId, Offset)>,
+    /// The offset after the last tombstone that each partition has lost.
+    tombstones: Vec<(PartitionId, Offset)>,
 }
 
 /// Copies the live records of `inputs` to new segments, and replaces the inputs with those.
@@ -74,8 +76,9 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     let made = |file: &FileNumber| core.state().segments.get(*file).map(|segment| segment.created_ms);
     let created_ms = inputs.iter().filter_map(made).max().unwrap_or_default();
     let mut merged = Merged { created_ms, ..Merged::default() };
+    let has_version_3 = !core.manifest.lock().await.manifest.history.openings().is_empty();
     let written = write_merged(core, &stretches, &mut merged).await;
-    let Merged { built, compacted, .. } = merged;
+    let Merged { built, compacted, tombstones, .. } = merged;
     let replace = |()| {
         let is_outdated = stretches.iter().any(|stretch| stretch.is_outdated(&core.state()));
         (!is_outdated && core.state_mut().start_replacing(inputs))
@@ -89,6 +92,7 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     earn_compaction_credit(&mut core.state_mut().segments, &stretches);
     let mut changes: Vec<_> = inputs.iter().map(|file| Change::SegmentRemoved(*file)).collect();
     changes.extend(built.iter().map(|built| Change::SegmentAdded(built.meta.clone())));
+    changes.extend(note_dropped(core, &tombstones, has_version_3));
     if planted(Planted::MergedRemovedEarly) {
         adopt(&core.reactor, &core.state, &built, &replaced).await;
         remove_merged(core, inputs).await;
@@ -113,6 +117,18 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
     metrics.segments_merged += inputs.len() as u64;
     metrics.rewritten_bytes += built.iter().map(|built| built.meta.file_bytes).sum::<u64>();
     Ok(())
+}
+
+/// Records the dropped tombstones before any reader can find them gone. Returns the manifest's changes.
+fn note_dropped(core: &Core, tombstones: &[(PartitionId, Offset)], has_version_3: bool) -> Vec<Change> {
+    let (partitions, mut changes) = (&mut core.state_mut().partitions, Vec::new());
+    for &(id, end) in tombstones.iter().filter(|_| has_version_3) {
+        if let Some(partition) = partitions.get_mut(id).filter(|it| it.replica.is_none()) {
+            partition.tombstones_end = partition.tombstones_end.max(end);
+            changes.push(Change::TombstonesDropped { partition: id, end });
+        }
+    }
+    changes
 }
 
 /// Adds the compaction credit for runs that leave mixed segments. Sealing gives none for those.
@@ -200,6 +216,8 @@ async fn write_round(
         }
         if let Some((rule, last)) = compaction.zip(stretch.runs.last()) {
             merged.compacted.push((stretch.partition, rule.end(last.end_offset)));
+            let dropped = Some(rule.tombstones_end.get()).filter(|end| *end > Offset(0));
+            merged.tombstones.extend(dropped.map(|end| (stretch.partition, end)));
         }
     }
     Ok(())

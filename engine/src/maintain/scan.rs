@@ -75,6 +75,7 @@ impl KeyScan {
             tombstones_before_ms,
             seen_to,
             unread_from,
+            tombstones_end: Offset(0).into(),
             records_before_ms,
             expired_to: Offset(0),
             age: AgeRule::Timestamp,

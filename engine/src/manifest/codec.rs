@@ -28,6 +28,7 @@ use crate::wire::{Fields, HISTORY_VERSION, Malformed, REPLICA_VERSION, check_crc
 pub const EDIT_HEADER_BYTES: usize = 52;
 const EDIT_MAGIC: [u8; 8] = *b"TLWMAN\x00\x01";
 const HISTORY_TAG: u8 = 16;
+const TOMBSTONES_TAG: u8 = 17;
 
 /// An edit's header fields: which manifest it belongs to, and which edit it follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +94,10 @@ fn push_change(out: &mut Vec<u8>, change: &Change) {
             out.push(HISTORY_TAG);
             history.push(out);
         }
+        Change::TombstonesDropped { partition, end } => {
+            tagged(out, TOMBSTONES_TAG, u64::from(partition.0));
+            out.extend_from_slice(&end.0.to_le_bytes());
+        }
     }
 }
 
@@ -119,7 +124,7 @@ fn read_segment(fields: &mut Fields<'_>) -> Result<SegmentMeta, Malformed> {
     })
 }
 
-fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
+fn read_change(tag: u8, version: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
     Ok(match tag {
         1 => Change::WalFileAdded(FileNumber(fields.u64("WAL file")?)),
         2 => Change::WalFileRemoved(FileNumber(fields.u64("WAL file")?)),
@@ -145,6 +150,11 @@ fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
         11 => Change::NextFile(FileNumber(fields.u64("next file")?)),
         12 => Change::JointResolved(fields.u64("atomic append")?),
         13 => Change::Durable(GroupNumber(fields.u64("durable group")?)),
+        HISTORY_TAG if version >= HISTORY_VERSION => Change::History(History::read(fields)?),
+        TOMBSTONES_TAG if version >= HISTORY_VERSION => Change::TombstonesDropped {
+            partition: read_partition(fields)?,
+            end: Offset(fields.u64("end of the tombstones")?),
+        },
         tag => return Err(Malformed::Impossible { field: "manifest change", value: u64::from(tag) }),
     })
 }
@@ -165,7 +175,8 @@ pub(crate) fn encode_any_edit(
 ) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 32 * edit.changes.len());
     out.extend_from_slice(&EDIT_MAGIC[..7]);
-    out.push(match edit.changes.iter().any(|change| matches!(change, Change::History(_))) {
+    let is_new = |change| matches!(change, &Change::History(_) | &Change::TombstonesDropped { .. });
+    out.push(match edit.changes.iter().any(is_new) {
         true => HISTORY_VERSION,
         false if replicas.is_empty() => EDIT_MAGIC[7],
         false => REPLICA_VERSION,
@@ -239,10 +250,7 @@ pub(crate) fn decode_any_edit(bytes: &[u8]) -> Result<AnyEdit, Malformed> {
             tag if version > 1 && ReplicaChange::has_tag(tag) => {
                 replicas.push(ReplicaChange::read(tag, read_partition(&mut fields)?, &mut fields)?);
             }
-            HISTORY_TAG if version >= HISTORY_VERSION.into() => {
-                changes.push(Change::History(History::read(&mut fields)?));
-            }
-            tag => changes.push(read_change(tag, &mut fields)?),
+            tag => changes.push(read_change(tag, magic[7], &mut fields)?),
         }
     }
     if fields.remaining() > 0 {

@@ -91,6 +91,13 @@ pub enum Change {
     Durable(GroupNumber),
     /// Replaces the shard's history. It needs format version 3.
     History(History),
+    /// Compaction has dropped tombstones. It needs format version 3, and is ignored for a deleted partition.
+    TombstonesDropped {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset after the last of them.
+        end: Offset,
+    },
 }
 
 impl Change {

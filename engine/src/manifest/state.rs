@@ -18,6 +18,8 @@ pub struct PartitionMeta {
     pub config: Arc<PartitionConfig>,
     /// First offset kept.
     pub log_start: Offset,
+    /// The offset after the last tombstone that compaction has dropped.
+    pub tombstones_end: Offset,
 }
 
 /// The manifest of one shard at one revision.
@@ -106,7 +108,7 @@ impl Manifest {
             Change::SegmentRemoved(file) => Undo::Segment(*file, self.segments.remove(file)),
             Change::PartitionCreated { partition, config, log_start, name } => {
                 let (name, config) = (name.clone(), self.share(config));
-                let meta = PartitionMeta { name, config, log_start: *log_start };
+                let meta = PartitionMeta { name, config, log_start: *log_start, tombstones_end: Offset(0) };
                 Undo::Partition(*partition, self.partitions.insert(*partition, meta))
             }
             Change::PartitionDeleted(partition) => {
@@ -123,6 +125,13 @@ impl Manifest {
                 let old = self.partitions.get(partition).cloned();
                 if let Some(meta) = self.partitions.get_mut(partition) {
                     meta.config = Arc::new(*config);
+                }
+                Undo::Partition(*partition, old)
+            }
+            Change::TombstonesDropped { partition, end } => {
+                let old = self.partitions.get(partition).cloned();
+                if let Some(meta) = self.partitions.get_mut(partition) {
+                    meta.tombstones_end = meta.tombstones_end.max(*end);
                 }
                 Undo::Partition(*partition, old)
             }
@@ -178,7 +187,11 @@ impl Manifest {
             Change::Durable(self.durable),
         ];
         let history = (!self.history.openings().is_empty()).then(|| Change::History(self.history.clone()));
-        let changes = numbers.into_iter().chain(history).chain(files).chain(segments).chain(partitions);
+        let dropped = self.partitions.iter().filter(|(_, meta)| meta.tombstones_end > Offset(0));
+        let dropped =
+            dropped.map(|(id, meta)| Change::TombstonesDropped { partition: *id, end: meta.tombstones_end });
+        let changes =
+            numbers.into_iter().chain(history).chain(files).chain(segments).chain(partitions).chain(dropped);
         Edit { revision: self.revision, snapshot: true, changes: changes.collect() }
     }
 }

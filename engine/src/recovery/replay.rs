@@ -272,6 +272,7 @@ pub(super) fn sealed_state(
     let mut state = empty_state(place, &loaded.manifest, sizes, region);
     for (id, meta) in &loaded.manifest.partitions {
         state.partitions.insert(*id, meta.name.clone(), *meta.config, meta.log_start);
+        state.partitions.get_mut(*id).into_iter().for_each(|it| it.tombstones_end = meta.tombstones_end);
     }
     for (id, epochs) in &loaded.replicas.epochs {
         if let Some(partition) = state.partitions.get_mut(*id) {

@@ -93,6 +93,7 @@ pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionIn
         bytes: partition.bytes(),
         segments: partition.runs.count(),
         merged: partition.runs.merged(),
+        tombstones_end: partition.tombstones_end,
     })
 }
 

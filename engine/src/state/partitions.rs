@@ -59,6 +59,8 @@ pub(crate) struct Partition {
     pub touched: WalSequence,
     /// Offsets below it have been compacted by key.
     pub compacted_to: Offset,
+    /// The offset after the last tombstone that compaction has dropped.
+    pub tombstones_end: Offset,
     /// The offsets that other threads read without sending a request to the shard.
     shown: Option<Watermarks>,
     /// The partition's deletion is in flight. It accepts nothing new, and is kept until that is durable.
@@ -83,6 +85,7 @@ impl Partition {
             runs: Runs::default(),
             touched: WalSequence(0),
             compacted_to: Offset(0),
+            tombstones_end: Offset(0),
             shown: None,
             deleting: false,
             is_in_open_group: false,

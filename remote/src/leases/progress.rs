@@ -5,11 +5,23 @@ use serde::{Deserialize, Serialize};
 use super::{Condition, Entry, Metadata, MetadataError, Put, keys};
 
 /// A subscription's place in a partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Progress {
     /// The next offset to be read: all before it are done with.
     pub offset: u64,
+    /// The end of a compacted partition when the subscription started, until it gets there. Tombstones before
+    /// it may be dropped unread.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<u64>,
+}
+
+impl Progress {
+    /// A subscription at `offset`, which started when its partition ended at `since`.
+    #[must_use]
+    pub fn new(offset: u64, since: Option<u64>) -> Progress {
+        Progress { offset, since: since.filter(|since| *since > offset) }
+    }
 }
 
 /// How far a subscription has come, if it has begun.
@@ -50,14 +62,13 @@ pub async fn advance(
     to: Progress,
 ) -> Result<Progress, MetadataError> {
     let key = keys::progress(subscription, partition);
-    // It has fields with names, and nothing else.
-    let value = serde_json::to_vec(&to).expect("progress is JSON");
     let mut found = metadata.get(&key).await?.map(Box::new);
     loop {
-        if let Some(there) = found.as_deref().map(parse).transpose()?.filter(|there| *there >= to) {
-            return Ok(there);
-        }
-        let put = Put::new(key.as_str(), value.clone());
+        let to = match found.as_deref().map(parse).transpose()? {
+            Some(there) if there.offset >= to.offset => return Ok(there),
+            there => Progress::new(to.offset, there.unwrap_or(to).since),
+        };
+        let put = Put::new(key.as_str(), serde_json::to_vec(&to).expect("progress is JSON"));
         let unchanged = [Condition::unchanged(key.as_str(), found.as_deref())];
         match metadata.put_if(put, &unchanged).await {
             Ok(_) => return Ok(to),

@@ -42,19 +42,20 @@ async fn apply(table: &Table, key: &str, change: Move) -> Result<Option<Offset>,
         Ok::<_, WalError>(progress.map(|progress| Offset(progress.offset)))
     };
     let next = |before: Option<Offset>| match change {
-        Move::Nowhere => before,
+        Move::Nowhere | Move::Resume => before,
         Move::Forward(offset) => before.max(Some(offset)),
         Move::To(offset) => Some(offset),
         Move::Delete => None,
     };
-    if matches!(change, Move::Nowhere) {
+    if matches!(change, Move::Nowhere | Move::Resume) {
         return parse(table.get(key).as_ref());
     }
     let mut after = None;
     // It is written even if it does not move, because the table's value may not be committed yet.
     let changes = |values: &Values| {
         after = next(parse(values.get(key))?);
-        let value = |Offset(offset)| serde_json::to_vec(&Progress { offset }).expect("progress is JSON");
+        let value =
+            |Offset(offset)| serde_json::to_vec(&Progress::new(offset, None)).expect("progress is JSON");
         Ok(vec![(key.to_owned(), after.map(|offset| value(offset).into()))])
     };
     table.update(changes).await?;

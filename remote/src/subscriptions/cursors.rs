@@ -14,6 +14,8 @@ use crate::leases::{Condition, Embedded, Metadata, MetadataError, OpenError, Put
 pub(crate) enum Move {
     /// Only reads it.
     Nowhere,
+    /// Reads it for a reader, which must not have missed a tombstone.
+    Resume,
     /// Raises it, unless it is further already.
     Forward(Offset),
     To(Offset),
@@ -60,17 +62,30 @@ impl CursorStore for Cursors {
     fn apply(&self, subscription: &str, partition: &Partition, change: Move) -> Operation<Option<Offset>> {
         let (Cursors { metadata, runtime }, subscription) = (self.clone(), subscription.to_owned());
         let (name, id) = (partition.name().to_owned(), runtime.is_none().then(|| partition.id()));
+        let partition = partition.clone();
         let work = async move {
+            let info = partition.describe().await;
+            let end = info.as_ref().filter(|it| it.config.compact).map(|it| it.flushed.0);
             let cursor = Cursor { metadata: &*metadata, subscription: &subscription, partition: &name };
-            cursor.apply(id, change).await
+            let Some(Progress { offset, since }) = cursor.apply(id, change, end).await? else {
+                return Ok(None);
+            };
+            let (offset, end) = (Offset(offset), info.map_or(Offset(0), |it| it.tombstones_end));
+            // A cursor at offset 0 has no key that a tombstone could delete.
+            let has_missed = offset > Offset(0) && end > offset.max(Offset(since.unwrap_or_default()));
+            if matches!(change, Move::Resume) && has_missed {
+                let (subscription, partition) = (subscription.into(), name);
+                return Err(LogError::MissedTombstones { subscription, partition, offset, end });
+            }
+            Ok(Some(offset))
         };
         Operation::new(async move {
-            let Some(runtime) = runtime else { return Ok(work.await?) };
+            let Some(runtime) = runtime else { return work.await };
             let stopped = |error: tokio::task::JoinError| {
                 let store = "the cursors' runtime".to_owned();
                 LogError::from(MetadataError::Unavailable { store, reason: error.to_string() })
             };
-            Ok(runtime.spawn(work).await.map_err(stopped)??)
+            runtime.spawn(work).await.map_err(stopped)?
         })
     }
 }
@@ -82,7 +97,13 @@ struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    async fn apply(&self, id: Option<PartitionId>, change: Move) -> Result<Option<Offset>, MetadataError> {
+    /// `end` is that of a compacted partition.
+    async fn apply(
+        &self,
+        id: Option<PartitionId>,
+        change: Move,
+        end: Option<u64>,
+    ) -> Result<Option<Progress>, MetadataError> {
         let Cursor { metadata, subscription, partition } = *self;
         let key = keys::progress(subscription, partition);
         if let Some(id) = id
@@ -90,23 +111,23 @@ impl Cursor<'_> {
         {
             return Ok(None);
         }
-        let progress = match change {
-            Move::Nowhere => progress::get(metadata, subscription, partition).await?,
+        Ok(match change {
+            Move::Nowhere | Move::Resume => progress::get(metadata, subscription, partition).await?,
             Move::Forward(Offset(offset)) => {
-                Some(progress::advance(metadata, subscription, partition, Progress { offset }).await?)
+                Some(progress::advance(metadata, subscription, partition, Progress::new(offset, end)).await?)
             }
             Move::To(Offset(offset)) => {
-                let value = serde_json::to_vec(&Progress { offset }).expect("progress is JSON");
+                let progress = Progress::new(offset, end);
+                let value = serde_json::to_vec(&progress).expect("progress is JSON");
                 metadata.put_if(Put::new(key, value), &[]).await?;
-                Some(Progress { offset })
+                Some(progress)
             }
             Move::Delete => {
                 metadata.delete_if(&key, &[]).await?;
                 metadata.delete_if(&keys::subscribed(subscription, partition), &[]).await?;
                 None
             }
-        };
-        Ok(progress.map(|progress| Offset(progress.offset)))
+        })
     }
 
     /// Whether the cursor is of this partition, and not of a deleted one with the same name. If the caller

@@ -34,6 +34,22 @@ pub enum LogError {
     /// The subscription's name is empty, too long, or has control characters.
     #[error("{0:?} is not a subscription's name: it must have 1 to 249 bytes and no control characters")]
     BadName(String),
+    /// Compaction has dropped a tombstone that the subscription had not read, so it would keep a deleted key.
+    #[error(
+        "subscription {subscription:?} is at offset {offset}, but compaction has dropped tombstones of \
+         {partition:?} up to {end}; seek to 0 and rebuild its state, or to {offset} to go on without them"
+    )]
+    #[non_exhaustive]
+    MissedTombstones {
+        /// The subscription's name.
+        subscription: Arc<str>,
+        /// The partition's name.
+        partition: String,
+        /// The stored offset.
+        offset: Offset,
+        /// The offset after the last tombstone that was dropped.
+        end: Offset,
+    },
     /// A cursor cannot lie beyond the partition's durable records.
     #[error("subscription {subscription:?} cannot be at offset {offset}: {partition:?} ends at {end}")]
     #[non_exhaustive]

@@ -35,7 +35,7 @@ impl Subscription {
     pub fn reader(&self) -> Operation<Reader> {
         let this = self.clone();
         Operation::new(async move {
-            let Some(position) = this.position().await? else {
+            let Some(position) = this.apply(Move::Resume).await? else {
                 return Ok(this.partition.read(ReadFrom::Earliest));
             };
             this.check_within(position).await?;

@@ -244,7 +244,7 @@ pub(crate) async fn another_layout_is_refused(store: &Shared) {
 }
 
 pub(crate) async fn progress_never_goes_backwards(store: &Shared) {
-    let at = |offset| Progress { offset };
+    let at = |offset| Progress::new(offset, None);
     assert_eq!(progress::get(&**store, "billing/eu", "topics/orders/0").await.unwrap(), None);
     let mut watch = store.watch(keys::SUBSCRIPTIONS, Some(store.list("").await.unwrap().revision));
     let mut tasks = JoinSet::new();

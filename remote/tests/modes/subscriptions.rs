@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use thalweg::{Config, Engine, Offset, PartitionConfig};
+use thalweg::{Config, Engine, Offset, PartitionConfig, Record};
 use thalweg_remote::modes::{ObjectLog, ObjectLogConfig, PartitionOptions, StorageMode};
 use thalweg_remote::store::Memory;
 use thalweg_remote::subscriptions::{Cursors, DurableLog, LocalLog, LogError, TieredLog};
@@ -35,6 +35,29 @@ fn a_checkpoint_tells_a_closed_log_from_a_deleted_partition() {
     engine.close().unwrap();
     for error in [kept.checkpoint(Offset(0)).wait().unwrap_err(), kept.lag().wait().unwrap_err()] {
         assert!(error.to_string().contains("closed"), "{error}");
+    }
+}
+
+#[test]
+fn a_subscription_is_told_of_a_dropped_tombstone_that_it_has_not_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = Engine::open(Config::small(directory.path())).unwrap();
+    let config = PartitionConfig { compact: true, tombstone_age_ms: 0, ..PartitionConfig::default() };
+    let table = engine.create("table", config).unwrap();
+    let log = LocalLog::new(table.clone(), Cursors::in_log(&engine).unwrap());
+    table.append_blocking(Record::new("1").with_key("a")).unwrap();
+    log.checkpoint("early", Offset(1)).wait().unwrap();
+    table.append_blocking(Record::tombstone("a")).unwrap();
+    table.append_blocking(Record::new("1").with_key("b")).unwrap();
+    log.checkpoint("late", Offset(1)).wait().unwrap();
+    while table.get(Offset(1)).wait().unwrap().is_some() {
+        table.append_blocking(Record::new(vec![0; 100_000]).with_key("busy")).unwrap();
+    }
+    let missed = log.create_reader("early").wait().map(drop);
+    assert!(matches!(missed, Err(LogError::MissedTombstones { end: Offset(2), .. })), "{missed:?}");
+    log.subscription("early").seek(Offset(1)).wait().unwrap();
+    for name in ["early", "late", "new"] {
+        assert_eq!(offsets(&log, name)[0], 2);
     }
 }
 

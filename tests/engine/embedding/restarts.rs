@@ -208,7 +208,15 @@ fn a_reader_does_not_go_on_in_another_partition_or_log() {
         files.for_each(|file| std::fs::remove_file(file.unwrap().path()).unwrap());
         run("cp", &["-rT"], &[copy, &directory.path()]);
     });
-    for error in [removed, restored, overwritten] {
+    // The log grows past the reader's place before the reader looks again.
+    let outgrown = error_after(|directory, copy| {
+        let files = std::fs::read_dir(directory.path().join("shard-0")).unwrap();
+        files.for_each(|file| std::fs::remove_file(file.unwrap().path()).unwrap());
+        run("cp", &["-rT"], &[copy, &directory.path()]);
+        let engine = write(directory, 5);
+        (0..200).for_each(|_| _ = engine.partition("p").unwrap().append_blocking(vec![0; 60_000]).unwrap());
+    });
+    for error in [removed, restored, overwritten, outgrown] {
         assert!(matches!(error, AttachError::Replaced(_)), "{error}");
     }
 }

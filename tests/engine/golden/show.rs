@@ -347,10 +347,14 @@ impl Lines {
             Change::NextFile(next) => one("next_file", "file", next.0),
             Change::JointResolved(transaction) => one("joint_resolved", "transaction", *transaction),
             Change::Durable(group) => one("durable", "group", group.0),
+            Change::TombstonesDropped { partition, .. } => {
+                one("tombstones_dropped", "partition", u64::from(partition.0))
+            }
             Change::History(history) => one("history", "count", history.openings().len() as u64),
         };
         match change {
             Change::Floor { group, .. } => said.push(("group", group.to_string())),
+            Change::TombstonesDropped { end, .. } => said.push(("end", end.to_string())),
             Change::History(history) => {
                 let pairs = history.openings().iter().map(|it| format!("{}@{}", it.id, it.first_group));
                 said.push(("openings", quoted(Vec::from_iter(pairs).join(" "))));

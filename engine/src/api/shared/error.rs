@@ -76,6 +76,20 @@ pub enum PositionError {
         /// The partition's first offset.
         log_start: Offset,
     },
+    /// Compaction has dropped a tombstone that the reader had not read, so it would keep a deleted key.
+    #[error(
+        "the position {path:?} is at offset {offset}, but compaction has dropped tombstones up to {end}; \
+         reset the reader to the earliest offset and rebuild its state, or to {offset} to go on without them"
+    )]
+    #[non_exhaustive]
+    MissedTombstones {
+        /// The position's file.
+        path: PathBuf,
+        /// The reader's offset.
+        offset: Offset,
+        /// The offset after the last tombstone that was dropped.
+        end: Offset,
+    },
     /// The file holds no intact position that this release can read.
     #[error(
         "cannot read the position {path:?}: {reason}; \

@@ -54,7 +54,8 @@ impl NamedReader {
     /// partition.
     ///
     /// # Errors
-    /// [`PositionError`]. After `Mismatch`, `Overtaken` or `Corrupt`, go on with [`reset`](Self::reset).
+    /// [`PositionError`]. After `Mismatch`, `Overtaken`, `MissedTombstones` or `Corrupt`, go on with
+    /// [`reset`](Self::reset).
     pub fn open(
         data_dir: impl AsRef<Path>,
         partition: &str,
@@ -122,6 +123,7 @@ impl NamedReader {
             return Err(PositionError::Mismatch { path: file.path.clone(), offset: stored.offset, reason });
         }
         check_kept(&reader, &file, stored.offset)?;
+        check_tombstones(&reader, &file, &stored)?;
         reader.seek(ReadFrom::Offset(stored.offset))?;
         Ok(NamedReader { reader, file, position: stored, covered: Offset(0), has_failed: false })
     }
@@ -183,7 +185,14 @@ impl NamedReader {
     /// [`sync`](Self::sync).
     pub fn try_next(&mut self) -> Result<Option<BatchView>, PositionError> {
         self.file.sync_if_due()?;
-        let Some(batch) = self.reader.try_next()? else { return Ok(None) };
+        let before = Position { offset: self.reader.position(), ..self.position };
+        let batch = self.reader.try_next()?;
+        if let Err(error) = check_tombstones(&self.reader, &self.file, &before) {
+            // Return to before the batch, so that the next call fails too.
+            self.reader.seek(ReadFrom::Offset(before.offset))?;
+            return Err(error);
+        }
+        let Some(batch) = batch else { return Ok(None) };
         if let Some(last) = batch.records().map_while(Result::ok).last() {
             self.position.witness = Some(Witness::of(&last));
         }
@@ -222,13 +231,30 @@ fn position_of(reader: &SharedReader, data_dir: &Path) -> Result<Position, Posit
     };
     let (partition, directory) = (reader.info().id, reader.view().identity());
     let (offset, point) = (reader.position(), HistoryPoint::default());
-    Ok(Position { partition, directory, backup_ms, offset, witness: None, point })
+    Ok(Position {
+        partition,
+        directory,
+        backup_ms,
+        offset,
+        witness: None,
+        point,
+        since: reader.info().flushed,
+    })
 }
 
 fn check_kept(reader: &SharedReader, file: &PositionFile, offset: Offset) -> Result<(), PositionError> {
     let log_start = reader.info().log_start;
     if offset < log_start {
         return Err(PositionError::Overtaken { path: file.path.clone(), offset, log_start });
+    }
+    Ok(())
+}
+
+fn check_tombstones(reader: &SharedReader, file: &PositionFile, at: &Position) -> Result<(), PositionError> {
+    let (offset, end) = (at.offset, reader.tombstones_end());
+    // A reader at offset 0 has no key that a tombstone could delete.
+    if offset > Offset(0) && end > offset.max(at.since) {
+        return Err(PositionError::MissedTombstones { path: file.path.clone(), offset, end });
     }
     Ok(())
 }

@@ -22,7 +22,7 @@ use crate::wire::{Fields, Malformed, check_crc};
 const MAGIC: &[u8] = b"TLWPOS\0";
 const VERSION: u8 = 2;
 /// The bytes of a slot that its checksum covers, in each version.
-const BODY_BYTES: [usize; VERSION as usize] = [56, 72];
+const BODY_BYTES: [usize; VERSION as usize] = [56, 80];
 const FILE_NAME_BYTES_MAX: usize = 255;
 /// The time from the end of one sync to the next, so that even a slow disk leaves the reader time to read.
 const SYNC_US: u64 = 100_000;
@@ -53,6 +53,8 @@ pub(super) struct Position {
     pub offset: Offset,
     pub witness: Option<Witness>,
     pub point: HistoryPoint,
+    /// The partition's end when the reader started. Tombstones before it may be dropped unread.
+    pub since: Offset,
 }
 
 /// Source: `docs/internals/format.md`, "Named position".
@@ -64,8 +66,8 @@ struct Slot {
 
 impl Slot {
     fn encode(&self) -> Vec<u8> {
-        let Position { partition, directory, backup_ms, offset, witness, point } = self.position;
-        let fields: [&[u8]; 9] = [
+        let Position { partition, directory, backup_ms, offset, witness, point, since } = self.position;
+        let fields: [&[u8]; 10] = [
             &partition.0.to_le_bytes(),
             &directory.to_le_bytes(),
             &backup_ms.to_le_bytes(),
@@ -75,6 +77,7 @@ impl Slot {
             &witness.map_or(0, |witness| witness.checksum).to_le_bytes(),
             &point.opening.to_le_bytes(),
             &point.group.to_le_bytes(),
+            &since.0.to_le_bytes(),
         ];
         let body = fields.concat();
         let parts: [&[u8]; 4] = [MAGIC, &[VERSION], &crc32c::crc32c(&body).to_le_bytes(), &body];
@@ -100,11 +103,18 @@ impl Slot {
         let offset = Offset(fields.u64("offset")?);
         let witness = Witness { offset: Offset(fields.u64("witness")?), checksum: fields.u32("checksum")? };
         let witness = (witness.offset.0 != u64::MAX).then_some(witness);
-        let point = match version {
-            1 => HistoryPoint::default(),
-            _ => HistoryPoint { opening: fields.u64("opening")?, group: fields.u64("group")? },
+        let mut added = |name| if version == 1 { Ok(0) } else { fields.u64(name) };
+        let point = HistoryPoint { opening: added("opening")?, group: added("group")? };
+        let position = Position {
+            partition,
+            directory,
+            backup_ms,
+            offset,
+            witness,
+            point,
+            since: Offset(added("since")?),
         };
-        Ok(Slot { sequence, position: Position { partition, directory, backup_ms, offset, witness, point } })
+        Ok(Slot { sequence, position })
     }
 }
 
@@ -242,6 +252,7 @@ mod tests {
             offset: Offset(offset),
             witness: (offset > 0).then_some(Witness { offset: Offset(41), checksum: 0xe306_9283 }),
             point: HistoryPoint { opening: 0x1817_1615_1413_1211, group: offset / 2 },
+            since: Offset(9),
         }
     }
 
@@ -259,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_position_of_version_1_precedes_every_history() {
-        let position = Position { point: HistoryPoint::default(), ..at(40) };
+        let position = Position { point: HistoryPoint::default(), since: Offset(0), ..at(40) };
         let golden = include_bytes!("../../../golden/position_v1.bin");
         assert_eq!(newest(golden), Ok(Some((0, Slot { sequence: 2, position }))));
     }

@@ -262,6 +262,11 @@ impl SharedReader {
         }
     }
 
+    /// See [`PartitionInfo::tombstones_end`]. It is no older than the last batch that was returned.
+    pub(super) fn tombstones_end(&self) -> Offset {
+        self.attachment.found.info.tombstones_end
+    }
+
     pub(super) fn is_at_end(&self) -> bool {
         self.to_end && self.next >= self.end && !self.is_end_hidden
     }

@@ -204,6 +204,40 @@ fn a_position_outlasts_restarts_and_the_loss_of_later_records() {
 }
 
 #[test]
+fn a_reader_is_told_of_a_dropped_tombstone_but_not_of_replaced_values() {
+    for is_deleted in [false, true] {
+        let site = Site(tempfile::tempdir().unwrap());
+        let config = PartitionConfig { compact: true, tombstone_age_ms: 0, ..PartitionConfig::default() };
+        let engine = Engine::open(Config::small(site.path("data"))).unwrap();
+        let events = engine.create("events", config).unwrap();
+        events.append_blocking(Record::new("1").with_key("a")).unwrap();
+        assert_eq!(site.consume("billing"), [0]);
+        let (mut running, value) = (site.open("running").unwrap(), (!is_deleted).then(|| "2".into()));
+        running.next().unwrap().unwrap();
+        events.append_blocking(Record { value, ..Record::new("").with_key("a") }).unwrap();
+        events.append_blocking(Record::new("1").with_key("b")).unwrap();
+        let busy = || Record::new(vec![0; 100_000]).with_key("busy");
+        while events.get(Offset(is_deleted.into())).wait().unwrap().is_some() {
+            events.append_blocking(busy()).unwrap();
+        }
+        engine.close().unwrap();
+        site.write(|_| {});
+        assert_eq!(running.next().unwrap().is_err(), is_deleted);
+        if is_deleted {
+            site.refuses("has dropped tombstones up to 2");
+            site.reset(ReadFrom::Offset(Offset(1))).unwrap();
+        }
+        assert!(site.consume("billing").contains(&2));
+        // A new reader has no value to delete, also if it restarts on its way.
+        let mut new = site.open("new").unwrap();
+        new.next().unwrap().unwrap();
+        new.store(Offset(1)).unwrap();
+        drop(new);
+        assert!(site.consume("new").contains(&2));
+    }
+}
+
+#[test]
 fn a_trim_is_reported_only_if_it_has_passed_the_position() {
     let site = Site::new();
     let trim = |offset| {

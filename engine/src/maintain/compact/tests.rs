@@ -59,6 +59,7 @@ fn rule(keys: KeyMap) -> Rule {
         tombstones_before_ms: i64::MIN,
         seen_to: Offset(u64::MAX),
         unread_from: Offset(u64::MAX).into(),
+        tombstones_end: Offset(0).into(),
         records_before_ms: i64::MIN,
         expired_to: Offset(0),
         age: AgeRule::Timestamp,

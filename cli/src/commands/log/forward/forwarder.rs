@@ -154,6 +154,10 @@ impl Forwarder {
             Some(Mismatch::Trimmed { .. } | Mismatch::Tiered { .. }) => {
                 Some(format!("to go on without those records, {}", self.shared.how_to_restart("earliest")))
             }
+            Some(Mismatch::MissedTombstones { next, .. }) => Some(format!(
+                "the topic may keep deleted keys; to go on all the same, {}",
+                self.shared.how_to_restart(&next.to_string())
+            )),
             Some(_) => Some(format!(
                 "find the first offset that the topic lacks, {}",
                 self.shared.how_to_restart("OFFSET")
@@ -300,6 +304,7 @@ impl Forwarder {
             }
             let stretch = self.shared.source.read(commit.0.next, pace.bytes).await?;
             if stretch.next > commit.0.next {
+                self.shared.source.check_read(&commit.0).await?;
                 let start = Instant::now();
                 let bytes = self.transfer(&stretch, &mut commit, &pace).await?;
                 let (has_backlog, now) = (commit.0.next < stretch.end, Instant::now());

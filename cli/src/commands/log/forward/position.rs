@@ -20,6 +20,9 @@ pub(super) struct Position {
     /// Releases up to 0.1.4 do not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub point: Option<HistoryPoint>,
+    /// The partition's end when the route started. Tombstones before it may be dropped unread.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<u64>,
     /// The last record that was forwarded. It tells the same, as long as the log keeps that record.
     pub last: Option<Fingerprint>,
     /// The producer id, epoch and first sequence number of the topic's batch with the `last` record. Release
@@ -72,7 +75,8 @@ mod tests {
         let batch = partition.read(ReadFrom::Earliest).next().unwrap().unwrap();
         let last = Some(Fingerprint::from(&batch.records().next().unwrap().unwrap()));
         let stored = r#"{"log":"ab","partition":3,"next":1,"last":{"offset":0,"crc32c":3066098918}}"#;
-        let position = Position { log: "ab".into(), partition: 3, next: 1, point: None, last, batch: None };
+        let position =
+            Position { log: "ab".into(), partition: 3, next: 1, point: None, since: None, last, batch: None };
         assert_eq!(serde_json::to_string(&position).unwrap(), stored);
         assert_eq!(serde_json::from_str::<Position>(stored).unwrap(), position);
         let point = Some(HistoryPoint { opening: 5, group: 6 });

@@ -1,6 +1,5 @@
 //! The partition that a route reads, through a view of its log.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -35,6 +34,8 @@ pub(super) enum Mismatch {
         "the records before offset {0} are not those that were forwarded: the log was restored or rolled back"
     )]
     RolledBack(u64),
+    #[error("compaction has dropped tombstones among the offsets {next}..{end} before they were forwarded")]
+    MissedTombstones { next: u64, end: Offset },
     #[error("the offsets {next}..{start} were deleted by retention or a trim before they were forwarded")]
     Trimmed { next: u64, start: Offset },
     #[error("the offsets {next}..{start} are only in tiered storage, which this command does not read")]
@@ -53,14 +54,12 @@ pub(super) struct Source {
     view: LogView,
     partition: Partition,
     pub is_compacted: bool,
-    /// Whether a gap that compaction has left was reported.
-    has_warned: AtomicBool,
 }
 
 impl Source {
     pub(super) fn open(view: &LogView, name: &str) -> Result<Source, AttachError> {
         let (partition, is_compacted) = (view.partition(name)?, view.describe(name)?.config.compact);
-        Ok(Source { view: view.clone(), partition, is_compacted, has_warned: false.into() })
+        Ok(Source { view: view.clone(), partition, is_compacted })
     }
 
     /// The partition with all that has been acknowledged.
@@ -70,9 +69,9 @@ impl Source {
         Ok(info)
     }
 
-    /// The end as far as the view has followed the log. Unlike `describe`, this reads nothing from the disk.
-    async fn known_end(&self) -> anyhow::Result<u64> {
-        Ok(self.partition.describe().await.map_or_else(|| self.describe(), Ok)?.flushed.0)
+    /// The partition as far as the view has followed the log.
+    async fn known(&self) -> anyhow::Result<PartitionInfo> {
+        self.partition.describe().await.map_or_else(|| self.describe(), Ok)
     }
 
     /// The first offset that can be read.
@@ -91,12 +90,14 @@ impl Source {
 
     /// The position of a route that starts at `place`.
     pub(super) fn position_at(&self, place: Place) -> anyhow::Result<Position> {
-        let next = place.resolve(&self.describe()?)?.0;
+        let info = self.describe()?;
+        let next = place.resolve(&info)?.0;
         Ok(Position {
             log: self.identity(),
             partition: self.partition.id().0.into(),
             next,
             point: Some(self.point_at(next)?),
+            since: Some(info.flushed.0),
             last: None,
             batch: None,
         })
@@ -109,12 +110,18 @@ impl Source {
         ensure!(position.partition == u64::from(info.id.0), Mismatch::Recreated);
         ensure!(next <= info.flushed.0, Mismatch::Shorter { next, end: info.flushed });
         check_start(&info, next)?;
+        check_tombstones(&info, position)?;
         self.check_last(position, &info).await?;
         ensure!(
             !self.view.was_rolled_back(info.id, position.point.unwrap_or_default())?,
             Mismatch::RolledBack(next)
         );
         Ok(())
+    }
+
+    /// Fails if compaction has dropped a tombstone after `position`. Call it after reading from there.
+    pub(super) async fn check_read(&self, position: &Position) -> anyhow::Result<()> {
+        check_tombstones(&self.known().await?, position)
     }
 
     async fn check_last(&self, position: &Position, info: &PartitionInfo) -> anyhow::Result<()> {
@@ -147,7 +154,7 @@ impl Source {
             let fetched = loop {
                 match tokio::time::timeout(WAIT, &mut fetching).await {
                     Ok(fetched) => break fetched,
-                    Err(_) if self.known_end().await? <= stretch.next => return Ok(stretch),
+                    Err(_) if self.known().await?.flushed.0 <= stretch.next => return Ok(stretch),
                     Err(_) => {}
                 }
             };
@@ -158,7 +165,6 @@ impl Source {
                 Err(error) => return check_start(&self.describe()?, from).and(Err(error.into())),
             };
             self.inspect(&fetched.batches, stretch.next)?;
-            self.warn_of_compaction(&fetched.batches, stretch.next, fetched.next.0);
             bytes = bytes.saturating_add(u32::try_from(fetched.memory_bytes()).unwrap_or(u32::MAX));
             let is_last = fetched.next >= fetched.end || fetched.next.0 <= stretch.next;
             stretch.next = stretch.next.max(fetched.next.0);
@@ -167,22 +173,6 @@ impl Source {
             if is_last || bytes >= bytes_max {
                 return Ok(stretch);
             }
-        }
-    }
-
-    /// Counts the records, because compaction also leaves gaps inside batches and after the last one.
-    fn warn_of_compaction(&self, batches: &[BatchView], from: u64, to: u64) {
-        if !self.is_compacted || self.has_warned.load(Ordering::Relaxed) {
-            return;
-        }
-        let count = batches.iter().flat_map(BatchView::records).count() as u64;
-        if count < to.saturating_sub(from) {
-            self.has_warned.store(true, Ordering::Relaxed);
-            let name = self.partition.name();
-            remark(format_args!(
-                "warning: {name:?}: compaction has removed records of the offsets {from}..{to} before they \
-                 were forwarded; if one was a tombstone, the topic may keep its key"
-            ));
         }
     }
 
@@ -205,6 +195,13 @@ impl Source {
         }
         Ok(())
     }
+}
+
+fn check_tombstones(info: &PartitionInfo, position: &Position) -> anyhow::Result<()> {
+    let (next, end) = (position.next, info.tombstones_end);
+    let has_missed = next > 0 && end.0 > next.max(position.since.unwrap_or_default());
+    ensure!(!has_missed, Mismatch::MissedTombstones { next, end });
+    Ok(())
 }
 
 fn check_start(info: &PartitionInfo, next: u64) -> anyhow::Result<()> {
