@@ -139,6 +139,10 @@ pub use mailbox::feed::FeedItem;
 pub use mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
 #[doc(hidden)]
 pub use mailbox::hold::{RetentionHold, RetentionHolds};
+#[doc(hidden)]
+pub use mailbox::loss::{Cause, Losses, RefusedBy, Unread};
+#[doc(hidden)]
+pub use mailbox::owners::{Caller, HandleId};
 pub use mailbox::prepare::PrepareError;
 pub use mailbox::priority::Priority;
 pub use mailbox::progress::ShardProgress;
@@ -150,8 +154,6 @@ pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
 pub use mailbox::request::ControlError;
 #[doc(hidden)]
 pub use mailbox::slot::block_on;
-#[doc(hidden)]
-pub use mailbox::unreported::{CallerThread, Unreported};
 pub use mailbox::watermarks::Watermarks;
 pub use mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 #[doc(hidden)]

@@ -64,7 +64,7 @@ bugs! {
     JointPartUnmarked,
     /// The active WAL file takes further groups when it is full.
     WalFileOverfilled,
-    /// Once an append has reported a loss, no flush does.
+    /// An append that reports a loss also resumes its partition.
     AppendHidesLossFromFlush,
     /// A refusal that is harmless for one partition of an atomic append counts as harmless for all.
     AtomicRefusalHarmless,

@@ -95,7 +95,7 @@ impl Letter {
             reply,
             budget,
             loss_epoch: 0,
-            thread: crate::mailbox::unreported::CallerThread::current(),
+            owner: crate::mailbox::owners::HandleId::default().caller(),
         }))
     }
 }

@@ -193,8 +193,9 @@ ThalwegStatus thalweg_append_atomic(const ThalwegLog *log,
 // in its queue or was freed with it.
 ThalwegStatus thalweg_flush(const ThalwegPartition *partition, uint64_t *end);
 
-// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It waits for the earlier
-// appends. `end` gets the offset after those that were stored, and may be null.
+// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It counts only for this
+// thread and handle. It waits for the earlier appends. `end` gets the offset after those that were stored,
+// and may be null.
 ThalwegStatus thalweg_resume(const ThalwegPartition *partition, uint64_t *end);
 
 // Backs the log up while appends continue, and waits until the backup is durable. `directory` must be

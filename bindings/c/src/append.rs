@@ -143,8 +143,9 @@ pub extern "C" fn thalweg_flush(
     wait_for_end(partition, Partition::flush, end)
 }
 
-/// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It waits for the earlier
-/// appends. `end` gets the offset after those that were stored, and may be null.
+/// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It counts only for this
+/// thread and handle. It waits for the earlier appends. `end` gets the offset after those that were stored,
+/// and may be null.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_resume(
     partition: Option<&ThalwegPartition>,

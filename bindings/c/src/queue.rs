@@ -61,8 +61,8 @@ impl ThalwegQueue {
         }
     }
 
-    fn add_append(&mut self, user_data: u64, partition: Partition, ticket: Ticket<AppendResult>) {
-        self.add(user_data, operations::appended(partition, ticket));
+    fn add_append(&mut self, user_data: u64, partition: &Partition, ticket: Ticket<AppendResult>) {
+        self.add(user_data, operations::appended(partition.clone(), ticket));
     }
 
     /// Takes the requests that have ended, and asks to be signalled for the others.
@@ -105,7 +105,7 @@ pub unsafe extern "C" fn thalweg_submit(
 ) -> Status {
     guard(|| {
         let queue = ThalwegQueue::of(queue)?;
-        let partition = required(partition, "partition")?.0.writer()?.clone();
+        let partition = required(partition, "partition")?.0.writer()?;
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
         let ticket = partition.try_append(batch, AppendOptions::default()).map_err(|error| match error {
@@ -133,7 +133,7 @@ pub unsafe extern "C" fn thalweg_submit_within(
 ) -> Status {
     guard(|| {
         let queue = ThalwegQueue::of(queue)?;
-        let partition = required(partition, "partition")?.0.writer()?.clone();
+        let partition = required(partition, "partition")?.0.writer()?;
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
         let ticket = partition.append_within(Duration::from_micros(deadline_us), batch)?;

@@ -66,6 +66,12 @@ int main(int argc, char **argv) {
     IS(thalweg_submit_atomic(queue, log, refused, 2, 2), OK);
     thalweg_queue_free(queue);
     FAILS(thalweg_flush(orders, NULL), LOST, "resume");
+    /* Another handle resumes only for itself. */
+    ThalwegPartition *other_handle;
+    IS(thalweg_create(log, "orders", &other_handle), OK);
+    IS(thalweg_resume(other_handle, NULL), OK);
+    IS(thalweg_flush(other_handle, NULL), OK);
+    thalweg_partition_free(other_handle);
     FAILS(thalweg_flush(orders, NULL), LOST, "resume");
     IS(thalweg_resume(orders, &offset), OK);
     assert(offset == 2);

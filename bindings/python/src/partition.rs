@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use thalweg::{AppendOptions, Batch, Offset, burst_blocking};
+use thalweg::{AppendOptions, Batch, HandleId, Offset, burst_blocking};
 use thalweg_c::handles::PartitionHandle;
 use thalweg_c::{operations, settings};
 
@@ -19,6 +19,24 @@ pub(crate) struct Partition {
     pub(crate) owner: Arc<Owner>,
 }
 
+/// Identifies an asyncio task or a thread, which has to resume after its own lost appends.
+#[pyclass(frozen)]
+pub(crate) struct Caller(HandleId);
+
+#[pymethods]
+impl Caller {
+    #[new]
+    fn new() -> Caller {
+        Caller(HandleId::default())
+    }
+}
+
+impl Partition {
+    fn writer(&self, caller: &Caller) -> PyResult<thalweg::Partition> {
+        Ok(self.handle.writer().map_err(raise)?.as_handle(&caller.0))
+    }
+}
+
 #[pymethods]
 impl Partition {
     /// If the caller `blocks`, it may make the commit on its own thread.
@@ -28,8 +46,9 @@ impl Partition {
         records: Vec<Fields<'_>>,
         expected: Option<u64>,
         blocks: bool,
+        caller: &Caller,
     ) -> PyResult<Operation> {
-        let partition = self.handle.writer().map_err(raise)?.clone();
+        let partition = self.writer(caller)?;
         let batch = Batch::Many(records.into_iter().map(to_record).collect());
         let options = AppendOptions { expected_offset: expected.map(Offset), ..AppendOptions::default() };
         let append = || partition.append_with(batch, options);
@@ -37,13 +56,13 @@ impl Partition {
         Ok(Operation::start_deferred(operations::appended(partition, ticket)))
     }
 
-    fn flush(&self) -> PyResult<Operation> {
-        let flushing = self.handle.writer().map_err(raise)?.flush();
+    fn flush(&self, caller: &Caller) -> PyResult<Operation> {
+        let flushing = self.writer(caller)?.flush();
         Ok(Operation::start(async { Ok(flushing.await?.0) }))
     }
 
-    fn resume(&self) -> PyResult<Operation> {
-        let resuming = self.handle.writer().map_err(raise)?.resume();
+    fn resume(&self, caller: &Caller) -> PyResult<Operation> {
+        let resuming = self.writer(caller)?.resume();
         Ok(Operation::start(async { Ok(resuming.await?.0) }))
     }
 

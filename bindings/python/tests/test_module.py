@@ -231,6 +231,30 @@ class Asyncio(Case):
 
         asyncio.run(main())
 
+    def test_another_task_does_not_resume_for_the_one_that_lost_a_record(self):
+        events = self.open(settings={"group.linger_us": 50_000})
+        events.configure({"compact": True})
+
+        async def heartbeat():
+            await asyncio.wait_for(events.resume_async(), 60)
+            await events.append_async(thalweg.NewRecord("alive", key="k"))
+            return await events.flush_async()
+
+        async def handler():
+            append = asyncio.create_task(events.append_async("no key"))
+            await asyncio.sleep(0)
+            append.cancel()
+            await asyncio.wait([append])
+            for end in (1, 2):
+                self.assertEqual(await asyncio.create_task(heartbeat()), end)
+                with self.assertRaises(thalweg.LostError):
+                    await asyncio.wait_for(events.flush_async(), 60)
+            await asyncio.wait_for(events.resume_async(), 60)
+            self.assertEqual(await events.flush_async(), 2)
+
+        asyncio.run(handler())
+        self.assertEqual(events.flush(), 2)
+
     def test_a_cancelled_wait_loses_no_record_and_closing_ends_a_wait(self):
         events = self.open(share_tail=True)
 

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from os import PathLike
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from . import _native, _warnings
+from ._callers import current_caller
 from ._reader import Reader, Start, to_start
 from ._records import Appendable, to_fields
 from ._wait import wait, wait_async
@@ -149,6 +150,10 @@ class PartitionInfo(NamedTuple):
     settings: Settings
 
 
+async def _run_as(caller: _native.Caller, start: Callable[[_native.Caller], _native.Operation[int]]) -> int:
+    return await wait_async(start(caller))
+
+
 class Partition:
     """An ordered sequence of records. Threads may share it."""
 
@@ -160,15 +165,22 @@ class Partition:
 
         Raises ConflictError if that would not be `expected_offset`.
         """
-        appending = self._native.append([*map(to_fields, records)], expected_offset, True)
+        appending = self._native.append([*map(to_fields, records)], expected_offset, True, current_caller())
         try:
             return wait(appending)
         finally:
             appending.discard()
 
-    async def append_async(self, *records: Appendable, expected_offset: int | None = None) -> int:
+    def append_async(
+        self, *records: Appendable, expected_offset: int | None = None
+    ) -> Coroutine[Any, Any, int]:
         """As `append`. Concurrent appends share their syncs. One that has started cannot be taken back."""
-        appending = self._native.append([*map(to_fields, records)], expected_offset, False)
+        return self._append_async(records, expected_offset, current_caller())
+
+    async def _append_async(
+        self, records: tuple[Appendable, ...], expected_offset: int | None, caller: _native.Caller
+    ) -> int:
+        appending = self._native.append([*map(to_fields, records)], expected_offset, False, caller)
         try:
             return await wait_async(appending)
         finally:
@@ -177,21 +189,24 @@ class Partition:
     def flush(self) -> int:
         """Waits until the appends that have started are durable, and returns the offset after them.
 
-        Raises LostError if one was refused, and its caller has not seen that.
+        If one was refused and its caller has not seen that, it raises LostError until you call `resume`.
         """
-        return wait(self._native.flush())
+        return wait(self._native.flush(current_caller()))
 
-    async def flush_async(self) -> int:
+    def flush_async(self) -> Coroutine[Any, Any, int]:
         """As `flush`."""
-        return await wait_async(self._native.flush())
+        return _run_as(current_caller(), self._native.flush)
 
     def resume(self) -> int:
-        """Goes on after a LostError. Returns the offset after the earlier appends that were stored."""
-        return wait(self._native.resume())
+        """Goes on after a LostError. Returns the offset after the earlier appends that were stored.
 
-    async def resume_async(self) -> int:
+        It counts only for the calling task or thread.
+        """
+        return wait(self._native.resume(current_caller()))
+
+    def resume_async(self) -> Coroutine[Any, Any, int]:
         """As `resume`."""
-        return await wait_async(self._native.resume())
+        return _run_as(current_caller(), self._native.resume)
 
     def read(self, start: Start = "earliest") -> Reader:
         """Reads to the partition's end."""

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join, join_all};
-use thalweg::Engine;
+use thalweg::{AppendError, Engine};
 use thalweg_cluster::node::{Node, RunningNode};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
@@ -223,6 +223,8 @@ impl Running {
         drop(broker);
         let closing = thalweg_remote::threads::spawn_blocking(move || engine.close());
         match closing.await {
+            // The broker drops the ticket of a cancelled request, for which no client has an acknowledgement.
+            Ok(Err(AppendError::EarlierAppendLost { .. })) => cause.map_or(Ok(()), Err),
             Ok(closed) => cause.map_or(Ok(closed?), Err),
             Err(ended) => Err(gave_up(ended)),
         }

@@ -15,10 +15,9 @@ use crate::mailbox::Request;
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::atomic::{AtomicAppend, AtomicPart};
 use crate::mailbox::burst::burst_blocking;
-use crate::mailbox::loss::{Destination, Refusal, RefusedBy};
+use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::request::{ATOMIC_OVERHEAD, AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
-use crate::mailbox::unreported::CallerThread;
 use crate::record::Batch;
 
 /// One shard's batches of an atomic append.
@@ -40,7 +39,8 @@ impl Log {
     }
 
     /// As [`append_atomic`](Self::append_atomic), but only if each batch with an expected offset gets it.
-    /// Otherwise nothing is stored, and the error is [`AppendError::UnexpectedOffset`].
+    /// Otherwise nothing is stored, and the error is [`AppendError::UnexpectedOffset`], which waits as that
+    /// of [`at`](crate::PreparedAppend::at) does.
     ///
     /// Across shards, each shard also waits until this append is first in the others' queues.
     pub fn append_atomic_if(
@@ -53,21 +53,22 @@ impl Log {
         let split = |(partition, expected, batch)| (partition, (expected, batch));
         let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().map(split).unzip();
         let with_records = partitions.iter().zip(&batches).filter(|(_, (_, batch))| batch.count() > 0);
-        let destinations = Vec::from_iter(with_records.map(|(partition, _)| partition.destination()));
-        let (by, thread) = (RefusedBy::Caller, CallerThread::current());
+        // The call consumes its handles, so the program goes on with those that they were cloned from.
+        let destinations = with_records.map(|(to, _)| to.destination(to.handle.original().caller()));
+        let destinations = Vec::from_iter(destinations);
         if let Some(foreign) = partitions.iter().find(|partition| !self.owns(partition)) {
             // Ids begin at 0 in each log, so this error must not excuse one of our partitions.
             let error = AppendError::NoSuchPartition(foreign.id);
-            return Ticket::refused(Refusal::losing(error, by, thread, destinations));
+            return Ticket::refused(Refusal::losing(&error, destinations.iter()), error);
         }
         let by_shard = self.split_by_shard(&partitions, batches);
         // It also keeps `Log::resume` from lifting only some of the fences that this append meets.
         let _one_order = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
         let sent = by_shard.and_then(|by_shard| {
-            destinations.iter().try_for_each(|to| to.losses.check_new(to.partition))?;
+            destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
             self.send_atomic(&destinations, by_shard)
         });
-        sent.unwrap_or_else(|error| Ticket::refused(Refusal::new(error, by, thread, destinations)))
+        sent.unwrap_or_else(|error| Ticket::refused(Refusal::by_caller(&error, &destinations), error))
     }
 
     /// As [`append_atomic_if`](Self::append_atomic_if), and waits for the result. On one shard it is as fast
@@ -174,12 +175,12 @@ impl Log {
         let needs_votes = spans && by_shard.iter().flat_map(|it| &it.parts).any(|it| it.expected.is_some());
         let atomic =
             AtomicAppend::new(transaction, mailboxes, destinations.to_vec(), needs_votes, slot.clone());
-        let (mut waiting, thread) = (Vec::new(), CallerThread::current());
+        let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();
-            let loss_epoch = destinations[indexes[0]].epoch;
+            let Destination { epoch: loss_epoch, owner, .. } = destinations[indexes[0]];
             let reply = AppendReply::Atomic(AtomicPart { atomic: atomic.clone(), indexes: indexes.into() });
-            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch, thread };
+            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch, owner };
             match link(shard).mailbox.send(Request::Append(request)) {
                 Ok(waiter) => waiting.extend(waiter),
                 Err((request, error)) => request.refuse(error),

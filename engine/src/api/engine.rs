@@ -275,7 +275,7 @@ impl Engine {
     ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: appends that it had accepted may not be stored.
-    /// [`AppendError::EarlierAppendLost`] if no caller has been told of a refused append: see
+    /// [`AppendError::EarlierAppendLost`] if a refusal is unread, or was lost without a `resume`: see
     /// [`Partition::flush`](crate::Partition::flush). [`AppendError::BackgroundFailed`] if a background job
     /// is failing.
     pub fn close(self) -> Result<(), AppendError> {

@@ -8,21 +8,32 @@ use crate::api::lookup::Lookup;
 use crate::api::partition::Partition;
 use crate::ids::Offset;
 use crate::mailbox::fetch::FetchError;
-use crate::mailbox::unreported::CallerThread;
 
 impl Partition {
     /// Waits until the earlier appends are durable, also those with [`Ack::Accepted`], and returns the offset
     /// after them. For a replica it returns the high watermark.
     ///
-    /// 1. A flush succeeds only if each earlier append is durable, or its refusal has been reported.
-    /// 2. Reading a ticket reports its refusal. Dropping it unread is a *loss* in each of its partitions.
-    /// 3. A loss fails appends, flushes and `close`, until an append has returned it, or until [`resume`].
-    /// 4. It also fails the next flush, and the next of the thread that made it, unless that thread resumes.
-    /// 5. A partition loses nothing by its own empty batch, failed [`at`] condition or deletion.
+    /// If an append is refused and nobody reads its ticket, `flush` and `close` fail until you call
+    /// [`resume`], and a `resume` on another thread or through another handle does not count for you. Appends
+    /// fail too, until a `resume` or until one of them has returned the error.
     ///
-    /// Rule 3 ends for all appends that the loss has failed, even if their tickets are dropped later. Rule 4
-    /// knows the last 1,024 threads of a partition, and no tasks: of several async tasks that flush it, only
-    /// one may be told, or one may be told twice. Such tasks should keep their tickets.
+    /// ```
+    /// # let dir = tempfile::tempdir().unwrap();
+    /// # let engine = thalweg::Engine::open(thalweg::Config::small(dir.path()))?;
+    /// # let events = engine.create("events", Default::default())?;
+    /// drop(events.append("stored"));
+    /// drop(events.append(vec![0; 100 << 20])); // too large
+    /// drop(events.append("refused, so that there is no gap"));
+    /// assert!(events.flush().wait().is_err());
+    /// assert_eq!(events.resume().wait()?.0, 1); // append again from here
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// - A refusal in a ticket that is still held needs no `resume`, but fails flushes until it is read.
+    /// - A partition loses nothing by its own empty batch, failed [`at`] condition or deletion.
+    /// - Async tasks are told apart by their handles, so give each its own clone. A task that moves between
+    ///   threads may have to resume once on each.
+    /// - A flush may also fail for another caller's loss. Its own `resume` ends that too.
     ///
     /// # Errors
     /// [`FetchError::Ended`] with [`EarlierAppendLost`], or with the reason why the shard has ended. Do not
@@ -33,28 +44,25 @@ impl Partition {
     /// [`EarlierAppendLost`]: crate::AppendError::EarlierAppendLost
     /// [`resume`]: Self::resume
     pub fn flush(&self) -> Lookup<Offset> {
-        let (this, thread) = (self.clone(), CallerThread::current());
+        let this = self.as_handle(&self.handle);
         Lookup::new(self.clone(), async move {
-            this.link.mailbox.check_process()?;
-            let losses = this.link.mailbox.losses();
-            let since = losses.begin_flush(this.id, thread);
             let end = this.earlier_appends().await?;
-            losses.end_flush(this.id, thread, since)?;
+            this.link.mailbox.losses().check_flush(&this.id, this.handle.caller())?;
             Ok(end)
         })
     }
 
-    /// Accepts that earlier appends were [lost](Self::flush), so that the partition takes appends again. Like
-    /// a flush, it waits for the earlier appends, and returns the offset after those that were stored. After
-    /// atomic appends, use [`Log::resume`].
+    /// Accepts that earlier appends were [lost](Self::flush), so that appends and the flushes of this thread
+    /// and handle succeed again. Like a flush, it waits for the earlier appends, and returns the offset after
+    /// those that were stored. After atomic appends, use [`Log::resume`].
     ///
     /// # Errors
     /// [`FetchError`], if the partition was deleted or its shard has ended.
     pub fn resume(&self) -> Lookup<Offset> {
-        let (this, thread) = (self.clone(), CallerThread::current());
+        let (this, caller) = (self.clone(), self.handle.caller());
         Lookup::new(self.clone(), async move {
             let end = this.earlier_appends().await?;
-            this.link.mailbox.losses().resume(this.id, thread);
+            this.link.mailbox.losses().resume(&this.id, caller);
             Ok(end)
         })
     }
@@ -77,20 +85,23 @@ impl Partition {
 impl Log {
     /// As [`Partition::resume`], for several partitions at one moment. Resuming them one by one fails while
     /// another thread drops the tickets of atomic appends, because each is then lost in all its partitions.
+    /// It also counts for the handles that `partitions` were cloned from.
     ///
     /// # Errors
     /// [`FetchError`], if a partition was deleted or its shard has ended.
     pub fn resume(&self, partitions: &[Partition]) -> Lookup<Vec<Offset>> {
-        let (log, partitions, thread) = (self.clone(), partitions.to_vec(), CallerThread::current());
+        let callers = partitions.iter().map(|it| [it.handle.caller(), it.handle.original().caller()]);
+        let (log, partitions, callers) = (self.clone(), partitions.to_vec(), Vec::from_iter(callers));
         Lookup(Box::pin(async move {
             let mut ends = Vec::new();
             for partition in &partitions {
                 ends.push(partition.earlier_appends().await.map_err(|error| partition.named(error))?);
             }
             let _between_atomics = log.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
-            partitions
-                .iter()
-                .for_each(|partition| partition.link.mailbox.losses().resume(partition.id, thread));
+            for (partition, callers) in partitions.iter().zip(callers) {
+                let losses = partition.link.mailbox.losses();
+                callers.into_iter().for_each(|caller| losses.resume(&partition.id, caller));
+            }
             Ok(ends)
         }))
     }

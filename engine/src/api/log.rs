@@ -193,7 +193,7 @@ impl Log {
     }
 
     fn handle(&self, name: Arc<str>, id: PartitionId) -> Partition {
-        Partition { id, name, link: self.link(id).clone() }
+        Partition::new(id, name, self.link(id).clone())
     }
 
     /// The data directory's unique identity, chosen at random when it was created.

@@ -17,14 +17,14 @@ use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::burst::{burst_blocking, burst_here};
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
-use crate::mailbox::loss::{Destination, Refusal, RefusedBy};
+use crate::mailbox::owners::{Caller, HandleId};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
+use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{
     AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part,
 };
-use crate::mailbox::slot::{Slot, SlotPool};
-use crate::mailbox::unreported::CallerThread;
+use crate::mailbox::slot::{Receipt, Slot, SlotPool};
 use crate::mailbox::watermarks::Watermarks;
 use crate::mailbox::write::WriteResult;
 use crate::mailbox::{Mailbox, Refused, Request};
@@ -68,15 +68,29 @@ pub struct AppendOptions {
     pub expected_offset: Option<Offset>,
 }
 
-/// A partition of an open engine. Cheap to clone; clones and threads share it freely.
+/// A partition of an open engine. Cheap to clone, and threads may share it. Give each async task that
+/// [flushes](Self::flush) a clone of its own.
 #[derive(Clone)]
 pub struct Partition {
     pub(crate) id: PartitionId,
     pub(crate) name: Arc<str>,
     pub(crate) link: ShardLink,
+    pub(super) handle: HandleId,
 }
 
 impl Partition {
+    pub(crate) fn new(id: PartitionId, name: Arc<str>, link: ShardLink) -> Partition {
+        Partition { id, name, link, handle: HandleId::default() }
+    }
+
+    /// A copy that counts as `handle` for [`flush`](Self::flush). A binding that knows its caller's task
+    /// keeps one id for each.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn as_handle(&self, handle: &HandleId) -> Partition {
+        Partition { id: self.id, name: self.name.clone(), link: self.link.clone(), handle: handle.same() }
+    }
+
     /// The partition's id.
     #[must_use]
     pub fn id(&self) -> PartitionId {
@@ -142,7 +156,7 @@ impl Partition {
                 let send = || Ticket::send(&self.link.mailbox, slot, pool, Request::Append(request));
                 if options.ack == Ack::Accepted { burst_here(false, send) } else { send() }
             }
-            Err(error) => Ticket::refused(self.refusal(error)),
+            Err(error) => Ticket::refused(self.refusal(&error), error),
         }
     }
 
@@ -157,7 +171,7 @@ impl Partition {
         options: AppendOptions,
     ) -> Result<Ticket<AppendResult>, TryAppendError> {
         let (request, slot) =
-            self.request(batch.into(), options).map_err(|error| self.refusal(error).received())?;
+            self.request(batch.into(), options).inspect_err(|error| self.refusal(error).received())?;
         let sent = slot.clone();
         match self.link.mailbox.try_send(Request::Append(request)) {
             Ok(()) => Ok(Ticket::sent(&self.link.mailbox, sent, self.link.pool.clone())),
@@ -178,7 +192,7 @@ impl Partition {
         self.link.mailbox.check_process()?;
         let losses = self.link.mailbox.losses();
         let loss_epoch = losses.epoch();
-        losses.check_new(self.id)?;
+        losses.check_new(&self.id)?;
         let bytes_max = check_batch_shape(&self.link.limits, self.id, &batch)?;
         let slot = self.link.pool.take();
         let part = Part { partition: self.id, batch, expected: options.expected_offset, bytes_max };
@@ -188,20 +202,20 @@ impl Partition {
             reply: AppendReply::One(slot.clone()),
             budget: bytes_max,
             loss_epoch,
-            thread: CallerThread::current(),
+            owner: self.handle.caller(),
         };
         Ok((request, slot))
     }
 
-    fn refusal(&self, error: AppendError) -> Refusal {
-        let destination = (error != AppendError::EmptyBatch(self.id)).then(|| self.destination());
-        Refusal::new(error, RefusedBy::Caller, CallerThread::current(), destination)
+    fn refusal(&self, error: &AppendError) -> Refusal {
+        let has_records = *error != AppendError::EmptyBatch(self.id);
+        Refusal::by_caller(error, has_records.then(|| self.destination(self.handle.caller())).as_slice())
     }
 
-    /// This partition, as the destination of an append that is made now.
-    pub(super) fn destination(&self) -> Destination {
-        let losses = self.link.mailbox.losses().clone();
-        Destination { epoch: losses.epoch(), losses, partition: self.id }
+    /// This partition, as the destination of an append that `owner` makes now.
+    pub(super) fn destination(&self, owner: Caller) -> Destination {
+        let (losses, shard) = (self.link.mailbox.losses().clone(), self.link.mailbox.shard());
+        Destination { epoch: losses.epoch(), losses, shard, partition: self.id, owner }
     }
 
     /// Reads durable records starting at `from`, and waits at the end for more.

@@ -37,6 +37,9 @@ impl Partition {
 
 impl PreparedAppend<'_> {
     /// Appends only if the batch gets this offset, for optimistic concurrency between writers.
+    ///
+    /// A conflict is reported once the end that it names is durable, so the record that took the offset can
+    /// then be read. On a replica, readers see it only when the high watermark has passed it.
     pub fn at(mut self, expected: Offset) -> Self {
         self.options.expected_offset = Some(expected);
         self

@@ -9,8 +9,8 @@ use thalweg_io::fork::Origin;
 
 use crate::mailbox::append::AppendError;
 use crate::mailbox::burst;
-use crate::mailbox::loss::Refusal;
 use crate::mailbox::query::QueryRequest;
+use crate::mailbox::refusal::Refusal;
 use crate::mailbox::slot::{Driver, Slot, SlotPool, block_on};
 use crate::mailbox::{Mailbox, Request, Waiting};
 
@@ -187,9 +187,10 @@ impl<T> Ticket<T> {
 
 impl<T> Ticket<Result<T, AppendError>> {
     /// A ticket for an append that was refused before it was queued.
-    pub(crate) fn refused(refusal: Refusal) -> Self {
+    pub(crate) fn refused(refusal: Refusal, error: AppendError) -> Self {
         let slot = Arc::new(Slot::new());
-        slot.fill_tracked(Err(refusal.error), refusal.receipt);
+        slot.track(refusal);
+        slot.fill(Err(error));
         Ticket::new(slot, None, Vec::new(), None)
     }
 }

@@ -128,5 +128,6 @@ impl Committer {
         for formed in in_flight.chain(self.durable.drain(..)).chain(self.pipeline.open.take()) {
             formed.fail(error);
         }
+        self.pipeline.fail_conflicts(error);
     }
 }

@@ -8,7 +8,9 @@ use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
 use crate::append::replica::{admit_write, take_write};
 use crate::mailbox::append::AppendError;
+use crate::mailbox::refusal::ErrorReply;
 use crate::mailbox::request::Arrival;
+use crate::mailbox::write::ReplicaError;
 use crate::planted::{Planted, planted};
 use crate::read::wait::resolve_latest;
 use crate::state::State;
@@ -82,23 +84,27 @@ impl Pipeline {
     fn take_arrival(&mut self, state: &mut State, arrival: Arrival, formed: &mut Formed) -> Taken {
         if self.takes_headroom(state, &arrival) {
             let error = AppendError::OutOfSpace { shard: state.shard };
-            return Taken::Answered { budget: arrival.reject(error, self.mailbox.losses()) };
+            return Taken::Answered { budget: arrival.reject(error, &self.mailbox) };
         }
         match arrival {
             Arrival::Control(request) => take_control(self, state, request, formed),
             Arrival::Append(request) => {
                 if let Err(error) = self.admit(state, &request) {
-                    return Taken::Answered { budget: request.reject(error, self.mailbox.losses()) };
+                    return Taken::Answered { budget: self.reject_append(state, request, error) };
                 }
                 take_append(&mut state.partitions, request, &mut self.assigned, formed);
             }
-            Arrival::Write(request) => {
-                if let Err(error) = admit_write(state, &request, self.config.opaque.is_some()) {
+            Arrival::Write(request) => match admit_write(state, &request, self.config.opaque.is_some()) {
+                Ok(()) => take_write(state, request, &mut self.assigned, formed),
+                Err(ReplicaError::Append(error)) => {
+                    let reply = ErrorReply::to(request.slot);
+                    return Taken::Answered { budget: self.report(state, reply, error, request.budget) };
+                }
+                Err(error) => {
                     request.slot.fill(Err(error));
                     return Taken::Answered { budget: request.budget };
                 }
-                take_write(state, request, &mut self.assigned, formed);
-            }
+            },
             Arrival::Latest(request) => {
                 resolve_latest(state, &request);
                 return Taken::Answered { budget: 0 };

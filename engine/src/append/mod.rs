@@ -30,6 +30,7 @@ mod caller;
 mod capacity;
 pub(crate) mod committer;
 mod complete;
+mod conflict;
 mod control;
 mod derive;
 mod feed;

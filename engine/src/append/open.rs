@@ -133,12 +133,13 @@ impl Committer {
         self.pipeline.open.is_some()
     }
 
-    /// Fails the open group of a shard that has halted.
+    /// Fails the open group and the conflicts of a shard that has halted.
     pub(crate) fn fail_open(&mut self) {
         let Some(error) = self.core.state().halt_error() else { return };
         if let Some(formed) = self.pipeline.open.take() {
             self.core.mailbox.release(formed.budget);
             formed.fail(&error);
         }
+        self.pipeline.fail_conflicts(&error);
     }
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use crate::append::conflict::Conflict;
 use crate::append::formed::Formed;
 use crate::append::gather::Gathering;
 use crate::append::group::Assigned;
@@ -21,6 +22,8 @@ pub(super) struct Pipeline {
     pub assigned: Vec<Assigned>,
     /// The callers that have their results, and are not woken yet.
     pub wakers: Vec<Waker>,
+    /// The refused requests that wait for the groups in flight.
+    pub conflicts: Vec<Conflict>,
     /// Allocations that the next groups reuse.
     pub formed_pool: Vec<Formed>,
     pub gathering: Gathering,
@@ -38,6 +41,7 @@ impl Pipeline {
             open: None,
             assigned: Vec::new(),
             wakers: Vec::new(),
+            conflicts: Vec::new(),
             formed_pool: Vec::new(),
         }
     }

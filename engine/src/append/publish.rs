@@ -64,7 +64,8 @@ impl Pipeline {
         for (part, _) in formed.atomics.drain(..) {
             part.published();
         }
-        self.mailbox.release(formed.budget);
+        let budget = formed.budget + self.report_conflicts(state);
+        self.mailbox.release(budget);
     }
 
     pub(super) fn wake_callers(&mut self) {
@@ -182,6 +183,7 @@ impl Committer {
                 state.compaction.remove(&partition);
                 state.triggers.remove(&partition);
                 state.derived.delete(partition);
+                self.core.mailbox.losses().forget(&partition);
                 state.remove_partition(partition);
                 if !planted(Planted::DeletionNotInManifest) {
                     state.catalog.push(Change::PartitionDeleted(partition));

@@ -56,7 +56,7 @@ impl Committer {
         let mailbox = &self.core.mailbox;
         mailbox.progress.step();
         let Arrival::Latest(request) = arrival else {
-            return arrival.reject(error.clone(), mailbox.losses());
+            return arrival.reject(error.clone(), mailbox);
         };
         resolve_latest(&self.core.state(), &request);
         0

@@ -44,12 +44,14 @@ impl Committer {
         true
     }
 
-    fn refuse_part(&self, error: AppendError) {
+    fn refuse_part(&mut self, error: AppendError) {
         let mut state = self.core.state_mut();
         let Some(Queued { arrival, .. }) = state.arrivals.pop_front() else { return };
         state.arrival_bytes -= arrival.bytes_max();
+        let Arrival::Append(request) = arrival else { unreachable!("only an append is voted on") };
+        let budget = self.pipeline.reject_append(&state, request, error);
         drop(state);
-        self.core.mailbox.release(arrival.reject(error, self.core.mailbox.losses()));
+        self.core.mailbox.release(budget);
     }
 
     /// Clears a finished vote before the next group starts, so that it keeps the shard awake for one turn.

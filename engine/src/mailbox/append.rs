@@ -13,7 +13,8 @@ pub enum Ack {
     /// When it has its offset. It is durable within two commits, and until then a crash may lose it.
     ///
     /// It waits for a write in flight only on a replica, after a request that is not a plain append, or while
-    /// `group.linger_us`, backpressure or a full group delays appends.
+    /// `group.linger_us`, backpressure or a full group delays appends. A
+    /// [conflict](crate::PreparedAppend::at) waits too.
     Accepted,
 }
 
@@ -64,7 +65,7 @@ pub enum AppendError {
         partition: PartitionId,
         /// What the caller expected.
         expected: Offset,
-        /// Where the log ends.
+        /// Where the log ends. The records before it are durable.
         actual: Offset,
     },
     /// A compacted partition takes only records with keys.
@@ -103,8 +104,8 @@ pub enum AppendError {
     /// [`Partition::flush`](crate::Partition::flush) says which calls return it.
     #[error(
         "partition {partition}: records are missing, because an append whose ticket was dropped or not read \
-         was refused ({cause}); to go on, read any held tickets, call `resume` for the partitions of the \
-         lost appends, and append the missing records again"
+         was refused ({cause}); to go on, read any held tickets, call `resume` on this thread and handle for \
+         the partitions of the lost appends, and append the missing records again"
     )]
     EarlierAppendLost {
         /// The partition.

@@ -16,9 +16,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::ids::ShardId;
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::{AppendError, Appended};
-use crate::mailbox::loss::{Destination, Refusal, RefusedBy};
+use crate::mailbox::refusal::{Destination, ErrorReply, Refusal};
 use crate::mailbox::slot::Slot;
-use crate::mailbox::unreported::CallerThread;
 
 /// The slot for the result of an atomic append.
 pub(crate) type AtomicSlot = Arc<Slot<Result<Vec<Appended>, AppendError>>>;
@@ -33,7 +32,6 @@ pub(crate) struct AtomicAppend {
     pub mailboxes: Vec<Arc<Mailbox>>,
     /// The partition of each batch.
     destinations: Vec<Destination>,
-    thread: CallerThread,
     state: Mutex<State>,
     /// Shards that have yet to approve their expected offsets.
     votes_left: AtomicU32,
@@ -69,7 +67,6 @@ impl AtomicAppend {
                 slot: Some(slot),
             }),
             destinations,
-            thread: CallerThread::current(),
         })
     }
 
@@ -102,15 +99,6 @@ impl AtomicAppend {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn answer(&self, state: &mut State) {
-        let Some(slot) = state.slot.take() else { return };
-        let Some(error) = state.failed.clone() else {
-            return slot.fill(Ok(state.appended.iter().flatten().copied().collect()));
-        };
-        let refusal = Refusal::new(error, RefusedBy::Shard, self.thread, self.destinations.iter().cloned());
-        slot.fill_tracked(Err(refusal.error), refusal.receipt);
     }
 }
 
@@ -147,16 +135,30 @@ impl AtomicPart {
             return;
         }
         let mut state = self.atomic.state();
-        self.atomic.answer(&mut state);
+        if let Some(slot) = state.slot.take() {
+            slot.fill(Ok(state.appended.iter().flatten().copied().collect()));
+        }
     }
 
     /// Fails this part, and with it the whole append.
     pub(crate) fn fail(&self, error: AppendError) {
+        if let Some(reply) = self.fail_quietly(&error) {
+            reply.send(error);
+        }
+    }
+
+    /// As [`fail`](Self::fail), but returns where to send the error, if it is the append's first.
+    pub(crate) fn fail_quietly(&self, error: &AppendError) -> Option<ErrorReply> {
         let mut state = self.atomic.state();
-        state.failed.get_or_insert(error);
-        self.atomic.answer(&mut state);
+        state.failed.get_or_insert_with(|| error.clone());
+        // Under the lock, so that a shard that sees the failure also sees the loss.
+        let reply = state.slot.take().map(|slot| {
+            slot.track(Refusal::by_shard(error, &self.atomic.destinations));
+            ErrorReply::to(slot)
+        });
         drop(state);
         self.atomic.mailboxes.iter().for_each(|mailbox| mailbox.wake());
+        reply
     }
 
     /// The first error of any part.

@@ -1,137 +1,82 @@
-//! Refused appends that no caller has seen. [`Partition::flush`](crate::Partition::flush) states the
-//! contract, and `tests/engine/model/flush.rs` checks it.
+//! Refused appends that no caller has seen, for the engine and for the logs that are built on it.
+//! [`Partition::flush`](crate::Partition::flush) states the rule, and `tests/engine/model/flush.rs` checks
+//! it.
 //!
-//! Every refusal carries a [`Receipt`], and counts as *unread* while it waits in its ticket. If the ticket is
-//! dropped, the refusal becomes a *loss*, which has two effects that end separately:
+//! A refusal is [`Unread`] while it waits in its ticket. If the ticket is dropped, it becomes a *loss*:
 //!
-//! - A *fence* refuses later appends, so that the partition gets no unnoticed gap. It is lifted when a caller
-//!   receives such a refusal.
-//! - Flushes fail, as [`Unreported`] describes. A flush does not lift the fence, or retrying it would confirm
-//!   the lost records.
+//! - Flushes fail until their callers resume, as [`Owners`] describes.
+//! - A *fence* refuses later appends, so that the partition gets no unnoticed gap. It is lifted by a
+//!   `resume`, or when a caller receives such a refusal. Otherwise one cancelled append on a full disk would
+//!   stop a program that never flushes for good.
 //!
 //! While nothing is lost, an append costs three atomic loads and takes no lock.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::ids::{PartitionId, ShardId};
-use crate::mailbox::append::AppendError;
-use crate::mailbox::slot::Receipt;
-use crate::mailbox::unreported::{CallerThread, Unreported};
+use crate::mailbox::owners::{Caller, Owners};
 use crate::planted::{Planted, planted};
 
-/// The unread refusals and the losses of one shard.
-pub(crate) struct Losses {
-    shard: ShardId,
+/// A log's error for a refused append.
+pub trait Cause: Clone + Display {
+    /// What identifies a partition of that log.
+    type Partition: Clone + Ord + Display;
+
+    /// The error that reports a loss.
+    fn lost(partition: Self::Partition, cause: Arc<Self>) -> Self;
+
+    /// The arguments of [`lost`](Self::lost), if that made this error.
+    fn as_lost(&self) -> Option<(&Self::Partition, &Arc<Self>)>;
+}
+
+/// The unread refusals and the losses of some partitions.
+pub struct Losses<E: Cause> {
     /// Grows with every loss. Each append records the value at the time it is made.
     epoch: AtomicU64,
     /// The number of fenced partitions.
     fences: AtomicUsize,
-    partitions: Mutex<Partitions>,
+    partitions: Mutex<Partitions<E>>,
 }
 
-#[derive(Default)]
-struct Partitions {
+struct Partitions<E: Cause> {
     /// How many refusals are unread, and the cause of the latest.
-    unread: BTreeMap<PartitionId, (usize, Arc<AppendError>)>,
-    lost: BTreeMap<PartitionId, Loss>,
+    unread: BTreeMap<E::Partition, (usize, Arc<E>)>,
+    lost: BTreeMap<E::Partition, Loss<E>>,
 }
 
 /// The losses of one partition.
-struct Loss {
+struct Loss<E> {
     /// Why the append that raised the latest fence was refused.
-    cause: Arc<AppendError>,
+    cause: Arc<E>,
     /// While the partition is fenced, the epoch at which that began.
     fence: Option<u64>,
     /// Queued appends made under an earlier epoch come after a lost one, even if the fence has been lifted.
     fences_before: u64,
-    /// The epoch that the latest loss began.
-    epoch: u64,
-    unreported: Unreported,
+    owners: Owners,
 }
 
 /// Where an append was refused.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RefusedBy {
+#[non_exhaustive]
+pub enum RefusedBy {
     /// Refused before it was queued. The queued appends are older, and are still stored.
     Caller,
-    /// Refused at the head of the shard's queue. The queued appends are newer.
-    Shard,
+    /// Refused at the head of the shard's queue, after it was made under this epoch. The queued appends are
+    /// newer.
+    Shard(u64),
 }
 
-/// A partition for which an append has records.
-#[derive(Clone)]
-pub(crate) struct Destination {
-    pub losses: Arc<Losses>,
-    pub partition: PartitionId,
-    /// [`Losses::epoch`] when the caller made the append.
-    pub epoch: u64,
-}
-
-impl Destination {
-    /// Whether `error` leaves this partition without records that its caller may expect. An error that is
-    /// harmless for one partition of an atomic append is not for the others.
-    fn loses_records_by(&self, error: &AppendError) -> bool {
-        match error {
-            AppendError::UnexpectedOffset { partition, .. } | AppendError::NoSuchPartition(partition) => {
-                *partition != self.partition
-            }
-            // A shard that has ended fails every later append and flush anyway.
-            AppendError::Halted { shard, .. } => *shard != self.losses.shard,
-            AppendError::Closed | AppendError::Forked => false,
-            _ => true,
-        }
+impl<E: Cause> Default for Losses<E> {
+    fn default() -> Self {
+        let partitions = Mutex::new(Partitions { unread: BTreeMap::new(), lost: BTreeMap::new() });
+        Losses { epoch: AtomicU64::new(0), fences: AtomicUsize::new(0), partitions }
     }
 }
 
-/// An error, with the receipt that tracks whether the caller receives it.
-pub(crate) struct Refusal {
-    pub error: AppendError,
-    pub receipt: Box<dyn Receipt>,
-}
-
-impl Refusal {
-    /// Refuses an append that `thread` made.
-    pub(crate) fn new(
-        error: AppendError,
-        by: RefusedBy,
-        thread: CallerThread,
-        destinations: impl IntoIterator<Item = Destination>,
-    ) -> Refusal {
-        let losing = Vec::from_iter(destinations.into_iter().filter(|it| it.loses_records_by(&error)));
-        Refusal::losing(error, by, thread, losing)
-    }
-
-    /// As [`new`](Self::new), where all of `destinations` lose records, whatever the error.
-    pub(crate) fn losing(
-        error: AppendError,
-        by: RefusedBy,
-        thread: CallerThread,
-        destinations: Vec<Destination>,
-    ) -> Refusal {
-        let (cause, fenced) = match &error {
-            AppendError::EarlierAppendLost { partition, cause } => (cause.clone(), Some(*partition)),
-            error => (Arc::new(error.clone()), None),
-        };
-        let unread = |to: Destination| to.losses.clone().add_unread(to, &cause, by, fenced);
-        let unread = destinations.into_iter().map(unread).collect();
-        Refusal { error, receipt: Box::new(UnreadRefusal { cause, by, thread, unread }) }
-    }
-
-    /// Marks the refusal as received and returns its error, for a caller that has no ticket.
-    pub(crate) fn received(mut self) -> AppendError {
-        self.receipt.received();
-        self.error
-    }
-}
-
-impl Losses {
-    pub(crate) fn new(shard: ShardId) -> Losses {
-        Losses { shard, epoch: AtomicU64::new(0), fences: AtomicUsize::new(0), partitions: Mutex::default() }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Partitions> {
+impl<E: Cause> Losses<E> {
+    fn lock(&self) -> MutexGuard<'_, Partitions<E>> {
         // Nothing panics while it holds the lock.
         self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -143,186 +88,162 @@ impl Losses {
     }
 
     /// Refuses a new append to a fenced partition.
-    pub(crate) fn check_new(&self, partition: PartitionId) -> Result<(), AppendError> {
+    pub fn check_new(&self, partition: &E::Partition) -> Result<(), E> {
         if self.fences.load(Ordering::Acquire) == 0 {
             return Ok(());
         }
-        self.refuse_if(partition, |loss| loss.fence.is_some())
+        self.lock().fail_if(partition, |loss| loss.fence.is_some())
     }
 
     /// Refuses an append, made under `epoch`, that was queued after a lost one.
-    pub(crate) fn check_queued(&self, partition: PartitionId, epoch: u64) -> Result<(), AppendError> {
+    pub(crate) fn check_queued(&self, partition: &E::Partition, epoch: u64) -> Result<(), E> {
         if epoch == self.epoch() {
             return Ok(());
         }
-        self.refuse_if(partition, |loss| epoch < loss.fences_before)
+        self.lock().fail_if(partition, |loss| epoch < loss.fences_before)
     }
 
-    fn refuse_if(&self, partition: PartitionId, fences: impl Fn(&Loss) -> bool) -> Result<(), AppendError> {
-        let partitions = self.lock();
-        let loss = partitions.lost.get(&partition).filter(|loss| fences(loss));
-        loss.map_or(Ok(()), |loss| Err(lost(partition, &loss.cause)))
-    }
-
-    /// The error of a partition that is fenced or has an unread refusal, if there is one.
-    pub(crate) fn unseen(&self) -> Option<AppendError> {
-        let partitions = self.lock();
-        let fenced = partitions.lost.iter().filter(|(_, loss)| loss.fence.is_some());
-        let unread = partitions.unread.iter().map(|(partition, (_, cause))| lost(*partition, cause));
-        fenced.map(|(partition, loss)| lost(*partition, &loss.cause)).chain(unread).next()
-    }
-
-    /// Starts a flush. Returns the epoch after which a loss fails it, even if another thread is told of that
-    /// loss while this flush waits.
-    pub(crate) fn begin_flush(&self, partition: PartitionId, thread: CallerThread) -> u64 {
-        let partitions = self.lock();
-        let is_due = |loss: &Loss| loss.fence.is_some() || loss.unreported.is_due(thread);
-        if partitions.lost.get(&partition).is_some_and(is_due) { 0 } else { self.epoch() }
-    }
-
-    /// Ends a flush that began with `since`, once the shard has stored or refused all earlier appends.
-    pub(crate) fn end_flush(
-        &self,
-        partition: PartitionId,
-        thread: CallerThread,
-        since: u64,
-    ) -> Result<(), AppendError> {
+    /// The result of a flush whose earlier appends have all been stored or refused. Call it on the thread
+    /// that gets the result: a task that has moved while it waited will resume there.
+    pub fn check_flush(&self, partition: &E::Partition, caller: Caller) -> Result<(), E> {
         let mut partitions = self.lock();
-        if let Some(loss) = partitions.lost.get_mut(&partition).filter(|loss| loss.epoch > since) {
-            loss.unreported.reported_to(thread);
-            return Err(lost(partition, &loss.cause));
-        }
-        partitions.unread.get(&partition).map_or(Ok(()), |(_, cause)| Err(lost(partition, cause)))
+        partitions.fail_if(partition, |loss| loss.owners.fails_flush(caller))?;
+        partitions.unread.get(partition).map_or(Ok(()), |(_, cause)| Err(lost(partition, cause)))
     }
 
-    /// Records that `thread` knows of its losses in the partition, and lifts the fence.
-    pub(crate) fn resume(&self, partition: PartitionId, thread: CallerThread) {
-        if let Some(loss) = self.lock().lost.get_mut(&partition) {
-            loss.unreported.forget(thread);
+    /// The result of closing the log on this thread.
+    pub fn check_close(&self) -> Result<(), E> {
+        let partitions = self.lock();
+        let unresumed = partitions.lost.iter().filter(|(_, loss)| loss.owners.fails_close());
+        let unread = partitions.unread.iter().map(|(partition, (_, cause))| lost(partition, cause));
+        let mut errors = unresumed.map(|(partition, loss)| lost(partition, &loss.cause)).chain(unread);
+        errors.next().map_or(Ok(()), Err)
+    }
+
+    /// Records that `caller` knows of the partition's losses, and lifts the fence.
+    pub fn resume(&self, partition: &E::Partition, caller: Caller) {
+        if let Some(loss) = self.lock().lost.get_mut(partition) {
+            loss.owners.resume(caller);
             self.lift_fence(loss);
         }
     }
 
-    fn lift_fence(&self, loss: &mut Loss) {
+    /// Forgets the losses of a deleted partition, which nobody can resume.
+    pub(crate) fn forget(&self, partition: &E::Partition) {
+        if let Some(mut loss) = self.lock().lost.remove(partition) {
+            self.lift_fence(&mut loss);
+        }
+    }
+
+    fn lift_fence(&self, loss: &mut Loss<E>) {
         if loss.fence.take().is_some() {
             self.fences.fetch_sub(1, Ordering::Release);
         }
     }
 
-    /// `fenced` is the partition whose earlier loss is the reason for the refusal, if that is the reason.
-    fn add_unread(
-        &self,
-        to: Destination,
-        cause: &Arc<AppendError>,
+    /// Records that `error` has left the partition without the records of an append of `owner`.
+    pub fn refuse(
+        self: &Arc<Self>,
+        partition: E::Partition,
+        owner: Caller,
+        error: &E,
         by: RefusedBy,
-        fenced: Option<PartitionId>,
-    ) -> Unread {
+    ) -> Unread<E> {
+        let reported = error.as_lost();
+        let cause = reported.map_or_else(|| Arc::new(error.clone()), |(_, cause)| cause.clone());
         let mut partitions = self.lock();
-        let (count, latest) = partitions.unread.entry(to.partition).or_insert((0, cause.clone()));
+        let (count, latest) = partitions.unread.entry(partition.clone()).or_insert((0, cause.clone()));
         (*count, *latest) = (*count + 1, cause.clone());
-        let earlier = partitions.lost.get(&to.partition).filter(|_| fenced.is_some());
+        let earlier = partitions.lost.get(&partition).filter(|_| reported.is_some());
         let is_behind_fence = earlier.is_some_and(|loss| match by {
-            RefusedBy::Caller => loss.fence.is_some() || fenced == Some(to.partition),
-            RefusedBy::Shard => to.epoch < loss.fences_before,
+            RefusedBy::Caller => loss.fence.is_some() || reported.is_some_and(|(of, _)| *of == partition),
+            RefusedBy::Shard(epoch) => epoch < loss.fences_before,
         });
-        Unread { reports_fence: earlier.and_then(|loss| loss.fence), is_behind_fence, to }
+        let (losses, reports_fence) = (self.clone(), earlier.and_then(|loss| loss.fence));
+        Unread { losses, partition, owner, cause, by, reports_fence, is_behind_fence, is_received: false }
+    }
+}
+
+impl<E: Cause> Partitions<E> {
+    fn fail_if(
+        &mut self,
+        partition: &E::Partition,
+        fails: impl FnOnce(&mut Loss<E>) -> bool,
+    ) -> Result<(), E> {
+        let Some(loss) = self.lost.get_mut(partition) else { return Ok(()) };
+        if fails(loss) { Err(lost(partition, &loss.cause)) } else { Ok(()) }
+    }
+}
+
+fn lost<E: Cause>(partition: &E::Partition, cause: &Arc<E>) -> E {
+    E::lost(partition.clone(), cause.clone())
+}
+
+/// A refusal that no caller has received yet, for one of its partitions. Dropping it is a loss.
+pub struct Unread<E: Cause> {
+    losses: Arc<Losses<E>>,
+    partition: E::Partition,
+    owner: Caller,
+    cause: Arc<E>,
+    by: RefusedBy,
+    /// The fence that is lifted if a caller receives the refusal.
+    pub(super) reports_fence: Option<u64>,
+    /// The append was refused for an earlier loss of this partition, so dropping it raises no new fence.
+    is_behind_fence: bool,
+    is_received: bool,
+}
+
+impl<E: Cause> Unread<E> {
+    /// Records that a caller has received the refusal.
+    pub fn received(mut self) {
+        self.is_received = true;
     }
 
-    fn received(&self, unread: &Unread, thread: CallerThread) {
-        let mut partitions = self.lock();
-        partitions.remove_unread(unread.to.partition);
-        let is_reported = |loss: &&mut Loss| loss.fence.is_some() && loss.fence == unread.reports_fence;
-        if let Some(loss) = partitions.lost.get_mut(&unread.to.partition).filter(is_reported) {
-            self.lift_fence(loss);
-            if planted(Planted::AppendHidesLossFromFlush) {
-                loss.unreported.reported_to(thread);
-            }
-        }
-    }
-
-    fn dropped(&self, unread: &Unread, refusal: &UnreadRefusal) {
-        let (mut partitions, partition, cause) = (self.lock(), unread.to.partition, &refusal.cause);
-        partitions.remove_unread(partition);
-        if planted(Planted::AtomicRefusalHarmless) && is_about_another_partition(cause) {
-            return;
-        }
-        let epoch = self.epoch() + 1;
-        let loss = partitions.lost.entry(partition).or_insert_with(|| Loss {
-            cause: cause.clone(),
+    /// Records the loss. Returns whether it has raised a fence.
+    fn lose(&self, partitions: &mut Partitions<E>) -> bool {
+        let (losses, epoch) = (&self.losses, self.losses.epoch() + 1);
+        let loss = partitions.lost.entry(self.partition.clone()).or_insert_with(|| Loss {
+            cause: self.cause.clone(),
             fence: None,
             fences_before: 0,
-            epoch,
-            unreported: Unreported::default(),
+            owners: Owners::default(),
         });
-        loss.epoch = epoch;
-        loss.unreported.add(refusal.thread);
-        let raises_fence = !unread.is_behind_fence && loss.fence.is_none();
+        loss.owners.lose(self.owner);
+        let raises_fence = !self.is_behind_fence && loss.fence.is_none();
         if raises_fence {
-            (loss.fence, loss.cause) = (Some(epoch), cause.clone());
-            self.fences.fetch_add(1, Ordering::Release);
+            (loss.fence, loss.cause) = (Some(epoch), self.cause.clone());
+            losses.fences.fetch_add(1, Ordering::Release);
         }
-        if !unread.is_behind_fence && refusal.by == RefusedBy::Shard {
+        if !self.is_behind_fence && self.by != RefusedBy::Caller {
             loss.fences_before = epoch;
         }
-        self.epoch.store(epoch, Ordering::Release);
-        drop(partitions);
-        if raises_fence {
+        losses.epoch.store(epoch, Ordering::Release);
+        raises_fence
+    }
+}
+
+impl<E: Cause> Drop for Unread<E> {
+    fn drop(&mut self) {
+        let mut partitions = self.losses.lock();
+        match partitions.unread.get_mut(&self.partition) {
+            Some((count @ 2.., _)) => *count -= 1,
+            _ => _ = partitions.unread.remove(&self.partition),
+        }
+        if self.is_received {
+            let is_reported = |loss: &&mut Loss<E>| loss.fence.is_some() && loss.fence == self.reports_fence;
+            if let Some(loss) = partitions.lost.get_mut(&self.partition).filter(is_reported) {
+                self.losses.lift_fence(loss);
+                if planted(Planted::AppendHidesLossFromFlush) {
+                    loss.owners.resume(self.owner);
+                }
+            }
+        } else if self.lose(&mut partitions) {
+            drop(partitions);
             tracing::warn!(
-                %partition, %cause,
+                partition = %self.partition, cause = %self.cause,
                 "an append whose ticket was dropped was refused; later appends to the partition are refused \
                  until a caller has received the error"
             );
         }
-    }
-}
-
-impl Partitions {
-    fn remove_unread(&mut self, partition: PartitionId) {
-        match self.unread.get_mut(&partition) {
-            Some((count @ 2.., _)) => *count -= 1,
-            _ => _ = self.unread.remove(&partition),
-        }
-    }
-}
-
-fn lost(partition: PartitionId, cause: &Arc<AppendError>) -> AppendError {
-    AppendError::EarlierAppendLost { partition, cause: cause.clone() }
-}
-
-/// Whether a loss with this cause is one that only an atomic append can have.
-fn is_about_another_partition(cause: &AppendError) -> bool {
-    use AppendError::{EmptyBatch, Halted, UnexpectedOffset};
-    matches!(cause, EmptyBatch(_) | UnexpectedOffset { .. } | Halted { .. })
-}
-
-/// The receipt of a refusal.
-struct UnreadRefusal {
-    cause: Arc<AppendError>,
-    by: RefusedBy,
-    thread: CallerThread,
-    unread: Vec<Unread>,
-}
-
-/// What a refusal means for one of its partitions.
-struct Unread {
-    to: Destination,
-    /// The fence that is lifted if a caller receives the refusal.
-    reports_fence: Option<u64>,
-    /// The append was refused for an earlier loss of this partition, so dropping it raises no new fence.
-    is_behind_fence: bool,
-}
-
-impl Receipt for UnreadRefusal {
-    fn received(&mut self) {
-        for (index, mut unread) in self.unread.drain(..).enumerate() {
-            unread.reports_fence.take_if(|_| index > 0 && planted(Planted::OnlyFirstFenceLifted));
-            unread.to.losses.received(&unread, self.thread);
-        }
-    }
-}
-
-impl Drop for UnreadRefusal {
-    fn drop(&mut self) {
-        self.unread.iter().for_each(|unread| unread.to.losses.dropped(unread, self));
     }
 }

@@ -13,15 +13,16 @@ pub(crate) mod fetch;
 pub(crate) mod forecast;
 pub(crate) mod hold;
 pub(crate) mod loss;
+pub(crate) mod owners;
 pub(crate) mod prepare;
 pub(crate) mod priority;
 pub(crate) mod progress;
 pub(crate) mod query;
 mod queue;
+pub(crate) mod refusal;
 pub(crate) mod remote;
 pub(crate) mod request;
 pub(crate) mod slot;
-pub(crate) mod unreported;
 pub(crate) mod watermarks;
 pub(crate) mod write;
 

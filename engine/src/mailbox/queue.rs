@@ -15,10 +15,10 @@ use crate::mailbox::burst;
 use crate::mailbox::callers::Callers;
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::forecast::Forecast;
-use crate::mailbox::loss::Losses;
 use crate::mailbox::priority::Classify;
 use crate::mailbox::progress::Progress;
 use crate::mailbox::query::QueryRequest;
+use crate::mailbox::refusal::ShardLosses;
 use crate::mailbox::request::{AppendRequest, Arrival, ControlRequest};
 use crate::mailbox::slot::Driver;
 use crate::mailbox::write::WriteRequest;
@@ -152,7 +152,7 @@ pub(crate) struct Mailbox {
     closing: AtomicBool,
     /// Bytes of waiting appends whose tickets were dropped.
     abandoned_bytes: Arc<AtomicU64>,
-    losses: Arc<Losses>,
+    losses: Arc<ShardLosses>,
     /// The background job that was failing when the shard closed.
     failed_at_close: OnceLock<AppendError>,
 }
@@ -186,7 +186,7 @@ impl Mailbox {
             full: Mutex::new(None),
             closing: AtomicBool::new(false),
             abandoned_bytes: Arc::default(),
-            losses: Arc::new(Losses::new(shard)),
+            losses: Arc::default(),
             failed_at_close: OnceLock::new(),
         }
     }
@@ -211,7 +211,7 @@ impl Mailbox {
     }
 
     /// The shard's lost appends.
-    pub(crate) fn losses(&self) -> &Arc<Losses> {
+    pub(crate) fn losses(&self) -> &Arc<ShardLosses> {
         &self.losses
     }
 
@@ -459,7 +459,7 @@ impl Mailbox {
 
     /// The error that `close` returns for a shard that did not halt, if any.
     pub(crate) fn close_error(&self) -> Option<AppendError> {
-        self.losses.unseen().or_else(|| self.failed_at_close.get().cloned())
+        self.losses.check_close().err().or_else(|| self.failed_at_close.get().cloned())
     }
 
     fn refuse_all(&self, error: &AppendError) {

@@ -6,13 +6,14 @@ use smallvec::SmallVec;
 use thalweg_io::Nanos;
 
 use crate::ids::{Offset, PartitionId};
+use crate::mailbox::Mailbox;
 use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::atomic::AtomicPart;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::FetchRequest;
-use crate::mailbox::loss::{Destination, Losses, Refusal, RefusedBy};
+use crate::mailbox::owners::Caller;
+use crate::mailbox::refusal::{Destination, ErrorReply, Refusal, ShardLosses};
 use crate::mailbox::slot::Slot;
-use crate::mailbox::unreported::CallerThread;
 use crate::mailbox::write::WriteRequest;
 use crate::record::Batch;
 use crate::wal::control::Control;
@@ -46,30 +47,34 @@ pub(crate) struct AppendRequest {
     pub reply: AppendReply,
     /// Bytes taken from the mailbox's budget, and released with the response.
     pub budget: u64,
-    /// [`Losses::epoch`] when the caller made it.
+    /// [`ShardLosses::epoch`] when the caller made it.
     pub loss_epoch: u64,
-    pub thread: CallerThread,
+    pub owner: Caller,
 }
 
 impl AppendRequest {
     /// Refuses the append if it was queued after a lost append to one of its partitions.
-    pub(crate) fn check_losses(&self, losses: &Losses) -> Result<(), AppendError> {
-        self.parts.iter().try_for_each(|part| losses.check_queued(part.partition, self.loss_epoch))
+    pub(crate) fn check_losses(&self, losses: &ShardLosses) -> Result<(), AppendError> {
+        self.parts.iter().try_for_each(|part| losses.check_queued(&part.partition, self.loss_epoch))
     }
 
     /// Ends the append with an error on a running shard. It counts as lost if its ticket is dropped unread.
-    /// Returns the mailbox budget that it held.
-    pub(crate) fn reject(self, error: AppendError, losses: &Arc<Losses>) -> u64 {
+    /// Returns where to send the error, unless another part of an atomic append has failed first.
+    pub(crate) fn reject_quietly(self, error: &AppendError, mailbox: &Mailbox) -> Option<ErrorReply> {
         match self.reply {
             AppendReply::One(slot) => {
-                let partition = self.parts[0].partition;
-                let destination = Destination { losses: losses.clone(), partition, epoch: self.loss_epoch };
-                let refusal = Refusal::new(error, RefusedBy::Shard, self.thread, [destination]);
-                slot.fill_tracked(Err(refusal.error), refusal.receipt);
+                let destination = Destination {
+                    losses: mailbox.losses().clone(),
+                    shard: mailbox.shard(),
+                    partition: self.parts[0].partition,
+                    epoch: self.loss_epoch,
+                    owner: self.owner,
+                };
+                slot.track(Refusal::by_shard(error, &[destination]));
+                Some(ErrorReply::to(slot))
             }
-            AppendReply::Atomic(part) => part.fail(error),
+            AppendReply::Atomic(part) => part.fail_quietly(error),
         }
-        self.budget
     }
 
     /// Ends the append with an error, because its shard has ended.
@@ -257,11 +262,13 @@ impl Arrival {
     }
 
     /// As [`refuse`](Self::refuse), on a running shard: an append counts as lost if its ticket was dropped.
-    pub(crate) fn reject(self, error: AppendError, losses: &Arc<Losses>) -> u64 {
-        match self {
-            Arrival::Append(request) => request.reject(error, losses),
-            other => other.refuse(error),
+    pub(crate) fn reject(self, error: AppendError, mailbox: &Mailbox) -> u64 {
+        let Arrival::Append(request) = self else { return self.refuse(error) };
+        let budget = request.budget;
+        if let Some(reply) = request.reject_quietly(&error, mailbox) {
+            reply.send(error);
         }
+        budget
     }
 }
 

@@ -45,10 +45,9 @@ impl<T> Slot<T> {
         self.inside.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    /// As [`fill`](Self::fill), for a response that has a receipt.
-    pub(crate) fn fill_tracked(&self, value: T, receipt: Box<dyn Receipt>) {
-        self.lock().receipt = Some(receipt);
-        self.fill(value);
+    /// Gives the response a receipt. Called before the slot is filled.
+    pub(crate) fn track(&self, receipt: impl Receipt + 'static) {
+        self.lock().receipt = Some(Box::new(receipt));
     }
 
     /// Stores the response and wakes the caller. Called once per use of the slot.

@@ -137,7 +137,7 @@ impl Shard {
         }
         if self.lifecycle == Lifecycle::ReadOnly {
             drop(state);
-            let budget = arrival.reject(AppendError::ReadOnly, self.core.mailbox.losses());
+            let budget = arrival.reject(AppendError::ReadOnly, &self.core.mailbox);
             self.core.mailbox.release(budget);
             return;
         }

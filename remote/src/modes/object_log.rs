@@ -1,27 +1,25 @@
 //! A log in an object store, for programs that embed it.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use thalweg::{Batch, CallerThread, Config, Engine, Offset, ReadFrom, Reader, Retention};
+use thalweg::{Config, Engine, HandleId, Retention};
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 
-use super::object_cursors::{self, CURSORS, ObjectCursors};
-use super::outcomes::{Failure, Outcomes};
+use super::object_cursors::{self, CURSORS};
+use super::outcomes::Outcomes;
 use super::pending::Spawner;
 use super::{
-    ComponentFactory, Components, Durability, ModeStats, PartitionOptions, Pending, Storage, StorageConfig,
+    ComponentFactory, ModeStats, ObjectPartition, PartitionOptions, Pending, Storage, StorageConfig,
     StorageMode, Table,
 };
 use crate::mutex::lock;
 use crate::store::{ObjectStore, RetryConfig};
-use crate::subscriptions::{DurableLog, Operation, Subscription};
 use crate::tier::TierConfig;
 use crate::wal::{WalError, WalLimits};
 
@@ -277,21 +275,20 @@ impl ObjectLog {
     /// Commits all appends, and merges the WAL objects so that the next start is quick. It blocks.
     ///
     /// # Errors
-    /// [`WalError`]: appends that were not acknowledged may be lost. As with a flush, it may be the error of
-    /// an append that no caller has received.
+    /// [`WalError`]: appends that were not acknowledged may be lost. [`WalError::EarlierAppendLost`] as for a
+    /// [flush](ObjectPartition::flush).
     pub fn close(self) -> Result<(), WalError> {
-        let (inner, storage, thread) = (self.inner.clone(), self.storage.clone(), CallerThread::current());
+        let (inner, storage) = (self.inner.clone(), self.storage.clone());
         let closing = async move {
             let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
             let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
             flushed.into_iter().collect::<Result<(), _>>()?;
             storage.merge().await?;
-            for partition in open {
-                partition.outcomes.of_earlier(thread).await.map_err(Failure::receive)?;
-            }
-            Ok(())
+            join_all(Vec::from_iter(open.iter().map(|it| it.outcomes.earlier_appends()))).await;
+            Ok(Vec::from_iter(open.into_iter().map(|it| it.outcomes.losses)))
         };
-        Pending::spawn(&self.runtime, within(self.inner.timeout, closing)).wait()
+        let losses = Pending::spawn(&self.runtime, within(self.inner.timeout, closing)).wait()?;
+        losses.iter().try_for_each(|losses| losses.check_close())
     }
 }
 
@@ -335,128 +332,17 @@ impl Inner {
         options: &PartitionOptions,
     ) -> Result<ObjectPartition, WalError> {
         let components = storage.open(&entry.stored_name(name), options).await?;
+        // Opening a partition again does not end its losses.
+        let before = self.partitions().get(name).and_then(|it| Some(it.open.as_ref()?.outcomes.clone()));
         let open = ObjectPartition {
             components,
             table: self.table.clone(),
             runtime: Spawner::new(Handle::current()),
             timeout: self.timeout,
-            outcomes: Outcomes::default(),
+            outcomes: before.unwrap_or_else(|| Outcomes::new(name)),
+            handle: HandleId::default(),
         };
         self.partitions().insert(name.to_owned(), Known { entry, open: Some(open.clone()) });
         Ok(open)
-    }
-}
-
-/// A partition of an [`ObjectLog`]. Cheap to clone. It works until its log is closed.
-#[derive(Clone)]
-pub struct ObjectPartition {
-    components: Components,
-    table: Table,
-    runtime: Spawner,
-    timeout: Duration,
-    outcomes: Outcomes,
-}
-
-impl std::fmt::Debug for ObjectPartition {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("ObjectPartition").field(&self.components.wal.partition().name()).finish()
-    }
-}
-
-impl ObjectPartition {
-    fn run<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = Result<T, WalError>> + Send + 'static,
-    ) -> Pending<T> {
-        Pending::spawn(&self.runtime, within(self.timeout, work))
-    }
-
-    /// Appends a record or a batch, in the order of the calls. It resolves to the offsets when they are
-    /// committed. Keep many in flight: they share an object.
-    ///
-    /// # Errors
-    /// [`WalError::Full`] if too many are in flight: wait until the partition is [`ready`](Self::ready).
-    /// After [`WalError::Timeout`] or [`WalError::Fenced`], the records may or may not be committed.
-    pub fn append(&self, batch: impl Into<Batch>) -> Pending<Range<Offset>> {
-        self.append_until(batch, Durability::Committed)
-    }
-
-    /// As [`append`](Self::append), with a choice of what to wait for.
-    pub fn append_until(&self, batch: impl Into<Batch>, until: Durability) -> Pending<Range<Offset>> {
-        if self.runtime.origin.is_inherited() {
-            return Pending::forked();
-        }
-        let (wal, batch) = (&self.components.wal, batch.into());
-        // A program's own backend may spawn tasks.
-        let started = crate::threads::in_context(&self.runtime.handle, || wal.append(batch, until));
-        let appending = started.unwrap_or_else(|error| {
-            let reason = format!("cannot start a thread to append for one that is exiting: {error}");
-            Box::pin(async { Err(WalError::Invalid(reason)) })
-        });
-        Pending::spawn_tracked(&self.runtime, self.outcomes.track(within(self.timeout, appending)))
-    }
-
-    /// Resolves when the buffer has room, or when the store has stalled and appends fail at once.
-    pub fn ready(&self) -> Pending<()> {
-        let wal = self.components.wal.clone();
-        self.run(async move {
-            wal.ready().await;
-            Ok(())
-        })
-    }
-
-    /// Commits the earlier appends without waiting for their batch timeout.
-    ///
-    /// # Errors
-    /// Also the error of an earlier append that no caller has received. If that append's [`Pending`] was
-    /// dropped, the next flush returns it, and so does the next one of the thread that made the append. A
-    /// flush that follows succeeds without the records, so append them again first.
-    pub fn flush(&self) -> Pending<()> {
-        if self.runtime.origin.is_inherited() {
-            return Pending::forked();
-        }
-        let (wal, timeout) = (self.components.wal.clone(), self.timeout);
-        let earlier = self.outcomes.of_earlier(CallerThread::current());
-        Pending::spawn_tracked(&self.runtime, async move {
-            within(timeout, wal.flush()).await?;
-            earlier.await
-        })
-    }
-
-    /// Reads committed records, from the engine or from the store.
-    #[must_use]
-    pub fn read(&self, from: ReadFrom) -> Reader {
-        self.components.segments.read(self.components.wal.partition(), from)
-    }
-
-    /// The offsets of its committed records.
-    pub fn offsets(&self) -> Pending<Range<Offset>> {
-        let Components { wal, segments, .. } = self.components.clone();
-        self.run(async move { segments.offsets(wal.partition()).await })
-    }
-
-    /// Permanently removes the records below `to`.
-    pub fn trim(&self, to: Offset) -> Pending<()> {
-        let Components { wal, segments, .. } = self.components.clone();
-        self.run(async move { segments.trim(wal.partition(), to).await })
-    }
-}
-
-/// Its cursors are in the object store too.
-impl DurableLog for ObjectPartition {
-    fn append(&self, batch: Batch) -> Operation<Range<Offset>> {
-        let appending = ObjectPartition::append(self, batch);
-        Operation::new(async move { Ok(appending.await?) })
-    }
-
-    fn flush(&self) -> Operation<()> {
-        let flushing = ObjectPartition::flush(self);
-        Operation::new(async move { Ok(flushing.await?) })
-    }
-
-    fn subscription(&self, name: &str) -> Subscription {
-        let ObjectPartition { components, table, runtime, timeout, .. } = self.clone();
-        let cursors = Arc::new(ObjectCursors { table, runtime, timeout });
-        Subscription::new(cursors, name, components.wal.partition().clone())
     }
 }

@@ -1,116 +1,111 @@
 //! Tracks a partition's appends until a caller knows how they ended, so that `flush` confirms none that
-//! failed.
+//! failed. The rule and its bookkeeping are the engine's.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use thalweg::{CallerThread, Unreported};
+use thalweg::{AppendError, Caller, Cause, Losses, RefusedBy, ReplicaError, Unread};
 use tokio::sync::watch;
 
 use crate::wal::WalError;
 
-#[derive(Debug, Default)]
-struct State {
+impl Cause for WalError {
+    type Partition = Arc<str>;
+
+    fn lost(partition: Arc<str>, cause: Arc<WalError>) -> WalError {
+        WalError::EarlierAppendLost { partition, cause }
+    }
+
+    fn as_lost(&self) -> Option<(&Arc<str>, &Arc<WalError>)> {
+        let WalError::EarlierAppendLost { partition, cause } = self else { return None };
+        Some((partition, cause))
+    }
+}
+
+/// The appends that have not ended, numbered in the order of their calls.
+#[derive(Default)]
+struct Running {
     next_id: u64,
-    /// The appends that are running, and those whose error waits in a `Pending`.
-    open: BTreeMap<u64, Option<WalError>>,
-    /// The latest error that was dropped unread, and the flushes that have yet to return one.
-    dropped: Option<WalError>,
-    unreported: Unreported,
+    ids: BTreeSet<u64>,
 }
 
 /// Clones share their state.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Outcomes(watch::Sender<State>);
+#[derive(Clone)]
+pub(super) struct Outcomes {
+    pub name: Arc<str>,
+    pub losses: Arc<Losses<WalError>>,
+    running: watch::Sender<Running>,
+}
 
-/// An entry of [`State::open`].
-#[derive(Debug)]
+/// An entry of [`Running::ids`].
 struct Entry {
     outcomes: Outcomes,
     id: u64,
-    thread: CallerThread,
 }
 
 /// An error on its way to a caller.
-#[derive(Debug)]
 pub(super) struct Failure {
     error: WalError,
-    /// Present if the next flush must return the error unless a caller receives it.
-    entry: Option<Entry>,
+    /// Present if records are lost unless a caller receives the error.
+    unread: Option<Unread<WalError>>,
 }
 
 impl Outcomes {
-    fn begin(&self, thread: CallerThread) -> Entry {
-        let mut id = 0;
-        self.0.send_modify(|state| {
-            (id, state.next_id) = (state.next_id, state.next_id + 1);
-            state.open.insert(id, None);
-        });
-        Entry { outcomes: self.clone(), id, thread }
+    pub(super) fn new(name: &str) -> Outcomes {
+        Outcomes { name: name.into(), losses: Arc::default(), running: watch::Sender::default() }
+    }
+
+    /// Records that an append of `owner` has failed.
+    pub(super) fn refuse(&self, owner: Caller, error: WalError) -> Failure {
+        let has_records =
+            !matches!(error, WalError::Engine(ReplicaError::Append(AppendError::EmptyBatch(_))));
+        let refuse = || self.losses.refuse(self.name.clone(), owner, &error, RefusedBy::Caller);
+        Failure { unread: has_records.then(refuse), error }
     }
 
     /// Tracks an append from this call on.
     pub(super) fn track<T, F: Future<Output = Result<T, WalError>>>(
         &self,
+        owner: Caller,
         append: F,
     ) -> impl Future<Output = Result<T, Failure>> + use<T, F> {
-        let entry = self.begin(CallerThread::current());
-        async move { append.await.map_err(|error| entry.fail(error)) }
-    }
-
-    /// Waits for the appends before this call, and fails if one has failed without a caller knowing.
-    pub(super) fn of_earlier(
-        &self,
-        thread: CallerThread,
-    ) -> impl Future<Output = Result<(), Failure>> + use<> {
-        let (outcomes, end) = (self.clone(), self.0.borrow().next_id);
+        let mut entry = Entry { outcomes: self.clone(), id: 0 };
+        self.running.send_modify(|running| {
+            (entry.id, running.next_id) = (running.next_id, running.next_id + 1);
+            running.ids.insert(entry.id);
+        });
         async move {
-            let have_ended = |state: &State| state.open.range(..end).all(|(_, error)| error.is_some());
-            drop(outcomes.0.subscribe().wait_for(have_ended).await);
-            let (mut dropped, mut unread) = (None, None);
-            outcomes.0.send_modify(|state| {
-                dropped = state.dropped.clone().filter(|_| state.unreported.is_due(thread));
-                state.unreported.reported_to(thread);
-                unread = state.open.range(..end).find_map(|(_, error)| error.clone());
-            });
-            match dropped {
-                // The result of this flush may be dropped too.
-                Some(error) => Err(outcomes.begin(thread).fail(error)),
-                None => unread.map_or(Ok(()), |error| Err(error.into())),
-            }
+            let result = append.await.map_err(|error| entry.outcomes.refuse(owner, error));
+            // Only now may a flush go on, because it must find the refusal.
+            drop(entry);
+            result
         }
     }
-}
 
-impl Entry {
-    fn fail(self, error: WalError) -> Failure {
-        self.outcomes.0.send_modify(|state| _ = state.open.insert(self.id, Some(error.clone())));
-        Failure { error, entry: Some(self) }
+    /// Waits until the appends before this call have ended.
+    pub(super) fn earlier_appends(&self) -> impl Future<Output = ()> + use<> {
+        let mut running = self.running.subscribe();
+        let end = running.borrow().next_id;
+        async move { drop(running.wait_for(|running| running.ids.first().is_none_or(|id| *id >= end)).await) }
     }
 }
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        self.outcomes.0.send_modify(|state| {
-            if let Some(unread) = state.open.remove(&self.id).flatten() {
-                state.dropped = Some(unread);
-                state.unreported.add(self.thread);
-            }
-        });
+        self.outcomes.running.send_modify(|running| _ = running.ids.remove(&self.id));
     }
 }
 
 impl Failure {
     /// Hands the error to a caller.
     pub(super) fn receive(self) -> WalError {
-        if let Some(entry) = &self.entry {
-            entry.outcomes.0.send_modify(|state| _ = state.open.remove(&entry.id));
-        }
+        self.unread.into_iter().for_each(Unread::received);
         self.error
     }
 }
 
 impl From<WalError> for Failure {
     fn from(error: WalError) -> Failure {
-        Failure { error, entry: None }
+        Failure { error, unread: None }
     }
 }

@@ -1,7 +1,7 @@
 //! The result of an [`ObjectLog`](super::ObjectLog)'s operation, for async and for blocking programs.
 
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use thalweg::AppendError;
 use thalweg_io::fork::{Origin, ProcessLocal};
@@ -28,8 +28,25 @@ impl Spawner {
 /// An operation that has started. Await it in any runtime, or [`wait`](Self::wait) for it. Dropping it only
 /// forgets the result.
 #[must_use = "the operation has succeeded only when this resolves without an error"]
-#[derive(Debug)]
-pub struct Pending<T>(Option<ProcessLocal<JoinHandle<Result<T, Failure>>>>);
+pub struct Pending<T> {
+    /// None in a forked child.
+    state: Option<ProcessLocal<State<T>>>,
+    last_step: Option<LastStep>,
+}
+
+type LastStep = Box<dyn FnOnce() -> Result<(), WalError> + Send + Sync>;
+
+enum State<T> {
+    Running(JoinHandle<Result<T, Failure>>),
+    /// None once the caller has the error.
+    Refused(Option<Box<Failure>>),
+}
+
+impl<T> std::fmt::Debug for Pending<T> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Pending").finish_non_exhaustive()
+    }
+}
 
 impl<T: Send + 'static> Pending<T> {
     pub(super) fn spawn(
@@ -47,12 +64,25 @@ impl<T: Send + 'static> Pending<T> {
         if on.origin.is_inherited() {
             return Pending::forked();
         }
-        Pending(Some(ProcessLocal::new(on.handle.spawn(work))))
+        Pending { state: Some(ProcessLocal::new(State::Running(on.handle.spawn(work)))), last_step: None }
+    }
+
+    /// An append that was refused at once. Dropping it is a loss before the next append is made.
+    pub(super) fn refused(failure: Failure) -> Self {
+        Pending { state: Some(ProcessLocal::new(State::Refused(Some(Box::new(failure))))), last_step: None }
+    }
+
+    /// Runs `step` when a caller takes a successful result, on that caller's thread.
+    pub(super) fn finish_with(
+        self,
+        step: impl FnOnce() -> Result<(), WalError> + Send + Sync + 'static,
+    ) -> Self {
+        Pending { last_step: Some(Box::new(step)), ..self }
     }
 
     /// Fails with [`AppendError::Forked`].
     pub(super) fn forked() -> Self {
-        Pending(None)
+        Pending { state: None, last_step: None }
     }
 
     /// Blocks until it has ended.
@@ -68,10 +98,14 @@ impl<T> Future for Pending<T> {
     type Output = Result<T, WalError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some(task) = self.0.as_mut().filter(|task| !task.is_inherited()) else {
+        let Some(state) = self.state.as_mut().filter(|state| !state.is_inherited()) else {
             return Poll::Ready(Err(WalError::Engine(AppendError::Forked.into())));
         };
-        let joined = Pin::new(&mut **task).poll(context);
-        joined.map(|joined| joined.map_err(|_| WalError::Closed)?.map_err(Failure::receive))
+        let result = match &mut **state {
+            State::Running(task) => ready!(Pin::new(task).poll(context)).map_err(|_| WalError::Closed)?,
+            State::Refused(failure) => Err(*failure.take().expect("it is not polled after it has resolved")),
+        };
+        let value = result.map_err(Failure::receive)?;
+        Poll::Ready(self.last_step.take().map_or(Ok(()), |step| step()).map(|()| value))
     }
 }

@@ -14,9 +14,16 @@ pub trait DurableLog: Send + Sync {
     /// Appends in the order of the calls, and resolves to the offsets once they are committed.
     fn append(&self, batch: Batch) -> Operation<Range<Offset>>;
 
-    /// Resolves when the earlier appends have been refused, or are as durable as this log can make them: on
-    /// the disk of a local log, and otherwise in the object store.
+    /// Resolves when the earlier appends are as durable as this log can make them: on the disk of a local
+    /// log, and otherwise in the object store. After a refusal that nobody has read, it fails until you call
+    /// [`resume`](Self::resume), as [`Partition::flush`] describes.
     fn flush(&self) -> Operation<()>;
+
+    /// Accepts that earlier appends were lost, as [`Partition::resume`] does. The default only flushes, which
+    /// suits a log that remembers no losses.
+    fn resume(&self) -> Operation<()> {
+        self.flush()
+    }
 
     /// The subscription of that name.
     fn subscription(&self, name: &str) -> Subscription;
@@ -61,6 +68,11 @@ impl DurableLog for LocalLog {
         Operation::new(async move { Ok(flushing.await.map(drop)?) })
     }
 
+    fn resume(&self) -> Operation<()> {
+        let resuming = self.partition.resume();
+        Operation::new(async move { Ok(resuming.await.map(drop)?) })
+    }
+
     fn subscription(&self, name: &str) -> Subscription {
         self.cursors.subscription(name, &self.partition)
     }
@@ -92,6 +104,10 @@ impl DurableLog for TieredLog {
             flushing.await?;
             Ok(tier.flush().await?)
         })
+    }
+
+    fn resume(&self) -> Operation<()> {
+        self.local.resume()
     }
 
     fn subscription(&self, name: &str) -> Subscription {

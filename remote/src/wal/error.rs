@@ -39,6 +39,19 @@ pub enum WalError {
         /// The next offset that the store has.
         to: Offset,
     },
+    /// An earlier append was refused, and its caller has not received that. Retrying this call does not store
+    /// the missing records: [`resume`](crate::modes::ObjectPartition::resume), and append them again.
+    #[error(
+        "partition {partition:?}: records are missing, because an append whose result was dropped or not \
+         read was refused ({cause}); to go on, read any held results, call `resume` on this thread and \
+         handle, and append the missing records again"
+    )]
+    EarlierAppendLost {
+        /// The partition's name.
+        partition: Arc<str>,
+        /// Why the first lost append was refused.
+        cause: Arc<WalError>,
+    },
     /// The engine refused a write.
     #[error(transparent)]
     Engine(#[from] ReplicaError),

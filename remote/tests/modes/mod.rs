@@ -2,6 +2,7 @@
 
 mod conformance;
 mod exit;
+mod flush;
 mod object_log;
 mod released;
 mod second_handles;

@@ -8,6 +8,7 @@ use thalweg_remote::modes::{
     Table, WalError,
 };
 use thalweg_remote::store::{Memory, ObjectInfo, ObjectStore, Operation};
+use thalweg_remote::subscriptions::DurableLog;
 
 use crate::faulty::{Fate, Faulty};
 
@@ -140,24 +141,58 @@ fn flush_and_close_report_a_refused_append_that_no_caller_has_seen() {
     let log = ObjectLog::open(Arc::new(Memory::default()), config).unwrap();
     let partition = log.partition("p", diskless()).wait().unwrap();
     let held = partition.append(too_large.clone());
-    let reported = partition.flush().wait().unwrap_err();
-    assert_eq!(held.wait().unwrap_err().to_string(), reported.to_string());
+    let reported = partition.flush().wait().unwrap_err().to_string();
+    assert!(reported.contains(&held.wait().unwrap_err().to_string()), "{reported}");
     partition.flush().wait().unwrap();
 
-    drop(partition.append(too_large.clone()));
     drop(partition.append("stored"));
-    partition.flush().wait().unwrap_err();
+    drop(partition.append(too_large.clone()));
+    drop(partition.append("refused"));
+    let log_of_any_kind: &dyn DurableLog = &partition;
+    log_of_any_kind.flush().wait().unwrap_err();
+    log_of_any_kind.resume().wait().unwrap();
     partition.flush().wait().unwrap();
     assert_eq!(values(&partition), ["stored"]);
 
-    drop(partition.append(too_large.clone()));
-    std::thread::scope(|scope| _ = scope.spawn(|| partition.flush().wait().unwrap_err()));
-    partition.flush().wait().unwrap_err();
-    partition.flush().wait().unwrap();
-
     drop(partition.append(too_large));
-    std::thread::scope(|scope| _ = scope.spawn(|| partition.flush().wait().unwrap_err()));
-    log.close().unwrap_err();
+    partition.flush().wait().unwrap_err();
+    assert!(matches!(log.close(), Err(WalError::EarlierAppendLost { .. })));
+}
+
+#[test]
+fn a_repeated_flush_confirms_no_record_that_found_the_buffer_full() {
+    let (store, mut config) = (Faulty::new(1), config());
+    (config.limits.buffer_bytes_max, config.requests.answer_ms) = (100_000, 200);
+    let log = ObjectLog::open(store.clone(), config).unwrap();
+    let partition = log.partition("p", diskless()).wait().unwrap();
+    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); HANGS]);
+    let append = |number: u64| drop(partition.append(format!("{number:>10000}")));
+    (0..15).for_each(append);
+    store.clear_plan();
+    for _ in 0..3 {
+        let Err(WalError::EarlierAppendLost { cause, .. }) = partition.flush().wait() else { panic!() };
+        assert!(matches!(*cause, WalError::Full), "{cause}");
+    }
+    partition.ready().wait().unwrap();
+    (partition.resume().wait().unwrap().0..15).for_each(append);
+    partition.flush().wait().unwrap();
+    assert_eq!(values(&partition), Vec::from_iter((0..15).map(|number| format!("{number:>10000}"))));
+    log.close().unwrap();
+}
+
+#[test]
+fn a_dropped_append_that_outlasts_its_timeout_is_no_loss() {
+    let (store, mut config) = (Faulty::new(1), config());
+    (config.timeout, config.requests.answer_ms) = (Duration::from_millis(500), 200);
+    let log = ObjectLog::open(store.clone(), config).unwrap();
+    // On a busy machine, any call may miss this timeout.
+    let partition = (0..100).find_map(|_| log.partition("p", diskless()).wait().ok()).unwrap();
+    store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); HANGS]);
+    drop(partition.append("dropped"));
+    assert!(matches!(partition.append("read").wait(), Err(WalError::Timeout)));
+    store.clear_plan();
+    eventually("a flush succeeds", || partition.flush().wait().is_ok());
+    assert_eq!(values(&partition), ["dropped", "read"]);
 }
 
 #[test]

@@ -58,6 +58,8 @@ pub(crate) async fn a_dropped_refusal_is_reported_and_leaves_no_gap(mut host: im
         // Only an acknowledgement shows that the appends before it are readable.
         assert_eq!(host.append(&p, keyed(50)).await, 50);
         assert_eq!(host.values(&p).await.1, (0..=50).map(|n| n.to_string()).collect::<Vec<_>>());
+        host.drive(p.flush()).await.unwrap_err();
+        assert_eq!(host.drive(p.resume()).await, Ok(Offset(51)));
     }
     host.close().await;
 }
@@ -124,18 +126,48 @@ pub(crate) async fn flush_fails_until_a_caller_has_read_the_refusal(mut host: im
             assert_eq!(host.describe(&p).await.flushed, Offset(stored));
             host.drive(other.flush()).await.unwrap();
             host.drive(held.unwrap_or_else(|| p.append(keyed("reports")))).await.unwrap_err();
+            if is_dropped {
+                host.drive(p.flush()).await.unwrap_err();
+                host.drive(p.resume()).await.unwrap();
+            }
             assert_eq!(host.drive(p.flush()).await, Ok(Offset(stored)));
         }
     }
     host.close().await;
 }
 
+pub(crate) async fn another_task_does_not_resume_for_the_one_that_lost_a_record(mut host: impl Host) {
+    host.open().await;
+    let p = host.create("p").await;
+    let (handler, heartbeat) = (p.clone(), p.clone());
+    [keyed(0), too_large(), keyed(2)].into_iter().for_each(|record| drop(handler.append(record)));
+    for end in [2, 3] {
+        host.drive(heartbeat.resume()).await.unwrap();
+        host.append(&heartbeat, "alive").await;
+        assert_eq!(host.drive(heartbeat.flush()).await, Ok(Offset(end)));
+        host.drive(handler.flush()).await.unwrap_err();
+    }
+    host.drive(handler.resume()).await.unwrap();
+    for handle in [handler, heartbeat, p] {
+        assert_eq!(host.drive(handle.flush()).await, Ok(Offset(3)));
+    }
+    host.close().await;
+}
+
+pub(crate) async fn deleting_a_partition_ends_its_losses(mut host: impl Host) {
+    host.open().await;
+    drop(host.create("p").await.append(too_large()));
+    host.delete("p").await.unwrap();
+    host.close().await;
+}
+
 #[test]
-fn close_reports_a_loss_that_no_append_has_reported() {
+fn close_reports_a_loss_until_a_resume() {
     let mut shard = simulated::open(&SimDisk::new(1), &small()).unwrap();
     let creating = shard.log().start_create("p", PartitionConfig::default());
     let p = shard.block_on(creating).unwrap();
     drop(p.append(too_large()));
+    shard.block_on(p.append("reports")).unwrap_err();
     assert!(matches!(cause(shard.close().unwrap_err()), AppendError::BatchTooLarge { .. }));
 }
 

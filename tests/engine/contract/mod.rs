@@ -7,6 +7,7 @@ mod atomic;
 mod blocking;
 mod catalog;
 mod compacting;
+mod conflicts;
 mod cutting;
 mod dropping;
 pub(crate) mod elsewhere;
@@ -139,6 +140,10 @@ macro_rules! contract {
                 dropping::a_failed_condition_is_no_loss
                 dropping::a_partition_of_another_log_fails_the_flushes_of_an_atomic_append
                 dropping::flush_fails_until_a_caller_has_read_the_refusal
+                dropping::another_task_does_not_resume_for_the_one_that_lost_a_record
+                dropping::deleting_a_partition_ends_its_losses
+                conflicts::a_retry_finds_the_record_that_it_conflicts_with
+                conflicts::a_replica_reports_a_conflict_once_its_end_is_flushed
                 latest::latest_is_the_moment_of_read
                 latest::latest_keeps_its_place_among_queued_appends
                 limits::a_batch_at_the_limit_is_taken

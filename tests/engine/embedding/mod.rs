@@ -59,6 +59,19 @@ fn an_unnoticed_refusal_of_an_atomic_append_fences_its_partitions_on_every_shard
 }
 
 #[test]
+fn a_blocking_retry_finds_the_record_that_it_conflicts_with() {
+    let directory = Directory::new();
+    let engine = Engine::open(Config::small(directory.path())).unwrap();
+    let p = engine.create("p", Default::default()).unwrap();
+    for version in (0..60).map(Offset) {
+        let ack = [thalweg::Ack::Flushed, thalweg::Ack::Accepted][version.0 as usize % 2];
+        drop(p.prepare("deposit").at(version).ack(ack).submit());
+        assert!(matches!(p.prepare("deposit").at(version).wait(), Err(AppendError::UnexpectedOffset { .. })));
+        assert!(p.get(version).wait().unwrap().is_some(), "{version}");
+    }
+}
+
+#[test]
 fn an_append_that_would_be_late_is_given_back_and_takes_no_offset() {
     let directory = Directory::new();
     let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();

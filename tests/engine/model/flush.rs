@@ -1,49 +1,32 @@
 //! Checks the contract that `Partition::flush` states, in seeded runs.
 //!
-//! Several threads append to two shards, and hold, read or drop their tickets, while the disk fills and a
-//! shard stops. The threads take turns, so a seed repeats its run. [`History`] judges the calls afterwards,
-//! by what the reopened log holds. `THALWEG_FLUSH_SEEDS=from..to` runs other seeds.
+//! Threads and tasks append to two shards, and hold, read or drop their tickets, while the disk fills and a
+//! shard stops. They take turns, so a seed repeats its run. [`History`] judges the calls afterwards, by what
+//! the reopened log holds. `THALWEG_FLUSH_SEEDS=from..to` runs other seeds. `remote/tests/modes/flush.rs`
+//! does the same for `ObjectLog`.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::mpsc;
 use std::task::{Context, Poll, Waker};
 
 use thalweg::{
-    Ack, AppendError, Batch, Config, Engine, FetchError, Lookup, Offset, Partition, PartitionConfig,
+    Ack, AppendError, Batch, Config, Engine, FetchError, Offset, Partition, PartitionConfig, PartitionError,
     ReadFrom, Record,
 };
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Directory, Host, HostExt, Sim, block_on, small};
 
-use crate::model::history::{Append, Fate, History, Outcome, Wait};
+use crate::model::actors::{Actor, Actors, Who};
+use crate::model::history::{Append, Fate, History, Outcome, Refusal, Wait};
 use crate::simulated::random_faults::run::seeds;
 
-const THREADS: usize = 3;
 /// The first and the last share a shard, and the last is compacted.
 const PARTITIONS: [&str; 3] = ["a", "b", "c"];
 const STEPS: u32 = 250;
 const DISK_BYTES: u64 = 1 << 40;
 
 type Ticket = Pin<Box<dyn Future<Output = Result<(), AppendError>> + Send>>;
-type Job = Box<dyn FnOnce() + Send>;
-
-/// A thread that makes one call at a time for the test's thread.
-struct Caller(mpsc::Sender<Job>);
-
-impl Caller {
-    fn spawn() -> Caller {
-        let (sender, jobs) = mpsc::channel::<Job>();
-        std::thread::spawn(move || jobs.into_iter().for_each(|job| job()));
-        Caller(sender)
-    }
-
-    fn call<T: Send + 'static>(&self, call: impl FnOnce() -> T + Send + 'static) -> T {
-        let (sender, result) = mpsc::channel();
-        self.0.send(Box::new(move || sender.send(call()).unwrap())).unwrap();
-        result.recv().unwrap()
-    }
-}
+type Call = Pin<Box<dyn Future<Output = Result<Outcome, PartitionError<FetchError>>> + Send>>;
 
 fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
     future.poll(&mut Context::from_waker(Waker::noop()))
@@ -51,17 +34,17 @@ fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
 
 /// A flush or a `resume` that has not ended.
 struct Waiting {
-    lookup: Lookup<Offset>,
-    thread: usize,
-    partition: usize,
-    is_resume: bool,
+    call: Call,
+    who: Who,
+    partitions: Vec<usize>,
+    is_flush: bool,
     began: u64,
 }
 
 struct World {
     host: Sim,
     random: SimRandom,
-    callers: [Caller; THREADS],
+    actors: Actors<Partition>,
     partitions: Vec<Partition>,
     /// By the index of their append in the history.
     held: BTreeMap<usize, Ticket>,
@@ -79,9 +62,10 @@ impl World {
             partitions.push(host.create_with(name, config).await.unwrap());
         }
         assert_ne!(partitions[0].shard(), partitions[1].shard());
-        let (random, callers) = (SimRandom::new(seed, "flush"), std::array::from_fn(|_| Caller::spawn()));
+        let (random, log) = (SimRandom::new(seed, "flush"), host.log());
+        let actors = Actors::new(move || PARTITIONS.map(|name| log.partition(name).unwrap()).into());
         let (held, waiting, history) = Default::default();
-        World { host, random, callers, partitions, held, waiting, history }
+        World { host, random, actors, partitions, held, waiting, history }
     }
 
     fn below(&mut self, end: usize) -> usize {
@@ -106,27 +90,28 @@ impl World {
     }
 
     /// Makes an append, and holds its ticket. Returns its index in the history.
-    fn append(&mut self, thread: usize, to: &[usize], is_valid: bool) -> usize {
+    fn append(&mut self, who: Who, to: &[usize], is_valid: bool) -> usize {
         let batches = Vec::from_iter(to.iter().map(|_| self.batch(is_valid)));
         let conditional = (!is_valid && self.random.chance(0.05)).then(|| to[self.below(to.len())]);
         let with_records = to.iter().zip(&batches).filter(|(_, batch)| batch.count() > 0);
         let partitions = with_records.map(|(partition, _)| *partition).collect();
-        let mut parts = Vec::from_iter(to.iter().zip(batches).map(|(index, batch)| {
-            (self.partitions[*index].clone(), (conditional == Some(*index)).then_some(Offset(0)), batch)
-        }));
+        let part =
+            |(index, batch): (&usize, _)| (*index, (conditional == Some(*index)).then_some(Offset(0)), batch);
+        let mut parts = Vec::from_iter(to.iter().zip(batches).map(part));
         let (log, ack) = (self.host.log(), [Ack::Flushed, Ack::Accepted][self.below(2)]);
-        let ticket = self.callers[thread].call(move || -> Ticket {
+        let ticket = self.actors.call(who, move |all| -> Ticket {
             if parts.len() > 1 {
+                let parts = parts.into_iter().map(|(index, at, batch)| (all[index].clone(), at, batch));
                 let ticket = log.append_atomic_if(parts);
                 return Box::pin(async { ticket.await.map(drop) });
             }
             let (partition, expected, batch) = parts.remove(0);
-            let prepared = partition.prepare(batch).ack(ack);
+            let prepared = all[partition].prepare(batch).ack(ack);
             let ticket = expected.into_iter().fold(prepared, |prepared, at| prepared.at(at)).submit();
             Box::pin(async { ticket.await.map(drop) })
         });
         let (index, made) = (self.history.appends.len(), self.history.tick());
-        let append = Append { thread, made, to: to.to_vec(), partitions, conditional, fate: Fate::Held };
+        let append = Append { who, made, to: to.to_vec(), partitions, conditional, fate: Fate::Held };
         self.history.appends.push(append);
         self.held.insert(index, ticket);
         index
@@ -141,42 +126,66 @@ impl World {
     fn read_ticket(&mut self, index: usize) {
         let Some(Poll::Ready(result)) = self.held.get_mut(&index).map(|it| poll(it.as_mut())) else { return };
         self.held.remove(&index);
-        self.history.appends[index].fate = Fate::Read { at: self.history.tick(), error: result.err() };
+        let error = result.err().map(|error| match error {
+            AppendError::EarlierAppendLost { .. } => Refusal::EarlierAppendLost,
+            _ => Refusal::Other,
+        });
+        self.history.appends[index].fate = Fate::Read { at: self.history.tick(), error };
     }
 
-    fn start_waiting(&mut self, thread: usize, partition: usize, is_resume: bool) {
-        let handle = self.partitions[partition].clone();
-        let lookup =
-            self.callers[thread].call(move || if is_resume { handle.resume() } else { handle.flush() });
-        self.waiting.push(Waiting { lookup, thread, partition, is_resume, began: self.history.tick() });
+    fn start_flush(&mut self, who: Who, partition: usize) {
+        let flush = self.actors.call(who, move |all| all[partition].flush());
+        self.start_waiting(Box::pin(async { flush.await.map(Outcome::Flushed) }), who, vec![partition], true);
+    }
+
+    /// Resumes one partition, or all with `Log::resume`.
+    fn start_resume(&mut self, who: Who, partition: Option<usize>) {
+        let (who, log) = (who.lasting(), self.host.log());
+        let call = self.actors.call(who, move |all| -> Call {
+            let Some(partition) = partition else {
+                let resume = log.resume(&[all[0].clone(), all[1].clone(), all[2].clone()]);
+                return Box::pin(async { resume.await.map(|_| Outcome::Resumed) });
+            };
+            let resume = all[partition].resume();
+            Box::pin(async { resume.await.map(|_| Outcome::Resumed) })
+        });
+        self.start_waiting(call, who, partition.map_or(vec![0, 1, 2], |it| vec![it]), false);
+    }
+
+    fn start_waiting(&mut self, call: Call, who: Who, partitions: Vec<usize>, is_flush: bool) {
+        self.waiting.push(Waiting { call, who, partitions, is_flush, began: self.history.tick() });
         self.poll_waiting();
     }
 
     fn poll_waiting(&mut self) {
-        self.waiting.retain_mut(|Waiting { lookup, thread, partition, is_resume, began }| {
-            let Poll::Ready(result) = poll(Pin::new(lookup)) else { return true };
-            let outcome = match result.map_err(|error| error.source) {
-                Ok(_) if *is_resume => Outcome::Resumed,
-                Ok(end) => Outcome::Flushed(end),
-                Err(FetchError::Ended(AppendError::EarlierAppendLost { cause, .. })) => Outcome::Lost(cause),
-                Err(FetchError::Ended(error)) if error.needs_reopen() => Outcome::Ended,
-                Err(error) => panic!("{error}"),
+        for Waiting { mut call, who, partitions, is_flush, began } in std::mem::take(&mut self.waiting) {
+            let (result, call) = self.actors.on(who.thread, move || (poll(call.as_mut()), call));
+            let Poll::Ready(result) = result else {
+                self.waiting.push(Waiting { call, who, partitions, is_flush, began });
+                continue;
             };
-            let (thread, partition, began, ended) = (*thread, *partition, *began, self.history.tick());
-            self.history.waits.push(Wait { thread, partition, began, ended, outcome });
-            false
-        });
+            let outcome = result.unwrap_or_else(|error| match error.source {
+                FetchError::Ended(AppendError::EarlierAppendLost { cause, .. }) => {
+                    Outcome::lost(&cause, cause.needs_reopen())
+                }
+                FetchError::Ended(error) if error.needs_reopen() => Outcome::Ended,
+                error => panic!("{error}"),
+            });
+            let ended = self.history.tick();
+            let wait = |partition| Wait { who, partition, began, ended, outcome: outcome.clone() };
+            self.history.waits.extend(partitions.into_iter().map(wait));
+        }
     }
 
     async fn step(&mut self, may_stop_a_shard: bool) {
-        let (thread, partition) = (self.below(THREADS), self.below(PARTITIONS.len()));
+        let (who, partition) = (Who::draw(&mut self.random), self.below(PARTITIONS.len()));
         let held = self.below(self.held.len().max(1));
         let held = self.held.keys().nth(held).copied();
         match self.below(200) {
             0..100 => {
                 let to = [&[0][..], &[1], &[2], &[0], &[1], &[2], &[0, 2], &[2, 0], &[1, 0], &[2, 1]];
                 let to = to[self.below(to.len())];
-                let index = self.append(thread, to, false);
+                let index = self.append(who, to, false);
                 match self.below(4) {
                     0 => {}
                     1 => self.read_ticket(index),
@@ -185,15 +194,21 @@ impl World {
             }
             100..120 => held.into_iter().for_each(|index| self.read_ticket(index)),
             120..128 => held.into_iter().for_each(|index| self.drop_ticket(index)),
-            128..155 => self.start_waiting(thread, partition, false),
-            155..160 => self.start_waiting(thread, partition, true),
-            160..175 => _ = self.host.shard().turn(),
+            128..154 => self.start_flush(who, partition),
+            154..162 => self.start_resume(who, Some(partition)),
+            162..164 => self.start_resume(who, None),
+            164..167 => {
+                let moving =
+                    self.waiting.iter_mut().filter(|it| it.is_flush && it.who.actor == Actor::MovingTask);
+                moving.for_each(|it| it.who.thread = (it.who.thread + 1) % 3);
+            }
+            167..175 => _ = self.host.shard().turn(),
             175..193 => self.pause(20).await,
             193..197 => self.fill_disk().await,
             197 if may_stop_a_shard => {
                 self.host.disk.plan(FaultRule::new(OpKind::Write, Effect::Error(5)).on("shard-1/"));
             }
-            _ => self.go_on(thread).await,
+            _ => self.go_on(who).await,
         }
         self.poll_waiting();
     }
@@ -202,9 +217,9 @@ impl World {
     async fn fill_disk(&mut self) {
         self.host.disk.set_capacity(DISK_BYTES);
         self.host.disk.set_capacity(DISK_BYTES - self.host.disk.free_bytes());
-        let (thread, partition) = (self.below(THREADS), self.below(PARTITIONS.len()));
+        let (who, partition) = (Who::draw(&mut self.random), self.below(PARTITIONS.len()));
         for _ in 0..self.below(120) {
-            let index = self.append(thread, &[partition], true);
+            let index = self.append(who, &[partition], true);
             self.drop_ticket(index);
         }
     }
@@ -222,24 +237,32 @@ impl World {
         panic!("a call does not end");
     }
 
-    /// Frees the disk, and after a flush takes one of the ways out. Appends must then be stored.
-    async fn go_on(&mut self, thread: usize) {
+    /// Frees the disk, and goes on as the guide says. Appends must then be stored, and flushes succeed.
+    async fn go_on(&mut self, who: Who) {
         self.host.disk.set_capacity(DISK_BYTES);
         self.pause(3000).await;
         self.finish_calls().await;
         let way = self.below(3);
-        (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, false));
+        (0..PARTITIONS.len()).for_each(|partition| self.start_flush(who, partition));
         self.finish_calls().await;
+        if way == 0 {
+            // A program that never flushes needs no `resume`: one append reports the losses.
+            self.append(who, &[0, 1, 2], true);
+            self.finish_calls().await;
+            let index = self.append(who, &[0, 1, 2], true);
+            self.finish_calls().await;
+            let is_stored = matches!(self.history.appends[index].fate, Fate::Read { error: None, .. });
+            assert!(is_stored || self.host.log().ended().is_some(), "appends do not go on");
+        }
         match way {
-            0 => (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, true)),
-            1 => (0..PARTITIONS.len()).for_each(|partition| _ = self.append(thread, &[partition], true)),
-            _ => _ = self.append(thread, &[0, 1, 2], true),
+            1 => self.start_resume(who, None),
+            _ => (0..PARTITIONS.len()).for_each(|partition| self.start_resume(who, Some(partition))),
         }
         self.finish_calls().await;
 
-        let (index, waits) = (self.append(thread, &[0, 1, 2], true), self.history.waits.len());
+        let (index, waits) = (self.append(who, &[0, 1, 2], true), self.history.waits.len());
         self.drop_ticket(index);
-        (0..PARTITIONS.len()).for_each(|partition| self.start_waiting(thread, partition, false));
+        (0..PARTITIONS.len()).for_each(|partition| self.start_flush(who, partition));
         self.finish_calls().await;
         let outcomes = Vec::from_iter(self.history.waits[waits..].iter().map(|it| it.outcome.name()));
         let have_succeeded = outcomes.iter().all(|name| *name == "Flushed");

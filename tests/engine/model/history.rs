@@ -1,22 +1,31 @@
-//! The calls of one run of `flush.rs`, and the contract that they must have kept.
+//! The calls of one run of the flush model, and the contract that they must have kept. The engine and
+//! `ObjectLog` share it.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::ops::Range;
-use std::sync::Arc;
 
-use thalweg::{AppendError, Offset};
+use thalweg::Offset;
+
+use super::actors::Who;
+
+#[derive(Debug)]
+pub(super) enum Refusal {
+    EarlierAppendLost,
+    Other,
+}
 
 /// What became of a ticket. Times are those of [`History::tick`].
 #[derive(Debug)]
 pub(super) enum Fate {
     Held,
-    Read { at: u64, error: Option<AppendError> },
+    Read { at: u64, error: Option<Refusal> },
     Dropped { at: u64 },
 }
 
 #[derive(Debug)]
 pub(super) struct Append {
-    pub thread: usize,
+    pub who: Who,
     pub made: u64,
     /// The partitions that it names, and those for which it has records.
     pub to: Vec<usize>,
@@ -26,18 +35,22 @@ pub(super) struct Append {
     pub fate: Fate,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Flushed(Offset),
     Resumed,
-    Lost(Arc<AppendError>),
+    Lost { cause: String, may_be_stored: bool },
     Ended,
 }
 
 impl Outcome {
+    pub(super) fn lost(cause: &impl Debug, may_be_stored: bool) -> Outcome {
+        Outcome::Lost { cause: format!("{cause:?}"), may_be_stored }
+    }
+
     /// The name of its variant, or for a loss that of the cause.
     pub(super) fn name(&self) -> String {
-        let text = if let Outcome::Lost(cause) = self { format!("{cause:?}") } else { format!("{self:?}") };
+        let text = if let Outcome::Lost { cause, .. } = self { cause.clone() } else { format!("{self:?}") };
         text.chars().take_while(char::is_ascii_alphabetic).collect()
     }
 }
@@ -45,7 +58,7 @@ impl Outcome {
 /// A flush or a `resume`.
 #[derive(Debug)]
 pub(super) struct Wait {
-    pub thread: usize,
+    pub who: Who,
     pub partition: usize,
     pub began: u64,
     pub ended: u64,
@@ -87,8 +100,9 @@ impl History {
                 }
             }
         }
-        for flush in self.waits.iter().filter(|it| matches!(it.outcome, Outcome::Lost(_))) {
+        for flush in self.waits.iter().filter(|it| matches!(it.outcome, Outcome::Lost { .. })) {
             assert!(self.has_unseen_refusal(flush), "{flush:?} fails without a reason");
+            self.check_repeated(flush);
         }
     }
 
@@ -98,42 +112,68 @@ impl History {
             Fate::Held => false,
             Fate::Read { at, error } => *at < flush.ended && error.is_some(),
             Fate::Dropped { at } => {
-                let has_reported = |it: &Wait| {
-                    it.partition == flush.partition
-                        && (*at..flush.ended).contains(&it.ended)
-                        && match it.outcome {
-                            Outcome::Lost(_) => it.thread == append.thread || flush.thread != append.thread,
-                            Outcome::Resumed => it.thread == append.thread,
-                            _ => false,
-                        }
-                };
-                self.waits.iter().any(has_reported) && self.lifts(flush.partition, append.made..flush.ended)
+                let (partition, period) = (flush.partition, *at..flush.ended);
+                let resumes = |by: &dyn Fn(Who) -> bool| self.resumes(partition, &period, by);
+                if flush.who.actor == append.who.actor {
+                    return resumes(&|who| who.actor == append.who.actor);
+                }
+                // One caller may flush for all, so another thread's `resume` alone is not enough.
+                let has_failed = |it: &Wait| matches!(it.outcome, Outcome::Lost { .. });
+                resumes(&|who| who.thread == append.who.thread || who.actor == flush.who.actor)
+                    || (resumes(&|_| true) && self.ended_in(partition, &period).any(has_failed))
             }
+        }
+    }
+
+    fn ended_in(&self, partition: usize, period: &Range<u64>) -> impl Iterator<Item = &Wait> {
+        self.waits.iter().filter(move |it| it.partition == partition && period.contains(&it.ended))
+    }
+
+    fn resumes(&self, partition: usize, period: &Range<u64>, by: &dyn Fn(Who) -> bool) -> bool {
+        self.ended_in(partition, period).any(|it| matches!(it.outcome, Outcome::Resumed) && by(it.who))
+    }
+
+    /// A flush that has failed for a loss does not succeed when it is repeated, whoever else resumes.
+    fn check_repeated(&self, failed: &Wait) {
+        let was_held = |it: &Append| {
+            let is_over =
+                matches!(it.fate, Fate::Read { at, .. } | Fate::Dropped { at } if at < failed.ended);
+            it.to.contains(&failed.partition) && it.made < failed.ended && !is_over
+        };
+        if failed.who.is_temporary || self.appends.iter().any(was_held) {
+            return;
+        }
+        let is_repeated = |it: &&Wait| it.who == failed.who && matches!(it.outcome, Outcome::Flushed(_));
+        if let Some(next) = self.ended_in(failed.partition, &(failed.ended..u64::MAX)).find(is_repeated) {
+            let is_own = |who: Who| who.actor == failed.who.actor;
+            let has_resumed = self.resumes(failed.partition, &(failed.ended..next.ended), &is_own);
+            assert!(has_resumed, "{next:?} only repeats {failed:?}");
         }
     }
 
     /// Whether an append returned a loss of the partition in that period, or a caller resumed it.
     fn lifts(&self, partition: usize, period: Range<u64>) -> bool {
-        let resumes = |it: &Wait| {
-            it.partition == partition && matches!(it.outcome, Outcome::Resumed) && period.contains(&it.ended)
-        };
         let reports = |it: &Append| match &it.fate {
-            Fate::Read { at, error: Some(AppendError::EarlierAppendLost { .. }) } => {
+            Fate::Read { at, error: Some(Refusal::EarlierAppendLost) } => {
                 it.to.contains(&partition) && period.contains(at)
             }
             _ => false,
         };
-        self.waits.iter().any(resumes) || self.appends.iter().any(reports)
+        self.resumes(partition, &period, &|_| true) || self.appends.iter().any(reports)
     }
 
-    /// After the drop of a lost append, neither a new append nor `close` succeeds until a caller knows.
+    /// After the drop of a lost append, no new append succeeds until a caller knows, and `close` needs a
+    /// `resume`.
     fn check_fence(&self, lost: &Append, partition: usize, dropped: u64) {
         let is_stored_later = |(index, it): &(usize, &Append)| {
             it.made > dropped && self.stored.contains_key(&(*index, partition))
         };
         let next_stored = self.appends.iter().enumerate().find(is_stored_later).map(|(_, it)| it.made);
-        if let Some(success) = next_stored.or(self.closed) {
+        if let Some(success) = next_stored {
             assert!(self.lifts(partition, lost.made..success), "the call at {success} hides {lost:?}");
+        }
+        if let Some(closed) = self.closed {
+            assert!(self.resumes(partition, &(dropped..closed), &|_| true), "close hides {lost:?}");
         }
     }
 
@@ -142,7 +182,7 @@ impl History {
             let is_seen = matches!(append.fate, Fate::Read { at, .. } if at < flush.ended);
             // An append that a stopped shard has failed may be stored all the same.
             let may_be_refused = !self.stored.contains_key(&(index, flush.partition))
-                || matches!(&flush.outcome, Outcome::Lost(cause) if cause.needs_reopen());
+                || matches!(flush.outcome, Outcome::Lost { may_be_stored: true, .. });
             append.to.contains(&flush.partition) && append.made < flush.ended && !is_seen && may_be_refused
         })
     }

@@ -48,6 +48,13 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     let both = vec![(orders.clone(), Record::new("paid").into()), (audit, Record::new("seen").into())];
     engine.append_atomic(both).wait()?;
 
+    let start = orders.flush().wait()?;
+    (0..100).for_each(|n| drop(orders.append(order(n)))); // dropping a ticket does not cancel its append
+    if orders.flush().wait().is_err() {
+        let stored = orders.resume().wait()?.0 - start.0; // for the only writer, the rest is missing
+        (stored..100).try_for_each(|n| orders.append_blocking(order(n)).map(drop))?;
+    }
+
     let view = thalweg::LogView::open(dir)?; // in any process
     for info in view.partitions()? {
         let last = view.partition(&info.name)?.last(1).wait()?;

@@ -295,7 +295,7 @@ impl Server {
             let shortfall = state.view_shortfall(id);
             let found = state.partitions.get_mut(id)?;
             Some(Described {
-                partition: Partition { id, name: found.name.clone(), link: self.log.links()[shard].clone() },
+                partition: Partition::new(id, found.name.clone(), self.log.links()[shard].clone()),
                 info,
                 watermarks: found.extent(),
                 is_replica: found.replica.is_some(),

@@ -54,7 +54,7 @@ fn they_keep_their_order_and_share_the_next_commit_and_one_batch() {
     assert_eq!(["a", "b"].map(|value| it.accept(value)), [2, 3]);
     let stale = it.p.prepare("stale").at(Offset(3)).ack(Ack::Accepted).submit();
     assert!(matches!(block_on(&mut it.shard, stale), Err(AppendError::UnexpectedOffset { .. })));
-    assert!(!durable.is_ready());
+    assert!(durable.is_ready(), "a conflict waits until the end that it names is durable");
     assert_eq!(block_on(&mut it.shard, durable).unwrap().base_offset, Offset(1));
     assert_eq!(Vec::from_iter(it.fetch(0, ReadLevel::Flushed).iter().map(|it| it.end_offset().0)), [1, 4]);
     it.disk.crash();

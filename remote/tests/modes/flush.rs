@@ -1,0 +1,163 @@
+//! Runs the engine's flush model on an `ObjectLog`: the same callers, judged by the same contract. The log
+//! has real threads, so a seed repeats the calls, but not which of them find the buffer full.
+
+#[path = "../../../tests/engine/model/actors.rs"]
+mod actors;
+#[expect(dead_code, reason = "no shard stops here")]
+#[path = "../../../tests/engine/model/history.rs"]
+mod history;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actors::{Actors, Who};
+use history::{Append, Fate, History, Outcome, Refusal, Wait};
+use thalweg::{Batch, Offset, ReadFrom, Record};
+use thalweg_io::sim::SimRandom;
+use thalweg_remote::modes::{
+    ObjectLog, ObjectLogConfig, ObjectPartition, PartitionOptions, Pending, StorageMode, WalError,
+};
+use thalweg_remote::store::Memory;
+
+const PARTITIONS: [(&str, StorageMode); 3] =
+    [("a", StorageMode::Diskless), ("b", StorageMode::Hybrid), ("c", StorageMode::Local)];
+const STEPS: u32 = 200;
+const BATCH_BYTES_MAX: u32 = 64 << 10;
+
+fn look_up(log: &ObjectLog) -> Vec<ObjectPartition> {
+    let open = |(name, mode)| {
+        let mut options = PartitionOptions::new(mode);
+        options.buffering.batching.timeout = Duration::from_millis(1);
+        log.partition(name, options).wait().unwrap()
+    };
+    PARTITIONS.map(open).into()
+}
+
+struct World {
+    random: SimRandom,
+    actors: Actors<ObjectPartition>,
+    /// By the index of their append in the history.
+    held: BTreeMap<usize, Pending<Range<Offset>>>,
+    history: History,
+}
+
+impl World {
+    /// Makes an append with a value of `bytes`, or an empty one. Holds its result, and returns its index.
+    fn append(&mut self, who: Who, partition: usize, bytes: Option<usize>) -> usize {
+        let (index, made) = (self.history.appends.len(), self.history.tick());
+        let records = Vec::from_iter(bytes.map(|bytes| Record::new(index.to_string() + &" ".repeat(bytes))));
+        let (to, partitions) = (vec![partition], vec![partition; records.len()]);
+        self.held
+            .insert(index, self.actors.call(who, move |all| all[partition].append(Batch::Many(records))));
+        self.history.appends.push(Append { who, made, to, partitions, conditional: None, fate: Fate::Held });
+        index
+    }
+
+    fn drop_result(&mut self, index: usize) {
+        self.held.remove(&index);
+        self.history.appends[index].fate = Fate::Dropped { at: self.history.tick() };
+    }
+
+    fn read_result(&mut self, index: usize) {
+        let error = self.held.remove(&index).unwrap().wait().err().map(|error| match error {
+            WalError::EarlierAppendLost { .. } => Refusal::EarlierAppendLost,
+            _ => Refusal::Other,
+        });
+        self.history.appends[index].fate = Fate::Read { at: self.history.tick(), error };
+    }
+
+    /// Flushes or resumes, and returns whether that has succeeded.
+    fn wait(&mut self, who: Who, partition: usize, is_resume: bool) -> bool {
+        let (who, began) = (if is_resume { who.lasting() } else { who }, self.history.tick());
+        let result = self.actors.call(who, move |all| match (&all[partition], is_resume) {
+            (handle, true) => handle.resume().wait().map(|_| Outcome::Resumed),
+            (handle, false) => {
+                handle.flush().wait().map(|()| Outcome::Flushed(handle.offsets().wait().unwrap().end))
+            }
+        });
+        let has_succeeded = result.is_ok();
+        let outcome = result.unwrap_or_else(|error| match error {
+            WalError::EarlierAppendLost { cause, .. } => Outcome::lost(&cause, false),
+            error => panic!("{error}"),
+        });
+        let ended = self.history.tick();
+        self.history.waits.push(Wait { who, partition, began, ended, outcome });
+        has_succeeded
+    }
+
+    fn step(&mut self) {
+        let (who, partition) = (Who::draw(&mut self.random), self.random.below(3) as usize);
+        let held = self.held.keys().nth(self.random.below(self.held.len().max(1) as u64) as usize).copied();
+        match self.random.below(100) {
+            kind @ 0..45 => {
+                let bytes = if kind < 5 { BATCH_BYTES_MAX as usize } else { 100 };
+                let index = self.append(who, partition, (kind > 0).then_some(bytes));
+                match self.random.below(5) {
+                    0 => {}
+                    1 => self.read_result(index),
+                    _ => self.drop_result(index),
+                }
+            }
+            45..55 => held.into_iter().for_each(|index| self.read_result(index)),
+            55..60 => held.into_iter().for_each(|index| self.drop_result(index)),
+            60..82 => _ = self.wait(who, partition, false),
+            82..93 => _ = self.wait(who, partition, true),
+            93..96 => {
+                // More than the write buffer holds.
+                let burst = Vec::from_iter((0..20).map(|_| self.append(who, partition, Some(30_000))));
+                burst.into_iter().for_each(|index| self.drop_result(index));
+            }
+            _ => self.go_on(who, partition),
+        }
+    }
+
+    /// Does what the guide says. An append must then be stored and confirmed.
+    fn go_on(&mut self, who: Who, partition: usize) {
+        Vec::from_iter(self.held.keys().copied()).into_iter().for_each(|index| self.read_result(index));
+        // The partitions share the write buffer.
+        (0..PARTITIONS.len()).for_each(|partition| _ = self.wait(who, partition, false));
+        self.wait(who, partition, true);
+        self.actors.call(who, move |all| all[partition].ready().wait().unwrap());
+        let index = self.append(who, partition, Some(0));
+        self.drop_result(index);
+        assert!(self.wait(who, partition, false), "{who:?} cannot go on");
+    }
+}
+
+fn run(seed: u64) -> History {
+    let (bucket, directory) = (Memory::default(), tempfile::tempdir().unwrap());
+    let mut config = ObjectLogConfig::default();
+    (config.data_dir, config.engine) = (Some(directory.path().into()), crate::modes::small_engine());
+    (config.engine.limits.batch_bytes_max, config.limits.buffer_bytes_max) = (BATCH_BYTES_MAX, 100_000);
+    let open = || ObjectLog::open(Arc::new(bucket.clone()), config.clone()).unwrap();
+    let log = Arc::new(open());
+    let (shared, (held, history)) = (log.clone(), Default::default());
+    let actors = Actors::new(move || look_up(&shared));
+    let mut world = World { random: SimRandom::new(seed, "flush"), actors, held, history };
+    (0..STEPS).for_each(|_| world.step());
+    let World { actors, mut history, held: _held, .. } = world;
+    drop(actors);
+    history.closed = Arc::into_inner(log).unwrap().close().is_ok().then(|| history.tick());
+    let log = open();
+    for (partition, handle) in look_up(&log).into_iter().enumerate() {
+        for (offset, record) in handle.read(ReadFrom::Earliest).to_end().records().map(Result::unwrap) {
+            let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
+            history.stored.insert((value.trim().parse().unwrap(), partition), offset);
+        }
+    }
+    history
+}
+
+#[test]
+fn flush_keeps_its_contract() {
+    let mut outcomes = BTreeSet::new();
+    for seed in 0..6 {
+        println!("seed {seed}");
+        let history = run(seed);
+        history.check();
+        outcomes.extend(history.waits.iter().map(|wait| wait.outcome.name()));
+    }
+    assert!(["Flushed", "Resumed", "Engine"].iter().all(|name| outcomes.contains(*name)), "{outcomes:?}");
+}
