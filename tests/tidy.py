@@ -51,9 +51,9 @@ REMOTE_LAYERS = [  # and for remote/src
     "names", "store", "leases", "tier", "wal", "subscriptions", "modes",
 ]
 TIER_LAYERS = [  # and for remote/src/tier
-    "config", "error", "panics", "scrub_period", "lifetime", "roles", "commands", "manifest", "restored", "owner",
-    "names", "state", "read", "ranges", "health", "status", "committer", "context", "follow", "upload", "maintenance",
-    "recovery", "handle",
+    "config", "error", "panics", "scrub_period", "lifetime", "roles", "commands", "starts", "manifest", "restored",
+    "owner", "names", "state", "read", "ranges", "health", "status", "committer", "context", "follow", "upload",
+    "maintenance", "recovery", "handle",
 ]
 CLI_LAYERS = [  # and for cli/src, below main.rs
     "global", "terminal", "values", "ratio", "records", "config", "open", "broker", "arguments", "commands",

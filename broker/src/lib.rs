@@ -154,9 +154,10 @@ pub mod cluster {
 /// Tiered storage, and recovery from it.
 pub mod history {
     pub use crate::recovery::{
-        Recovery, RecoveryError, begin_store_of_node, bring_metadata_home, heal_metadata, recover,
+        Acceptance, Continued, Recovery, RecoveryError, begin_store_of_node, bring_metadata_home,
+        heal_metadata, recover,
     };
-    pub use crate::tiering::{History, HistoryError, Places, copy, has_stateless_broker};
+    pub use crate::tiering::{History, HistoryError, Places, check_closed, copy, has_stateless_broker};
 }
 
 /// Topics, their settings and their partitions.

@@ -1,6 +1,7 @@
 //! Tiered storage in the broker. The old records of topics with `remote.storage.enable` move to an object
 //! store. The broker uploads its own metadata too, so that the store alone is enough for a recovery.
 
+mod freshness;
 mod gate;
 mod last_store;
 mod metadata;
@@ -25,11 +26,14 @@ use thalweg_remote::store::{
 use thalweg_remote::tier::{Ownership, Roles, StartError, Tier, TierError, TierStatus};
 use tokio::task::unconstrained;
 
+pub(crate) use self::freshness::{Freshness, forget_run};
 pub(crate) use self::gate::{GatedStore, Verdict};
 pub(crate) use self::last_store::{BEGUN, LastStore, clear_copy, copied_store};
 pub(crate) use self::metadata::MetadataUploads;
-pub use self::ownership::has_stateless_broker;
-pub(crate) use self::ownership::{STATELESS, UNFINISHED_RECOVERY, check_start, has_manifest};
+pub(crate) use self::ownership::{
+    STATELESS, UNFINISHED_ACCEPTANCE, UNFINISHED_RECOVERY, check_start, has_manifest,
+};
+pub use self::ownership::{check_closed, has_stateless_broker};
 use crate::config::{BrokerConfig, ConfigError};
 use crate::log_format::engine_config;
 use crate::metadata::{JournalError, PARTITION};
@@ -146,6 +150,7 @@ pub struct History {
     store: Arc<RetryingStore>,
     #[cfg(feature = "etcd")]
     etcd: Option<Etcd>,
+    pub(crate) freshness: Option<Arc<Freshness>>,
     standing: tokio::sync::watch::Sender<standing::Standing>,
     warned: std::sync::atomic::AtomicBool,
 }
@@ -166,6 +171,7 @@ impl History {
             store,
             #[cfg(feature = "etcd")]
             etcd: None,
+            freshness: None,
             standing: Default::default(),
             warned: false.into(),
         }
@@ -190,18 +196,19 @@ impl History {
             return Ok(None);
         };
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
-        let tiering = match &config.store.etcd[..] {
+        let freshness = Freshness::new(log, config, copy.clone());
+        let check = Some(freshness.clone().start_check());
+        let open = |ownership| Tier::open_with(log, store.clone(), Some(copy), settings, ownership, check);
+        let mut tiering = match &config.store.etcd[..] {
             #[cfg(feature = "etcd")]
             members @ [_, ..] => {
                 let (etcd, terms) = in_etcd(members).await?;
-                let tier = Tier::open(log, store.clone(), copy, settings, Ownership::Leased(terms)).await?;
+                let tier = open(Ownership::Leased(terms)).await?;
                 History { etcd: Some(etcd), ..History::new(tier, store) }
             }
-            _ => {
-                let ownership = Ownership::Exclusive { takes_over: false };
-                History::new(Tier::open(log, store.clone(), copy, settings, ownership).await?, store)
-            }
+            _ => History::new(open(Ownership::Exclusive { takes_over: false }).await?, store),
         };
+        tiering.freshness = Some(freshness);
         // Nothing expires until the topics are loaded.
         tiering.tier.set_retention_source(|_| None);
         keep_metadata(log).await?;
@@ -214,13 +221,13 @@ impl History {
         log: &Log,
         config: &BrokerConfig,
         store: Arc<dyn ObjectStore>,
-        owner: u128,
-        roles: Arc<dyn Roles>,
+        (owner, roles): (u128, Arc<dyn Roles>),
+        freshness: Arc<Freshness>,
     ) -> Result<Arc<History>, HistoryError> {
         let store = with_retries(config, store)?;
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
         let tier = Tier::open(log, store.clone(), copy, settings, Ownership::Shared(owner, roles)).await?;
-        Ok(Arc::new(History::new(tier, store)))
+        Ok(Arc::new(History { freshness: Some(freshness), ..History::new(tier, store) }))
     }
 
     /// Hybrid and diskless topics in the same store. `roles` are those of a cluster's node.
@@ -228,6 +235,7 @@ impl History {
         let mut storage = storage_config(config, self.store.inner(), log.clock());
         (storage.disk, storage.disk_tier, storage.roles) =
             (Some(log.clone()), Some(self.tier.clone()), roles);
+        storage.data_dir = Some(config.engine.data_dir.clone());
         Storage::new(storage)
     }
 

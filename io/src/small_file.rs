@@ -58,6 +58,24 @@ pub fn replace(data_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     dir.sync_all()
 }
 
+/// Overwrites a file of the same length in place, without a sync, or else creates it. After a power cut the
+/// file may have earlier contents, so give it a checksum.
+///
+/// # Errors
+/// An I/O error.
+pub fn overwrite(data_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
+    if Process::current().is_none() {
+        reserve_stdio();
+        let opened = File::options().write(true).custom_flags(libc::O_NOFOLLOW).open(data_dir.join(name));
+        if let Ok(mut file) = opened
+            && file.metadata()?.len() == bytes.len() as u64
+        {
+            return file.write_all(bytes);
+        }
+    }
+    replace(data_dir, name, bytes)
+}
+
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::{MetadataExt, chown, symlink};

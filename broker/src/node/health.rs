@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use thalweg::{AppendError, Log, Priority, Record};
 use thalweg_cluster::node::{Node, Problem};
-use thalweg_remote::store::{ObjectStore, StoreFuture};
+use thalweg_remote::store::StoreFuture;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
 
@@ -14,12 +14,12 @@ use crate::clock;
 use crate::metadata::{LOG_STARTS, PARTITION, terms};
 use crate::server::Admission;
 use crate::services::Broker;
-use crate::tiering::roll_call;
+use crate::tiering::History;
+use crate::tiering::roll_call::{self, PROBE_EVERY};
 use crate::topology::GROUPS_PREFIX;
 use crate::transactions::ends_transaction;
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(500);
-const PROBE_EVERY: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A write also waits while the store is unverified. Peers must hear of that before leaderships return here.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,7 +96,7 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
     };
     let probing = async {
         if let (Ok(node), Some(tiering)) = (broker.topology.node(), &broker.history) {
-            probe_store(node, &*tiering.raw_store()).await;
+            probe_store(node, tiering).await;
         }
     };
     let storing = async {
@@ -111,13 +111,16 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
 ///
 /// Writes cost more than reads. A node proves that it can write after its start, which may have brought new
 /// credentials, and when a peer begins to fail, which shows whether that fault is shared.
-async fn probe_store(node: &Node, store: &dyn ObjectStore) {
+async fn probe_store(node: &Node, tiering: &History) {
+    let store = &*tiering.raw_store();
     let (mut must_write, mut had_failing_peer) = (true, false);
     loop {
         let has_failing_peer = node.has_peer_with(Problem::Store);
         must_write |= has_failing_peer && !had_failing_peer;
         had_failing_peer = has_failing_peer;
-        let probe = Box::pin(roll_call::probe(store, !node.is_isolated()));
+        // A node that has started during an outage must not answer its own roll call.
+        let serves = !node.is_isolated() && tiering.freshness.as_ref().is_some_and(|it| it.is_running());
+        let probe = Box::pin(roll_call::probe(store, serves));
         let mut reason = failure("reach", PROBE_TIMEOUT, probe).await;
         // A store that is being added takes no write until all nodes have it.
         let is_in_use = node.metadata().get(terms::HAS_STORE) != Some(false);

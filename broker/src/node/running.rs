@@ -217,6 +217,11 @@ impl Running {
         if let Some(modes) = &broker.modes {
             modes.close(is_last_owner).await;
         }
+        if let Some(freshness) =
+            broker.history.as_ref().and_then(|it| it.freshness.as_ref()).filter(|_| !has_failed)
+        {
+            freshness.set_stopped().await;
+        }
         if let Some(admin) = admin {
             admin.end().await;
         }
@@ -234,7 +239,7 @@ impl Running {
 /// Resolves when the object store has another owner, which would lack whatever this broker acknowledged.
 async fn taken_over(broker: &Broker) -> BrokerError {
     match &broker.history {
-        Some(tiering) => BrokerError::History(tiering.fenced().await.into()),
+        Some(tiering) => BrokerError::History(tiering.fenced(broker.topology.node().is_err()).await.into()),
         None => stateless::fenced(broker).await,
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thalweg::Log;
 use thalweg_cluster::node::{NodeError, mark_recovered};
+use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{
     self, CorruptObject, OWNER_CHECK_INTERVAL, RecoverError, Recovered, Tier, TierConfig, TierError,
@@ -33,6 +34,8 @@ pub struct Recovery {
     pub aborted_transactions: usize,
     /// Partitions with corrupt or missing objects, each with its error. Transactions there may hang.
     pub unreadable: Vec<(String, String)>,
+    /// The name of each partition in the engine, its mode, and the offset at which it continues.
+    pub(super) ends: Vec<(String, StorageMode, i64)>,
 }
 
 /// Why a recovery failed. Start again with a new directory.
@@ -150,6 +153,8 @@ pub(super) async fn settle(
     wanted: Vec<Wanted>,
     decisions: Vec<Record>,
 ) -> Result<Recovery, HistoryError> {
+    let mode = |it: &Wanted| it.in_store.map_or(StorageMode::Local, |(mode, _)| mode);
+    let names = Vec::from_iter(wanted.iter().map(|it| (it.key, it.name.clone(), mode(it))));
     let partitions =
         Partitions::open(log, store, tier.clone(), tier_config(), wanted, journals.has_assignments).await?;
     let outcomes = Outcomes::decide(&partitions.tails, decisions);
@@ -163,7 +168,11 @@ pub(super) async fn settle(
     partitions.write_markers(&outcomes.aborts, false).await?;
     // The first write to a tiered partition then does not need the store.
     partitions.producers.save(true).await?;
+    let end = |(key, name, mode)| {
+        Some((name, mode, partitions.tails.get(&key).map_or(0, |it| it.end))).filter(|it| it.2 < i64::MAX)
+    };
     Ok(Recovery {
+        ends: names.into_iter().filter_map(end).collect(),
         recovered: Recovered::default(),
         is_cluster,
         aborted_transactions: outcomes.aborted_transactions(),

@@ -145,6 +145,13 @@ impl Journals {
         self.all[0].journal.write_again(all.into_iter().collect()).await
     }
 
+    /// Adds keys to a single broker's metadata, or replaces them.
+    pub(super) fn add_metadata(&mut self, changes: Vec<Change>) -> Result<(), JournalError> {
+        changes.into_iter().for_each(|change| self.all[0].values.put(change));
+        self.topics = self.all[0].values.read(KEYS)?.into_iter().collect();
+        Ok(())
+    }
+
     pub(super) fn is_cluster(&self) -> bool {
         self.has_assignments || self.all.len() > 1
     }

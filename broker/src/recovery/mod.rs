@@ -2,11 +2,13 @@
 //!
 //! The store has each log as of another moment. `bucket` runs the steps that make one consistent state of
 //! them, over the logs with keys (`journals`) and the topics' `partitions`. `scan` finds the transactions
-//! that are open in those, and `outcomes` decides how each ends. `restore` adds a cluster's backups.
+//! that are open in those, and `outcomes` decides how each ends. `restore` adds a cluster's backups,
+//! and `accept` keeps a directory that is older or newer than the store.
 //!
 //! Recovery first fences the previous owner, in the remote manifests and in the object WALs. It uploads its
 //! result before the directory can start, so it can be repeated after a crash.
 
+mod accept;
 mod bucket;
 mod fencing;
 mod heal;
@@ -19,6 +21,7 @@ mod restore;
 mod retention;
 mod scan;
 
+pub use accept::{Acceptance, Continued};
 pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
 pub(crate) use fencing::fence_after_restore;
 pub use heal::heal_metadata;

@@ -13,7 +13,7 @@ use futures_util::future::BoxFuture;
 use thalweg::{Log, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{Metadata, founder_of};
-use thalweg_remote::modes::StorageMode;
+use thalweg_remote::modes::{Positions, StorageMode};
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{
     Ownership, Roles, Tier, TierConfig, TierError, check_restored, read_catalog_root,
@@ -79,12 +79,8 @@ pub async fn begin_store_of_node(
     let metadata = Metadata::read(log).map_err(|error| unusable(error.to_string()))?;
     let is_in_use = check_store(&*store, founder, LastStore::read(data_dir).unwrap_or_default()).await?;
     check_restored(log, &*store, true).await.map_err(TierError::from)?;
-    store.create(BEGUN, Bytes::new()).await.map_err(TierError::from)?;
-    let replaces = Some(metadata.get(terms::STORE_MARK).unwrap_or_default());
-    let saved = LastStore { replaces, ..LastStore::default() }.save(data_dir);
-    saved.map_err(|error| unusable(error.to_string()))?;
+    give_up_store(data_dir, &metadata, &*store).await?;
     let copy = tiering::copy(data_dir)?;
-    clear_copy(&*copy).await.map_err(TierError::from)?;
 
     // A cluster that already runs on the new store has given out the offsets of this node's copies again.
     let hybrid = if is_in_use { Vec::new() } else { partitions_in(&metadata, StorageMode::Hybrid) };
@@ -98,6 +94,21 @@ pub async fn begin_store_of_node(
         tier.attach(replica.partition()).await;
     }
     Ok(tier)
+}
+
+/// Makes a node forget its store, and vote for `store` in its place.
+pub(super) async fn give_up_store(
+    data_dir: &Path,
+    metadata: &Metadata,
+    store: &dyn ObjectStore,
+) -> Result<(), HistoryError> {
+    store.create(BEGUN, Bytes::new()).await.map_err(TierError::from)?;
+    let replaces = Some(metadata.get(terms::STORE_MARK).unwrap_or_default());
+    let saved = LastStore { replaces, ..LastStore::default() }.save(data_dir);
+    saved
+        .and_then(|()| Positions::forget(data_dir))
+        .map_err(|error| ConfigError::new("engine.data_dir", data_dir.display(), error.to_string()))?;
+    Ok(clear_copy(&*tiering::copy(data_dir)?).await.map_err(TierError::from)?)
 }
 
 /// Returns whether the cluster has started on the store.

@@ -1,18 +1,22 @@
 //! Keeps a broker off a store that belongs to another kind of broker. The remote manifest does that among
 //! those with a data directory.
 
+use std::path::Path;
 use std::sync::Arc;
 
+use thalweg::Log;
 use thalweg_remote::store::{ObjectStore, StoreError};
 use thalweg_remote::tier::{StartError, TierError};
 
 use crate::config::{BrokerConfig, ConfigError};
-use crate::tiering::{HistoryError, copy, open_raw_store, with_retries};
+use crate::tiering::{Freshness, HistoryError, copy, open_raw_store, with_retries};
 
 /// The folder of a stateless broker.
 pub(crate) const STATELESS: &str = "stateless";
 /// An object in the local copy of the manifest, from the start of a recovery to its end.
 pub(crate) const UNFINISHED_RECOVERY: &str = "unfinished-recovery";
+/// The same for `thalweg tier accept`. It holds the metadata of the directory's local topics.
+pub(crate) const UNFINISHED_ACCEPTANCE: &str = "unfinished-acceptance";
 /// The object in that copy that names its store.
 pub(super) const STORE_URL: &str = "store";
 const CLAIMS: &str = "wal/claim/";
@@ -49,6 +53,21 @@ pub(crate) async fn check_start(
     refusal.map_or(Ok(()), |refusal| Err(refusal.into()))
 }
 
+/// Checks a store as a single broker's start does, for a command that writes to it from a closed directory.
+///
+/// # Errors
+/// [`HistoryError`].
+pub async fn check_closed(
+    log: &Log,
+    data_dir: &Path,
+    store: &Arc<dyn ObjectStore>,
+) -> Result<(), HistoryError> {
+    let mut config = BrokerConfig::default();
+    config.engine.data_dir = data_dir.to_owned();
+    check_start(&config, Some(store.clone())).await?;
+    Ok(Freshness::new(log, &config, copy(data_dir)?).check(store).await?)
+}
+
 async fn refusal(
     config: &BrokerConfig,
     store: &dyn ObjectStore,
@@ -56,6 +75,10 @@ async fn refusal(
 ) -> Result<Option<ConfigError>, StoreError> {
     if copy.info(UNFINISHED_RECOVERY).await?.is_some() {
         let rule = "was left incomplete by `thalweg recover`: remove it, and run that command again";
+        return Ok(Some(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule)));
+    }
+    if copy.info(UNFINISHED_ACCEPTANCE).await?.is_some() {
+        let rule = "was left incomplete by `thalweg tier accept`: run that command again";
         return Ok(Some(ConfigError::new("engine.data_dir", config.engine.data_dir.display(), rule)));
     }
     let has_started_here = copy.get(STORE_URL).await.is_ok_and(|url| url == store.url().as_bytes());

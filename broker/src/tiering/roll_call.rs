@@ -1,8 +1,8 @@
-//! Finds out through the object store whether a cluster runs on it. A restored copy may reach none of the
+//! Finds out through the object store whether a broker or a cluster runs on it. A copy may reach none of the
 //! nodes, and may know the store by another URL.
 //!
-//! Every node asks for one object every two seconds, to probe the store. The caller creates that object, and
-//! a node that serves with a majority deletes it.
+//! Every broker with a disk asks for one object every two seconds. The caller creates that object, and a
+//! single broker, or a node that serves with a majority, deletes it.
 
 use std::time::Duration;
 
@@ -11,13 +11,14 @@ use thalweg_remote::store::{ObjectStore, StoreError};
 use tokio::time::sleep;
 
 const NAME: &str = "health-probe";
+pub(crate) const PROBE_EVERY: Duration = Duration::from_secs(2);
 /// Four probes of each node.
 const WAIT_SECONDS: u32 = 8;
 
 /// Checks that the store responds, and answers a roll call if this node `serves`.
 pub(crate) async fn probe(store: &dyn ObjectStore, serves: bool) -> Result<(), StoreError> {
     if store.info(NAME).await?.is_some() && serves {
-        tracing::warn!("a restored copy of this cluster has asked for its object store, and is refused");
+        tracing::warn!("a copy or a backup has asked for this broker's object store, and is refused");
         store.delete(NAME).await?;
     }
     Ok(())

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use thalweg_remote::tier::{OWNER_CHECK_INTERVAL, TierError};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -31,11 +32,17 @@ impl Drop for Watching<'_> {
 }
 
 impl History {
-    /// Resolves when another data directory has taken over the store.
-    pub(crate) async fn fenced(&self) -> TierError {
-        let watching = Watching(self);
-        let error =
-            tokio::select! { error = self.tier.fenced() => error, error = self.watch_pauses() => error };
+    /// Resolves when another data directory, or a copy of a single broker's, has taken over the store.
+    pub(crate) async fn fenced(&self, is_single: bool) -> TierError {
+        let (watching, store) = (Watching(self), self.raw_store());
+        let copied =
+            OptionFuture::from(self.freshness.as_ref().filter(|_| is_single).map(|it| it.watch(&*store)));
+        let error = tokio::select! {
+            biased;
+            error = self.tier.fenced() => error,
+            error = self.watch_pauses() => error,
+            Some(error) = copied => error,
+        };
         std::mem::forget(watching);
         self.standing.send_replace(Standing::Replaced);
         error

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use anyhow::{Context, anyhow};
 use serde::Serialize;
 use thalweg::Engine;
-use thalweg_broker::config::BrokerConfig;
 use thalweg_broker::history::{self, Recovery, RecoveryError};
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{RecoverError, Recovered, TierError};
@@ -46,12 +45,7 @@ struct JsonReport<'a> {
 
 /// Makes a data directory with every partition in the store.
 pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCode> {
-    let mut config = open::config(global)?;
-    // Topics have longer names, and larger batches, than an engine takes by itself.
-    let broker = BrokerConfig::default().engine.limits;
-    let limits = &mut config.limits;
-    limits.name_bytes_max = limits.name_bytes_max.max(broker.name_bytes_max);
-    limits.batch_bytes_max = limits.batch_bytes_max.max(broker.batch_bytes_max);
+    let config = super::tier::broker_config(global)?;
     let data_dir = config.data_dir.clone();
     require_new(&data_dir)?;
     let (runtime, store) = (runtime()?, args.from.open()?);

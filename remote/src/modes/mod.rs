@@ -23,6 +23,7 @@ mod object_log;
 mod object_partition;
 mod outcomes;
 mod pending;
+mod positions;
 mod registry;
 mod storage;
 mod table;
@@ -34,6 +35,8 @@ pub use mode::{PartitionOptions, StorageMode};
 pub use object_log::{ObjectLog, ObjectLogConfig};
 pub use object_partition::ObjectPartition;
 pub use pending::Pending;
+#[doc(hidden)]
+pub use positions::Positions;
 pub use storage::{ModeStats, Storage, StorageConfig};
 pub use table::Table;
 pub use wal_backend::{Admission, Durability, WalBackend, WriteGuarantee, Written};

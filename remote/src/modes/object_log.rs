@@ -1,5 +1,7 @@
 //! A log in an object store, for programs that embed it.
 
+mod directory;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -136,16 +138,22 @@ impl ObjectLog {
     /// the list of partitions. The log adds its own retries to `store`.
     ///
     /// # Errors
-    /// [`WalError`].
+    /// [`WalError`]. With a `data_dir`, an older copy of the directory or of the store is refused until you
+    /// [`accept`](Self::accept) it.
     pub fn open(store: Arc<dyn ObjectStore>, config: ObjectLogConfig) -> Result<ObjectLog, WalError> {
         let ObjectLogConfig { data_dir, engine, requests, tier, limits, timeout, components } = config;
-        let disk = data_dir.map(|data_dir| Engine::open(Config { data_dir, ..engine.clone() })).transpose();
+        let disk =
+            data_dir.clone().map(|data_dir| Engine::open(Config { data_dir, ..engine.clone() })).transpose();
         let disk = disk.map_err(|error| WalError::Invalid(error.to_string()))?;
         if disk.as_ref().is_some_and(|engine| engine.is_from_backup()) {
             let reason = "data_dir comes from a backup, and would fence the original; open it with `Engine`";
             return Err(WalError::Invalid(reason.to_owned()));
         }
+        let checking = disk.as_ref().zip(data_dir.clone()).map(|(disk, data_dir)| {
+            directory::record_start(data_dir, disk.log().identity(), store.clone(), requests.clone(), false)
+        });
         let storage = Arc::new(Storage::new(StorageConfig {
+            data_dir,
             folders: FOLDERS.map(str::to_owned),
             disk: disk.as_ref().map(|engine| engine.log().clone()),
             requests,
@@ -156,6 +164,7 @@ impl ObjectLog {
             ..StorageConfig::new(store)
         }));
         let (runtime, opener) = (Spawner::new(storage.runtime()?.clone()), storage.clone());
+        checking.map(|checking| Pending::spawn(&runtime, checking).wait()).transpose()?;
         let table = Pending::spawn(&runtime, async move { Table::open(&opener, PARTITIONS).await }).wait()?;
         let mut partitions = BTreeMap::new();
         for (key, value) in table.values().into_iter().filter(|(key, _)| !key.starts_with(CURSORS)) {
@@ -178,8 +187,9 @@ impl ObjectLog {
     fn open_all(&self) -> Pending<()> {
         let (inner, storage, has_disk) = (self.inner.clone(), self.storage.clone(), self.disk.is_some());
         Pending::spawn(&self.runtime, async move {
-            let all =
-                Vec::from_iter(inner.partitions().iter().map(|(name, it)| (name.clone(), it.entry.clone())));
+            let closed =
+                |(name, it): (&String, &Known)| it.open.is_none().then(|| (name.clone(), it.entry.clone()));
+            let all = Vec::from_iter(inner.partitions().iter().filter_map(closed));
             let usable = all.iter().filter(|(_, entry)| has_disk || entry.mode == StorageMode::Diskless);
             let (inner, storage) = (&inner, &storage);
             let opening = Vec::from_iter(usable.map(|(name, entry)| async move {
@@ -187,7 +197,12 @@ impl ObjectLog {
                     PartitionOptions { retention: entry.retention, ..PartitionOptions::new(entry.mode) };
                 inner.open(storage, name, entry.clone(), &options).await
             }));
-            try_join_all(opening).await.map(drop)
+            try_join_all(opening).await?;
+            // The objects of the last hybrid partition may still await their deletion.
+            if has_disk && storage.was_used(StorageMode::Hybrid).await? {
+                storage.start(StorageMode::Hybrid).await?;
+            }
+            Ok(())
         })
     }
 

@@ -1,22 +1,26 @@
 //! The factory that opens partitions in their mode. It starts what a mode needs when that is first used.
 
+mod start;
+
+use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use futures_util::future::BoxFuture;
 use thalweg::config::memory::{MIB, Memory};
 use thalweg::{Config, Engine, LeaderEpoch, Log, Offset, PartitionConfig};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
+use tokio::task::JoinSet;
 
 use super::components::{ComponentFactory, Components};
+use super::positions::{FOLDERS, PositionWriter};
 use super::registry::Registry;
 use super::{PartitionCopy, PartitionOptions, StorageMode};
 use crate::reservation::Reservation;
-use crate::store::{ObjectStore, Prefixed, RetryConfig, RetryingStore, StoreStats};
-use crate::threads::{Threads, spawn_blocking};
-use crate::tier::{self, ManifestStatus, OBJECT_WAL_OWNER, Roles, StartError, Tier, TierConfig, TierStatus};
-use crate::wal::{CLAIMS, Ownership, Wal, WalError, WalLimits, WalPartition, WalStats};
+use crate::store::{ObjectStore, RetryConfig, RetryingStore, StoreStats};
+use crate::threads::Threads;
+use crate::tier::{ManifestStatus, Roles, Tier, TierConfig, TierStatus, numbers_after};
+use crate::wal::{CLAIMS, Wal, WalError, WalLimits, WalPartition, WalStats};
 use crate::wal::{RING_BYTES_DEFAULT, ring_bytes_within};
 
 /// Threads for the WALs' uploads. Unlike those of tiered storage they keep their priority, because producers
@@ -44,6 +48,9 @@ pub struct StorageConfig {
     pub disk: Option<Log>,
     /// That log's tiered storage in the first folder, if the caller runs it.
     pub disk_tier: Option<Arc<Tier>>,
+    /// Where each mode's last commit is recorded, for a caller that checks the store against it.
+    #[doc(hidden)]
+    pub data_dir: Option<PathBuf>,
     /// The engine in memory takes its limits and batch format from here.
     pub engine: Config,
     /// The log of diskless partitions, if the caller has [opened it](Storage::open_memory_engine).
@@ -59,7 +66,7 @@ impl StorageConfig {
     #[must_use]
     pub fn new(store: Arc<dyn ObjectStore>) -> StorageConfig {
         let (requests, tier, limits, engine) = Default::default();
-        let (folders, disk, disk_tier) = ([String::new(), "diskless".to_owned()], None, None);
+        let (folders, disk, disk_tier) = (FOLDERS.map(str::to_owned), None, None);
         StorageConfig {
             store,
             requests,
@@ -69,6 +76,7 @@ impl StorageConfig {
             disk,
             disk_tier,
             engine,
+            data_dir: None,
             memory: None,
             roles: None,
             components: None,
@@ -102,6 +110,8 @@ struct Started {
     log: Log,
     wal_requests: Arc<RetryingStore>,
     tier_requests: Option<Arc<RetryingStore>>,
+    position: Option<Arc<PositionWriter>>,
+    _task: JoinSet<()>,
     _reservation: Reservation,
 }
 
@@ -207,6 +217,19 @@ impl Storage {
         Ok(mode != StorageMode::Local && !self.inner.store(mode)?.1.list(CLAIMS, "", 1).await?.is_empty())
     }
 
+    /// Whether the store may still have objects of a mode that only that mode's start deletes.
+    ///
+    /// # Errors
+    /// [`WalError`].
+    pub async fn was_used(&self, mode: StorageMode) -> Result<bool, WalError> {
+        // A cluster deletes the claims of a deleted partition before its segments.
+        let has_own_tier = mode == StorageMode::Diskless || self.inner.config.disk_tier.is_none();
+        Ok(self.has_writers(mode).await?
+            || (mode != StorageMode::Local
+                && has_own_tier
+                && !numbers_after(&*self.inner.store(mode)?.1, 0, 1).await?.is_empty()))
+    }
+
     async fn started(&self, mode: StorageMode) -> Result<&Started, WalError> {
         let (cell, inner) = (&self.inner.modes[index(mode)].started, self.inner.clone());
         if !cell.initialized() {
@@ -268,7 +291,12 @@ impl Storage {
         let replica = open_or_create(log, name, options).await?.to_replica().await?;
         wal.tier().retain(replica.partition().id(), options.retention);
         wal.tier().set_compaction(replica.partition().id(), options.compaction);
-        let (epoch, is_on_disk) = (epoch.unwrap_or(wal.generation()), options.mode == StorageMode::Hybrid);
+        let is_on_disk = options.mode == StorageMode::Hybrid;
+        let epoch = match epoch {
+            Some(epoch) => epoch,
+            // An older copy of the store has counted fewer starts than the disk has seen.
+            None => wal.generation().max(replica.describe().await.ok_or(WalError::Closed)?.epoch),
+        };
         let partition = wal.attach(replica, epoch, options.buffer(), is_on_disk).await?;
         self.warm(&partition);
         Ok(partition)
@@ -360,6 +388,9 @@ impl Storage {
     pub async fn merge(&self) -> Result<(), WalError> {
         for started in self.inner.modes.iter().filter_map(|mode| mode.started.get()) {
             started.wal.tier().flush().await?;
+            if let Some(position) = &started.position {
+                position.update().await;
+            }
         }
         Ok(())
     }
@@ -409,87 +440,4 @@ async fn open_or_create(
         partition.configure(config).await?;
     }
     Ok(partition)
-}
-
-impl Inner {
-    fn disk(&self) -> Result<&Log, WalError> {
-        self.config.disk.as_ref().ok_or_else(|| invalid("local and hybrid partitions need a data directory"))
-    }
-
-    async fn memory(&self) -> Result<&Log, WalError> {
-        if let Some(log) = &self.config.memory {
-            return Ok(log);
-        }
-        let like = self.config.engine.clone();
-        let open = || async {
-            let opening = spawn_blocking(move || Storage::open_memory_engine(&like));
-            opening.await.map_err(|_| WalError::Closed)?.map_err(invalid)
-        };
-        Ok(self.memory.get_or_try_init(open).await?.log())
-    }
-
-    /// The folder of a mode, with request slots of its own.
-    fn store(&self, mode: StorageMode) -> Result<(Arc<RetryingStore>, Arc<dyn ObjectStore>), WalError> {
-        let store = RetryingStore::new(self.config.store.clone(), self.config.requests.clone());
-        let store = Arc::new(store.map_err(invalid)?);
-        Ok((store.clone(), Prefixed::wrap(store, &self.config.folders[index(mode)])))
-    }
-
-    /// A process that has lost one part of the store to a successor must not take another from it.
-    async fn check_owner(&self) -> Result<(), WalError> {
-        if let Some(tier) = &self.config.disk_tier {
-            tier.refresh().await?;
-        }
-        for started in self.modes.iter().filter_map(|mode| mode.started.get()) {
-            started.wal.check_owner().await?;
-        }
-        Ok(())
-    }
-
-    fn start(&self, mode: StorageMode) -> BoxFuture<'_, Result<Started, WalError>> {
-        Box::pin(self.open_wal(mode))
-    }
-
-    async fn open_wal(&self, mode: StorageMode) -> Result<Started, WalError> {
-        let (config, registry) = (&self.config, &self.modes[index(mode)].registry);
-        let roles = config.roles.clone().unwrap_or_else(|| registry.clone());
-        let root = config.disk_tier.as_ref().map(|tier| tier.owner());
-        let roles = match root.clone() {
-            Some(root) => root.guard(roles),
-            None => roles,
-        };
-        self.check_owner().await?;
-        let log = if mode == StorageMode::Hybrid { self.disk()? } else { self.memory().await? }.clone();
-        if let Some(disk) = &config.disk {
-            tier::set_scrub_period(&log, tier::scrub_period_ms(disk));
-        }
-        let reservation = Reservation::acquire(&log, "an object WAL").await.map_err(invalid)?;
-        let (tier, tier_requests) = match config.disk_tier.clone().filter(|_| mode == StorageMode::Hybrid) {
-            Some(tier) => (tier, None),
-            None => {
-                let (requests, store) = self.store(mode)?;
-                (start_tier(log.clone(), store, config.tier.clone(), roles.clone()).await?, Some(requests))
-            }
-        };
-        let ownership = if config.roles.is_some() { Ownership::Shared } else { Ownership::Exclusive };
-        let (wal_requests, store) = self.store(mode)?;
-        let wal = Arc::new(
-            Wal::open(store, tier, roles, ownership, root, config.limits, self.check_owner()).await?,
-        );
-        registry.wal.get_or_init(|| Arc::downgrade(&wal));
-        Ok(Started { wal, log, wal_requests, tier_requests, _reservation: reservation })
-    }
-}
-
-async fn start_tier(
-    log: Log,
-    store: Arc<dyn ObjectStore>,
-    config: TierConfig,
-    roles: Arc<dyn Roles>,
-) -> Result<Arc<Tier>, WalError> {
-    match Tier::open_with(&log, store, None, config, tier::Ownership::Shared(OBJECT_WAL_OWNER, roles)).await {
-        Ok(tier) => Ok(Arc::new(tier)),
-        Err(StartError::Tier(error)) => Err(error.into()),
-        Err(error) => Err(invalid(error)),
-    }
 }

@@ -204,7 +204,7 @@ impl Context {
             self.standing.in_doubt.store(true, Ordering::Release);
             self.shared.failed(&error);
         }
-        if matches!(error, TierError::Older { .. }) {
+        if matches!(error, TierError::Older { .. } | TierError::Superseded { .. } | TierError::InUse { .. }) {
             _ = self.shared.outdated.set(error.clone());
         } else if error.is_fatal() {
             self.shared.stop(&error);

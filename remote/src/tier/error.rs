@@ -6,6 +6,9 @@ use crate::leases::MetadataError;
 use crate::leases::owner::{ClaimError, OwnedError};
 use crate::store::{Failure, ObjectStore, Operation, StoreError};
 
+const OLDER_DIRECTORY: &str = "Use the newer directory if you have it. Otherwise run `thalweg tier accept`, \
+    which names what is lost and keeps local topics. To test this copy, run that with a copy of the store";
+
 /// Why a tiered storage operation failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum TierError {
@@ -56,7 +59,8 @@ pub enum TierError {
          {copied}. Either the store's URL changed or the store lost objects. Continuing would lose \
          offloaded records. Restore the previous URL, the mount, or the missing objects in catalog/, for \
          example from the bucket's versions. Only if that store is lost permanently, run \
-         `thalweg tier begin`, which gives up the records that are not on disk"
+         `thalweg tier accept` for an older copy of it, or `thalweg tier begin` for an empty store. Both \
+         give up records that are not on disk"
     )]
     Behind {
         /// Where the store is.
@@ -70,7 +74,7 @@ pub enum TierError {
     #[error(
         "{store}: the remote manifest is at version {found}, but this data directory knows only version \
          {copied}: it is an older copy, from a backup or a snapshot. New records would reuse offsets that \
-         are already in the store. Run `thalweg recover` to build a new directory from the store"
+         are already in the store. {OLDER_DIRECTORY}"
     )]
     Older {
         /// Where the store is.
@@ -80,11 +84,43 @@ pub enum TierError {
         /// The last version in the local copy.
         copied: u64,
     },
+    /// Another copy of the data directory has started on the store.
+    #[error(
+        "{store}: another copy of this data directory has started on the store since this one was last \
+         used, so it is an older copy. {OLDER_DIRECTORY}"
+    )]
+    Superseded {
+        /// Where the store is.
+        store: String,
+    },
+    /// A running broker uses the store.
+    #[error(
+        "{store} is in use: a broker still runs on it, and this data directory must not take it over. To \
+         test a copy of a directory, give it a copy of the store. To replace that broker, stop it, and run \
+         `thalweg tier accept`"
+    )]
+    InUse {
+        /// Where the store is.
+        store: String,
+    },
+    /// The store lacks something that the data directory has committed to it.
+    #[error(
+        "{store} lacks {lacks} of this data directory: it is an older copy of the store, is another store, \
+         or has lost objects. Continuing could lose acknowledged records. Restore the previous URL, or \
+         complete the copy. Only if the newer store is lost permanently, run `thalweg tier accept`, which \
+         names what is lost and keeps local topics"
+    )]
+    StaleStore {
+        /// Where the store is.
+        store: String,
+        /// What is missing.
+        lacks: String,
+    },
     /// A partition ends earlier on disk than in the store.
     #[error(
         "{partition} ends at offset {log_end} on disk, but at {kept_end} in {store}: the data directory is \
          an older copy, or was truncated. New records would reuse offsets that are already in the store. \
-         Run `thalweg recover` to build a new directory from the store"
+         {OLDER_DIRECTORY}"
     )]
     Shorter {
         /// Where the store is.

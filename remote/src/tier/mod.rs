@@ -5,7 +5,7 @@
 //! | module | job |
 //! |---|---|
 //! | `handle` | Starts the tasks, and passes commands to them. |
-//! | `recovery` | Verifies a store, and rebuilds a log from it. |
+//! | `recovery` | Verifies a store, rebuilds a log from it, and accepts an older copy of either. |
 //! | `maintenance` | The task that applies retention, rewrites, pages and scrubs, and collects garbage. |
 //! | `upload`, `follow` | The task that uploads the records that are due, and reads other nodes' commits. |
 //! | `context` | What those two tasks share: the log, the store and the ownership of the manifest. |
@@ -16,6 +16,7 @@
 //! | `names` | Numbers new objects. |
 //! | `owner`, `restored` | Detect that the store belongs to another log. |
 //! | `manifest` | Records which offsets are in which object, and fences stale owners. |
+//! | `starts` | Tells a data directory from its older copies. |
 //! | `commands`, `roles`, `lifetime`, `scrub_period`, `panics`, `error`, `config` | Define shared types. |
 //!
 //! [`Tier`] is the handle. A record may leave the disk only after its object is verified and the remote
@@ -44,6 +45,7 @@ mod recovery;
 mod restored;
 mod roles;
 mod scrub_period;
+mod starts;
 mod state;
 mod status;
 mod upload;
@@ -54,9 +56,11 @@ pub use handle::{Ownership, StartError, Tier};
 pub use health::ManifestStatus;
 pub use maintenance::offline_gc::{UnusedObject, delete_unused, find_unused};
 pub use manifest::lease::LeaseTerms;
+pub(crate) use manifest::versions::numbers_after;
 pub use manifest::{catalog, edit};
 pub use owner::OWNER_CHECK_INTERVAL;
 pub(crate) use owner::Owner;
+pub use recovery::accept::Acceptance;
 pub use recovery::inspect::{CorruptObject, Held, read_catalog, read_catalog_root, verify, verify_partition};
 pub use recovery::recover::{RecoverError, Recovered, recover};
 #[doc(hidden)]
@@ -65,4 +69,6 @@ pub(crate) use roles::OBJECT_WAL_OWNER;
 pub use roles::Roles;
 pub(crate) use scrub_period::scrub_period_ms;
 pub use scrub_period::set_scrub_period;
+#[doc(hidden)]
+pub use starts::{KnownStarts, StartCheck, Starts};
 pub use status::TierStatus;

@@ -17,16 +17,25 @@ const OWN_STORE_NAME: &str = "BACKUP-STORE";
 /// [`StoreError`].
 pub async fn check_restored(log: &Log, store: &dyn ObjectStore, takes_over: bool) -> Result<(), StoreError> {
     let (Some(directory), url) = (log.restored_directory(), store.url()) else { return Ok(()) };
-    let refuse = |reason: &str| StoreError::new(url, Operation::Create, VERSIONS, Failure::Refused, reason);
     if takes_over && last_number(store).await?.is_none() {
-        return small_file::replace(directory, OWN_STORE_NAME, url.as_bytes())
-            .map_err(|error| refuse(&format!("{}: {error}", directory.join(OWN_STORE_NAME).display())));
+        return allow_store(log, url);
     }
     if small_file::read(directory, OWN_STORE_NAME).is_ok_and(|own| own == url.as_bytes()) {
         return Ok(());
     }
-    let reason = "the data directory comes from a backup, and this may be the original's store. To keep \
-                  the store's records, build a new directory from it with `thalweg recover`. To run without \
-                  them, give this directory an empty store with `thalweg tier begin`";
-    Err(refuse(reason))
+    let reason = "the data directory comes from a backup, and this may be the original's store. To \
+                  replace the original and keep the store's records, run `thalweg tier accept`. To run \
+                  without them, give this directory an empty store with `thalweg tier begin`";
+    Err(refusal(url, reason))
+}
+
+/// Lets a log from a backup use the store at `url`.
+pub(crate) fn allow_store(log: &Log, url: &str) -> Result<(), StoreError> {
+    let Some(directory) = log.restored_directory() else { return Ok(()) };
+    small_file::replace(directory, OWN_STORE_NAME, url.as_bytes())
+        .map_err(|error| refusal(url, &format!("{}: {error}", directory.join(OWN_STORE_NAME).display())))
+}
+
+fn refusal(url: &str, reason: &str) -> StoreError {
+    StoreError::new(url, Operation::Create, VERSIONS, Failure::Refused, reason)
 }

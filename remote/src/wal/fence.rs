@@ -75,6 +75,50 @@ pub(super) async fn list(store: &dyn ObjectStore, id: StreamId) -> Result<[BTree
     Ok(found)
 }
 
+/// Those of a stream's listed objects that are committed and may not be merged.
+async fn unmerged(
+    store: &dyn ObjectStore,
+    id: StreamId,
+    objects: &BTreeSet<u64>,
+) -> Result<Range<u64>, StoreError> {
+    let progress = match objects.last() {
+        Some(last) => {
+            let header = Some(0..HEADER_BYTES as u64);
+            download(store, &id.object(*last), header, |bytes| decode_progress(bytes)).await?
+        }
+        None => Progress::default(),
+    };
+    Ok(progress.floor..(progress.confirmed..u64::MAX).find(|at| !objects.contains(at)).unwrap_or(u64::MAX))
+}
+
+/// How far a writer has committed its stream.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub(crate) struct StreamEnd {
+    pub writer: u64,
+    pub stream: u32,
+    pub objects: u64,
+}
+
+impl StreamEnd {
+    /// Whether a store has got this far. A stream keeps its last object until it is marked as merged, and
+    /// that mark is never deleted.
+    pub(crate) async fn is_in(self, store: &dyn ObjectStore) -> Result<bool, StoreError> {
+        let id = StreamId { writer: self.writer, number: self.stream };
+        let step = || async move {
+            let [objects, fences] = list(store, id).await?;
+            Ok(Some(fences.contains(&MERGED) || unmerged(store, id, &objects).await?.end >= self.objects))
+        };
+        if self.objects == 0 {
+            return Ok(true);
+        }
+        match until_consistent(store, &id.prefix(), step).await {
+            // The takeover reports that, and it concerns only the partitions of this WAL.
+            Err(error) if error.is_unreadable() => Ok(true),
+            found => found,
+        }
+    }
+}
+
 /// Fences a stream, and returns the sequence numbers of the objects to replay. It lists the stream again
 /// after creating a fence, because the writer may already have used that number and deleted the object. The
 /// header of the writer's last object shows that.
@@ -85,16 +129,9 @@ async fn find_end(store: &dyn ObjectStore, id: StreamId) -> Result<Range<u64>, S
         if fences.contains(&MERGED) {
             return Ok(Some(0..0));
         }
-        let progress = match objects.last() {
-            Some(last) => {
-                let header = Some(0..HEADER_BYTES as u64);
-                download(store, &id.object(*last), header, |bytes| decode_progress(bytes)).await?
-            }
-            None => Progress::default(),
-        };
-        let end = (progress.confirmed..u64::MAX).find(|at| !objects.contains(at)).unwrap_or(u64::MAX);
+        let Range { start, end } = unmerged(store, id, &objects).await?;
         if fences.contains(&end) || planted(Planted::SuccessorDoesNotFence) {
-            return Ok(Some(progress.floor..end));
+            return Ok(Some(start..end));
         }
         let names = Vec::from_iter((end..end.saturating_add(*lock(window))).map(|at| id.object(at)));
         let created = try_join_all(names.iter().map(|name| store.create(name, encode_fence()))).await?;

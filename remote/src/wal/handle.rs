@@ -11,7 +11,7 @@ use tokio::task::JoinSet;
 
 use super::buffer::Buffer;
 use super::claims::Claims;
-use super::fence::FencedStreams;
+use super::fence::{FencedStreams, StreamEnd};
 use super::format::StreamId;
 use super::partition::{Attached, Attachment};
 use super::unmerged::Object;
@@ -115,6 +115,8 @@ pub(super) struct Shared {
     pub wake_cleanup: Notify,
     /// The writer's stream, and the floor that it has recorded there.
     pub floor: watch::Sender<(StreamId, u64)>,
+    /// The last commit, once there is one.
+    pub committed: watch::Sender<Option<StreamEnd>>,
     /// This process has lost the store.
     pub is_fenced: watch::Sender<bool>,
     warnings: LogThrottle,
@@ -229,6 +231,7 @@ impl Wal {
             wake_merger: Notify::new(),
             wake_cleanup: Notify::new(),
             floor: watch::Sender::new((stream, 0)),
+            committed: watch::Sender::new(None),
             is_fenced: watch::Sender::new(false),
             warnings: LogThrottle::default(),
         });
@@ -244,6 +247,11 @@ impl Wal {
 
     pub(crate) fn tier(&self) -> &Arc<Tier> {
         &self.shared.tier
+    }
+
+    /// Follows this process's last commit.
+    pub(crate) fn commits(&self) -> watch::Receiver<Option<StreamEnd>> {
+        self.shared.committed.subscribe()
     }
 
     /// Counts the starts of an exclusive WAL.

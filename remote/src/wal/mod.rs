@@ -38,6 +38,7 @@ mod unmerged;
 mod writer;
 
 pub use error::WalError;
+pub(crate) use fence::StreamEnd;
 pub(crate) use format::CLAIMS;
 pub(crate) use handle::{Ownership, Wal};
 pub use handle::{WalLimits, WalStats};

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::WalError;
+use super::fence::StreamEnd;
 use super::format::{Progress, StreamId, encode_records};
 use super::handle::{Ownership, Shared};
 use super::hedge::{self, Latencies};
@@ -117,6 +118,8 @@ impl Writer {
             let recorded = *self.wal.floor.borrow();
             assert!(recorded <= (self.stream, floor), "the floor falls from {recorded:?} to {floor}");
             self.confirmed += 1;
+            let StreamId { writer, number: stream } = self.stream;
+            self.wal.committed.send_replace(Some(StreamEnd { writer, stream, objects: self.confirmed }));
             object.runs.iter().for_each(|run| run.partition.commit(run.end));
             self.unmerged.push(object);
             self.wal.buffer().committed_at = Some(Instant::now());

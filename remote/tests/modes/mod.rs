@@ -4,6 +4,7 @@ mod conformance;
 mod exit;
 mod flush;
 mod object_log;
+mod older_copies;
 mod released;
 mod second_handles;
 mod subscriptions;

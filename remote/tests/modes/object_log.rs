@@ -43,7 +43,7 @@ fn list(bucket: &Memory, prefix: &str) -> Vec<ObjectInfo> {
     block_on(bucket.list(prefix, "", usize::MAX)).unwrap()
 }
 
-fn eventually(what: &str, holds: impl Fn() -> bool) {
+pub(super) fn eventually(what: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(120);
     while !holds() {
         assert!(Instant::now() < deadline, "{what}");

@@ -13,7 +13,7 @@ mod manifest;
 mod misplaced;
 mod mistakes;
 mod outage;
-mod owning;
+pub(crate) mod owning;
 mod paged;
 mod races;
 mod reading;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use thalweg::Offset;
-use thalweg_remote::store::{Failure, Memory, Operation};
-use thalweg_remote::tier::{RecoverError, StartError, Tier, TierConfig, TierError, recover};
+use thalweg_remote::store::{Failure, Memory, ObjectStore, Operation};
+use thalweg_remote::tier::{Acceptance, RecoverError, StartError, Tier, TierConfig, TierError, recover};
 
 use crate::faulty::{Fate, Faulty};
 use crate::tier::away::Away;
@@ -214,6 +214,63 @@ fn an_older_copy_of_the_directory_is_refused_before_it_appends() {
 }
 
 #[test]
+fn a_copy_from_before_an_idle_start_is_refused_until_it_is_accepted() {
+    let mut world = World::new();
+    world.create("a", 1 << 30);
+    world.fill("a", 0, 100);
+    world.flush();
+    world.close();
+    let root = new_folder();
+    copy_folder(&world.folder(), &root.path().join("data"));
+    world.open();
+    let mut old = World::closed(root.path(), world.store.clone());
+    old.open_log();
+    let refused = old.start(false).unwrap_err();
+    assert!(matches!(refused, StartError::Tier(TierError::Superseded { .. })), "{refused}");
+    world.fill("a", 100, 200);
+    world.flush();
+    world.close();
+
+    let plan = wait(Acceptance::plan(old.log(), old.store.clone(), old.copy())).unwrap();
+    assert!(plan.is_directory_older() && !plan.is_store_older() && plan.lost().is_empty());
+    wait(plan.apply()).unwrap();
+    old.start(false).unwrap();
+    old.fill("a", 200, 300);
+    old.check("a", 0, 300);
+    world.open_log();
+    world.start(false).unwrap_err();
+}
+
+#[test]
+fn an_older_store_is_accepted_without_the_records_that_have_left_the_disk() {
+    let mut world = World::new();
+    world.create("a", 300 << 10);
+    world.fill("a", 0, 100);
+    world.flush();
+    let older = Arc::new(Memory::default());
+    for name in names(&*world.store, "") {
+        wait(older.create(&name, wait(world.store.get(&name)).unwrap())).unwrap();
+    }
+    world.fill("a", 100, 3000);
+    world.flush();
+    world.until("the disk forgets", |world| world.info("a").local_start > Offset(1000));
+    world.close();
+    world.store = older;
+    world.open_log();
+    world.start(false).unwrap_err();
+
+    let plan = wait(Acceptance::plan(world.log(), world.store.clone(), world.copy())).unwrap();
+    let start = world.info("a").local_start;
+    assert_eq!(Vec::from_iter(plan.lost().iter().map(|it| it.from..it.to)), [Offset(0)..start]);
+    wait(plan.apply()).unwrap();
+    world.start(false).unwrap();
+    world.flush();
+    world.reopen();
+    assert_eq!(world.info("a").log_start, start);
+    world.check("a", start.0, 3000);
+}
+
+#[test]
 fn an_unreachable_store_is_not_taken_for_the_previous_store() {
     let store = Away::at("away:");
     let mut world = World::on(store.clone());
@@ -285,7 +342,7 @@ fn a_full_disk_gets_room_though_the_copy_of_the_catalog_finds_none() {
     world.check("a", 0, 3000);
 }
 
-fn copy_folder(from: &Path, to: &Path) {
+pub(crate) fn copy_folder(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
         let to = to.join(entry.file_name());

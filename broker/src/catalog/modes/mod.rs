@@ -69,8 +69,6 @@ struct Partitions {
     background: JoinSet<()>,
     /// The modes that this broker has begun to start.
     started: HashSet<StorageMode>,
-    /// Whether this broker has begun to start the modes that were in use earlier.
-    has_started_used: bool,
 }
 
 pub(crate) struct Modes {
@@ -89,9 +87,10 @@ async fn keep_starting(storage: Weak<Storage>, mode: StorageMode) {
     }
 }
 
+/// The objects of deleted topics leave the store only while their mode runs.
 async fn start_if_used(storage: Weak<Storage>, mode: StorageMode) {
     while let Some(strong) = storage.upgrade() {
-        match strong.has_writers(mode).await {
+        match strong.was_used(mode).await {
             Ok(false) => return,
             Ok(true) => break,
             Err(_) => drop(strong),
@@ -124,6 +123,12 @@ impl Modes {
             shown.replace_partitions([(Uuid::from_u128(key.topic), vec![partition])].into());
         });
         self.served.get_or_init(|| (registry.clone(), show));
+        // A stateless broker has one mode, which its metadata has started.
+        for mode in
+            [StorageMode::Hybrid, StorageMode::Diskless].into_iter().filter(|_| self.metadata.is_some())
+        {
+            lock(&self.partitions).background.spawn(start_if_used(Arc::downgrade(&self.storage), mode));
+        }
     }
 
     /// Lets the store's maintenance delete the partitions that are not registered. A recovery needs a retired
@@ -150,17 +155,10 @@ impl Modes {
         });
     }
 
-    /// Starts the modes that may have copies of a topic's partitions, so that unused ones leave the store.
+    /// Starts the mode that may have copies of a topic's partitions, so that unused ones leave the store.
     pub(crate) fn maintain_copies(&self, topic: &Topic) {
-        if !self.served.get().is_some_and(|(registry, _)| registry.has_changed_mode(topic)) {
-            return;
-        }
-        let partitions = &mut *lock(&self.partitions);
-        self.start(&mut partitions.started, topic.settings.mode());
-        if !std::mem::replace(&mut partitions.has_started_used, true) {
-            for mode in [StorageMode::Hybrid, StorageMode::Diskless] {
-                tokio::spawn(start_if_used(Arc::downgrade(&self.storage), mode));
-            }
+        if self.served.get().is_some_and(|(registry, _)| registry.has_changed_mode(topic)) {
+            self.start(&mut lock(&self.partitions).started, topic.settings.mode());
         }
     }
 

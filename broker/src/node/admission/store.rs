@@ -8,18 +8,24 @@
 //! 4. If no node has such a URL, and most voters confirm that, one of them records a new mark. That shuts
 //!    out the previous location. After `tier begin` on most voters, the store may also lack the old mark.
 //!
+//! Without a witness, [`copies`] also checks that neither the store nor the directories are older copies.
+//!
 //! Marks are never deleted, because metadata from a backup names an earlier one. If the store loses the mark,
 //! a node that has seen it at this URL creates it again, provided that the store has the node's manifest.
+
+mod copies;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thalweg::Log;
 use thalweg_cluster::image::NodeId;
@@ -40,8 +46,8 @@ use crate::node::roles::Led;
 use crate::planted::{Planted, planted};
 use crate::recovery::partitions_in;
 use crate::tiering::{
-    BEGUN, GatedStore, History, HistoryError, LastStore, Places, Verdict, clear_copy, copied_store,
-    open_raw_store,
+    BEGUN, Freshness, GatedStore, History, HistoryError, LastStore, Places, Verdict, clear_copy,
+    copied_store, open_raw_store,
 };
 use crate::topology::PeerRequest;
 
@@ -53,7 +59,8 @@ const RECHECK_WRONG_EVERY: Duration = Duration::from_secs(10);
 const RECHECK_EVERY: Duration = Duration::from_secs(60);
 const REMEDY: &str = "Check store.url and its mount. Only if the cluster's store is lost permanently or was \
     replaced, stop this node and run `thalweg tier begin` (step 2 of \"Replace a cluster's store\" in \
-    docs/operate/recovery.md), which gives up the records in that store";
+    docs/operate/recovery.md), which gives up the records in that store. To go on with an older copy of \
+    the store, stop all nodes and run `thalweg tier accept` on each";
 
 /// The response is the node's [`Standing`], or none if its store is wrong or has failed.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -62,6 +69,8 @@ pub(super) enum Request {
     Standing,
     CreateProof(Uuid),
     DeleteProof(Uuid),
+    /// The response is a [`copies::Report`]. Releases before 0.2.0 give none.
+    Report,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -94,6 +103,10 @@ pub(in crate::node) struct StoreCheck {
     /// If not, the node's own directory has disproved the store, and the verdict is final.
     has_started: bool,
     tier: Weak<Tier>,
+    freshness: Arc<Freshness>,
+    /// Since when this node has waited for the reports of all members.
+    asked_at: OnceLock<Instant>,
+    is_calling_roll: AtomicBool,
 }
 
 /// Starts tiered storage behind a gate that the check opens. Both are none without `store.url`.
@@ -115,13 +128,24 @@ pub(in crate::node) async fn open_store(
         last: Mutex::default(),
         has_started: false,
         tier: Weak::new(),
+        freshness: Freshness::new(log, config, copy.clone()),
+        asked_at: OnceLock::new(),
+        is_calling_roll: AtomicBool::new(false),
     };
     let mut refusal = check.recall(&*copy).await.map_err(TierError::from)?;
     let mut tiering = None;
     if refusal.is_none() {
         roles.store.get_or_init(|| check.verdict.subscribe());
         let gated = Arc::new(GatedStore { store: raw, verdict: check.verdict.subscribe() });
-        match History::start_shared(log, config, gated, admission.node().founder(), roles).await {
+        match History::start_shared(
+            log,
+            config,
+            gated,
+            (admission.node().founder(), roles),
+            check.freshness.clone(),
+        )
+        .await
+        {
             Ok(started) => {
                 (check.tier, check.has_started) = (Arc::downgrade(started.tier()), true);
                 tiering = Some(started);
@@ -153,6 +177,11 @@ impl StoreCheck {
     /// Whether this directory was last admitted with the same URL.
     pub(super) fn is_known(&self) -> bool {
         lock(&self.last).url.as_deref() == Some(self.store.url())
+    }
+
+    /// Whether the node is finding out if it is a clone. It must not serve meanwhile.
+    pub(super) fn is_calling_roll(&self) -> bool {
+        self.is_calling_roll.load(Ordering::Acquire)
     }
 
     pub(super) fn url_checksum(&self) -> Option<u32> {
@@ -253,6 +282,9 @@ impl StoreCheck {
         let terms = Terms::read(&self.admission);
         let urls = Vec::from_iter(terms.members.iter().filter_map(|id| terms.declaration(*id)?.store));
         let votes = |url: Option<u32>| urls.iter().filter(|it| Some(**it) == url).count();
+        if let Some(refusal) = self.refuse_copies().await? {
+            return Ok(refusal);
+        }
         match has_store {
             Some(true) if urls.iter().all(|url| votes(Some(*url)) <= votes(self.url_checksum())) => {
                 self.record_mark(None, Vec::new()).await
@@ -275,8 +307,17 @@ impl StoreCheck {
         } else if self.verdict() == Verdict::Verified {
             return self.accept(Some(mark)).await;
         }
-        match self.ask_witnesses().await? {
-            Testimony::Confirmed => self.accept(Some(mark)).await,
+        let testimony = self.ask_witnesses().await?;
+        if matches!(testimony, Testimony::NoWitness(_))
+            && let Some(refusal) = self.refuse_copies().await?
+        {
+            return Ok(refusal);
+        }
+        match testimony {
+            Testimony::Confirmed => {
+                self.follow_witness().await?;
+                self.accept(Some(mark)).await
+            }
             Testimony::DeniedBy(witness) => {
                 if self.is_known() {
                     self.remember(LastStore { mark: Some(mark.to_owned()), ..LastStore::default() }).await;
@@ -368,6 +409,7 @@ impl StoreCheck {
             self.remember(last).await;
         }
         if self.verdict() == Verdict::Verified || self.store.enforces_conditional_create().await? {
+            self.record_start().await;
             return Ok(Verdict::Verified);
         }
         Ok(Verdict::Wrong(format!(
@@ -406,15 +448,28 @@ impl StoreCheck {
     }
 
     async fn ask(&self, node: NodeId, request: Request, limit: Duration) -> Option<Standing> {
+        self.request(node, request, limit).await
+    }
+
+    async fn request<T: DeserializeOwned>(
+        &self,
+        node: NodeId,
+        request: Request,
+        limit: Duration,
+    ) -> Option<T> {
         let request = [PeerRequest::StoreCheck.tag().to_vec(), serde_json::to_vec(&request).ok()?].concat();
         let response = timeout(limit, self.admission.node().request(node, request.into())).await.ok()??;
         serde_json::from_slice(&response).ok()
     }
 
     pub(in crate::node) async fn respond(&self, request: &[u8]) -> Option<Bytes> {
+        let request = serde_json::from_slice(request.strip_prefix(&PeerRequest::StoreCheck.tag())?).ok()?;
+        if matches!(request, Request::Report) {
+            return serde_json::to_vec(&self.report().await?).ok().map(Bytes::from);
+        }
         let standing = self.standing()?;
-        match serde_json::from_slice(request.strip_prefix(&PeerRequest::StoreCheck.tag())?).ok()? {
-            Request::Standing => {}
+        match request {
+            Request::Standing | Request::Report => {}
             _ if standing != Standing::Verified => return None,
             Request::CreateProof(id) => {
                 timeout(WITNESS_TIMEOUT, self.store.create(&proof_name(id), Bytes::new()))

@@ -125,6 +125,7 @@ impl AdmissionTask {
         let is_down = self.broker.history.as_ref().is_some_and(|it| it.tier().started_offline());
         match store.verdict() {
             Verdict::Verified | Verdict::Unused => Decision::Admit,
+            Verdict::Pending(_) if store.is_calling_roll() => Decision::Wait,
             // The node writes nothing to the store meanwhile, and serves its local topics.
             Verdict::Pending(_) if store.is_known() && (is_late || is_down) => Decision::Admit,
             Verdict::Pending(_) if !is_late => Decision::Wait,

@@ -29,6 +29,7 @@ mod metadata;
 mod mirroring;
 mod mode_changes;
 mod moves;
+mod older_copies;
 mod other_stores;
 mod producers;
 mod progress;

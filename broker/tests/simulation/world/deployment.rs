@@ -164,6 +164,7 @@ impl Sim {
     }
 
     /// Runs a command on the machine of a node that is down. It gets that node's settings.
+    /// The command goes on if the future is dropped, until the node is killed.
     pub(crate) async fn offline<T: 'static>(
         &self,
         node: i32,

@@ -19,6 +19,6 @@ pub(crate) use deployment::{Sim, State};
 pub(crate) use disk::Disk;
 pub(crate) use half_dead::Defect;
 pub(crate) use links::{LinkFault, RESUME_WITHIN, SLOW_LOOKUP_MS};
-pub(crate) use operator::{recover, try_recover};
+pub(crate) use operator::{accept, recover, try_recover};
 pub(crate) use run::{TIMEOUT, number_from_env, pass, run, simulate, until};
 pub(crate) use setup::{Kind, Setup};

@@ -2,11 +2,11 @@
 
 use thalweg::Engine;
 use thalweg_broker::cluster::{self, ClusterOperation};
-use thalweg_broker::history::{self, Places, Recovery, RecoveryError};
+use thalweg_broker::history::{self, Acceptance, Places, Recovery, RecoveryError};
 use thalweg_cluster::node::{ClusterStatus, NodeState};
 
 use super::deployment::State;
-use super::setup::Kind;
+use super::setup::{Kind, explain};
 use super::{Setup, Sim, until};
 use crate::client::retry;
 
@@ -94,4 +94,20 @@ pub(crate) async fn try_recover(setup: Setup) -> Result<Recovery, RecoveryError>
     let recovery = history::recover(&engine, &setup.broker.engine.data_dir, store, |_, _| ()).await;
     engine.close().unwrap();
     recovery
+}
+
+/// What `thalweg tier accept` does. Returns the losses that it names.
+pub(crate) async fn accept(setup: Setup) -> Result<Vec<String>, String> {
+    let Places { store, .. } = Places::open(&setup.broker).unwrap().expect("the deployment has a store");
+    let engine = Engine::open(setup.broker.engine.clone()).unwrap();
+    let accepting = async {
+        let plan = Acceptance::plan(&engine, &setup.broker.engine.data_dir, store).await?;
+        let lost =
+            Vec::from_iter(plan.lost.iter().map(|it| format!("{} {}..{}", it.partition, it.from, it.to)));
+        let continued = plan.apply().await?.into_iter().map(|it| format!("{} {}..", it.partition, it.offset));
+        Ok::<_, RecoveryError>(lost.into_iter().chain(continued).collect())
+    };
+    let losses = Box::pin(accepting).await.map_err(explain);
+    engine.close().unwrap();
+    losses
 }

@@ -67,6 +67,12 @@ pub(crate) fn alias(url: &str) {
     BUCKETS.with_borrow_mut(|all| all.insert(url.to_owned(), bucket));
 }
 
+/// Exchanges the buckets at two URLs.
+pub(crate) fn swap(one: &str, other: &str) {
+    let buckets = [(one.to_owned(), bucket_at(other)), (other.to_owned(), bucket_at(one))];
+    BUCKETS.with_borrow_mut(|all| all.extend(buckets));
+}
+
 /// Puts an empty bucket at a URL.
 pub(crate) fn lose(url: &str) {
     BUCKETS.with_borrow_mut(|all| all.remove(url));

@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use serde::Serialize;
 use thalweg_broker::history::{begin_store_of_node, has_stateless_broker};
 use thalweg_cluster::node::is_node;
+use thalweg_remote::modes::Positions;
 use thalweg_remote::tier::{Tier, TierConfig, TierStatus, read_catalog_root};
 
 use super::owner::copy_in;
@@ -50,8 +51,9 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
     let config = open::config(global)?;
     let (data_dir, is_node) = (config.data_dir.clone(), is_node(&config.data_dir));
     if !is_node && runtime.block_on(read_catalog_root(&*store)).map_err(explain)?.number > 0 {
-        return Err(anyhow!("{} already contains a tiered log", store.url()))
-            .hint("give a new prefix; `thalweg recover` rebuilds a data directory from an existing one");
+        return Err(anyhow!("{} already contains a tiered log", store.url())).hint(
+            "give a new prefix, or run `thalweg tier accept` if this is an older copy of the log's store",
+        );
     }
     if runtime.block_on(has_stateless_broker(&*store)).map_err(|error| explain(error.into()))? {
         return Err(anyhow!("{} belongs to a stateless broker", store.url())).hint("give a new prefix");
@@ -77,7 +79,9 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
         drop(copy);
         runtime.block_on(begin_store_of_node(&engine, &data_dir, store))?
     } else {
-        Tier::start(engine.log(), store, copy, TierConfig::default(), true)?
+        let tier = Tier::start(engine.log(), store, copy, TierConfig::default(), true)?;
+        Positions::forget(&data_dir)?;
+        tier
     };
     let mut progress = Progress::start(args.progress, Unit::Bytes, None);
     let mut look = |status: &TierStatus| {

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use serde::Serialize;
+use thalweg_broker::history::check_closed;
 use thalweg_remote::tier::{
     Tier, TierConfig, TierError, TierStatus, delete_unused, find_unused, read_catalog,
 };
@@ -42,6 +43,7 @@ pub(super) fn run(global: &Global, args: &CompactArgs) -> anyhow::Result<ExitCod
     let (runtime, store) = (runtime()?, args.from.open()?);
     let known = runtime.block_on(catalog(&*store))?;
     let (engine, copy) = owner::open(global, &*store, &known)?;
+    runtime.block_on(check_closed(&engine, &crate::open::config(global)?.data_dir, &store))?;
     // Garbage collection would abort a multipart upload that this command should resume.
     let config = TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() };
     let tier = Tier::start(engine.log(), store.clone(), copy.clone(), config, false)?;

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use serde::Serialize;
+use thalweg_broker::history::check_closed;
 use thalweg_remote::tier::{delete_unused, find_unused};
 
 use super::owner;
@@ -48,6 +49,7 @@ pub(super) fn run(global: &Global, args: &GcArgs) -> anyhow::Result<ExitCode> {
     let deletes = objects > 0 && !args.dry_run;
     if deletes {
         args.consent.require(&format!("Permanently delete {what}?"), "nothing was deleted")?;
+        runtime.block_on(check_closed(&engine, &data_dir, &store))?;
         let copy = owner::copy_in(&data_dir)?;
         let deleting = delete_unused(engine.log(), store.clone(), copy, &unused, |_| {});
         runtime.block_on(deleting).map_err(explain)?;

@@ -1,5 +1,6 @@
 //! `thalweg tier`: inspects and maintains a log's tiered storage.
 
+mod accept;
 mod begin;
 mod compact;
 mod gc;
@@ -13,6 +14,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
+pub(crate) use self::owner::broker_config;
 pub(crate) use self::store::{FromArgs, advice, catalog, explain, open, runtime};
 use crate::global::Global;
 
@@ -25,6 +27,8 @@ pub(crate) enum TierCommand {
     Verify(verify::VerifyArgs),
     /// Start tiered storage again in a new object store
     Begin(begin::BeginArgs),
+    /// Go on with an older copy of the data directory or of its object store
+    Accept(accept::AcceptArgs),
     /// Upload the records that are only on local disk, and merge small objects
     Compact(compact::CompactArgs),
     /// Delete objects that no partition refers to
@@ -37,6 +41,7 @@ impl TierCommand {
             TierCommand::Status(args) => status::run(global, args),
             TierCommand::Verify(args) => verify::run(global, args),
             TierCommand::Begin(args) => begin::run(global, args),
+            TierCommand::Accept(args) => accept::run(global, args),
             TierCommand::Compact(args) => compact::run(global, args),
             TierCommand::Gc(args) => gc::run(global, args),
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::anyhow;
 use thalweg::{Config, Engine};
+use thalweg_broker::config::BrokerConfig;
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::catalog::Catalog;
 
@@ -15,6 +16,15 @@ use crate::terminal::errors::WithHint;
 /// A data directory's local copy of the remote manifest.
 pub(crate) fn copy_in(data_dir: &Path) -> anyhow::Result<Arc<dyn ObjectStore>> {
     Ok(thalweg_broker::history::copy(data_dir)?)
+}
+
+/// The engine's settings, with room for a broker's topics: they have longer names and larger batches.
+pub(crate) fn broker_config(global: &Global) -> anyhow::Result<Config> {
+    let (mut config, broker) = (open::config(global)?, BrokerConfig::default().engine.limits);
+    let limits = &mut config.limits;
+    limits.name_bytes_max = limits.name_bytes_max.max(broker.name_bytes_max);
+    limits.batch_bytes_max = limits.batch_bytes_max.max(broker.batch_bytes_max);
+    Ok(config)
 }
 
 /// Opens the data directory, if it owns the tiered storage of `catalog`.

@@ -189,6 +189,11 @@ impl Tier {
         Ok(())
     }
 
+    /// The number of the manifest's current version.
+    pub(crate) fn version(&self) -> u64 {
+        self.catalog.read().number
+    }
+
     /// Where each partition ends in the store, by name.
     pub(crate) fn ends(&self) -> BTreeMap<String, Offset> {
         self.catalog.read().partitions.values().map(|it| (it.meta.name.clone(), it.end())).collect()
@@ -209,10 +214,8 @@ impl Tier {
         let Some(found) = self.locate(partition, Offset(end.0.saturating_sub(1))).await? else {
             return Ok(None);
         };
-        let (run, object) = (found.placed.run, found.object.meta);
-        let index = ranges::index(&*self.store, &object, &run).await?;
-        let entry = Vec::from_iter(index.into_iter().find(|entry| entry.end_offset >= end));
-        let batches = ranges::batches(&*self.store, object.file, run.partition, &entry).await?;
+        let batches =
+            ranges::batches_before(&*self.store, &found.object.meta, &found.placed.run, end).await?;
         Ok(batches.iter().find(|batch| batch.end_offset() == end).map(|batch| batch.header().leader_epoch))
     }
 }

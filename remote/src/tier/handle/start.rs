@@ -30,6 +30,7 @@ use crate::tier::read::limit::ReadLimit;
 use crate::tier::read::reader::Reader;
 use crate::tier::restored::check_restored;
 use crate::tier::roles::Roles;
+use crate::tier::starts::{StartCheck, StartGuard};
 use crate::tier::state::Archive;
 use crate::tier::status::Shared;
 use crate::tier::upload::backlog::keep_measuring;
@@ -70,6 +71,26 @@ async fn reserve(log: &Log) -> Result<Reservation, StartError> {
     Reservation::acquire(log, "tiered storage").await.map_err(StartError::Threads)
 }
 
+/// Loads the manifest, and refuses a store that this log must not use.
+async fn open_manifest(
+    log: &Log,
+    store: &Arc<dyn ObjectStore>,
+    copy: Option<Arc<dyn ObjectStore>>,
+    (owner, takes_over, is_shared): (u128, bool, bool),
+    check: Option<StartCheck>,
+) -> Result<ManifestLog, TierError> {
+    check_restored(log, &**store, takes_over).await?;
+    let guard = match copy.clone().filter(|_| !is_shared) {
+        Some(copy) => Some(StartGuard::new(copy, owner, check).await?),
+        None => None,
+    };
+    let node = is_shared.then(|| log.clone());
+    let mut manifest = ManifestLog::open_for(store.clone(), copy, owner, takes_over, node, guard).await?;
+    manifest.check_store_early().await?;
+    manifest.record_start_early().await?;
+    Ok(manifest)
+}
+
 async fn keep_deleting(deleter: Arc<Deleter>, shared: Arc<Shared>) {
     if let Err(panic) = catch_panic(deleter.run().map(Ok)).await {
         shared.stop(&panic);
@@ -81,7 +102,8 @@ impl Tier {
     ///
     /// `copy` holds a copy of the manifest, so that the log opens while the store is unreachable: use a
     /// [directory on the log's disk](crate::store::Folder::open_journaled). With `takes_over`, the store is
-    /// taken over even if another data directory owns it.
+    /// taken over even if another data directory owns it. Otherwise an older copy of the directory or of the
+    /// store is refused, until you [accept](crate::tier::Acceptance) it.
     ///
     /// # Errors
     /// [`StartError`].
@@ -134,7 +156,7 @@ impl Tier {
         config: TierConfig,
         roles: Arc<dyn Roles>,
     ) -> Result<Tier, StartError> {
-        Tier::begin(log.clone(), store, None, config, Ownership::Shared(0, roles)).await
+        Tier::begin(log.clone(), store, None, config, Ownership::Shared(0, roles), None).await
     }
 
     /// As [`start`](Self::start) and its variants, but without blocking. Any executor can await it.
@@ -148,16 +170,21 @@ impl Tier {
         config: TierConfig,
         ownership: Ownership,
     ) -> Result<Tier, StartError> {
-        Tier::open_with(log, store, Some(copy), config, ownership).await
+        Tier::open_with(log, store, Some(copy), config, ownership, None).await
     }
 
-    /// As [`open`](Self::open). A log without a disk needs no copy.
-    pub(crate) async fn open_with(
+    /// As [`open`](Self::open). A log without a disk needs no copy. Only an exclusive owner runs `check`.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    #[doc(hidden)]
+    pub async fn open_with(
         log: &Log,
         store: Arc<dyn ObjectStore>,
         copy: Option<Arc<dyn ObjectStore>>,
         config: TierConfig,
         ownership: Ownership,
+        check: Option<StartCheck>,
     ) -> Result<Tier, StartError> {
         let (log, shards) = (log.clone(), log.clone());
         let (runtime, threads) = Threads::start(
@@ -169,7 +196,7 @@ impl Tier {
         .map_err(StartError::Threads)?;
         let starting = runtime.spawn(async move {
             let reservation = reserve(&log).await?;
-            Tier::begin(log, store, copy, config, ownership).await.map(|tier| (tier, reservation))
+            Tier::begin(log, store, copy, config, ownership, check).await.map(|tier| (tier, reservation))
         });
         let (tier, reservation) = starting.await.map_err(|_| TierError::Stopped)??;
         Ok(Tier { _threads: Some(threads), _reservation: Some(reservation), ..tier })
@@ -189,7 +216,8 @@ impl Tier {
     ) -> Result<Tier, StartError> {
         let reservation = reserve(log).await?;
         let tier =
-            Tier::begin(log.clone(), store, Some(copy), config, Ownership::Exclusive { takes_over }).await?;
+            Tier::begin(log.clone(), store, Some(copy), config, Ownership::Exclusive { takes_over }, None)
+                .await?;
         Ok(Tier { _reservation: Some(reservation), ..tier })
     }
 
@@ -199,8 +227,9 @@ impl Tier {
         copy: Option<Arc<dyn ObjectStore>>,
         config: TierConfig,
         ownership: Ownership,
+        check: Option<StartCheck>,
     ) -> BoxFuture<'static, Result<Tier, StartError>> {
-        Box::pin(Tier::start_tasks(log, store, copy, config, ownership))
+        Box::pin(Tier::start_tasks(log, store, copy, config, ownership, check))
     }
 
     async fn start_tasks(
@@ -209,6 +238,7 @@ impl Tier {
         copy: Option<Arc<dyn ObjectStore>>,
         mut config: TierConfig,
         ownership: Ownership,
+        check: Option<StartCheck>,
     ) -> Result<Tier, StartError> {
         config.validate()?;
         config.fit_library();
@@ -217,10 +247,8 @@ impl Tier {
             Ownership::Leased(terms) => (log.identity(), false, Some(terms), None),
             Ownership::Shared(owner, roles) => (owner, false, None, Some(roles)),
         };
-        check_restored(&log, &*store, takes_over).await.map_err(TierError::from)?;
-        let node = roles.is_some().then(|| log.clone());
-        let mut manifest = ManifestLog::open_for(store.clone(), copy, owner, takes_over, node).await?;
-        manifest.check_store_early().await.map_err(TierError::from)?;
+        let is_shared = roles.is_some();
+        let mut manifest = open_manifest(&log, &store, copy, (owner, takes_over, is_shared), check).await?;
         let started_offline = !manifest.has_met_store();
         manifest.lease =
             terms.map(|terms| UploadLease::new(terms, store.url(), log.identity(), log.shards()));

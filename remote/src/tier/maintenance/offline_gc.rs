@@ -17,6 +17,7 @@ use crate::tier::manifest::index::live_pages;
 use crate::tier::manifest::log::ManifestLog;
 use crate::tier::manifest::op::{Garbage, Op};
 use crate::tier::restored::check_restored;
+use crate::tier::starts::StartGuard;
 
 /// An object that no partition refers to: replaced, trimmed, or left by an interrupted upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +85,9 @@ pub async fn delete_unused(
     mut progress: impl FnMut(u64),
 ) -> Result<u64, TierError> {
     check_restored(log, &*store, false).await?;
-    let mut manifest = ManifestLog::open(store.clone(), copy, log.identity(), false).await?;
+    let guard = Some(StartGuard::new(copy.clone(), log.identity(), None).await?);
+    let mut manifest =
+        ManifestLog::open_for(store.clone(), Some(copy), log.identity(), false, None, guard).await?;
     // A commit from the previous process may still be in flight and refer to an unused object. A new epoch
     // fences that commit.
     manifest.take_ownership(|_| Vec::new()).await?;

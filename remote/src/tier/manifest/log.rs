@@ -3,11 +3,9 @@
 //! A commit is the conditional create of the next version's object. A writer that finds another writer's
 //! object there has been fenced, whatever its clock or lease says.
 
-use std::sync::Arc;
-use std::time::Duration;
+mod opening;
 
-use thalweg::Log;
-use tokio::time::timeout;
+use std::sync::Arc;
 
 use super::catalog::{Catalog, Conflict};
 use super::edit::{Change, edit_name};
@@ -20,11 +18,9 @@ use super::root::SharedCatalog;
 use super::snapshot;
 use super::version::{Body, Header, Version};
 use super::versions::{Loaded, Stored, last_number, load, load_with_versions, numbers_after};
-use crate::store::{
-    Failure, OBJECT_BYTES_MAX, ObjectStore, PutOutcome, StoreError, not_conditional, put_if_absent,
-    require_conditional_create,
-};
+use crate::store::{Failure, OBJECT_BYTES_MAX, ObjectStore, PutOutcome, put_if_absent};
 use crate::tier::error::TierError;
+use crate::tier::starts::StartGuard;
 
 /// Most versions between two snapshots, for each `ROOT_BYTES_USUAL` of the root.
 const DELTAS_MAX: u64 = 256;
@@ -36,7 +32,6 @@ const DELTA_BYTES_MIN: usize = 1 << 20;
 /// How often a new owner catches up with unknown versions, from its own last process or the previous owner.
 /// It races with every node of a cluster that still runs.
 const CATCH_UPS_MAX: u32 = 100;
-const EARLY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A commit whose outcome is unknown. It must be resolved before the next one.
 pub(super) struct PendingCommit {
@@ -49,6 +44,8 @@ pub(crate) struct ManifestLog {
     pub(super) store: Arc<dyn ObjectStore>,
     /// None for a log without a disk.
     copy: Option<CatalogCopy>,
+    /// For the tier of an exclusive owner.
+    guard: Option<StartGuard>,
     pub(crate) owner: u128,
     /// Whether another directory's manifest may be taken over.
     takes_over: bool,
@@ -72,114 +69,6 @@ pub(crate) struct ManifestLog {
 }
 
 impl ManifestLog {
-    /// Loads the root, from the store, or from the copy if the store is out of reach.
-    ///
-    /// # Errors
-    /// [`TierError`]. [`TierError::Fenced`] if the manifest is another directory's, unless `takes_over`.
-    pub(crate) async fn open(
-        store: Arc<dyn ObjectStore>,
-        copy: Arc<dyn ObjectStore>,
-        owner: u128,
-        takes_over: bool,
-    ) -> Result<ManifestLog, TierError> {
-        ManifestLog::open_for(store, Some(copy), owner, takes_over, None).await
-    }
-
-    /// As [`open`](Self::open). With `node`, the manifest is [shared](super::shared) by a cluster.
-    pub(crate) async fn open_for(
-        store: Arc<dyn ObjectStore>,
-        copy: Option<Arc<dyn ObjectStore>>,
-        owner: u128,
-        takes_over: bool,
-        node: Option<Log>,
-    ) -> Result<ManifestLog, TierError> {
-        let copy = if let Some(copy) = copy { Some(CatalogCopy::open(copy).await?) } else { None };
-        let mut manifest = ManifestLog {
-            store,
-            copy,
-            owner,
-            takes_over,
-            met: false,
-            is_store_checked: false,
-            stale: false,
-            catalog: SharedCatalog::new(node),
-            pending: None,
-            snapshot_bytes: 0,
-            delta_bytes: 0,
-            obsolete: Vec::new(),
-            newest: None,
-            lost: None,
-            lease: None,
-        };
-        let (store, copy) =
-            (&*manifest.store, manifest.copy.as_ref().filter(|it| it.last() > 0 && !takes_over));
-        let probed = if copy.is_some() { store.probe().await } else { Ok(()) };
-        let loaded = match (probed, copy) {
-            (Err(error), Some(copy)) if copy.is_of(store.url()).await? => Err(error.into()),
-            _ => load_with_copy(store, copy, !manifest.catalog.is_shared()).await,
-        };
-        match (loaded, copy) {
-            (Err(TierError::Store(error)), Some(copy)) if error.is_retryable() => {
-                let kept = copy.load(store.url()).await?.ok_or(error.clone())?;
-                tracing::warn!(
-                    %error,
-                    "the object store is unreachable; starting from the local copy of the remote manifest"
-                );
-                manifest.catalog.replace(kept);
-            }
-            (loaded, _) => manifest.adopt(loaded?).await?,
-        }
-        Ok(manifest)
-    }
-
-    /// Whether the state is that of the store, and not of the local copy.
-    pub(crate) fn has_met_store(&self) -> bool {
-        self.met
-    }
-
-    /// A store that ignores the condition of a commit would let a fenced owner overwrite its successor's.
-    pub(crate) async fn check_store(&mut self) -> Result<(), StoreError> {
-        if !self.is_store_checked {
-            require_conditional_create(&*self.store).await?;
-            self.is_store_checked = true;
-        }
-        Ok(())
-    }
-
-    /// Refuses an unsuitable store at the start. Any other failure is left to the first commit.
-    pub(crate) async fn check_store_early(&mut self) -> Result<(), StoreError> {
-        let trial = timeout(EARLY_CHECK_TIMEOUT, self.store.enforces_conditional_create());
-        if self.met
-            && let Ok(Ok(enforces)) = trial.await
-        {
-            self.is_store_checked = enforces;
-            return if enforces { Ok(()) } else { Err(not_conditional(&*self.store)) };
-        }
-        Ok(())
-    }
-
-    /// Adopts the store's manifest, if it is consistent with the local copy.
-    async fn adopt(&mut self, loaded: Loaded) -> Result<(), TierError> {
-        let (store, found) = (self.store.url().to_owned(), loaded.root.number);
-        let copied = self.copy.as_ref().map_or(0, CatalogCopy::last);
-        if self.takes_over {
-            self.stale = copied > found || loaded.root.owner != self.owner;
-        } else if found > 0 && loaded.root.owner != self.owner {
-            return Err(fenced(&*self.store, &loaded.root));
-        } else if copied > found {
-            return Err(TierError::Behind { store, found, copied });
-        } else if found > copied + 1 && !self.catalog.is_shared() {
-            // The copy gets each version before the next is committed, so it lags by at most one.
-            return Err(TierError::Older { store, found, copied });
-        }
-        if let Some(copy) = self.copy.as_ref().filter(|_| !self.stale) {
-            copy.belongs_to(&store).await?;
-        }
-        self.replace(loaded);
-        self.met = true;
-        Ok(())
-    }
-
     pub(super) fn replace(&mut self, Loaded { root, versions, lost }: Loaded) {
         self.lost = lost;
         self.catalog.replace(root);
@@ -207,6 +96,11 @@ impl ManifestLog {
             let loaded = load_with_copy(&*self.store, copy, true).await?;
             self.adopt(loaded).await?;
         }
+        // A takeover that fails must leave the directory fit for its previous store.
+        let takes_over = self.takes_over;
+        if !takes_over {
+            self.record_start(false).await?;
+        }
         for _ in 0..CATCH_UPS_MAX {
             match self.commit_with(&changes, true).await {
                 // The versions are from our previous process, which ended before copying them, or from the
@@ -216,8 +110,9 @@ impl ManifestLog {
                     self.catch_up().await?;
                 }
                 done => {
-                    self.takes_over &= done.is_err();
-                    return done;
+                    done?;
+                    self.takes_over = false;
+                    return self.record_start(takes_over).await;
                 }
             }
         }
@@ -473,7 +368,7 @@ impl ManifestLog {
     }
 }
 
-pub(super) fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
+pub(crate) fn fenced(store: &dyn ObjectStore, catalog: &Catalog) -> TierError {
     let Catalog { owner, epoch, number, .. } = *catalog;
     TierError::Fenced { store: store.url().to_owned(), owner, epoch, number }
 }

@@ -125,6 +125,17 @@ pub(crate) fn are_near(a: &IndexEntry, b: &IndexEntry) -> bool {
     a.position / WINDOW_BYTES == b.position / WINDOW_BYTES
 }
 
+/// The batches of a run's first index entry that reaches `end`.
+pub(crate) async fn batches_before(
+    store: &dyn ObjectStore,
+    object: &ObjectMeta,
+    run: &Run,
+    end: thalweg::Offset,
+) -> Result<Vec<BatchView>, StoreError> {
+    let entry = Vec::from_iter(index(store, object, run).await?.into_iter().find(|it| it.end_offset >= end));
+    batches(store, object.file, run.partition, &entry).await
+}
+
 /// The batches of entries that follow each other, each checked.
 pub(crate) async fn batches(
     store: &dyn ObjectStore,

@@ -1,4 +1,5 @@
-//! Operations that need only the object store: verifying its contents, and rebuilding a log from them.
+//! Operations without a running tier: verifying a store, rebuilding a log, and accepting older copies.
 
+pub(crate) mod accept;
 pub(crate) mod inspect;
 pub(crate) mod recover;

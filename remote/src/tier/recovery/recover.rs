@@ -7,6 +7,7 @@ use thalweg::{ControlError, Log};
 
 use crate::store::ObjectStore;
 use crate::tier::error::TierError;
+use crate::tier::manifest::catalog::PartitionEntry;
 use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::log::ManifestLog;
 use crate::tier::manifest::versions::VERSIONS;
@@ -83,13 +84,7 @@ pub async fn recover(
     let mut recovered = Recovered::default();
     let mut changes = Vec::from_iter(deleted.iter().map(|it| Change::Dropped(it.meta.number)));
     for kept in &all {
-        let name = kept.meta.name.as_str();
-        let failed = |source| RecoverError::Create { name: name.to_owned(), source };
-        let partition = log.start_create(name, kept.meta.config).await.map_err(failed)?;
-        if kept.end().0 > 0 {
-            partition.begin_at(kept.end()).await.map_err(failed)?;
-        }
-        changes.push(Change::Partition(TieredPartition { id: partition.id(), ..kept.meta.clone() }));
+        changes.push(create_partition(log, kept).await?);
         recovered.partitions += 1;
         recovered.offsets += kept.end().0 - kept.meta.start.0;
         recovered.bytes += kept.bytes();
@@ -97,4 +92,15 @@ pub async fn recover(
     }
     manifest.transfer_to(log.identity(), changes).await?;
     Ok(recovered)
+}
+
+/// Creates a partition that starts where its entry ends. Returns the change that gives the entry its id.
+pub(super) async fn create_partition(log: &Log, entry: &PartitionEntry) -> Result<Change, RecoverError> {
+    let name = entry.meta.name.as_str();
+    let failed = |source| RecoverError::Create { name: name.to_owned(), source };
+    let partition = log.start_create(name, entry.meta.config).await.map_err(failed)?;
+    if entry.end().0 > 0 {
+        partition.begin_at(entry.end()).await.map_err(failed)?;
+    }
+    Ok(Change::Partition(TieredPartition { id: partition.id(), ..entry.meta.clone() }))
 }

@@ -1,6 +1,7 @@
 //! Commits to the manifest, and the fencing of its owners.
 
 use std::any::Any;
+use std::time::Duration;
 
 use super::*;
 use crate::store::{Deleter, Hook, Hooked, Memory, ObjectInfo, Operation, Request, StoreError, StoreFuture};
@@ -169,7 +170,7 @@ async fn another_place_than_before_is_refused_until_it_is_meant() {
 async fn a_node_that_is_behind_a_corrupt_version_continues_from_the_next_snapshot() {
     let (store, copy) = stores();
     let mut writer = open(&store, &copy, 1).await;
-    let mut reader = ManifestLog::open_for(store.clone(), None, 1, false, None).await.unwrap();
+    let mut reader = ManifestLog::open_for(store.clone(), None, 1, false, None, None).await.unwrap();
     writer.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();
     let corrupt = writer.head().0;
     store.delete(&edit_name(corrupt)).await.unwrap();
@@ -186,7 +187,7 @@ async fn a_node_that_is_behind_a_corrupt_version_continues_from_the_next_snapsho
 async fn a_version_counts_as_lost_if_a_node_that_was_behind_has_taken_its_name() {
     let (store, copy) = stores();
     let mut writer = open(&store, &copy, 1).await;
-    let mut behind = ManifestLog::open_for(store.clone(), None, 1, false, None).await.unwrap();
+    let mut behind = ManifestLog::open_for(store.clone(), None, 1, false, None, None).await.unwrap();
     writer.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();
     let lost = writer.head().0;
     grow(&mut writer, 0, 1).await.unwrap();

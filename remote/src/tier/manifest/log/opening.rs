@@ -1,0 +1,152 @@
+//! Loads the manifest at a start, and checks that the store and the data directory belong together.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use thalweg::Log;
+use tokio::time::timeout;
+
+use super::{ManifestLog, fenced};
+use crate::store::{ObjectStore, StoreError, not_conditional, require_conditional_create};
+use crate::tier::error::TierError;
+use crate::tier::manifest::local_copy::CatalogCopy;
+use crate::tier::manifest::repair::load_with_copy;
+use crate::tier::manifest::root::SharedCatalog;
+use crate::tier::manifest::versions::Loaded;
+use crate::tier::starts::StartGuard;
+
+const EARLY_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl ManifestLog {
+    /// Loads the root, from the store, or from the copy if the store is out of reach.
+    ///
+    /// # Errors
+    /// [`TierError`]. [`TierError::Fenced`] if the manifest is another directory's, unless `takes_over`.
+    pub(crate) async fn open(
+        store: Arc<dyn ObjectStore>,
+        copy: Arc<dyn ObjectStore>,
+        owner: u128,
+        takes_over: bool,
+    ) -> Result<ManifestLog, TierError> {
+        ManifestLog::open_for(store, Some(copy), owner, takes_over, None, None).await
+    }
+
+    /// As [`open`](Self::open). With `node`, the manifest is shared by a cluster.
+    pub(crate) async fn open_for(
+        store: Arc<dyn ObjectStore>,
+        copy: Option<Arc<dyn ObjectStore>>,
+        owner: u128,
+        takes_over: bool,
+        node: Option<Log>,
+        guard: Option<StartGuard>,
+    ) -> Result<ManifestLog, TierError> {
+        let copy = if let Some(copy) = copy { Some(CatalogCopy::open(copy).await?) } else { None };
+        let mut manifest = ManifestLog {
+            store,
+            copy,
+            guard,
+            owner,
+            takes_over,
+            met: false,
+            is_store_checked: false,
+            stale: false,
+            catalog: SharedCatalog::new(node),
+            pending: None,
+            snapshot_bytes: 0,
+            delta_bytes: 0,
+            obsolete: Vec::new(),
+            newest: None,
+            lost: None,
+            lease: None,
+        };
+        let (store, copy) =
+            (&*manifest.store, manifest.copy.as_ref().filter(|it| it.last() > 0 && !takes_over));
+        let probed = if copy.is_some() { store.probe().await } else { Ok(()) };
+        let loaded = match (probed, copy) {
+            (Err(error), Some(copy)) if copy.is_of(store.url()).await? => Err(error.into()),
+            _ => load_with_copy(store, copy, !manifest.catalog.is_shared()).await,
+        };
+        let adopted = match loaded {
+            Ok(loaded) => manifest.adopt(loaded).await,
+            Err(error) => Err(error),
+        };
+        match (adopted, manifest.copy.as_ref().filter(|_| !takes_over)) {
+            (Err(TierError::Store(error)), Some(copy)) if error.is_retryable() => {
+                let kept = copy.load(manifest.store.url()).await?.ok_or(error.clone())?;
+                tracing::warn!(
+                    %error,
+                    "the object store is unreachable; starting from the local copy of the remote manifest"
+                );
+                manifest.catalog.replace(kept);
+            }
+            (adopted, _) => adopted?,
+        }
+        Ok(manifest)
+    }
+
+    /// Whether the state is that of the store, and not of the local copy.
+    pub(crate) fn has_met_store(&self) -> bool {
+        self.met
+    }
+
+    /// A store that ignores the condition of a commit would let a fenced owner overwrite its successor's.
+    pub(crate) async fn check_store(&mut self) -> Result<(), StoreError> {
+        if !self.is_store_checked {
+            require_conditional_create(&*self.store).await?;
+            self.is_store_checked = true;
+        }
+        Ok(())
+    }
+
+    /// Refuses an unsuitable store at the start. Any other failure is left to the first commit.
+    pub(crate) async fn check_store_early(&mut self) -> Result<(), StoreError> {
+        let trial = timeout(EARLY_CHECK_TIMEOUT, self.store.enforces_conditional_create());
+        if self.met
+            && let Ok(Ok(enforces)) = trial.await
+        {
+            self.is_store_checked = enforces;
+            return if enforces { Ok(()) } else { Err(not_conditional(&*self.store)) };
+        }
+        Ok(())
+    }
+
+    /// Makes the store refuse the earlier copies of the directory.
+    pub(super) async fn record_start(&mut self, forces: bool) -> Result<(), TierError> {
+        if let Some(guard) = &mut self.guard { guard.record(&*self.store, forces).await } else { Ok(()) }
+    }
+
+    /// Records the start at once, even if nothing is uploaded. A failing store leaves it to the first commit.
+    pub(crate) async fn record_start_early(&mut self) -> Result<(), TierError> {
+        if !self.met || self.takes_over {
+            return Ok(());
+        }
+        match timeout(EARLY_CHECK_TIMEOUT, self.record_start(false)).await {
+            Err(_) | Ok(Err(TierError::Store(_))) => Ok(()),
+            Ok(recorded) => recorded,
+        }
+    }
+
+    /// Adopts the store's manifest, if neither the store nor the directory is an older copy.
+    pub(super) async fn adopt(&mut self, loaded: Loaded) -> Result<(), TierError> {
+        let (store, found) = (self.store.url().to_owned(), loaded.root.number);
+        let copied = self.copy.as_ref().map_or(0, CatalogCopy::last);
+        if self.takes_over {
+            self.stale = true;
+        } else if found > 0 && loaded.root.owner != self.owner {
+            return Err(fenced(&*self.store, &loaded.root));
+        } else if copied > found {
+            return Err(TierError::Behind { store, found, copied });
+        } else if found > copied + 1 && !self.catalog.is_shared() {
+            // The copy gets each version before the next is committed, so it lags by at most one.
+            return Err(TierError::Older { store, found, copied });
+        } else if let Some(guard) = self.guard.as_ref().filter(|_| !self.met) {
+            guard.check(&self.store).await?;
+        }
+        if let Some(copy) = self.copy.as_ref().filter(|_| !self.stale) {
+            copy.belongs_to(&store).await?;
+        }
+        self.replace(loaded);
+        self.met = true;
+        Ok(())
+    }
+}
