@@ -11,8 +11,6 @@ use thalweg_io::small_file;
 /// Milliseconds since the Unix epoch, in decimal.
 const FILE: &str = "clock";
 const STORE_EVERY: Duration = Duration::from_secs(600);
-/// A start believes the host's clock at once if that is at most this far past the stored time.
-const DOWNTIME_MS_MAX: i64 = 3_600_000;
 
 /// Milliseconds since the Unix epoch.
 #[must_use]
@@ -23,7 +21,8 @@ pub fn now_ms() -> i64 {
 /// The clock with which a directory opens. Nothing expires by it until it has been checked.
 pub(crate) fn load(data_dir: &Path) -> Clock {
     let stored = small_file::read(data_dir, FILE).ok().and_then(|it| serde_json::from_slice::<i64>(&it).ok());
-    let is_in_doubt = |stored: &i64| !(0..=DOWNTIME_MS_MAX).contains(&now_ms().saturating_sub(*stored));
+    let is_in_doubt =
+        |stored: &i64| !(0..=Clock::DOWNTIME_MS_MAX).contains(&now_ms().saturating_sub(*stored));
     Clock::with_reference(stored.filter(is_in_doubt).unwrap_or_else(now_ms))
 }
 

@@ -9,6 +9,7 @@ pub mod memory;
 mod partition;
 pub(crate) mod sizes;
 mod small;
+mod stated;
 mod stored;
 pub(crate) mod trigger;
 
@@ -18,6 +19,8 @@ pub use commit::{CommitConfig, CommitSetting};
 pub use maintenance::MaintenanceConfig;
 pub use partition::{PartitionConfig, Retention};
 use serde::{Deserialize, Serialize};
+#[doc(hidden)]
+pub use stated::Stated;
 use thalweg_io::boot::BackendChoice;
 use thalweg_io::{BLOCK, Clock};
 

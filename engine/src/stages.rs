@@ -68,7 +68,7 @@ impl GroupParts {
             shard: ShardId(0),
             previous: 0,
             now_ms: 1_700_000_000_000,
-            age: crate::record::AgeRule::Timestamp,
+            arrival_ms: 1_700_000_000_000,
             directory: 2,
             revision: 3,
         };

@@ -19,7 +19,8 @@ pub struct Clock(Option<Arc<Reference>>);
 
 #[derive(Debug)]
 struct Reference {
-    origin: Instant,
+    /// None if the reference moves only when it is set.
+    origin: Option<Instant>,
     origin_ms: AtomicI64,
     is_confirmed: AtomicBool,
     /// Whether it was set while the program ran. Until then, it may lack the time that the program was down.
@@ -29,7 +30,7 @@ struct Reference {
 
 impl Reference {
     fn elapsed_ms(&self) -> i64 {
-        self.origin.elapsed().as_millis() as i64
+        self.origin.map_or(0, |origin| origin.elapsed().as_millis() as i64)
     }
 
     fn now_ms(&self) -> i64 {
@@ -40,14 +41,39 @@ impl Reference {
 impl Clock {
     /// Clocks that differ by no more than this agree.
     pub const TOLERANCE_MS: u64 = 10_000;
+    /// A jump of the host's clock is believed once it has lasted this long. That is longer than the 15
+    /// minutes that ntpd may wait before it steps a clock back.
+    #[doc(hidden)]
+    pub const BELIEVE_AFTER_MS: i64 = 20 * 60_000;
+    /// A start believes the host's clock at once if that is at most this far past the stored time.
+    #[doc(hidden)]
+    pub const DOWNTIME_MS_MAX: i64 = 3_600_000;
 
     /// A clock by which nothing expires until [`limit_expiry`](Self::limit_expiry) allows it.
     #[must_use]
     pub fn with_reference(reference_ms: i64) -> Clock {
-        let (origin, origin_ms) = (Instant::now(), reference_ms.into());
+        Clock::new(Some(Instant::now()), reference_ms)
+    }
+
+    /// As [`with_reference`](Self::with_reference), for an owner that has a monotonic clock of its own: the
+    /// reference moves only when it is set.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn stepped(reference_ms: i64) -> Clock {
+        Clock::new(None, reference_ms)
+    }
+
+    /// Whether it trusts the host without any check.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_unchecked(&self) -> bool {
+        self.0.is_none()
+    }
+
+    fn new(origin: Option<Instant>, reference_ms: i64) -> Clock {
         Clock(Some(Arc::new(Reference {
             origin,
-            origin_ms,
+            origin_ms: reference_ms.into(),
             is_confirmed: false.into(),
             is_current: false.into(),
             expiry_ms_max: 0.into(),

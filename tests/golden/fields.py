@@ -100,7 +100,6 @@ class Fields:
 
 def settings(fields):
     flags = fields.number("B")
-    check(flags < 128, "settings flags")
     found = {
         "compact": bool(flags & 1),
         "bytes_max": fields.number("Q") if flags & 2 else None,
@@ -109,4 +108,7 @@ def settings(fields):
     }
     later = {8: "compact_lag_ms", 16: "segment_age_max_ms", 32: "segment_bytes_max"}
     found |= {name: fields.number("Q") for flag, name in later.items() if flags & flag}
-    return found | ({"tiered": True} if flags & 64 else {})
+    more = fields.number("B") if flags & 128 else 0
+    check(more < 4 and bool(more) == bool(flags & 128), "settings flags")
+    found |= {name: True for name, flag in [("tiered", flags & 64), ("expire_by_timestamp", more & 1)] if flag}
+    return found | ({"stated": [fields.number("Q") for _ in range(4)]} if more & 2 else {})

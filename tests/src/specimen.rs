@@ -278,7 +278,7 @@ fn manifest_of_settings() -> Vec<u8> {
         compact_lag_ms: 5000,
         segment_age_max_ms: Some(6000),
         segment_bytes_max: Some(7000),
-        tiered: false,
+        ..PartitionConfig::default()
     };
     let few = PartitionConfig { segment_bytes_max: Some(1 << 30), ..PartitionConfig::default() };
     let created = |id: u32, config| Change::PartitionCreated {
@@ -319,7 +319,25 @@ pub fn version_3() -> Vec<(&'static str, Vec<u8>)> {
     let edit = Edit { revision: 2, snapshot: true, changes: vec![Change::History(history), dropped] };
     let (mut bytes, _) = encode_edit(&edit, SHARD, DIRECTORY, 0);
     bytes.resize(BLOCK, 0);
-    vec![("manifest_history", bytes)]
+    vec![("manifest_history", bytes), ("manifest_stated", manifest_of_stated())]
+}
+
+/// Partitions with the settings of version 3.
+fn manifest_of_stated() -> Vec<u8> {
+    let retention = Retention { bytes_max: None, age_max_ms: Some(3000) };
+    let stated = thalweg::config::Stated::of(&PartitionConfig { retention, ..PartitionConfig::default() });
+    let created = |id: u32, expire_by_timestamp, stated| Change::PartitionCreated {
+        partition: PartitionId(id),
+        config: PartitionConfig { expire_by_timestamp, stated, ..PartitionConfig::default() },
+        log_start: Offset(0),
+        name: format!("p{id}").into(),
+    };
+    let changes = vec![
+        Change::NextPartition(PartitionId(2)),
+        created(0, true, Default::default()),
+        created(1, false, stated),
+    ];
+    block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
 }
 
 fn profile() -> DeviceProfile {

@@ -180,6 +180,23 @@ fn a_partition_is_made_once() {
 }
 
 #[test]
+fn creating_a_partition_again_raises_only_a_limit_that_has_changed() {
+    let home = Home::new();
+    let config = |args: &str| home.run(&format!("log {args} --json")).json().remove(0)["config"].clone();
+    let days = |args: &str| config(args)["retention"]["age_max_ms"].as_u64().unwrap() / 86_400_000;
+    assert_eq!(days("create p --retention-age 7d"), 7);
+    assert_eq!(days("create p --retention-age 30d --if-not-exists"), 30);
+    assert_eq!(days("configure p --retention-age 2d"), 2);
+    for args in ["--retention-age 30d", "--retention-age 1d"] {
+        let ran = home.run(&format!("log create p {args} --if-not-exists"));
+        assert!(ran.code == Some(0) && ran.stderr.contains("different settings"), "{}", ran.stderr);
+        assert_eq!(days("describe p"), 2);
+    }
+    assert_eq!(config("configure p --expire-by-timestamp true")["expire_by_timestamp"], true);
+    assert_eq!(config("configure p --retention-age 3d")["expire_by_timestamp"], true);
+}
+
+#[test]
 fn json_names_a_partition_the_same_way_everywhere() {
     let home = Home::new();
     home.write("in", "a\nb\n");

@@ -14,8 +14,7 @@ use tokio::time::Instant;
 
 use crate::planted::{Planted, planted};
 
-/// Longer than the 15 minutes that ntpd may wait before it steps a clock back.
-const BELIEVE_AFTER: Duration = Duration::from_secs(20 * 60);
+const BELIEVE_AFTER: Duration = Duration::from_millis(Clock::BELIEVE_AFTER_MS as u64);
 
 /// What a node's clock has shown.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,9 @@
 
 use crate::api::log::Log;
 use crate::config::memory::Memory;
+use crate::config::{PartitionConfig, Retention};
 use crate::ids::Offset;
+use crate::mailbox::clock::{Belief, ClockGuard};
 use crate::maintain::expire::ExpiryScan;
 use crate::maintain::scan::KeyScan;
 use crate::record::{AgeRule, StateSnapshot};
@@ -11,10 +13,36 @@ impl Log {
     /// The rule that determines the age of records in the partition `name`.
     #[doc(hidden)]
     #[must_use]
-    pub fn age_rule(&self, name: &str) -> AgeRule {
-        match self.format().filter(|it| it.counts_arrival && self.has_derived_state(name)) {
-            Some(format) => AgeRule::Arrival { now_ms: format.clock.now_ms() },
-            None => AgeRule::Timestamp,
+    pub fn age_rule(&self, name: &str, config: &PartitionConfig) -> AgeRule {
+        let is_topic = self.format().is_some_and(|it| it.counts_arrival) && self.has_derived_state(name);
+        AgeRule::of(is_topic, config.expire_by_timestamp)
+    }
+
+    /// That of the first shard, unless the log was given a clock.
+    pub(super) fn clock_guard(&self) -> Option<&ClockGuard> {
+        self.links().first()?.mailbox.clock_guard.get()
+    }
+
+    /// The time by which records with this retention expire, when the [clock](Self::clock) allows `now_ms`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expiry_ms(&self, retention: &Retention, now_ms: i64) -> i64 {
+        self.clock_guard().map_or(now_ms, |guard| guard.jump().discount(retention, now_ms))
+    }
+
+    /// What the clock must remember, for the owner of a log in memory to store.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clock_state(&self) -> Option<Vec<u8>> {
+        Some(self.clock_guard()?.belief().encode())
+    }
+
+    /// Continues from an earlier process's [`clock_state`](Self::clock_state). Without a valid one, the
+    /// host's clock is in doubt.
+    #[doc(hidden)]
+    pub fn resume_clock(&self, state: &[u8]) {
+        if let Some(guard) = self.clock_guard() {
+            guard.resume(Belief::decode(state).unwrap_or_default());
         }
     }
 
@@ -28,8 +56,8 @@ impl Log {
     /// Starts a search for the batches that are older than `before_ms`, at the start of a partition.
     #[doc(hidden)]
     #[must_use]
-    pub fn expiry_scan(&self, name: &str, before_ms: i64) -> ExpiryScan {
-        ExpiryScan::new(self.format().cloned(), self.age_rule(name), before_ms, self.clock().now_ms())
+    pub fn expiry_scan(&self, rule: AgeRule, before_ms: i64) -> ExpiryScan {
+        ExpiryScan::new(self.format().cloned(), rule, before_ms, self.clock().now_ms())
     }
 
     /// As [`DerivedState::first_open`](crate::DerivedState::first_open), for a snapshot.

@@ -16,13 +16,13 @@ use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
 use crate::config::memory::{Fit, Memory};
 use crate::config::{Config, LimitsConfig, PartitionConfig};
-use crate::config::{ConfigError, MaintenanceConfig};
+use crate::config::{ConfigError, MaintenanceConfig, Stated};
 use crate::ids::{FileNumber, PartitionId};
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::priority::Priority;
 use crate::mailbox::progress::ShardProgress;
-use crate::mailbox::query::{CheckedSegment, QueryRequest};
+use crate::mailbox::query::{CheckedSegment, PartitionInfo, QueryRequest};
 use crate::mailbox::remote::UploadBacklog;
 use crate::mailbox::request::ControlError;
 use crate::mailbox::slot::Driver;
@@ -211,10 +211,12 @@ impl Log {
         prefix.is_some_and(|prefix| name.starts_with(prefix))
     }
 
-    /// The clock by which records expire: the host's, or that of [`OpaqueFormat::with_clock`].
+    /// The clock by which records expire. It follows the host's clock, except that it doubts a jump for a
+    /// while. [`OpaqueFormat::with_clock`] replaces it.
     #[must_use]
     pub fn clock(&self) -> Clock {
-        self.inner.format.as_ref().map(|format| format.clock.clone()).unwrap_or_default()
+        let configured = || self.format().map(|format| format.clock.clone()).unwrap_or_default();
+        self.clock_guard().map_or_else(configured, |guard| guard.clock().clone())
     }
 
     pub(super) fn format(&self) -> Option<&OpaqueFormat> {
@@ -254,17 +256,39 @@ impl Log {
         self.start_create(name, config).wait()
     }
 
-    /// The partition of that name, which is created with `config` if it does not exist. An existing one keeps
-    /// its settings.
+    /// The partition of that name, which is created with `config` if it does not exist.
+    ///
+    /// An existing partition keeps its settings, unless `config` keeps more. A limit of `retention`,
+    /// `tombstone_age_ms` or `compact_lag_ms` is raised if it also differs from that of the last call, so a
+    /// restart does not undo an operator's change. A lower limit is logged as a warning, and only
+    /// [`Partition::configure`] applies it. A default `config` changes nothing.
     ///
     /// # Errors
-    /// As [`create`](Self::create).
+    /// As [`create`](Self::create). On the thread of an [`OwnedShard`](crate::OwnedShard), a limit is raised
+    /// in the next turns, and a failure of that is not reported.
     pub fn open_or_create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
-        self.partition(name).or_else(|_| {
+        let stated = Stated::of(&config);
+        let partition = self.partition(name).or_else(|_| {
             self.check_may_wait()?;
             let _one_at_a_time = self.inner.creating.lock().unwrap_or_else(PoisonError::into_inner);
-            self.create(name, config).or_else(|error| self.partition(name).map_err(|_| error))
-        })
+            let created = self.create(name, PartitionConfig { stated, ..config });
+            created.or_else(|error| self.partition(name).map_err(|_| error))
+        })?;
+        if stated.is_nothing() {
+            return Ok(partition);
+        }
+        let restating =
+            Ticket::query(&partition.link.mailbox, |it| QueryRequest::Restate(partition.id, stated, it));
+        // A full disk must not refuse an opening that had only its statement to store.
+        let raises_nothing =
+            |info: PartitionInfo| stated.apply(info.config) == PartitionConfig { stated, ..info.config };
+        if self.check_may_wait().is_ok()
+            && let Err(error) = restating.wait()
+            && !partition.describe().wait().is_some_and(raises_nothing)
+        {
+            return Err(error);
+        }
+        Ok(partition)
     }
 
     /// Starts to create a partition. Many creations can be in flight at once.

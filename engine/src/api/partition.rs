@@ -296,7 +296,8 @@ impl Partition {
         self.set_remote_range(range, remote)
     }
 
-    /// Changes the partition's settings.
+    /// Replaces all of the partition's settings. To change only some, start from those of
+    /// [`info`](Self::info).
     ///
     /// # Errors
     /// [`ControlError`].

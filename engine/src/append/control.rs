@@ -2,17 +2,46 @@
 
 use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
-use crate::ids::Offset;
+use crate::config::{PartitionConfig, Stated};
+use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest};
 use crate::planted::{Planted, planted};
 use crate::state::State;
+use crate::superblock::HISTORY_VERSION;
 use crate::wal::control::Control;
 
-fn refuse(reply: Option<ControlReply>, error: ControlError) {
+pub(super) fn refuse(reply: Option<ControlReply>, error: ControlError) {
     if let Some(reply) = reply {
         reply.answer(Err(error));
     }
+}
+
+/// Keeps the settings of version 3 out of a directory that must stay at an earlier version.
+fn fit_to_format(control: &mut Control, version: u8) -> Result<(), ControlError> {
+    if let Control::Create { config, .. } | Control::Configure { config, .. } = control
+        && version < HISTORY_VERSION
+    {
+        config.stated = Stated::default();
+        if config.expire_by_timestamp {
+            let reason = "a cluster's node keeps its format; leave expire_by_timestamp off";
+            return Err(ControlError::Upgrade(reason.to_owned()));
+        }
+    }
+    Ok(())
+}
+
+/// Checks a partition's new settings, and carries over what its program has stated.
+fn admit_settings(state: &State, id: PartitionId, config: &mut PartitionConfig) -> Result<(), ControlError> {
+    let known = state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id))?;
+    let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;
+    if known.config.tiered && !config.tiered && loses_tombstones {
+        return Err(ControlError::StaysTiered(id));
+    }
+    if config.stated.is_nothing() {
+        config.stated = known.config.stated;
+    }
+    Ok(())
 }
 
 /// Adds a change of the partition table to the commit group, or refuses it.
@@ -23,6 +52,9 @@ pub(super) fn take_control(
     formed: &mut Formed,
 ) {
     let ControlRequest { mut control, begins, mut reply } = request;
+    if let Err(error) = fit_to_format(&mut control, pipeline.config.format_version) {
+        return refuse(reply, error);
+    }
     match &mut control {
         Control::Create { partition, config, name } => {
             let limit = pipeline.config.limits.partitions_max;
@@ -70,12 +102,8 @@ pub(super) fn take_control(
             }
         }
         Control::Configure { partition, config } => {
-            let Some(known) = state.partitions.get_open(*partition) else {
-                return refuse(reply, AppendError::NoSuchPartition(*partition).into());
-            };
-            let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;
-            if known.config.tiered && !config.tiered && loses_tombstones {
-                return refuse(reply, ControlError::StaysTiered(*partition));
+            if let Err(error) = admit_settings(state, *partition, config) {
+                return refuse(reply, error);
             }
         }
         Control::Joint { .. } => {}

@@ -8,7 +8,9 @@ use crate::ids::{GroupNumber, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::Appended;
 use crate::mailbox::request::Part;
 use crate::mailbox::write::Framing;
-use crate::record::{AgeRule, BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, write_record};
+use crate::record::{
+    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, opaque_base_ms, records_base_ms, write_record,
+};
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
 
 /// A part with its offsets, waiting to be laid into the group.
@@ -27,8 +29,9 @@ impl Assigned {
 }
 
 /// Writes one opaque part, or consecutive parts with records, as a batch at the front of `out`.
-pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, age: AgeRule) -> BatchHeader {
+pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, arrival_ms: i64) -> BatchHeader {
     let (first, body) = (&parts[0], &mut out[BATCH_HEADER_BYTES..]);
+    let arrival_ms = if let Framing::Shown(_, shown_ms) = first.framing { shown_ms } else { arrival_ms };
     let mut header = BatchHeader {
         crc: 0,
         len: BATCH_HEADER_BYTES as u32,
@@ -46,21 +49,28 @@ pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, age: 
         (header.kind, header.len) = (BatchKind::Opaque, header.len + bytes.len() as u32);
         (header.offset_span, header.record_count) = (*count, *count);
         (header.base_timestamp_ms, header.max_timestamp_ms) =
-            (age.stamp(*max_timestamp_ms), *max_timestamp_ms);
+            (opaque_base_ms(*max_timestamp_ms, arrival_ms), *max_timestamp_ms);
         if let Framing::Copied(copied) = &first.framing {
             header = BatchHeader { partition: header.partition, ..**copied };
         }
     } else {
-        write_records(body, parts, now_ms, &mut header);
+        write_records(body, parts, now_ms, arrival_ms, &mut header);
     }
     // The copy left the bytes in the L1 cache, so the checksum is cheap here.
     BatchHeader { crc: header.seal(&mut out[..header.len as usize]), ..header }
 }
 
-fn write_records(body: &mut [u8], parts: &[Assigned], now_ms: i64, header: &mut BatchHeader) {
+fn write_records(
+    body: &mut [u8],
+    parts: &[Assigned],
+    now_ms: i64,
+    arrival_ms: i64,
+    header: &mut BatchHeader,
+) {
     let first = parts[0].part.batch.records().first();
-    let base_ms = first.and_then(|record| record.timestamp_ms).unwrap_or(now_ms);
-    let (mut max_ms, mut count, mut at) = (base_ms, 0, 0);
+    let first_ms = first.and_then(|record| record.timestamp_ms).unwrap_or(now_ms);
+    let base_ms = records_base_ms(first_ms, arrival_ms);
+    let (mut max_ms, mut count, mut at) = (first_ms, 0, 0);
     for record in parts.iter().flat_map(|part| part.part.batch.records()) {
         let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
         max_ms = max_ms.max(timestamp_ms);
@@ -84,7 +94,8 @@ pub(crate) struct GroupStart {
     pub shard: ShardId,
     pub previous: u32,
     pub now_ms: i64,
-    pub age: AgeRule,
+    /// The time by the log's clock, which is later than `now_ms` while the host's may be behind.
+    pub arrival_ms: i64,
     /// Lower half of the data directory's identity.
     pub directory: u64,
     /// The manifest's last durable revision.
@@ -123,7 +134,7 @@ impl<'a> GroupBuilder<'a> {
                 &mut self.out[self.at..],
                 &parts[from..from + count],
                 self.start.now_ms,
-                self.start.age,
+                self.start.arrival_ms,
             );
             let offsets = parts[from].at.base_offset..parts[from + count - 1].at.end_offset();
             assert_eq!(header.base_offset..header.end_offset(), offsets, "a batch has its callers' offsets");

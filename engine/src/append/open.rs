@@ -16,7 +16,7 @@ use crate::config::GROUP_OVERHEAD;
 use crate::mailbox::request::{AppendReply, Arrival};
 use crate::mailbox::write::Framing;
 use crate::read::fetch::serve_from_memory;
-use crate::record::{AgeRule, BatchKind, BatchView};
+use crate::record::BatchView;
 use crate::state::State;
 
 /// Whether the first queued request is an append to one partition. Replicas are left out, because their feeds
@@ -31,7 +31,7 @@ fn may_join(state: &State) -> bool {
 
 /// Copies a batch for the readers that do not wait for the sync, if there are any.
 fn copy_for_readers(state: &mut State, assigned: &mut Assigned, formed: &mut Formed, now_ms: i64) {
-    let age = state.arrival_rule(now_ms);
+    let arrival_ms = state.clock.now_at(now_ms);
     let Some(partition) = state.partitions.get_mut(assigned.part.partition) else { return };
     partition.is_in_open_group = true;
     let ring = state.shared.as_mut().filter(|_| formed.is_shared_early);
@@ -39,12 +39,9 @@ fn copy_for_readers(state: &mut State, assigned: &mut Assigned, formed: &mut For
         return;
     }
     // Give the append its own batch, so that a reader finds the same batch once it is written.
-    assigned.framing = Framing::Own(assigned.framing.epoch());
+    assigned.framing = Framing::Shown(assigned.framing.epoch(), arrival_ms);
     let mut bytes = vec![0; (assigned.part.bytes_max as usize).next_multiple_of(8)];
-    let header = write_batch(&mut bytes, std::slice::from_ref(assigned), now_ms, age);
-    if header.kind == BatchKind::Opaque && age != AgeRule::Timestamp {
-        assigned.framing = Framing::Copied(Box::new(header)); // keeps the arrival time
-    }
+    let header = write_batch(&mut bytes, std::slice::from_ref(assigned), now_ms, arrival_ms);
     let len = header.len as usize;
     if let Some(ring) = ring {
         formed.shared_end = Some(ring.write(&bytes[..len.next_multiple_of(8)]));

@@ -83,7 +83,7 @@ impl Pipeline {
         assert!(self.open.is_none(), "no group overtakes the open one, whose offsets are acknowledged");
         self.spacing.commit_started(formed.started_at);
         state.backup.save_wal(&state.wal);
-        let age = state.arrival_rule(now_ms);
+        let arrival_ms = state.clock.now_at(now_ms);
         let wal = &mut state.wal;
         let Some(active) = &wal.active else { unreachable!("space was reserved for the group") };
         let (file, position) = (active.id, active.position);
@@ -108,7 +108,7 @@ impl Pipeline {
             shard: wal.shard,
             previous: wal.previous,
             now_ms,
-            age,
+            arrival_ms,
             directory: wal.directory as u64,
             revision: stamp.revision,
         };

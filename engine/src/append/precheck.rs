@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use crate::append::committer::Committer;
+use crate::append::control::refuse;
 use crate::append::replica::admit_write;
 use crate::append::vote::unapproved;
 use crate::config::Config;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
-use crate::mailbox::request::{Arrival, Queued};
+use crate::mailbox::request::{Arrival, ControlError, Queued};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::write::{Removal, ReplicaError};
 use crate::paging::load_page;
@@ -55,8 +56,13 @@ fn is_known_boundary(partition: &Partition, offset: Offset) -> bool {
 
 /// What the first queued request waits for, if anything. A request that will be refused does not wait.
 pub(super) fn need(config: &Config, state: &State, is_upgraded: bool) -> Option<Need> {
-    let Arrival::Write(request) = &state.arrivals.front()?.arrival else {
-        return unapproved(state).map(|_| Need::Votes);
+    let request = match &state.arrivals.front()?.arrival {
+        Arrival::Write(request) => request,
+        Arrival::Control(request) => {
+            let may_upgrade = !is_upgraded && config.format_version >= superblock::HISTORY_VERSION;
+            return (may_upgrade && request.control.needs_version_3()).then_some(Need::Upgrade);
+        }
+        _ => return unapproved(state).map(|_| Need::Votes),
     };
     if request.only_appends() {
         return None;
@@ -185,12 +191,20 @@ impl Committer {
 
     fn refuse_first(&self, error: ReplicaError) {
         let mut state = self.core.state_mut();
-        let Some(Queued { arrival: Arrival::Write(request), .. }) = state.arrivals.pop_front() else {
+        let Some(Queued { arrival, .. }) = state.arrivals.pop_front() else {
             unreachable!("nothing leaves the queue during a precheck")
         };
-        state.arrival_bytes -= request.budget;
+        state.arrival_bytes -= arrival.bytes_max();
         drop(state);
-        request.slot.fill(Err(error));
-        self.core.mailbox.release(request.budget);
+        match (arrival, error) {
+            (Arrival::Write(request), error) => {
+                request.slot.fill(Err(error));
+                self.core.mailbox.release(request.budget);
+            }
+            (Arrival::Control(request), ReplicaError::Upgrade(reason)) => {
+                refuse(request.reply, ControlError::Upgrade(reason));
+            }
+            _ => unreachable!("no other request has a precheck"),
+        }
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::config::Stated;
+
 /// How long a partition's records are kept. If both limits are set, the stricter one applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -9,9 +11,9 @@ pub struct Retention {
     /// Keep at least this many of the newest bytes. Whole sealed runs are deleted, oldest first, as long as
     /// the later runs hold this many bytes.
     pub bytes_max: Option<u64>,
-    /// Keep records at least this long, ms. Age counts from a record's timestamp, or from its sealing if the
-    /// timestamp is negative or in the future. Whole sealed runs are deleted. Once a partition's newest
-    /// record is this old, all its records are deleted, sealed or not.
+    /// Keep records at least this long, ms. Age counts from a record's arrival, so old events stay for as
+    /// long as new ones. Whole sealed runs are deleted. Once a partition's newest record is this old, all its
+    /// records are deleted, sealed or not.
     pub age_max_ms: Option<u64>,
 }
 
@@ -21,12 +23,15 @@ pub struct Retention {
 pub struct PartitionConfig {
     /// How long records are kept. Default: forever. It also applies to a compacted partition.
     pub retention: Retention,
+    /// Count a record's age from its timestamp alone, so that old events can expire as soon as they arrive.
+    /// If the timestamp is negative or in the future, it counts from the record's sealing. Default: false.
+    pub expire_by_timestamp: bool,
     /// Keep only the last record of each key among sealed records. Every record needs a key.
     pub compact: bool,
-    /// How long a compacted partition keeps a tombstone so that readers see it, ms. It counts both from the
-    /// timestamp and, while the log stays open, from when compaction first found it. Default: one day.
+    /// How long a compacted partition keeps a tombstone so that readers see it, ms. It counts both by the
+    /// tombstone's age and, while the log stays open, from when compaction first found it. Default: one day.
     pub tombstone_age_ms: u64,
-    /// How long records are exempt from compaction, by their timestamps, ms. A reader that lags by less sees
+    /// How long records are exempt from compaction, by their age, ms. A reader that lags by less sees
     /// every record. Default: 0, so records can be compacted as soon as they are sealed.
     pub compact_lag_ms: u64,
     /// The age at which the partition's records are sealed even if the WAL file is not full, ms. Retention
@@ -44,18 +49,27 @@ pub struct PartitionConfig {
     /// Never turn this back on for a compacted partition: trims and retention may have removed tombstones
     /// since. Default: false.
     pub tiered: bool,
+    /// The log maintains this, and never shows it.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub stated: Stated,
 }
+
+/// The default of [`PartitionConfig::tombstone_age_ms`].
+pub(super) const TOMBSTONE_AGE_MS_DEFAULT: u64 = 86_400_000;
 
 impl Default for PartitionConfig {
     fn default() -> PartitionConfig {
         PartitionConfig {
             retention: Retention::default(),
+            expire_by_timestamp: false,
             compact: false,
-            tombstone_age_ms: 86_400_000,
+            tombstone_age_ms: TOMBSTONE_AGE_MS_DEFAULT,
             compact_lag_ms: 0,
             segment_age_max_ms: None,
             segment_bytes_max: None,
             tiered: false,
+            stated: Stated::default(),
         }
     }
 }

@@ -22,6 +22,8 @@ pub struct DumpedSettings {
     pub segment_bytes_max: Option<u64>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub tiered: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub expire_by_timestamp: bool,
 }
 
 impl From<&PartitionConfig> for DumpedSettings {
@@ -35,6 +37,7 @@ impl From<&PartitionConfig> for DumpedSettings {
             segment_age_max_ms: config.segment_age_max_ms,
             segment_bytes_max: config.segment_bytes_max,
             tiered: config.tiered,
+            expire_by_timestamp: config.expire_by_timestamp,
         }
     }
 }

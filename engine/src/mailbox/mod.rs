@@ -7,6 +7,7 @@ pub(crate) mod atomic;
 pub(crate) mod backup;
 pub(crate) mod burst;
 pub(crate) mod callers;
+pub(crate) mod clock;
 pub(crate) mod directory;
 pub(crate) mod feed;
 pub(crate) mod fetch;

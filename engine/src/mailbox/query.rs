@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
+use crate::config::{PartitionConfig, Stated};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::backup::{Pins, ShardImage};
 use crate::mailbox::feed::FeedSender;
 use crate::mailbox::prepare::PrepareReply;
 use crate::mailbox::remote::{RemoteRange, UploadBacklog};
+use crate::mailbox::request::ControlSlot;
 use crate::mailbox::slot::Slot;
 use crate::mailbox::watermarks::Watermarks;
 use crate::mailbox::write::ReplicaInfo;
@@ -27,6 +28,8 @@ pub(crate) enum QueryRequest {
     /// Registers the offsets in tiered storage. The response is the first offset on disk.
     RemoteRange(PartitionId, RemoteRange, Arc<Slot<Option<Offset>>>),
     Trigger(PartitionId, CompactionTrigger, Arc<Slot<Option<()>>>),
+    /// Queues the change of settings that a program's statement calls for, if there is one.
+    Restate(PartitionId, Stated, ControlSlot),
     /// Sets a partition's derived state, if one is given. The response is its current derived state.
     Derived(PartitionId, Option<Arc<dyn DerivedState>>, Arc<Slot<Option<Arc<dyn DerivedState>>>>),
     UploadBacklog(Arc<Slot<Option<Vec<UploadBacklog>>>>),
@@ -64,6 +67,7 @@ impl QueryRequest {
             self,
             QueryRequest::RemoteRange(..)
                 | QueryRequest::Trigger(..)
+                | QueryRequest::Restate(..)
                 | QueryRequest::Derived(_, Some(_), _)
                 | QueryRequest::Check(..)
                 | QueryRequest::HighWatermark(..)
@@ -79,6 +83,7 @@ impl QueryRequest {
             QueryRequest::Stats(slot) => slot.fill(None),
             QueryRequest::RemoteRange(_, _, slot) => slot.fill(None),
             QueryRequest::Trigger(_, _, slot) => slot.fill(None),
+            QueryRequest::Restate(_, _, slot) => slot.fill(Err(error.into())),
             QueryRequest::Derived(_, _, slot) => slot.fill(None),
             QueryRequest::UploadBacklog(slot) => slot.fill(None),
             QueryRequest::Check(_, slot) => slot.fill(None),

@@ -13,6 +13,7 @@ use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::burst;
 use crate::mailbox::callers::Callers;
+use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::fetch::{FetchRequest, ReadFrom};
 use crate::mailbox::forecast::Forecast;
 use crate::mailbox::priority::Classify;
@@ -131,6 +132,7 @@ pub(crate) struct Mailbox {
     pub last_backup_ms: AtomicU64,
     /// Set if the owner reserves space.
     pub classify: OnceLock<Classify>,
+    pub clock_guard: OnceLock<ClockGuard>,
     /// A forked child must touch no lock or queue here: another thread may have been using it.
     pub origin: Origin,
     /// The thread that drives an owned shard.
@@ -172,6 +174,7 @@ impl Mailbox {
             progress: Progress::default(),
             last_backup_ms: AtomicU64::new(0),
             classify: OnceLock::new(),
+            clock_guard: OnceLock::new(),
             origin: Origin::current(),
             driver: OnceLock::new(),
             callers: Callers::new(),

@@ -138,6 +138,10 @@ pub enum ControlError {
     /// The partition's derived state has no snapshot that covers the records.
     #[error("partition {0}: the state derived from these records is not stored yet; retry later")]
     StateNotSaved(PartitionId),
+    /// The settings need a newer format of the data directory, which could not be stored. If the disk is
+    /// full, free some space and retry.
+    #[error("could not upgrade the data directory for these settings: {0}")]
+    Upgrade(String),
     /// The name is empty, too long, or contains control characters.
     #[error("{name:?} is not a valid partition name: {rule}")]
     BadName {

@@ -131,6 +131,8 @@ pub(crate) enum Framing {
     Shared,
     /// It is a batch of its own, of this epoch.
     Own(LeaderEpoch),
+    /// The same, after readers have been shown it with this time of arrival.
+    Shown(LeaderEpoch, i64),
     /// It is the body of another replica's batch, with this header.
     Copied(Box<BatchHeader>),
 }
@@ -139,7 +141,7 @@ impl Framing {
     pub(crate) fn epoch(&self) -> LeaderEpoch {
         match self {
             Framing::Shared => LeaderEpoch(0),
-            Framing::Own(epoch) => *epoch,
+            Framing::Own(epoch) | Framing::Shown(epoch, _) => *epoch,
             Framing::Copied(header) => header.leader_epoch,
         }
     }

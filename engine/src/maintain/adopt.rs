@@ -84,9 +84,13 @@ fn expect_segments(state: &mut State, built: &[Built]) {
 fn new_run(state: &State, file: FileNumber, run: &Run, now_ms: i64) -> RunRef {
     let Some(segment) = state.segments.get(file) else { unreachable!("the segment is expected") };
     let new = RunRef::new(file, run, segment.meta.kind, segment.created_ms);
-    let partition =
-        state.partitions.get(run.partition).filter(|_| new.kind == RunKind::Merged && new.late_s > 0);
+    let partition = state.partitions.get(run.partition).filter(|_| new.kind == RunKind::Merged);
+    // A stored oldest time may be an arrival, so only the batches tell the oldest timestamp.
+    if partition.is_some_and(|it| it.config.expire_by_timestamp) {
+        return RunRef { oldest_ms: 0, ..new };
+    }
     let old = partition
+        .filter(|_| new.late_s > 0)
         .and_then(|it| it.runs.get(it.runs.partition_point(|old| old.end_offset <= run.base_offset)));
     old.map_or(new, |old| RunRef { oldest_ms: old.oldest_ms.min(now_ms), ..new })
 }

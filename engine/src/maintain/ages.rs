@@ -1,8 +1,9 @@
 //! Applies the [age rule](crate::record::AgeRule) to the runs and unsealed batches of a partition on disk.
 
 use std::cell::Cell;
+use std::ops::RangeInclusive;
 
-use thalweg_io::Nanos;
+use thalweg_io::{Clock, Nanos};
 
 use crate::ids::Offset;
 use crate::planted::{Planted, planted};
@@ -35,7 +36,7 @@ pub(super) struct Ages<'a> {
 
 impl<'a> Ages<'a> {
     pub(super) fn new(state: &'a State, partition: &'a Partition, host_ms: i64) -> Ages<'a> {
-        let (rule, now_ms) = (state.age_rule(&partition.name, host_ms), state.clock.now_at(host_ms));
+        let (rule, now_ms) = (state.age_rule(partition), state.clock.now_at(host_ms));
         Ages { state, partition, rule, now_ms, now: Nanos(0), first_seen: Cell::new(None) }
     }
 
@@ -52,14 +53,29 @@ impl<'a> Ages<'a> {
 
     /// The time of a run's newest record.
     pub(super) fn of_run(&self, run: &RunRef) -> i64 {
+        let (timestamp_ms, arrived_by_ms) = (run.max_timestamp_ms, || self.arrived_by_ms(run));
         match self.rule {
-            AgeRule::Timestamp if run.max_timestamp_ms > self.now_ms => self.arrived_by_ms(run),
             // A page lacks the arrivals. It is loaded when its oldest record expires.
-            AgeRule::Arrival { .. } if run.is_page() => i64::MAX,
+            AgeRule::Arrival | AgeRule::Topic if run.is_page() => i64::MAX,
+            AgeRule::Arrival | AgeRule::Timestamp if timestamp_ms > self.now_ms => arrived_by_ms(),
             rule => {
-                rule.since_or(run.max_timestamp_ms, run.arrival_ms(), self.now_ms, || self.arrived_by_ms(run))
+                let since_ms = rule.since_or(timestamp_ms, run.arrival_ms(), self.now_ms, arrived_by_ms);
+                if since_ms < self.earliest_ms() { arrived_by_ms() } else { since_ms }
             }
         }
+    }
+
+    /// No record has arrived before its directory was created. An earlier time is from a clock that was
+    /// behind, or is a timestamp that release 0.1 stored without an arrival.
+    fn earliest_ms(&self) -> i64 {
+        let created_ms = self.state.created_ms;
+        let applies = self.rule == AgeRule::Arrival && created_ms <= self.now_ms;
+        if applies { created_ms.saturating_sub_unsigned(Clock::TOLERANCE_MS) } else { i64::MIN }
+    }
+
+    /// The times that can be those of a batch's arrival, if other times are replaced.
+    pub(super) fn plausible_ms(&self) -> Option<RangeInclusive<i64>> {
+        (self.rule == AgeRule::Arrival).then(|| self.earliest_ms()..=self.now_ms)
     }
 
     /// As [`of_run`](Self::of_run), for retention. A future timestamp keeps a tiered partition's records in
@@ -79,13 +95,16 @@ impl<'a> Ages<'a> {
         // The last recorded arrival may be that of an earlier batch, so it can only delay this one.
         let arrival_ms = Some(self.partition.arrival_ms).filter(|it| *it > timestamp_ms);
         let since_ms = self.rule.since_or(timestamp_ms, arrival_ms, self.now_ms, seen_ms);
-        if self.ignores_future() && is_ahead(since_ms, self.now_ms) { seen_ms() } else { since_ms }
+        let is_ignored = self.ignores_future() && is_ahead(since_ms, self.now_ms);
+        if is_ignored || since_ms < self.earliest_ms() { seen_ms() } else { since_ms }
     }
 
-    /// When the run's segment was created, unless the clock was ahead then.
+    /// When the run's segment was created, unless the clock was wrong then.
     pub(super) fn sealed_ms(&self, run: &RunRef) -> Option<i64> {
         let created_ms = self.state.segments.get(run.file).map(|segment| segment.created_ms);
-        created_ms.filter(|it| !is_ahead(*it, self.now_ms) || planted(Planted::FutureTimesBelieved))
+        created_ms
+            .filter(|it| !is_ahead(*it, self.now_ms) || planted(Planted::FutureTimesBelieved))
+            .filter(|it| *it >= self.earliest_ms())
     }
 
     fn ignores_future(&self) -> bool {

@@ -3,6 +3,9 @@
 //! Offsets don't change: a compacted batch covers the same offsets as before, with fewer records. Records
 //! without a key are kept. Opaque batches are read and rewritten through their format ([`OpaqueRecords`]),
 //! and are kept unchanged if no format is configured.
+//!
+//! Compaction never removes a record for its age, because a reader could not tell that from a superseded one.
+//! Retention does so by moving the log start.
 
 use std::cell::Cell;
 
@@ -143,10 +146,6 @@ pub(super) struct Rule {
     pub unread_from: Cell<Offset>,
     /// The offset after the last tombstone that was dropped without being superseded.
     pub tombstones_end: Cell<Offset>,
-    /// Records older than this expire by retention, ms. Tombstones from `seen_to` on are exempt.
-    pub records_before_ms: i64,
-    /// Records before this offset expire in the same way.
-    pub expired_to: Offset,
     pub age: AgeRule,
     /// The latest time that it may be now, ms. It decides which stored times are usable.
     pub now_ms: i64,
@@ -185,17 +184,12 @@ impl Rule {
         (self.transactions.is_unused_marker(part) && is_old) || self.transactions.is_aborted(part, offset)
     }
 
-    /// Whether to keep a record. Expired records, superseded values and old tombstones are removed.
+    /// Whether to keep a record. Superseded values and old tombstones are removed.
     fn keeps(&self, key: Option<&[u8]>, offset: Offset, since_ms: Option<i64>, tombstone: bool) -> bool {
         if offset.plus(1) == self.log_end {
             return true;
         }
         let is_needed = tombstone && offset >= self.unread_from.get().min(self.seen_to);
-        // A record without a timestamp expires with its run.
-        let has_expired = since_ms.is_some_and(|it| (0..self.records_before_ms).contains(&it));
-        if (offset < self.expired_to || has_expired) && !is_needed {
-            return false;
-        }
         let Some(key) = key else { return true };
         let old = self.is_old(since_ms) && !is_needed;
         let of_age = old || planted(Planted::TombstonesDroppedAtOnce);

@@ -60,14 +60,13 @@ pub(super) async fn compaction_of(
 }
 
 fn into_rule(core: &Core, stretch: &Stretch, scan: KeyScan) -> Rule {
-    let PartitionConfig { tiered, retention, tombstone_age_ms, compact_lag_ms, .. } = *stretch.config;
+    let PartitionConfig { tombstone_age_ms, compact_lag_ms, .. } = *stretch.config;
     let end = stretch.runs.last().map_or(Offset(0), |run| run.end_offset);
-    let (grace_end, tombstone_age_ms, age_max_ms) = match stretch.age {
-        // For a tiered partition, retention only limits the local copy, and does not delete records.
-        AgeRule::Timestamp => (stretch.log_end, tombstone_age_ms, retention.age_max_ms.filter(|_| !tiered)),
+    let (grace_end, tombstone_age_ms) = match stretch.age {
         // A tombstone's age counts from its first compaction. That time is lost on restart, but it was after
-        // `compact_lag_ms`. Expiry is left to retention, which trims the start of the log.
-        _ => (scan.keys.end().unwrap_or(end), tombstone_age_ms.saturating_add(compact_lag_ms), None),
+        // `compact_lag_ms`.
+        AgeRule::Topic => (scan.keys.end().unwrap_or(end), tombstone_age_ms.saturating_add(compact_lag_ms)),
+        _ => (stretch.log_end, tombstone_age_ms),
     };
     let seen_to =
         tombstone_horizon(&core.reactor, &core.state, stretch, grace_end).min(stretch.tombstones_to);
@@ -75,13 +74,11 @@ fn into_rule(core: &Core, stretch: &Stretch, scan: KeyScan) -> Rule {
         let waits = scan.keys.end().is_some() && scan.keys.end() == scan.transactions.first_open();
         state.searched_to = if waits { end } else { Offset(0) };
     }
-    let now_ms = core.expiry_ms();
-    let before = |age_ms| now_ms.saturating_sub_unsigned(age_ms);
-    let mut filter = scan.into_filter(stretch.log_end, seen_to, before(tombstone_age_ms));
+    let before_ms = core.expiry_ms().saturating_sub_unsigned(tombstone_age_ms);
+    let mut filter = scan.into_filter(stretch.log_end, seen_to, before_ms);
     filter.set_age_rule(stretch.age);
     let has_waited = core.state().compaction.get(&stretch.partition).is_some_and(|it| it.has_waited);
     filter.ignore_unusable_times(core.now_ms(), has_waited);
-    filter.expire_before(age_max_ms.map_or(i64::MIN, before));
     filter.rule
 }
 

@@ -128,7 +128,7 @@ fn add_stretches(
             config: partition.config.clone(),
             lifetime: Lifetime::of(partition, compact),
             compact,
-            age: state.age_rule(&partition.name, now_ms),
+            age: state.age_rule(partition),
             compacted_to: partition.compacted_to,
             tombstones_to: tombstones_to(state, id, partition),
             log_end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },

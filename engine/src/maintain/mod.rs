@@ -15,6 +15,7 @@
 mod adopt;
 mod ages;
 pub(crate) mod backlog;
+pub(crate) mod clock;
 mod compact;
 mod copy;
 mod dirty;
@@ -52,6 +53,7 @@ use std::rc::Rc;
 
 use crate::ids::{FileNumber, PartitionId};
 use crate::maintain::backlog::{update_segment_backlog, update_wal_backlog};
+use crate::maintain::clock::{ClockFile, tick_clock};
 use crate::maintain::full_ring::add_extra_file;
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
@@ -127,10 +129,10 @@ impl MaintainError {
 }
 
 /// Starts the background tasks.
-pub(crate) fn start_maintenance(core: &Rc<Core>) {
+pub(crate) fn start_maintenance(core: &Rc<Core>, clock_file: ClockFile) {
     core.state_mut().derived.prefix = core.config.derived_prefix();
     core.state_mut().derived.counts_arrival = core.config.opaque.as_ref().is_some_and(|it| it.counts_arrival);
-    core.state_mut().clock = core.config.clock();
+    core.state_mut().clock = core.clock();
     core.maintenance_tasks.set(7);
     tick(core);
     core.reactor.spawn(keep_spares(core.clone()));
@@ -139,13 +141,14 @@ pub(crate) fn start_maintenance(core: &Rc<Core>) {
     core.reactor.spawn(keep_removed(core.clone()));
     core.reactor.spawn(keep_rewriting(core.clone()));
     core.reactor.spawn(keep_paged(core.clone()));
-    core.reactor.spawn(keep_schedule(core.clone()));
+    core.reactor.spawn(keep_schedule(core.clone(), clock_file));
     start_watching(core);
 }
 
-/// Applies changed settings, and gives the segment summaries the current time, with which they stamp
-/// removals.
+/// Applies changed settings, checks the clock, and gives the segment summaries the current time, with which
+/// they stamp removals.
 fn tick(core: &Core) {
+    tick_clock(core);
     let config = core.mailbox.maintenance();
     core.scheduler.state_limits(config.disk_limits());
     core.state_mut().segments.tick(core.reactor.wall_ms(), config.purge_within_ms);

@@ -8,6 +8,7 @@ use thalweg_io::{Op, OpenMode, Reactor};
 
 use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
+use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::hold::{RetentionHold, RetentionHolds};
 use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued};
 use crate::mailbox::slot::Slot;
@@ -175,6 +176,7 @@ pub(super) async fn enforce_retention(core: &Core, kept: &mut RetentionState) {
     let (now_ms, host_ms, now) = (core.expiry_ms(), core.reactor.wall_ms(), core.reactor.now());
     let (mut due, mut overdue) = (Vec::new(), Vec::new());
     let purge_within_ms = core.mailbox.maintenance().purge_within_ms;
+    let jump = core.mailbox.clock_guard.get().map(ClockGuard::jump).unwrap_or_default();
     let first_seen = std::mem::take(&mut kept.first_seen);
     walk_partitions(core, |id, partition| {
         let state = &*core.state();
@@ -183,9 +185,10 @@ pub(super) async fn enforce_retention(core: &Core, kept: &mut RetentionState) {
         if partition.config.retention == Retention::default() || !is_allowed() {
             return partition.show_retention_hold(None);
         }
-        overdue.extend(overdue_run(partition, now_ms, purge_within_ms).map(|run| (id, run)));
+        let expiry_ms = jump.discount(&partition.config.retention, now_ms);
+        overdue.extend(overdue_run(partition, expiry_ms, purge_within_ms).map(|run| (id, run, expiry_ms)));
         let ages = Ages::new(state, partition, host_ms).resume(first_seen.get(&id).copied(), now);
-        let review = Review { state, id, partition, ages, expiry_ms: now_ms };
+        let review = Review { state, id, partition, ages, expiry_ms };
         let (start, hold) = review.decide();
         due.extend(start.map(|start| (id, start)));
         kept.first_seen.extend(review.ages.first_seen().map(|it| (id, it)));
@@ -197,9 +200,9 @@ pub(super) async fn enforce_retention(core: &Core, kept: &mut RetentionState) {
     .await;
     kept.holds.end_pass();
     // A run that expires as a whole need not be read.
-    overdue.retain(|(id, _)| due.binary_search_by_key(id, |(id, _)| *id).is_err());
-    for (id, run) in overdue.into_iter().take(TRIMS_MAX) {
-        due.extend(find_unexpired(core, id, run, now_ms).await.map(|start| (id, start)));
+    overdue.retain(|(id, ..)| due.binary_search_by_key(id, |(id, _)| *id).is_err());
+    for (id, run, expiry_ms) in overdue.into_iter().take(TRIMS_MAX) {
+        due.extend(find_unexpired(core, id, run, expiry_ms).await.map(|start| (id, start)));
     }
     core.state_mut().segments.is_partly_trimmed = due.len() > TRIMS_MAX;
     request_trims(core, &due).await;

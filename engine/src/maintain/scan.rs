@@ -67,18 +67,15 @@ impl KeyScan {
     #[must_use]
     pub fn into_filter(self, end: Offset, seen_to: Offset, tombstones_before_ms: i64) -> KeyFilter {
         let KeyScan { format, keys, transactions, .. } = self;
-        let (unread_from, records_before_ms) = (Offset(u64::MAX).into(), i64::MIN);
         let rule = Rule {
             keys,
             transactions,
             log_end: end,
             tombstones_before_ms,
             seen_to,
-            unread_from,
+            unread_from: Offset(u64::MAX).into(),
             tombstones_end: Offset(0).into(),
-            records_before_ms,
-            expired_to: Offset(0),
-            age: AgeRule::Timestamp,
+            age: AgeRule::default(),
             now_ms: i64::MAX,
             trusts_seen_to: false,
         };
@@ -98,16 +95,6 @@ impl KeyFilter {
     #[must_use]
     pub fn end(&self) -> Offset {
         self.rule.end(self.rule.log_end)
-    }
-
-    /// Also removes the records that are older than this, except tombstones that must stay.
-    pub fn expire_before(&mut self, timestamp_ms: i64) {
-        self.rule.records_before_ms = timestamp_ms;
-    }
-
-    /// Also removes the records before this offset, except tombstones that must stay.
-    pub fn expire_to(&mut self, end: Offset) {
-        self.rule.expired_to = end;
     }
 
     /// Sets what the age of tombstones counts from.

@@ -7,6 +7,7 @@ use thalweg_io::{BLOCK, Op, OpenMode};
 
 use crate::files::reread::read;
 use crate::ids::FileNumber;
+use crate::maintain::clock::ClockFile;
 use crate::maintain::scrub::scrub_segment;
 use crate::maintain::space::Space;
 use crate::maintain::wait_for_work;
@@ -73,7 +74,7 @@ impl Schedule {
     }
 }
 
-pub(super) async fn keep_schedule(core: Rc<Core>) {
+pub(super) async fn keep_schedule(core: Rc<Core>, mut clock_file: ClockFile) {
     let (opened_ms, mut stored) = (core.reactor.wall_ms(), load(&core).await);
     let mut schedule = stored.clone().unwrap_or(Schedule {
         scrub_started_ms: opened_ms,
@@ -91,6 +92,7 @@ pub(super) async fn keep_schedule(core: Rc<Core>) {
     let (mut stored_at, mut pause_max_ms) = (core.reactor.now(), FIRST_STORE_MS);
     let (mut scrub, mut activity) = (ScrubPace::default(), None);
     while !core.is_stopping() {
+        clock_file.store_changes(&core).await;
         let (config, now_ms) = (core.mailbox.maintenance(), core.reactor.wall_ms());
         // The clock may have been set back.
         schedule.scrub_started_ms = schedule.scrub_started_ms.min(now_ms);
@@ -113,6 +115,7 @@ pub(super) async fn keep_schedule(core: Rc<Core>) {
             wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
         }
     }
+    clock_file.store_changes(&core).await;
     if has_rechecked && core.state().halt_error().is_none() {
         store(&core, &schedule, &mut stored).await;
     }
@@ -143,10 +146,15 @@ fn durable_progress(state: &State, schedule: &Schedule, stored: Option<&Schedule
 
 /// None if the schedule file is missing or unreadable.
 async fn load(core: &Core) -> Option<Schedule> {
-    let (file, _) = core.reactor.open(core.dir.join(SCHEDULE_NAME), OpenMode::Read).await.ok()?;
+    Schedule::decode(&read_block(core, SCHEDULE_NAME).await?)
+}
+
+/// The first block of a small file of the shard. None if it is missing or unreadable.
+pub(super) async fn read_block(core: &Core, name: &str) -> Option<Vec<u8>> {
+    let (file, _) = core.reactor.open(core.dir.join(name), OpenMode::Read).await.ok()?;
     let bytes = read(&core.reactor, file, 0, BLOCK).await;
     let _ = core.reactor.run(Op::Close { file }).await;
-    Schedule::decode(&bytes.ok()?)
+    Some(bytes.ok()?.to_vec())
 }
 
 /// Marks the current WAL files for replacement by new ones, unless the log is unchanged since `last`. Returns

@@ -16,7 +16,7 @@
 //!
 //! Source: `docs/internals/format.md`, "Manifest"; golden bytes in `tests/golden`.
 
-use crate::config::codec::{push_settings, read_name, read_settings};
+use crate::config::codec::{needs_version_3, push_settings, read_name, read_settings};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
 use crate::manifest::history::History;
@@ -175,8 +175,13 @@ pub(crate) fn encode_any_edit(
 ) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 32 * edit.changes.len());
     out.extend_from_slice(&EDIT_MAGIC[..7]);
-    let is_new = |change| matches!(change, &Change::History(_) | &Change::TombstonesDropped { .. });
-    out.push(match edit.changes.iter().any(is_new) {
+    let is_version_3 = |change: &Change| match change {
+        Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => {
+            needs_version_3(config)
+        }
+        change => matches!(change, Change::History(_) | Change::TombstonesDropped { .. }),
+    };
+    out.push(match edit.changes.iter().any(is_version_3) {
         true => HISTORY_VERSION,
         false if replicas.is_empty() => EDIT_MAGIC[7],
         false => REPLICA_VERSION,

@@ -1,9 +1,10 @@
 //! The time from which a record's age counts: one rule for retention, compaction lag and tombstones, on disk
 //! and in tiered storage.
 //!
-//! A batch that arrives long after its timestamps stores its arrival time in `base_timestamp_ms`, which an
-//! opaque batch does not otherwise use. Replication, uploads and rewrites copy the header, so they never
-//! reset an age. `max_timestamp_ms` remains the records' own timestamp, and searches by time use it.
+//! A batch that arrives long after its timestamps stores its arrival time in `base_timestamp_ms`. An
+//! opaque batch does not otherwise use that, and records count from it with negative deltas. Replication,
+//! uploads and rewrites copy the header, so they never reset an age. `max_timestamp_ms` remains the records'
+//! own timestamp, and searches by time use it.
 //!
 //! Two kinds of stored time are *unusable*, and are replaced by a time by which the records had arrived:
 //!
@@ -41,22 +42,35 @@ fn has_wrong_unit(timestamp_ms: i64, now_ms: i64) -> bool {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum AgeRule {
-    /// Each record's timestamp. On disk, a record with a future timestamp ages from the time it was sealed.
+    /// The later of a batch's newest timestamp and its arrival. On disk, a record with a future timestamp
+    /// ages from the time it was sealed.
     #[default]
+    Arrival,
+    /// The same, but without the arrival.
     Timestamp,
-    /// The later of a batch's newest timestamp and its arrival. Only the start of the log expires.
-    Arrival {
-        /// The time that the log would record now, ms.
-        now_ms: i64,
-    },
+    /// As `Arrival`, but a future timestamp keeps its record on disk too, as in Kafka.
+    Topic,
+}
+
+/// The `base_timestamp_ms` of an opaque batch that arrives now.
+pub(crate) fn opaque_base_ms(max_timestamp_ms: i64, now_ms: i64) -> i64 {
+    let is_late = (0..now_ms.saturating_sub(LATE_MS)).contains(&max_timestamp_ms);
+    if is_late || has_wrong_unit(max_timestamp_ms, now_ms) { now_ms } else { max_timestamp_ms }
+}
+
+/// The `base_timestamp_ms` of records that arrive now. It is never long before their arrival, so that stays
+/// known whichever of them compaction removes.
+pub(crate) fn records_base_ms(first_timestamp_ms: i64, now_ms: i64) -> i64 {
+    if first_timestamp_ms < now_ms.saturating_sub(LATE_MS) { now_ms } else { first_timestamp_ms }
 }
 
 impl AgeRule {
-    /// The `base_timestamp_ms` of an opaque batch that arrives now.
-    pub(crate) fn stamp(self, max_timestamp_ms: i64) -> i64 {
-        let AgeRule::Arrival { now_ms } = self else { return max_timestamp_ms };
-        let is_late = (0..now_ms.saturating_sub(LATE_MS)).contains(&max_timestamp_ms);
-        if is_late || has_wrong_unit(max_timestamp_ms, now_ms) { now_ms } else { max_timestamp_ms }
+    pub(crate) fn of(is_topic: bool, expire_by_timestamp: bool) -> AgeRule {
+        match (is_topic, expire_by_timestamp) {
+            (true, _) => AgeRule::Topic,
+            (false, true) => AgeRule::Timestamp,
+            (false, false) => AgeRule::Arrival,
+        }
     }
 
     /// The time from which records age, given their newest timestamp and their latest recorded arrival.
@@ -103,8 +117,10 @@ impl AgeRule {
 impl BatchHeader {
     /// When the batch arrived, if that was recorded.
     pub(crate) fn arrival_ms(&self) -> Option<i64> {
-        Some(self.base_timestamp_ms)
-            .filter(|it| self.kind == BatchKind::Opaque && *it != self.max_timestamp_ms)
+        Some(self.base_timestamp_ms).filter(|it| match self.kind {
+            BatchKind::Opaque => *it != self.max_timestamp_ms,
+            _ => *it > self.max_timestamp_ms.max(0),
+        })
     }
 }
 
@@ -123,7 +139,9 @@ impl RunTimes {
         self.arrival_ms = self.arrival_ms.max(header.arrival_ms());
         // Skip gaps: they have no timestamp, which would needlessly make the run age from its segment.
         if header.record_count > 0 {
-            self.min_ms = Some(header.base_timestamp_ms.min(self.min_ms.unwrap_or(i64::MAX)));
+            let is_untimed = header.max_timestamp_ms < 0;
+            let oldest_ms = if is_untimed { header.max_timestamp_ms } else { header.base_timestamp_ms };
+            self.min_ms = Some(oldest_ms.min(self.min_ms.unwrap_or(i64::MAX)));
         }
     }
 
@@ -155,7 +173,7 @@ mod tests {
     use super::*;
     use crate::ids::{LeaderEpoch, Offset, PartitionId};
 
-    const RULE: AgeRule = AgeRule::Arrival { now_ms: 50_000 };
+    const RULE: AgeRule = AgeRule::Topic;
 
     fn header(base_timestamp_ms: i64, max_timestamp_ms: i64) -> BatchHeader {
         BatchHeader {
@@ -175,14 +193,24 @@ mod tests {
     #[test]
     fn a_batch_counts_from_the_later_of_its_timestamp_and_its_arrival() {
         let since = |rule: AgeRule, timestamp_ms| {
-            let arrival_ms = header(RULE.stamp(timestamp_ms), timestamp_ms).arrival_ms();
+            let arrival_ms = header(opaque_base_ms(timestamp_ms, 50_000), timestamp_ms).arrival_ms();
             rule.known_since_ms(timestamp_ms, arrival_ms, 50_000).unwrap()
         };
         let last_ms = 50_000 + WRONG_UNIT_MS;
         assert_eq!([last_ms, last_ms + 1, i64::MAX].map(|it| since(RULE, it)), [last_ms, 50_000, 50_000]);
         assert_eq!([0, 48_999, 49_000, 90_000].map(|it| since(RULE, it)), [50_000, 50_000, 49_000, 90_000]);
         assert_eq!(since(AgeRule::Timestamp, 7), 7);
-        assert_eq!(AgeRule::Timestamp.stamp(7), 7);
+    }
+
+    #[test]
+    fn records_keep_their_arrival_whichever_of_them_remain() {
+        let since = |first_ms, newest_left_ms| {
+            let header = header(records_base_ms(first_ms, 50_000), newest_left_ms);
+            let arrival_ms = BatchHeader { kind: BatchKind::Records, ..header }.arrival_ms();
+            AgeRule::Arrival.since_ms(newest_left_ms, arrival_ms)
+        };
+        assert_eq!([since(7, 7), since(-1, 7), since(-1, -1), since(50_000, 7)], [50_000; 4]);
+        assert_eq!([since(49_000, 7), since(7, 90_000)], [49_000, 90_000]);
     }
 
     #[test]

@@ -11,6 +11,7 @@ mod view;
 
 #[doc(hidden)]
 pub use age::{AgeRule, RunTimes, is_ahead};
+pub(crate) use age::{opaque_base_ms, records_base_ms};
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
 #[doc(hidden)]

@@ -117,7 +117,7 @@ impl OpaqueFormat {
         OpaqueFormat { clock, ..self }
     }
 
-    /// Makes partitions with a derived state follow [`AgeRule::Arrival`](crate::record::AgeRule::Arrival).
+    /// Makes partitions with a derived state follow [`AgeRule::Topic`](crate::record::AgeRule::Topic).
     #[doc(hidden)]
     #[must_use]
     pub fn with_age_from_arrival(self) -> OpaqueFormat {

@@ -8,6 +8,7 @@ use thalweg_io::{BLOCK, Entry, Op, OpenMode};
 
 use crate::files::names::file_number;
 use crate::files::reread::read;
+use crate::maintain::clock::CLOCK_NAME;
 use crate::maintain::schedule::SCHEDULE_NAME;
 use crate::manifest::{generation_of, is_full};
 use crate::paging::format::index_number;
@@ -20,7 +21,7 @@ use crate::wal::file_header::FileHeader;
 pub(crate) fn is_temporary(name: &str) -> bool {
     let is_ours = |stem: &str| {
         let is_numbered = file_number(&format!("{stem}.log")).or(index_number(stem)).is_some();
-        is_numbered || generation_of(stem).is_some() || stem == SCHEDULE_NAME
+        is_numbered || generation_of(stem).is_some() || [SCHEDULE_NAME, CLOCK_NAME].contains(&stem)
     };
     name.strip_suffix(".tmp").is_some_and(is_ours)
 }

@@ -239,6 +239,7 @@ pub(super) fn empty_state(
         compaction: FxHashMap::default(),
         triggers: FxHashMap::default(),
         clock: Default::default(),
+        created_ms: superblock.created_ms,
         derived: DerivedStates::default(),
         catalog: Vec::new(),
         replica_changes: Vec::new(),

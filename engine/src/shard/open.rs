@@ -4,6 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use crate::append::committer::{Committer, Proof};
+use crate::maintain::clock::ClockFile;
 use crate::maintain::start_maintenance;
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::{RecoverError, Recovered, RecoveryReport, Truncation, WalTail};
@@ -23,6 +24,7 @@ impl Shard {
             tracing::info!(?report, "shard open read-only");
             return Ok((Shard::read_only(core), report));
         };
+        let clock_file = ClockFile::open(&core).await;
         // The last group may have been acknowledged, so it needs an idle marker unless it is one.
         let proof = if marked { Proof::Recorded } else { Proof::Missing };
         let committer = Committer::new(core.clone(), proof, is_upgraded);
@@ -36,7 +38,7 @@ impl Shard {
                 return Err(io(io::ErrorKind::StorageFull.into()));
             }
         }
-        start_maintenance(&core);
+        start_maintenance(&core, clock_file);
         tracing::info!(?report, "shard open");
         Ok((shard, report))
     }

@@ -4,8 +4,11 @@ use std::rc::Rc;
 
 use crate::append::committer::Committer;
 use crate::config::trigger::CompactionTrigger;
+use crate::config::{PartitionConfig, Stated};
 use crate::ids::{Offset, PartitionId};
+use crate::mailbox::append::AppendError;
 use crate::mailbox::query::{PartitionInfo, QueryRequest, ReplyGuard};
+use crate::mailbox::request::{Arrival, ControlRequest, ControlSlot};
 use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::metrics::{DiskStats, ShardStats};
@@ -17,6 +20,7 @@ use crate::shard::remote::{list_upload_backlog, set_remote_range};
 use crate::state::partitions::Partition;
 use crate::state::segments::Queue;
 use crate::state::{Core, StateCell};
+use crate::wal::control::Control;
 
 pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: QueryRequest) {
     match request {
@@ -31,6 +35,7 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),
         QueryRequest::RemoteRange(id, kept, slot) => slot.fill(set_remote_range(core, id, kept)),
         QueryRequest::Trigger(id, trigger, slot) => slot.fill(set_trigger(&core.state, id, trigger)),
+        QueryRequest::Restate(id, stated, slot) => restate(core, id, stated, slot),
         QueryRequest::Derived(id, given, slot) => {
             let mut state = core.state_mut();
             match given {
@@ -72,6 +77,31 @@ fn set_trigger(state: &StateCell, id: PartitionId, trigger: CompactionTrigger) -
     Some(())
 }
 
+/// It is a query because it usually changes nothing, and then must not wait for the disk.
+fn restate(core: &Core, id: PartitionId, stated: Stated, slot: ControlSlot) {
+    let state = &mut *core.state_mut();
+    let Some(partition) = state.partitions.get_open(id) else {
+        return slot.fill(Err(AppendError::NoSuchPartition(id).into()));
+    };
+    for (setting, value) in stated.shorter_than(&partition.config) {
+        tracing::warn!(
+            partition = &*partition.name,
+            setting,
+            value,
+            "the partition keeps more than open_or_create asks for; use `configure` to keep less"
+        );
+    }
+    if stated == partition.config.stated || core.is_read_only {
+        return slot.fill(Ok(id));
+    }
+    if let Some(error) = state.halt_error() {
+        return slot.fill(Err(error.into()));
+    }
+    let control = Control::Configure { partition: id, config: stated.apply(*partition.config) };
+    let request = ControlRequest { control, begins: false, reply: Some(slot.into()) };
+    state.queue(Arrival::Control(request), core.reactor.now());
+}
+
 fn watermarks(state: &StateCell, id: PartitionId) -> Option<Watermarks> {
     let mut state = state.borrow_mut();
     let extent = state.partitions.get_mut(id).map(Partition::extent);
@@ -85,7 +115,7 @@ pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionIn
     Some(PartitionInfo {
         id,
         name: partition.name.to_string(),
-        config: *partition.config,
+        config: PartitionConfig { stated: Stated::default(), ..*partition.config },
         log_start: state.first_offset(id, partition),
         local_start: partition.log_start,
         flushed: partition.flushed,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use async_lock::Mutex;
 use event_listener::Event;
-use thalweg_io::{Backend, Reactor};
+use thalweg_io::{Backend, Clock, Reactor};
 
 use crate::config::Config;
 use crate::files::names::file_path;
@@ -69,14 +69,19 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    /// The guarded clock, or else the configured one.
+    pub(crate) fn clock(&self) -> Clock {
+        self.mailbox.clock_guard.get().map_or_else(|| self.config.clock(), |guard| guard.clock().clone())
+    }
+
     /// The latest time that it may be now.
     pub(crate) fn now_ms(&self) -> i64 {
-        self.config.clock().now_at(self.reactor.wall_ms())
+        self.clock().now_at(self.reactor.wall_ms())
     }
 
     /// The time by which records expire.
     pub(crate) fn expiry_ms(&self) -> i64 {
-        self.config.clock().expiry_at(self.reactor.wall_ms())
+        self.clock().expiry_at(self.reactor.wall_ms())
     }
 
     pub(crate) fn state(&self) -> Ref<'_, State> {

@@ -12,7 +12,7 @@ pub(crate) struct DerivedStates {
     by_id: FxHashMap<PartitionId, Arc<dyn DerivedState>>,
     /// The name prefix of the partitions that will get a derived state.
     pub prefix: Option<&'static str>,
-    /// Whether the age of those partitions' records counts from their arrival.
+    /// Whether those partitions follow the age rule of topics.
     pub counts_arrival: bool,
 }
 

@@ -222,6 +222,11 @@ impl Partitions {
         self.configs.iter().any(|config| config.compact)
     }
 
+    /// Whether any partition may have a retention by age, on disk or in tiered storage.
+    pub(crate) fn may_expire_by_age(&self) -> bool {
+        self.configs.iter().any(|config| config.retention.age_max_ms.is_some() || config.tiered)
+    }
+
     pub(crate) fn remove(&mut self, id: PartitionId) -> Option<Partition> {
         self.ids.remove(&id);
         self.by_id.remove(&id)

@@ -22,7 +22,7 @@ use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
-use crate::state::partitions::Partitions;
+use crate::state::partitions::{Partition, Partitions};
 use crate::state::preparation::Preparation;
 use crate::state::removal::Indexes;
 use crate::state::scattered::Scattered;
@@ -64,8 +64,10 @@ pub(crate) struct State {
     /// When to compact, for the partitions that were given a trigger.
     pub triggers: FxHashMap<PartitionId, CompactionTrigger>,
     pub derived: DerivedStates,
-    /// The configured clock, once maintenance has started.
+    /// The log's clock, once maintenance has started.
     pub clock: Clock,
+    /// When the data directory was created, ms.
+    pub created_ms: i64,
     /// Durable changes to the partition table that the manifest does not have yet.
     pub catalog: Vec<Change>,
     /// Durable changes to replicas that the manifest does not have yet.
@@ -133,17 +135,10 @@ impl State {
         Some(id)
     }
 
-    /// The rule by which arriving batches are stamped, when the host's clock shows `host_ms`.
-    pub(crate) fn arrival_rule(&self, host_ms: i64) -> AgeRule {
-        match self.derived.counts_arrival {
-            true => AgeRule::Arrival { now_ms: self.clock.now_at(host_ms) },
-            false => AgeRule::Timestamp,
-        }
-    }
-
-    /// The rule for the partition of this name.
-    pub(crate) fn age_rule(&self, name: &str, host_ms: i64) -> AgeRule {
-        if self.derived.is_announced(name) { self.arrival_rule(host_ms) } else { AgeRule::Timestamp }
+    /// What the age of a partition's records counts from.
+    pub(crate) fn age_rule(&self, partition: &Partition) -> AgeRule {
+        let is_topic = self.derived.counts_arrival && self.derived.is_announced(&partition.name);
+        AgeRule::of(is_topic, partition.config.expire_by_timestamp)
     }
 
     /// Asserts that a change of the manifest agrees with the WAL, because recovery will trust it.

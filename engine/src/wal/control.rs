@@ -14,6 +14,7 @@
 //! A *joint* change starts a commit group that holds one shard's part of a cross-shard atomic append.
 
 use crate::config::PartitionConfig;
+use crate::config::codec::{more_bytes_max, needs_version_3};
 pub use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, ShardId};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
@@ -127,11 +128,19 @@ impl Control {
     #[must_use]
     pub fn encoded_len_max(&self) -> usize {
         let variable = match self {
-            Control::Create { name, .. } => name.len() + VARINT_BYTES_MAX,
+            Control::Create { name, config, .. } => name.len() + VARINT_BYTES_MAX + more_bytes_max(config),
+            Control::Configure { config, .. } => more_bytes_max(config),
             Control::Joint { shards, .. } => (shards.len() + 1) * VARINT_BYTES_MAX,
-            Control::Delete { .. } | Control::Trim { .. } | Control::Configure { .. } => 0,
+            Control::Delete { .. } | Control::Trim { .. } => 0,
         };
         BATCH_HEADER_BYTES + FIXED_BYTES_MAX + variable
+    }
+
+    pub(crate) fn needs_version_3(&self) -> bool {
+        match self {
+            Control::Create { config, .. } | Control::Configure { config, .. } => needs_version_3(config),
+            _ => false,
+        }
     }
 
     /// Encodes the change as a complete control batch.
@@ -205,6 +214,9 @@ mod tests {
             ..PartitionConfig::default()
         };
         check(Control::Create { partition: PartitionId(1), config, name: "größe".into() });
+        let stated = crate::config::Stated::of(&config);
+        let config = PartitionConfig { expire_by_timestamp: true, stated, ..config };
+        check(Control::Configure { partition: PartitionId(1), config });
         check(Control::Delete { partition: PartitionId(2) });
         check(Control::Trim { partition: PartitionId(3), log_start: Offset(u64::MAX) });
         check(Control::Configure { partition: PartitionId(4), config: PartitionConfig::default() });
@@ -230,6 +242,10 @@ mod tests {
         assert_eq!(len(&config), 49);
         config.tiered = true;
         assert_eq!(len(&config), 49, "a flag by itself");
+        config.expire_by_timestamp = true;
+        assert_eq!(len(&config), 50);
+        config.stated = crate::config::Stated::of(&config);
+        assert_eq!(len(&config), 82);
         assert!(read_settings(&mut Fields::new(&[128; 99])).is_err(), "a flag nobody knows yet");
     }
 }

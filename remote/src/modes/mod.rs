@@ -18,6 +18,7 @@ mod components;
 pub mod conformance;
 mod copy;
 mod mode;
+mod object_clock;
 mod object_cursors;
 mod object_log;
 mod object_partition;

@@ -71,6 +71,8 @@ pub struct PartitionOptions {
     pub mode: StorageMode,
     /// How much is kept in all. Default: everything.
     pub retention: Retention,
+    /// See [`PartitionConfig::expire_by_timestamp`]. Default: false.
+    pub expire_by_timestamp: bool,
     /// For a hybrid partition, what stays on disk and how it is cut into segments.
     pub disk: PartitionConfig,
     /// The batching of a hybrid or diskless partition, and the ring of a diskless one.
@@ -84,7 +86,7 @@ impl PartitionOptions {
     #[must_use]
     pub fn new(mode: StorageMode) -> PartitionOptions {
         let (retention, disk, buffering) = Default::default();
-        PartitionOptions { mode, retention, disk, buffering, compaction: None }
+        PartitionOptions { mode, retention, expire_by_timestamp: false, disk, buffering, compaction: None }
     }
 
     pub(super) fn buffer(&self) -> Arc<dyn BufferStrategy> {
@@ -96,11 +98,15 @@ impl PartitionOptions {
     }
 
     pub(super) fn in_engine(&self) -> PartitionConfig {
-        match self.mode {
+        let config = match self.mode {
             StorageMode::Local => PartitionConfig { retention: self.retention, ..self.disk },
             StorageMode::Hybrid => PartitionConfig { tiered: true, compact: false, ..self.disk },
             // The ring trims it.
             StorageMode::Diskless => PartitionConfig { tiered: true, ..PartitionConfig::default() },
+        };
+        PartitionConfig {
+            expire_by_timestamp: self.expire_by_timestamp || config.expire_by_timestamp,
+            ..config
         }
     }
 }

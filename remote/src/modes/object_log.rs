@@ -13,6 +13,7 @@ use thalweg::{Config, Engine, HandleId, Retention};
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 
+use super::object_clock::{self, CLOCK};
 use super::object_cursors::{self, CURSORS};
 use super::outcomes::Outcomes;
 use super::pending::Spawner;
@@ -78,6 +79,10 @@ struct Entry {
 }
 
 impl Entry {
+    fn needs_clock(&self) -> bool {
+        self.mode == StorageMode::Diskless && self.retention.age_max_ms.is_some()
+    }
+
     fn stored_name(&self, name: &str) -> String {
         format!("{name}/{:016x}", self.id)
     }
@@ -167,14 +172,22 @@ impl ObjectLog {
         checking.map(|checking| Pending::spawn(&runtime, checking).wait()).transpose()?;
         let table = Pending::spawn(&runtime, async move { Table::open(&opener, PARTITIONS).await }).wait()?;
         let mut partitions = BTreeMap::new();
-        for (key, value) in table.values().into_iter().filter(|(key, _)| !key.starts_with(CURSORS)) {
+        let mut expires = false;
+        for (key, value) in
+            table.values().into_iter().filter(|(key, _)| !key.starts_with(CURSORS) && key != CLOCK)
+        {
             let entry = serde_json::from_slice::<Entry>(&value).ok().zip(key.strip_prefix(KEYS));
             let unknown = || WalError::Invalid(format!("the log's key {key:?} is from a newer version"));
             let (entry, name) = entry.ok_or_else(unknown)?;
+            expires |= entry.needs_clock();
+            partitions.insert(name.to_owned(), Known { entry, open: None });
+        }
+        // Before any retention is registered.
+        object_clock::resume(&storage, &table, expires);
+        for (name, Known { entry, .. }) in &partitions {
             let options =
                 PartitionOptions { retention: entry.retention, ..PartitionOptions::new(entry.mode) };
             storage.register(&entry.stored_name(name), &options);
-            partitions.insert(name.to_owned(), Known { entry, open: None });
         }
         storage.set_complete();
         let inner = Inner { table, partitions: partitions.into(), changing: Default::default(), timeout };
@@ -202,6 +215,8 @@ impl ObjectLog {
             if has_disk && storage.was_used(StorageMode::Hybrid).await? {
                 storage.start(StorageMode::Hybrid).await?;
             }
+            let expires = all.iter().any(|(_, entry)| entry.needs_clock());
+            object_clock::store(storage, &inner.table, expires, inner.timeout).await;
             Ok(())
         })
     }
@@ -222,7 +237,9 @@ impl ObjectLog {
             let entry = Entry { id, mode: options.mode, retention: options.retention };
             if before.as_ref().is_none_or(|(before, _)| *before != entry) {
                 let value = serde_json::to_vec(&entry).expect("an entry serializes to JSON");
-                inner.table.write(vec![(format!("{KEYS}{name}"), Some(value.into()))]).await?;
+                let mut changes = vec![(format!("{KEYS}{name}"), Some(value.into()))];
+                changes.extend(object_clock::change(&storage).filter(|_| entry.needs_clock()));
+                inner.table.write(changes).await?;
             }
             storage.register(&entry.stored_name(&name), &options);
             let open = before.and_then(|(_, open)| open);
@@ -298,6 +315,7 @@ impl ObjectLog {
             let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
             let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
             flushed.into_iter().collect::<Result<(), _>>()?;
+            object_clock::store(&storage, &inner.table, false, inner.timeout).await;
             storage.merge().await?;
             join_all(Vec::from_iter(open.iter().map(|it| it.outcomes.earlier_appends()))).await;
             Ok(Vec::from_iter(open.into_iter().map(|it| it.outcomes.losses)))

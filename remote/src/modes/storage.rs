@@ -409,6 +409,11 @@ impl Storage {
         Some(self.inner.modes[index(mode)].started.get()?.wal.tier())
     }
 
+    /// The log of diskless partitions, if this storage has opened one.
+    pub(super) fn memory_log(&self) -> Option<&Log> {
+        self.inner.memory.get().map(Engine::log)
+    }
+
     /// The counters of the modes that have started.
     #[must_use]
     pub fn stats(&self) -> Vec<ModeStats> {

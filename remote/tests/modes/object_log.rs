@@ -294,3 +294,36 @@ async fn a_table_keeps_its_values_through_checkpoints_and_stays_small() {
     let partition = storage.attach("table", &diskless(), None).await.unwrap();
     assert!(partition.watermarks().log_start() > Offset(600), "checkpoints have trimmed the partition");
 }
+
+#[test]
+fn a_diskless_log_doubts_a_clock_that_is_far_past_its_stored_time() {
+    for is_in_doubt in [true, false] {
+        let (bucket, mut options, mut config) = (Memory::default(), diskless(), config());
+        let log = open(&bucket);
+        options.retention.age_max_ms = Some(1);
+        let orders = log.partition("orders", options).wait().unwrap();
+        orders.append("order 1").wait().unwrap();
+        log.close().unwrap();
+        block_on(async {
+            let mut storage = StorageConfig::new(Arc::new(bucket.clone()));
+            (storage.folders[1], storage.engine) = ("embedded/diskless".to_owned(), config.engine.clone());
+            let storage = Storage::new(storage);
+            let table = Table::open(&storage, "partitions").await.unwrap();
+            assert!(table.values().contains_key("clock"));
+            // That is how an earlier release leaves the table. It counts as last used in 1970.
+            if is_in_doubt {
+                table.write(vec![("clock".to_owned(), None)]).await.unwrap();
+            }
+        });
+        (config.tier.check_interval_ms, config.tier.upload_age_max_ms) = (10, 10);
+        let log = ObjectLog::open(Arc::new(bucket), config).unwrap();
+        let orders = log.partition("orders", options).wait().unwrap();
+        let has_expired = |partition: &ObjectPartition| partition.offsets().wait().unwrap().start > Offset(0);
+        // When this partition's record is gone, retention has looked at the other too.
+        options.retention = thalweg::Retention { bytes_max: Some(0), age_max_ms: None };
+        let sized = log.partition("sized", options).wait().unwrap();
+        sized.append("v").wait().unwrap();
+        eventually("retention", || has_expired(&sized) && (is_in_doubt || has_expired(&orders)));
+        assert_eq!(has_expired(&orders), !is_in_doubt);
+    }
+}

@@ -116,6 +116,8 @@ pub(crate) async fn settings_survive_and_can_be_changed(mut host: impl Host) {
         segment_age_max_ms: Some(99_999),
         segment_bytes_max: Some(1 << 20),
         tiered: true,
+        expire_by_timestamp: true,
+        ..PartitionConfig::default()
     };
     let p = host.create_with("p", config).await.unwrap();
     assert_eq!(host.describe(&p).await.config, config);

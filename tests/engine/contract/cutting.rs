@@ -67,11 +67,12 @@ pub(crate) async fn retention_drops_pieces_of_the_length_that_is_told(mut host: 
 
 pub(crate) async fn all_of_an_idle_partition_goes_when_it_is_old(mut host: impl Host) {
     let retention = Retention { bytes_max: None, age_max_ms: Some(HOUR_MS) };
-    let p = with(&mut host, PartitionConfig { retention, ..Default::default() }).await;
+    let config = PartitionConfig { retention, expire_by_timestamp: true, ..Default::default() };
+    let p = with(&mut host, config).await;
     host.append(&p, vec![Record::new("of now"), Record::new("of 1970").at_ms(1)]).await;
     host.pause(200).await;
     assert_eq!(host.describe(&p).await.log_start, Offset(0), "the newest record is young");
-    let q = host.create_with("q", PartitionConfig { retention, ..Default::default() }).await.unwrap();
+    let q = host.create_with("q", config).await.unwrap();
     host.append(&q, vec![Record::new("of 1970").at_ms(1); 5]).await;
     until_start(&mut host, &q, 5).await;
     assert_eq!(host.stats().await.files_sealed, 0, "it need not be sealed for that");
@@ -94,6 +95,7 @@ pub(crate) async fn compaction_leaves_young_records_alone(mut host: impl Host) {
     let config = PartitionConfig {
         compact: true,
         compact_lag_ms: HOUR_MS,
+        expire_by_timestamp: true,
         segment_age_max_ms: Some(20),
         ..Default::default()
     };
@@ -144,20 +146,21 @@ pub(crate) async fn retention_acts_on_compacted_partitions_too(mut host: impl Ho
     let retention = Retention { bytes_max: None, age_max_ms: Some(HOUR_MS) };
     let config = PartitionConfig { compact: true, segment_age_max_ms: Some(20), ..Default::default() };
     let p = with(&mut host, config).await;
-    let old = Record::new("of 1970").with_key("only then").at_ms(1);
-    host.append(&p, vec![old.clone(), Record::new("of now").with_key("k")]).await;
-    host.until("sealed", |stats| stats.files_sealed > 0).await;
+    for (key, timestamp_ms) in [("first", Some(1)), ("young", None), ("after it", Some(1))] {
+        host.append(&p, Record { timestamp_ms, ..Record::new("v").with_key(key) }).await;
+    }
+    host.until("compacted", |stats| stats.segments_merged > 0).await;
     host.settled().await;
-    assert_eq!(host.values(&p).await.1.len(), 2);
-    host.drive(p.configure(PartitionConfig { retention, ..config })).await.unwrap();
+    assert_eq!(host.values(&p).await.1.len(), 3);
+    host.drive(p.configure(PartitionConfig { retention, expire_by_timestamp: true, ..config }))
+        .await
+        .unwrap();
     let before = host.stats().await.segments_merged;
     write(&mut host, &p, 50, None).await;
-    // The run has young records, so it stays; compaction leaves the old one out.
     host.until("compacted", |stats| stats.segments_merged > before).await;
+    until_start(&mut host, &p, 1).await;
     host.settled().await;
     host.reopen().await;
-    let p = host.partition("p");
-    let rows = host.read(&p, ReadFrom::Earliest).await;
-    assert!(rows.iter().all(|row| row.offset > 0), "{:?}", rows[0]);
-    assert!(rows.iter().any(|row| row.offset == 1), "the last of its key, and young");
+    let rows = host.read(&host.partition("p"), ReadFrom::Earliest).await;
+    assert_eq!([rows[0].offset, rows[1].offset], [1, 2], "a record expires only by a move of the start");
 }

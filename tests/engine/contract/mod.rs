@@ -99,7 +99,7 @@ macro_rules! contract {
                 keeping::a_trim_inside_a_batch_keeps_the_rest_of_it
                 keeping::a_reader_below_the_log_start_is_moved_and_told
                 keeping::retention_by_bytes_deletes_whole_segments
-                keeping::retention_by_age_goes_by_the_records_timestamps
+                keeping::retention_by_age_can_go_by_the_records_timestamps
                 keeping::compaction_keeps_the_last_record_of_each_key
                 keeping::tombstones_go_when_they_are_old
                 keeping::a_merge_keeps_what_a_trim_left_of_a_batch

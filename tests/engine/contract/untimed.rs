@@ -9,7 +9,7 @@ fn opaque(max_timestamp_ms: i64) -> Batch {
 
 fn keeping(age_max_ms: u64) -> PartitionConfig {
     let retention = Retention { bytes_max: None, age_max_ms: Some(age_max_ms) };
-    PartitionConfig { retention, ..PartitionConfig::default() }
+    PartitionConfig { retention, expire_by_timestamp: true, ..PartitionConfig::default() }
 }
 
 pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host: impl Host) {

@@ -67,6 +67,8 @@ fn settings(config: &PartitionConfig) -> Vec<(&'static str, String)> {
     ];
     said.extend(later.into_iter().filter_map(|(name, value)| Some((name, value?.to_string()))));
     said.extend(config.tiered.then(|| ("tiered", true.to_string())));
+    said.extend(config.expire_by_timestamp.then(|| ("expire_by_timestamp", true.to_string())));
+    said.extend((config.stated != Default::default()).then(|| ("stated", format!("{:?}", config.stated.0))));
     said
 }
 

@@ -119,8 +119,11 @@ fn retention_may_remove_records_while_the_oracle_reads_them() {
                 world.append_atomically();
                 world.answer_all();
             }
-            world.host.disk.shift_wall_ms(3_600_000);
-            let (_, found) = look(&copy(&world.host.disk), &world.config(), "an hour later");
+            let disk = copy(&world.host.disk);
+            disk.shift_wall_ms(1_800_000);
+            // An opening expires records only by the time of the one before.
+            look(&disk, &world.config(), "half an hour later");
+            let (_, found) = look(&disk, &world.config(), "once more");
             has_raced.set(has_raced.get() || found.values().any(|it| it.log_start > it.info.log_start.0));
             world.restart(End::Kill);
         }));

@@ -27,6 +27,9 @@ pub(crate) struct ConfigureArgs {
     #[arg(long, value_name = "DURATION", allow_negative_numbers = true,
           value_parser = Bound::ms, group = "change")]
     retention_age: Option<Bound>,
+    /// Whether a record's age counts from its timestamp alone, so that old events can expire at once
+    #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
+    expire_by_timestamp: Option<bool>,
     /// Whether to keep only the last record of each key; records without a key are kept
     #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
     compact: Option<bool>,
@@ -43,6 +46,7 @@ impl ConfigureArgs {
         if let Some(Bound(age_max_ms)) = self.retention_age {
             config.retention.age_max_ms = age_max_ms;
         }
+        config.expire_by_timestamp = self.expire_by_timestamp.unwrap_or(config.expire_by_timestamp);
         config.compact = self.compact.unwrap_or(config.compact);
         config.tombstone_age_ms = self.tombstone_age.unwrap_or(config.tombstone_age_ms);
         config
@@ -53,7 +57,9 @@ impl ConfigureArgs {
 pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
     let engine = open::open_existing(config.clone())?;
-    ownership::check(&engine, &config.data_dir, &args.name, Change::Shrink)?;
+    // A topic always counts from the arrival.
+    let change = if args.expire_by_timestamp == Some(true) { Change::Write } else { Change::Shrink };
+    ownership::check(&engine, &config.data_dir, &args.name, change)?;
     let partition = open::partition(&engine, &args.name)?;
     let config = args.change(open::describe(&engine, &partition)?.config);
     ensure!(

@@ -27,13 +27,16 @@ pub(crate) struct CreateArgs {
     /// Keep records this long, such as 7d
     #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms)]
     retention_age: Option<Bound>,
+    /// Count a record's age from its timestamp instead of its arrival, so that old events can expire at once
+    #[arg(long)]
+    expire_by_timestamp: bool,
     /// Keep only the last record of each key; every record then needs a key
     #[arg(long)]
     compact: bool,
     /// Keep the tombstones of a compacted partition this long [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = duration::millis, requires = "compact")]
     tombstone_age: Option<u64>,
-    /// Succeed if the partition already exists, and leave its settings unchanged
+    /// Succeed if the partition already exists, and change only limits that are new and keep more
     #[arg(long)]
     if_not_exists: bool,
 }
@@ -54,6 +57,7 @@ impl CreateArgs {
                 bytes_max: self.retention_bytes.unwrap_or_default().0,
                 age_max_ms: self.retention_age.unwrap_or_default().0,
             },
+            expire_by_timestamp: self.expire_by_timestamp,
             compact: self.compact,
             tombstone_age_ms: self.tombstone_age.unwrap_or(defaults.tombstone_age_ms),
             ..defaults
@@ -66,15 +70,16 @@ pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode
     let config = open::config(global)?;
     let engine = open::open_or_make(config.clone())?;
     ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
-    let (partition, made) = match engine.create(&args.name, args.config()) {
-        Ok(partition) => (partition, true),
-        Err(ControlError::NameTaken(_)) if args.if_not_exists => {
-            (open::partition(&engine, &args.name)?, false)
-        }
+    let made = engine.partition(&args.name).is_err();
+    let created = match made || args.if_not_exists {
+        true => engine.open_or_create(&args.name, args.config()),
+        false => engine.create(&args.name, args.config()),
+    };
+    let partition = match created {
         Err(error @ ControlError::NameTaken(_)) => {
             return Err(anyhow!(error)).hint("add --if-not-exists to accept an existing partition");
         }
-        Err(error) => return Err(error.into()),
+        created => created?,
     };
     let info = open::describe(&engine, &partition)?;
     let mut out = Out::new()?;
@@ -87,7 +92,7 @@ pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode
     }
     if !made && info.config != args.config() {
         remark(format_args!(
-            "warning: {:?} exists with different settings, which were not changed",
+            "warning: {:?} exists with different settings; `thalweg log configure` changes them",
             info.name
         ));
     }

@@ -42,6 +42,7 @@ pub(crate) fn show(global: &Global, info: &PartitionInfo) -> anyhow::Result<()> 
 fn lines(info: &PartitionInfo) -> [(&'static str, String); 9] {
     let config = &info.config;
     let tombstones = || format!("yes, tombstones for {}", duration(config.tombstone_age_ms));
+    let counted = if config.expire_by_timestamp { ", by timestamp" } else { "" };
     [
         ("partition", info.name.clone()),
         ("id", info.id.to_string()),
@@ -49,7 +50,7 @@ fn lines(info: &PartitionInfo) -> [(&'static str, String); 9] {
         ("flushed end", info.flushed.to_string()),
         ("bytes", size(info.bytes)),
         ("segments", info.segments.to_string()),
-        ("retention age", config.retention.age_max_ms.map_or("none".to_owned(), duration)),
+        ("retention age", config.retention.age_max_ms.map_or("none".to_owned(), duration) + counted),
         ("retention bytes", config.retention.bytes_max.map_or("none".to_owned(), size)),
         ("compact", if config.compact { tombstones() } else { "no".to_owned() }),
     ]

@@ -20,8 +20,10 @@ fn retention_of_many_partitions_queues_some_trims_at_a_time() {
         shard.block_on(p.append("x")).unwrap();
     }
     shard.close().unwrap();
-    disk.advance_us(61_000_000);
+    // The log opens shortly before the records expire.
+    disk.advance_us(50_000_000);
     let (mut shard, _log) = open(&disk, |_| None);
+    disk.advance_us(11_000_000);
     let mut most = 0;
     let kept = |state: &crate::state::State| {
         state.partitions.iter().filter(|(_, partition)| partition.log_start == Offset(0)).count()
@@ -48,8 +50,10 @@ fn a_segment_that_retention_is_about_to_empty_is_not_rewritten() {
         tickets.into_iter().for_each(|ticket| _ = shard.block_on(ticket).unwrap());
     }
     shard.close().unwrap();
-    disk.advance_us(61_000_000);
+    // The log opens shortly before the records expire.
+    disk.advance_us(50_000_000);
     let ((mut shard, _log), mut was_sparse) = (open(&disk, |_| None), false);
+    disk.advance_us(11_000_000);
     while shard.core.state().partitions.iter().any(|(_, partition)| partition.log_start == Offset(0)) {
         if !shard.turn() {
             shard.park_unless(|| false);

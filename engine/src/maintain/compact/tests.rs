@@ -60,8 +60,6 @@ fn rule(keys: KeyMap) -> Rule {
         seen_to: Offset(u64::MAX),
         unread_from: Offset(u64::MAX).into(),
         tombstones_end: Offset(0).into(),
-        records_before_ms: i64::MIN,
-        expired_to: Offset(0),
         age: AgeRule::Timestamp,
         now_ms: i64::MAX,
         trusts_seen_to: false,
@@ -88,15 +86,14 @@ fn the_last_record_of_the_log_stays_and_nothing_that_it_hides() {
     let batch = letters(7, "yxy", 3);
     let mut keys = KeyMap::default();
     keys.note(&batch, Some(&Letters)).unwrap();
-    let all = i64::MAX;
-    let rule = Rule { log_end: Offset(10), tombstones_before_ms: all, records_before_ms: all, ..rule(keys) };
+    let rule = Rule { log_end: Offset(10), tombstones_before_ms: i64::MAX, ..rule(keys) };
     let kept = compact_batch(&batch, &rule, Some(&Letters)).unwrap();
-    assert!(matches!(kept, Keep::Part(_, bytes) if bytes[BATCH_HEADER_BYTES..] == *b"y"));
+    assert!(matches!(kept, Keep::Part(_, bytes) if bytes[BATCH_HEADER_BYTES..] == *b"xy"));
 }
 
 /// Compacts `bodies` as consecutive batches, and describes the result for each. Tombstones older than
-/// `tombstones_before_ms` and records older than `records_before_ms` are removed.
-fn left(bodies: &[&str], tombstones_before_ms: i64, records_before_ms: i64) -> Vec<String> {
+/// `tombstones_before_ms` are removed.
+fn left(bodies: &[&str], tombstones_before_ms: i64) -> Vec<String> {
     let mut base = 0;
     let batches: Vec<_> = bodies
         .iter()
@@ -107,7 +104,7 @@ fn left(bodies: &[&str], tombstones_before_ms: i64, records_before_ms: i64) -> V
         .collect();
     let mut keys = KeyMap::default();
     batches.iter().for_each(|batch| keys.note(batch, Some(&Letters)).unwrap());
-    let rule = Rule { tombstones_before_ms, records_before_ms, ..rule(keys) };
+    let rule = Rule { tombstones_before_ms, ..rule(keys) };
     let kept = batches.iter().map(|batch| match compact_batch(batch, &rule, Some(&Letters)).unwrap() {
         Keep::Whole => "whole".to_owned(),
         Keep::Nothing => "nothing".to_owned(),
@@ -126,20 +123,18 @@ fn left(bodies: &[&str], tombstones_before_ms: i64, records_before_ms: i64) -> V
 
 #[test]
 fn opaque_batches_keep_what_is_last_of_its_key_or_has_none() {
-    assert_eq!(left(&["abc", "cd", "a"], 0, i64::MIN), ["b up to 1", "whole", "whole"]);
-    assert_eq!(left(&["a a", "a"], 0, i64::MIN), ["  up to 1", "whole"]);
-    assert_eq!(left(&["ab", "ab"], 0, i64::MIN), ["nothing", "whole"]);
+    assert_eq!(left(&["abc", "cd", "a"], 0), ["b up to 1", "whole", "whole"]);
+    assert_eq!(left(&["a a", "a"], 0), ["  up to 1", "whole"]);
+    assert_eq!(left(&["ab", "ab"], 0), ["nothing", "whole"]);
     // A tombstone is removed once it is old enough. The values that it deletes are removed at once.
-    assert_eq!(left(&["yab", "zy"], 0, i64::MIN), ["ab up to 2", "whole"]);
-    assert_eq!(left(&["yab", "zy"], 1, i64::MIN), ["ab up to 2", "y up to 1"]);
-    // Retention takes records whether they are the last of their key or not.
-    assert_eq!(left(&["abcd"], 0, 2), ["cd up to 3"]);
+    assert_eq!(left(&["yab", "zy"], 0), ["ab up to 2", "whole"]);
+    assert_eq!(left(&["yab", "zy"], 1), ["ab up to 2", "y up to 1"]);
 }
 
 #[test]
 fn an_opaque_batch_that_can_not_be_read_is_whole_and_hides_nothing() {
-    assert_eq!(left(&["ab", "a!b"], 0, i64::MIN), ["whole", "it has a mark"]);
-    let rule = Rule { records_before_ms: 9, ..rule(KeyMap::default()) };
+    assert_eq!(left(&["ab", "a!b"], 0), ["whole", "it has a mark"]);
+    let rule = rule(KeyMap::default());
     let beyond = compact_batch(&letters(10, "abc", 2), &rule, Some(&Letters)).unwrap();
     assert_eq!(beyond, Keep::Unread("the batch ends at offset 12, but has a record at offset 12".to_owned()));
     assert_eq!(compact_batch(&letters(10, "abc", 3), &rule, None).unwrap(), Keep::Whole);
@@ -147,10 +142,7 @@ fn an_opaque_batch_that_can_not_be_read_is_whole_and_hides_nothing() {
 
 #[test]
 fn tombstones_behind_a_batch_that_was_not_read_stay() {
-    for records_before_ms in [i64::MIN, 9] {
-        let left = left(&["zy", "y!", "z"], 9, records_before_ms);
-        assert_eq!(left, ["nothing", "it has a mark", "whole"]);
-    }
+    assert_eq!(left(&["zy", "y!", "z"], 9), ["nothing", "it has a mark", "whole"]);
     let rule = Rule { tombstones_before_ms: 9, ..rule(KeyMap::default()) };
     let kept = |base_offset| compact_batch(&letters(base_offset, "z", 1), &rule, Some(&Letters)).unwrap();
     assert_eq!(kept(4), Keep::Nothing);
@@ -162,12 +154,9 @@ fn tombstones_behind_a_batch_that_was_not_read_stay() {
 
 #[test]
 fn tombstones_that_readers_may_not_have_seen_stay() {
-    for records_before_ms in [i64::MIN, 9] {
-        let seen_to = Offset(5);
-        let rule = Rule { tombstones_before_ms: 9, seen_to, records_before_ms, ..rule(KeyMap::default()) };
-        let kept = |base_offset| compact_batch(&letters(base_offset, "z", 1), &rule, Some(&Letters)).unwrap();
-        assert_eq!((kept(4), kept(5)), (Keep::Nothing, Keep::Whole));
-    }
+    let rule = Rule { tombstones_before_ms: 9, seen_to: Offset(5), ..rule(KeyMap::default()) };
+    let kept = |base_offset| compact_batch(&letters(base_offset, "z", 1), &rule, Some(&Letters)).unwrap();
+    assert_eq!((kept(4), kept(5)), (Keep::Nothing, Keep::Whole));
 }
 
 #[test]

@@ -35,8 +35,13 @@ pub(super) struct Ages<'a> {
 
 impl<'a> Ages<'a> {
     pub(super) fn new(cx: &'a Context, catalog: &'a Catalog, kept: &'a PartitionEntry) -> Ages<'a> {
-        let (rule, now_ms) = (cx.log.age_rule(&kept.meta.name), cx.log.clock().now_ms());
+        let (rule, now_ms) = (cx.log.age_rule(&kept.meta.name, &kept.meta.config), cx.log.clock().now_ms());
         Ages { cx, catalog, runs: &kept.runs, rule, now_ms }
+    }
+
+    /// The time by which records with this retention expire, when the clock allows `now_ms`.
+    pub(super) fn expiry_ms(&self, retention: &Retention, now_ms: i64) -> i64 {
+        self.cx.log.expiry_ms(retention, now_ms)
     }
 
     /// The time of the newest record in the run at this index. `i64::MAX` while it is unknown.
@@ -55,7 +60,7 @@ impl<'a> Ages<'a> {
     }
 
     /// A time by which the run at this index had arrived, from the runs after it. Their times prove nothing
-    /// if they have no records, or if the partition stores no arrivals and so may be backdated.
+    /// if they have no records, or if the partition ignores arrivals and so may be backdated.
     pub(super) fn of_later_run(&self, at: usize) -> Option<i64> {
         let created_ms = |placed| self.catalog.created_ms(placed, self.now_ms).unwrap_or(i64::MIN);
         let proves = |it: &&Placed| it.run.records > 0 && self.rule != AgeRule::Timestamp;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::record::{AgeRule, is_ahead};
+use thalweg::record::is_ahead;
 use thalweg::segment::ReadError;
 use thalweg::{BatchView, FileNumber, KeyFilter, KeyScan, Offset, PartitionId};
 use tokio::time::Instant;
@@ -19,7 +19,7 @@ use tokio::time::Instant;
 use super::ages::Ages;
 use super::disk_tombstones::trim_stored;
 use super::paging;
-use super::retention::present_retentions;
+use super::retention::{expire_to, present_retentions};
 use super::rewrite::{Rewrite, Stretch};
 use super::sources::Sources;
 use crate::store::{ObjectStore, StoreError};
@@ -27,7 +27,7 @@ use crate::tier::config::KeyCompaction;
 use crate::tier::context::Context;
 use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry, Placed};
-use crate::tier::manifest::edit::object_name;
+use crate::tier::manifest::edit::{TieredPartition, object_name};
 
 /// Fewer new bytes wait for `KeyCompaction::dirty_age_min_ms`: each compaction costs a dozen requests.
 const DIRTY_BYTES_MIN: u64 = 1 << 20;
@@ -183,24 +183,20 @@ async fn scan(
     Ok(keys)
 }
 
-/// Makes the filter remove expired records too. Retention drops whole runs, and a compaction joins old
-/// records to new ones.
-async fn add_expiry(cx: &Context, id: PartitionId, filter: &mut KeyFilter, before_ms: i64) -> Option<()> {
-    let (mut scan, all, start) = {
+/// Moves the start past the expired records before `end`. Retention drops only whole runs, and a compaction
+/// joins old records to new ones.
+async fn expire(cx: &Context, meta: &TieredPartition, end: Offset, before_ms: i64) -> Result<(), TierError> {
+    let all = {
         let catalog = cx.catalog();
-        let kept = catalog.of_id(id)?;
-        if cx.log.age_rule(&kept.meta.name) == AgeRule::Timestamp {
-            filter.expire_before(before_ms);
-            return Some(());
-        }
-        let runs = &kept.runs[..kept.runs.partition_point(|it| it.run.base_offset < filter.end())];
-        let all = stretches(&catalog, kept, runs, cx.config.object_bytes_max)?;
-        (cx.log.expiry_scan(&kept.meta.name, before_ms), all, kept.meta.start)
+        catalog.of_id(meta.id).and_then(|kept| {
+            let runs = &kept.runs[..kept.runs.partition_point(|it| it.run.base_offset < end)];
+            stretches(&catalog, kept, runs, cx.config.object_bytes_max)
+        })
     };
+    let mut scan = cx.log.expiry_scan(cx.log.age_rule(&meta.name, &meta.config), before_ms);
     // After a read error, the scan still holds for the batches before it. The rewrite reports the error.
-    let _ = visit_from(&*cx.store, &all, start, |batch| Ok(scan.note(batch))).await;
-    filter.expire_to(scan.end());
-    Some(())
+    let _ = visit_from(&*cx.store, &all.unwrap_or_default(), meta.start, |batch| Ok(scan.note(batch))).await;
+    if scan.end() > meta.start { expire_to(cx, meta, scan.end()).await } else { Ok(()) }
 }
 
 impl Compactions {
@@ -309,7 +305,7 @@ impl Compactions {
             };
             bytes += stretches.iter().map(Stretch::bytes).sum::<u64>();
             let from = self.progress.get(&id).map_or(Offset(0), |it| it.compacted_to);
-            partitions.push((id, kept.meta.name.clone(), settings, end, records_before(kept, end)));
+            partitions.push((id, kept.meta.clone(), settings, end, records_before(kept, end)));
             expiring.extend(kept.meta.retention.age_max_ms.map(|_| kept.meta.clone()));
             scans.push(scan(cx.store.clone(), stretches, from.max(kept.meta.start), cx.log.key_scan()));
         }
@@ -319,19 +315,23 @@ impl Compactions {
         let now_ms = cx.log.clock().expiry_ms();
         let before = |age_ms| now_ms.saturating_sub_unsigned(age_ms);
         let retentions = present_retentions(cx, expiring).await;
-        for ((id, name, settings, end, records), keys) in partitions.into_iter().zip(scanned) {
+        for ((id, meta, settings, end, records), keys) in partitions.into_iter().zip(scanned) {
             let Ok(keys) = keys.inspect_err(|error| cx.shared.failed(error)) else { continue };
             let seen_to = self.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
             let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
-            filter.set_age_rule(cx.log.age_rule(&name));
+            filter.set_age_rule(cx.log.age_rule(&meta.name, &meta.config));
             // Here, `seen_to` always comes from this process.
             filter.ignore_unusable_times(cx.log.clock().now_ms(), true);
-            if let Some(age_ms) = retentions.get(&name).and_then(|it| it.age_max_ms) {
-                add_expiry(cx, id, &mut filter, before(age_ms)).await;
+            let end_of_filter = filter.end();
+            if let Some(retention) = retentions.get(&meta.name)
+                && let Some(age_ms) = retention.age_max_ms
+            {
+                let before_ms = cx.log.expiry_ms(retention, now_ms).saturating_sub_unsigned(age_ms);
+                expire(cx, &meta, end_of_filter, before_ms).await?;
             }
             self.running.push(Running {
                 id,
-                end: filter.end(),
+                end: end_of_filter,
                 filter: filter.into(),
                 next: Offset(0),
                 scanned_to: end,

@@ -123,7 +123,7 @@ impl Layout {
             let catalog = cx.catalog();
             let kept = catalog.partitions.get(&number).filter(|it| cx.shared.uploads(&it.meta.name))?;
             let lifetime = cx.shared.lifetime(kept.meta.id, Some(&kept.meta));
-            let rule = cx.log.age_rule(&kept.meta.name);
+            let rule = cx.log.age_rule(&kept.meta.name, &kept.meta.config);
             Some(Layout::new((&catalog, kept), lifetime, &cx.config, corrupt, rule, cx.log.clock().now_ms()))
         })
     }

@@ -43,7 +43,7 @@ pub(super) fn expired_runs(
     now_ms: i64,
 ) -> usize {
     let runs = kept.runs.iter().enumerate().map(|(at, placed)| (placed.run, ages.of_run(at)));
-    expired_count(retention, runs, kept.bytes(), now_ms)
+    expired_count(retention, runs, kept.bytes(), ages.expiry_ms(&retention, now_ms))
 }
 
 /// The entry with its new start, if the partition exceeds this retention.
@@ -106,7 +106,7 @@ pub(super) async fn enforce(cx: &Context) -> Result<(), TierError> {
     let count = |page: &Page, runs: &[PagedRun]| {
         let catalog = cx.catalog();
         let Some(kept) = catalog.partitions.get(&page.partition) else { return 0 };
-        let (rule, now_ms) = (cx.log.age_rule(&kept.meta.name), cx.log.clock().now_ms());
+        let (rule, now_ms) = (cx.log.age_rule(&kept.meta.name, &kept.meta.config), cx.log.clock().now_ms());
         // The object's creation is only an estimate, but that decides nothing except where the run is listed.
         let since_ms = |it: &PagedRun| {
             rule.since_or(it.newest_ms(), it.run.arrival_ms(), now_ms, || it.object.created_ms)
@@ -164,6 +164,26 @@ async fn advance_starts(cx: &Context) -> Result<(), TierError> {
         moved.iter().cloned().map(Change::Partition).collect()
     };
     cx.commit(None, changes).await?;
+    follow_starts(cx, &moved).await;
+    Ok(())
+}
+
+/// Moves a partition's start to `start`, because the records before it have expired.
+pub(super) async fn expire_to(cx: &Context, meta: &TieredPartition, start: Offset) -> Result<(), TierError> {
+    let (start, mut moved) = (first_open(cx, meta).await.map_or(start, |it| it.min(start)), Vec::new());
+    let changes = |catalog: &Catalog| {
+        let kept = catalog.partitions.get(&meta.number).filter(|it| it.meta.name == meta.name);
+        let kept = kept.filter(|it| it.meta.start < start);
+        moved = Vec::from_iter(kept.map(|it| TieredPartition { start, ..it.meta.clone() }));
+        moved.iter().cloned().map(Change::Partition).collect()
+    };
+    cx.commit(None, changes).await?;
+    follow_starts(cx, &moved).await;
+    Ok(())
+}
+
+/// Tells the log of the starts that have moved in the store.
+async fn follow_starts(cx: &Context, moved: &[TieredPartition]) {
     cx.ranges.publish(moved.iter().map(|meta| meta.id).collect()).await;
     // In a cluster, each replica is trimmed when it learns its new range.
     for meta in moved.iter().filter(|_| !cx.is_shared()) {
@@ -178,7 +198,6 @@ async fn advance_starts(cx: &Context) -> Result<(), TierError> {
             );
         }
     }
-    Ok(())
 }
 
 /// Drops the entries of a cluster's deleted partitions. It asks the cluster, because a partition that this

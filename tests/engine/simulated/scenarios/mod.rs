@@ -8,6 +8,7 @@ mod compacting;
 mod damage;
 mod errors;
 mod eviction;
+mod kept;
 mod leaks;
 mod lifetimes;
 mod links;

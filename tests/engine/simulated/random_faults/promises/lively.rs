@@ -147,7 +147,7 @@ fn no_temporary_file_leaks(world: &mut World<'_>) {
     if world.swarm.has(Kind::WriteErrors) {
         // If its removal has failed too, it stays until the next version of that file is written.
         for shard in 0..world.log().shards() {
-            for name in ["MANIFEST", "SCHEDULE"].map(|name| format!("shard-{shard}/{name}")) {
+            for name in ["MANIFEST", "SCHEDULE", "CLOCK"].map(|name| format!("shard-{shard}/{name}")) {
                 let excused = leaked.iter().find(|path| path.to_string_lossy().contains(&name)).cloned();
                 leaked.retain(|path| Some(path) != excused.as_ref());
             }

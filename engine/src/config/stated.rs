@@ -1,0 +1,97 @@
+//! What a program's `open_or_create` changes in an existing partition: a pure decision.
+//!
+//! It only ever keeps more, and only by a limit that the program has changed since it last stated one. So a
+//! restart of the same program does not undo an operator's `configure`.
+
+use crate::config::PartitionConfig;
+use crate::config::partition::TOMBSTONE_AGE_MS_DEFAULT;
+
+const NAMES: [&str; 4] =
+    ["retention.bytes_max", "retention.age_max_ms", "tombstone_age_ms", "compact_lag_ms"];
+const NO_LIMIT: u64 = u64::MAX;
+
+/// The settings for which a higher value keeps more, as a program has stated them. The default states
+/// nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Stated(pub [u64; 4]);
+
+impl Default for Stated {
+    fn default() -> Stated {
+        Stated([NO_LIMIT, NO_LIMIT, TOMBSTONE_AGE_MS_DEFAULT, 0])
+    }
+}
+
+impl Stated {
+    /// What these settings state.
+    #[must_use]
+    pub fn of(config: &PartitionConfig) -> Stated {
+        let [bytes, age] =
+            [config.retention.bytes_max, config.retention.age_max_ms].map(|it| it.unwrap_or(NO_LIMIT));
+        Stated([bytes, age, config.tombstone_age_ms, config.compact_lag_ms])
+    }
+
+    pub(crate) fn is_nothing(self) -> bool {
+        self == Stated::default()
+    }
+
+    /// The settings of a partition after this statement.
+    pub(crate) fn apply(self, mut config: PartitionConfig) -> PartitionConfig {
+        let (present, last) = (Stated::of(&config).0, config.stated.0);
+        let raised = |at: usize| Some(self.0[at]).filter(|it| *it != last[at] && *it > present[at]);
+        let limit = |at, present| raised(at).map_or(present, |it| Some(it).filter(|it| *it != NO_LIMIT));
+        config.retention.bytes_max = limit(0, config.retention.bytes_max);
+        config.retention.age_max_ms = limit(1, config.retention.age_max_ms);
+        config.tombstone_age_ms = raised(2).unwrap_or(config.tombstone_age_ms);
+        config.compact_lag_ms = raised(3).unwrap_or(config.compact_lag_ms);
+        PartitionConfig { stated: self, ..config }
+    }
+
+    /// The names and values of the stated settings that keep less than `config` does.
+    pub(crate) fn shorter_than(
+        self,
+        config: &PartitionConfig,
+    ) -> impl Iterator<Item = (&'static str, u64)> + use<> {
+        let (present, omitted) = (Stated::of(config).0, Stated::default().0);
+        let is_shorter = move |at: &usize| self.0[*at] < present[*at] && self.0[*at] != omitted[*at];
+        (0..NAMES.len()).filter(is_shorter).map(move |at| (NAMES[at], self.0[at]))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Retention;
+
+    fn keeping(bytes_max: Option<u64>, age_max_ms: Option<u64>) -> PartitionConfig {
+        PartitionConfig { retention: Retention { bytes_max, age_max_ms }, ..PartitionConfig::default() }
+    }
+
+    #[track_caller]
+    fn check(present: PartitionConfig, last: PartitionConfig, now: PartitionConfig, want: PartitionConfig) {
+        let stated = Stated::of(&now);
+        let applied = stated.apply(PartitionConfig { stated: Stated::of(&last), ..present });
+        assert_eq!(applied, PartitionConfig { stated, ..want });
+    }
+
+    #[test]
+    fn only_a_limit_that_is_both_new_and_longer_applies() {
+        let (age, nothing) = (|ms| keeping(None, Some(ms)), PartitionConfig::default());
+        assert!(Stated::of(&nothing).is_nothing());
+        check(age(5), age(5), age(30), age(30));
+        check(age(5), nothing, age(30), age(30));
+        check(age(5), age(30), age(30), age(5));
+        check(age(30), age(30), age(5), age(30));
+        check(keeping(Some(9), Some(5)), age(5), age(30), keeping(Some(9), Some(30)));
+        check(keeping(Some(9), Some(5)), keeping(Some(9), Some(5)), age(5), age(5));
+        let patient = PartitionConfig { tombstone_age_ms: u64::MAX, compact_lag_ms: 7, ..nothing };
+        check(nothing, nothing, patient, patient);
+        check(patient, patient, age(5), patient);
+    }
+
+    #[test]
+    fn a_shorter_limit_is_named_unless_it_is_omitted() {
+        let present = PartitionConfig { compact_lag_ms: 7, ..keeping(Some(9), None) };
+        let shorter = Vec::from_iter(Stated::of(&keeping(None, Some(5))).shorter_than(&present));
+        assert_eq!(shorter, [("retention.age_max_ms", 5)]);
+    }
+}

@@ -1,0 +1,71 @@
+//! Gives a shard its clock, and keeps what the [guard](ClockGuard) believes in a small file.
+
+use crate::ids::FileNumber;
+use crate::mailbox::clock::{Belief, ClockGuard};
+use crate::maintain::schedule::read_block;
+use crate::maintain::space::Space;
+use crate::state::{Core, State};
+
+pub(crate) const CLOCK_NAME: &str = "CLOCK";
+
+/// Keeps the file up to date. A log in which no record expires by age needs none.
+#[derive(Default)]
+pub(crate) struct ClockFile {
+    /// The last belief that was read or written, even if that write failed.
+    stored: Option<Belief>,
+}
+
+impl ClockFile {
+    /// Starts the shard's clock. It must precede the first append, whose time could mislead the next start.
+    pub(crate) async fn open(core: &Core) -> ClockFile {
+        let mut file = ClockFile::default();
+        if !core.config.clock().is_unchecked() {
+            return file;
+        }
+        let has_partitions = core.state().partitions.len() > 0;
+        if has_partitions {
+            file.stored = read_block(core, CLOCK_NAME).await.and_then(|bytes| Belief::decode(&bytes));
+        }
+        let guard = core
+            .mailbox
+            .clock_guard
+            .get_or_init(|| ClockGuard::new(core.reactor.now(), core.reactor.wall_ms()));
+        if has_partitions {
+            guard.resume(file.stored.unwrap_or_else(|| Belief::new(last_write_ms(&core.state()))));
+            file.store_if(core, |_, _| true).await;
+        }
+        file
+    }
+
+    pub(super) async fn store_changes(&mut self, core: &Core) {
+        tick_clock(core);
+        self.store_if(core, Belief::outdates).await;
+    }
+
+    async fn store_if(&mut self, core: &Core, is_due: fn(&Belief, &Belief) -> bool) {
+        let Some(belief) = core.mailbox.clock_guard.get().map(ClockGuard::belief) else { return };
+        let is_wanted = match &self.stored {
+            Some(stored) => is_due(&belief, stored),
+            None => core.state().partitions.may_expire_by_age(),
+        };
+        if is_wanted && core.state().halt_error().is_none() {
+            self.stored = Some(belief);
+            // An older time only delays expiry after the next start.
+            let _ = core.scheduler.write_file(core.dir.join(CLOCK_NAME), &belief.encode()).await;
+        }
+    }
+}
+
+/// When a shard without the file was last in use, as far as its other files tell.
+fn last_write_ms(state: &State) -> i64 {
+    let in_wal = state.wal.full.iter().chain(&state.wal.active).map(|file| file.since_ms);
+    let sealed = state.segments.range(FileNumber(0)).map(|segment| segment.created_ms);
+    in_wal.chain(sealed).max().unwrap_or(state.created_ms)
+}
+
+/// Lets the guard compare the host's clock with the monotonic one.
+pub(super) fn tick_clock(core: &Core) {
+    if let Some(guard) = core.mailbox.clock_guard.get() {
+        guard.tick(core.reactor.now(), core.reactor.wall_ms(), || Space::measure(core).is_short);
+    }
+}
