@@ -191,7 +191,8 @@ pub struct GroupConfig {
     /// The default shrinks to fit the WAL files of an existing directory.
     pub bytes_max: u32,
     /// The most groups in flight. With 2 or more, commits overlap if they are large, or if that lowers the
-    /// latency on this disk. With 1, each commit waits for the previous one.
+    /// latency on this disk. With 1, each commit waits for the previous one, as it always does except with
+    /// direct I/O on ext4 or XFS.
     pub in_flight_max: u32,
 }
 

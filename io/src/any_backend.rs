@@ -70,6 +70,7 @@ forward! {
         fn yield_core() -> bool;
         fn truncates_aside() -> bool;
         fn writes_aside() -> bool;
+        fn may_overlap_commits() -> bool;
         fn in_flight() -> usize;
         fn wake() -> Arc<Wake>;
         fn now() -> Nanos;

@@ -5,7 +5,7 @@
 //! that it lacks. The simulator exercises the worst behaviour that the contract allows.
 //!
 //! 1. A completed [`Durability::Durable`] write survives a power cut. It says nothing about any
-//!    other write.
+//!    other write. A file has one at a time in flight, unless [`Backend::may_overlap_commits`].
 //! 2. [`Op::Sync`] covers exactly the writes, the allocation and the length whose completion was
 //!    *reaped before the sync was submitted*.
 //! 3. Nothing else is ordered. Writes in flight or not synced may survive a power cut whole, in part (per
@@ -77,7 +77,8 @@ pub enum Durability {
 
 /// How a backend makes a [`Durability::Durable`] write durable.
 ///
-/// The fastest strategy depends on the device and kernel, so it is selectable.
+/// The fastest strategy depends on the device and kernel, so it is selectable. A backend uses `RWF_DSYNC`
+/// only on ext4, XFS and tmpfs. Elsewhere, `Dsync` means `WriteThenSync`, and `Blocking` means `Hybrid`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CommitStrategy {
     /// One write carrying `RWF_DSYNC`: one round trip, and a single FUA write where the device
@@ -102,6 +103,14 @@ impl CommitStrategy {
         CommitStrategy::Hybrid,
         CommitStrategy::Blocking,
     ];
+
+    /// The closest strategy that does not use `RWF_DSYNC`.
+    pub(crate) fn with_explicit_sync(self) -> CommitStrategy {
+        match self {
+            CommitStrategy::Dsync | CommitStrategy::WriteThenSync => CommitStrategy::WriteThenSync,
+            CommitStrategy::Blocking | CommitStrategy::Hybrid => CommitStrategy::Hybrid,
+        }
+    }
 }
 
 impl fmt::Display for CommitStrategy {
@@ -328,6 +337,12 @@ pub trait Backend: 'static {
 
     /// Whether [`poll`](Self::poll) starts a durable write without waiting for it to complete.
     fn writes_aside(&self) -> bool {
+        false
+    }
+
+    /// Whether several durable writes to one file may be in flight. Without direct I/O they must not: the
+    /// sync of one can take the writeback error of another, which then succeeds.
+    fn may_overlap_commits(&self) -> bool {
         false
     }
 

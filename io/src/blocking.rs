@@ -83,10 +83,10 @@ impl BlockingBackend {
         Ok(BlockingBackend { own_jobs: Some(Vec::new()), ..backend })
     }
 
-    /// The commit strategy in use: the requested one, or its fallback if the kernel refused it.
+    /// The commit strategy in use: the requested one, or its fallback where `RWF_DSYNC` is not usable.
     #[must_use]
     pub fn strategy(&self) -> CommitStrategy {
-        self.strategy
+        self.files.sync_support.strategy(self.strategy)
     }
 
     /// Sets the commit strategy for subsequent durable writes.
@@ -138,6 +138,7 @@ impl Backend for BlockingBackend {
     const NAME: &'static str = "blocking";
 
     fn submit(&mut self, op: Op, tag: Tag) {
+        let strategy = self.strategy();
         let queue = match (&mut self.own_jobs, &op) {
             (Some(jobs), _) => jobs,
             (None, Op::Write { durability: Durability::Durable, .. }) => &mut self.commits.queued,
@@ -145,7 +146,7 @@ impl Backend for BlockingBackend {
             (None, _) => &mut self.others.queued,
         };
         let (file, dir) = (self.files.file_for(&op), Arc::clone(&self.files));
-        queue.push(Job::Op { tag, op, file, dir, strategy: self.strategy });
+        queue.push(Job::Op { tag, op, file, dir, strategy });
         self.in_flight += 1;
     }
 
@@ -193,6 +194,10 @@ impl Backend for BlockingBackend {
         }
     }
 
+    fn may_overlap_commits(&self) -> bool {
+        self.files.sync_support.may_overlap()
+    }
+
     fn in_flight(&self) -> usize {
         self.in_flight
     }
@@ -238,7 +243,7 @@ impl Backend for BlockingBackend {
     }
 
     fn share(&self, file: FileId) -> Option<SharedFile> {
-        SharedFile::new(self.files.get(file).ok()?, self.strategy)
+        SharedFile::new(self.files.get(file).ok()?, self.strategy())
     }
 
     fn written_bytes(&self, file: FileId) -> Option<u64> {

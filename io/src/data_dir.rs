@@ -17,6 +17,7 @@ use crate::descriptors::{move_above_stdio, reserve_stdio};
 use crate::owner::Owner;
 use crate::real_files::{DIR_MODE, FILE_MODE, dir_path, extend, file_path, open_flags};
 use crate::stat;
+use crate::sync_support::SyncSupport;
 
 /// An open data directory.
 pub(crate) struct DataDir {
@@ -24,6 +25,7 @@ pub(crate) struct DataDir {
     /// Canonical, so that it means the same after a change of the working directory or of a symbolic link.
     root_path: PathBuf,
     owner: Option<Owner>,
+    pub(crate) sync_support: SyncSupport,
 }
 
 /// What a successful call returns.
@@ -40,7 +42,8 @@ impl DataDir {
         reserve_stdio();
         let fd = retry_on_intr(|| rustix::fs::open(root, flags, Mode::empty()))?;
         let (root_path, owner) = (std::fs::canonicalize(root)?, Owner::of(fd.as_fd()));
-        Ok(DataDir { root: fd, root_path, owner })
+        let sync_support = SyncSupport::of(fd.as_fd())?;
+        Ok(DataDir { root: fd, root_path, owner, sync_support })
     }
 
     /// Runs an operation that is neither a read nor a write. `file` is the open file that it names, if any.
@@ -83,6 +86,9 @@ impl DataDir {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file"));
         }
         use_direct_io(fd.as_fd())?;
+        if mode != OpenMode::Read {
+            self.sync_support.inspect(fd.as_fd(), &stat);
+        }
         Ok((fd, stat.st_size.unsigned_abs()))
     }
 

@@ -84,6 +84,7 @@ impl Device {
             0x0102_1994 => "tmpfs",
             0x794c_7630 => "overlay",
             0x6969 => "nfs",
+            0x6573_5546 => "fuse",
             0x2fc1_2fc1 => "zfs",
             other => return format!("{other:#x}"),
         };

@@ -221,6 +221,10 @@ impl Backend for MemoryBackend {
         }
     }
 
+    fn may_overlap_commits(&self) -> bool {
+        true
+    }
+
     fn in_flight(&self) -> usize {
         self.queue.len()
     }

@@ -80,6 +80,7 @@ cfg_if::cfg_if! {
         #[doc(hidden)]
         pub mod staging;
         mod stat;
+        mod sync_support;
         pub mod time_sync;
         #[cfg(feature = "tokio-uring")]
         pub mod tokio_uring;
@@ -102,10 +103,16 @@ cfg_if::cfg_if! {
         pub use in_memory::MemoryBackend;
         pub use lock::DirLock;
         pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
+        #[doc(hidden)]
+        pub use owner::Owner;
         pub use reactor::{Bell, Pending, Reactor};
+        #[doc(hidden)]
+        pub use real_files::{DIR_MODE, FILE_MODE};
         pub use real_files::{monotonic, wall_ms};
         pub use shared_file::SharedFile;
         pub use stat::{DirIdentity, settled_change_time};
+        #[doc(hidden)]
+        pub use sync_support::strategy_in;
         pub use uring::UringBackend;
         pub use wake::Wake;
     }

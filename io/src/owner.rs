@@ -11,11 +11,12 @@ use crate::lock::LOCK_FILE;
 
 /// The user and group that new files are given to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Owner(Uid, Gid);
+pub struct Owner(Uid, Gid);
 
 impl Owner {
     /// The owner of the data directory `root`, if this process is root and the owner is not.
-    pub(crate) fn of(root: BorrowedFd<'_>) -> Option<Owner> {
+    #[must_use]
+    pub fn of(root: BorrowedFd<'_>) -> Option<Owner> {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
@@ -26,7 +27,7 @@ impl Owner {
 
     /// Changes the owner of a file or directory. Use it only on one that this process has just created: an
     /// existing name may be a link to any of root's files.
-    pub(crate) fn give(self, created: BorrowedFd<'_>) {
+    pub fn give(self, created: BorrowedFd<'_>) {
         if let Err(error) = rustix::fs::fchown(created, Some(self.0), Some(self.1)) {
             let uid = self.0.as_raw();
             tracing::warn!(

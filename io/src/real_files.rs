@@ -24,9 +24,9 @@ use crate::descriptors::reserve_stdio;
 use crate::wake::Wake;
 
 /// Permissions of new files, before the process's umask.
-pub(crate) const FILE_MODE: Mode = Mode::from_raw_mode(0o640);
+pub const FILE_MODE: Mode = Mode::from_raw_mode(0o640);
 /// Permissions of new directories, before the process's umask.
-pub(crate) const DIR_MODE: Mode = Mode::from_raw_mode(0o750);
+pub const DIR_MODE: Mode = Mode::from_raw_mode(0o750);
 
 /// The data directory and its open files.
 pub(crate) struct RealFiles {

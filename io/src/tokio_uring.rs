@@ -79,6 +79,10 @@ impl Backend for TokioUringBackend {
         self.ring.truncates_aside()
     }
 
+    fn may_overlap_commits(&self) -> bool {
+        self.ring.may_overlap_commits()
+    }
+
     fn in_flight(&self) -> usize {
         self.ring.in_flight()
     }

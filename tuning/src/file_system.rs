@@ -18,7 +18,8 @@ const GUIDE: &str = "https://docs.kernel.org/admin-guide/ext4.html";
 pub(crate) fn kind(host: &Host) -> Result<Finding, Unseen> {
     let mount = mounts::of_data(host)?;
     let found = format!("{} on {}", mount.file_system, mount.point.display());
-    Ok(match mount.file_system.as_str() {
+    // A FUSE server adds its name to the type, as in `fuse.sshfs`.
+    Ok(match mount.file_system.split('.').next().unwrap_or_default() {
         "ext4" | "xfs" | "ext3" => Finding::pass(found, "it overwrites log files in place"),
         "tmpfs" | "ramfs" | "rootfs" => {
             Finding::fail(found, "this file system is in memory and does not survive a power cut")
@@ -153,6 +154,8 @@ mod tests {
             ("btrfs", Warn),
             ("overlay", Warn),
             ("nfs4", Warn),
+            ("fuse.sshfs", Warn),
+            ("fuseblk.ntfs", Warn),
             ("tmpfs", Fail),
         ] {
             mounted(name, "rw").expect("file-system", verdict, name);

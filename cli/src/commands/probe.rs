@@ -254,7 +254,7 @@ fn change(times: f64) -> &'static str {
 
 fn profile_file(report: &ProbeReport) -> String {
     let auto = match (report.is_clear(), report.profile.way.strategy) {
-        (false, _) => "uses dsync, because there is no clear winner".to_owned(),
+        (false, _) => "keeps its default, because there is no clear winner".to_owned(),
         (true, blocks @ (CommitStrategy::Hybrid | CommitStrategy::Blocking)) => {
             format!("now uses {blocks}, with which commit.io_timeout_ms has no effect")
         }

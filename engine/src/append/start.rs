@@ -1,6 +1,6 @@
 //! Decides when the shard starts its next commit group.
 
-use thalweg_io::Nanos;
+use thalweg_io::{Backend, Nanos};
 
 use crate::append::capacity::Capacity;
 use crate::append::committer::{Admission, Committer, NextGroup};
@@ -98,6 +98,9 @@ impl Committer {
         let (core, in_flight_max) = (&self.core, self.core.config.group.in_flight_max);
         // A file's first group carries its header, so no other write may be in flight with it.
         if last.opens_file || core.state().roll_wanted || self.in_flight.len() >= in_flight_max as usize {
+            return false;
+        }
+        if !core.reactor.with_backend(|backend| backend.may_overlap_commits()) {
             return false;
         }
         let (budget, now) = (core.scheduler.budget(), core.reactor.now());

@@ -8,7 +8,8 @@ use thalweg_io::CommitStrategy;
 #[serde(default, deny_unknown_fields)]
 pub struct CommitConfig {
     /// How a commit is made durable. `auto` means `dsync`, unless `thalweg probe` has stored a clear winner.
-    /// Without io_uring, `blocking` means `dsync`, and `hybrid` means `write_then_sync`.
+    /// Without io_uring, `blocking` means `dsync`, and `hybrid` means `write_then_sync`. Except on ext4 and
+    /// XFS, `dsync` means `write_then_sync`, and `blocking` means `hybrid`.
     pub strategy: CommitSetting,
     /// The I/O timeout for a commit, and for background I/O that appends wait for. When it expires the shard
     /// stops, and pending appends may or may not be stored. The default is Linux's timeout for SCSI disks. It

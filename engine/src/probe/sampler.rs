@@ -158,7 +158,7 @@ fn commit(switch: Switch, setup: &Setup, time: Duration) -> io::Result<Slice> {
 }
 
 fn refused(way: Way) -> io::Error {
-    io::Error::other(format!("the kernel refuses {} here", way.strategy))
+    io::Error::other(format!("the strategy {} is not usable on this file system", way.strategy))
 }
 
 fn mix(

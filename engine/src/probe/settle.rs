@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::{BlockingBackend, CommitStrategy, Device, Reactor, pin};
+use thalweg_io::{BlockingBackend, CommitStrategy, Device, Reactor, pin, strategy_in};
 
 use crate::config::Config;
 use crate::probe::choose::{Way, leaves_thread_free};
@@ -46,6 +46,12 @@ pub(crate) fn settle(config: &Config, kind: BackendKind, shards: u16) -> CommitC
         Some(strategy) => CommitChoice::unmeasured(strategy, "set by commit.strategy"),
         None => automatic(fitting(&config.data_dir, kind, config.threads.poll_us)),
     };
+    // The backend makes this substitution by itself. It is repeated here only to report it.
+    let usable = strategy_in(&config.data_dir, choice.strategy).unwrap_or(choice.strategy);
+    if usable != choice.strategy {
+        choice.why += &format!("; {} is not known to be durable on this file system", choice.strategy);
+        choice.strategy = usable;
+    }
     if let Some(cores) = pin::quota_cores().filter(|cores| polling_exhausts(*cores, shards.into())) {
         choice.polls = false;
         choice.why += &format!("; no polling under a CPU quota of fewer than {} cores", cores + 1);

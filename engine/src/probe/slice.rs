@@ -115,7 +115,7 @@ impl Bench {
     }
 
     /// Commits for about `nanos`, and at least `commits_min` times, unless fresh blocks run out.
-    /// `None` if the kernel refused the strategy.
+    /// `None` if the strategy is not usable here.
     ///
     /// # Errors
     /// An I/O error, returned once all operations in flight have completed.

@@ -57,7 +57,7 @@ impl Switch {
         }
     }
 
-    /// Differs from the strategy that was set if the kernel refused that one.
+    /// Differs from the strategy that was set if that one is not usable here.
     pub(super) fn in_use(&self) -> CommitStrategy {
         match self {
             Switch::Uring(reactor) => reactor.with_backend(|backend| backend.strategy()),

@@ -189,6 +189,9 @@ impl Shared {
         if mode == OpenMode::CreateNew {
             self.names.created(file.fd());
         }
+        if mode != OpenMode::Read {
+            self.names.sync_support.inspect(file.fd(), &rustix::fs::fstat(file.fd())?);
+        }
         let len = file.len().await?;
         let mut files = self.files.borrow_mut();
         let id = u32::try_from(files.vacant_key()).map_err(|_| Errno::MFILE)?;
@@ -285,6 +288,10 @@ impl Backend for GlommioBackend {
             })
             .await;
         }
+    }
+
+    fn may_overlap_commits(&self) -> bool {
+        self.shared.names.sync_support.may_overlap()
     }
 
     fn in_flight(&self) -> usize {

@@ -88,6 +88,10 @@ impl Backend for SimBackend {
         })
     }
 
+    fn may_overlap_commits(&self) -> bool {
+        self.state.borrow().options.has_direct_io
+    }
+
     fn in_flight(&self) -> usize {
         self.state.borrow().in_flight(self.client)
     }

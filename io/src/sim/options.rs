@@ -27,6 +27,8 @@ pub struct SimOptions {
     pub reorder: bool,
     /// Bytes that fit on the disk. Files are charged by their length, in whole blocks.
     pub capacity_bytes: u64,
+    /// Whether the disk lets [commits overlap](crate::Backend::may_overlap_commits).
+    pub has_direct_io: bool,
 }
 
 impl SimOptions {
@@ -55,6 +57,7 @@ impl SimOptions {
             latency_ns_max: 100_000,
             reorder: true,
             capacity_bytes: 1 << 40,
+            has_direct_io: true,
         }
     }
 

@@ -95,10 +95,10 @@ impl UringBackend {
         })
     }
 
-    /// The commit strategy in use: the requested one, or its fallback if the kernel refused it.
+    /// The commit strategy in use: the requested one, or its fallback where `RWF_DSYNC` is not usable.
     #[must_use]
     pub fn strategy(&self) -> CommitStrategy {
-        self.strategy
+        self.files.sync_support.strategy(self.strategy)
     }
 
     /// Sets the commit strategy for the durable writes that are submitted from now on.
@@ -286,7 +286,7 @@ impl Backend for UringBackend {
     const NAME: &'static str = "uring";
 
     fn submit(&mut self, op: Op, tag: Tag) {
-        let key = self.ops.insert(InFlight::new(op, tag, self.strategy, &self.supported));
+        let key = self.ops.insert(InFlight::new(op, tag, self.strategy(), &self.supported));
         self.queue.push_back(key);
     }
 
@@ -344,6 +344,10 @@ impl Backend for UringBackend {
 
     fn writes_aside(&self) -> bool {
         matches!(self.strategy, CommitStrategy::Dsync | CommitStrategy::WriteThenSync)
+    }
+
+    fn may_overlap_commits(&self) -> bool {
+        self.files.sync_support.may_overlap()
     }
 
     fn in_flight(&self) -> usize {
@@ -409,7 +413,7 @@ impl Backend for UringBackend {
     }
 
     fn share(&self, file: FileId) -> Option<SharedFile> {
-        SharedFile::new(self.files.get(file).ok()?, self.strategy)
+        SharedFile::new(self.files.get(file).ok()?, self.strategy())
     }
 
     fn written_bytes(&self, file: FileId) -> Option<u64> {

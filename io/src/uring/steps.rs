@@ -8,7 +8,7 @@ use rustix::io::{Errno, retry_on_intr};
 
 use super::backend::UringBackend;
 use super::ops::{self, Commit, InFlight, Work};
-use crate::backend::{CommitStrategy, FileId, Reply};
+use crate::backend::{FileId, Reply};
 use crate::pwrite;
 use crate::real_files;
 
@@ -189,12 +189,10 @@ impl UringBackend {
 
     /// Falls back from `RWF_DSYNC` to the closest strategy that does not use it.
     fn give_up_dsync(&mut self, refused: Errno) {
-        self.strategy = match self.strategy {
-            CommitStrategy::Dsync => CommitStrategy::WriteThenSync,
-            CommitStrategy::Blocking => CommitStrategy::Hybrid,
-            CommitStrategy::WriteThenSync | CommitStrategy::Hybrid => return,
-        };
-        real_files::say_dsync_is_refused(refused);
+        let fallback = self.strategy.with_explicit_sync();
+        if mem::replace(&mut self.strategy, fallback) != fallback {
+            real_files::say_dsync_is_refused(refused);
+        }
     }
 
     fn opened(&mut self, fd: u32, mode: crate::OpenMode) -> io::Result<Reply> {

@@ -47,6 +47,7 @@ impl Backend for ExecutorBackend {
         fn yield_core(self: &Self) -> bool;
         fn truncates_aside(self: &Self) -> bool;
         fn writes_aside(self: &Self) -> bool;
+        fn may_overlap_commits(self: &Self) -> bool;
         fn in_flight(self: &Self) -> usize;
         fn hold(self: &mut Self, fd: BorrowedFd<'_>) -> io::Result<()>;
         fn register(self: &mut Self, region: &Arc<Region>);

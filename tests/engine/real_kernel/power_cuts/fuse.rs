@@ -371,12 +371,11 @@ impl Filesystem for Served {
         offset: u64,
         data: &[u8],
         _write_flags: WriteFlags,
-        flags: OpenFlags,
+        _flags: OpenFlags,
         _owner: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        // The kernel sends no sync after an asynchronous `RWF_DSYNC`: the flag asks it of us.
-        let durable = flags.0 & libc::O_DSYNC != 0;
+        // Like a libfuse server, it ignores `O_DSYNC` in the flags: only a sync makes a write durable.
         let written = move |reply: ReplyWrite, result: Result<(), i32>, len: usize| match result {
             Ok(()) => reply.written(len as u32),
             Err(errno) => reply.error(Errno::from_i32(errno)),
@@ -391,13 +390,13 @@ impl Filesystem for Served {
             Some(Fault::Stuck) => return self.hold(reply),
             Some(fault @ (Fault::Delay | Fault::Late)) => {
                 return self.later(fault, move |store| {
-                    let result = store.write(node.0, offset, &bytes, durable);
+                    let result = store.write(node.0, offset, &bytes);
                     written(reply, result, bytes.len());
                 });
             }
             Some(Fault::Short) => {
                 bytes.truncate(data.len() / 2);
-                let result = store.write(node.0, offset, &bytes, durable);
+                let result = store.write(node.0, offset, &bytes);
                 return written(reply, result, bytes.len());
             }
             Some(Fault::Drop) => return reply.written(data.len() as u32),
@@ -406,7 +405,7 @@ impl Filesystem for Served {
             Some(Fault::Zero) => bytes.fill(0),
             Some(Fault::LostSync) | None => {}
         }
-        written(reply, store.write(node.0, offset, &bytes, durable), data.len());
+        written(reply, store.write(node.0, offset, &bytes), data.len());
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {

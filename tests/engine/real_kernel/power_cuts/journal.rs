@@ -19,8 +19,6 @@ pub(crate) enum Change {
         node: NodeId,
         position: u64,
         bytes: Arc<[u8]>,
-        /// Whether the answer promises that the bytes survive.
-        durable: bool,
     },
     Sync {
         node: NodeId,
@@ -60,9 +58,8 @@ pub(crate) struct Entry {
 impl fmt::Display for Change {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Change::Write { node, position, bytes, durable } => {
-                let durable = if *durable { ", durable" } else { "" };
-                write!(f, "write {node} {position}..{}{durable}", position + bytes.len() as u64)
+            Change::Write { node, position, bytes } => {
+                write!(f, "write {node} {position}..{}", position + bytes.len() as u64)
             }
             other => write!(f, "{other:?}"),
         }

@@ -45,6 +45,7 @@ mod replay;
 mod state;
 mod states;
 mod store;
+mod strategies;
 mod sweep;
 mod verdict;
 mod watch;

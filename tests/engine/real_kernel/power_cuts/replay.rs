@@ -49,11 +49,11 @@ impl Replay {
         let file = |node: &NodeId| self.open[node];
         let op = match change {
             Change::Create { path, .. } => Op::Open { path: path.clone(), mode: OpenMode::CreateNew },
-            Change::Write { node, position, bytes, durable } => Op::Write {
+            Change::Write { node, position, bytes } => Op::Write {
                 file: file(node),
                 position: *position,
                 buf: Buffer::Aligned(AlignedBuf::padded(bytes)),
-                durability: if *durable { Durability::Durable } else { Durability::Volatile },
+                durability: Durability::Volatile,
             },
             Change::Sync { node } => Op::Sync { file: file(node) },
             Change::Allocate { node, len } => Op::Allocate { file: file(node), len: *len },

@@ -38,21 +38,15 @@ const THREADS: u64 = 2;
 enum Broken {
     NoSync,
     NoSyncDir,
-    NothingDurable,
 }
 
 impl Broken {
     /// What is left of a request.
     fn left(self, entry: &Entry) -> Option<Entry> {
-        let mut entry = entry.clone();
-        match (&mut entry.change, self) {
-            (Change::Sync { .. }, Broken::NoSync) | (Change::SyncDir { .. }, Broken::NoSyncDir) => {
-                return None;
-            }
-            (Change::Write { durable, .. }, Broken::NothingDurable) => *durable = false,
-            _ => {}
+        match (&entry.change, self) {
+            (Change::Sync { .. }, Broken::NoSync) | (Change::SyncDir { .. }, Broken::NoSyncDir) => None,
+            _ => Some(entry.clone()),
         }
-        Some(entry)
     }
 }
 
@@ -278,7 +272,7 @@ fn an_engine_that_asks_its_disk_for_less_is_found_out() {
         Ok(mount) => mount,
         Err(error) => return not_run("broken engines on a FUSE file system", &error),
     };
-    let all = [Broken::NoSync, Broken::NoSyncDir, Broken::NothingDurable];
+    let all = [Broken::NoSync, Broken::NoSyncDir];
     // The second has two shards.
     for (seed, engines) in [(0, &all[..]), (1, &all[..1])] {
         let seen = run(&mount, seed).unwrap_or_else(|why| panic!("{why:?}"));

@@ -235,7 +235,7 @@ impl Store {
     }
 
     /// Stores bytes, and notes the blocks they are in.
-    pub(crate) fn write(&mut self, id: NodeId, at: u64, data: &[u8], durable: bool) -> Result<(), Errno> {
+    pub(crate) fn write(&mut self, id: NodeId, at: u64, data: &[u8]) -> Result<(), Errno> {
         let Some(Node::File { bytes, watched, .. }) = self.nodes.get_mut(&id) else { return Err(ENOENT) };
         let (start, end) = (at as usize, at as usize + data.len());
         if bytes.len() < end {
@@ -247,14 +247,14 @@ impl Store {
             let mut whole = bytes[blocks.start..blocks.end.min(bytes.len())].to_vec();
             whole.resize(blocks.len(), 0);
             let (position, bytes) = (blocks.start as u64, Arc::from(whole));
-            self.note(Change::Write { node: id, position, bytes, durable });
+            self.note(Change::Write { node: id, position, bytes });
         }
         Ok(())
     }
 
     /// A write fails: what it leaves is decided by the power cut.
     pub(crate) fn write_failed(&mut self, node: NodeId, position: u64, data: &[u8], errno: Errno) {
-        let change = Change::Write { node, position, bytes: Arc::from(data), durable: false };
+        let change = Change::Write { node, position, bytes: Arc::from(data) };
         self.journal.push(Entry { change, failed: Some(errno) });
     }
 

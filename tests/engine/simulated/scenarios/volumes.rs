@@ -99,6 +99,14 @@ fn small_commits_overlap_where_the_device_serves_them_side_by_side() {
 }
 
 #[test]
+fn commits_do_not_overlap_without_direct_io() {
+    let (latency_ns_min, latency_ns_max) = (LATENCY_US * 950, LATENCY_US * 1050);
+    let options = SimOptions { latency_ns_min, latency_ns_max, has_direct_io: false, ..SimOptions::random() };
+    let outcome = Volume::open(3000, 20, |host, _| host.disk.set_options(options)).offer(2 * MB, 1);
+    assert!(outcome.stats.groups > 300 && outcome.stats.groups_overlapped == 0, "{outcome:?}");
+}
+
+#[test]
 fn commits_stop_overlapping_where_they_would_only_queue_and_resume_later() {
     let mut volume = Volume::open(1000, 20, |host, _| host.disk.set_limits(1000, 200 * MB, 20_000));
     let queued = volume.offer(10 * MB, 3).stats;
