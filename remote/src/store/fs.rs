@@ -4,6 +4,7 @@
 //! name exists. Each directory above it is then synced. Where those syncs cost too much, small objects are
 //! records in one file instead (`journaled.rs`).
 
+mod access;
 mod direct;
 mod drafts;
 mod folders;
@@ -46,11 +47,18 @@ trait Objects: Send + Sync {
 }
 
 impl Folder {
-    /// Opens or creates the store in `root`, and removes the temporary files of crashed writers.
+    /// Opens or creates the store in `root`, and removes the temporary files of crashed writers. What it
+    /// creates has the log's permissions, so other users of the host cannot read it.
     ///
     /// # Errors
     /// Any error of the file system.
     pub fn open(root: &Path) -> io::Result<Self> {
+        if access::is_public(root) {
+            tracing::warn!(
+                store = %root.display(),
+                "any user of this host can read the records in the store; run `chmod -R o-rwx` on it"
+            );
+        }
         Self::with(root, Arc::new(FileStore::open(root)?))
     }
 

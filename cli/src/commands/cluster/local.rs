@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -11,6 +12,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use thalweg_broker::client::{Cluster, Settings};
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::{ClusterStatus, Member, is_node};
+use thalweg_io::FILE_MODE;
+use thalweg_io::boot::create_data_dir;
 
 use crate::commands::cluster::members;
 
@@ -70,8 +73,8 @@ impl LocalCluster {
         for setting in own.iter().chain(settings).map(String::as_str).chain(SHARING) {
             command.arg("--set").arg(setting);
         }
-        std::fs::create_dir_all(&self.folder)?;
-        let log = File::options().create(true).append(true).open(self.log(node))?;
+        create_data_dir(&self.folder)?;
+        let log = File::options().create(true).append(true).mode(FILE_MODE.bits()).open(self.log(node))?;
         Ok(command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?)
     }
 

@@ -10,8 +10,10 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::fs::{AtFlags, Dir, FlockOperation, Mode, OFlags, RenameFlags};
 use rustix::fs::{flock, fstat, linkat, openat, renameat_with, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
+use thalweg_io::FILE_MODE;
 use thalweg_io::descriptors::reserve_stdio;
 
+use super::access::Access;
 use super::folders::FolderChain;
 
 /// The directory's name. No object's name begins with a dot.
@@ -29,15 +31,20 @@ pub(super) struct Draft<'a> {
 
 impl<'a> Draft<'a> {
     /// Creates a draft, writes it with `fill`, and syncs it.
-    pub(super) fn write(drafts: &'a OwnedFd, fill: impl Fn(&File) -> io::Result<()>) -> io::Result<Self> {
+    pub(super) fn write(
+        drafts: &'a OwnedFd,
+        access: Access,
+        fill: impl Fn(&File) -> io::Result<()>,
+    ) -> io::Result<Self> {
         loop {
             let name = format!("{:016x}", fastrand::u64(..));
             let flags = DRAFT | OFlags::CREATE | OFlags::EXCL;
             reserve_stdio();
-            let file = match retry_on_intr(|| openat(drafts, &name, flags, Mode::from_raw_mode(0o666))) {
+            let file = match retry_on_intr(|| openat(drafts, &name, flags, FILE_MODE)) {
                 Err(Errno::EXIST) => continue,
                 file => File::from(file?),
             };
+            access.created(file.as_fd());
             retry_on_intr(|| flock(&file, FlockOperation::LockExclusive))?;
             // `tidy` may have removed the file between its creation and the lock.
             if fstat(&file)?.st_nlink == 0 {

@@ -7,6 +7,8 @@ use rustix::fs::{AtFlags, Mode, OFlags, fsync, mkdirat, openat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
 use thalweg_io::descriptors::reserve_stdio;
 
+use super::access::Access;
+
 const FOLDER: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
 /// Opens a subdirectory. Refuses a symbolic link, which could lead out of the store.
@@ -28,9 +30,10 @@ impl<'a> FolderChain<'a> {
     }
 
     /// Like `open`, but creates missing directories.
-    pub(super) fn make(root: &'a OwnedFd, parts: &[&str]) -> io::Result<Self> {
-        Self::walk(root, parts, |above, part| match mkdirat(above, part, Mode::from_raw_mode(0o777)) {
-            Ok(()) | Err(Errno::EXIST) => open(above, part),
+    pub(super) fn make(root: &'a OwnedFd, parts: &[&str], access: Access) -> io::Result<Self> {
+        Self::walk(root, parts, |above, part| match mkdirat(above, part, access.folder_mode) {
+            Ok(()) => open(above, part).inspect(|folder| access.created(folder.as_fd())),
+            Err(Errno::EXIST) => open(above, part),
             Err(error) => Err(error.into()),
         })
     }

@@ -4,12 +4,14 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use thalweg::wire::Malformed;
-use thalweg_io::BLOCK;
+use thalweg_io::{BLOCK, FILE_MODE};
 
+use super::access::Access;
 use super::record::{self, MAGIC, Object};
 
 /// The names of the journal, and of its replacement during a rewrite. No object's name begins with a dot.
@@ -128,7 +130,14 @@ impl Journal {
             bytes.extend(record::encode(bytes.len() as u64, name, Some(object)));
         }
         let next = self.folder.join(NEXT);
-        let file = File::options().read(true).write(true).create(true).truncate(true).open(&next)?;
+        // An old file may be a link to another, which must be neither written nor given away.
+        match fs::remove_file(&next) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        let file =
+            File::options().read(true).write(true).create_new(true).mode(FILE_MODE.bits()).open(&next)?;
+        Access::of(File::open(&self.folder)?.as_fd())?.created(file.as_fd());
         file.write_all_at(&bytes, 0)?;
         file.sync_all()?;
         fs::rename(next, self.folder.join(FILE))?;

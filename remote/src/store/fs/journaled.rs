@@ -11,10 +11,10 @@ use thalweg_io::descriptors::reserve_stdio;
 use thalweg_io::wall_ms;
 
 use super::super::{Created, ObjectInfo};
-use super::Objects;
 use super::journal::Journal;
 use super::place::{FileStore, within};
 use super::record::Object;
+use super::{Objects, access};
 use crate::stretches::checksum;
 
 /// The largest object in the journal. A version of the remote manifest with a thousand runs fits.
@@ -31,6 +31,12 @@ pub(super) struct Journaled {
 
 impl Journaled {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
+        // The folder is the log's own, so no other program depends on its permissions.
+        if access::is_public(root)
+            && let Err(error) = access::make_private(root)
+        {
+            tracing::warn!(folder = %root.display(), %error, "any user can read it; run `chmod o-rwx`");
+        }
         let (root, files) = (std::path::absolute(root)?, FileStore::open(root)?);
         Ok(Self { journal: Mutex::new(Journal::new(&root)), root, files })
     }

@@ -5,13 +5,17 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, statat, unlinkat};
 use rustix::io::{Errno, retry_on_intr};
+use thalweg_io::boot::create_data_dir;
 use thalweg_io::descriptors::reserve_stdio;
+use thalweg_io::{Nanos, monotonic};
 
 use super::super::{Created, ObjectInfo};
+use super::access::Access;
 use super::drafts::{self, Draft};
 use super::folders::{self, FolderChain};
 use super::walk::Walk;
@@ -19,24 +23,43 @@ use super::{Objects, direct};
 
 /// The most attempts to create an object whose directory concurrent deletes keep removing.
 const VANISHED_MAX: u32 = 100;
+/// How often an open store looks for the drafts of other writers that have crashed, µs.
+const TIDY_INTERVAL_US: u64 = 600_000_000;
 
 /// An open store.
 pub(super) struct FileStore {
     root: OwnedFd,
     drafts: OwnedFd,
+    access: Access,
+    /// By the monotonic clock.
+    tidy_at_ns: AtomicU64,
 }
 
 impl FileStore {
     pub(super) fn open(root: &Path) -> io::Result<Self> {
-        make_durable(&std::path::absolute(root)?)?;
+        if !root.is_dir() {
+            create_data_dir(root)?;
+        }
         reserve_stdio();
         let root = OwnedFd::from(File::open(root)?);
-        let way = FolderChain::make(&root, &[drafts::FOLDER])?;
+        let access = Access::of(root.as_fd())?;
+        let way = FolderChain::make(&root, &[drafts::FOLDER], access)?;
         way.sync()?;
         drop(way);
         let drafts = folders::open(root.as_fd(), drafts::FOLDER)?;
-        drafts::tidy(&drafts)?;
-        Ok(Self { root, drafts })
+        let store = Self { root, drafts, access, tidy_at_ns: AtomicU64::new(0) };
+        store.tidy_if_due()?;
+        Ok(store)
+    }
+
+    /// A draft has records, and its writer may never start again.
+    fn tidy_if_due(&self) -> io::Result<()> {
+        let now = monotonic();
+        if now < Nanos(self.tidy_at_ns.load(Ordering::Relaxed)) {
+            return Ok(());
+        }
+        self.tidy_at_ns.store(now.plus_us(TIDY_INTERVAL_US).0, Ordering::Relaxed);
+        drafts::tidy(&self.drafts)
     }
 
     /// Concatenates `parts` into a new object. `elsewhere` returns the parts that are not files.
@@ -78,12 +101,12 @@ impl FileStore {
         fill: impl Fn(&File) -> io::Result<()>,
         draft: &mut Option<Draft<'a>>,
     ) -> io::Result<Created> {
-        let way = FolderChain::make(&self.root, parts)?;
+        let way = FolderChain::make(&self.root, parts, self.access)?;
         // Look before writing a draft: the loser of a race usually finds that the name exists.
         let mut free = find(&way, last)?.is_none();
         if free {
             if draft.is_none() {
-                *draft = Some(Draft::write(&self.drafts, fill)?);
+                *draft = Some(Draft::write(&self.drafts, self.access, fill)?);
             }
             free = draft.as_ref().expect("written above").publish(&way, last)?;
         }
@@ -147,12 +170,14 @@ impl Objects for FileStore {
     }
 
     fn list(&self, prefix: &str, after: &str, max: usize) -> io::Result<Vec<ObjectInfo>> {
+        let _ = self.tidy_if_due();
         let mut walk = Walk::new(prefix, after, max);
         walk.visit(&self.root, "")?;
         Ok(walk.found)
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
+        let _ = self.tidy_if_due();
         let (parts, last) = split(name);
         let Some(way) = self.way(&parts)? else { return Ok(()) };
         match unlinkat(way.last(), last, AtFlags::empty()) {
@@ -174,20 +199,6 @@ pub(super) fn within(range: Option<Range<u64>>, length: u64) -> io::Result<Range
         return Err(io::Error::new(ErrorKind::UnexpectedEof, reason));
     }
     Ok(range)
-}
-
-/// Creates a directory and its missing parents durably.
-fn make_durable(folder: &Path) -> io::Result<()> {
-    if folder.is_dir() {
-        return Ok(());
-    }
-    let Some(above) = folder.parent() else { return Ok(()) };
-    make_durable(above)?;
-    match std::fs::create_dir(folder) {
-        Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
-    File::open(above)?.sync_all()
 }
 
 /// Splits an object's name into its directories and its file name.
@@ -212,4 +223,22 @@ pub(super) fn is_object(stat: &Stat) -> bool {
 pub(super) fn describe(name: String, stat: &Stat) -> ObjectInfo {
     let modified_ms = stat.st_mtime * 1000 + stat.st_mtime_nsec as i64 / 1_000_000;
     ObjectInfo { name, bytes: stat.st_size as u64, modified_ms }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_open_store_removes_the_draft_of_a_writer_that_crashed() {
+        let root = tempfile::tempdir().unwrap();
+        let store = FileStore::open(root.path()).unwrap();
+        let abandoned = root.path().join(drafts::FOLDER).join("0");
+        std::fs::write(&abandoned, "record").unwrap();
+        let live = Draft::write(&store.drafts, store.access, |_| Ok(())).unwrap();
+        store.tidy_at_ns.store(0, Ordering::Relaxed);
+        store.delete("other").unwrap();
+        assert!(!abandoned.exists());
+        assert!(live.publish(&store.way(&[]).unwrap().unwrap(), "live").unwrap());
+    }
 }
