@@ -4,7 +4,7 @@
 use std::io;
 use std::path::PathBuf;
 
-use thalweg_io::{AlignedBuf, BLOCK, Op, OpenMode, Reactor};
+use thalweg_io::{AlignedBuf, BLOCK, Entry, Op, OpenMode, Reactor};
 
 use crate::files::names::{file_name, file_path};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
@@ -13,7 +13,8 @@ use crate::inspect::repair::Work;
 use crate::inspect::salvage::Saved;
 use crate::manifest::{Change, ManifestError, ManifestFile, SegmentKind, SegmentMeta};
 use crate::paging::format::index_number;
-use crate::recovery::quarantine::Quarantine;
+use crate::recovery::leftovers::is_temporary;
+use crate::recovery::quarantine::{Kind, Quarantine};
 use crate::scheduler::Scheduler;
 use crate::segment::{SegmentIdentity, SegmentWriter};
 use crate::wal::life::{Life, read_file};
@@ -34,8 +35,10 @@ impl Work<'_> {
         let directory = self.place.superblock.directory;
         let (reactor, dir, shard) = (self.reactor, &self.place.dir, self.place.shard);
         // Index files omit removed runs, and the repair may lose a removal. Opening the log rebuilds them.
-        for entry in reactor.list(dir).await.map_err(io)?.iter().filter(|it| index_number(&it.name).is_some())
-        {
+        // An interrupted repair may have left a temporary file under the name that this one needs.
+        let is_stale =
+            |it: &&Entry| !it.is_dir && (index_number(&it.name).is_some() || is_temporary(&it.name));
+        for entry in reactor.list(dir).await.map_err(io)?.iter().filter(is_stale) {
             reactor.run(Op::Remove { path: dir.join(&entry.name) }).await.map_err(io)?;
         }
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
@@ -72,12 +75,13 @@ impl Work<'_> {
         }
         let quarantine = Quarantine::new(self.reactor, &self.place.dir);
         quarantine.make().await.map_err(io)?;
+        self.keep_note(&quarantine).await.map_err(io)?;
         self.keep_wal(&quarantine).await.map_err(io)?;
         file.commit_with(&mut self.loaded.loaded.manifest, changes, &self.replica_changes)
             .await
             .map_err(fail)?;
         for number in &self.damaged_segments {
-            match quarantine.take(&file_name(*number)).await {
+            match quarantine.take(Kind::Repair, &file_name(*number)).await {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
                 _ => {}
             }
@@ -100,6 +104,21 @@ impl Work<'_> {
         Change::Floor { sequence, group: GroupNumber(group.0.saturating_add(blocks)) }
     }
 
+    /// Lists the repairs in quarantine before any file leaves the manifest. After a crash, the next open can
+    /// then tell those files from leftovers.
+    async fn keep_note(&self, quarantine: &Quarantine<'_>) -> io::Result<()> {
+        if !self.wal_damaged {
+            return Ok(());
+        }
+        let lines = self.repairs.iter().map(|it| format!("{}: {}\n", it.path.display(), it.what));
+        let mut text = lines.collect::<String>().into_bytes();
+        text.resize(text.len().next_multiple_of(BLOCK), b' ');
+        match quarantine.keep(Kind::Repair, "note.txt", AlignedBuf::padded(&text)).await {
+            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Copies the WAL files to quarantine before they can be overwritten.
     async fn keep_wal(&self, quarantine: &Quarantine<'_>) -> io::Result<()> {
         for file in self.scan.files.iter().filter(|file| self.wal_damaged && file.life != Life::Spare) {
@@ -108,8 +127,8 @@ impl Work<'_> {
             let read = read_file(self.reactor, from, len).await;
             self.reactor.run(Op::Close { file: from }).await?;
             let (bytes, _) = read?;
-            let name = format!("repair-{}.bin", file_name(file.number));
-            quarantine.keep(&name, AlignedBuf::padded(&bytes)).await?;
+            let name = format!("{}.bin", file_name(file.number));
+            quarantine.keep(Kind::Repair, &name, AlignedBuf::padded(&bytes)).await?;
         }
         Ok(())
     }

@@ -165,7 +165,7 @@ pub(super) struct Work<'a> {
     missing: Vec<(u64, Option<BTreeSet<PartitionId>>)>,
     pool: Pool,
     remains: Remains,
-    repairs: Vec<Repaired>,
+    pub repairs: Vec<Repaired>,
     pub patches: Vec<Patch>,
     pub catalog: Vec<Change>,
     pub replica_changes: Vec<ReplicaChange>,

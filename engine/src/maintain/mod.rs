@@ -32,6 +32,7 @@ mod pieces;
 mod policy;
 pub(crate) mod prepare;
 mod punch;
+mod purge;
 mod regroup;
 mod remove;
 mod retain;
@@ -57,6 +58,7 @@ use crate::maintain::clock::{ClockFile, tick_clock};
 use crate::maintain::full_ring::add_extra_file;
 use crate::maintain::page::keep_paged;
 use crate::maintain::prepare::{Spare, fill_spare, prepare_spare, remove_spare, wanted_spare};
+use crate::maintain::purge::{TailPurge, purge_quarantine};
 use crate::maintain::remove::{remove_left_over, remove_replaced, remove_unpinned};
 use crate::maintain::retain::{RetentionState, drop_dead_segments, enforce_retention, recycle};
 use crate::maintain::rewrite::keep_rewriting;
@@ -298,9 +300,13 @@ async fn keep_retention(core: Rc<Core>) {
     core.task_ended();
 }
 
-/// Removes dead segments. It is a separate task, because a merge or a long removal must not delay the others.
+/// Removes dead segments and old copies. It is a separate task, because a merge or a long removal must not
+/// delay the others.
 async fn keep_removed(core: Rc<Core>) {
+    let mut tail_purge = TailPurge::default();
     while !core.is_stopping() {
+        purge_quarantine(&core).await;
+        tail_purge.step(&core).await;
         remove_left_over(&core).await;
         remove_unpinned(&core).await;
         let removed = drop_dead_segments(&core).await;
@@ -314,6 +320,7 @@ async fn keep_removed(core: Rc<Core>) {
             wait_for_work(&core, core.config.segment.check_interval_ms * 1000).await;
         }
     }
+    purge_quarantine(&core).await;
     remove_replaced(&core).await;
     remove_unpinned(&core).await;
     core.task_ended();

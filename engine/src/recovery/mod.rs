@@ -6,7 +6,7 @@
 //! 3. `wal::decide` tells a torn write from corruption. Corruption fails the open, and changes no file.
 //! 4. `decide_atomics` compares the shards, to find the cross-shard appends that lack a part.
 //! 5. Each shard replays the groups that remain, and checks that every offset is covered. It keeps the bytes
-//!    that it has dropped in quarantine.
+//!    that it has dropped in quarantine, until their purge.
 //!
 //! A read-only open reaches the same state in memory, without writing.
 

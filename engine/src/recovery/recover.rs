@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{AlignedBuf, BLOCK, Op, OpenMode, Reactor, Region};
+use thalweg_io::{Op, OpenMode, Reactor, Region};
 
 use crate::config::Config;
 use crate::config::sizes::Sizes;
@@ -16,11 +16,10 @@ use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
 use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
-use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, is_full, load_stored};
+use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, load_stored};
 use crate::metrics::Metrics;
 use crate::recovery::indexes::{Footers, FoundRuns};
 use crate::recovery::open::AtomicsOfShard;
-use crate::recovery::quarantine::Quarantine;
 use crate::recovery::replay::{Found, check_coverage, check_revision};
 use crate::scheduler::{Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
@@ -36,8 +35,6 @@ use crate::wal::scan::{FoundGroup, Scan, scan, scan_closed};
 
 /// Bounds on the files a ring may grow to.
 const WAL_FILES_RANGE: (u64, u64) = (3, 64);
-/// The most bytes of a dropped WAL tail that are copied to quarantine.
-const QUARANTINE_BYTES_MAX: usize = 1 << 20;
 
 /// Why a shard did not open.
 #[derive(Debug, thiserror::Error)]
@@ -307,9 +304,10 @@ impl Recovering {
         // Quarantine files only now that the manifest is durable as read. An edit whose sync failed may have
         // been only in the page cache, and without it the log needs the files that it replaced.
         self.set_aside_unknown(&entries).await.map_err(io)?;
+        state.quarantined = self.find_leftovers().await.map_err(io)?;
         if let Some(dropped) = &report.dropped {
             tracing::warn!(shard = self.place.shard.0, dropped, "dropped an unfinished write");
-            self.keep_dropped().await.map_err(io)?;
+            state.quarantined.extend(self.keep_dropped().await.map_err(io)?);
         }
         self.refill(&state.wal).await.map_err(io)?;
         self.find_unwritten(&mut state.wal);
@@ -351,32 +349,6 @@ impl Recovering {
             return Some(dropped_from(cut));
         }
         dropped(&self.decision, &self.scan.tail)
-    }
-
-    /// Copies the dropped bytes to quarantine, so that an operator can inspect them.
-    async fn keep_dropped(&self) -> io::Result<()> {
-        let tail = &self.scan.tail;
-        let Some(file) = self.scan.files.iter().find(|file| file.number == tail.file) else { return Ok(()) };
-        let len = (file.len.saturating_sub(tail.position) as usize).min(QUARANTINE_BYTES_MAX) / BLOCK * BLOCK;
-        if len == 0 {
-            return Ok(());
-        }
-        let (buf, read) = self.reactor.read(file.id, tail.position, AlignedBuf::zeroed(len)).await;
-        if read.is_err() {
-            return Ok(()); // the decision did not depend on these bytes
-        }
-        let quarantine = Quarantine::new(&self.reactor, &self.place.dir);
-        let name = format!("wal-{:016x}-{:08x}-{:016x}.bin", tail.file.0, tail.position, tail.missing.0);
-        let kept = async {
-            quarantine.make().await?;
-            quarantine.keep(&name, buf).await
-        };
-        match kept.await {
-            // The copy is optional: a full disk must not keep the log from opening.
-            Err(error) if is_full(&error) => Ok(()),
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            kept => kept,
-        }
     }
 
     fn replay(&self, region: Arc<Region>) -> Result<(State, u64), RecoverError> {

@@ -251,6 +251,7 @@ pub(super) fn empty_state(
         next_file: manifest.next_file,
         lingering: Vec::new(),
         left_over: Vec::new(),
+        quarantined: Vec::new(),
         backup: BackupState::default(),
         halted: None,
         out_of_space: false,

@@ -26,5 +26,5 @@ mod waiting;
 pub(crate) use core::Core;
 
 pub(crate) use cell::StateCell;
-pub(crate) use shard::State;
+pub(crate) use shard::{Leftover, State};
 pub(crate) use summary::{Rewrite, SegmentState};

@@ -1,6 +1,7 @@
 //! A shard's in-memory state, apart from its operations in flight.
 
 use std::collections::VecDeque;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustc_hash::FxHashMap;
@@ -30,6 +31,12 @@ use crate::state::segments::Segments;
 use crate::state::view::ViewState;
 use crate::wal::group::Placed;
 use crate::wal::ring::WalRing;
+
+/// A file in quarantine, and when it came there by the wall clock.
+pub(crate) struct Leftover {
+    pub path: PathBuf,
+    pub since_ms: i64,
+}
 
 /// The mutable state of one shard.
 pub(crate) struct State {
@@ -85,6 +92,8 @@ pub(crate) struct State {
     pub lingering: Vec<PartitionId>,
     /// Files that are in no manifest any more and could not be removed.
     pub left_over: Vec<FileNumber>,
+    /// The files in quarantine that wait for their purge.
+    pub quarantined: Vec<Leftover>,
     pub backup: BackupState,
     /// Why the shard stopped: the first reason.
     pub halted: Option<Arc<str>>,

@@ -97,6 +97,31 @@ mod tests {
     }
 
     #[test]
+    fn erased_bytes_leave_the_memory_and_lap_only_the_readers_before_them() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = RingWriter::create(dir.path(), "RING", 4096).unwrap();
+        let reader = RingReader::open(dir.path(), "RING").unwrap().unwrap();
+        let memory = file::find(&dir.path().join("RING")).unwrap().unwrap();
+        let count =
+            |byte| std::fs::read(&memory).unwrap()[HEADER_BYTES..].iter().filter(|it| **it == byte).count();
+        writer.write(&[1; 4000]);
+        let old = writer.write(&[2; 200]);
+        let end = writer.write(&[3; 64]);
+        writer.commit(end, 1);
+        assert!(!writer.erase_before(old, 2048) && writer.erase_before(old, 2048));
+        writer.write(&[4; 8]);
+        assert_eq!([1, 2, 3, 4].map(count), [0, 0, 64, 8]);
+        let mut out = [0; 64];
+        assert_eq!(reader.read(old - 8, &mut out), Err(Lapped));
+        assert_eq!((reader.read(old, &mut out), out), (Ok(()), [3; 64]));
+        // A write that is larger than the ring copies nothing.
+        let end = writer.write(&[5; 8192]);
+        assert_eq!((count(0), reader.read(old, &mut out)), (4096, Err(Lapped)));
+        writer.write(&[6; 64]);
+        assert_eq!((reader.read(end, &mut out), out), (Ok(()), [6; 64]));
+    }
+
+    #[test]
     fn a_private_directory_has_a_private_ring() {
         let dir = tempfile::tempdir().unwrap();
         let root = dir.path().join("data");

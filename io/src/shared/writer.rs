@@ -1,6 +1,7 @@
 //! The writing end of a ring. It keeps its own state, and reads nothing from the shared memory.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::atomic::{Ordering, fence};
 
@@ -15,6 +16,9 @@ use crate::fork::ProcessLocal;
 pub struct RingWriter {
     map: ProcessLocal<Map>,
     written: u64,
+    committed: u64,
+    /// The ring has none of the bytes before this position.
+    erased: u64,
     _files: ProcessLocal<Files>,
 }
 
@@ -33,7 +37,8 @@ impl RingWriter {
         map.0.advise(Advice::DontFork)?;
         map.field(Field::Magic).store(MAGIC, Ordering::Release);
         files.publish()?;
-        Ok(RingWriter { map: ProcessLocal::new(map), written: 0, _files: ProcessLocal::new(files) })
+        let (map, _files) = (ProcessLocal::new(map), ProcessLocal::new(files));
+        Ok(RingWriter { map, written: 0, committed: 0, erased: 0, _files })
     }
 
     fn map(&self) -> &Map {
@@ -48,11 +53,14 @@ impl RingWriter {
     pub fn write(&mut self, bytes: &[u8]) -> u64 {
         let (mut words, rest) = bytes.as_chunks::<WORD>();
         assert!(rest.is_empty());
-        let copied = if bytes.len() as u64 <= self.map().capacity() { bytes.len() } else { 0 };
-        let end = self.written + bytes.len() as u64;
-        self.map().field(Field::Reserved).store(end, Ordering::Relaxed);
-        // A reader that sees any of the new bytes also sees the reservation.
-        fence(Ordering::Release);
+        let (end, capacity) = (self.written + bytes.len() as u64, self.map().capacity());
+        let (copied, kept) = (if bytes.len() as u64 <= capacity { bytes.len() } else { 0 }, self.erased);
+        self.erased = kept.max(end.saturating_sub(capacity));
+        self.reserve(end);
+        if copied < bytes.len() {
+            // Nothing overwrites the older bytes, and no position refers to them any more.
+            self.zero(kept..self.written);
+        }
         for part in self.map().span(self.written, copied) {
             for (to, from) in part.iter().zip(words) {
                 to.store(u64::from_ne_bytes(*from), Ordering::Relaxed);
@@ -64,9 +72,43 @@ impl RingWriter {
         end
     }
 
+    /// Erases up to `bytes_max` of the oldest bytes before `position`, which must be committed. A reader that
+    /// has not read them is lapped. Returns whether none of them are left.
+    pub fn erase_before(&mut self, position: u64, bytes_max: u64) -> bool {
+        debug_assert!(position <= self.committed && bytes_max.is_multiple_of(WORD as u64));
+        let range = self.erased..position.min(self.erased + bytes_max);
+        if !range.is_empty() {
+            self.erased = range.end;
+            self.reserve(self.written);
+            self.zero(range);
+        }
+        self.erased >= position
+    }
+
+    /// Announces a write up to `end`, and laps the readers that are before the erased position.
+    fn reserve(&self, end: u64) {
+        let map = self.map();
+        let reserved = if self.erased > 0 { self.erased + map.capacity() } else { end };
+        map.field(Field::Reserved).store(reserved, Ordering::Relaxed);
+        // A reader that sees any of the new bytes also sees the reservation.
+        fence(Ordering::Release);
+    }
+
+    fn zero(&self, range: Range<u64>) {
+        let parts = self.map().span(range.start, (range.end - range.start) as usize);
+        parts.into_iter().flatten().for_each(|word| word.store(0, Ordering::Relaxed));
+    }
+
+    /// The position after the committed bytes.
+    #[must_use]
+    pub fn committed(&self) -> u64 {
+        self.committed
+    }
+
     /// Tells readers that the bytes before `position` are committed, and publishes the caller's `sequence`.
     pub fn commit(&mut self, position: u64, sequence: u64) {
         debug_assert!(position <= self.written);
+        self.committed = position;
         self.map().field(Field::Sequence).store(sequence, Ordering::Release);
         self.map().field(Field::Committed).store(position, Ordering::Release);
         self.map().field(Field::State).store(RUNNING, Ordering::Release);

@@ -190,6 +190,35 @@ fn a_reader_whose_files_a_later_writer_has_recycled_skips_nothing() {
 }
 
 #[test]
+fn old_records_leave_the_ring_and_a_slow_reader_gets_the_live_ones_from_the_files() {
+    const SECRET: &str = "the address of a customer";
+    let directory = Directory::new();
+    let mut config = Config::small(directory.path());
+    config.segment.check_interval_ms = 10;
+    let engine = Engine::open(config).unwrap();
+    engine.share_tail(0).unwrap();
+    let [kept, erased] = ["kept", "erased"].map(|name| engine.create(name, Default::default()).unwrap());
+    let mut reader = SharedReader::attach(directory.path(), "kept", ReadFrom::Earliest).unwrap();
+    assert!(reader.try_next().unwrap().is_none());
+    kept.append_blocking("before").unwrap();
+    erased.append_blocking(SECRET).unwrap();
+    engine.delete("erased").unwrap();
+    let name = std::fs::read_to_string(directory.path().join("SHARED-0")).unwrap();
+    let ring = || std::fs::read(format!("/dev/shm/{}", name.trim_end())).unwrap();
+    let has_secret = || String::from_utf8_lossy(&ring()).contains(SECRET);
+    assert!(has_secret());
+    let mut maintenance = thalweg::MaintenanceConfig::default();
+    maintenance.purge_within_ms = 100;
+    engine.configure_maintenance(maintenance).unwrap();
+    let start = Instant::now();
+    while has_secret() {
+        assert!(start.elapsed() < TIMEOUT);
+    }
+    kept.append_blocking("after").unwrap();
+    assert_eq!([(); 2].map(|()| offset(Some(reader.next().unwrap().unwrap()))), [Some(0), Some(1)]);
+}
+
+#[test]
 fn a_batch_that_is_larger_than_the_ring_comes_from_the_files() {
     let directory = Directory::new();
     let mut config = Config::small(directory.path());

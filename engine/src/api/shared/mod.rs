@@ -64,7 +64,8 @@ impl Log {
     /// until it is closed. A second call changes nothing.
     ///
     /// Each shard copies its commits to a ring of `bytes` in `/dev/shm`, or of [`Config::cache_bytes_min`] if
-    /// that is more. Any process that may read the data directory's files may attach.
+    /// that is more. Any process that may read the data directory's files may attach. Records leave the
+    /// ring within [`purge_within_ms`](crate::MaintenanceConfig::purge_within_ms).
     ///
     /// The ring has the owner, group and read permissions of a new file in the data directory, and no write
     /// permission. The group and others lose theirs if a parent directory or an ACL restricts access.

@@ -128,9 +128,11 @@ fn files_that_the_engine_did_not_write_stay() {
     let records = write(&config, 10, 10);
     write(&super::config(other.path(), 1), 1, 10);
     fs::copy(other.path().join("shard-0/0000000000000000.log"), shard.join("00000000000000aa.log")).unwrap();
-    // Newer files of the engine's own, more than quarantine keeps.
+    // Newer files without an identity, more than quarantine keeps.
     for n in 0..6 {
-        let file = fs::File::create(shard.join(format!("quarantine/999999999999{n}-000000000000000{n}.log")));
+        let file = fs::File::create(
+            shard.join(format!("quarantine/999999999999{n}-unknown-000000000000000{n}.log")),
+        );
         file.unwrap().set_len(20 << 20).unwrap();
     }
     assert_eq!(read(&Engine::open(config.clone()).unwrap()), records);

@@ -15,6 +15,7 @@ mod links;
 mod misplaced;
 mod misreads;
 mod paging;
+mod quarantine;
 mod races;
 pub(crate) mod reads;
 pub(crate) mod regressions;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use thalweg::segment::{TRAILER_BYTES, Trailer};
 use thalweg::{Config, ShardStats};
-use thalweg_tests::files::{files, logs};
+use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim};
 
 use crate::simulated::year::model::{Model, TAG};
@@ -68,10 +68,11 @@ impl Watch {
     /// Searches all files for records.
     pub(super) fn check_files(&mut self, host: &Sim, model: &Model, now_ms: i64) {
         let (within_ms, idle) = (host.maintenance.purge_within_ms as i64, &model.topics["idle"].records);
-        for path in files(&host.disk) {
+        for (path, _) in host.disk.files() {
             let bytes = host.disk.contents(&path).expect("it is listed");
-            let is_segment =
-                bytes.len() >= TRAILER_BYTES && Trailer::read(&bytes[bytes.len() - TRAILER_BYTES..]).is_ok();
+            let is_segment = !path.starts_with("shard-0/quarantine")
+                && bytes.len() >= TRAILER_BYTES
+                && Trailer::read(&bytes[bytes.len() - TRAILER_BYTES..]).is_ok();
             for number in tags(&bytes).filter(|number| *number < model.written.len()) {
                 let waited_ms = model.written[number].removed_ms.map_or(0, |removed_ms| now_ms - removed_ms);
                 assert!(waited_ms <= within_ms, "purge: record {number} is in {path:?} after {waited_ms} ms");

@@ -196,11 +196,6 @@ impl Story {
             self.host.pause(1000).await;
         }
         self.host.end_and_open(false).await;
-        // The manual leaves the quarantine to the operator.
-        let files = self.host.disk.files().into_iter().map(|(path, _)| path);
-        files
-            .filter(|path| path.to_string_lossy().contains("quarantine"))
-            .for_each(|it| _ = self.host.disk.remove(it));
     }
 
     /// Fills the disk with the tenants' records, and deletes two of the five. Another program may take the
