@@ -15,6 +15,7 @@ use thalweg::{
 
 pub(crate) use crate::config::engine::for_data_dir as config;
 use crate::global::Global;
+use crate::records::trimmed::Trimmed;
 use crate::terminal::errors::{Hint, WithHint};
 use crate::terminal::output::remark;
 use crate::values::size;
@@ -82,14 +83,20 @@ pub(crate) fn open_or_make(config: Config) -> anyhow::Result<Engine> {
     open_with(config, Engine::open)
 }
 
-/// A reader that takes no lock, and counts the records that it finds trimmed. None for a replica.
-pub(crate) fn reader(data_dir: &Path, name: &str, from: ReadFrom) -> anyhow::Result<Option<SharedReader>> {
+/// A reader that takes no lock. None for a replica.
+pub(crate) fn reader(
+    data_dir: &Path,
+    name: &str,
+    from: ReadFrom,
+    trimmed: Trimmed,
+) -> anyhow::Result<Option<SharedReader>> {
     require_data_dir(data_dir)?;
     match with_spinner(data_dir, || SharedReader::open(data_dir, name, from)) {
         Err(AttachError::Replica(_)) => Ok(None),
         Err(AttachError::NoSuchPartition(_)) => Err(no_partition_to_read(data_dir, name)),
         Err(AttachError::Open(error)) => Err(explain(error, data_dir)),
-        opened => Ok(Some(opened?.skip_trimmed())),
+        Ok(reader) if trimmed.skip_trimmed => Ok(Some(reader.skip_trimmed())),
+        opened => Ok(Some(opened?)),
     }
 }
 

@@ -38,7 +38,7 @@
 //! | read in order, and follow | [`Partition::read`] |
 //! | read one record, or the last few | [`Partition::get`], [`Partition::last`] |
 //! | serve a client that tracks its own offset | [`Partition::fetch`] |
-//! | drop what a snapshot covers, and replay the rest | [`Partition::trim`], [`Reader::strict`] |
+//! | drop what a snapshot covers, and replay the rest | [`Partition::trim`], [`Partition::read`] |
 //! | learn a partition's offsets and size | [`Partition::info`] |
 //!
 //! # Three ways to embed
@@ -150,7 +150,7 @@ pub use mailbox::query::PartitionInfo;
 #[doc(hidden)]
 pub use mailbox::query::{CheckedSegment, DamagedSegment};
 #[doc(hidden)]
-pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, UploadBacklog};
+pub use mailbox::remote::{RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim, UploadBacklog};
 pub use mailbox::request::ControlError;
 #[doc(hidden)]
 pub use mailbox::slot::block_on;

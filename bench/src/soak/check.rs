@@ -73,7 +73,7 @@ pub(super) fn check_all(partition: &Partition, id: u32, keyed: bool, end: u64) -
         )));
     }
     let (mut next, mut read, mut last) = (info.log_start.0, 0, BTreeMap::new());
-    let mut reader = partition.read(ReadFrom::Offset(info.log_start)).to_end();
+    let mut reader = partition.read(ReadFrom::Offset(info.log_start)).skip_trimmed().to_end();
     for batch in reader.by_ref() {
         for found in batch?.records() {
             let found = found?;
@@ -118,7 +118,7 @@ impl Follower {
         let mut read = 0;
         for (index, (partition, next)) in self.places.iter_mut().enumerate() {
             let id = index as u32;
-            let mut reader = partition.read(ReadFrom::Offset(Offset(*next))).to_end();
+            let mut reader = partition.read(ReadFrom::Offset(Offset(*next))).skip_trimmed().to_end();
             for batch in reader.by_ref() {
                 for found in batch?.records() {
                     let found = found?;

@@ -82,6 +82,6 @@ impl Bed {
 /// Removes a partition's local data, so that reads go to the store.
 pub(super) fn forget(partition: &Partition) -> Result<Offset> {
     let end = partition.describe().wait().ok_or("the engine is closed")?.flushed;
-    partition.trim(end).wait()?;
+    partition.trim_local(end).wait()?;
     Ok(end)
 }

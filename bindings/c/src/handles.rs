@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use thalweg::{
-    AppendError, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo, ReadFrom, SharedReader,
-    block_on,
+    AppendError, AttachError, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo, ReadFrom,
+    SharedReader, block_on,
 };
 
-use crate::read_only::{Access, ReadOnlyLog};
+use crate::read_only::ReadOnlyLog;
 use crate::status::{Failure, Status};
 use crate::stream::RecordStream;
 use crate::{operations, settings};
@@ -97,14 +97,11 @@ impl PartitionHandle {
     pub fn read(&self, from: ReadFrom, follows: bool) -> Result<RecordStream, Failure> {
         match self {
             PartitionHandle::Writer(partition) => {
-                Ok(RecordStream::own(partition, partition.read(from), follows))
+                Ok(RecordStream::own(partition, readable(partition)?.read(from), follows))
             }
-            PartitionHandle::ReadOnly(log, name, id) => match log.access(name, *id, from)? {
-                Access::Shared(reader) => {
-                    Ok(RecordStream::shared(*reader, follows).closing_with(log.clone()))
-                }
-                Access::Replica(replica) => Ok(RecordStream::own(&replica, replica.read(from), follows)),
-            },
+            PartitionHandle::ReadOnly(log, name, id) => {
+                Ok(RecordStream::shared(log.reader(name, *id, from)?, follows).closing_with(log.clone()))
+            }
         }
     }
 
@@ -117,13 +114,17 @@ impl PartitionHandle {
 
     pub(crate) fn offset_at(&self, timestamp_ms: i64) -> Result<Offset, Failure> {
         match self {
-            PartitionHandle::Writer(partition) => block_on(operations::offset_at(partition, timestamp_ms)),
+            PartitionHandle::Writer(partition) => {
+                block_on(operations::offset_at(readable(partition)?, timestamp_ms))
+            }
             PartitionHandle::ReadOnly(log, name, id) => {
-                match log.access(name, *id, ReadFrom::Timestamp(timestamp_ms))? {
-                    Access::Shared(reader) => Ok(SharedReader::position(&reader)),
-                    Access::Replica(replica) => block_on(operations::offset_at(&replica, timestamp_ms)),
-                }
+                Ok(SharedReader::position(&log.reader(name, *id, ReadFrom::Timestamp(timestamp_ms))?))
             }
         }
     }
+}
+
+/// The bindings cannot set a replica's high watermark, so its readers would find it empty.
+fn readable(partition: &Partition) -> Result<&Partition, AttachError> {
+    partition.as_replica().map_or(Ok(partition), |_| Err(AttachError::Replica(partition.name().to_owned())))
 }

@@ -1,4 +1,4 @@
-//! A log that is open for reading. Unless a replica is read, it holds no lock, so a writer can start or stop.
+//! A log that is open for reading. It holds no lock, so a writer can start or stop.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use thalweg::{
-    AppendError, AttachError, Engine, LogView, OpenError, Partition, PartitionId, PartitionInfo, ReadFrom,
-    ShardStats, SharedReader,
+    AppendError, AttachError, Engine, LogView, OpenError, PartitionId, PartitionInfo, ReadFrom, ShardStats,
+    SharedReader,
 };
 use thalweg_io::fork::ProcessLocal;
 
@@ -29,14 +29,6 @@ struct State {
     view: Option<LogView>,
     /// From the last listing, so that a lookup of a name reads nothing.
     ids: BTreeMap<String, PartitionId>,
-    /// Only an engine can read replicas. It is opened for the first one.
-    engine: Option<Engine>,
-}
-
-/// How a partition is read.
-pub(crate) enum Access {
-    Shared(Box<SharedReader>),
-    Replica(Partition),
 }
 
 fn ids_of(partitions: &[PartitionInfo]) -> BTreeMap<String, PartitionId> {
@@ -53,7 +45,7 @@ impl ReadOnlyLog {
         let directory = std::path::absolute(path).map_err(io)?;
         let view = LogView::open(path)?;
         let (ids, shards) = (ids_of(&view.readable_partitions()?.0), view.shards());
-        let state = ProcessLocal::new(Mutex::new(State { view: Some(view), ids, engine: None }));
+        let state = ProcessLocal::new(Mutex::new(State { view: Some(view), ids }));
         Ok(ReadOnlyLog { directory, shards, state, is_closed: AtomicBool::new(false) })
     }
 
@@ -66,7 +58,7 @@ impl ReadOnlyLog {
         let mut state = self.state()?;
         self.is_closed.store(true, Ordering::Relaxed);
         state.view = None;
-        Ok(state.engine.take().map_or(Ok(()), Engine::close)?)
+        Ok(())
     }
 
     pub(crate) fn check_open(&self) -> Result<(), Failure> {
@@ -126,18 +118,14 @@ impl ReadOnlyLog {
     }
 
     /// A partition with another id than `id` is a new one of the same name, whose offsets mean other records.
-    pub(crate) fn access(&self, name: &str, id: PartitionId, from: ReadFrom) -> Result<Access, Failure> {
-        let (found, access) = match SharedReader::open(self.directory()?, name, from) {
-            Ok(reader) => (reader.info().id, Access::Shared(Box::new(reader))),
-            Err(AttachError::Replica(_)) => {
-                let mut state = self.state()?;
-                let engine = state.engine.take().map_or_else(|| self.open_engine(), Ok)?;
-                let partition = state.engine.insert(engine).partition(name)?;
-                (partition.id(), Access::Replica(partition))
-            }
-            Err(error) => return Err(error.into()),
-        };
-        self.state()?.ids.insert(name.to_owned(), found);
-        if found == id { Ok(access) } else { Err(missing(name)) }
+    pub(crate) fn reader(
+        &self,
+        name: &str,
+        id: PartitionId,
+        from: ReadFrom,
+    ) -> Result<SharedReader, Failure> {
+        let reader = SharedReader::open(self.directory()?, name, from)?;
+        self.state()?.ids.insert(name.to_owned(), reader.info().id);
+        if reader.info().id == id { Ok(reader) } else { Err(missing(name)) }
     }
 }

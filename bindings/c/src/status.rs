@@ -159,6 +159,7 @@ impl Coded for FetchError {
             FetchError::NoSuchPartition(_) => Status::NotFound,
             FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. } => Status::OutOfRange,
             FetchError::TooManyWaiting(_) => Status::Full,
+            FetchError::Replica(_) => Status::Invalid,
             FetchError::Ended(error) => error.status(),
             error if error.is_retryable() => Status::Unavailable,
             _ => Status::Storage,

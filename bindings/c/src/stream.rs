@@ -40,12 +40,12 @@ impl RecordStream {
 
     pub fn own(partition: &Partition, reader: Reader, follows: bool) -> RecordStream {
         let reader = if follows { reader } else { reader.to_end() };
-        RecordStream::new(Source::Own(partition.clone(), Box::new(reader.strict())), follows)
+        RecordStream::new(Source::Own(partition.clone(), Box::new(reader)), follows)
     }
 
     pub fn shared(reader: SharedReader, follows: bool) -> RecordStream {
         let reader = if follows { reader } else { reader.to_end() };
-        RecordStream::new(Source::Shared(Box::new(reader.strict())), follows)
+        RecordStream::new(Source::Shared(Box::new(reader)), follows)
     }
 
     pub fn named(reader: NamedReader, follows: bool) -> RecordStream {

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use thalweg::{Config, Engine, ReadFrom, block_on};
+use thalweg::{Config, Engine, ReadFrom};
 use thalweg_c::open::OpenLog;
 
 fn source(name: &str) -> PathBuf {
@@ -99,7 +99,8 @@ fn a_named_reader_resumes_after_it_is_killed() {
 
 /// In Rust, because C cannot make a replica.
 #[test]
-fn a_read_only_log_opens_a_replica_and_unlocks_when_it_closes() {
+fn reading_a_replica_is_refused() {
+    const SMALL: u32 = 1;
     const READ_ONLY: u32 = 2;
     let dir = tempfile::tempdir().unwrap();
     let engine = Engine::open(Config::small(dir.path())).unwrap();
@@ -107,12 +108,12 @@ fn a_read_only_log_opens_a_replica_and_unlocks_when_it_closes() {
     events.append_blocking("a").unwrap();
     events.to_replica().wait().unwrap();
     engine.close().unwrap();
-    let log = OpenLog::open(dir.path(), READ_ONLY, "").unwrap();
-    let mut stream = log.handle.partition("events", false).unwrap().read(ReadFrom::Earliest, false).unwrap();
-    // The high watermark is not stored, so no record is known to be committed.
-    assert!(block_on(std::future::poll_fn(|context| stream.poll(context))).unwrap().is_none());
-    log.close().unwrap();
-    Engine::open(Config::small(dir.path())).unwrap();
+    for flags in [READ_ONLY, SMALL] {
+        let log = OpenLog::open(dir.path(), flags, "").unwrap();
+        let read = log.handle.partition("events", false).unwrap().read(ReadFrom::Earliest, false);
+        assert!(read.is_err_and(|failure| failure.message.contains("is a replica")));
+        log.close().unwrap();
+    }
 }
 
 #[test]

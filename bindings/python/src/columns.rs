@@ -71,6 +71,8 @@ pub(crate) type Row<'a, Headers> = (i64, i64, Option<&'a [u8]>, Option<&'a [u8]>
 #[derive(Default)]
 pub(crate) struct Columns {
     pub(crate) offsets: Vec<i64>,
+    /// The offset after the last record, which takes several if it is an opaque batch.
+    pub(crate) end_offset: u64,
     pub(crate) timestamps_ms: Vec<i64>,
     pub(crate) keys: Binary,
     pub(crate) values: Binary,
@@ -131,7 +133,7 @@ impl Columns {
     }
 
     pub(crate) fn copy_from(&self, start: usize) -> Columns {
-        let mut rest = Columns::default();
+        let mut rest = Columns { end_offset: self.end_offset, ..Columns::default() };
         (start..self.len()).for_each(|index| rest.push(self.row(index)));
         rest
     }

@@ -71,6 +71,7 @@ impl ReadAhead {
                 if columns.len() == 0 {
                     columns.reserve_like(&previous);
                 }
+                columns.end_offset = it.end_offset().0;
                 columns.push((
                     it.offset.0.cast_signed(),
                     it.timestamp_ms,

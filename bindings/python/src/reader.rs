@@ -164,8 +164,8 @@ impl Batch {
         self.0.len()
     }
 
-    fn end_offset(&self) -> i64 {
-        self.0.offsets.last().expect("a batch is not empty") + 1
+    fn end_offset(&self) -> u64 {
+        self.0.end_offset
     }
 
     fn array_capsule<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyCapsule>> {

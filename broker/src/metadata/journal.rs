@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use thalweg::{
-    AppendError, AppendResult, Log, Offset, Partition, PartitionConfig, ReadFrom, Record, Replica, Ticket,
-    block_on,
+    AppendError, AppendResult, FetchError, Log, Offset, Partition, PartitionConfig, ReadFrom, Record,
+    Replica, Ticket, block_on,
 };
 use thalweg_cluster::node::{Node, Problem};
 use thalweg_cluster::replication::Leadership;
@@ -79,7 +79,13 @@ impl Journal {
     /// Reads all that a compacted partition has committed, and writes there from then on.
     pub(crate) async fn open_partition(partition: Partition) -> Result<(Journal, Found), JournalError> {
         let (mut found, mut reader) = (BTreeMap::new(), partition.read(ReadFrom::Earliest).to_end());
-        while let Some(batch) = reader.next_batch().await.transpose()? {
+        while let Some(batch) = reader.next_batch().await {
+            // Tiered storage has not started yet. A recovery leaves all values on the disk.
+            if let Err(FetchError::NotOnDisk { local_start, .. }) = batch {
+                reader = partition.read(ReadFrom::Offset(local_start)).to_end();
+                continue;
+            }
+            let batch = batch?;
             let malformed = |reason: String| JournalError::Malformed {
                 key: format!("in the batch at offset {}", batch.base_offset()),
                 reason,

@@ -149,7 +149,9 @@ impl Leader {
         &self,
         timestamp_ms: i64,
     ) -> Result<Option<(i64, i64)>, ResponseError> {
-        let mut reader = self.storage.segments.read(self.log(), ReadFrom::Timestamp(timestamp_ms)).to_end();
+        // Records that are trimmed during the search are no answer.
+        let mut reader =
+            self.storage.segments.read(self.log(), ReadFrom::Timestamp(timestamp_ms)).skip_trimmed().to_end();
         while let Some(found) = reader.next_batch().await {
             let found = found.map_err(|error| self.read_failed(&error))?;
             let (base_offset, newest_ms) = (found.base_offset().0 as i64, found.header().max_timestamp_ms);

@@ -27,7 +27,9 @@ pub fn heal_metadata(log: &Log, data_dir: &Path) -> Result<(), JournalError> {
     let Some(replica) = log.partition(PARTITION).ok().and_then(|it| it.as_replica()) else { return Ok(()) };
     thalweg::block_on(commit_all(&replica));
     let (mut first, mut last_of_topics, mut id_ends) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-    for record in replica.partition().read(ReadFrom::Earliest).to_end().records() {
+    // Tiered storage has not started, and a recovery leaves all values on the disk.
+    let start = replica.partition().info().wait().map_err(|error| error.source)?.local_start;
+    for record in replica.partition().read(ReadFrom::Offset(start)).to_end().records() {
         let (_, thalweg::Record { key, value, .. }) = record?;
         let key = String::from_utf8_lossy(key.as_deref().unwrap_or_default());
         id_ends.extend(value.as_ref().and_then(|value| ProducerIds::end_in(&key, value)));

@@ -32,7 +32,7 @@ impl Failures {
     }
 }
 
-/// Visits the batches from `next` on. Goes on after a lost object, and returns the last such error.
+/// Visits the kept batches from `next` on. Goes on after a lost object, and returns the last such error.
 pub(super) async fn read(
     (store, tier): (&dyn ObjectStore, &Tier),
     partition: &Partition,
@@ -40,7 +40,7 @@ pub(super) async fn read(
     mut visit: impl FnMut(&BatchView),
 ) -> Result<Option<FetchError>, TierError> {
     let (mut failures, mut loss) = (Failures::default(), None);
-    let mut reader = partition.read(ReadFrom::Offset(next)).to_end();
+    let mut reader = partition.read(ReadFrom::Offset(next)).skip_trimmed().to_end();
     while let Some(batch) = reader.next_batch().await {
         match batch {
             Ok(batch) => {
@@ -52,7 +52,7 @@ pub(super) async fn read(
                     let end = tier.end_of_run(partition.id(), offset).await?;
                     (next, loss) = (end.ok_or_else(|| error.clone())?, Some(error));
                 }
-                reader = partition.read(ReadFrom::Offset(next)).to_end();
+                reader = partition.read(ReadFrom::Offset(next)).skip_trimmed().to_end();
             }
         }
     }

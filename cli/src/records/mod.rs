@@ -8,3 +8,4 @@ mod jsonl;
 pub(crate) mod loss;
 pub(crate) mod reading;
 pub(crate) mod text;
+pub(crate) mod trimmed;

@@ -10,6 +10,8 @@ use thalweg_broker::client::Isolation;
 use crate::records::entry::{Entry, JsonRecord};
 use crate::records::framing::Framing;
 use crate::records::loss::Loss;
+use crate::records::trimmed::require_on_disk;
+use crate::terminal::errors::WithHint;
 use crate::terminal::output::{Out, warn};
 use crate::values::number;
 
@@ -98,6 +100,9 @@ impl Place {
     /// The offset it means in a partition, which must have it.
     pub(crate) fn resolve(self, info: &PartitionInfo) -> anyhow::Result<Offset> {
         let (name, log_start, end) = (&info.name, info.log_start, info.flushed);
+        require_on_disk(info, Offset(self.nearest(0..end.0))).hint(format!(
+            "read them through the broker or the writer; to go on without them, add `--from {log_start}`"
+        ))?;
         match self {
             Place::Offset(wanted) if wanted < log_start.0 => {
                 anyhow::bail!("{name:?}: offset {wanted} was trimmed, the log start offset is {log_start}")

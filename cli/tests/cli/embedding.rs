@@ -103,15 +103,45 @@ fn a_tail_does_not_go_on_in_another_partition_of_the_same_name() {
 }
 
 #[test]
-fn a_subscription_does_not_skip_records_that_may_be_in_tiered_storage() {
+fn no_command_omits_records_that_may_be_in_tiered_storage() {
     let home = Home::new();
     home.write("config.toml", "");
     let engine = Engine::open(Config::small(home.path("data"))).unwrap();
     let p = engine.create("p", PartitionConfig { tiered: true, ..Default::default() }).unwrap();
     let [_, second] = ["0", "1"].map(|value| p.append(value).wait().unwrap().base_offset);
-    p.trim(second).wait().unwrap();
     engine.close().unwrap();
-    home.run("log read p --subscription s").fails(1, &["before offset 1 are not on this disk"]);
+    assert_eq!(home.run("log read p").quiet(), "0\n1\n");
+    home.run("log trim p --before 1").fails(1, &["was not trimmed", "is tiered", "--local"]);
+    home.run(&format!("log trim p --before {second} --local")).quiet();
+    for command in [
+        "read p",
+        "read p --skip-trimmed",
+        "read p --from 0",
+        "read p --from -2",
+        "read p --from-timestamp @1",
+        "read p --subscription s",
+        "tail p -n 2",
+        "export p out",
+    ] {
+        home.run(&format!("log {command}")).fails(1, &["before offset 1 are not on this disk"]);
+    }
+    assert!(!home.path("out").exists());
+    for command in ["read p --from 1", "read p --from -1", "tail p -n 1", "export p - --from 1"] {
+        assert_eq!(home.run(&format!("log {command}")).quiet(), "1\n");
+    }
+}
+
+#[test]
+fn a_subscription_skips_trimmed_records_only_on_request() {
+    let home = Home::new();
+    home.feed("log append p --create", b"0\n1\n2\n3\n").quiet();
+    assert_eq!(home.run("log read p --subscription s --max 1").quiet(), "0\n");
+    home.run("log trim p --before 3").quiet();
+    home.run("log read p --subscription s").fails(1, &["offset 1 is below", "--skip-trimmed"]);
+    let skipping = home.run("log read p --subscription s --skip-trimmed");
+    assert_eq!(skipping.succeeds(), "3\n");
+    assert!(skipping.stderr.contains("2 offsets were trimmed"), "{skipping:?}");
+    assert_eq!(home.run("log read p --subscription s").quiet(), "");
 }
 
 #[test]

@@ -153,7 +153,7 @@ fn a_new_store_begins_with_what_is_on_disk() {
     let home = with_store();
     home.run(&format!("tier begin --to file://{}", home.path("store").display()))
         .fails(1, &["already contains a tiered log", "give a new prefix"]);
-    home.run("log trim a --before 20").quiet(); // from the disk only
+    home.run("log trim a --before 20 --local").quiet();
     fs::create_dir(home.path("other")).unwrap();
     let begin = format!("tier begin --to file://{} --json", home.path("other").display());
     let begun = home.run(&begin).json().remove(0);

@@ -238,3 +238,34 @@ fn consume_waits_out_a_pause_that_is_longer_than_its_timeout() {
     broker.run("quota set --default-user --consumer-byte-rate 1000").quiet();
     assert_eq!(broker.run("topic consume t --timeout 3s").succeeds(), format!("{large}\nsmall\n"));
 }
+
+#[test]
+fn consume_fails_if_a_trim_overtakes_it_unless_it_may_skip() {
+    let broker = Served::new("");
+    broker.run("topic create t --partitions 1").quiet();
+    feed(&broker, "topic produce t", "first\n").quiet();
+    let [strict, mut skipping] = ["", " --skip-trimmed"].map(|flag| {
+        let args = format!("topic consume t -f --broker {}{flag}", broker.address);
+        let mut consumer = broker.home.spawn(&args, Stdio::null());
+        assert_eq!(
+            BufReader::new(consumer.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap(),
+            "first"
+        );
+        signal(&consumer, "STOP");
+        let stat = format!("/proc/{}/stat", consumer.id());
+        wait_until("it has stopped", || std::fs::read_to_string(&stat).unwrap().contains(") T "));
+        consumer
+    });
+    // A fetch in flight may still get the first of these.
+    let mut ran = Vec::from_iter((0..3).map(|_| feed(&broker, "topic produce t", "trimmed\n")));
+    ran.extend([
+        broker.run("topic trim t --before latest --yes"),
+        feed(&broker, "topic produce t", "last\n"),
+    ]);
+    [&strict, &skipping].into_iter().for_each(|consumer| signal(consumer, "CONT"));
+    ran.iter().for_each(|ran| _ = ran.succeeds());
+    Ran::from(strict.wait_with_output().unwrap()).fails(1, &["were trimmed before", "--skip-trimmed"]);
+    assert!(BufReader::new(skipping.stdout.as_mut().unwrap()).lines().any(|line| line.unwrap() == "last"));
+    skipping.kill().unwrap();
+    assert!(Ran::from(skipping.wait_with_output().unwrap()).stderr.contains("warning: partition 0"));
+}

@@ -34,10 +34,10 @@ impl Partition {
         Fetching::new(self.id, self.link.clone(), from, options, FetchKind::PastWatermark)
     }
 
-    /// As [`trim`](Self::trim), once the derived state has a snapshot that covers the records.
+    /// As [`trim_local`](Self::trim_local), once the derived state has a snapshot that covers the records.
     ///
     /// # Errors
-    /// [`ControlError::StateNotSaved`], and those of `trim`.
+    /// [`ControlError::StateNotSaved`], and those of `trim_local`.
     #[doc(hidden)]
     pub async fn save_and_trim(&self, log_start: Offset) -> Result<PartitionId, ControlError> {
         if let Some(state) = self.derived_state().await
@@ -45,6 +45,6 @@ impl Partition {
         {
             return Err(ControlError::StateNotSaved(self.id));
         }
-        self.trim(log_start).await
+        self.trim_local(log_start).await
     }
 }

@@ -112,6 +112,7 @@ impl Engine {
     /// Opens an existing data directory for reading, and writes nothing to it: it may be a read-only copy, or
     /// another user's. Readers see what [`open`](Self::open) would recover, also after a crash. Appends and
     /// changes are refused with [`AppendError::ReadOnly`], and neither retention nor compaction runs.
+    /// Reading a [`Replica`](crate::Replica) fails until its high watermark is set.
     ///
     /// Any number of processes can have a directory open this way, but none while a writer has it open.
     ///

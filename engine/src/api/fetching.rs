@@ -89,6 +89,8 @@ pub(crate) enum FetchKind {
     PastWatermark,
     /// `bytes_max` also limits the first batch.
     Strict,
+    /// It continues a read that has begun.
+    Continuing,
 }
 
 /// A fetch in flight: a future that needs no runtime, and can be waited for. Resolves once; dropping it
@@ -180,6 +182,7 @@ pub(super) fn send(
         is_strict: kind == FetchKind::Strict,
         wait,
         check,
+        continues: kind == FetchKind::Continuing,
         searched_to: Offset(0),
         for_history,
         promise: None,

@@ -79,6 +79,9 @@ impl Partition {
 
     /// The durable record at `offset`. None if it was trimmed, compacted away or not written yet. An opaque
     /// batch is one record, at its first offset.
+    ///
+    /// # Errors
+    /// [`FetchError::NotOnDisk`] if it may be in tiered storage that is not running, and others.
     pub fn get(&self, offset: Offset) -> Lookup<Option<Record>> {
         let this = self.clone();
         Lookup::new(self.clone(), async move {
@@ -93,31 +96,52 @@ impl Partition {
     }
 
     /// The last `count` durable records, oldest first; fewer if the partition has no more.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
     pub fn last(&self, count: usize) -> Lookup<Vec<(Offset, Record)>> {
         let this = self.clone();
         Lookup::new(self.clone(), async move {
-            let end = this.latest().await?.start;
-            // Compaction leaves offsets without records, so the first try may find too few.
-            let mut span = count as u64;
+            let (mut span, mut first, mut missing) = (count as u64, Offset(0), None);
             loop {
-                let (from, mut last) = (end - span, VecDeque::new());
-                let mut reader = this.read(ReadFrom::Offset(from)).to_end();
-                while let Some(batch) = reader.next_batch().await.transpose()? {
-                    for record in records(&batch) {
-                        let record = record?;
-                        last.extend((record.offset < end).then(|| (record.offset, record.to_owned())));
-                        last.drain(..last.len().saturating_sub(count));
+                let end = this.latest().await?.start;
+                let from = (end - span).max(first);
+                match this.last_within(from..end, count).await {
+                    Ok(last) if last.len() == count => return Ok(last),
+                    Ok(last) if from == first => return missing.map_or(Ok(last), Err),
+                    // Compaction leaves offsets without records.
+                    Ok(_) => span = span.saturating_mul(4),
+                    Err(FetchError::BelowLogStart { log_start, .. }) => (first, missing) = (log_start, None),
+                    // The disk may still have enough.
+                    Err(error @ FetchError::NotOnDisk { local_start, .. }) => {
+                        (first, missing) = (local_start, Some(error));
                     }
-                    if batch.end_offset() >= end {
-                        break;
-                    }
+                    Err(error) => return Err(error),
                 }
-                if last.len() == count || from == Offset(0) || reader.skipped() > 0 {
-                    return Ok(last.into());
-                }
-                span = span.saturating_mul(4);
             }
         })
+    }
+
+    /// The last `count` records among these offsets.
+    async fn last_within(
+        &self,
+        offsets: std::ops::Range<Offset>,
+        count: usize,
+    ) -> Result<Vec<(Offset, Record)>, FetchError> {
+        let (mut reader, mut last) = (self.read(ReadFrom::Offset(offsets.start)).to_end(), VecDeque::new());
+        while let Some(batch) = reader.next_batch().await.transpose()? {
+            // The range may begin inside an opaque batch, which counts all the same.
+            let batch = if batch.is_opaque() { batch.starting_at(Offset(0)) } else { batch };
+            for record in records(&batch) {
+                let record = record?;
+                last.extend((record.offset < offsets.end).then(|| (record.offset, record.to_owned())));
+                last.drain(..last.len().saturating_sub(count));
+            }
+            if batch.end_offset() >= offsets.end {
+                break;
+            }
+        }
+        Ok(last.into())
     }
 
     /// The offsets from the durable end to the end of all earlier appends.

@@ -21,6 +21,7 @@ pub(crate) mod partition;
 mod prepare;
 pub(crate) mod prepared;
 pub(crate) mod reader;
+mod remote;
 pub(crate) mod replica;
 pub(crate) mod shared;
 #[cfg(feature = "planted")]

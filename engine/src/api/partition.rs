@@ -22,7 +22,7 @@ use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{
-    AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part,
+    AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part, TrimKind,
 };
 use crate::mailbox::slot::{Receipt, Slot, SlotPool};
 use crate::mailbox::watermarks::Watermarks;
@@ -252,11 +252,23 @@ impl Partition {
     /// once that is durable, to the partition's id. An offset at or below the log start changes nothing, and
     /// [`info`](Self::info) tells where the log starts.
     ///
+    /// A `tiered` partition is trimmed in its object store first, so the ticket waits for that too.
+    ///
     /// # Errors
-    /// [`ControlError::BeyondEnd`] if it is beyond the flushed end; [`ControlError::HistoryUnknown`] for a
-    /// tiered, compacted partition before [`set_remote_range`](Self::set_remote_range) has been called.
+    /// [`ControlError::BeyondEnd`] if it is beyond the flushed end; [`ControlError::NoTieredStorage`] and
+    /// [`ControlError::RemoteTrim`] if the records cannot be removed from tiered storage.
     pub fn trim(&self, log_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
-        self.link.control(Control::Trim { partition: self.id, log_start })
+        self.link.send_control(Control::Trim { partition: self.id, log_start }, TrimKind::Everywhere, None)
+    }
+
+    /// As [`trim`](Self::trim), but it only frees the disk, and needs no object store. Readers go on getting
+    /// the records from tiered storage. If some are not uploaded yet, **those and all before them are lost**.
+    ///
+    /// # Errors
+    /// [`ControlError::BeyondEnd`]; [`ControlError::HistoryUnknown`] for a tiered, compacted partition before
+    /// tiered storage has started.
+    pub fn trim_local(&self, local_start: Offset) -> Ticket<Result<PartitionId, ControlError>> {
+        self.link.control(Control::Trim { partition: self.id, log_start: local_start })
     }
 
     /// Lets a partition that was never written to begin at `offset`, because a snapshot or remote storage has
@@ -270,7 +282,7 @@ impl Partition {
             return Ticket::ready(Err(ControlError::BeginsTooLate { partition, wanted, limit }));
         }
         let control = Control::Trim { partition: self.id, log_start: offset };
-        self.link.send_control(control, true, None)
+        self.link.send_control(control, TrimKind::Begin, None)
     }
 
     /// Registers that `remote` durably holds `range` of the partition. Retention may then drop those
@@ -340,22 +352,22 @@ impl std::fmt::Debug for Partition {
 impl ShardLink {
     /// Requests a change to the partition table.
     fn control(&self, control: Control) -> Ticket<Result<PartitionId, ControlError>> {
-        self.send_control(control, false, None)
+        self.send_control(control, TrimKind::Local, None)
     }
 
     /// Requests a change to the partition table that also adds or removes a name.
     pub(crate) fn name(&self, control: Control, naming: Naming) -> Ticket<Result<PartitionId, ControlError>> {
-        self.send_control(control, false, Some(naming))
+        self.send_control(control, TrimKind::Local, Some(naming))
     }
 
     fn send_control(
         &self,
         control: Control,
-        begins: bool,
+        trim: TrimKind,
         naming: Option<Naming>,
     ) -> Ticket<Result<PartitionId, ControlError>> {
         let slot = Arc::new(Slot::new());
         let reply = Some(ControlReply { slot: slot.clone(), naming });
-        Ticket::send(&self.mailbox, slot, None, Request::Control(ControlRequest { control, begins, reply }))
+        Ticket::send(&self.mailbox, slot, None, Request::Control(ControlRequest { control, trim, reply }))
     }
 }

@@ -26,8 +26,11 @@ use crate::segment::Attempts;
 /// own offsets include them.
 ///
 /// One fetch is in flight while the caller processes the previous one. A reader that catches up from disk has
-/// several larger ones (`read.ahead_bytes_max`). A reader that is slower than retention is moved to the log
-/// start offset; [`skipped`](Reader::skipped) counts what it missed.
+/// several larger ones (`read.ahead_bytes_max`).
+///
+/// A reader omits no record. It fails with [`FetchError::BelowLogStart`] if records were trimmed before it
+/// read them, unless it is told to [`skip_trimmed`](Reader::skip_trimmed) ones, and with
+/// [`FetchError::NotOnDisk`] if it may need tiered storage that is not running.
 pub struct Reader {
     partition: PartitionId,
     link: ShardLink,
@@ -35,7 +38,12 @@ pub struct Reader {
     level: ReadLevel,
     /// Stop at the end instead of waiting.
     to_end: bool,
-    is_strict: bool,
+    skips_trimmed: bool,
+    /// Whether it has returned no batch since the log chose its position, which may be inside a batch.
+    is_placed_by_log: bool,
+    /// Whether it is reading the first record on disk, to learn if `seeking` needs tiered storage.
+    is_probing: bool,
+    has_sent: bool,
     /// The timestamp that the reader is still searching for. Earlier batches are skipped.
     seeking: Option<i64>,
     /// The first offset to return. The first batch may begin earlier.
@@ -50,7 +58,7 @@ pub struct Reader {
     /// Fetches in flight, in order.
     pending: VecDeque<Sent>,
     /// The number of consecutive fetches that were served from disk.
-    streak: u32,
+    streak: u8,
     /// The reader's share of the read-ahead budget, if it has one.
     ahead: Option<Ahead>,
     skipped: u64,
@@ -69,7 +77,7 @@ struct Sent {
 }
 
 /// The number of consecutive disk fetches after which a reader starts to read ahead.
-const STREAK_MIN: u32 = 2;
+const STREAK_MIN: u8 = 2;
 
 impl Reader {
     pub(crate) fn new(partition: PartitionId, link: ShardLink, from: ReadFrom, level: ReadLevel) -> Reader {
@@ -81,7 +89,10 @@ impl Reader {
             from,
             level,
             to_end: false,
-            is_strict: false,
+            skips_trimmed: false,
+            is_placed_by_log: matches!(from, ReadFrom::Earliest | ReadFrom::Timestamp(_)),
+            is_probing: false,
+            has_sent: false,
             seeking,
             start,
             buffered: VecDeque::new(),
@@ -109,11 +120,18 @@ impl Reader {
         self
     }
 
-    /// Fails with [`FetchError::BelowLogStart`] if records were trimmed before it could read them, instead of
-    /// skipping them.
+    /// Goes on at the log start offset if records were trimmed before it could read them, and counts them in
+    /// [`skipped`](Self::skipped).
+    #[must_use]
+    pub fn skip_trimmed(mut self) -> Reader {
+        self.skips_trimmed = true;
+        self
+    }
+
+    /// Undoes [`skip_trimmed`](Self::skip_trimmed). A new reader is strict already.
     #[must_use]
     pub fn strict(mut self) -> Reader {
-        self.is_strict = true;
+        self.skips_trimmed = false;
         self
     }
 
@@ -175,9 +193,10 @@ impl Reader {
             is_strict: false,
             level: self.level,
             past_watermark: false,
-            wait: !self.to_end,
+            wait: !self.to_end && !self.is_probing,
             check: self.careful || self.seeking.is_some() || !matches!(from, ReadFrom::Offset(_)),
-            searched_to: Offset(0),
+            continues: std::mem::replace(&mut self.has_sent, true),
+            searched_to: self.start,
             for_history: false,
             promise: promise.clone(),
             attempts: Attempts::default(),
@@ -212,7 +231,8 @@ impl Reader {
                 }
                 // A batch that straddles a high watermark is fetched again when that rises.
                 let start = std::mem::replace(&mut self.start, batch.end_offset());
-                return Poll::Ready(Some(Ok(batch.starting_at(start))));
+                let is_placed_by_log = std::mem::take(&mut self.is_placed_by_log);
+                return Poll::Ready(Some(Ok(batch.for_reader(start, is_placed_by_log))));
             }
             if let Some(unchecked) = self.unchecked.pop_front() {
                 self.check(&unchecked);
@@ -228,26 +248,56 @@ impl Reader {
             let Some(first) = self.pending.front_mut() else { continue };
             let Poll::Ready(answer) = Pin::new(&mut first.ticket).poll(context) else { return Poll::Pending };
             self.pending.pop_front();
-            match answer {
-                Ok(found) if self.from == ReadFrom::Latest => {
-                    (self.from, self.start) = (ReadFrom::Offset(found.next), found.end);
-                }
-                Ok(fetched) => self.take(fetched),
-                Err(FetchError::BelowLogStart { log_start, wanted, .. })
-                    if !self.is_strict || log_start <= self.start =>
-                {
-                    self.skipped += log_start.0.saturating_sub(wanted.max(self.start).0);
-                    (self.from, self.start) = (ReadFrom::Offset(log_start), log_start.max(self.start));
-                    self.checked_to = log_start;
-                    self.pending.clear();
-                }
-                Err(error) => {
-                    self.failed = true;
-                    self.pending.clear();
-                    return Poll::Ready(Some(Err(error)));
-                }
+            if let Err(error) = self.receive(answer) {
+                self.failed = true;
+                self.pending.clear();
+                return Poll::Ready(Some(Err(error)));
             }
         }
+    }
+
+    fn receive(&mut self, answer: Result<Found, FetchError>) -> Result<(), FetchError> {
+        match answer {
+            Ok(found) if self.from == ReadFrom::Latest => {
+                (self.from, self.start) = (ReadFrom::Offset(found.next), found.end);
+            }
+            Ok(found) if self.is_probing => self.probe(&found)?,
+            Ok(found) => self.take(found),
+            Err(FetchError::BelowLogStart { log_start, wanted, .. })
+                if self.skips_trimmed || log_start <= self.start =>
+            {
+                self.skipped += log_start.0.saturating_sub(wanted.max(self.start).0);
+                self.is_placed_by_log |= log_start > self.start;
+                (self.from, self.start) = (ReadFrom::Offset(log_start), log_start.max(self.start));
+                self.checked_to = log_start;
+                self.pending.clear();
+            }
+            Err(FetchError::NotOnDisk { local_start, .. })
+                if self.is_probing || matches!(self.from, ReadFrom::Timestamp(_)) =>
+            {
+                (self.from, self.start, self.is_probing) = (ReadFrom::Offset(local_start), local_start, true);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Without tiered storage, a search by time is left to the disk only if the disk's first record is older
+    /// than that time. The timestamps in the store are unknown here, and are taken to be older still.
+    fn probe(&mut self, found: &Found) -> Result<(), FetchError> {
+        let is_kept = |batch: &BatchView, offset| batch.is_opaque() || offset >= self.start;
+        let first_ms = found.batches.iter().find_map(|batch| {
+            batch.records().flatten().find(|it| is_kept(batch, it.offset)).map(|it| it.timestamp_ms)
+        });
+        match (first_ms, self.seeking) {
+            (Some(first_ms), Some(wanted)) if (0..wanted).contains(&first_ms) => {
+                (self.from, self.is_probing) = (ReadFrom::Timestamp(wanted), false);
+            }
+            // Compaction has emptied these offsets.
+            (None, _) if found.next < found.end => self.from = ReadFrom::Offset(found.next),
+            _ => return Err(FetchError::NotOnDisk { partition: self.partition, local_start: self.start }),
+        }
+        Ok(())
     }
 
     fn take(&mut self, fetched: Found) {
@@ -276,7 +326,7 @@ impl Reader {
         }
         self.careful = false;
         if from_disk {
-            self.streak += 1;
+            self.streak = self.streak.saturating_add(1);
         } else {
             (self.streak, self.ahead) = (0, None);
         }

@@ -5,7 +5,8 @@ use crate::append::pipeline::Pipeline;
 use crate::config::{PartitionConfig, Stated};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
-use crate::mailbox::request::{ControlError, ControlReply, ControlRequest};
+use crate::mailbox::remote::RemoteTrim;
+use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
 use crate::planted::{Planted, planted};
 use crate::state::State;
 use crate::superblock::HISTORY_VERSION;
@@ -44,6 +45,37 @@ fn admit_settings(state: &State, id: PartitionId, config: &mut PartitionConfig) 
     Ok(())
 }
 
+/// Whether a trim is valid, and tiered storage may have records that it removes. That includes records whose
+/// upload is in flight, which would otherwise come back.
+fn reaches_store(state: &State, id: PartitionId, log_start: Offset, trim: TrimKind) -> bool {
+    let Some(partition) = state.partitions.get(id).filter(|it| !it.deleting) else { return false };
+    let removes = match trim {
+        TrimKind::Local => false,
+        TrimKind::Everywhere => true,
+        // A program may repeat the call with which it began the partition after its remote records.
+        TrimKind::Begin => log_start > partition.log_start,
+    };
+    let stored = state.remote_ranges.get(&id).map_or(Offset(0)..Offset(0), |kept| kept.range.clone());
+    removes
+        && (partition.config.tiered || !stored.is_empty())
+        && stored.start < log_start
+        && log_start <= partition.high_watermark()
+}
+
+/// Passes a trim to tiered storage, which sends it back as a local one.
+fn trim_store_first(
+    pipeline: &Pipeline,
+    state: &State,
+    id: PartitionId,
+    log_start: Offset,
+    reply: Option<ControlReply>,
+) {
+    match state.remote_ranges.get(&id).map(|kept| &kept.by).or(state.remote_log.as_ref()) {
+        Some(remote) => remote.trim(RemoteTrim::new(id, log_start, reply, pipeline.mailbox.clone())),
+        None => refuse(reply, ControlError::NoTieredStorage(id)),
+    }
+}
+
 /// Adds a change of the partition table to the commit group, or refuses it.
 pub(super) fn take_control(
     pipeline: &Pipeline,
@@ -51,7 +83,7 @@ pub(super) fn take_control(
     request: ControlRequest,
     formed: &mut Formed,
 ) {
-    let ControlRequest { mut control, begins, mut reply } = request;
+    let ControlRequest { mut control, trim, mut reply } = request;
     if let Err(error) = fit_to_format(&mut control, pipeline.config.format_version) {
         return refuse(reply, error);
     }
@@ -74,6 +106,9 @@ pub(super) fn take_control(
             };
             known.deleting = true;
         }
+        Control::Trim { partition, log_start } if reaches_store(state, *partition, *log_start, trim) => {
+            return trim_store_first(pipeline, state, *partition, *log_start, reply);
+        }
         Control::Trim { partition, log_start } => {
             let Some(start) = state.trimmed_start(*partition, *log_start) else {
                 return refuse(reply, ControlError::HistoryUnknown(*partition));
@@ -83,7 +118,7 @@ pub(super) fn take_control(
             let Some(known) = known else {
                 return refuse(reply, AppendError::NoSuchPartition(*partition).into());
             };
-            if begins && known.log_end == Offset(0) {
+            if trim == TrimKind::Begin && known.log_end == Offset(0) {
                 known.log_end = *log_start;
             } else if *log_start <= known.log_start {
                 // The trim is already durable. Skip the write, because space for changes may be short.

@@ -138,6 +138,7 @@ impl Committer {
             past_watermark: true,
             wait: false,
             check: true,
+            continues: false,
             searched_to: Offset(0),
             for_history: false,
             promise: None,

@@ -45,9 +45,8 @@ pub struct PartitionConfig {
     /// them. With compaction, everything compacted so far leaves the disk the first time, because it may lack
     /// tombstones for remote records. For the same reason, a compacted partition stays tiered unless
     /// `tombstone_age_ms` is [`u64::MAX`]. It keeps its tombstones while some records exist only remotely or
-    /// a retention is set, and rejects a trim until tiered storage has reported its range after the open.
-    /// Never turn this back on for a compacted partition: trims and retention may have removed tombstones
-    /// since. Default: false.
+    /// a retention is set, and rejects a local trim until tiered storage has started. Never turn this back on
+    /// for a compacted partition: trims and retention may have removed tombstones since. Default: false.
     pub tiered: bool,
     /// The log maintains this, and never shows it.
     #[doc(hidden)]

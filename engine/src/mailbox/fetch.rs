@@ -17,7 +17,7 @@ use crate::segment::{Attempts, ENTRY_BYTES_MIN, ReadFault};
 /// Where to start reading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadFrom {
-    /// At the log start offset, as it is when the read starts.
+    /// At the oldest record that is kept when the reader first reads.
     Earliest,
     /// At the current end: the reader sees every append made after `read` returns, and no earlier one.
     Latest,
@@ -46,7 +46,10 @@ pub enum FetchError {
     #[error("partition {0} does not exist")]
     NoSuchPartition(PartitionId),
     /// The offset was trimmed.
-    #[error("partition {partition}: offset {wanted} is below the log start offset {log_start}")]
+    #[error(
+        "partition {partition}: offset {wanted} is below the log start offset {log_start}: the records in \
+         between were trimmed; to go on without them, read from offset {log_start}"
+    )]
     BelowLogStart {
         /// The partition.
         partition: PartitionId,
@@ -54,6 +57,20 @@ pub enum FetchError {
         wanted: Offset,
         /// The log start offset.
         log_start: Offset,
+    },
+    /// The read may need records that have left the disk, and tiered storage does not run for this reader.
+    /// Only tiered storage knows which of them it still has.
+    #[error(
+        "partition {partition}: the records before offset {local_start} are not on this disk, and may be in \
+         tiered storage; read them where that runs (in the broker, or in the writer while it has a `Tier`), \
+         or go on without them from offset {local_start}"
+    )]
+    #[non_exhaustive]
+    NotOnDisk {
+        /// The partition.
+        partition: PartitionId,
+        /// The first offset on disk.
+        local_start: Offset,
     },
     /// The offset has not been assigned yet.
     #[error("partition {partition}: offset {wanted} is beyond the end of the log, {end}")]
@@ -135,8 +152,13 @@ pub enum FetchError {
     /// The directory of a [`LogView`](crate::LogView) no longer holds the log that the view has read.
     #[error("the log was removed, replaced or rolled back while it was being read")]
     Replaced,
-    /// A partition of a [`LogView`](crate::LogView) has become a replica.
-    #[error("partition {0} is a replica, which cannot be read from another process")]
+    /// The partition is a replica whose high watermark the reader cannot know: it is in a
+    /// [`LogView`](crate::LogView), or in a read-only engine before
+    /// [`set_high_watermark`](crate::Replica::set_high_watermark).
+    #[error(
+        "partition {0} is a replica, and only its owner knows which records are committed; while no writer \
+         runs, `thalweg log read` shows all that are stored"
+    )]
     Replica(PartitionId),
     /// A [`LogView`](crate::LogView) could not read the log's manifest or WAL. A new reader tries again.
     #[error("cannot follow the log: {0}")]
@@ -267,6 +289,8 @@ pub(crate) struct FetchRequest {
     /// Whether the shard verifies what it reads from disk. Leaving that to the reader delays commits less. A
     /// reader that finds bad data retries with this set, so that the shard can determine the cause.
     pub check: bool,
+    /// Whether it continues a read that has begun, so that a view need not be refreshed for it.
+    pub continues: bool,
     /// Tiered storage has no record of the wanted time before this offset.
     pub searched_to: Offset,
     /// Whether the records are read for upload to tiered storage.

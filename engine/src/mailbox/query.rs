@@ -11,7 +11,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::backup::{Pins, ShardImage};
 use crate::mailbox::feed::FeedSender;
 use crate::mailbox::prepare::PrepareReply;
-use crate::mailbox::remote::{RemoteRange, UploadBacklog};
+use crate::mailbox::remote::{RemoteLog, RemoteRange, UploadBacklog};
 use crate::mailbox::request::ControlSlot;
 use crate::mailbox::slot::Slot;
 use crate::mailbox::watermarks::Watermarks;
@@ -27,6 +27,8 @@ pub(crate) enum QueryRequest {
     Stats(Arc<Slot<Option<ShardStats>>>),
     /// Registers the offsets in tiered storage. The response is the first offset on disk.
     RemoteRange(PartitionId, RemoteRange, Arc<Slot<Option<Offset>>>),
+    /// Registers the tiered storage of the partitions that have no remote range.
+    RemoteLog(Arc<dyn RemoteLog>, Arc<Slot<Option<()>>>),
     Trigger(PartitionId, CompactionTrigger, Arc<Slot<Option<()>>>),
     /// Queues the change of settings that a program's statement calls for, if there is one.
     Restate(PartitionId, Stated, ControlSlot),
@@ -66,6 +68,7 @@ impl QueryRequest {
         matches!(
             self,
             QueryRequest::RemoteRange(..)
+                | QueryRequest::RemoteLog(..)
                 | QueryRequest::Trigger(..)
                 | QueryRequest::Restate(..)
                 | QueryRequest::Derived(_, Some(_), _)
@@ -82,7 +85,7 @@ impl QueryRequest {
             QueryRequest::Watermarks(_, slot) => slot.fill(None),
             QueryRequest::Stats(slot) => slot.fill(None),
             QueryRequest::RemoteRange(_, _, slot) => slot.fill(None),
-            QueryRequest::Trigger(_, _, slot) => slot.fill(None),
+            QueryRequest::RemoteLog(_, slot) | QueryRequest::Trigger(_, _, slot) => slot.fill(None),
             QueryRequest::Restate(_, _, slot) => slot.fill(Err(error.into())),
             QueryRequest::Derived(_, _, slot) => slot.fill(None),
             QueryRequest::UploadBacklog(slot) => slot.fill(None),
@@ -107,7 +110,8 @@ pub struct PartitionInfo {
     pub name: String,
     /// Its settings.
     pub config: PartitionConfig,
-    /// First offset kept.
+    /// First offset kept. Where tiered storage does not run, this is `local_start`, and the store may have
+    /// earlier records.
     pub log_start: Offset,
     /// First offset kept on disk: a tiered partition has older records in remote storage.
     pub local_start: Offset,

@@ -8,15 +8,24 @@ use std::sync::Arc;
 
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
+use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
+use crate::mailbox::slot::Slot;
 use crate::mailbox::{Mailbox, Request};
 use crate::record::BatchView;
 use crate::segment::IndexEntry;
+use crate::wal::control::Control;
 
 /// Serves the records that partitions no longer have on disk.
 pub trait RemoteLog: Send + Sync + 'static {
     /// Starts a fetch, which may be completed at any time and on any thread. This is called on the shard's
     /// thread and must not block.
     fn fetch(&self, fetch: RemoteFetch);
+
+    /// Starts to remove records for [`Partition::trim`](crate::Partition::trim). As [`fetch`](Self::fetch),
+    /// it must not block. By default the trim is refused.
+    fn trim(&self, trim: RemoteTrim) {
+        trim.fail("this remote log cannot remove records");
+    }
 }
 
 /// Where a fetch of older records begins.
@@ -28,7 +37,7 @@ pub enum RemoteFrom {
     Timestamp(i64),
 }
 
-/// A fetch of records in tiered storage. Dropping it tells the reader that the log was closed.
+/// A fetch of records in tiered storage. Dropping it tells the reader that tiered storage has stopped.
 pub struct RemoteFetch {
     request: FetchRequest,
     mailbox: Arc<Mailbox>,
@@ -140,9 +149,80 @@ impl RemoteFetch {
 
     /// Returns the fetch to the shard to search the disk, because no remote record matches its timestamp.
     pub fn pass_on(mut self) {
-        self.request.searched_to = self.local_start;
-        if let Err((request, error)) = self.mailbox.send(Request::Fetch(self.request)) {
+        let request = FetchRequest {
+            searched_to: self.local_start,
+            promise: self.request.promise.take(),
+            slot: std::mem::replace(&mut self.request.slot, Arc::new(Slot::new())),
+            ..self.request
+        };
+        if let Err((request, error)) = self.mailbox.send(Request::Fetch(request)) {
             request.refuse(error);
+        }
+    }
+}
+
+impl Drop for RemoteFetch {
+    fn drop(&mut self) {
+        if !self.request.slot.is_ready() {
+            let (partition, local_start) = (self.partition(), self.local_start);
+            let not_on_disk = FetchError::NotOnDisk { partition, local_start };
+            self.request.slot.fill(Err(self.mailbox.refusal().map_or(not_on_disk, FetchError::Ended)));
+        }
+    }
+}
+
+/// A trim that tiered storage must carry out before the disk does. Dropping it refuses the trim.
+pub struct RemoteTrim {
+    partition: PartitionId,
+    log_start: Offset,
+    reply: Option<ControlReply>,
+    mailbox: Arc<Mailbox>,
+}
+
+impl RemoteTrim {
+    pub(crate) fn new(
+        partition: PartitionId,
+        log_start: Offset,
+        reply: Option<ControlReply>,
+        mailbox: Arc<Mailbox>,
+    ) -> RemoteTrim {
+        RemoteTrim { partition, log_start, reply, mailbox }
+    }
+
+    /// The partition.
+    #[must_use]
+    pub fn partition(&self) -> PartitionId {
+        self.partition
+    }
+
+    /// The records before this offset are to be removed.
+    #[must_use]
+    pub fn log_start(&self) -> Offset {
+        self.log_start
+    }
+
+    /// Lets the shard trim the disk, once the removal is durable and the shard has the new remote range.
+    pub fn finish(mut self) {
+        let control = Control::Trim { partition: self.partition, log_start: self.log_start };
+        let request = ControlRequest { control, trim: TrimKind::Local, reply: self.reply.take() };
+        if let Err((request, error)) = self.mailbox.send(Request::Control(request)) {
+            request.refuse(error);
+        }
+    }
+
+    /// Fails the trim, and tells the caller why.
+    pub fn fail(mut self, reason: impl ToString) {
+        if let Some(reply) = self.reply.take() {
+            let (partition, reason) = (self.partition, reason.to_string());
+            reply.answer(Err(ControlError::RemoteTrim { partition, reason }));
+        }
+    }
+}
+
+impl Drop for RemoteTrim {
+    fn drop(&mut self) {
+        if let Some(reply) = self.reply.take() {
+            reply.answer(Err(ControlError::NoTieredStorage(self.partition)));
         }
     }
 }

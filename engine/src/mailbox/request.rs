@@ -119,11 +119,22 @@ impl ControlReply {
     }
 }
 
+/// How far a trim reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TrimKind {
+    /// It removes only the disk's copy of the records.
+    Local,
+    /// It also removes them from tiered storage.
+    Everywhere,
+    /// As `Everywhere`, but it may set the start of a partition beyond its end, if that never had an append.
+    Begin,
+}
+
 /// A request to change the partition table.
 pub(crate) struct ControlRequest {
     pub control: Control,
-    /// Whether this trim may set the start of a partition beyond its end, if it never had an append.
-    pub begins: bool,
+    /// Other changes than a trim ignore it.
+    pub trim: TrimKind,
     pub reply: Option<ControlReply>,
 }
 
@@ -173,8 +184,23 @@ pub enum ControlError {
         /// Where the log ends.
         end: Offset,
     },
-    /// A trim of a partition that is `tiered` and compacted, before the program has set its remote range: the
-    /// disk may lack tombstones for remote records.
+    /// A trim of a `tiered` partition while tiered storage does not run. Nothing was removed from the disk.
+    #[error(
+        "partition {0} is tiered, and its records cannot be removed from the store, because tiered storage \
+         is not running; trim it through the broker, or while the writer has a `Tier`"
+    )]
+    NoTieredStorage(PartitionId),
+    /// Tiered storage has not confirmed a trim, so nothing was removed from the disk. It may be repeated.
+    #[error("partition {partition}: cannot remove the records from tiered storage: {reason}")]
+    #[non_exhaustive]
+    RemoteTrim {
+        /// The partition.
+        partition: PartitionId,
+        /// What went wrong.
+        reason: String,
+    },
+    /// A local trim of a partition that is `tiered` and compacted, before the program has set its remote
+    /// range: the disk may lack tombstones for remote records.
     #[error(
         "partition {0} can't be trimmed yet: deleted keys could come back from tiered storage. \
          Call Partition::set_remote_range first, or start the broker with its store.url"

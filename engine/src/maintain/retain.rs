@@ -10,7 +10,7 @@ use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::hold::{RetentionHold, RetentionHolds};
-use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued};
+use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued, TrimKind};
 use crate::mailbox::slot::Slot;
 use crate::maintain::MaintainError;
 use crate::maintain::ages::{Ages, FirstSeen};
@@ -231,7 +231,7 @@ fn request_trim(reactor: &Reactor, state: &StateCell, partition: PartitionId, lo
     let slot = Arc::new(Slot::new());
     let control = Control::Trim { partition, log_start };
     let arrival =
-        Arrival::Control(ControlRequest { control, begins: false, reply: Some(slot.clone().into()) });
+        Arrival::Control(ControlRequest { control, trim: TrimKind::Local, reply: Some(slot.clone().into()) });
     let mut state = state.borrow_mut();
     state.arrival_bytes += arrival.bytes_max();
     state.arrivals.push_back(Queued { arrival, since: reactor.now() });

@@ -10,7 +10,7 @@ use crate::planted::{Planted, planted};
 use crate::read::disk::{Failure, Read, check_pieces, read_runs, read_wal};
 use crate::read::extents::EXTENTS_MAX;
 use crate::read::locate::{Located, Target, locate, visible_end};
-use crate::read::remote::{fetch_remote, may_be_remote};
+use crate::read::remote::{fetch_remote, may_be_remote, missing_tier};
 use crate::read::retry::retry_or_fail;
 use crate::read::wait::wait_at_end;
 use crate::record::BatchView;
@@ -60,6 +60,10 @@ pub(crate) fn serve_fetch(core: &Rc<Core>, request: FetchRequest) -> bool {
     if !request.is_wanted() {
         return false;
     }
+    if core.is_read_only && !request.past_watermark && lacks_watermark(&core.state(), &request) {
+        request.slot.fill(Err(FetchError::Replica(request.partition)));
+        return true;
+    }
     let Some(request) = fetch_remote(core, request) else { return false };
     note_early_reader(&mut core.state_mut(), &request);
     let found = lookup(&core.config.read, &core.state(), &request);
@@ -69,6 +73,14 @@ pub(crate) fn serve_fetch(core: &Rc<Core>, request: FetchRequest) -> bool {
         Lookup::Disk(plan, bounds) => fetch_from_disk(core, request, plan, bounds),
     }
     true
+}
+
+/// Whether a replica hides records only because its high watermark was not set after the opening.
+fn lacks_watermark(state: &State, request: &FetchRequest) -> bool {
+    state.partitions.get(request.partition).is_some_and(|partition| {
+        partition.replica.as_ref().is_some_and(|replica| replica.committed == Offset(0))
+            && partition.high_watermark() < partition.flushed
+    })
 }
 
 /// As [`serve_fetch`], on any thread: a fetch that needs I/O is left for [`serve_deferred`].
@@ -102,7 +114,7 @@ pub(crate) fn serve_deferred(core: &Rc<Core>) {
 
 fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup {
     let id = request.partition;
-    if let Some(error) = state.view_refusal(id) {
+    if let Some(error) = state.view_refusal(id).or_else(|| missing_tier(state, request)) {
         return Lookup::Done(Err(error));
     }
     let Some(partition) = state.partitions.get(id) else {

@@ -50,6 +50,13 @@ impl BatchView {
         self
     }
 
+    /// As [`starting_at`](Self::starting_at). If the log and not the program has chosen `start`, an opaque
+    /// batch that a trim has cut is still shown, because a part of it is kept.
+    pub(crate) fn for_reader(self, start: Offset, is_placed_by_log: bool) -> BatchView {
+        let is_whole = is_placed_by_log && self.is_opaque();
+        self.starting_at(if is_whole { Offset(0) } else { start })
+    }
+
     /// The batch's header.
     #[must_use]
     pub fn header(&self) -> &BatchHeader {
@@ -113,13 +120,14 @@ impl BatchView {
         matches!(self.bytes, View::Cache(_))
     }
 
-    /// The records, borrowed, from where the reader started. An opaque batch is one record whose value
-    /// is the whole body.
+    /// The records, borrowed, from where the reader started. An opaque batch is one record at its first
+    /// offset, whose value is the whole body. A reader that starts at a later offset has passed it.
     pub fn records(&self) -> impl Iterator<Item = Result<RecordView<'_>, Malformed>> {
         let opaque = (self.header.kind == BatchKind::Opaque).then(|| {
             Ok(RecordView {
                 offset: self.header.base_offset,
                 timestamp_ms: self.header.max_timestamp_ms,
+                span: self.header.offset_span,
                 record: None,
                 body: self.body(),
             })
@@ -135,13 +143,14 @@ impl BatchView {
                 offset: self.header.base_offset.plus(u64::from(record.offset_delta)),
                 timestamp_ms: self.header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms),
                 body: record.value.unwrap_or_default(),
+                span: 1,
                 record: Some(record),
             })
         });
         let shown = |record: &Result<RecordView<'_>, _>| {
             record.as_ref().map_or(true, |record| record.offset >= self.start)
         };
-        opaque.into_iter().chain(records.filter(shown))
+        opaque.into_iter().chain(records).filter(shown)
     }
 }
 
@@ -161,11 +170,19 @@ pub struct RecordView<'a> {
     pub offset: Offset,
     /// Milliseconds since the Unix epoch.
     pub timestamp_ms: i64,
+    /// The number of offsets that it takes.
+    span: u32,
     record: Option<RecordRef<'a>>,
     body: &'a [u8],
 }
 
 impl<'a> RecordView<'a> {
+    /// The offset after the record. An opaque batch may take more than one.
+    #[must_use]
+    pub fn end_offset(&self) -> Offset {
+        self.offset.plus(self.span.into())
+    }
+
     /// The key, if it has one.
     #[must_use]
     pub fn key(&self) -> Option<&'a [u8]> {

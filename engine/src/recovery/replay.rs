@@ -236,6 +236,7 @@ pub(super) fn empty_state(
         indexes: Indexes::default(),
         scattered: Scattered::default(),
         remote_ranges: FxHashMap::default(),
+        remote_log: None,
         compaction: FxHashMap::default(),
         triggers: FxHashMap::default(),
         clock: Default::default(),

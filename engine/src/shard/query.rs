@@ -8,7 +8,7 @@ use crate::config::{PartitionConfig, Stated};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::query::{PartitionInfo, QueryRequest, ReplyGuard};
-use crate::mailbox::request::{Arrival, ControlRequest, ControlSlot};
+use crate::mailbox::request::{Arrival, ControlRequest, ControlSlot, TrimKind};
 use crate::mailbox::watermarks::Watermarks;
 use crate::maintain::scrub::scrub_next;
 use crate::metrics::{DiskStats, ShardStats};
@@ -34,6 +34,10 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
         QueryRequest::Watermarks(id, slot) => slot.fill(watermarks(&core.state, id)),
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),
         QueryRequest::RemoteRange(id, kept, slot) => slot.fill(set_remote_range(core, id, kept)),
+        QueryRequest::RemoteLog(remote, slot) => {
+            core.state_mut().remote_log = Some(remote);
+            slot.fill(Some(()));
+        }
         QueryRequest::Trigger(id, trigger, slot) => slot.fill(set_trigger(&core.state, id, trigger)),
         QueryRequest::Restate(id, stated, slot) => restate(core, id, stated, slot),
         QueryRequest::Derived(id, given, slot) => {
@@ -98,7 +102,7 @@ fn restate(core: &Core, id: PartitionId, stated: Stated, slot: ControlSlot) {
         return slot.fill(Err(error.into()));
     }
     let control = Control::Configure { partition: id, config: stated.apply(*partition.config) };
-    let request = ControlRequest { control, begins: false, reply: Some(slot.into()) };
+    let request = ControlRequest { control, trim: TrimKind::Local, reply: Some(slot.into()) };
     state.queue(Arrival::Control(request), core.reactor.now());
 }
 

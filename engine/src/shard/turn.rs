@@ -80,12 +80,12 @@ impl Shard {
         while drained < DRAIN_MAX && self.takes_arrivals() {
             let Some(request) = core.mailbox.receive() else { break };
             drained += 1;
-            pressing |= self.take(request, now);
+            pressing |= self.hold_if_stale(request, now).is_some_and(|request| self.take(request, now));
         }
         for _ in 0..DRAIN_MAX {
             let Some(request) = core.mailbox.receive_read() else { break };
             drained += 1;
-            pressing |= self.take(request, now);
+            pressing |= self.hold_if_stale(request, now).is_some_and(|request| self.take(request, now));
         }
         if drained > 0 {
             core.mailbox.release(0);
@@ -94,6 +94,17 @@ impl Shard {
             self.awake();
         }
         drained > 0
+    }
+
+    /// Returns the request, unless the shard belongs to a view that has to be refreshed for it.
+    fn hold_if_stale(&self, request: Request, now: Nanos) -> Option<Request> {
+        if self.lifecycle != Lifecycle::ReadOnly {
+            return Some(request);
+        }
+        match &mut self.core.state_mut().view {
+            Some(view) => view.hold_if_stale(request, now),
+            None => Some(request),
+        }
     }
 
     /// Whether the shard's queue has room. Excess requests stay in the bounded mailbox, for backpressure.
@@ -105,7 +116,7 @@ impl Shard {
 
     /// Serves or queues a request. Returns whether it is latency-sensitive, so that the shard should keep
     /// polling for the next one. Uploads and reads from tiered storage are not.
-    fn take(&mut self, request: Request, now: Nanos) -> bool {
+    pub(crate) fn take(&mut self, request: Request, now: Nanos) -> bool {
         match request {
             Request::Append(request) => self.arrive(Arrival::Append(request), now),
             Request::Control(request) => self.arrive(Arrival::Control(request), now),

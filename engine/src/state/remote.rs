@@ -24,6 +24,14 @@ impl State {
         self.remote_ranges.get(&id).map_or(partition.log_start, |kept| kept.first(partition.log_start))
     }
 
+    /// Whether tiered storage may have records before those on disk, and has not said which.
+    pub(crate) fn is_start_unknown(&self, id: PartitionId, partition: &Partition) -> bool {
+        partition.config.tiered
+            && partition.log_start > Offset(0)
+            && self.remote_log.is_none()
+            && !self.remote_ranges.contains_key(&id)
+    }
+
     /// Whether readers get the partition's oldest records from tiered storage.
     pub(crate) fn has_remote_prefix(&self, id: PartitionId, partition: &Partition) -> bool {
         self.first_offset(id, partition) < partition.log_start

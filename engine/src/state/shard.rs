@@ -14,7 +14,7 @@ use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::feed::FeedSender;
 use crate::mailbox::fetch::FetchRequest;
-use crate::mailbox::remote::RemoteRange;
+use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{Arrival, Queued};
 use crate::manifest::{Change, ReplicaChange};
 use crate::record::{AgeRule, BatchView};
@@ -66,6 +66,8 @@ pub(crate) struct State {
     pub scattered: Scattered,
     /// The offsets that are in tiered storage, by partition.
     pub remote_ranges: FxHashMap<PartitionId, RemoteRange>,
+    /// The tiered storage that has started. It has no records of a partition without a remote range.
+    pub remote_log: Option<Arc<dyn RemoteLog>>,
     /// Compaction's state, by partition.
     pub compaction: FxHashMap<PartitionId, CompactionState>,
     /// When to compact, for the partitions that were given a trigger.

@@ -4,7 +4,9 @@ use rustc_hash::FxHashSet;
 use thalweg_io::Nanos;
 
 use crate::ids::PartitionId;
+use crate::mailbox::Request;
 use crate::mailbox::fetch::{FetchError, FetchRequest};
+use crate::mailbox::query::QueryRequest;
 use crate::state::State;
 
 #[derive(Default)]
@@ -13,8 +15,31 @@ pub(crate) struct ViewState {
     pub failed: Vec<(FetchRequest, FetchError)>,
     /// Fetches to retry, and when. A task that waited instead could wake up in the middle of an update.
     pub retries: Vec<(Nanos, FetchRequest)>,
+    /// From this time on, a lookup waits for a refresh.
+    pub stale_at: Nanos,
+    /// The lookups that wait for it.
+    pub held: Vec<Request>,
     pub is_replaced: bool,
     pub outage: Option<Outage>,
+}
+
+impl ViewState {
+    /// Keeps a request that must not be served from a stale view, and returns any other.
+    pub(crate) fn hold_if_stale(&mut self, request: Request, now: Nanos) -> Option<Request> {
+        let is_lookup = match &request {
+            // A long read would otherwise share the disk with refreshes, and chase the writer.
+            Request::Fetch(fetch) => !fetch.continues,
+            Request::Query(query) => {
+                matches!(query, QueryRequest::Describe(..) | QueryRequest::Watermarks(..))
+            }
+            _ => false,
+        };
+        if is_lookup && now >= self.stale_at {
+            self.held.push(request);
+            return None;
+        }
+        Some(request)
+    }
 }
 
 /// What a shard's readers lack, because the view cannot follow one of the log's shards.

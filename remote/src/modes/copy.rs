@@ -169,7 +169,7 @@ impl PartitionCopy {
                 .await?;
         }
         self.bytes = 0;
-        Ok(self.replica.partition().trim(self.end).await.map(drop)?)
+        Ok(self.replica.partition().trim_local(self.end).await.map(drop)?)
     }
 
     /// Pauses after a step that has not reached its goal, unless a retry cannot help.

@@ -66,7 +66,7 @@ fn stored_start(partition: &WalPartition) -> Offset {
 /// partition that the table does not list.
 async fn load(partition: &WalPartition, mut start: Offset) -> Result<State, WalError> {
     let log = partition.partition();
-    let read_from = |start| (State::default(), log.read(ReadFrom::Offset(start)).strict().to_end());
+    let read_from = |start| (State::default(), log.read(ReadFrom::Offset(start)).to_end());
     let (mut state, mut reader) = read_from(start);
     loop {
         let batch = reader.next_batch().await;
@@ -226,7 +226,7 @@ mod tests {
     #[tokio::test]
     async fn loading_fails_if_the_engine_hides_a_record() {
         let (_storage, Table { partition, .. }) = table().await;
-        partition.partition().trim(Offset(1)).await.unwrap();
+        partition.partition().trim_local(Offset(1)).await.unwrap();
         let loaded = load(&partition, stored_start(&partition)).await;
         assert!(matches!(loaded, Err(WalError::Read(FetchError::BelowLogStart { .. }))));
     }

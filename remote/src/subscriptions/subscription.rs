@@ -30,8 +30,8 @@ impl Subscription {
         self.apply(Move::Nowhere)
     }
 
-    /// A reader from the position, or from the start of the partition. It skips records that were trimmed
-    /// meanwhile, unless it is made [`strict`](Reader::strict).
+    /// A reader from the position, or from the start of the partition. It fails if records after the position
+    /// were trimmed. To go on without them, [`seek`](Self::seek), or use [`Reader::skip_trimmed`].
     pub fn reader(&self) -> Operation<Reader> {
         let this = self.clone();
         Operation::new(async move {

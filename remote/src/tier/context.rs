@@ -83,9 +83,12 @@ impl Context {
     pub(crate) async fn begin(&self, takes_over: bool) -> Result<(), TierError> {
         if takes_over {
             self.ranges.clear().await;
-            return self.take_ownership().await;
+            self.take_ownership().await?;
+        } else if self.trusts_store() {
+            self.ranges.publish_all(self.store.url()).await?;
         }
-        if self.trusts_store() { self.ranges.publish_all(self.store.url()).await } else { Ok(()) }
+        self.log.set_remote_log(Arc::new(self.ranges.publisher.reader.clone())).await;
+        Ok(())
     }
 
     pub(crate) fn trusts_store(&self) -> bool {

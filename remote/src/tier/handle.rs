@@ -214,7 +214,8 @@ impl Tier {
         ManifestStatus { overdue_deletions: self.deleter.overdue(), cached_bytes, ..status }
     }
 
-    /// Permanently drops the records below `to` from the store. The caller must also trim the partition.
+    /// Permanently drops the records below `to` from the store only. [`Partition::trim`] drops them from the
+    /// store and the disk. In a shared store, call this first.
     ///
     /// # Errors
     /// [`TierError`]: the records were not dropped.

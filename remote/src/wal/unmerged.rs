@@ -120,7 +120,7 @@ impl Unmerged {
                 if wal.tier.published_end(log.id()) < *end {
                     break;
                 }
-                tokio::spawn(log.trim(*end));
+                tokio::spawn(log.trim_local(*end));
             }
             first.remove();
         }

@@ -237,7 +237,7 @@ fn an_index_that_comes_short_is_an_error_and_no_gap() {
     let a = world.create("a", 1 << 30);
     world.fill("a", 0, 1000);
     world.flush();
-    a.trim(Offset(1000)).wait().unwrap(); // from disk only
+    a.trim_local(Offset(1000)).wait().unwrap();
     faulty.plan(&[(Operation::GetRange, "segment/", Fate::Short); 3]); // as often as it is asked for
     let first = a.read(ReadFrom::Offset(Offset(0))).to_end().records().next().unwrap();
     assert!(first.is_err(), "{first:?}");

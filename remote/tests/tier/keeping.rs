@@ -33,7 +33,7 @@ fn small_objects_are_merged_and_read_the_same() {
     assert!(objects(&world) < before / 2, "the merged ones are gone: {} of {before}", objects(&world));
     for name in ["a", "b", "c"] {
         let partition = world.partition(name);
-        partition.trim(Offset(240)).wait().unwrap(); // from disk only
+        partition.trim_local(Offset(240)).wait().unwrap();
         world.check(name, 0, 240);
     }
     world.reopen();
@@ -115,7 +115,7 @@ fn an_object_that_is_lost_for_good_keeps_nothing_else_waiting() {
         world.fill("a", round * 10, (round + 1) * 10);
         world.flush();
     }
-    a.trim(Offset(240)).wait().unwrap(); // from disk only
+    a.trim_local(Offset(240)).wait().unwrap();
     damage(&world, 0);
     (0..3).for_each(|_| world.run_maintenance());
     let status = world.tier().status();
@@ -134,7 +134,7 @@ fn a_damaged_object_is_made_anew_from_the_disk() {
     world.run_maintenance();
     let status = world.tier().status();
     assert_eq!((status.damaged_objects, status.objects), (1, 1), "{status:?}");
-    world.partition("a").trim(Offset(100)).wait().unwrap();
+    world.partition("a").trim_local(Offset(100)).wait().unwrap();
     world.check("a", 0, 100);
 }
 
@@ -161,7 +161,7 @@ fn no_key_comes_back_with_an_object_that_is_made_anew() {
         world.tier().status().damaged_objects > 0 && objects(world) == 1
     });
     let keys = world.partition("keys");
-    keys.trim(Offset(3)).wait().unwrap(); // from disk only
+    keys.trim_local(Offset(3)).wait().unwrap();
     let records = keys.read(ReadFrom::Earliest).to_end().records();
     let left: Vec<_> = records.map(|record| record.unwrap().1.key.unwrap()).collect();
     assert_eq!(left, ["there"]);
@@ -190,7 +190,7 @@ fn a_repair_from_a_compacted_disk_keeps_a_key_whose_last_value_was_not_uploaded(
     });
     let keys = world.partition("keys");
     assert_eq!(world.tier().remote_range(keys.id()).unwrap().end, Offset(3));
-    keys.trim(Offset(3)).wait().unwrap();
+    keys.trim_local(Offset(3)).wait().unwrap();
     let values = keys.read(ReadFrom::Earliest).to_end().records().map(|it| it.unwrap().1.value.unwrap());
     assert_eq!(Vec::from_iter(values), ["only", "new"]);
 }
@@ -286,7 +286,7 @@ fn what_many_partitions_have_in_many_objects_is_brought_together() {
         }
         // From the store alone.
         for name in &names {
-            world.partition(name).trim(Offset(100)).wait().unwrap();
+            world.partition(name).trim_local(Offset(100)).wait().unwrap();
             world.check(name, 0, 100);
         }
     }

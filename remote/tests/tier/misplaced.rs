@@ -65,7 +65,7 @@ fn stored_index(store: &dyn ObjectStore) -> Bytes {
 fn upload(world: &World, from: u64, to: u64) {
     world.fill("a", from, to);
     world.flush();
-    world.partition("a").trim(Offset(to)).wait().unwrap();
+    world.partition("a").trim_local(Offset(to)).wait().unwrap();
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_search_in_a_long_index_skips_nothing_after_a_wrong_probe_or_part() {
     }
     world.flush();
     wait(world.tier().make_single_objects()).unwrap();
-    a.trim(Offset(BATCHES)).wait().unwrap();
+    a.trim_local(Offset(BATCHES)).wait().unwrap();
     let index = stored_index(&*store);
     let (end, half) = (index.len(), index.len() / 2);
     // Another object has an entry with the position of the probed one, but with lower offsets.

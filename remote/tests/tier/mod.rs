@@ -28,4 +28,5 @@ mod sizes;
 mod truth;
 mod unreadable;
 mod untimed;
+mod whole;
 mod world;

@@ -77,7 +77,7 @@ fn partitions_of_another_log_are_others_whatever_their_names_are() {
     second.fill("a", 10, 20);
     second.flush();
     assert_eq!(second.tier().catalog().of_id(a).unwrap().end(), Offset(20));
-    second.partition("a").trim(Offset(20)).wait().unwrap(); // from disk only
+    second.partition("a").trim_local(Offset(20)).wait().unwrap();
     second.check("a", 0, 20);
     second.keeps_working();
 }

@@ -36,7 +36,7 @@ pub(crate) fn paged(store: Arc<dyn ObjectStore>, partitions: &[&str]) -> World {
         status.index_pages == partitions.len() as u64 && status.root_runs <= 12 * status.index_pages,
         "{status:?}"
     );
-    partitions.iter().for_each(|name| _ = world.partition(name).trim(Offset(END)).wait().unwrap());
+    partitions.iter().for_each(|name| _ = world.partition(name).trim_local(Offset(END)).wait().unwrap());
     world
 }
 
@@ -230,7 +230,7 @@ fn the_scrub_repairs_a_paged_object_from_the_disk_and_continues_after_a_restart(
     world.reopen();
     (0..20).for_each(|_| world.run_maintenance());
     assert_eq!(world.tier().status().damaged_objects, 1);
-    world.partition("a").trim(Offset(2 * END)).wait().unwrap();
+    world.partition("a").trim_local(Offset(2 * END)).wait().unwrap();
     world.check("a", 0, 2 * END);
     world.check_store(&*world.store);
 }

@@ -46,7 +46,7 @@ fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64, losers: &AtomicU64) -
             Err(error) => panic!("{error}"),
         };
         // Or each takeover would upload more than the one before.
-        a.trim(Offset(end)).wait().unwrap();
+        a.trim_local(Offset(end)).wait().unwrap();
         world.fill("a", end, end + 100);
         end += 100;
         let mut has_it = won(wait(tier.flush()));

@@ -86,7 +86,7 @@ fn one_cold_record_costs_no_more_among_batches_of_a_megabyte() {
         config.wal.file_bytes = 8 << 20;
         config.cache.bytes = config.cache_bytes_min();
     };
-    fetch_one_cold_record(1000, large, |a| assert!(a.trim(Offset(41_000)).wait().is_ok()));
+    fetch_one_cold_record(1000, large, |a| assert!(a.trim_local(Offset(41_000)).wait().is_ok()));
 }
 
 fn fetch_one_cold_record(batch_records: usize, adjust: fn(&mut Config), forget: fn(&Partition)) {
@@ -138,7 +138,7 @@ fn one_cold_record_costs_no_more_in_an_object_of_512_mib() {
     });
     assert!(turns >= Some(8) && world.tier().status().damaged_objects == 0, "{turns:?}");
 
-    a.trim(Offset(512 << 10)).wait().unwrap();
+    a.trim_local(Offset(512 << 10)).wait().unwrap();
     world.config.cache_bytes = 1 << 20;
     world.reopen();
     check_an_index_that_is_too_long_for_the_cache(&store, &world.partition("a"));
@@ -178,7 +178,7 @@ fn a_reader_of_more_than_the_cache_holds_gets_little_from_the_store_twice() {
     world.create("a", 1 << 20);
     world.fill("a", 0, 32_000);
     world.flush();
-    world.partition("a").trim(Offset(32_000)).wait().unwrap();
+    world.partition("a").trim_local(Offset(32_000)).wait().unwrap();
     let before = store.bytes.load(Ordering::Relaxed);
     world.check("a", 0, 32_000);
     let (moved, kept) = (store.bytes.load(Ordering::Relaxed) - before, world.tier().status().object_bytes);
@@ -198,7 +198,7 @@ fn readers_beside_appends_share_the_quota_and_get_on_even_if_they_are_impatient(
         let old = world.create(name, 1 << 30);
         world.fill(name, 0, RECORDS);
         world.flush();
-        old.trim(Offset(RECORDS)).wait().unwrap();
+        old.trim_local(Offset(RECORDS)).wait().unwrap();
     }
     let cores = world.log().spare_cores() as u64;
     world.config.read_bytes_per_core_s = (QUOTA_BYTES_PER_S / cores).max(1 << 20);

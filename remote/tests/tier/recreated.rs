@@ -63,7 +63,7 @@ fn a_strict_reader_reports_a_trim_that_the_log_has_not_learned_of() {
         world.fill("a", from, from + 100);
         world.flush();
     }
-    partition.trim(Offset(200)).wait().unwrap();
+    partition.trim_local(Offset(200)).wait().unwrap();
     // The worker updates its copy between the commit and telling the log.
     copy.plan(&[(Operation::Create, "catalog/", Fate::Hangs)]);
     assert!(world.tier().trim(partition.id(), Offset(105)).now_or_never().is_none());
@@ -71,9 +71,9 @@ fn a_strict_reader_reports_a_trim_that_the_log_has_not_learned_of() {
     assert_eq!(world.info("a").log_start, Offset(0));
 
     let from_zero = || partition.read(ReadFrom::Offset(Offset(0)));
-    let strict = from_zero().strict().records().next().unwrap().map(|(offset, _)| offset);
+    let strict = from_zero().records().next().unwrap().map(|(offset, _)| offset);
     assert!(matches!(strict, Err(FetchError::BelowLogStart { log_start: Offset(105), .. })), "{strict:?}");
-    for reader in [from_zero(), partition.read(ReadFrom::Earliest).strict()] {
+    for reader in [from_zero().skip_trimmed(), partition.read(ReadFrom::Earliest)] {
         assert_eq!(reader.records().next().unwrap().unwrap().0, Offset(105));
     }
 }

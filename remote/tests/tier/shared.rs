@@ -124,7 +124,7 @@ fn a_delayed_attach_does_not_hide_records_that_were_uploaded_meanwhile() {
         attaching.as_mut().now_or_never();
         world.fill("a", end - 10, end);
         world.flush();
-        partition.trim(Offset(end)).wait().unwrap();
+        partition.trim_local(Offset(end)).wait().unwrap();
         wait(attaching.map(Ok)).unwrap();
         world.check("a", 0, end);
     }
@@ -295,7 +295,7 @@ fn a_leader_joins_the_runs_of_its_predecessors() {
     assert_eq!(wait(read_catalog(&*store)).unwrap().partitions[&0].runs.len(), 1);
     for it in &nodes {
         it.world.flush();
-        it.world.partition("a").trim(Offset(60)).wait().unwrap();
+        it.world.partition("a").trim_local(Offset(60)).wait().unwrap();
         it.world.check("a", 0, 60);
     }
 }

@@ -32,7 +32,7 @@ pub(crate) fn filled(mut world: World) -> World {
         world.flush();
     }
     for (name, records) in PARTITIONS {
-        world.partition(name).trim(Offset(records)).wait().unwrap();
+        world.partition(name).trim_local(Offset(records)).wait().unwrap();
     }
     world
 }
@@ -205,6 +205,6 @@ fn a_damaged_object_that_is_larger_than_a_request_is_made_anew_from_the_disk() {
     assert_eq!((status.damaged_objects, status.objects), (1, 2 + 1), "{status:?}");
     let last_object = |id| catalog.of_id(id).unwrap().runs.last().unwrap().file;
     assert!(last_object(b.id()) < last_object(a.id()), "new records have waited for all of it");
-    world.partition("a").trim(Offset(70_000)).wait().unwrap();
+    world.partition("a").trim_local(Offset(70_000)).wait().unwrap();
     world.check("a", 0, 70_000);
 }

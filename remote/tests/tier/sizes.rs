@@ -57,7 +57,7 @@ fn a_batch_larger_than_objects_are_has_one_of_its_own() {
     world.flush();
     let objects = load(&*world.store).files.into_values().map(|object| object.bytes as usize);
     assert!(objects.max().unwrap() < LARGE + (1 << 20), "nothing else is in it");
-    a.trim(Offset(3)).wait().unwrap(); // from disk only
+    a.trim_local(Offset(3)).wait().unwrap();
     let read = a.read(ReadFrom::Offset(Offset(0))).to_end().records();
     let read = read.map(|record| record.unwrap().1.value.unwrap());
     let found: Vec<_> = read.map(|value| (value[0], value.len())).collect();

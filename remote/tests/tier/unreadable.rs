@@ -82,7 +82,7 @@ fn a_fetch_distinguishes_a_corrupt_object_from_an_outage() {
         world.fill("a", round * 10, (round + 1) * 10);
         world.flush();
     }
-    partition.trim(Offset(20)).wait().unwrap(); // from disk only
+    partition.trim_local(Offset(20)).wait().unwrap();
     let name = wait(async { Ok(store.list("segment/", "", 1).await?) }).unwrap().remove(0).name;
     let read = || partition.read(ReadFrom::Earliest).to_end().records().next().unwrap().unwrap_err();
     let assert_corrupt = |error: FetchError| {

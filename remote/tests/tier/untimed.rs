@@ -22,7 +22,7 @@ fn batches_without_a_timestamp_are_kept_and_found_by_time() {
     (0..3).for_each(|_| world.run_maintenance());
     assert!(world.info("a").log_start <= Offset(2), "{:?}", world.info("a"));
 
-    partition.trim(Offset(4)).wait().unwrap(); // from the disk only
+    partition.trim_local(Offset(4)).wait().unwrap();
     let first = partition.read(ReadFrom::Timestamp(5000)).to_end().next().unwrap().unwrap();
     assert_eq!(first.base_offset(), Offset(2));
 

@@ -98,11 +98,14 @@ pub(crate) async fn readers_cross_from_elsewhere_to_disk_without_a_seam(mut host
         check_filled(&mut host, "p", 37, at).await;
     }
     assert_eq!(host.values(&p).await.1.len() as u64, at, "from the earliest on");
-    // Told again after opening: until then there is only what is on disk.
+    // Told again after opening: until then only what is on disk can be read.
     host.reopen().await;
     let p = host.partition("p");
     let local = host.describe(&p).await.log_start;
     assert!(local > Offset(0));
+    let refused = host.try_read(&p, ReadFrom::Earliest).await.unwrap_err();
+    assert!(matches!(refused, FetchError::NotOnDisk { local_start, .. } if local_start == local));
+    check_filled(&mut host, "p", local.0, at).await;
     assert_eq!(host.drive(p.set_remote_range(Offset(0)..Offset(at), shelf)).await, Some(local));
     check_filled(&mut host, "p", 0, at).await;
 }
@@ -155,11 +158,11 @@ pub(crate) async fn what_was_kept_before_a_gap_is_gone(mut host: impl Host) {
     let shelf = Arc::new(Shelf::default());
     shelf.copy(&mut host, &p, 0).await;
     host.drive(p.set_remote_range(Offset(0)..Offset(50), shelf)).await.unwrap();
-    host.drive(p.trim(Offset(50))).await.unwrap();
+    host.drive(p.trim_local(Offset(50))).await.unwrap();
     check_filled(&mut host, "p", 0, 100).await;
-    host.drive(p.trim(Offset(60))).await.unwrap();
+    host.drive(p.trim_local(Offset(60))).await.unwrap();
     assert_eq!(host.describe(&p).await.log_start, Offset(60));
-    let mut reader = p.read(ReadFrom::Offset(Offset(10))).to_end();
+    let mut reader = p.read(ReadFrom::Offset(Offset(10))).skip_trimmed().to_end();
     assert_eq!(host.next(&mut reader).await.unwrap().unwrap().base_offset(), Offset(60));
     assert_eq!(reader.skipped(), 50);
 }
@@ -227,7 +230,8 @@ async fn deleted<H: Host>(host: &mut H, retention: Retention) -> Partition {
 async fn check_left<H: Host>(host: &mut H, offsets: Range<u64>) {
     host.reopen().await; // what is cached is shown whole
     let p = host.partition("p");
-    let rows = host.read(&p, ReadFrom::Earliest).await;
+    let local_start = host.describe(&p).await.local_start;
+    let rows = host.read(&p, ReadFrom::Offset(local_start)).await;
     assert_eq!(rows.iter().map(|row| row.offset).collect::<Vec<_>>(), offsets.collect::<Vec<_>>());
 }
 
@@ -259,7 +263,7 @@ pub(crate) async fn what_is_uploaded_is_as_compaction_has_left_it(mut host: impl
 
 pub(crate) async fn tombstones_stay_where_the_disk_begins_behind_what_they_delete(mut host: impl Host) {
     let p = deleted(&mut host, Retention::default()).await;
-    host.drive(p.trim(Offset(10))).await.unwrap();
+    host.drive(p.trim_local(Offset(10))).await.unwrap();
     host.drive(p.set_remote_range(Offset(0)..Offset(20), Arc::new(Shelf::default()))).await.unwrap();
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     check_left(&mut host, 10..20).await;
@@ -304,7 +308,7 @@ pub(crate) async fn an_empty_remote_range_keeps_no_tombstones(mut host: impl Hos
 
 pub(crate) async fn tombstones_wait_until_the_remote_range_is_set(mut host: impl Host) {
     let p = deleted(&mut host, Retention::default()).await;
-    host.drive(p.trim(Offset(10))).await.unwrap();
+    host.drive(p.trim_local(Offset(10))).await.unwrap();
     leave(&mut host, &p, 86_400_000).await;
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     host.reopen().await;
@@ -321,9 +325,9 @@ pub(crate) async fn a_trim_waits_until_the_remote_range_is_set(mut host: impl Ho
     host.until("values and tombstones leave the disk", |stats| stats.segments_merged > 1).await;
     host.reopen().await;
     let p = host.partition("p");
-    assert_eq!(host.drive(p.trim(Offset(5))).await, Err(ControlError::HistoryUnknown(p.id())));
+    assert_eq!(host.drive(p.trim_local(Offset(5))).await, Err(ControlError::HistoryUnknown(p.id())));
     host.drive(p.set_remote_range(Offset(0)..end, shelf)).await.unwrap();
-    host.drive(p.trim(Offset(5))).await.unwrap();
+    host.drive(p.trim_local(Offset(5))).await.unwrap();
     let rows = host.read(&p, ReadFrom::Earliest).await;
     let last: BTreeMap<_, _> = rows.into_iter().map(|row| (row.record.key, row.record.value)).collect();
     assert!(last.len() == 10 && last.values().all(Option::is_none), "{last:?}");

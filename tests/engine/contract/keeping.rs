@@ -110,15 +110,17 @@ pub(crate) async fn a_merge_keeps_what_a_trim_left_of_a_batch(mut host: impl Hos
     }
 }
 
-pub(crate) async fn a_reader_below_the_log_start_is_moved_and_told(mut host: impl Host) {
+pub(crate) async fn a_reader_below_the_log_start_fails_unless_it_skips(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
     fill(&mut host, std::slice::from_ref(&p), 0, 10).await;
-    let mut slow = p.read(ReadFrom::Earliest);
+    let mut slow = p.read(ReadFrom::Earliest).skip_trimmed();
     let first = host.next(&mut slow).await.unwrap().unwrap();
     assert_eq!(first.base_offset(), Offset(0));
     host.drive(p.trim(Offset(60))).await.unwrap();
-    let mut moved = p.read(ReadFrom::Offset(Offset(20))).to_end();
+    let refused = host.try_read(&p, ReadFrom::Offset(Offset(20))).await.unwrap_err();
+    assert!(matches!(refused, thalweg::FetchError::BelowLogStart { log_start: Offset(60), .. }), "{refused}");
+    let mut moved = p.read(ReadFrom::Offset(Offset(20))).skip_trimmed().to_end();
     let mut seen = Vec::new();
     while let Some(batch) = host.next(&mut moved).await {
         seen.push(batch.unwrap().base_offset().0);

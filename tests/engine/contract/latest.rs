@@ -21,7 +21,7 @@ pub(crate) async fn latest_is_the_moment_of_read(mut host: impl Host) {
         assert_eq!(offsets(&mut host, accepted, 2).await, [end, end + 1]);
         assert_eq!(offsets(&mut host, ending, usize::MAX).await, [end, end + 1]);
     }
-    let mut overtaken = p.read(ReadFrom::Latest);
+    let mut overtaken = p.read(ReadFrom::Latest).skip_trimmed();
     host.append(&p, "trimmed").await;
     host.append(&p, "kept").await;
     host.drive(p.trim(Offset(5))).await.unwrap();

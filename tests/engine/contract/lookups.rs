@@ -18,7 +18,7 @@ pub(crate) async fn one_record_and_the_last_few_are_found(mut host: impl Host) {
         let last = host.drive(p.last(count)).await.unwrap();
         assert_eq!(Vec::from_iter(last.iter().map(|(offset, _)| offset.0)), offsets);
     }
-    let mut strict = p.read(ReadFrom::Offset(Offset(0))).strict();
+    let mut strict = p.read(ReadFrom::Offset(Offset(0)));
     assert!(matches!(host.next(&mut strict).await, Some(Err(FetchError::BelowLogStart { .. }))));
     host.drive(host.log().start_delete("p").unwrap()).await.unwrap();
     assert!(host.drive(p.get(Offset(1))).await.unwrap_err().to_string().starts_with("\"p\": "));

@@ -97,7 +97,7 @@ macro_rules! contract {
                 keeping::trimming_moves_only_forward
                 keeping::trimming_survives_a_restart
                 keeping::a_trim_inside_a_batch_keeps_the_rest_of_it
-                keeping::a_reader_below_the_log_start_is_moved_and_told
+                keeping::a_reader_below_the_log_start_fails_unless_it_skips
                 keeping::retention_by_bytes_deletes_whole_segments
                 keeping::retention_by_age_can_go_by_the_records_timestamps
                 keeping::compaction_keeps_the_last_record_of_each_key

@@ -75,9 +75,9 @@ fn a_reader_starts_where_it_is_told_and_learns_of_trims_and_deletions() {
         let batches = attach("p", from).unwrap().to_end().map(|batch| offset(batch.ok()));
         assert_eq!(Vec::from_iter(batches), [Some(first)], "{from:?}");
     }
-    let mut reader = attach("p", ReadFrom::Offset(Offset(0))).unwrap();
+    let mut reader = attach("p", ReadFrom::Offset(Offset(0))).unwrap().skip_trimmed();
     assert_eq!((offset(reader.try_next().unwrap()), reader.skipped()), (Some(1), 1));
-    let strict = attach("p", ReadFrom::Offset(Offset(0))).unwrap().strict().try_next();
+    let strict = attach("p", ReadFrom::Offset(Offset(0))).unwrap().try_next();
     assert!(
         matches!(strict, Err(AttachError::Fetch(it)) if matches!(it.source, FetchError::BelowLogStart { .. }))
     );

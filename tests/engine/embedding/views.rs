@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use thalweg::{
-    AppendError, AttachError, BatchView, Config, Engine, FetchError, LeaderEpoch, LogView, Offset,
+    AppendError, AttachError, Batch, BatchView, Config, Engine, FetchError, LeaderEpoch, LogView, Offset,
     PartitionConfig, ReadFrom, Record, SharedReader, block_on,
 };
 use thalweg_io::isolation::ran_in_child;
@@ -171,7 +171,7 @@ fn the_partitions_of_a_view_are_read_as_any_other_and_refuse_changes() {
     assert_eq!((records.next().unwrap().unwrap().0, watermarks.flushed()), (Offset(3), Offset(4)));
     written.trim(Offset(2)).wait().unwrap();
     assert_eq!(view.describe("p").unwrap().log_start, Offset(2));
-    let overtaken = p.read(ReadFrom::Offset(Offset(1))).strict().next().unwrap();
+    let overtaken = p.read(ReadFrom::Offset(Offset(1))).next().unwrap();
     assert!(matches!(overtaken, Err(FetchError::BelowLogStart { .. })));
     written.to_replica().wait().unwrap();
     assert_eq!(records.next().unwrap().unwrap_err(), FetchError::Replica(p.id()));
@@ -276,4 +276,87 @@ fn a_reader_at_the_end_gets_records_that_are_trimmed_or_deleted_before_its_next_
         assert_eq!(reader.next().unwrap().unwrap().base_offset(), appended.base_offset);
     }
     assert!(matches!(reader.next(), Some(Err(thalweg::AttachError::NoSuchPartition { .. }))));
+}
+
+#[test]
+fn every_lookup_of_a_view_lags_by_at_most_its_polling_interval() {
+    let directory = Directory::new();
+    let engine = open(&directory);
+    let written = engine.create("p", Default::default()).unwrap();
+    let view = LogView::open(directory.path()).unwrap();
+    let p = view.partition("p").unwrap();
+    let lookups: [&dyn Fn(Offset) -> bool; 5] = [
+        &|new| p.last(1).wait().unwrap().first().is_some_and(|last| last.0 == new),
+        &|new| p.get(new).wait().unwrap().is_some(),
+        &|new| p.info().wait().unwrap().flushed > new,
+        &|new| p.read(ReadFrom::Earliest).to_end().records().last().unwrap().unwrap().0 == new,
+        &|new| p.get(new - 1).wait().unwrap().is_none(),
+    ];
+    for (index, is_shown) in lookups.iter().enumerate() {
+        let new = written.append("new").wait().unwrap().base_offset;
+        written.trim(new).wait().unwrap();
+        // The interval is the promise. A longer sleep cannot fail the test.
+        std::thread::sleep(Duration::from_millis(100));
+        assert!(is_shown(new), "lookup {index}");
+    }
+}
+
+#[test]
+fn earliest_is_the_oldest_record_at_the_first_read() {
+    let directory = Directory::new();
+    let engine = open(&directory);
+    let p = engine.create("p", Default::default()).unwrap();
+    p.append(["a", "b"].map(Record::new)).wait().unwrap();
+    let mut own = p.read(ReadFrom::Earliest);
+    let mut shared = SharedReader::open(directory.path(), "p", ReadFrom::Earliest).unwrap();
+    p.trim(Offset(1)).wait().unwrap();
+    shared.view().refresh().unwrap();
+    for batch in [own.next().unwrap().unwrap(), shared.next().unwrap().unwrap()] {
+        assert_eq!(batch.records().next().unwrap().unwrap().offset, Offset(1));
+    }
+}
+
+#[test]
+fn a_reader_after_the_offset_of_an_opaque_batch_does_not_get_it_again() {
+    let directory = Directory::new();
+    let engine = open(&directory);
+    let p = engine.create("p", Default::default()).unwrap();
+    for _ in 0..3 {
+        p.append(Batch::Opaque { bytes: "packed".into(), count: 100, max_timestamp_ms: 5 }).wait().unwrap();
+    }
+    p.trim(Offset(50)).wait().unwrap();
+    let ranges = |batch: BatchView| {
+        Vec::from_iter(batch.records().flatten().map(|it| (it.offset.0, it.end_offset().0)))
+    };
+    let all = [(0, 100), (100, 200), (200, 300)];
+    for (from, first) in [
+        (ReadFrom::Earliest, 0),
+        (ReadFrom::Timestamp(5), 0),
+        (ReadFrom::Offset(Offset(100)), 1),
+        (ReadFrom::Offset(Offset(101)), 2),
+        (ReadFrom::Offset(Offset(201)), 3),
+    ] {
+        let own = p.read(from).to_end().map(Result::unwrap);
+        let shared = SharedReader::open(directory.path(), "p", from).unwrap().to_end().map(Result::unwrap);
+        assert_eq!(Vec::from_iter(own.flat_map(ranges)), all[first..], "{from:?}");
+        assert_eq!(Vec::from_iter(shared.flat_map(ranges)), all[first..], "{from:?}");
+    }
+    assert_eq!(p.last(1).wait().unwrap()[0].0, Offset(200));
+    assert_eq!(p.get(Offset(101)).wait().unwrap(), None);
+}
+
+#[test]
+fn a_read_only_log_refuses_a_replica_until_its_high_watermark_is_set() {
+    let directory = Directory::new();
+    let writer = open(&directory);
+    writer.create("p", Default::default()).unwrap().append("stored").wait().unwrap();
+    writer.partition("p").unwrap().to_replica().wait().unwrap();
+    drop(writer);
+    let engine = Engine::open_read_only(Config::small(directory.path())).unwrap();
+    let p = engine.partition("p").unwrap();
+    assert_eq!(p.read(ReadFrom::Earliest).to_end().next().unwrap().unwrap_err(), FetchError::Replica(p.id()));
+    assert_eq!(p.get(Offset(0)).wait().unwrap_err().source, FetchError::Replica(p.id()));
+    assert_eq!(p.last(1).wait().unwrap_err().source, FetchError::Replica(p.id()));
+    p.as_replica().unwrap().set_high_watermark(Offset(1)).wait().unwrap();
+    assert_eq!(p.last(1).wait().unwrap().len(), 1);
 }

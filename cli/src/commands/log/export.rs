@@ -21,6 +21,7 @@ use crate::records::framing::{Framing, NO_NEWLINE_HEADER};
 use crate::records::loss::Loss;
 use crate::records::reading::{IsolationLevel, Place, Start};
 use crate::records::text::Head;
+use crate::records::trimmed::Trimmed;
 use crate::terminal::errors::WithHint;
 use crate::terminal::escape::write_json;
 use crate::terminal::interrupt::Interrupt;
@@ -58,6 +59,8 @@ pub(crate) struct ExportArgs {
     /// Which records of a topic's transactions to write
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
     isolation: IsolationLevel,
+    #[command(flatten)]
+    trimmed: Trimmed,
     /// How to show progress
     #[arg(long, value_enum, default_value_t)]
     progress: ProgressKind,
@@ -93,7 +96,7 @@ struct Summary<'a> {
 
 /// Writes the values of a partition to a file.
 pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode> {
-    let mut origin = Origin::open(open::config(global)?, &args.name)?;
+    let mut origin = Origin::open(open::config(global)?, &args.name, args.trimmed)?;
     origin.isolation = args.isolation;
     let info = origin.info.clone();
     let (from, to) = (origin.resolve(args.from)?, origin.resolve(args.to)?);

@@ -10,9 +10,9 @@ use thalweg::{
 use thalweg_io::lock::LOCK_FILE;
 
 use crate::commands::log::decoder::Decoder;
-use crate::commands::log::origin::warn_if_skipped;
 use crate::open;
 use crate::records::reading::{Printer, Start};
+use crate::records::trimmed::{self, Trimmed, require_on_disk};
 
 /// The shortest pause between two polls that find nothing.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -26,22 +26,23 @@ pub(super) fn follow(
     config: &Config,
     partition: &PartitionInfo,
     next: Offset,
+    trimmed: Trimmed,
     printer: &mut Printer,
 ) -> anyhow::Result<()> {
     let name = &partition.name;
     let open = |from| -> anyhow::Result<_> {
-        let reader = open::reader(&config.data_dir, name, from)?;
+        let reader = open::reader(&config.data_dir, name, from, trimmed)?;
         reader.iter().try_for_each(|reader| require_same(partition, reader.info()))?;
         Ok(reader)
     };
     let Some(mut reader) = open(ReadFrom::Offset(next))? else {
-        return follow_replica(config, partition, next, printer);
+        return follow_replica(config, partition, next, trimmed, printer);
     };
     let mut decoder = Decoder::new(partition, Start::Offset(next), Offset(u64::MAX));
     while !printer.is_done() {
         let skipped = reader.skipped();
         let next = reader.try_next();
-        warn_if_skipped(name, reader.skipped() - skipped);
+        trimmed.check(format_args!("{name:?}"), reader.skipped() - skipped)?;
         match next {
             Ok(Some(batch)) => _ = decoder.visit(&batch, &mut |record| printer.record(record))?,
             Ok(None) => {
@@ -49,14 +50,14 @@ pub(super) fn follow(
                 sleep(reader.poll_interval().max(PAUSE_MIN));
             }
             Err(AttachError::Replica(_)) => {
-                return follow_replica(config, partition, reader.position(), printer);
+                return follow_replica(config, partition, reader.position(), trimmed, printer);
             }
             Err(error @ AttachError::NoSuchPartition(_)) => {
                 // Opening again says what has become of the name.
                 open(ReadFrom::Latest)?;
                 return Err(error.into());
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return printer.flush().and(Err(trimmed::explain(error.into()))),
         }
     }
     printer.flush()
@@ -72,6 +73,7 @@ fn follow_replica(
     config: &Config,
     partition: &PartitionInfo,
     mut next: Offset,
+    trimmed: Trimmed,
     printer: &mut Printer,
 ) -> anyhow::Result<()> {
     let (mut read_after, mut printed) = (None, None);
@@ -82,7 +84,7 @@ fn follow_replica(
         let read = if started == read_after {
             None
         } else {
-            read_replica(config, partition, next, printed.as_ref())?
+            read_replica(config, partition, next, trimmed, printed.as_ref())?
         };
         let Some((batches, end)) = read else {
             sleep(REPLICA_PAUSE);
@@ -107,6 +109,7 @@ fn read_replica(
     config: &Config,
     partition: &PartitionInfo,
     next: Offset,
+    trimmed: Trimmed,
     printed: Option<&BatchView>,
 ) -> anyhow::Result<Option<(Vec<BatchView>, Offset)>> {
     let engine = match open::open_read_only(config.clone()) {
@@ -124,7 +127,8 @@ fn read_replica(
     if let Some(printed) = printed {
         ensure!(!is_replaced(&replica, printed), "{name:?} was truncated, and printed records were replaced");
     }
-    warn_if_skipped(name, info.log_start.0.saturating_sub(next.0));
+    require_on_disk(&info, next)?;
+    trimmed.check(format_args!("{name:?}"), info.log_start.0.saturating_sub(next.0))?;
     let (mut batches, mut bytes) = (Vec::new(), 0);
     for batch in replica.read(ReadFrom::Offset(next.max(info.log_start))).to_end() {
         let batch = batch.with_context(|| format!("cannot read {name:?}"))?;

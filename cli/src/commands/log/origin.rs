@@ -9,6 +9,7 @@ use crate::commands::log::decoder::{Decoder, Hidden, Uncommitted};
 use crate::open;
 use crate::records::entry::Visit;
 use crate::records::reading::{IsolationLevel, Place, Printer, Start};
+use crate::records::trimmed::{self, Trimmed};
 use crate::terminal::output::remark;
 
 enum Access {
@@ -21,30 +22,33 @@ pub(crate) struct Origin {
     pub info: PartitionInfo,
     /// Which records of a topic are shown; at first all.
     pub isolation: IsolationLevel,
+    trimmed: Trimmed,
     access: Access,
 }
 
 impl Origin {
-    pub(crate) fn open(config: Config, name: &str) -> anyhow::Result<Origin> {
-        if let Some(reader) = open::reader(&config.data_dir, name, ReadFrom::Earliest)? {
+    pub(crate) fn open(config: Config, name: &str, trimmed: Trimmed) -> anyhow::Result<Origin> {
+        if let Some(reader) = open::reader(&config.data_dir, name, ReadFrom::Earliest, trimmed)? {
             let info = reader.info().clone();
             return Ok(Origin {
                 info,
                 isolation: IsolationLevel::ReadUncommitted,
+                trimmed,
                 access: Access::Shared(Box::new(reader.to_end())),
             });
         }
         // A running writer may truncate a replica, so the lock has to keep writers out.
         let engine = open::open_read_only(config)?;
         let partition = open::partition_to_read(&engine, name)?;
-        Origin::of(engine, partition)
+        Origin::of(engine, partition, trimmed)
     }
 
-    pub(crate) fn of(engine: Engine, partition: Partition) -> anyhow::Result<Origin> {
+    pub(crate) fn of(engine: Engine, partition: Partition, trimmed: Trimmed) -> anyhow::Result<Origin> {
         let info = open::describe(&engine, &partition)?;
         Ok(Origin {
             info,
             isolation: IsolationLevel::ReadUncommitted,
+            trimmed,
             access: Access::Engine(Box::new(engine), partition),
         })
     }
@@ -105,7 +109,7 @@ impl Origin {
             decoder.uncommitted = Some(uncommitted);
             skipped += self.batches(from, &mut |batch| decoder.visit(batch, visit))?;
         }
-        warn_if_skipped(&name, skipped);
+        self.trimmed.check(format_args!("{name:?}"), skipped)?;
         if decoder.hidden.uncommitted > 0 {
             remark(format_args!(
                 "{name:?}: left out {} offsets of aborted or open transactions; \
@@ -121,17 +125,14 @@ impl Origin {
         let name = &self.info.name;
         match &mut self.access {
             Access::Engine(_, partition) => {
-                let mut reader = partition.read(from).to_end();
+                let reader = partition.read(from).to_end();
+                let mut reader = if self.trimmed.skip_trimmed { reader.skip_trimmed() } else { reader };
                 visit_all(name, &mut reader, visit)?;
                 Ok(reader.skipped())
             }
             Access::Shared(reader) => {
                 let before = reader.skipped();
                 reader.seek(from)?;
-                // A search by time finds the base of a Kafka batch, which a trim may have cut.
-                if SharedReader::position(reader) < self.info.log_start {
-                    reader.seek(ReadFrom::Offset(self.info.log_start))?;
-                }
                 visit_all(name, &mut *reader, visit)?;
                 Ok(reader.skipped() - before)
             }
@@ -154,16 +155,10 @@ fn visit_all<E: std::error::Error + Send + Sync + 'static>(
     visit: &mut VisitBatch<'_>,
 ) -> anyhow::Result<()> {
     for batch in batches {
-        if visit(&batch.with_context(|| format!("cannot read {name:?}"))?)?.is_break() {
+        let batch = batch.with_context(|| format!("cannot read {name:?}")).map_err(trimmed::explain)?;
+        if visit(&batch)?.is_break() {
             break;
         }
     }
     Ok(())
-}
-
-/// Retention may overtake a reader.
-pub(crate) fn warn_if_skipped(name: &str, skipped: u64) {
-    if skipped > 0 {
-        remark(format_args!("warning: {name:?}: {skipped} offsets were trimmed before they were read"));
-    }
 }

@@ -58,7 +58,9 @@ fn has_broker_metadata(engine: &Engine) -> anyhow::Result<bool> {
     if metadata.as_replica().is_some() {
         return Ok(true);
     }
-    for record in metadata.read(ReadFrom::Earliest).to_end().records() {
+    // A recovery from tiered storage leaves all keys on the disk.
+    let start = metadata.info().wait()?.local_start;
+    for record in metadata.read(ReadFrom::Offset(start)).to_end().records() {
         if record.map_err(|error| metadata.named(error))?.1.key.as_deref() == Some(CLUSTER_KEY) {
             return Ok(true);
         }

@@ -7,6 +7,7 @@ use crate::commands::log::subscription::SubscriptionArgs;
 use crate::global::Global;
 use crate::open;
 use crate::records::reading::{IsolationLevel, Place, Printer, RecordFormat, Start};
+use crate::records::trimmed::Trimmed;
 use crate::values::{number, time};
 
 /// Arguments of `thalweg log read`.
@@ -37,6 +38,8 @@ pub(crate) struct ReadArgs {
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t, conflicts_with = "subscription")]
     isolation: IsolationLevel,
     #[command(flatten)]
+    trimmed: Trimmed,
+    #[command(flatten)]
     cursor: SubscriptionArgs,
 }
 
@@ -45,9 +48,9 @@ pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> 
     let config = open::config(global)?;
     let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
     if args.cursor.subscription.is_some() {
-        return args.cursor.read(config, &args.name, &mut printer).map(|()| ExitCode::SUCCESS);
+        return args.cursor.read(config, &args.name, args.trimmed, &mut printer).map(|()| ExitCode::SUCCESS);
     }
-    let mut origin = Origin::open(config, &args.name)?;
+    let mut origin = Origin::open(config, &args.name, args.trimmed)?;
     origin.isolation = args.isolation;
     let start = match args.from_timestamp {
         Some(timestamp_ms) => Start::Timestamp(timestamp_ms),

@@ -1,11 +1,12 @@
 //! `thalweg log read --subscription`.
 
-use thalweg::{Config, Engine, Offset};
+use thalweg::{AttachError, Config, Engine, Offset};
 use thalweg_remote::subscriptions::Cursors;
 
 use crate::commands::log::origin::Origin;
 use crate::open;
 use crate::records::reading::{Printer, Start};
+use crate::records::trimmed::{Trimmed, require_on_disk};
 use crate::terminal::errors::WithHint;
 
 /// A command that is killed prints at most this many records again.
@@ -24,7 +25,13 @@ pub(crate) struct SubscriptionArgs {
 }
 
 impl SubscriptionArgs {
-    pub(super) fn read(&self, config: Config, name: &str, printer: &mut Printer) -> anyhow::Result<()> {
+    pub(super) fn read(
+        &self,
+        config: Config,
+        name: &str,
+        trimmed: Trimmed,
+        printer: &mut Printer,
+    ) -> anyhow::Result<()> {
         let subscription = self.subscription.as_deref().unwrap_or_default();
         #[cfg(feature = "etcd")]
         if !self.etcd.is_empty() {
@@ -33,13 +40,13 @@ impl SubscriptionArgs {
                 tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             let etcd = runtime.block_on(Etcd::connect_with(&self.etcd, &EtcdOptions::from_env()))?;
             let cursors = Cursors::in_store(std::sync::Arc::new(etcd), runtime.handle().clone());
-            return read(open::open_read_only(config)?, name, &cursors, subscription, printer);
+            return read(open::open_read_only(config)?, name, &cursors, subscription, trimmed, printer);
         }
         let engine = open::open_existing(config)?;
         // A mistyped name must not create the partition of the cursors.
         open::partition(&engine, name)?;
         let cursors = Cursors::in_log(&engine)?;
-        read(engine, name, &cursors, subscription, printer)
+        read(engine, name, &cursors, subscription, trimmed, printer)
     }
 }
 
@@ -48,16 +55,16 @@ fn read(
     name: &str,
     cursors: &Cursors,
     subscription: &str,
+    trimmed: Trimmed,
     printer: &mut Printer,
 ) -> anyhow::Result<()> {
     let partition = open::partition(&engine, name)?;
+    anyhow::ensure!(partition.as_replica().is_none(), AttachError::Replica(name.to_owned()));
     let subscription = cursors.subscription(subscription, &partition);
-    let mut origin = Origin::of(engine, partition)?;
+    let mut origin = Origin::of(engine, partition, trimmed)?;
     let (position, start) = (subscription.position().wait()?, origin.info.log_start);
-    if origin.info.config.tiered && position.unwrap_or(Offset(0)) < start {
-        let error = anyhow::anyhow!("the records of {name:?} before offset {start} are not on this disk");
-        return Err(error).hint("this command does not read tiered storage, and would skip them");
-    }
+    require_on_disk(&origin.info, position.unwrap_or(Offset(0)))
+        .hint("read the subscription in the program that runs tiered storage")?;
     let (mut next, end) = (position.unwrap_or(start), origin.info.flushed);
     if next > end {
         let error = anyhow::anyhow!("the subscription is at offset {next}, but {name:?} ends at {end}");

@@ -11,6 +11,8 @@ use crate::commands::log::origin::Origin;
 use crate::global::Global;
 use crate::open;
 use crate::records::reading::{Printer, RecordFormat, Start};
+use crate::records::trimmed::{Trimmed, require_on_disk};
+use crate::terminal::errors::WithHint;
 use crate::values::number;
 
 /// Arguments of `thalweg log tail`.
@@ -30,18 +32,20 @@ pub(crate) struct TailArgs {
     /// How to print a record [default: value, or json with --json]
     #[arg(long, value_enum)]
     format: Option<RecordFormat>,
+    #[command(flatten)]
+    trimmed: Trimmed,
 }
 
 /// Prints the last records.
 pub(crate) fn run(global: &Global, args: &TailArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let mut origin = Origin::open(config.clone(), &args.name)?;
+    let mut origin = Origin::open(config.clone(), &args.name, args.trimmed)?;
     let start = start_of_last(&mut origin, args.lines)?;
     let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
     if args.follow {
         let partition = origin.info.clone();
         origin.close()?;
-        follow(&config, &partition, start, &mut printer)?;
+        follow(&config, &partition, start, args.trimmed, &mut printer)?;
     } else {
         origin.print(&mut printer, Start::Offset(start))?;
         origin.close()?;
@@ -64,6 +68,10 @@ fn start_of_last(origin: &mut Origin, count: usize) -> anyhow::Result<Offset> {
             last.push_back(record.offset);
             Ok(ControlFlow::Continue(()))
         })?;
+        if last.len() < count && from == info.log_start {
+            require_on_disk(&info, Offset(0))
+                .hint(format!("for those on this disk, give `-n {}`", last.len()))?;
+        }
         if last.len() == count || from == info.log_start {
             return Ok(last.front().copied().unwrap_or(info.flushed));
         }

@@ -11,7 +11,7 @@ use crate::commands::log::info::JsonPartition;
 use crate::commands::log::ownership::{self, Change};
 use crate::global::Global;
 use crate::open;
-use crate::terminal::errors::WithHint;
+use crate::terminal::errors::Hint;
 use crate::terminal::output::Out;
 use crate::values::number;
 
@@ -23,6 +23,10 @@ pub(crate) struct TrimArgs {
     /// Delete the records before this offset, which becomes the log start offset
     #[arg(long, value_name = "OFFSET", value_parser = number::count::<u64>)]
     before: u64,
+    /// Only free the disk of a tiered partition, and leave its object store as it is. If some of the records
+    /// are not uploaded yet, those and all before them are lost
+    #[arg(long)]
+    local: bool,
 }
 
 /// For `--json`.
@@ -41,11 +45,19 @@ pub(crate) fn run(global: &Global, args: &TrimArgs) -> anyhow::Result<ExitCode> 
     ownership::check(&engine, &config.data_dir, &args.name, Change::Shrink)?;
     let partition = open::partition(&engine, &args.name)?;
     let before = open::describe(&engine, &partition)?;
-    if let Err(error) = partition.trim(Offset(args.before)).wait() {
-        let hint = format!("give an offset up to {}, which deletes all records", before.flushed);
-        let beyond_end = matches!(error, ControlError::BeyondEnd { .. });
+    let to = Offset(args.before);
+    if let Err(error) = if args.local { partition.trim_local(to) } else { partition.trim(to) }.wait() {
+        let hint = match error {
+            ControlError::BeyondEnd { .. } => {
+                Some(format!("give an offset up to {}, which deletes all records", before.flushed))
+            }
+            ControlError::NoTieredStorage(_) => {
+                Some("use `thalweg topic trim` for a topic; to only free the disk, add --local".to_owned())
+            }
+            _ => None,
+        };
         let error = anyhow!(error).context(format!("{:?} was not trimmed", args.name));
-        return if beyond_end { Err(error).hint(hint) } else { Err(error) };
+        return Err(hint.into_iter().fold(error, |error, hint| error.context(Hint(hint))));
     }
     let after = open::describe(&engine, &partition)?;
     let mut out = Out::new()?;

@@ -14,7 +14,7 @@ use crate::commands::topic::flags::{self, Separator, nearest};
 use crate::global::Global;
 use crate::records::entry::{Visit, visit_kafka_batch};
 use crate::records::reading::{IsolationLevel, Place, Printer, RecordFormat};
-use crate::terminal::output::remark;
+use crate::records::trimmed::Trimmed;
 use crate::values::{number, time};
 
 /// Arguments of `thalweg topic consume`.
@@ -75,6 +75,8 @@ pub(crate) struct ConsumeArgs {
     /// Which records of transactions to print
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
     isolation: IsolationLevel,
+    #[command(flatten)]
+    trimmed: Trimmed,
 }
 
 /// Prints a topic's records. An offline partition fails the command only after the others have been read.
@@ -106,7 +108,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ConsumeArgs) -> a
             // A retry since the selection may have found more, which have not been assigned.
             consumer.follow_new_partitions(leaders.iter().count() as i32);
         }
-        print(&mut consumer, &mut printer).await.and(failed)
+        print(&mut consumer, &mut printer, args.trimmed).await.and(failed)
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -143,15 +145,14 @@ impl ConsumeArgs {
     }
 }
 
-async fn print(consumer: &mut Consumer, printer: &mut Printer) -> anyhow::Result<()> {
+async fn print(consumer: &mut Consumer, printer: &mut Printer, trimmed: Trimmed) -> anyhow::Result<()> {
     while !printer.is_done()
         && let Some(fetched) = consumer.fetch().await?
     {
         if fetched.is_trimmed {
             let Fetched { partition, offsets, .. } = &fetched;
-            remark(format_args!(
-                "warning: partition {partition}: the offsets {offsets:?} were trimmed before they were read"
-            ));
+            let count = (offsets.end - offsets.start).unsigned_abs();
+            trimmed.check(format_args!("partition {partition}, offsets {offsets:?}"), count)?;
         }
         printer.partition = Some(fetched.partition);
         visit(&fetched, &mut |record| printer.record(record))?;

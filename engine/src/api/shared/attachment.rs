@@ -13,7 +13,7 @@ use super::directory::DataDirectory;
 use super::ring_tail::RingTail;
 use super::server::{Described, Server};
 use super::view::LogView;
-use crate::api::fetching::{FetchOptions, Fetched, Fetching};
+use crate::api::fetching::{FetchKind, FetchOptions, Fetched, Fetching};
 use crate::ids::{Offset, ShardId};
 use crate::mailbox::fetch::FetchError;
 use crate::mailbox::slot::block_on;
@@ -168,8 +168,10 @@ impl Attachment {
     }
 
     pub(super) fn fetch(&mut self, from: Offset) -> Result<Fetched, FetchError> {
-        let partition = &self.found.partition;
-        let start = |from| (from, ProcessLocal::new(partition.fetch(from, FetchOptions::default())));
+        let (partition, options) = (&self.found.partition, FetchOptions::default());
+        let send =
+            |from| Fetching::new(partition.id, partition.link.clone(), from, options, FetchKind::Continuing);
+        let start = |from| (from, ProcessLocal::new(send(from)));
         let (_, mut fetching) =
             self.ahead.take().filter(|(at, _)| *at == from).unwrap_or_else(|| start(from));
         let fetched = block_on(&mut *fetching)?;

@@ -23,7 +23,10 @@ pub enum AttachError {
     #[error("there is no partition {0:?}")]
     NoSuchPartition(String),
     /// Only the writer knows a replica's high watermark, and so which of its records will stay.
-    #[error("partition {0:?} is a replica, which cannot be read from another process")]
+    #[error(
+        "partition {0:?} is a replica, and only its owner knows which records are committed; while no writer \
+         runs, `thalweg log read` shows all that are stored"
+    )]
     Replica(String),
     /// The data directory or the shared memory cannot be read.
     #[error(transparent)]

@@ -244,6 +244,12 @@ fn position_of(reader: &SharedReader, data_dir: &Path) -> Result<Position, Posit
 
 fn check_kept(reader: &SharedReader, file: &PositionFile, offset: Offset) -> Result<(), PositionError> {
     let log_start = reader.info().log_start;
+    if offset < log_start && reader.info().config.tiered {
+        let source = FetchError::NotOnDisk { partition: reader.info().id, local_start: log_start };
+        return Err(
+            AttachError::Fetch(PartitionError { partition: reader.info().name[..].into(), source }).into()
+        );
+    }
     if offset < log_start {
         return Err(PositionError::Overtaken { path: file.path.clone(), offset, log_start });
     }
@@ -284,7 +290,7 @@ fn witness_from(reader: &SharedReader, offset: Offset) -> Result<Option<Witness>
     let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
     let batches = match partition.fetch(offset, options).wait() {
         Ok(fetched) => fetched.batches,
-        Err(FetchError::BelowLogStart { .. }) => return Ok(None),
+        Err(FetchError::BelowLogStart { .. } | FetchError::NotOnDisk { .. }) => return Ok(None),
         // The reader may not need this record, and a reset is its only way past one that is corrupt.
         Err(error) if error.is_corrupt() => return Ok(None),
         Err(error) => return Err(partition.named(error).into()),
@@ -292,6 +298,7 @@ fn witness_from(reader: &SharedReader, offset: Offset) -> Result<Option<Witness>
     let is_rewritten =
         |batch: &BatchView| batch.is_opaque() && batch.header().record_count < batch.header().offset_span;
     let Some(batch) = batches.first().filter(|batch| !is_rewritten(batch)) else { return Ok(None) };
+    let batch = batch.clone().for_reader(offset, true);
     let first = batch.records().next().and_then(Result::ok);
     Ok(first.as_ref().map(Witness::of))
 }

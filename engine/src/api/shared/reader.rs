@@ -25,13 +25,17 @@ const RING_INTERVAL: Duration = Duration::from_micros(200);
 ///
 /// It starts in the process's [`LogView`] of the log. After that it follows the shared memory of a writer
 /// that has called [`share_tail`](crate::Log::share_tail), without a system call per record, and otherwise
-/// lets the view poll the WAL. It does not read tiered storage.
+/// lets the view poll the WAL. Where it may need tiered storage, it fails with [`FetchError::NotOnDisk`].
 ///
 /// For single records, lookups and async code, use [`LogView::partition`].
 pub struct SharedReader {
     attachment: Attachment,
     info: PartitionInfo,
     next: Offset,
+    /// Whether it starts at `Earliest` and has not read yet, so that a trim makes it miss nothing.
+    awaits_earliest: bool,
+    /// Whether it has returned no batch since the log chose its position, which may be inside a batch.
+    is_placed_by_log: bool,
     /// The highest offset up to which the partition has been seen to be durable.
     durable_end: Offset,
     level: ReadLevel,
@@ -56,12 +60,12 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`].
     pub fn open(data_dir: impl AsRef<Path>, name: &str, from: ReadFrom) -> Result<Self, AttachError> {
-        Self::find(data_dir.as_ref(), name, from, false).map(SharedReader::strict)
+        Self::find(data_dir.as_ref(), name, from, false)
     }
 
     /// As [`open`](Self::open), for one running writer that shares its tail: the reader ends with
     /// [`AttachError::WriterStopped`] after that writer's last record, and any that a later writer had added
-    /// when the reader noticed. It is not strict.
+    /// when the reader noticed.
     ///
     /// # Errors
     /// [`AttachError`]; [`AttachError::NotShared`] if there is no such writer.
@@ -90,13 +94,15 @@ impl SharedReader {
         let info = attachment.found.info.clone();
         let mut reader = SharedReader {
             next: Offset(0),
+            awaits_earliest: false,
+            is_placed_by_log: false,
             durable_end: info.flushed,
             level: ReadLevel::Flushed,
             end: info.flushed,
             is_end_hidden: attachment.found.shortfall.is_some(),
             info,
             to_end: false,
-            is_strict: false,
+            is_strict: true,
             skipped: 0,
             needs_refresh: false,
             fetched: VecDeque::new(),
@@ -129,7 +135,8 @@ impl SharedReader {
         self
     }
 
-    /// Fails with [`FetchError::BelowLogStart`] if records were trimmed before it could read them.
+    /// Fails with [`FetchError::BelowLogStart`] if records were trimmed before it could read them. This is
+    /// the default.
     #[must_use]
     pub fn strict(mut self) -> SharedReader {
         self.is_strict = true;
@@ -161,7 +168,7 @@ impl SharedReader {
         self.next
     }
 
-    /// The number of offsets that had left the disk before the reader reached them.
+    /// The number of offsets that were trimmed before the reader reached them.
     #[must_use]
     pub fn skipped(&self) -> u64 {
         self.skipped
@@ -181,6 +188,8 @@ impl SharedReader {
         let found = &self.attachment.found;
         let end = if self.to_end { self.end } else { found.info.flushed };
         let next = match from {
+            // The first read fails, because tiered storage may have records before the disk's.
+            ReadFrom::Earliest if found.info.config.tiered => Ok(Offset(0)),
             ReadFrom::Earliest => Ok(found.info.log_start),
             ReadFrom::Latest => Ok(end),
             ReadFrom::Offset(wanted) if wanted > end => {
@@ -190,10 +199,12 @@ impl SharedReader {
             ReadFrom::Offset(wanted) => Ok(wanted),
             ReadFrom::Timestamp(_) => {
                 let first = found.partition.read(from).to_end().records().next().transpose();
-                first.map(|first| first.map_or(end, |(offset, _)| offset.min(end)))
+                first.map(|first| first.map_or(end, |(offset, _)| offset.max(found.info.log_start).min(end)))
             }
         };
         self.next = next.map_err(|error| self.attachment.fetch_error(error))?;
+        self.awaits_earliest = from == ReadFrom::Earliest;
+        self.is_placed_by_log = matches!(from, ReadFrom::Earliest | ReadFrom::Timestamp(_));
         (self.fetched, self.tail, self.has_failed) = (VecDeque::new(), None, false);
         Ok(())
     }
@@ -225,9 +236,10 @@ impl SharedReader {
         match fetched {
             Ok(fetched) if fetched.batches.is_empty() => self.next = fetched.next,
             Ok(fetched) => self.fetched = fetched.batches.into(),
+            Err(FetchError::BelowLogStart { log_start, .. }) if self.awaits_earliest => self.next = log_start,
             Err(FetchError::BelowLogStart { log_start, .. }) if !self.is_strict => {
                 self.skipped += log_start.0 - self.next.0;
-                self.next = log_start;
+                (self.next, self.is_placed_by_log) = (log_start, true);
             }
             Err(error) => return Err(self.attachment.fetch_error(error)),
         }
@@ -276,7 +288,9 @@ impl SharedReader {
     /// # Errors
     /// [`AttachError`].
     pub fn try_next(&mut self) -> Result<Option<BatchView>, AttachError> {
-        self.advance().map_err(|error| self.attachment.classify(error))
+        let next = self.advance().map_err(|error| self.attachment.classify(error))?;
+        self.awaits_earliest = false;
+        Ok(next)
     }
 
     fn advance(&mut self) -> Result<Option<BatchView>, AttachError> {
@@ -314,7 +328,7 @@ impl SharedReader {
             _ => self.durable_end = self.durable_end.max(batch.end_offset()),
         }
         let start = std::mem::replace(&mut self.next, batch.end_offset());
-        Ok(Some(batch.starting_at(start)))
+        Ok(Some(batch.for_reader(start, std::mem::take(&mut self.is_placed_by_log))))
     }
 
     /// Waits for the next batch, and uses a whole core for it while there is a ring. None at the end, and

@@ -9,10 +9,11 @@ use crate::api::engine::make_log;
 use crate::api::log::Log;
 use crate::api::partition::Partition;
 use crate::ids::{Offset, PartitionId, WalSequence};
-use crate::mailbox::Mailbox;
+use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::{FetchError, FetchRequest};
 use crate::mailbox::query::PartitionInfo;
 use crate::mailbox::watermarks::Watermarks;
+use crate::mailbox::{Mailbox, Request};
 use crate::manifest::{History, HistoryPoint, Manifest, SegmentMeta};
 use crate::metrics::ShardStats;
 use crate::read::fetch::serve_deferred;
@@ -64,6 +65,8 @@ pub(in crate::api) struct Server {
     log: Log,
     active_at: Nanos,
     poll_at: Nanos,
+    /// The lookups for which the view was refreshed, with their shards.
+    released: Vec<(usize, Request)>,
     close_files_at: Option<Nanos>,
 }
 
@@ -101,12 +104,14 @@ impl Server {
             });
         }
         let (log, now) = (make_log(config, &opened, 0)?, reactor.now());
-        Ok(Server { reactor, host, live, shards, log, active_at: now, poll_at: now, close_files_at: None })
+        let (active_at, poll_at, released) = (now, now, Vec::new());
+        Ok(Server { reactor, host, live, shards, log, active_at, poll_at, released, close_files_at: None })
     }
 
     /// Ends its readers and closes its files.
     pub(in crate::api) fn close(mut self) -> Contents {
         self.finish_reads();
+        self.released.drain(..).for_each(|(_, request)| request.refuse(AppendError::Closed));
         let cores = Vec::from_iter(self.shards.drain(..).map(|shard| shard.core.clone()));
         let mut states = Vec::from_iter(cores.iter().map(|core| *core.state.lend()));
         for state in &mut states {
@@ -134,7 +139,11 @@ impl Server {
         // Serve these on the turn after an update, so that the caller publishes the new revision first.
         self.cores().for_each(|core| defer_due_retries(&mut core.state_mut(), self.reactor.now()));
         self.cores().for_each(serve_deferred);
+        for (shard, request) in std::mem::take(&mut self.released) {
+            self.shards[shard].take(request, self.reactor.now());
+        }
         let mut busy = self.shards.iter_mut().fold(false, |busy, shard| shard.turn() | busy);
+        busy |= self.refresh_for_lookups();
         let now = self.reactor.now();
         if self.has_waiting() && now >= self.poll_at {
             self.cores().for_each(|core| core.state_mut().forget_unwanted());
@@ -153,6 +162,34 @@ impl Server {
             self.close_files_at.get_or_insert(now.plus_us(OPEN_US_MAX));
         }
         busy
+    }
+
+    /// Refreshes the view if lookups wait for that, and returns whether any did.
+    fn refresh_for_lookups(&mut self) -> bool {
+        let mut held = Vec::new();
+        for (shard, core) in self.cores().enumerate() {
+            let requests = core.state_mut().view.as_mut().map(|view| std::mem::take(&mut view.held));
+            held.extend(requests.into_iter().flatten().map(|request| (shard, request)));
+        }
+        if held.is_empty() {
+            return false;
+        }
+        match self.refresh() {
+            Ok(()) => self.released = held,
+            Err(error) => held.into_iter().for_each(|(_, request)| match request {
+                Request::Fetch(fetch) => fetch.slot.fill(Err(as_fetch_error(&error))),
+                // A query's response has no cause.
+                query => query.refuse(AppendError::Closed),
+            }),
+        }
+        true
+    }
+
+    /// Refreshes the view if it lags by more than the longest pause between polls.
+    pub(in crate::api) fn refresh_if_stale(&mut self) -> Result<(), UpdateError> {
+        let is_stale =
+            |core: &Rc<Core>| core.state().view.as_ref().is_some_and(|it| self.reactor.now() >= it.stale_at);
+        if self.cores().any(is_stale) { self.refresh() } else { Ok(()) }
     }
 
     fn has_waiting(&self) -> bool {
@@ -201,7 +238,14 @@ impl Server {
             }
         }
         let (revision, began) = (self.live.revision, self.reactor.now());
-        let advanced = self.update_states(is_refresh || !failed.is_empty());
+        let is_refresh = is_refresh || !failed.is_empty();
+        let advanced = self.update_states(is_refresh);
+        if advanced.as_ref().is_ok_and(|activity| is_refresh || *activity != Activity::Behind) {
+            // A slow update counts from its end, or the lookups that follow it would each need another.
+            let stale_at = self.reactor.now().plus_us(PAUSE_US.1);
+            self.cores()
+                .for_each(|core| core.state_mut().view.iter_mut().for_each(|it| it.stale_at = stale_at));
+        }
         let now = self.reactor.now();
         if advanced.as_ref().is_ok_and(|activity| *activity != Activity::Idle) {
             self.active_at = now;
@@ -251,10 +295,7 @@ impl Server {
 
     /// Fails `fetches`, and those that wait for the writer.
     fn fail_fetches(&self, error: &UpdateError, mut fetches: Vec<FetchRequest>) {
-        let error = match error {
-            UpdateError::Replaced => FetchError::Replaced,
-            UpdateError::Failed(error) => fetch_error(error),
-        };
+        let error = as_fetch_error(error);
         for core in self.cores() {
             let state = &mut *core.state_mut();
             fetches.extend(std::mem::take(&mut state.waiting).into_values().flatten());
@@ -333,6 +374,13 @@ impl Server {
         }
         let stats = self.shards.get(shard).map(|it| stats(&it.core));
         Ok(stats.map(|stats| ShardStats { wal_files: self.live.wal_files(shard) as u64, ..stats }))
+    }
+}
+
+fn as_fetch_error(error: &UpdateError) -> FetchError {
+    match error {
+        UpdateError::Replaced => FetchError::Replaced,
+        UpdateError::Failed(error) => fetch_error(error),
     }
 }
 

@@ -22,13 +22,14 @@ use crate::recovery::open::{OpenError, check_fixed};
 /// takes no lock and writes nothing, so a writer never waits for it. Cheap to clone.
 ///
 /// Its partitions are ordinary [`Partition`]s that refuse appends and changes. They show only records that
-/// recovery keeps. The view moves forward when it is [refreshed](Self::refresh), while a reader waits at the
-/// end of a partition, and when the writer has moved records that a reader needs. All its shards move
+/// recovery keeps. A lookup or a new reader finds the view at most 100 ms old, and a reader that waits at the
+/// end of a partition lets it poll as often. [`refresh`](Self::refresh) removes that lag. All its shards move
 /// together, so at any moment it has all parts of an atomic append or none. A partition ends where the view
-/// does, also for a reader from `Latest`.
+/// does, also for a reader from `Latest`, and its [`Watermarks`](crate::Watermarks) move only with the view.
 ///
 /// A process has one view of each log, which its `LogView`s and [`SharedReader`](crate::SharedReader)s share.
-/// The view reads each WAL once, and from then on only what is new. It does not read tiered storage.
+/// The view reads each WAL once, and from then on only what is new. A read that may need tiered storage fails
+/// with [`FetchError::NotOnDisk`](crate::FetchError::NotOnDisk).
 ///
 /// If a shard is corrupt or unreadable, the view serves the others. Whatever needs that shard fails with its
 /// error: its partitions, the list of all partitions, and the lookup of a name that is not found. A partition
@@ -139,11 +140,12 @@ impl LogView {
         shortfall.map_or(Ok(info), |error| Err(partition.named(error).into()))
     }
 
-    /// The partition `name`. The view is refreshed only if it does not know that name.
+    /// The partition `name`. The view is refreshed only if it is stale, or does not know that name.
     ///
     /// # Errors
     /// As [`describe`](Self::describe); [`AttachError::Replica`].
     pub fn partition(&self, name: &str) -> Result<Partition, AttachError> {
+        self.ask(Server::refresh_if_stale)?;
         let found = match self.find_readable(name, None) {
             Err(AttachError::NoSuchPartition(_) | AttachError::Open(_)) => {
                 self.refresh().and_then(|()| self.find_readable(name, None))

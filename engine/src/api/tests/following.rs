@@ -70,7 +70,7 @@ impl Observer {
         view.poll().unwrap();
         let next = self.seen.last_key_value().map_or(Offset(0), |(last, _)| last.plus(1));
         let partition = view.find(&format!("p{}", self.shard), None).unwrap().partition;
-        let mut reader = partition.read(ReadFrom::Offset(next)).strict().to_end();
+        let mut reader = partition.read(ReadFrom::Offset(next)).to_end();
         while let Some(batch) = serve(&mut view, reader.next_batch()) {
             self.seen.append(&mut values(&batch.unwrap()));
         }

@@ -117,7 +117,7 @@ fn a_shard_does_not_stay_awake_for_readers_of_the_history() {
     let p = block_on(&mut shard, log.start_create("p", tiered)).unwrap();
     block_on(&mut shard, p.append("a record")).unwrap();
     block_on(&mut shard, p.set_remote_range(Offset(0)..Offset(1), Arc::new(Emptied))).unwrap();
-    block_on(&mut shard, p.trim(Offset(1))).unwrap();
+    block_on(&mut shard, p.trim_local(Offset(1))).unwrap();
     while shard.turn() {}
     shard.park_unless(|| true);
     let fetch = p.fetch(Offset(0), FetchOptions::default());

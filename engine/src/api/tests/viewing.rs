@@ -163,7 +163,7 @@ fn check_pairs(listed: &[PartitionInfo], acknowledged: u64) {
 }
 
 fn read(view: &Server, name: &str, from: Offset) -> Reader {
-    view.find(name, None).unwrap().partition.read(ReadFrom::Offset(from)).strict()
+    view.find(name, None).unwrap().partition.read(ReadFrom::Offset(from))
 }
 
 /// Reads the table while the writer goes on. Returns whether the reader had to go past its first end.

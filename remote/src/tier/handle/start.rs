@@ -257,12 +257,12 @@ impl Tier {
         let (manifest, committer) = Manifest::new(manifest, shared.clone(), deleter.clone());
         let index = Arc::new(Index::new(store.clone(), catalog.clone(), config.cache_bytes / 2));
         let limit = ReadLimit::new(config.read_bytes_per_core_s.saturating_mul(log.spare_cores() as u64));
-        let reader = Reader::new(Handle::current(), store.clone(), index.clone(), config.cache_bytes, limit);
-        let publisher = Arc::new(Publisher::new(catalog.clone(), reader));
         let ((uploader, uploads), (maintainer, passes)) = (Commands::channel(), Commands::channel());
+        let trims = shared.roles.is_none().then(|| uploader.clone());
+        let reader = Reader::new(store.clone(), index.clone(), config.cache_bytes, limit, trims);
         let cx = Arc::new(Context {
             uploader: uploader.clone(),
-            ranges: Ranges::new(log.clone(), publisher.clone()),
+            ranges: Ranges::new(log.clone(), Arc::new(Publisher::new(catalog.clone(), reader))),
             archive: Arc::new(Archive::new(store.clone())),
             names: Names::new(log.clock()),
             log,
@@ -291,7 +291,7 @@ impl Tier {
             shared: cx.shared.clone(),
             runtime: Handle::current(),
             index: cx.index.clone(),
-            publisher,
+            publisher: cx.ranges.publisher.clone(),
             archive: cx.archive.clone(),
             manifest: Arc::downgrade(&cx.manifest),
             commands: ProcessLocal::new((uploader, maintainer)),

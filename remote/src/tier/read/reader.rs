@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run};
-use thalweg::{BatchView, Offset, PartitionId, RemoteFetch, RemoteFrom, RemoteLog};
+use thalweg::{BatchView, Offset, PartitionId, RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim};
 use tokio::runtime::Handle;
 
 use super::cache::{Index, Need, ObjectCache, ReadError};
@@ -21,7 +21,8 @@ use super::ranges::{self, bytes_of};
 use crate::mutex::lock;
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
-use crate::tier::error::corrupt;
+use crate::tier::commands::{Job, Submitter};
+use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::catalog::{Object, Placed};
 use crate::tier::manifest::edit::object_name;
 use crate::tier::manifest::index::{self, Located};
@@ -57,6 +58,8 @@ struct Inner {
     cache: ObjectCache,
     demand: Mutex<Demand>,
     warnings: LogThrottle,
+    /// Takes the log's trims. None in a shared store, whose owner decides when records may go.
+    uploader: Option<Submitter<Job>>,
 }
 
 /// Whether a fetch begins in this entry or before it. Offsets and times only grow within a run.
@@ -104,18 +107,40 @@ impl RemoteLog for Reader {
         let reader = self.clone();
         self.0.runtime.spawn(async move { reader.answer(fetch).await });
     }
+
+    fn trim(&self, trim: RemoteTrim) {
+        let Some(uploader) = self.0.uploader.clone() else {
+            return trim
+                .fail("the store is shared; trim through the broker, the `ObjectLog` or `Tier::trim`");
+        };
+        self.0.runtime.spawn(async move {
+            match uploader.submit(Job::Trim(trim.partition(), trim.log_start())).await {
+                Ok(()) => trim.finish(),
+                Err(TierError::Stopped) => drop(trim),
+                Err(error) => trim.fail(error),
+            }
+        });
+    }
 }
 
 impl Reader {
+    /// It works on the current runtime.
     pub(crate) fn new(
-        runtime: Handle,
         store: Arc<dyn ObjectStore>,
         runs: Arc<index::Index>,
         cache_bytes: u64,
         limit: ReadLimit,
+        uploader: Option<Submitter<Job>>,
     ) -> Reader {
         let (cache, demand) = (ObjectCache::new(store, cache_bytes, limit), Mutex::new(Demand::new()));
-        Reader(Arc::new(Inner { runtime, runs, cache, demand, warnings: LogThrottle::default() }))
+        Reader(Arc::new(Inner {
+            runtime: Handle::current(),
+            runs,
+            cache,
+            demand,
+            warnings: LogThrottle::default(),
+            uploader,
+        }))
     }
 
     pub(crate) fn cached_bytes(&self) -> u64 {

@@ -121,7 +121,7 @@ fn look(log: &Log) -> Done<()> {
         let (start, end) = (info.log_start.0, info.flushed.0);
         let mut said = format!("start {id} {start}\n");
         let (mut next, mut run) = (start, (0, start));
-        let mut reader = partition.read(ReadFrom::Earliest).to_end();
+        let mut reader = partition.read(ReadFrom::Earliest).skip_trimmed().to_end();
         for batch in reader.by_ref() {
             let batch = batch?;
             for found in batch.records() {

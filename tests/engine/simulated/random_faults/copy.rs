@@ -37,7 +37,7 @@ pub(crate) fn contents(shard: &mut OwnedShard) -> Result<Contents, Trouble> {
     let asked: Vec<_> = partitions.iter().map(|partition| partition.describe()).collect();
     for (partition, describe) in partitions.iter().zip(asked) {
         let info = shard.block_on(describe).ok_or_else(ended)?;
-        let mut reader = partition.read(ReadFrom::Earliest).to_end();
+        let mut reader = partition.read(ReadFrom::Earliest).skip_trimmed().to_end();
         let mut rows = Vec::new();
         while let Some(batch) = shard.block_on(reader.next_batch()) {
             let batch = batch.map_err(|error| match error {

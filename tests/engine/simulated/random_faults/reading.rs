@@ -71,7 +71,7 @@ impl World<'_> {
         let from = if self.random.chance(0.2) { start } else { from };
         self.events.note(format!("read {name} from {from}"));
         let partition = self.log().partition(&name).expect("it is there");
-        let reader = partition.read(ReadFrom::Offset(Offset(from))).to_end();
+        let reader = partition.read(ReadFrom::Offset(Offset(from))).skip_trimmed().to_end();
         self.read_to_end(&name, from..end, reader, Vec::new());
     }
 
@@ -93,7 +93,7 @@ impl World<'_> {
         self.events.note(format!("read {name} from {from}, slowly"));
         self.plan(FaultRule::new(OpKind::Read, Effect::Delay(SLOW_NS)).on(".log").times(2));
         let partition = self.log().partition(&name).expect("it is there");
-        let mut reader = partition.read(ReadFrom::Offset(Offset(from))).to_end();
+        let mut reader = partition.read(ReadFrom::Offset(Offset(from))).skip_trimmed().to_end();
         let mut all = Vec::new();
         while let Poll::Ready(Some(Ok(batch))) =
             pin!(reader.next_batch()).poll(&mut Context::from_waker(Waker::noop()))
@@ -154,7 +154,7 @@ impl World<'_> {
         };
         let level = if self.random.chance(0.3) { ReadLevel::Accepted } else { ReadLevel::Flushed };
         self.events.note(format!("a reader of {name} begins, {from:?}, {level:?}"));
-        let reader = partition.read_with(from, level);
+        let reader = partition.read_with(from, level).skip_trimmed();
         let next = if let ReadFrom::Offset(offset) = from { Some(offset.0) } else { None };
         let held = VecDeque::new();
         self.watchers.push(Watcher { name, reader, level, next, skipped: 0, held });

@@ -49,7 +49,7 @@ fn evict_during(slow: OpKind, from: ReadFrom, first: u64) {
         host.disk.plan(FaultRule::new(slow, Effect::Delay(5_000_000_000)).on(".log"));
         let reader = start_reading(&mut host, &p, from).await;
         assert_eq!(host.disk.faults_fired(), 1, "the fetch is under way");
-        host.drive(p.trim(END)).await.unwrap();
+        host.drive(p.trim_local(END)).await.unwrap();
         host.settled().await;
         check_reads_from(&mut host, reader, first).await;
     });
@@ -84,10 +84,10 @@ fn a_lookup_by_time_finds_what_was_evicted_after_its_search_of_tiered_storage() 
     on_disks(async |mut host| {
         let ((p, shelf), held) = (uploaded(&mut host).await, Arc::new(Held::default()));
         host.drive(p.set_remote_range(Offset(0)..Offset(5), held.clone())).await.unwrap();
-        host.drive(p.trim(Offset(5))).await.unwrap();
+        host.drive(p.trim_local(Offset(5))).await.unwrap();
         let reader = start_reading(&mut host, &p, ReadFrom::Timestamp(7)).await;
         host.drive(p.set_remote_range(Offset(0)..END, shelf)).await.unwrap();
-        host.drive(p.trim(Offset(10))).await.unwrap();
+        host.drive(p.trim_local(Offset(10))).await.unwrap();
         held.0.lock().unwrap().take().unwrap().pass_on();
         check_reads_from(&mut host, reader, 7).await;
     });

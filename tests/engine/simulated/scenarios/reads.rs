@@ -209,7 +209,7 @@ pub(crate) fn a_rewrite_that_meets_a_passing_fault_asks_for_no_other_copy() {
             let marks = host.drive(p.watermarks()).await.unwrap();
             host.drive(p.fetch(Offset(0), FetchOptions::default())).await.unwrap();
             fail(&host, &first, (OpKind::Read, errno), times);
-            host.drive(p.trim(Offset(8))).await.unwrap();
+            host.drive(p.trim_local(Offset(8))).await.unwrap();
             host.pause(40_000).await;
             let stats = host.stats().await;
             assert!(stats.background_errors > 0 && stats.unpurged_segments == 0, "{stats:?}");

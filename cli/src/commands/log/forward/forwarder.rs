@@ -62,7 +62,7 @@ impl Shared {
     }
 
     /// Says how to go on from another offset.
-    fn how_to_restart(&self, from: &str) -> String {
+    fn how_to_restart(&self, from: impl std::fmt::Display) -> String {
         format!("run `thalweg group delete {}`, and then forward with --from {from}", shell_word(&self.id))
     }
 }
@@ -151,12 +151,12 @@ impl Forwarder {
                 "give each log its own partition of the topic, or its own --id; to replace the old log, {}",
                 self.shared.how_to_restart("earliest")
             )),
-            Some(Mismatch::Trimmed { .. } | Mismatch::Tiered { .. }) => {
-                Some(format!("to go on without those records, {}", self.shared.how_to_restart("earliest")))
+            Some(Mismatch::Trimmed { start, .. } | Mismatch::Tiered { start, .. }) => {
+                Some(format!("to go on without those records, {}", self.shared.how_to_restart(start)))
             }
             Some(Mismatch::MissedTombstones { next, .. }) => Some(format!(
                 "the topic may keep deleted keys; to go on all the same, {}",
-                self.shared.how_to_restart(&next.to_string())
+                self.shared.how_to_restart(next)
             )),
             Some(_) => Some(format!(
                 "find the first offset that the topic lacks, {}",
@@ -481,7 +481,7 @@ impl Forwarder {
         self.commit(commit).await?;
         self.shared.forwarded.fetch_add(stored as u64, Ordering::Relaxed);
         let Some(error) = refusal else { return Ok(bytes) };
-        let (offset, skip) = (commit.0.next, self.shared.how_to_restart(&(commit.0.next + 1).to_string()));
+        let (offset, skip) = (commit.0.next, self.shared.how_to_restart(commit.0.next + 1));
         // As text, so that no error code is taken for a reason to retry.
         Err(anyhow!("the broker has refused the record at offset {offset}: {error}"))
             .hint(format!("change the topic's settings and start again; to skip the record, {skip}"))

@@ -65,7 +65,7 @@ struct Waiting {
 
 impl Waiting {
     fn new(world: &World<'_>, name: &str) -> Waiting {
-        let reader = world.log().partition(name).expect("it is there").read(ReadFrom::Latest);
+        let reader = world.log().partition(name).expect("it is there").read(ReadFrom::Latest).skip_trimmed();
         let mut waiting = Waiting { name: name.to_owned(), reader, next: 0 };
         waiting.take();
         waiting

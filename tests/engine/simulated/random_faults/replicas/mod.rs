@@ -77,7 +77,7 @@ impl<'a> World<'a> {
         let create = |(index, maintenance): (usize, Maintenance)| {
             let creating = log.create_replica(&format!("r{index}"), settings(maintenance), Some(0));
             let replica = shard.block_on(creating).expect("a replica is created");
-            let reader = (replica.partition().read(ReadFrom::Earliest), 0);
+            let reader = (replica.partition().read(ReadFrom::Earliest).skip_trimmed(), 0);
             Owned { replica, maintenance, epoch: 0, committed: 0, reader }
         };
         let owned: Vec<_> = plain.into_iter().chain(optional).enumerate().map(create).collect();
@@ -254,7 +254,7 @@ impl<'a> World<'a> {
         self.in_flight.clear();
         for (index, owned) in self.owned.iter_mut().enumerate() {
             owned.replica = find_replica(&mut self.shard, index);
-            owned.reader = (owned.replica.partition().read(ReadFrom::Earliest), 0);
+            owned.reader = (owned.replica.partition().read(ReadFrom::Earliest).skip_trimmed(), 0);
             let model = &self.acked[index];
             // The engine has forgotten the high watermark, so merged runs can be truncated too.
             let is_free = owned.maintenance == Maintenance::None;
