@@ -42,6 +42,8 @@ mod encoding;
 #[cfg(any(feature = "openraft", feature = "raft-rs"))]
 mod entries;
 mod error;
+#[cfg(any(feature = "openraft", feature = "raft-rs"))]
+mod identity;
 pub mod kv;
 mod log;
 #[cfg(feature = "openraft")]

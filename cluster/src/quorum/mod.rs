@@ -79,6 +79,8 @@ impl Quorum {
         let (id, log) = (raft_id(dialer.transport.node, dialer.transport.directory), storage.log().clone());
         let addresses = Arc::new(Addresses::default());
         let network = Network::with_dialer(RaftDialer(AssertUnwindSafe((dialer, addresses.clone()))));
+        // The greeting of each connection has the cluster's identity, which `check_greeting` compares.
+        let network = network.with_checked_peers();
         let raft = openraft::start_with(id, config, storage, network).await.map_err(failed)?;
         addresses.metrics.get_or_init(|| raft.metrics());
         Ok(Quorum { raft, log, addresses, state })

@@ -94,6 +94,9 @@ impl Disk {
         if let Some(bytes) = record(Kind::Terms) {
             view.terms = decode("a term table", &bytes)?;
         }
+        if let Some(bytes) = record(Kind::Identity) {
+            view.identity.id = decode("a group's identity", &bytes)?;
+        }
         let start = info.log_start.0;
         view.first = view.terms.compacted.map_or(start, |last| last.index.saturating_add(1));
         // The table is written before the entries of a save that takes several writes.
@@ -142,6 +145,7 @@ impl Disk {
         records.extend(dirty.terms.then(|| (Kind::Terms, encode(&view.terms))));
         records.extend(dirty.metadata.then(|| (Kind::Metadata, view.metadata.clone())));
         records.extend(pointer.map(|pointer| (Kind::Snapshot, encode(&pointer))));
+        records.extend(dirty.identity.then(|| (Kind::Identity, encode(&view.identity.id))));
         let mut parts = Vec::new();
         loop {
             let mut write = self.replica.write(self.epoch).if_version(view.version);

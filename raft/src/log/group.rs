@@ -381,6 +381,26 @@ impl GroupLog {
     }
 }
 
+#[cfg(any(feature = "openraft", feature = "raft-rs"))]
+impl GroupLog {
+    /// Runs `change` under the log's lock. A new identity is stored with the next write.
+    pub(crate) fn with_identity<T>(
+        &self,
+        change: impl FnOnce(&mut super::IdentityState, HardState) -> T,
+    ) -> T {
+        let mut view = self.view();
+        let (before, hard_state) = (view.identity.id, view.hard_state);
+        let result = change(&mut view.identity, hard_state);
+        view.dirty.identity |= view.identity.id != before;
+        result
+    }
+
+    /// Whether the identity has changed since the last write.
+    pub(crate) fn has_unsaved_identity(&self) -> bool {
+        self.view().dirty.identity
+    }
+}
+
 /// Takes consecutive entries within a limit.
 struct Collector {
     entries: Vec<Entry>,

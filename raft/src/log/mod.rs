@@ -22,3 +22,5 @@ pub use group::{GroupLog, Stored};
 pub use saving::Saving;
 pub use snapshot::{Snapshot, SnapshotReader, SnapshotWriter};
 pub use store::{RaftStore, StoreConfig};
+#[cfg(any(feature = "openraft", feature = "raft-rs"))]
+pub(crate) use view::IdentityState;

@@ -17,6 +17,7 @@ pub(super) enum Kind {
     Terms,
     Metadata,
     Snapshot,
+    Identity,
 }
 
 /// A group is named by its partition, whose id is never reused, so removing it needs no tombstone.
@@ -75,10 +76,10 @@ mod tests {
         let record = entry_record(&entry);
         assert_eq!(record.key.as_deref(), Some(&b"\xac\x02\x02\x02id"[..]));
         assert_eq!(read_entry(9, &record.key.unwrap(), &record.value.unwrap()).unwrap(), entry);
-        let kinds = [Kind::HardState, Kind::Terms, Kind::Metadata, Kind::Snapshot];
+        let kinds = [Kind::HardState, Kind::Terms, Kind::Metadata, Kind::Snapshot, Kind::Identity];
         assert_eq!(
             kinds.map(|kind| encode(&(PartitionId(5), kind))),
-            [[5, 0], [5, 1], [5, 2], [5, 3]].map(Vec::from)
+            [[5, 0], [5, 1], [5, 2], [5, 3], [5, 4]].map(Vec::from)
         );
         assert_eq!(encode(&HardState::new(1, 2, 3)), [1, 2, 3][..]);
         let mut terms = Terms::default();

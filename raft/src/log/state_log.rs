@@ -96,7 +96,7 @@ impl StateLog {
     /// Leaves a removed group out of the next checkpoint.
     pub(super) fn forget(&mut self, partition: PartitionId) {
         let records =
-            self.live.extract_if((partition, Kind::HardState)..=(partition, Kind::Snapshot), |_, _| true);
+            self.live.extract_if((partition, Kind::HardState)..=(partition, Kind::Identity), |_, _| true);
         self.live_bytes -= records.map(|(_, value)| cost(&value)).sum::<u64>();
     }
 

@@ -1,5 +1,6 @@
 //! A group's log as its callers see it: with all writes applied, durable or not. The rules are checked here.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -27,6 +28,25 @@ pub(super) struct Dirty {
     pub terms: bool,
     pub metadata: bool,
     pub snapshot: bool,
+    pub identity: bool,
+}
+
+/// Which group a node belongs to. `identity.rs` has the rules. Only `id` is stored.
+#[derive(Default)]
+#[cfg_attr(
+    not(any(feature = "openraft", feature = "raft-rs")),
+    expect(dead_code, reason = "only nodes use it")
+)]
+pub(crate) struct IdentityState {
+    pub id: Option<u64>,
+    /// The index of the last entry that founding writes. None until a node runs on the log.
+    pub founded_at: Option<u64>,
+    /// The term of the last leader that the node has followed.
+    pub followed_term: u64,
+    /// The term in which the node leads without an identity, and what each follower has reported in it.
+    pub reports: (u64, BTreeMap<u64, Option<u64>>),
+    /// The last identity whose refusal was logged.
+    pub refused: Option<u64>,
 }
 
 #[derive(Default)]
@@ -39,6 +59,7 @@ pub(super) struct View {
     /// An adapter's own addition to the hard state.
     pub metadata: Bytes,
     pub snapshot: Option<Snapshot>,
+    pub identity: IdentityState,
     pub cache: Cache,
     pub dirty: Dirty,
     /// The replica's version after the writes so far.

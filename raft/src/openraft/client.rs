@@ -20,13 +20,15 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-use crate::encoding::{decode, encode};
 use crate::entries::Entries;
+use crate::identity::Claim;
 use crate::openraft::blocking;
+use crate::openraft::member::Member;
 use crate::openraft::transfers::Transfers;
 use crate::openraft::types::{TypeConfig, to_stored};
 use crate::openraft::wire::{
-    Append, Campaign, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
+    Append, Appended, Campaign, FRAME_TIMEOUT, Framed, GREETING, GREETING_WITH_CLAIMS, Request, Response,
+    SnapshotHeader, Stream, within,
 };
 use crate::{Error, Result, Snapshot};
 
@@ -52,6 +54,9 @@ pub trait Dialer: Send + Sync + RefUnwindSafe + 'static {
 pub struct Network {
     dialer: Option<Arc<dyn Dialer>>,
     pub(super) transfers: Transfers,
+    pub(super) checks_peers: bool,
+    /// Set when a node starts on it.
+    pub(super) member: Option<Member>,
 }
 
 impl Network {
@@ -59,6 +64,14 @@ impl Network {
     /// [`Server`](super::Server).
     pub fn with_dialer(dialer: impl Dialer) -> Network {
         Network { dialer: Some(Arc::new(dialer)), ..Network::default() }
+    }
+
+    /// For a dialer that itself makes sure that its peers belong to this group. The group then has no
+    /// identity, and stores and sends only what every release reads.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_checked_peers(self) -> Network {
+        Network { checks_peers: true, ..self }
     }
 }
 
@@ -72,8 +85,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Connection;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Connection {
-        let Network { dialer, transfers } = self.clone();
-        Connection { target: Some(target), dialer, transfers, ..Connection::new(&node.addr) }
+        let Network { dialer, transfers, member, .. } = self.clone();
+        Connection { target: Some(target), dialer, transfers, member, ..Connection::new(&node.addr) }
     }
 }
 
@@ -87,6 +100,10 @@ pub struct Connection {
     /// Outlives a request that times out: a handshake may take longer than a heartbeat is allowed to.
     connecting: Option<JoinHandle<Result<Framed>>>,
     transfers: Transfers,
+    /// The node that sends, unless a client does.
+    member: Option<Member>,
+    /// What the other node has claimed in its last response.
+    peer_claim: Claim,
     /// Whether the node has left the last snapshot without a response.
     is_snapshot_unanswered: bool,
 }
@@ -101,6 +118,8 @@ impl Connection {
             dialer: None,
             connecting: None,
             transfers: Transfers::default(),
+            member: None,
+            peer_claim: Claim::Silent,
             is_snapshot_unanswered: false,
         }
     }
@@ -118,15 +137,12 @@ impl Connection {
 
     async fn connect(&mut self) -> Result<Framed> {
         let connecting = self.connecting.get_or_insert_with(|| {
-            let dialing = match self.dialer.as_ref().zip(self.target) {
-                Some((dialer, target)) => dialer.dial(target, &self.address),
-                None => Box::pin(dial_tcp(self.address.clone())),
+            let (dialer, address) = (self.dialer.clone().zip(self.target), self.address.clone());
+            let dial = move || match &dialer {
+                Some((dialer, target)) => dialer.dial(*target, &address),
+                None => Box::pin(dial_tcp(address.clone())),
             };
-            tokio::spawn(within(CONNECT_TIMEOUT, async {
-                let mut framed = Framed::new(dialing.await?);
-                framed.0.write_all(&GREETING).await?;
-                Ok(framed)
-            }))
+            tokio::spawn(within(CONNECT_TIMEOUT, greet(dial, self.member.is_some())))
         });
         let connected = connecting.await;
         self.connecting = None;
@@ -138,12 +154,15 @@ impl Connection {
             Some(framed) => framed,
             None => self.connect().await?,
         };
-        framed.send(&encode(&(self.target, request))).await?;
+        let claim = self.member.as_ref().map_or(Claim::Silent, Member::claim);
+        framed.send_message(claim, (self.target, request)).await?;
         Ok(framed)
     }
 
     async fn receive(&mut self, mut framed: Framed, patience: Duration) -> Result<Response> {
-        match decode("a response", &framed.receive(patience).await?)? {
+        let response;
+        (self.peer_claim, response) = framed.receive_message("a response", patience).await?;
+        match response {
             Response::Failed(reason) => {
                 Err(Error::Refused(format!("{}: {}", self.address, reason.escape_debug())))
             }
@@ -197,6 +216,25 @@ impl Connection {
     }
 }
 
+/// Connects with version 2 of the protocol if the sender has `claims` and the server knows that version.
+async fn greet(
+    dial: impl Fn() -> BoxFuture<'static, io::Result<Box<dyn Stream>>>,
+    claims: bool,
+) -> Result<Framed> {
+    if claims {
+        let mut framed = Framed::new(dial().await?);
+        framed.stream.write_all(&GREETING_WITH_CLAIMS).await?;
+        framed.stream.flush().await?;
+        // Only a refusal leads to version 1. After a broken connection, it would escape the check.
+        if let (_, Response::Greeted) = framed.receive_message("a greeting", CONNECT_TIMEOUT).await? {
+            return Ok(Framed { has_claims: true, ..framed });
+        }
+    }
+    let mut framed = Framed::new(dial().await?);
+    framed.stream.write_all(&GREETING).await?;
+    Ok(framed)
+}
+
 async fn dial_tcp(address: String) -> io::Result<Box<dyn Stream>> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
@@ -237,6 +275,12 @@ impl RaftNetworkV2<TypeConfig> for Connection {
         let append = Append { vote: request.vote, previous, commit: request.leader_commit, entries };
         match self.exchange(Request::Append(append), timeout).await.map_err(rpc_error)? {
             Response::Append(response) => {
+                if let Some((member, target)) = self.member.as_ref().zip(self.target)
+                    && !matches!(response, Appended::HigherVote(_))
+                {
+                    let noting = member.followed_by(target, self.peer_claim, request.vote.leader_id.term);
+                    noting.await.map_err(rpc_error)?;
+                }
                 response.into_result(previous, last).ok_or_else(|| rpc_error(unexpected()))
             }
             _ => Err(rpc_error(unexpected())),

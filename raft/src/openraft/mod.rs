@@ -6,6 +6,7 @@
 
 mod client;
 mod log_store;
+mod member;
 mod server;
 mod state_machine;
 mod transfers;
@@ -26,6 +27,7 @@ pub use wire::Stream;
 
 use crate::async_log::blocking;
 use crate::entries::ENTRIES_MAX;
+use crate::openraft::member::Member;
 use crate::{Application, Error, Result, Storage};
 
 /// A running openraft node.
@@ -58,8 +60,13 @@ pub async fn start_with(
     config.enable_leader_restore = Some(false);
     config.max_payload_entries = config.max_payload_entries.min(ENTRIES_MAX as u64);
     let config = config.validate().map_err(|error| Error::Refused(error.to_string()))?;
+    let member = (!network.checks_peers).then(|| Member::new(storage.log().clone()));
     let (log, machine) = (LogStore::new(storage.log().clone()), StateMachine::new(storage));
-    network.transfers = machine.transfers.clone();
+    (network.transfers, network.member) = (machine.transfers.clone(), member.clone());
     let started = Raft::new(id, Arc::new(config), network, log, machine).await;
-    started.map_err(|error| Error::Refused(error.to_string()))
+    let raft = started.map_err(|error| Error::Refused(error.to_string()))?;
+    if let Some(member) = member {
+        member.started(&raft).await?;
+    }
+    Ok(raft)
 }

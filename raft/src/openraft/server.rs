@@ -10,18 +10,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::type_config::alias::VoteOf;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-use crate::encoding::{decode, encode};
 use crate::entries::NUMBER_END;
+use crate::identity::{Claim, Identity, Sender};
 use crate::openraft::state_machine::with_meta;
-use crate::openraft::types::{MEMBERSHIP_BYTES_MAX, TypeConfig, from_stored};
+use crate::openraft::types::{MEMBERSHIP_BYTES_MAX, TypeConfig, from_stored, log_id};
 use crate::openraft::wire::{
-    Append, Appended, FRAME_TIMEOUT, Framed, GREETING, Request, Response, SnapshotHeader, Stream, within,
+    Append, Appended, FRAME_TIMEOUT, Framed, GREETING, GREETING_WITH_CLAIMS, Request, Response,
+    SnapshotHeader, Stream, within,
 };
 use crate::openraft::{Raft, blocking};
 use crate::{EntryType, Error, GroupLog, Result};
@@ -42,8 +43,8 @@ pub struct Server {
 /// Answers the other nodes until the future is dropped. `log` is the node's, and receives their snapshots.
 /// `handler` answers the program's own [calls](super::Connection::call), such as clients' requests.
 ///
-/// Malformed requests get an error. Peers are not authenticated, and Raft trusts what they say: listen only
-/// on a network that you trust.
+/// Malformed requests get an error, and so do those of another group's nodes. Peers are not authenticated,
+/// and Raft trusts what they say: listen only on a network that you trust.
 pub async fn serve<F>(
     listener: TcpListener,
     raft: Raft,
@@ -98,36 +99,61 @@ impl Server {
             }
             Err(error) => {
                 tracing::warn!(%peer, %error, "closing a Raft connection");
-                let _ = framed.send(&encode(&Response::Failed(error.to_string()))).await;
+                let _ = framed.send_message(Claim::Silent, Response::Failed(error.to_string())).await;
             }
         }
     }
 
     async fn answer_all(&self, framed: &mut Framed) -> Result<Infallible> {
         let mut greeting = [0; GREETING.len()];
-        within(FRAME_TIMEOUT, async { Ok(framed.0.read_exact(&mut greeting).await?) }).await?;
-        if greeting != GREETING {
+        within(FRAME_TIMEOUT, async { Ok(framed.stream.read_exact(&mut greeting).await?) }).await?;
+        if greeting == GREETING_WITH_CLAIMS {
+            framed.send_message(Claim::Silent, Response::Greeted).await?;
+            framed.has_claims = true;
+        } else if greeting != GREETING {
             return Err(Error::CorruptRecord(
                 "the peer does not speak this version of the protocol".to_owned(),
             ));
         }
         loop {
-            let (target, request): (Option<u64>, _) =
-                decode("a request", &framed.receive(IDLE_TIMEOUT).await?)?;
+            let (claim, (target, request)): (_, (Option<u64>, _)) =
+                framed.receive_message("a request", IDLE_TIMEOUT).await?;
             // An address may have passed to another node, whose vote must not count as that of the first.
             if let Some(target) = target.filter(|target| target != self.raft.node_id()) {
                 return Err(refused(format!("this is node {}, not node {target}", self.raft.node_id())));
             }
-            let response = self.answer(request, framed).await?;
-            framed.send(&encode(&response)).await?;
+            let response = self.answer(claim, request, framed).await?;
+            framed.send_message(self.identity().claim(), response).await?;
         }
     }
 
-    async fn answer(&self, request: Request, framed: &mut Framed) -> Result<Response> {
+    fn identity(&self) -> Identity {
+        Identity::of(self.log.clone())
+    }
+
+    /// Call it before Raft sees a leader's request.
+    async fn follow(&self, claim: Claim, vote: &VoteOf<TypeConfig>) -> Result<()> {
+        let identity = self.identity();
+        identity.follow(claim, leader_term(vote)?)?;
+        identity.start_save()?.await
+    }
+
+    async fn answer(&self, claim: Claim, request: Request, framed: &mut Framed) -> Result<Response> {
         let raft = &self.raft;
+        let is_founding = self.identity().check(claim)? == Sender::Founding;
         Ok(match request {
+            // It may be a late founder of this group, which holds back when it learns of a longer log.
+            Request::Vote(_) | Request::PreVote(_) if is_founding => {
+                let own = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(refused)?;
+                let index = self.log.last_index();
+                let last = self.log.term(index).ok().map(|term| log_id(term, index));
+                Response::Vote(VoteResponse::new(own, last, false))
+            }
+            _ if is_founding => return Err(self.identity().refusal()),
             Request::Append(append) => {
-                let result = raft.append_entries(self.check_append(append)?).await.map_err(refused)?;
+                let request = self.check_append(append)?;
+                self.follow(claim, &request.vote).await?;
+                let result = raft.append_entries(request).await.map_err(refused)?;
                 Response::Append(Appended::new(result))
             }
             Request::Vote(request) | Request::PreVote(request)
@@ -146,7 +172,7 @@ impl Server {
             Request::TransferLeader(request) => {
                 Response::TransferLeader(raft.handle_transfer_leader(request).await.map_err(refused)?)
             }
-            Request::Snapshot(header) => self.receive_snapshot(header, framed).await?,
+            Request::Snapshot(header) => self.receive_snapshot(claim, header, framed).await?,
             Request::Call(request) => Response::Call((self.handler)(request).await),
         })
     }
@@ -172,7 +198,12 @@ impl Server {
         Ok(AppendEntriesRequest { vote, prev_log_id: previous, entries, leader_commit: commit })
     }
 
-    async fn receive_snapshot(&self, header: SnapshotHeader, framed: &mut Framed) -> Result<Response> {
+    async fn receive_snapshot(
+        &self,
+        claim: Claim,
+        header: SnapshotHeader,
+        framed: &mut Framed,
+    ) -> Result<Response> {
         let SnapshotHeader { vote, applied, bytes, crc } = header;
         if applied.term > leader_term(&vote)? || applied.index >= NUMBER_END - 1 {
             return Err(refused("the snapshot is ahead of the sender's term"));
@@ -190,7 +221,9 @@ impl Server {
         }
         let snapshot = blocking(move || writer.finish(applied)).await?;
         snapshot.check(bytes, crc)?;
-        let installed = self.raft.install_full_snapshot(vote, with_meta(snapshot)?).await;
+        let snapshot = with_meta(snapshot)?;
+        self.follow(claim, &vote).await?;
+        let installed = self.raft.install_full_snapshot(vote, snapshot).await;
         Ok(Response::Snapshot(installed.map_err(refused)?))
     }
 }

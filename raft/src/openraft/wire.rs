@@ -8,16 +8,21 @@ use openraft::raft::{
     VoteResponse,
 };
 use openraft::type_config::alias::{LogIdOf, VoteOf};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 
-use crate::encoding::FrameHeader;
+use crate::encoding::{FrameHeader, decode, encode};
 use crate::entries::Entries;
+use crate::identity::Claim;
 use crate::openraft::types::TypeConfig;
 use crate::{Applied, Error, Result};
 
 /// The last byte is the version.
 pub(super) const GREETING: [u8; 8] = *b"TLWRFT\x00\x01";
+/// Version 2 puts the sender's [`Claim`] before each request and response. The server confirms this greeting
+/// with [`Response::Greeted`]. Releases before 0.2.0 fail instead, and the client then uses version 1.
+pub(super) const GREETING_WITH_CLAIMS: [u8; 8] = *b"TLWRFT\x00\x02";
 /// The longest that one frame may take, once it has started.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -117,6 +122,7 @@ pub(super) enum Response {
     TransferLeader(TransferLeaderResponse<TypeConfig>),
     Snapshot(SnapshotResponse<TypeConfig>),
     Call(Bytes),
+    Greeted,
 }
 
 pub(super) async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -> Result<T> {
@@ -128,18 +134,39 @@ pub trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Sync + Unpin + 'static> Stream for S {}
 
-pub(super) struct Framed(pub BufReader<Box<dyn Stream>>);
+pub(super) struct Framed {
+    pub stream: BufReader<Box<dyn Stream>>,
+    /// Whether both sides have agreed on version 2.
+    pub has_claims: bool,
+}
 
 impl Framed {
     pub(super) fn new(stream: Box<dyn Stream>) -> Framed {
-        Framed(BufReader::new(stream))
+        Framed { stream: BufReader::new(stream), has_claims: false }
+    }
+
+    /// Sends a request or a response.
+    pub(super) async fn send_message(&mut self, claim: Claim, message: impl Serialize) -> Result<()> {
+        let payload = if self.has_claims { encode(&(claim.to_number(), message)) } else { encode(&message) };
+        self.send(&payload).await
+    }
+
+    pub(super) async fn receive_message<T: DeserializeOwned>(
+        &mut self,
+        what: &str,
+        patience: Duration,
+    ) -> Result<(Claim, T)> {
+        let payload = self.receive(patience).await?;
+        let (claim, message) =
+            if self.has_claims { decode(what, &payload)? } else { (0, decode(what, &payload)?) };
+        Ok((Claim::from_number(claim), message))
     }
 
     pub(super) async fn send(&mut self, payload: &[u8]) -> Result<()> {
         let frame = [&FrameHeader::of(payload)?.0[..], payload].concat();
         within(FRAME_TIMEOUT, async {
-            self.0.write_all(&frame).await?;
-            Ok(self.0.flush().await?)
+            self.stream.write_all(&frame).await?;
+            Ok(self.stream.flush().await?)
         })
         .await
     }
@@ -147,8 +174,8 @@ impl Framed {
     /// Waits for the next frame to start for at most `patience`.
     pub(super) async fn receive(&mut self, patience: Duration) -> Result<Vec<u8>> {
         let (mut header, mut payload) = (FrameHeader([0; 8]), Vec::new());
-        within(patience, async { Ok(self.0.read_exact(&mut header.0).await?) }).await?;
-        let mut body = (&mut self.0).take(header.len()?);
+        within(patience, async { Ok(self.stream.read_exact(&mut header.0).await?) }).await?;
+        let mut body = (&mut self.stream).take(header.len()?);
         within(FRAME_TIMEOUT, async { Ok(body.read_to_end(&mut payload).await?) }).await?;
         header.check(payload)
     }

@@ -16,6 +16,9 @@ use crate::{Application, Entry, EntryType, Error, GroupLog, Result, Storage};
 /// no limit of its own.
 pub(super) const CHANGE_BYTES_MAX: u64 = 2 << 10;
 
+/// The index of the snapshot from which a group starts.
+pub(super) const FOUNDED_AT: u64 = 1;
+
 type Stored = ([Vec<u64>; 4], bool);
 
 pub(super) fn encode_members(state: &ConfState) -> Bytes {
@@ -101,6 +104,6 @@ pub fn bootstrap(storage: &mut Storage<impl Application>, voters: &[u64]) -> Res
         return Ok(());
     }
     let members = encode_members(&ConfState { voters: voters.to_vec(), ..ConfState::default() });
-    storage.apply_unchecked(&[Entry::new(1, 1, "")], Some(members))?;
+    storage.apply_unchecked(&[Entry::new(1, FOUNDED_AT, "")], Some(members))?;
     storage.start_snapshot()?.run().map(drop)
 }

@@ -6,6 +6,7 @@
 //!
 //! A program that drives its own `RawNode` needs only a [`LogStore`].
 
+mod claims;
 mod convert;
 mod envelope;
 mod followers;

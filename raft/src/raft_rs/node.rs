@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::backlog::CATCH_UP_BYTES_MAX;
 use crate::encoding::{decode, encode};
+use crate::identity::Identity;
 use crate::planted::{Planted, planted};
+use crate::raft_rs::claims;
 use crate::raft_rs::convert::to_stored;
 use crate::raft_rs::envelope::{Envelope, Transport};
 use crate::raft_rs::followers::Followers;
-use crate::raft_rs::members::{CHANGE_BYTES_MAX, decode_change, decode_members, encode_members};
+use crate::raft_rs::members::{CHANGE_BYTES_MAX, FOUNDED_AT, decode_change, decode_members, encode_members};
 use crate::raft_rs::store::Store;
 use crate::{Application, Entry, EntryType, Error, HardState, Result, Snapshot, Storage};
 
@@ -129,6 +131,7 @@ pub struct Node<A> {
     /// The ticks left for each follower that was sent a snapshot.
     snapshots_sent: BTreeMap<u64, u64>,
     followers: Followers,
+    identity: Identity,
     /// After a failure, raft-rs is ahead of the storage.
     has_failed: bool,
 }
@@ -163,6 +166,7 @@ impl<A: Application> Node<A> {
         let last_request = RequestId { node: config.raft.id, incarnation: config.incarnation, sequence: 0 };
         let (reads, snapshots_sent) = (Vec::new(), BTreeMap::new());
         let node = Node {
+            identity: Identity::start(storage.log().clone(), FOUNDED_AT),
             raw,
             storage,
             config,
@@ -253,9 +257,12 @@ impl<A: Application> Node<A> {
     /// Takes a peer's message.
     ///
     /// # Errors
-    /// [`Error::Refused`] for one that does not fit this node. The node continues.
+    /// [`Error::Refused`] for one of another group, or that does not fit this node. The node continues.
     pub fn step(&mut self, envelope: Envelope) -> Result<()> {
-        let (Envelope { message, snapshot }, raft) = (envelope, &self.raw.raft);
+        let (Envelope { mut message, snapshot }, raft) = (envelope, &self.raw.raft);
+        if message.to == raft.id && !claims::receive(&self.identity, raft, &mut message)? {
+            return Ok(());
+        }
         let named = match message.msg_type {
             MessageType::MsgHeartbeat => message.commit,
             MessageType::MsgAppendResponse if !message.reject => message.index,
@@ -315,6 +322,8 @@ impl<A: Application> Node<A> {
             self.drive(transport, &mut events)?;
         }
         self.check_reads_succeeded()?;
+        claims::agree(&self.identity, &self.raw.raft);
+        self.identity.start_save()?.wait()?;
         let applied = self.applied_index();
         events.extend(
             self.reads.extract_if(.., |(index, _)| *index <= applied).map(|(_, id)| Event::Readable(id)),
@@ -381,6 +390,7 @@ impl<A: Application> Node<A> {
         } else if let Some(state) = state {
             self.storage.log().set_commit(state.commit)?;
         }
+        self.identity.start_save()?.wait()?;
         let (number, committed, reads) =
             (ready.number(), ready.take_committed_entries(), ready.take_read_states());
         // Before applying, because raft-rs panics on this if a change has removed the leader.
@@ -396,7 +406,8 @@ impl<A: Application> Node<A> {
     }
 
     fn send(&mut self, messages: Vec<Message>, transport: &mut dyn Transport) {
-        for message in messages {
+        for mut message in messages {
+            claims::attach(&self.identity, &mut message);
             let mut snapshot = None;
             if message.msg_type == MessageType::MsgSnapshot {
                 let (index, mut offered) =

@@ -20,6 +20,7 @@ mod manual;
 #[cfg(feature = "raft-rs")]
 mod node;
 mod openraft;
+mod other_group;
 mod own_types;
 #[cfg(feature = "raft-rs")]
 mod raw_node;

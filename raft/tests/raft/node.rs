@@ -1,14 +1,16 @@
-//! The raft-rs node, on logs in memory.
+//! The raft-rs node, mostly on logs in memory.
 
+use std::collections::BTreeSet;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
+use thalweg_io::sim::SimDisk;
 use thalweg_raft::kv::{MemoryMachine, Outcome, Query, Transaction};
 use thalweg_raft::raft_rs::upstream::eraftpb::{ConfChange, ConfChangeType, MessageType};
 use thalweg_raft::raft_rs::{Envelope, Event, Node, NodeConfig, RunningNode, bootstrap};
-use thalweg_raft::{Error, GroupLog, Storage};
+use thalweg_raft::{Entry, Error, GroupLog, HardState, RaftStore, Storage};
 
-use crate::hosts::{DEADLINE, frame, hostile, until};
+use crate::hosts::{DEADLINE, Simulated, config, frame, hostile, until};
 
 fn new_node(id: u64, voters: &[u64]) -> Node<MemoryMachine> {
     let mut storage = Storage::open(GroupLog::in_memory(), MemoryMachine::default()).unwrap();
@@ -174,4 +176,109 @@ fn running_nodes_serve_requests_and_sleep_between_ticks() {
     });
     let [first, ..] = nodes;
     assert_eq!(first.stop().unwrap().application().get(b"k").unwrap().unwrap(), "v");
+}
+
+/// The bytes of each message of a group that elects a leader, takes requests and sends a snapshot.
+fn messages_of_another_group() -> Vec<Vec<u8>> {
+    let mut nodes = [new_node(1, &[1, 2]), new_node(2, &[1, 2]), new_node(3, &[1, 2])];
+    let mut seen = run(&mut nodes, 30).1;
+    nodes[1].propose(Transaction::new().put("foreign", "v").encode()).and_then(|_| nodes[1].read()).unwrap();
+    nodes[1].propose_conf_change(change(ConfChangeType::AddLearnerNode, 3)).unwrap();
+    seen.extend(run(&mut nodes, 20).1);
+    seen
+}
+
+/// No message of another group changes a node, or makes it send one.
+fn check_refuses_another_group(nodes: &mut [Node<MemoryMachine>]) {
+    let mut refused = BTreeSet::new();
+    for bytes in messages_of_another_group() {
+        let envelope = Envelope::read_from(&mut &bytes[..], &GroupLog::in_memory()).unwrap();
+        let (kind, node) = (envelope.message().msg_type, &mut nodes[envelope.to() as usize - 1]);
+        let before = (node.status(), node.storage().log().last_index());
+        if let Err(error) = node.step(envelope) {
+            assert!(error.to_string().contains("another Raft group"), "{error}");
+            refused.insert(format!("{kind:?}"));
+        }
+        node.ready(&mut |sent: Envelope| panic!("{sent:?} follows a {kind:?}")).unwrap();
+        assert_eq!((node.status(), node.storage().log().last_index()), before, "{kind:?}");
+    }
+    for kind in
+        ["MsgAppend", "MsgAppendResponse", "MsgHeartbeat", "MsgSnapshot", "MsgPropose", "MsgReadIndex"]
+    {
+        assert!(refused.contains(kind), "{kind} is not in {refused:?}");
+    }
+}
+
+/// Lets the nodes send what is pending, and drops it.
+fn drain(nodes: &mut [Node<MemoryMachine>]) {
+    nodes.iter_mut().for_each(|node| _ = node.ready(&mut |_| ()).unwrap());
+}
+
+#[test]
+fn nodes_refuse_every_message_of_another_group_also_after_a_crash() {
+    let disk = SimDisk::new(1);
+    for has_crashed in [false, true] {
+        let engine = Simulated::open(&disk, config("simulated"));
+        engine.run(|log| {
+            let log = RaftStore::open(log).unwrap().group(0).unwrap();
+            let mut storage = Storage::open(log, MemoryMachine::default()).unwrap();
+            bootstrap(&mut storage, &[1, 2, 3]).unwrap();
+            let third = Node::new(NodeConfig::new(3), storage).unwrap();
+            let mut nodes = [new_node(1, &[1, 2, 3]), new_node(2, &[1, 2, 3]), third];
+            // After the crash, the other two found a group without the third.
+            run(&mut nodes, 30);
+            if has_crashed {
+                assert_eq!((nodes[1].leader(), nodes[2].leader()), (Some(1), None));
+                assert_eq!(nodes[2].storage().application().get(b"k").unwrap().unwrap(), "v");
+            }
+            for _ in 0..2 {
+                nodes[0].propose(Transaction::new().put("k", "v").encode()).unwrap();
+                run(&mut nodes, 9);
+            }
+            drain(&mut nodes);
+            check_refuses_another_group(&mut nodes);
+        });
+        disk.crash();
+    }
+}
+
+#[test]
+fn a_group_of_an_earlier_release_gets_an_identity_once_all_members_respond() {
+    let mut nodes = [1, 2, 3].map(|id| {
+        let mut storage = Storage::open(GroupLog::in_memory(), MemoryMachine::default()).unwrap();
+        bootstrap(&mut storage, &[1, 2, 3]).unwrap();
+        storage.log().save(Some(HardState::new(2, 1, 2)), &[Entry::new(2, 2, "")]).unwrap();
+        Node::new(NodeConfig::new(id), storage).unwrap()
+    });
+    run(&mut nodes, 40);
+    drain(&mut nodes);
+    check_refuses_another_group(&mut nodes);
+    // A message of an earlier release claims nothing, and is still taken.
+    let heartbeat = frame(&[16, 3, 1, 9, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+    nodes[2].step(Envelope::read_from(&mut &heartbeat[..], &GroupLog::in_memory()).unwrap()).unwrap();
+    assert_eq!(nodes[2].status().term, 9);
+}
+
+#[test]
+fn a_late_founder_joins_whatever_term_it_has_reached() {
+    for (pre_vote, check_quorum) in [(true, true), (false, true), (false, false)] {
+        let mut nodes = [1, 2, 3].map(|id| {
+            let mut config = NodeConfig::new(id);
+            (config.raft.pre_vote, config.raft.check_quorum) = (pre_vote, check_quorum);
+            let mut storage = Storage::open(GroupLog::in_memory(), MemoryMachine::default()).unwrap();
+            bootstrap(&mut storage, &[1, 2, 3]).unwrap();
+            Node::new(config, storage).unwrap()
+        });
+        let mut tick = |ticked: &[usize], reached: u64| {
+            let mut sent = Vec::new();
+            ticked.iter().for_each(|at| nodes[*at].tick());
+            nodes.iter_mut().for_each(|node| _ = node.ready(&mut |it| sent.push(it)).unwrap());
+            for envelope in sent.into_iter().filter(|it| it.to().max(it.message().from) <= reached) {
+                nodes[envelope.to() as usize - 1].step(envelope).unwrap();
+            }
+            nodes[2].status().applied
+        };
+        (0..100).for_each(|_| assert_eq!(tick(&[0, 2], 2), 1));
+        assert!((0..10_000).any(|_| tick(&[0, 1, 2], 3) > 1));
+    }
 }
