@@ -225,9 +225,15 @@ pub(crate) async fn end(
     bumps: bool,
     origin: &Origin,
 ) -> Result<ProducerEpoch, ResponseError> {
-    let turn = Turn::take(transactions, id, false).await?;
-    let record = turn.record()?;
-    let step = record.end(producer, is_commit, bumps)?;
+    // The producer of a forgotten id may be retrying a commit that has succeeded. After the mapping error,
+    // librdkafka and Java would abort by taking a new epoch, and report success. This error is fatal in both.
+    let fatal = |error| match error {
+        ResponseError::InvalidProducerIdMapping => ResponseError::InvalidTxnState,
+        error => error,
+    };
+    let turn = Turn::take(transactions, id, false).await.map_err(fatal)?;
+    let record = turn.record().map_err(fatal)?;
+    let step = record.end(producer, is_commit, bumps).map_err(fatal)?;
     if !bumps {
         turn.check_origin(origin)?;
     }

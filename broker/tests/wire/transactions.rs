@@ -127,7 +127,7 @@ async fn a_transaction_that_was_open_during_a_backup_is_aborted_by_the_restore()
     client = world.client().await;
     await_stable(&mut client, 4).await;
     // It might otherwise commit the part of its transaction that the backup has.
-    assert_eq!(producer.end(&mut client, true).await, 49, "INVALID_PRODUCER_ID_MAPPING");
+    assert_eq!(producer.end(&mut client, true).await, 48, "INVALID_TXN_STATE");
     assert_ne!(producer.write(&mut client, 12).await.0, 0);
     let mut successor = Producer::start(&mut client, "a", 600_000).await;
     assert_eq!(successor.write(&mut client, 12).await, (0, 4));

@@ -2,7 +2,7 @@
 //! Then the bounds on transactional ids.
 
 use kafka_protocol::ResponseError::{
-    InvalidProducerIdMapping, OutOfOrderSequenceNumber, PolicyViolation, UnknownProducerId,
+    InvalidProducerIdMapping, InvalidTxnState, OutOfOrderSequenceNumber, PolicyViolation, UnknownProducerId,
 };
 
 use crate::client::Isolation::Committed;
@@ -87,10 +87,13 @@ fn idle_ids_make_room_for_new_ones_and_an_open_transaction_keeps_its_id() {
                 expected.push(id);
             }
             assert_eq!(forgotten.send("t", 0, &["stale"]).await, Err(InvalidProducerIdMapping));
+            // It may be retrying its commit, so no response may lead its client to report an abort.
+            assert_eq!(forgotten.commit().await, Err(InvalidTxnState));
+            assert_eq!(forgotten.abort().await, Err(InvalidTxnState));
             let mut successor = Producer::transactional(&sim, "early").await;
             successor.send("t", 0, &["successor"]).await.unwrap();
             assert!(sim.send(&forgotten.batch("t", 0, &["stale"])).await.is_err());
-            assert_eq!(forgotten.commit().await, Err(InvalidProducerIdMapping));
+            assert_eq!(forgotten.commit().await, Err(InvalidTxnState));
             successor.commit().await.unwrap();
             open.commit().await.unwrap();
             expected.push("successor".to_owned());

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kafka_protocol::ResponseError::{InvalidProducerIdMapping, OutOfOrderSequenceNumber};
+use kafka_protocol::ResponseError::{InvalidTxnState, OutOfOrderSequenceNumber};
 use tokio::task::spawn_local;
 
 use super::*;
@@ -38,7 +38,7 @@ fn open_and_aborted_transactions_stay_hidden_in_every_mode() {
             for (topic, _) in TOPICS {
                 assert!(new.send(&zombie.batch(topic, 0, &["a=late"])).await.is_err(), "{topic}");
             }
-            assert_eq!(zombie.commit().await, Err(InvalidProducerIdMapping));
+            assert_eq!(zombie.commit().await, Err(InvalidTxnState));
         }
         let mut next = Producer::transactional(&new, "open").await;
         send_to_all(&mut next, "b=new").await;
