@@ -186,6 +186,12 @@ pub struct LimitsConfig {
     /// responses over 64 KiB. Fetched batches over 2 MiB may take as much again.
     #[serde(alias = "responses_bytes_max")]
     pub answers_bytes_max: u64,
+    /// The most idempotent producers, counted once for each replica that they have written to. New ones then
+    /// replace the longest idle ones, or get a retriable error while none is idle.
+    pub producers_max: u32,
+    /// How long a producer must have been silent to make room for another. It must exceed the clients'
+    /// `delivery.timeout.ms`, because a later retry may be stored twice.
+    pub producer_idle_min_ms: u64,
     /// The time without a request after which the broker closes a connection.
     pub idle_ms: u64,
     /// The timeout for finishing a request, for authenticating, and for a client that stops reading a
@@ -205,6 +211,9 @@ impl Default for LimitsConfig {
             produce_in_flight_max: u32::MAX,
             fetch_bytes_max: 16 << 20,
             answers_bytes_max: 512 << 20,
+            producers_max: 1_000_000,
+            // By default librdkafka retries for five minutes and Java for two, and a request may be delayed.
+            producer_idle_min_ms: 360_000,
             idle_ms: 600_000,
             slow_ms: 30_000,
         }
@@ -384,7 +393,7 @@ impl BrokerConfig {
     }
 
     /// Settings with bounds: key, value, least, most.
-    fn bounded(&self) -> [(&'static str, u64, u64, u64); 19] {
+    fn bounded(&self) -> [(&'static str, u64, u64, u64); 21] {
         const ANY: u64 = u64::MAX;
         const LONGEST: u64 = i32::MAX as u64 - 4; // what fits behind a length of the protocol
         let BrokerConfig { limits, topics, groups, .. } = self;
@@ -403,6 +412,8 @@ impl BrokerConfig {
             ("limits.requests_bytes_max", limits.requests_bytes_max, u64::from(frame) + 4, ANY),
             ("limits.produce_in_flight_max", limits.produce_in_flight_max.into(), 1, ANY),
             ("limits.fetch_bytes_max", limits.fetch_bytes_max.into(), 1, LONGEST),
+            ("limits.producers_max", limits.producers_max.into(), 1, ANY),
+            ("limits.producer_idle_min_ms", limits.producer_idle_min_ms, 1, 86_400_000),
             ("limits.idle_ms", limits.idle_ms, 1, ANY),
             ("limits.client_timeout_ms", limits.slow_ms, 1, ANY),
             ("topics.partitions_max", topics.partitions_max.into(), 1, i32::MAX as u64),

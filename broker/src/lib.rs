@@ -51,7 +51,7 @@
 //!   `remote/src/modes/storage.rs`, `remote/src/tier/maintenance/disk_tombstones.rs`).
 //! - Replaced values, tombstones, markers and aborted records (`engine/src/maintain/compact.rs`).
 //!   Tombstones wait for absent replicas.
-//! - Idle producers, by age or at its memory limit (`broker/src/partition/state/registry.rs`).
+//! - Idle producers, by age or at their bound (`broker/src/partition/state/forgetting.rs`).
 //!
 //! **The controller** applies the committed retention settings to the bucket, and every disk follows
 //! (`remote/src/tier/maintenance/retention.rs`, `remote/src/tier/ranges.rs`).

@@ -1,7 +1,7 @@
 //! How close the broker is to each limit at which it refuses new clients, or what they need.
 //!
-//! Idempotent producers, fetch sessions and idle transactional ids are not among them, because the broker
-//! makes room for new ones.
+//! Fetch sessions, idle producers and idle transactional ids do not count, because they make room for new
+//! ones.
 
 use crate::admin::exposition::Family;
 use crate::admin::families::gauge;
@@ -16,6 +16,7 @@ pub(super) fn families(broker: &Broker, survey: &Survey) -> [Family; 2] {
     let (transactions, config) = (&survey.transactions, broker.transactions.config());
     let mut limits = vec![
         ("limits.connections_max", broker.metrics.traffic.connected(), connections_max),
+        ("limits.producers_max", broker.topics.producers.active(), broker.config.limits.producers_max.into()),
         ("engine.limits.partitions_max", partitions, broker.config.engine.limits.partitions_max.into()),
         ("transactions.ids_max", transactions.open, config.ids_max),
         ("transactions.open_max", transactions.open, config.open_max),

@@ -38,12 +38,6 @@ impl Catalog {
         Ok(self.producers.save(everywhere).await?)
     }
 
-    /// Forgets the producers that were silent longest, if partitions remember more than `most` in all. A
-    /// running broker does so itself.
-    pub async fn bound_producers(&self, most: usize) {
-        self.producers.bound(most).await;
-    }
-
     /// Loads idle leaders that have met a corrupt batch, as a request would. That hands the partition to an
     /// intact replica before the leader gives up on the batch. Runs until it is dropped.
     pub(crate) async fn report_corruption(&self) {
@@ -75,34 +69,5 @@ impl Catalog {
                 }
             }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kafka_protocol::records::Record;
-    use thalweg::Ack;
-
-    use crate::batch::BatchHeader;
-    use crate::batch::tests::{batch, record};
-    use crate::catalog::fixture::{open_catalog, open_engine};
-    use crate::settings::Settings;
-
-    #[tokio::test]
-    async fn partitions_remember_so_many_producers_together() {
-        let (_dir, engine) = open_engine();
-        let catalog = open_catalog(&engine);
-        let topic = catalog.create("orders", 2, Settings::default()).await.unwrap();
-        for producer_id in 0..6 {
-            let bytes = batch(&[Record { producer_id, ..record(0, None, Some("value")) }]);
-            let header = BatchHeader::read(&bytes).unwrap();
-            let partition = &topic.partitions[producer_id as usize % 2];
-            partition.append_later(&header, &bytes, Ack::Flushed).await.unwrap();
-        }
-        let known = || (catalog.producers.count(), catalog.producers.evicted());
-        catalog.bound_producers(6).await;
-        assert_eq!(known(), (6, 0));
-        catalog.bound_producers(4).await;
-        assert_eq!(known(), (4, 2));
     }
 }

@@ -6,8 +6,6 @@ use crate::batch::records_bytes_max;
 
 /// What a partition of a fetch session takes.
 const SESSION_PARTITION_BYTES: u64 = 1536;
-/// What an idempotent producer takes in a leader's two tables and their snapshot.
-const PRODUCER_BYTES: u64 = 256;
 
 /// Shares of a memory limit.
 #[derive(Clone, Copy)]
@@ -34,15 +32,9 @@ impl Shares {
         self.0.share(64 * SESSION_PARTITION_BYTES, 1000, usual as u64) as usize
     }
 
-    /// The idempotent producers of all replicas, at most `usual`.
-    pub(crate) fn producers(self, usual: usize) -> usize {
-        self.0.share(32 * PRODUCER_BYTES, 10_000, usual as u64) as usize
-    }
-
-    /// Their sum, given the usual numbers of session partitions and producers.
-    pub(crate) fn bytes(self, session_partitions: usize, producers: usize) -> u64 {
+    /// Their sum, given the usual number of session partitions.
+    pub(crate) fn bytes(self, session_partitions: usize) -> u64 {
         (self.validators() * records_bytes_max(self.0)) as u64
             + self.session_partitions(session_partitions) as u64 * SESSION_PARTITION_BYTES
-            + self.producers(producers) as u64 * PRODUCER_BYTES
     }
 }

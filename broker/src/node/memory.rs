@@ -10,13 +10,14 @@ use thalweg_remote::modes::Storage;
 use crate::config::{BrokerConfig, GroupsConfig, LimitsConfig, Shares};
 use crate::fetch_sessions::SESSION_PARTITIONS_MAX;
 use crate::node::BrokerOptions;
-use crate::producers::PRODUCERS_IN_ALL_MAX;
 use crate::transactions::TransactionsConfig;
 
 /// The stacks, the runtimes and the metadata of a few topics. The kernel can reclaim the program's code.
 const PROCESS_BYTES: u64 = 12 * MIB;
 /// What a connection takes on average: 10 KiB while it is idle, and more for its unreserved buffers.
 const CONNECTION_BYTES: u64 = 32 << 10;
+/// What an idempotent producer takes in a leader's two tables and their snapshot.
+const PRODUCER_BYTES: u64 = 256;
 /// The defaults leave one part in this many of the limit to the allocator and the kernel.
 const SPARE_ONE_IN: u64 = 8;
 /// Up to this amount, the bounds on connections, groups and transactions are at their minimums.
@@ -49,16 +50,18 @@ struct Bounded {
     options: BrokerOptions,
     cluster: Option<ClusterConfig>,
     stored: Option<Stored>,
+    limit: Memory,
     lowered: Vec<String>,
 }
 
 impl Bounded {
     /// The amount of which the defaults take their shares.
-    fn amount(&self, limit: Memory) -> Memory {
+    fn amount(&self) -> Memory {
+        let limit = self.limit;
         // If no amount makes the explicit settings fit, the smallest would only refuse clients.
-        let can_fit = self.fitted(Memory(0)).bytes(limit) <= limit.0;
+        let can_fit = self.fitted(Memory(0)).bytes() <= limit.0;
         let counted = if can_fit { self.clone() } else { self.with_default_bounds() };
-        Memory::largest(limit.0 - limit.0 / SPARE_ONE_IN, |it| counted.fitted(it).bytes(limit))
+        Memory::largest(limit.0 - limit.0 / SPARE_ONE_IN, |it| counted.fitted(it).bytes())
     }
 
     /// The same deployment and shards, without explicit bounds.
@@ -67,14 +70,18 @@ impl Bounded {
         options.config.engine.shards = self.options.config.engine.shards;
         options.config.store.url.clone_from(&self.options.config.store.url);
         let cluster = self.cluster.is_some().then(ClusterConfig::default);
-        Bounded { options, cluster, stored: self.stored, lowered: Vec::new() }
+        Bounded { options, cluster, stored: self.stored, limit: self.limit, lowered: Vec::new() }
     }
 
     fn fitted(&self, memory: Memory) -> Bounded {
         let (mut fitted, given) = (self.clone(), &self.options.given);
-        let mut fit = Fit { memory, given, prefix: "", lowered: self.lowered.clone() };
+        let mut fit = Fit { memory: self.limit, given, prefix: "", lowered: self.lowered.clone() };
         let BrokerOptions { config, maintenance, transactions, .. } = &mut fitted.options;
         let shards = config.engine.shards_of(self.stored);
+        // It takes its share of the limit itself, whatever the explicit settings leave to the others.
+        let (producers, usual) = (&mut config.limits.producers_max, LimitsConfig::default().producers_max);
+        fit.lower("limits.producers_max", producers, usual, (32 * PRODUCER_BYTES, 10_000));
+        fit.memory = memory;
         fit_limits(&mut config.limits, self.batch_bytes(), &mut fit);
         let (groups, usual) = (&mut config.groups.bytes_max, GroupsConfig::default().bytes_max);
         fit.lower("groups.bytes_max", groups, usual, (16, 2 * MIB));
@@ -99,7 +106,8 @@ impl Bounded {
         topic_defaults.batch_bytes_max().max(if is_given { engine } else { 0 })
     }
 
-    fn bytes(&self, limit: Memory) -> u64 {
+    fn bytes(&self) -> u64 {
+        let limit = self.limit;
         let BrokerOptions { config, maintenance, transactions, .. } = &self.options;
         let (limits, shards) = (&config.limits, config.engine.shards_of(self.stored));
         // Diskless topics have tiered storage of their own, and may be created at any time.
@@ -113,7 +121,8 @@ impl Bounded {
             limits.answers_bytes_max,
             config.groups.bytes_max,
             transactions.bytes_max,
-            Shares(limit).bytes(SESSION_PARTITIONS_MAX, PRODUCERS_IN_ALL_MAX),
+            u64::from(limits.producers_max) * PRODUCER_BYTES,
+            Shares(limit).bytes(SESSION_PARTITIONS_MAX),
             if config.store.url.is_some() { store } else { 0 },
             self.cluster.as_ref().map_or(0, |cluster| cluster.memory_bytes(shards, limit)),
         ])
@@ -141,19 +150,19 @@ impl BrokerOptions {
     pub fn fit_memory(&mut self, cluster: Option<&mut ClusterConfig>, limit_bytes: u64) -> MemoryPlan {
         let (limit, stored) = (Memory(limit_bytes), thalweg::read_stored(&self.config.engine.data_dir));
         let (options, lowered) = (self.clone(), Vec::new());
-        let mut bounded = Bounded { options, cluster: cluster.as_deref().cloned(), stored, lowered };
+        let mut bounded = Bounded { options, cluster: cluster.as_deref().cloned(), stored, limit, lowered };
         if stored.is_none() {
             // Settle what the directory will store first, so that later starts arrive at the same bounds.
-            let Bounded { options, mut lowered, .. } = bounded.fitted(bounded.amount(limit));
+            let Bounded { options, mut lowered, .. } = bounded.fitted(bounded.amount());
             let (engine, wal_file_bytes) = (&options.config.engine, options.config.engine.wal.file_bytes);
             lowered.retain(|it| it.starts_with("engine.wal."));
             bounded.options.config.engine.wal.file_bytes = wal_file_bytes;
             bounded.stored = Some(Stored { shards: engine.shards.unwrap_or(1), wal_file_bytes });
             bounded.lowered = lowered;
         }
-        let amount = bounded.amount(limit);
+        let amount = bounded.amount();
         let fitted = bounded.fitted(amount);
-        let bounds_bytes = fitted.bytes(limit);
+        let bounds_bytes = fitted.bytes();
         *self = fitted.options;
         if let Some((cluster, fitted)) = cluster.zip(fitted.cluster) {
             *cluster = fitted;

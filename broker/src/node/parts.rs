@@ -50,6 +50,7 @@ impl Parts {
         let Parts { options, policy, log, metadata, producers, tiering, modes } = self;
         let config = options.config;
         tiering.iter().for_each(|tiering| producers.tier.connect(tiering.tier()));
+        producers.room.configure(&config.limits);
         let topics = Catalog::load(metadata.clone(), found, policy, producers)?;
         let groups = Groups::with_partitions(config.groups, group_partitions, Some(log.clock()));
         groups.use_topics(Box::new(topics.registry.clone()));

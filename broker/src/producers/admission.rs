@@ -10,7 +10,8 @@
 //! | may be in an unfinished request of the connection | waits until that has ended |
 //! | is unknown | is out of order; or appended, as in Kafka, if the partition does not know the producer |
 //!
-//! Under `transaction.version` 2, a transaction of an unknown producer must start at sequence 0.
+//! Under `transaction.version` 2, a transaction of an unknown producer must start at sequence 0. Any
+//! unknown producer needs a place in the broker's [`Room`].
 //!
 //! Without the middle rows, a partition that becomes ready between two batches would store the second one
 //! first, or report it as out of order. librdkafka would then start a new epoch, and duplicate every batch
@@ -25,7 +26,7 @@ use kafka_protocol::ResponseError;
 use crate::batch::BatchHeader;
 use crate::mutex::lock;
 use crate::producers::batches::after;
-use crate::producers::{Origin, Producers, Stamp, Ticket, Verdict};
+use crate::producers::{Origin, Producers, Room, Stamp, Ticket, Verdict};
 
 /// How often one refusal holds back the next batch. That may arrive on an abandoned connection and on its
 /// replacement, and may overtake the retry. After that, the producer must have given up the refused batch.
@@ -56,6 +57,7 @@ pub(crate) enum Decision<A> {
 pub(crate) struct Arrival<'a> {
     pub partition: PartitionName<'a>,
     pub refused: &'a RefusedBatches,
+    pub room: &'a Room,
     pub origin: &'a Origin,
     /// Whether the connection's earlier requests have ended, and so have recorded their refusals.
     pub has_turn: bool,
@@ -89,13 +91,14 @@ impl Producers {
         if let Err(error) = self.check_transaction(header, arrival.and_then(|it| it.verified)) {
             return Decision::Refuse(error);
         }
-        // It has overtaken the transaction's first batch. The client sends both again.
-        if arrival.is_some_and(|it| it.bumps_epoch)
-            && header.is_transactional()
-            && header.base_sequence != 0
-            && !self.producers.contains_key(&header.producer_id)
-        {
-            return Decision::Refuse(ResponseError::OutOfOrderSequenceNumber);
+        let is_new = header.is_idempotent() && !self.producers.contains_key(&header.producer_id);
+        if let Some(arrival) = arrival.filter(|_| is_new) {
+            if arrival.bumps_epoch && header.is_transactional() && header.base_sequence != 0 {
+                // It has overtaken the transaction's first batch. The client sends both again.
+                return Decision::Refuse(ResponseError::OutOfOrderSequenceNumber);
+            } else if !arrival.room.take() {
+                return Decision::Refuse(ResponseError::ThrottlingQuotaExceeded);
+            }
         }
         match self.begin(header, now_ms) {
             // After this error a client aborts and gets a new epoch. An out-of-order error would be fatal.

@@ -104,10 +104,12 @@ impl Producers {
         self.transactions = None;
     }
 
-    /// Drops from a leader's table the producers that the `committed` one has forgotten.
-    pub(crate) fn forget_like(&mut self, committed: &Producers) {
+    /// Drops from a leader's table the producers that the `committed` one has forgotten, unless they were
+    /// seen after `idle_ms`. Only the leader's table knows of their retries.
+    pub(crate) fn forget_like(&mut self, committed: &Producers, idle_ms: i64) {
         self.producers.retain(|id, known| {
             committed.producers.contains_key(id)
+                || known.seen_ms > idle_ms
                 || known.batches.in_flight()
                 || known.batches.appended().any(|(_, _, at)| at.base_offset >= committed.log_end)
         });

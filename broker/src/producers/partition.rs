@@ -16,10 +16,6 @@ pub const BATCHES_KEPT: usize = 5;
 /// (`producer.id.expiration.ms`). It may go on with any sequence then.
 pub const IDLE_MS_MAX: i64 = 86_400_000;
 
-/// The limit for one partition in earlier releases. Only
-/// [`PRODUCERS_IN_ALL_MAX`](crate::producers::PRODUCERS_IN_ALL_MAX) applies now.
-pub const PRODUCERS_MAX: usize = 2_000;
-
 /// What becomes of a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -240,14 +236,6 @@ impl Producers {
         let ahead =
             self.producers.values_mut().filter(|known| thalweg::record::is_ahead(known.seen_ms, now_ms));
         ahead.for_each(|known| known.seen_ms = now_ms);
-    }
-
-    /// Forgets producers that were silent for [`IDLE_MS_MAX`], unless they have an open transaction.
-    pub fn expire(&mut self, now_ms: i64) {
-        self.producers.retain(|id, known| {
-            let is_open = self.transactions.as_ref().is_some_and(|it| it.open.contains_key(id));
-            is_open || known.batches.in_flight() || now_ms.saturating_sub(known.seen_ms) < IDLE_MS_MAX
-        });
     }
 
     /// Every batch below this offset has been heard of.

@@ -294,7 +294,8 @@ impl Producing {
         };
         let (partition, refused) = (self.response.partition(slot), &call.broker.refused_batches);
         let (has_turn, bumps_epoch) = (self.has_turn, call.version >= TRANSACTIONS_V2_SINCE);
-        let arrival = Arrival { partition, refused, origin: &call.origin, has_turn, verified, bumps_epoch };
+        let (room, origin) = (&call.broker.topics.producers.room, &call.origin);
+        let arrival = Arrival { partition, refused, room, origin, has_turn, verified, bumps_epoch };
         let ack = if self.acks == 0 { Ack::Accepted } else { Ack::Flushed };
         // The response must carry the time that the batch was stamped with.
         let now = if header.has_append_time() { header.max_timestamp_ms } else { leader.clock.now_ms() };

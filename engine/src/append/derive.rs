@@ -13,6 +13,10 @@ pub(super) fn show_to_derived(states: &DerivedStates, assigned: &[Assigned]) {
             (Batch::Opaque { bytes, .. }, _) => &bytes[..],
             _ => &[],
         };
-        state.appended(at.base_offset..at.end_offset(), body);
+        let offsets = at.base_offset..at.end_offset();
+        match framing {
+            Framing::Copied(original) => state.copied(offsets, body, original),
+            _ => state.appended(offsets, body),
+        }
     }
 }

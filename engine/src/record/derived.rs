@@ -6,6 +6,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 
 use crate::ids::Offset;
+use crate::record::BatchHeader;
 
 /// A [`DerivedState`] as of an offset, in the program's own encoding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +43,12 @@ pub enum MarkerEffect {
 pub trait DerivedState: Send + Sync {
     /// A batch is being written. `body` is empty for the engine's own records. Gaps are not reported.
     fn appended(&self, offsets: Range<Offset>, body: &[u8]);
+
+    /// As [`appended`](Self::appended), for the copy of a batch that may have arrived long ago.
+    #[doc(hidden)]
+    fn copied(&self, offsets: Range<Offset>, body: &[u8], _original: &BatchHeader) {
+        self.appended(offsets, body);
+    }
 
     /// The batches from `end` on were removed.
     fn truncated(&self, end: Offset);

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::partition::state::corruption::{end_of_corruption, fetch};
 use crate::partition::state::replica::{Committed, ReplicaState, Role, decode};
+use crate::partition::state::tail::arrived_ms;
 use crate::planted::{Planted, planted};
 use crate::producers::Producers;
 
@@ -187,9 +188,11 @@ impl ReplicaState {
         may_skip: bool,
     ) -> Result<(), LoadError> {
         let batches = fetched.batches.iter().filter(|batch| batch.header().record_count > 0);
-        let batches = batches.map(|batch| (batch.base_offset().0..batch.end_offset().0, batch.body()));
+        let batches = batches.map(|batch| {
+            (batch.base_offset().0..batch.end_offset().0, batch.body(), Some(arrived_ms(batch.header())))
+        });
         let mut skipped_to = None;
-        for (offsets, body) in batches.chain([(fetched.next.0..fetched.next.0, &[][..])]) {
+        for (offsets, body, arrived_ms) in batches.chain([(fetched.next.0..fetched.next.0, &[][..], None)]) {
             let mut tail = self.tail();
             if tail.generation != generation {
                 break;
@@ -199,7 +202,7 @@ impl ReplicaState {
                 }
                 tail.skip_to(*skipped_to.insert(offsets.start));
             }
-            tail.push(offsets, if planted(Planted::TailNotReplayed) { &[] } else { body });
+            tail.push(offsets, if planted(Planted::TailNotReplayed) { &[] } else { body }, arrived_ms);
         }
         if let Some(end) = skipped_to {
             // Only committed batches are ever removed.

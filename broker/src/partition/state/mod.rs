@@ -9,6 +9,7 @@
 //! | `corruption` | Finds the end of corrupt records. |
 //! | `transfer` | Gives the leader's snapshot to a follower that cannot get every batch. |
 //! | `snapshots` | Stores the snapshots on this node's disk. |
+//! | `forgetting` | Expires producers, and makes room for new ones. |
 //! | `registry` | All replicas of a broker, and their background task. |
 //!
 //! Because followers have this state too, a new leader takes writes without scanning its log. The engine
@@ -17,6 +18,7 @@
 
 mod aborts;
 mod corruption;
+mod forgetting;
 mod load;
 mod registry;
 mod replica;

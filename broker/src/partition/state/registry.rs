@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -13,14 +13,14 @@ use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::config::Shares;
 use crate::metrics::StoreWaits;
 use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::LoadError;
+use crate::partition::state::forgetting::Forgetting;
 use crate::partition::state::replica::{ClusterRoles, ReplicaState, Role};
 use crate::partition::state::snapshots::Snapshots;
-use crate::producers::{ActiveProducer, PRODUCERS_IN_ALL_MAX, Producers, ProducersSnapshot, Silent};
+use crate::producers::{ActiveProducer, ProducersSnapshot, Room};
 use crate::settings::of_replica;
 
 /// The pause between two passes over the replicas. It is the shorter one while retention waits.
@@ -46,7 +46,10 @@ pub(crate) struct ProducerStates {
     /// Shared by the leaders of all hybrid and diskless partitions.
     pub store_waits: Arc<StoreWaits>,
     pub(in crate::partition) clock: Clock,
-    evicted: AtomicU64,
+    pub room: Room,
+    /// The producers that could not make room, as of the last search.
+    pub(super) active: AtomicU64,
+    pub(super) evicted: AtomicU64,
     /// Bounds the followers that read their logs at once. They never wait for the object store.
     pub(super) follower_reads: Semaphore,
 }
@@ -66,7 +69,7 @@ impl ProducerStates {
             });
             replicas.extend(state.map(|state| (partition.name().to_owned(), state)));
         }
-        let (tier, store_waits, evicted) = Default::default();
+        let (tier, store_waits, room, active, evicted) = Default::default();
         Arc::new(ProducerStates {
             replicas: Mutex::new(replicas),
             snapshots,
@@ -74,6 +77,8 @@ impl ProducerStates {
             tier,
             store_waits,
             clock: log.clock(),
+            room,
+            active,
             evicted,
             follower_reads: Semaphore::new(LOADS_MAX),
         })
@@ -148,6 +153,11 @@ impl ProducerStates {
         self.all().iter().map(|state| state.committed().table.count()).sum()
     }
 
+    /// The producers that may still retry, and so count against the bound.
+    pub(crate) fn active(&self) -> u64 {
+        self.active.load(Relaxed)
+    }
+
     /// The producers that were forgotten before they expired.
     pub(crate) fn evicted(&self) -> u64 {
         self.evicted.load(Relaxed)
@@ -174,54 +184,14 @@ impl ProducerStates {
         outcome
     }
 
-    /// Forgets the producers that were silent longest, if there are more than `most`.
-    pub(crate) async fn bound(&self, most: usize) {
-        if self.count() <= most {
-            return;
-        }
-        let mut seen_ms = Vec::new();
-        self.shrink(|table| seen_ms.extend(table.seen_ms())).await;
-        let Some(mut silent) = Silent::among(seen_ms, most) else { return };
-        let evicted = self.shrink(|table| table.forget(&mut silent)).await;
-        self.evicted.fetch_add(evicted as u64, Relaxed);
-        tracing::warn!(evicted, limit = most, "too many producers; retries of the oldest are not recognized");
-    }
-
-    /// Expires producers, and lets `forget` remove more from each table. Returns how many that has removed.
-    async fn shrink(&self, mut forget: impl FnMut(&mut Producers)) -> usize {
-        let mut forgotten = 0;
-        for state in self.all() {
-            yield_now().await;
-            let (mut committed, now_ms) = (state.committed(), self.clock.expiry_ms());
-            let all = committed.table.count();
-            committed.table.correct_times(self.clock.now_ms());
-            committed.table.expire(now_ms);
-            let before = committed.table.count();
-            forget(&mut committed.table);
-            forgotten += before - committed.table.count();
-            committed.has_shrunk |= committed.table.count() < all;
-            committed.outgoing = None;
-            for fork in committed.forks.iter().filter_map(Weak::upgrade) {
-                let mut fork = lock(&fork);
-                // A generation that began at an unknown time would end at once.
-                if now_ms > 0 {
-                    fork.expire_fences(now_ms);
-                }
-                if fork.count() > committed.table.count() {
-                    fork.forget_like(&committed.table);
-                }
-            }
-        }
-        forgotten
-    }
-
     /// Runs until it is dropped.
     pub(crate) async fn maintain(&self) {
         let (mut loads, slots) = (JoinSet::new(), Arc::new(Semaphore::new(LOADS_MAX)));
         let backfill_slots = Arc::new(Semaphore::new(BACKFILLS_MAX));
         let (mut swept_at, mut is_failing) = (Instant::now(), false);
+        let mut forgetting = Forgetting::new();
         // The time was not known yet when the stored snapshots were loaded.
-        self.shrink(|_| {}).await;
+        forgetting.run(self, true).await;
         loop {
             while loads.try_join_next().is_some() {}
             for state in self.all() {
@@ -232,15 +202,15 @@ impl ProducerStates {
                 }
             }
             let sweeps = swept_at.elapsed() >= SWEEP_EVERY;
+            forgetting.run(self, sweeps).await;
             if sweeps {
-                self.shrink(|_| {}).await;
                 for state in self.all() {
                     yield_now().await;
+                    state.committed().outgoing = None;
                     state.expire_aborts(&self.tier).await;
                 }
                 swept_at = Instant::now();
             }
-            self.bound(Shares::of_process().producers(PRODUCERS_IN_ALL_MAX)).await;
             let saved = self.save(sweeps).await;
             if let (false, Err(error)) = (std::mem::replace(&mut is_failing, saved.is_err()), saved) {
                 tracing::warn!(%error, "cannot store producer snapshots; retrying");

@@ -18,7 +18,7 @@ use crate::batch::BatchHeader;
 use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::snapshots::Snapshots;
-use crate::partition::state::tail::Tail;
+use crate::partition::state::tail::{Tail, arrived_ms};
 use crate::planted::{Planted, planted};
 use crate::producers::{AbortScans, Producers, ProducersSnapshot, split_snapshot};
 
@@ -175,8 +175,8 @@ impl ReplicaState {
     pub(super) fn commit(&self, table: &mut Producers, end: u64) {
         if end > table.end() {
             let now_ms = self.clock.now_ms();
-            let end = self.tail().drain(end, |offset, header, is_abort| {
-                table.replay_committed(header, offset, is_abort, now_ms)
+            let end = self.tail().drain(end, |it| {
+                table.replay_committed(&it.header, it.offset, it.is_abort, it.seen_ms(now_ms))
             });
             table.commit_to(end);
             assert_eq!(table.end(), end, "the tail starts where the table ends");
@@ -234,7 +234,7 @@ impl ReplicaState {
             return None;
         }
         let (mut table, tail, now_ms) = (committed.table.fork(), self.tail(), self.clock.now_ms());
-        tail.batches.iter().for_each(|(offset, header, _)| table.replay(header, *offset, now_ms));
+        tail.batches.iter().for_each(|it| table.replay(&it.header, it.offset, it.seen_ms(now_ms)));
         table.log_ends_at(tail.end());
         let table = Arc::new(Mutex::new(table));
         committed.forks.retain(|fork| fork.strong_count() > 0);
@@ -310,6 +310,18 @@ impl ReplicaState {
         written
     }
 
+    /// Takes a batch that the shard is writing.
+    fn report(&self, offsets: Range<Offset>, body: &[u8], arrived_ms: Option<i64>) {
+        let mut tail = self.tail();
+        tail.report(offsets.start.0..offsets.end.0, body, arrived_ms);
+        let end = self.marks.high_watermark().0;
+        let is_due = tail.batches.get(COMMIT_BATCHES - 1).is_some_and(|it| it.offset < end);
+        drop(tail);
+        if is_due && let Ok(mut committed) = self.committed.try_lock() {
+            self.commit(&mut committed.table, end);
+        }
+    }
+
     /// Makes the records before `end` removable, without the object store.
     async fn cover(&self, end: u64) -> bool {
         if self.snapshots.is_none() || end <= self.removable.load(Relaxed).max(self.marks.local_start().0) {
@@ -335,14 +347,11 @@ pub(super) fn decode(log: &Partition, snapshot: &StateSnapshot) -> Option<Produc
 
 impl DerivedState for ReplicaState {
     fn appended(&self, offsets: Range<Offset>, body: &[u8]) {
-        let mut tail = self.tail();
-        tail.report(offsets.start.0..offsets.end.0, body);
-        let end = self.marks.high_watermark().0;
-        let is_due = tail.batches.get(COMMIT_BATCHES - 1).is_some_and(|(offset, ..)| *offset < end);
-        drop(tail);
-        if is_due && let Ok(mut committed) = self.committed.try_lock() {
-            self.commit(&mut committed.table, end);
-        }
+        self.report(offsets, body, None);
+    }
+
+    fn copied(&self, offsets: Range<Offset>, body: &[u8], original: &thalweg::record::BatchHeader) {
+        self.report(offsets, body, Some(arrived_ms(original)));
     }
 
     fn truncated(&self, end: Offset) {

@@ -206,8 +206,8 @@ async fn the_index_of_aborts_is_stored_apart_and_lasts_as_long_as_its_records() 
 #[test]
 fn a_load_joins_the_batches_that_were_reported_meanwhile() {
     let mut tail = super::tail::Tail::default();
-    (2..4).for_each(|offset| tail.report(offset..offset + 1, &numbered(1, 0)));
+    (2..4).for_each(|offset| tail.report(offset..offset + 1, &numbered(1, 0), None));
     assert_eq!(tail.end(), 0);
-    (0..3).for_each(|offset| tail.push(offset..offset + 1, &numbered(1, 0)));
-    assert_eq!((tail.end(), Vec::from_iter(tail.batches.iter().map(|it| it.0))), (4, vec![0, 1, 2, 3]));
+    (0..3).for_each(|offset| tail.push(offset..offset + 1, &numbered(1, 0), None));
+    assert_eq!((tail.end(), Vec::from_iter(tail.batches.iter().map(|it| it.offset))), (4, vec![0, 1, 2, 3]));
 }

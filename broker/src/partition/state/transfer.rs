@@ -90,10 +90,8 @@ impl ReplicaState {
             return table.encode();
         }
         let (mut table, tail, now_ms) = (table.fork_committed(), self.tail(), self.clock.now_ms());
-        let skipped = tail.batches.iter().take_while(|(offset, ..)| *offset < start);
-        skipped.for_each(|(offset, header, is_abort)| {
-            table.replay_committed(header, *offset, *is_abort, now_ms)
-        });
+        let skipped = tail.batches.iter().take_while(|it| it.offset < start);
+        skipped.for_each(|it| table.replay_committed(&it.header, it.offset, it.is_abort, it.seen_ms(now_ms)));
         table.commit_to(start.min(tail.end()));
         drop(tail);
         table.encode()

@@ -13,7 +13,7 @@ use super::{append, sent};
 use crate::batch::BatchHeader;
 use crate::producers::admission::{GENERATION_MAX, HOLDS_MAX};
 use crate::producers::{
-    Arrival, BATCHES_KEPT, Boundary, Decision, Origin, Producers, RefusedBatches, Ticket,
+    Arrival, BATCHES_KEPT, Boundary, Decision, Origin, Producers, RefusedBatches, Room, Ticket,
 };
 
 const PARTITION: (&str, i32) = ("orders", 0);
@@ -22,13 +22,21 @@ const PARTITION: (&str, i32) = ("orders", 0);
 struct Broker {
     producers: Producers,
     refused: RefusedBatches,
+    room: Room,
 }
 
 impl Broker {
     fn admit(&mut self, batch: &BatchHeader, has_turn: bool) -> Decision<Ticket> {
-        let (refused, origin) = (&self.refused, &Origin::newest());
-        let arrival =
-            Arrival { partition: PARTITION, refused, origin, has_turn, verified: None, bumps_epoch: false };
+        let (refused, room, origin) = (&self.refused, &self.room, &Origin::newest());
+        let arrival = Arrival {
+            partition: PARTITION,
+            refused,
+            room,
+            origin,
+            has_turn,
+            verified: None,
+            bumps_epoch: false,
+        };
         self.producers.admit(batch, Some(arrival), 0, |_, ticket| ticket)
     }
 

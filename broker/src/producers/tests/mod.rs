@@ -1,10 +1,11 @@
 mod admission;
 mod model;
+mod silence;
 mod world;
 
 use crate::batch::BatchHeader;
 use crate::batch::tests::{batch, record};
-use crate::producers::{IDLE_MS_MAX, Producers, Silent, Ticket, Verdict};
+use crate::producers::{Producers, Ticket, Verdict};
 
 /// The header of a batch of producer `id`.
 fn sent(id: i64, epoch: i16, first: i32, count: i32) -> BatchHeader {
@@ -138,9 +139,9 @@ fn idle_producers_are_forgotten_and_may_go_on() {
     let mut producers = Producers::default();
     append(&mut producers, sent(1, 0, 0, 1), 0);
     let busy = begin(&mut producers, sent(2, 0, 0, 1));
-    producers.expire(IDLE_MS_MAX - 1);
+    producers.forget(|seen_ms| seen_ms < 0);
     assert_eq!(producers.producers.len(), 2);
-    producers.expire(IDLE_MS_MAX);
+    producers.forget(|seen_ms| seen_ms <= 0);
     assert_eq!(producers.producers.len(), 1);
     producers.appended(busy, 1);
     append(&mut producers, sent(1, 0, 1, 1), 2);
@@ -169,25 +170,6 @@ fn a_retry_matches_a_batch_that_compaction_has_shortened() {
     producers.replay(&BatchHeader { count: 1, ..sent(1, 0, 0, 3) }, 0, 0);
     assert_eq!(producers.begin(&sent(1, 0, 0, 3), 0), Verdict::Duplicate { base_offset: 0, appended_ms: 0 });
     append(&mut producers, sent(1, 0, 3, 1), 3);
-}
-
-#[test]
-fn of_all_partitions_producers_those_silent_longest_go() {
-    let mut partitions = [Producers::default(), Producers::default()];
-    for id in 0..12 {
-        // Two are heard of at a time.
-        let producers = &mut partitions[id as usize % 2];
-        let Verdict::Append(ticket) = producers.begin(&sent(id, 0, 0, 1), id / 2) else { panic!() };
-        producers.appended(ticket, id as u64);
-    }
-    let busy = begin(&mut partitions[0], sent(0, 0, 1, 1));
-    let seen_ms = || partitions.iter().flat_map(Producers::seen_ms).collect::<Vec<_>>();
-    assert_eq!(Silent::among(seen_ms(), 11), None);
-    let mut silent = Silent::among(seen_ms(), 10).unwrap();
-    partitions.iter_mut().for_each(|producers| producers.forget(&mut silent));
-    let left = partitions.iter().flat_map(|producers| producers.producers.keys().copied());
-    assert_eq!(left.collect::<Vec<_>>(), [0, 4, 6, 8, 10, 3, 5, 7, 9, 11], "and who is busy stays");
-    partitions[0].failed(busy);
 }
 
 #[test]

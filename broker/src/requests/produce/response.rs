@@ -4,7 +4,7 @@ use kafka_protocol::ResponseError;
 use kafka_protocol::messages::ProduceRequest;
 
 use crate::batch::Invalid;
-use crate::producers::Boundary;
+use crate::producers::{Boundary, NO_ROOM};
 use crate::protocol::{ProduceAnswer, ProducedPartition, ProducedTopic, RecordErrors};
 use crate::refusal::Refusal;
 use crate::requests::Call;
@@ -80,6 +80,7 @@ impl Response {
             ResponseError::ConcurrentTransactions => {
                 Refusal::new(ResponseError::NotEnoughReplicas, "the transaction could not be verified yet")
             }
+            ResponseError::ThrottlingQuotaExceeded => Refusal::new(ResponseError::NotEnoughReplicas, NO_ROOM),
             ResponseError::InvalidTxnState if call.version >= ABORTABLE_SINCE => {
                 Refusal::new(ResponseError::TransactionAbortable, outside)
             }

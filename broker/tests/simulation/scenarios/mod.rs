@@ -31,6 +31,7 @@ mod mode_changes;
 mod moves;
 mod older_copies;
 mod other_stores;
+mod producer_bound;
 mod producers;
 mod progress;
 mod racks;

@@ -398,9 +398,9 @@ fn the_stored_snapshot_of_an_idle_partition_shrinks_with_its_producers() {
         sim.stop(1).await;
         let before = store::objects("state/");
         let forget_producers = async |setup: Setup| {
-            let running = setup.start().await.unwrap();
-            pass(2000).await;
-            running.broker().topics.bound_producers(1).await;
+            let setup = setup.with(|it| it.broker.limits.producers_max = 1);
+            let running =
+                setup.with(|it| it.broker.limits.producer_idle_min_ms = 2000).start().await.unwrap();
             running.serve(pass(MAINTENANCE_MS)).await.unwrap();
         };
         sim.offline(1, forget_producers).await;
