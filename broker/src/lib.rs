@@ -71,8 +71,8 @@
 //!
 //! **Cleanup** removes what the durable state no longer needs:
 //!
-//! - A single broker's partitions that no topic in its metadata log has (`broker/src/catalog/local.rs`,
-//!   `remote/src/modes/registry.rs`, `remote/src/tier/upload/metadata.rs`).
+//! - A single broker's partitions that no topic in its metadata log has, unless a repair has lost it
+//!   (`broker/src/catalog/local.rs`, `remote/src/modes/registry.rs`, `remote/src/tier/upload/metadata.rs`).
 //! - Objects that the remote manifest does not refer to, after `tier.gc_grace_ms`
 //!   (`remote/src/tier/maintenance/gc.rs`, `remote/src/tier/maintenance/sweep.rs`,
 //!   `remote/src/tier/maintenance/lost_pages.rs`).

@@ -142,6 +142,12 @@ impl Clock {
         }
     }
 
+    /// Replaces the reference that the clock was created with by a stored one, which may lack some downtime.
+    #[doc(hidden)]
+    pub fn recall_reference(&self, reference_ms: i64) {
+        self.0.iter().for_each(|it| it.origin_ms.store(reference_ms.saturating_sub(it.elapsed_ms()), SeqCst));
+    }
+
     /// Sets whether other machines confirm the reference. If so, it overrides even a fast host clock.
     pub fn set_confirmed(&self, is_confirmed: bool) {
         self.0.iter().for_each(|it| it.is_confirmed.store(is_confirmed, SeqCst));

@@ -53,9 +53,9 @@ impl Scope {
 }
 
 /// The defaults in the metadata log, over those of the configuration.
-pub(crate) fn stored_defaults(found: &mut Found, file: Settings) -> Result<Defaults, JournalError> {
-    let mut take = |key| Ok::<_, JournalError>(found.take(key)?.pop().map(|(_, settings)| settings));
-    let (broker, cluster) = (take(BROKER_KEY)?.unwrap_or_default(), take(CLUSTER_KEY)?.unwrap_or_default());
+pub(crate) fn stored_defaults(found: &Found, file: Settings) -> Result<Defaults, JournalError> {
+    let read = |key| Ok::<_, JournalError>(found.read(key)?.pop().map(|(_, settings)| settings));
+    let (broker, cluster) = (read(BROKER_KEY)?.unwrap_or_default(), read(CLUSTER_KEY)?.unwrap_or_default());
     Ok(Defaults { broker, cluster, file })
 }
 

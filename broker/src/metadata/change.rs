@@ -85,6 +85,16 @@ impl FromIterator<Change> for Found {
 }
 
 impl Found {
+    /// A cluster's metadata, without its nodes and assignments.
+    pub(crate) fn of(metadata: &node::Metadata) -> Found {
+        Found(metadata.values.clone())
+    }
+
+    /// The value of a key, if it is of that type.
+    pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_slice(self.0.get(key)?).ok()
+    }
+
     /// Removes all keys that start with `prefix`. Returns the rest of each key, and its value.
     ///
     /// # Errors

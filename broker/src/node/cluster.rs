@@ -15,6 +15,7 @@ use crate::catalog::modes::Modes;
 use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
 use crate::metadata::{Found, Journal};
 use crate::node::admission::{AdmissionTask, Applicant, StoreCheck, open_store};
+use crate::node::defaults::recall_on_node;
 use crate::node::founding::found_cluster;
 use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
@@ -22,7 +23,7 @@ use crate::node::restoring::check_rebuilt_quorum;
 use crate::node::roles::{Led, commit_forwarded};
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_placed, trimming};
 use crate::partition::ProducerStates;
-use crate::recovery::RestoreError;
+use crate::recovery::{RestoreError, StatedDefaults};
 use crate::security::SecurityError;
 use crate::services::Broker;
 use crate::settings::Settings;
@@ -80,9 +81,9 @@ async fn start_node(options: BrokerOptions, mut cluster: ClusterConfig) -> Resul
     let options = options.fitted(Some(&mut cluster));
     // An orchestrator gives an empty value if it does not know the zone.
     cluster.rack.take_if(|rack| rack.is_empty());
-    let applicant = Applicant::new(&options, &cluster).map_err(BrokerError::from)?;
+    Applicant::check(&options, &cluster).map_err(BrokerError::from)?;
     let ports = Ports::bind(&options).await?;
-    let joining = Box::pin(join(options, cluster, applicant, &ports));
+    let joining = Box::pin(join(options, cluster, &ports));
     let (engine, node, host) = ports.refusing_clients(joining).await?;
     // The status now shows this node as up, so new connections wait in the listeners' backlogs.
     host.broker.security.initialize(|error| ClusterError::Unconfirmed(error.to_string())).await?;
@@ -91,9 +92,8 @@ async fn start_node(options: BrokerOptions, mut cluster: ClusterConfig) -> Resul
 
 /// Opens the log and joins the cluster, which may take indefinitely.
 async fn join(
-    options: BrokerOptions,
+    mut options: BrokerOptions,
     cluster: ClusterConfig,
-    applicant: Applicant,
     ports: &Ports,
 ) -> Result<(Engine, RunningNode, BrokerHost), ClusterError> {
     let (mut config, always_pins) = (options.config.clone(), options.always_pins());
@@ -105,8 +105,10 @@ async fn join(
     options.configure_log(&engine).await?;
     check_start(&config, None).await.map_err(BrokerError::from)?;
     check_rebuilt_quorum(&config).await?;
+    Box::pin(recall_on_node(&mut options, &engine)).await?;
+    let applicant = Applicant::new(&options, &cluster);
     let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
-    let startup = startup(Log::clone(&engine), config.clone(), options.topic_defaults.clone());
+    let startup = startup(Log::clone(&engine), config.clone(), options.stated_defaults());
     if let Some(admin) = &ports.admin {
         admin.joining(startup.waiting());
     }
@@ -129,10 +131,10 @@ fn named_listeners(options: &BrokerOptions, ports: &Ports) -> Vec<NamedListener>
     }))
 }
 
-fn startup(log: Log, config: BrokerConfig, defaults: Settings) -> Startup {
+fn startup(log: Log, config: BrokerConfig, defaults: StatedDefaults) -> Startup {
     Startup::new(move |seeds| {
         let member = seeds[&config.node_id].clone();
-        found_cluster(&log, &config, defaults, member, seeds).map(drop).map_err(|error| error.to_string())
+        found_cluster(&log, &config, &defaults, member, seeds).map(drop).map_err(|error| error.to_string())
     })
 }
 

@@ -6,6 +6,7 @@ use thalweg_cluster::node::{Metadata, NodeError, Record, skip_lost_epochs, super
 
 use crate::catalog::{KEYS, STORAGE, TopicRecord};
 use crate::metadata::{Change, LOG_STARTS, partition_record_key};
+use crate::recovery::{DefaultsChange, StatedDefaults};
 
 /// The records that add these topics to the node's present metadata.
 pub(super) fn records_of(log: &Log, topics: &[String]) -> Result<Vec<Record>, NodeError> {
@@ -30,8 +31,12 @@ fn of_topic(name: &str, present: &Metadata, superseded: &[Metadata]) -> Result<V
         return Err("another topic has its name now; delete that one first");
     }
     // The topic may only have lost its last partitions, or an earlier attempt may have been interrupted.
-    let record =
+    let own = forgotten.settings.clone();
+    let mut record =
         known.map_or(forgotten, |it| TopicRecord { partitions: partitions.max(it.partitions), ..it });
+    // The rebuild may have lost a change of the defaults too.
+    let file = StatedDefaults::stored(|key| present.get(key)).unwrap_or_default().topic_defaults;
+    DefaultsChange::new(old, present, &file).keep(name, &mut record, own);
     let mut records = vec![Record::from(Change::put(key, &record))];
     let mut lost = Metadata::default();
     let directory =

@@ -17,10 +17,13 @@ use crate::catalog::{EPOCHS, KEYS, STORAGE, StorageRecord, TopicRecord, stored_d
 use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key, terms};
 use crate::node::cluster::with_cluster_defaults;
+use crate::node::defaults::refuse_new_repair;
 use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, ClusterError, cluster_id, forgotten, open_engine};
 use crate::partition::LeaderEpochs;
-use crate::recovery::{DefaultsChange, coordinator_of, fence_after_restore, heal_metadata};
+use crate::recovery::{
+    DefaultsChange, STATED, StatedDefaults, coordinator_of, fence_after_restore, heal_metadata,
+};
 use crate::security::secret_if_missing;
 use crate::settings::Settings;
 use crate::tiering;
@@ -28,15 +31,6 @@ use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX, shown};
 
 /// Changes in one append.
 const CHANGES_BYTES: usize = 512 << 10;
-
-/// The last value of each key, in the form in which a single broker reads its metadata log.
-fn last_values(metadata: &Metadata) -> Found {
-    metadata
-        .values
-        .iter()
-        .map(|(key, value)| Change { key: key.clone(), value: Some(value.clone()) })
-        .collect()
-}
 
 /// Makes a data directory the first node of a cluster, with all its topics, groups and users. It is created
 /// if it does not exist. After a crash the call can be repeated. Returns the cluster's id.
@@ -46,10 +40,13 @@ fn last_values(metadata: &Metadata) -> Found {
 pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result<String, ClusterError> {
     let engine = open_engine(config)?;
     refuse_node_backup(&engine, config)?;
+    refuse_new_repair(config, &Metadata::read(&engine)?).map_err(BrokerError::from)?;
     check_deletions_are_uploaded(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     fence_after_restore(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
-    let id = found_cluster(&engine, config, defaults, member, BTreeMap::new())?;
+    // The node states the other defaults when it starts.
+    let defaults = StatedDefaults { topic_defaults: defaults, ..StatedDefaults::default() };
+    let id = found_cluster(&engine, config, &defaults, member, BTreeMap::new())?;
     close(engine).map(|()| id)
 }
 
@@ -57,12 +54,12 @@ pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result
 pub(super) fn found_cluster(
     log: &Log,
     config: &BrokerConfig,
-    defaults: Settings,
+    configured: &StatedDefaults,
     member: Member,
     seeds: BTreeMap<NodeId, Member>,
 ) -> Result<String, ClusterError> {
     let metadata = Metadata::read(log)?;
-    let mut values = last_values(&metadata);
+    let mut values = Found::of(&metadata);
     let (id, new_id) = cluster_id(&mut values).map_err(BrokerError::from)?;
     let mut founding = Founding::begin_with_seeds(log, &config.engine.data_dir, config.node_id, &id, seeds)?;
     if log.partition(node::METADATA_NAME).is_err() {
@@ -71,7 +68,10 @@ pub(super) fn found_cluster(
     let mut changes =
         Vec::from_iter(new_id.into_iter().chain(secret_if_missing(&mut values).map_err(BrokerError::from)?));
     // The keys in `terms` hold the settings that an earlier cluster agreed on, among them its topic defaults.
-    // Store each topic's retention before deleting them: a call that is repeated after a crash needs them.
+    // Store those, and each topic's retention, first: a call that is repeated after a crash needs them.
+    let stated = StatedDefaults::stored(|key| metadata.get(key)).map(|stored| configured.or(&stored));
+    changes.extend(stated.iter().map(|stated| Change::put(STATED, stated)));
+    let defaults = stated.as_ref().unwrap_or(configured).topic_defaults.clone();
     let new_defaults = DefaultsChange::new(&metadata, &metadata, &defaults);
     let topics = values.read::<TopicRecord>(KEYS).map_err(BrokerError::from)?;
     changes.extend(topics.into_iter().filter_map(|(name, topic)| new_defaults.keep_retention(&name, topic)));
@@ -195,7 +195,7 @@ pub fn recover_quorum_with_topics(
     let restored = forgotten::records_of(&engine, topics)?;
     // The copy may lack the last blocks of producer ids that were given out.
     let leap = |metadata: &Metadata| {
-        ProducerIds::leap(&mut last_values(metadata)).map(Record::from).into_iter().chain(restored).collect()
+        ProducerIds::leap(&mut Found::of(metadata)).map(Record::from).into_iter().chain(restored).collect()
     };
     let members = node::recover_quorum(&engine, &config.engine.data_dir, leap)?;
     close(engine).map(|()| members)

@@ -10,8 +10,9 @@ use uuid::Uuid;
 
 use crate::batch::TOPICS_PREFIX;
 use crate::catalog::KEYS;
-use crate::clock;
 use crate::metadata::{LOG_STARTS, PARTITION, terms};
+use crate::node::timekeeping::keep_time;
+use crate::recovery::STATED;
 use crate::server::Admission;
 use crate::services::Broker;
 use crate::tiering::History;
@@ -30,7 +31,8 @@ const PROBE_AGAIN_AFTER: Duration = Duration::from_millis(250);
 pub(super) fn priority_on_single_broker(partition: &str, records: &[Record]) -> Priority {
     let frees_space = |record: &Record| {
         let key = record.key.as_deref().unwrap_or_default();
-        record.value.is_none() || [KEYS, LOG_STARTS].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+        record.value.is_none()
+            || [KEYS, LOG_STARTS, STATED].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     };
     match priority_on_node(partition, records) {
         Priority::Essential if !records.iter().any(|it| frees_space(it) || is_ending(it)) => Priority::Normal,
@@ -99,12 +101,7 @@ pub(super) async fn watch(broker: &Broker, admission: &Admission) {
             probe_store(node, tiering).await;
         }
     };
-    let storing = async {
-        if !broker.is_stateless() {
-            clock::keep_storing(broker.log.clock(), &broker.config.engine.data_dir).await;
-        }
-    };
-    tokio::join!(sampling, probing, storing);
+    tokio::join!(sampling, probing, keep_time(broker));
 }
 
 /// An idle node probes too, or an outage of the store would seem to be the busy nodes' fault.

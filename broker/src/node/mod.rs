@@ -3,6 +3,7 @@
 mod admission;
 mod cluster;
 mod commands;
+mod defaults;
 mod error;
 mod forgotten;
 mod founding;
@@ -16,6 +17,7 @@ mod roles;
 mod running;
 mod single;
 mod stateless;
+mod timekeeping;
 mod trimming;
 
 pub use cluster::ClusterError;

@@ -39,7 +39,7 @@ pub struct BrokerOptions {
     pub config: BrokerConfig,
     /// Whether the broker is single, stateless or a node.
     pub deployment: Deployment,
-    /// Defaults for the settings that topics do not set.
+    /// Defaults for the settings that topics do not set. One that is omitted keeps its stored value.
     pub topic_defaults: Settings,
     /// The name of each listener: 1 to 64 letters, digits, `-` or `_`. The nodes of a cluster match their
     /// listeners by name, so it tells apart those with the same security settings.
@@ -70,7 +70,8 @@ pub struct BrokerOptions {
     /// As [`Running::configure_authentication`], which may only be called if this is none.
     pub authentication: Option<AuthenticationConfig>,
     /// The keys of the settings that count as explicit even if they have their default values. A memory limit
-    /// does not lower those, and `engine.threads.pin` then applies in a container too.
+    /// does not lower those, they replace a stored retention, and `engine.threads.pin` then applies in a
+    /// container too.
     #[doc(hidden)]
     pub given: Vec<String>,
 }

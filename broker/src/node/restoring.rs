@@ -41,8 +41,9 @@ pub async fn restore(
             .map_err(|error| NodeError::Directory(data_dir.clone(), error.to_string()))
     };
     mark(UNFINISHED)?;
-    let restored = Box::pin(restore.run(&engine, data_dir, &broker.topic_defaults, progress)).await?;
-    let cluster_id = found_cluster(&engine, config, broker.topic_defaults.clone(), member, [].into())?;
+    let defaults = broker.stated_defaults();
+    let restored = Box::pin(restore.run(&engine, data_dir, &defaults, progress)).await?;
+    let cluster_id = found_cluster(&engine, config, &defaults, member, [].into())?;
     engine.close().map_err(BrokerError::from)?;
     mark(b"complete\n")?;
     Ok(Restored { cluster_id, ..restored })

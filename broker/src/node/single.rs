@@ -11,6 +11,7 @@ use crate::catalog::modes::Modes;
 use crate::config::ConfigError;
 use crate::groups::group_of_key;
 use crate::metadata::{Found, Journal, JournalError};
+use crate::node::defaults::Recalled;
 use crate::node::health::priority_on_single_broker;
 use crate::node::restoring::refuse_node_backup;
 use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, cluster_id, open_placed};
@@ -65,9 +66,10 @@ async fn start_broker(
 }
 
 /// Loads all of the metadata log, and only then changes anything.
-pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, BrokerError> {
+pub(super) async fn open(mut parts: Parts, mut found: Found) -> Result<Arc<Broker>, BrokerError> {
     let (node_id, (id, new_id)) = (parts.options.config.node_id, cluster_id(&mut found)?);
     let has_groups = found.has_key(|key| group_of_key(key).is_some());
+    let recalled = Box::pin(Recalled::new(&mut parts, &mut found)).await?;
     let broker = parts.assemble(id, Arc::new(Single(node_id)), 1, &mut found)?;
     let Broker { log, metadata, topics, groups, history: tiering, modes, .. } = &*broker;
     metadata.set_node_id(node_id);
@@ -79,7 +81,7 @@ pub(super) async fn open(parts: Parts, mut found: Found) -> Result<Arc<Broker>, 
         let reason = "unknown to this version".to_owned();
         return Err(JournalError::Malformed { key: key.to_owned(), reason }.into());
     }
-    metadata.write(new_id.into_iter().collect()).await?;
+    recalled.store(metadata, new_id).await?;
     topics.lead_all(log, tiering.clone(), modes.clone(), Some(groups.clone())).await?;
     broker.monitor.check_clock(log);
     groups.forget_gone(|topic| topics.readable(topic).is_some() && !topics.has_begun_anew(topic)).await;

@@ -13,7 +13,7 @@ use crate::clock::now_ms;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::log_format::engine_config;
 use crate::metadata::{Journal, PARTITION};
-use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, single};
+use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, single, timekeeping};
 use crate::partition::ProducerStates;
 use crate::services::Broker;
 use crate::settings::MODE;
@@ -52,7 +52,8 @@ async fn start_broker(options: BrokerOptions) -> Result<Running, BrokerError> {
     defaults.set(MODE, StorageMode::Diskless.name()).map_err(TopicError::from)?;
     let ports = Ports::bind(&options).await?;
     check_store(&config, store.clone()).await?;
-    let like = engine_config(&config, Clock::with_reference(now_ms()));
+    let started_ms = now_ms();
+    let like = engine_config(&config, Clock::with_reference(started_ms));
     let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
     options.configure_log(&engine).await?;
     let mut storage = storage_config(&config, store, engine.clock());
@@ -61,7 +62,8 @@ async fn start_broker(options: BrokerOptions) -> Result<Running, BrokerError> {
     let table = Table::open(&modes.storage, PARTITION).await;
     let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
     let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, options.topic_defaults.clone()) };
-    let (log, (metadata, found)) = (engine.log().clone(), Journal::of_table(table));
+    let (log, (metadata, mut found)) = (engine.log().clone(), Journal::of_table(table));
+    timekeeping::recall(&log.clock(), &modes.storage, (&metadata, &mut found), started_ms);
     let producers = ProducerStates::open(&log).await;
     let parts = Parts { options, policy, log, metadata, producers, tiering: None, modes: Some(modes) };
     Ok(Running::new(single::open(parts, found).await?, engine, ports, None))

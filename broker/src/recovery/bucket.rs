@@ -15,10 +15,13 @@ use thalweg_remote::tier::{
 };
 use tokio::time::{Instant, sleep_until};
 
-use crate::metadata::PARTITION;
+use crate::clock;
+use crate::metadata::{Change, PARTITION};
 use crate::recovery::journals::Journals;
 use crate::recovery::outcomes::Outcomes;
 use crate::recovery::partitions::{Partitions, Wanted};
+use crate::recovery::{Applied, STATED, StatedDefaults};
+use crate::settings::Settings;
 use crate::tiering::{self, HistoryError, UNFINISHED_RECOVERY};
 use crate::transactions::record::Record;
 
@@ -82,6 +85,10 @@ pub async fn recover(
     copy.create(UNFINISHED_RECOVERY, Bytes::new()).await.map_err(failed)?;
     let recovered = take_over(log, &store, &copy, progress).await?;
     let noticed_by = Instant::now() + 2 * OWNER_CHECK_INTERVAL;
+    if Journals::exist(log) {
+        let objects = tier::read_catalog_root(&*copy).await.map_err(HistoryError::from)?.objects;
+        clock::begin_at(data_dir, objects.values().map(|it| it.meta.created_ms).max().unwrap_or(0));
+    }
     let recovery = reconcile(log, store, copy.clone()).await?;
     if recovery.is_cluster {
         mark_recovered(log, data_dir)?;
@@ -155,6 +162,17 @@ pub(super) async fn settle(
 ) -> Result<Recovery, HistoryError> {
     let mode = |it: &Wanted| it.in_store.map_or(StorageMode::Local, |(mode, _)| mode);
     let names = Vec::from_iter(wanted.iter().map(|it| (it.key, it.name.clone(), mode(it))));
+    let metadata = journals.values(PARTITION);
+    // Opening a hybrid or diskless partition erases its retention, which alone shows the former defaults.
+    if StatedDefaults::stored(|key| metadata.get(key)).is_none() {
+        let mut applied = Applied::default();
+        applied.add_log(log).await;
+        applied.add_manifest(&tier.catalog_root(), false);
+        if Applied::needs_diskless(metadata) {
+            applied.add_diskless(store.clone()).await;
+        }
+        metadata.put(Change::put(STATED, &applied.defaults(metadata, &Settings::default())?));
+    }
     let partitions =
         Partitions::open(log, store, tier.clone(), tier_config(), wanted, journals.has_assignments).await?;
     let outcomes = Outcomes::decide(&partitions.tails, decisions);

@@ -12,7 +12,7 @@ use thalweg_cluster::node::is_node;
 use thalweg_remote::modes::StorageMode;
 
 use crate::catalog::{EPOCHS, KEYS, STORAGE, StorageRecord, TopicRecord};
-use crate::clock::now_ms;
+use crate::clock::{self, Known, now_ms};
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds, partition_record_key};
 use crate::partition::LeaderEpochs;
 use crate::producers::ProducerEpoch;
@@ -28,6 +28,10 @@ const NAME: &str = "broker";
 pub(crate) fn fence_after_restore(log: &Log, data_dir: &Path) -> Result<(), JournalError> {
     if is_node(data_dir) || !log.has_unhandled_restore(NAME).unwrap_or(true) {
         return Ok(());
+    }
+    if let Some(started_ms) = log.restored_from_ms().filter(|_| Known::read(data_dir).is_none()) {
+        clock::begin_at(data_dir, started_ms);
+        log.clock().recall_reference(Known::trusting(started_ms).reference_at(now_ms()));
     }
     let (journal, mut found) = Journal::open(log)?;
     // The time keeps two restores of one backup apart.

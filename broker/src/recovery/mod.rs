@@ -4,12 +4,15 @@
 //! them, over the logs with keys (`journals`) and the topics' `partitions`. `scan` finds the transactions
 //! that are open in those, and `outcomes` decides how each ends. `restore` adds a cluster's backups,
 //! and `accept` keeps a directory that is older or newer than the store.
+//! `defaults`, `applied` and `retention` keep an omission or a recovery from shortening what topics keep.
 //!
 //! Recovery first fences the previous owner, in the remote manifests and in the object WALs. It uploads its
 //! result before the directory can start, so it can be repeated after a crash.
 
 mod accept;
+mod applied;
 mod bucket;
+mod defaults;
 mod fencing;
 mod heal;
 mod journals;
@@ -22,7 +25,9 @@ mod retention;
 mod scan;
 
 pub use accept::{Acceptance, Continued};
+pub(crate) use applied::Applied;
 pub use bucket::{Recovery, RecoveryError, bring_metadata_home, recover};
+pub(crate) use defaults::{STATED, StatedDefaults};
 pub(crate) use fencing::fence_after_restore;
 pub use heal::heal_metadata;
 pub(crate) use journals::coordinator_of;

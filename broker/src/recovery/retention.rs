@@ -1,7 +1,8 @@
-//! Keeps a restored or recovered cluster from deleting records that the original kept.
+//! Keeps a recovery from deleting records that the original kept.
 //!
-//! Such a cluster takes its topic defaults from the configuration of its first node, and a restore also
-//! reverts those that AlterConfigs has set. A topic that would keep less gets its former values as its own.
+//! A restored or recovered cluster takes the topic defaults that its first node states, and a restore, a
+//! rebuilt quorum or a repair may also undo changes of settings. A topic that would keep less gets its former
+//! values as its own.
 
 use std::sync::Arc;
 
@@ -11,7 +12,47 @@ use crate::catalog::{KEYS, Scope, TopicRecord};
 use crate::metadata::{Change, terms};
 use crate::settings::{Defaults, Settings};
 
-const POLICY: &str = "cleanup.policy";
+pub(super) const POLICY: &str = "cleanup.policy";
+pub(super) const AGE: &str = "retention.ms";
+pub(super) const BYTES: &str = "retention.bytes";
+pub(super) const TOMBSTONE_AGE: &str = "delete.retention.ms";
+pub(super) const COMPACTION_LAG: &str = "min.compaction.lag.ms";
+/// The settings that decide what a topic keeps. The policy comes first, as it decides which others apply.
+pub(super) const DECIDING: [&str; 5] = [POLICY, AGE, BYTES, TOMBSTONE_AGE, COMPACTION_LAG];
+
+/// Whether the `new` value of a setting deletes something that the `old` one keeps.
+pub(super) fn keeps_less(key: &str, new: &str, old: &str) -> bool {
+    // A negative limit is unlimited.
+    let limit = |value: &str| value.parse().unwrap_or(u64::MAX);
+    match key {
+        POLICY => new.split(',').any(|policy| !old.contains(policy.trim())),
+        _ => limit(new) < limit(old),
+    }
+}
+
+/// Gives a topic each `former` value that keeps more than it would with these defaults. `former` gets a
+/// setting's name and the topic's settings so far. Returns whether the topic has changed.
+pub(super) fn keep_former(
+    (name, topic): (&str, &mut TopicRecord),
+    defaults: &Arc<Defaults>,
+    former: impl Fn(&'static str, &Settings) -> Option<String>,
+) -> bool {
+    let mut has_changed = false;
+    for key in DECIDING {
+        let settings = topic.settings.clone().with_defaults(defaults);
+        let new = settings.value(key);
+        if let Some(old) = former(key, &settings).filter(|old| keeps_less(key, new, old))
+            && topic.settings.set(key, &old).is_ok()
+        {
+            tracing::warn!(
+                topic = name,
+                "keeping {key}={old}, because {new} would delete more; change it with `thalweg topic alter`"
+            );
+            has_changed = true;
+        }
+    }
+    has_changed
+}
 
 /// The topic defaults before and after a restore or a recovery.
 pub(crate) struct DefaultsChange {
@@ -31,22 +72,15 @@ impl DefaultsChange {
         DefaultsChange { before: defaults(before, agreed), after: defaults(after, file.clone()) }
     }
 
+    /// Makes a topic keep what it kept with its `own` settings before. Returns whether it has changed.
+    pub(crate) fn keep(&self, name: &str, topic: &mut TopicRecord, own: Settings) -> bool {
+        let before = own.with_defaults(&self.before);
+        keep_former((name, topic), &self.after, |key, _| Some(before.value(key).to_owned()))
+    }
+
     /// The topic's new record, if it needs one.
     pub(crate) fn keep_retention(&self, name: &str, mut topic: TopicRecord) -> Option<Change> {
-        let before = topic.settings.clone().with_defaults(&self.before);
-        let after = topic.settings.clone().with_defaults(&self.after);
-        for key in [POLICY, "retention.ms", "retention.bytes"] {
-            let (old, new) = (before.value(key), after.value(key));
-            // A negative limit is unlimited.
-            let limit = |value: &str| value.parse().unwrap_or(u64::MAX);
-            let keeps_less = match key {
-                POLICY => new.split(',').any(|policy| !old.contains(policy.trim())),
-                _ => limit(new) < limit(old),
-            };
-            if keeps_less && topic.settings.set(key, old).is_ok() {
-                tracing::warn!(topic = name, "setting {key}={old}, because the default is now {new}");
-            }
-        }
-        (topic.settings != before).then(|| Change::put(format!("{KEYS}{name}"), &topic))
+        let own = topic.settings.clone();
+        self.keep(name, &mut topic, own).then(|| Change::put(format!("{KEYS}{name}"), &topic))
     }
 }

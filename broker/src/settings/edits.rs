@@ -52,6 +52,18 @@ impl Edits {
     }
 }
 
+impl Settings {
+    /// What was set here, and what was set in `other` for the rest.
+    pub(crate) fn or(&self, other: &Settings) -> Settings {
+        let mut all = other.clone();
+        for setting in DEFINITIONS.iter().filter(|it| self.has_own(it.name)) {
+            // It was checked when it was set.
+            let _ = all.insert(setting, self.value(setting.name));
+        }
+        all
+    }
+}
+
 impl Edit {
     pub(crate) const SET: i8 = 0;
     pub(crate) const DELETE: i8 = 1;

@@ -96,6 +96,19 @@ async fn each_restore_starts_a_leader_epoch_and_skips_producer_ids() {
 }
 
 #[tokio::test]
+async fn a_restored_broker_doubts_a_clock_that_is_far_past_its_backup() {
+    let world = World::start().await;
+    back_up(&mut world.client().await).await;
+    // A marker without a date counts as from 1970.
+    let backup = world.config.engine.data_dir.with_file_name("backups").join(NAME);
+    std::fs::write(backup.join("BACKUP"), "").unwrap();
+    let world = world.restore().await.restart().await;
+    let trusted = std::fs::read_to_string(world.config.engine.data_dir.join("clock")).unwrap();
+    assert!(trusted.trim().parse::<i64>().unwrap() < 86_400_000, "{trusted}");
+    world.end().await;
+}
+
+#[tokio::test]
 async fn a_cancelled_backup_leaves_the_previous_one() {
     // The delay applies to the whole process.
     if ran_in_child() {

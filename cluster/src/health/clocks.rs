@@ -5,7 +5,7 @@
 //! expires nothing.
 //!
 //! A broker without peers, or below feature level 3, has only its monotonic clock to compare with. It
-//! believes a jump once that has lasted.
+//! believes a jump once that has lasted, unless its object store's clock contradicts it.
 
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ pub(super) struct Timekeeper {
     /// The first reading since the host's clock has jumped, and whether the broker may just have been down.
     jump: Option<(Reading, bool)>,
     has_checked: bool,
+    /// Whether the object store's clock shows that the jump is wrong.
+    pub is_contradicted: bool,
 }
 
 impl Timekeeper {
@@ -88,10 +90,17 @@ impl Timekeeper {
     pub(super) fn check_alone(&mut self, clock: &Clock, own: Reading) -> Option<String> {
         let (reference_ms, is_first) =
             (clock.reference_ms(), !std::mem::replace(&mut self.has_checked, true));
-        clock.set_confirmed(false);
+        // Otherwise a clock that stays ahead would date new records, and hold their retention back.
+        clock.set_confirmed(self.is_contradicted);
         clock.limit_expiry(i64::MAX);
         let earlier = self.jump.take().filter(|(first, _)| agree(first.advanced_to(own.at), own.shown_ms));
         let (first, was_down) = earlier.unwrap_or((own, is_first && own.shown_ms > reference_ms));
+        if self.is_contradicted && !agree(own.shown_ms, reference_ms) {
+            let difference = difference(own.shown_ms, reference_ms);
+            return Some(format!(
+                "{difference} the last known time, and the object store's clock does not agree"
+            ));
+        }
         if agree(own.shown_ms, reference_ms) || own.at - first.at >= BELIEVE_AFTER {
             clock.set_reference(own.shown_ms);
             return None;

@@ -98,6 +98,12 @@ impl Monitor {
         self.set(Problem::Clock, lock(&self.timekeeper).check_alone(&log.clock(), Reading::of_host()));
     }
 
+    /// Sets whether the object store's clock contradicts the host's. A jump is not believed meanwhile.
+    #[doc(hidden)]
+    pub fn set_clock_contradicted(&self, is_contradicted: bool) {
+        lock(&self.timekeeper).is_contradicted = is_contradicted;
+    }
+
     pub(super) fn compare_clocks(&self, log: &Log, peers: &[Option<Reading>]) {
         self.set(Problem::Clock, lock(&self.timekeeper).check_with(&log.clock(), Reading::of_host(), peers));
     }

@@ -15,6 +15,7 @@ use crate::api::ticket::Ticket;
 use crate::backup::{ALWAYS_BYTES_MAX, BackupError, BackupProgress, Job, MARKER_NAME, Marker, Status};
 use crate::config::Config;
 use crate::files::names::{REPAIRED_NAME, file_number};
+use crate::inspect::repaired_ms;
 use crate::mailbox::slot::{Slot, block_on};
 use crate::scheduler::Limits;
 
@@ -65,14 +66,8 @@ impl BackupSource {
     }
 
     fn repaired_ms(&self) -> Result<Option<i64>, BackupError> {
-        let parse =
-            |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).trim_end().parse().map_err(io::Error::other);
-        match small_file::read(&self.root, REPAIRED_NAME).and_then(parse) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            read => read
-                .map(Some)
-                .map_err(|source| BackupError::Io { path: self.root.join(REPAIRED_NAME), source }),
-        }
+        repaired_ms(&self.root)
+            .map_err(|source| BackupError::Io { path: self.root.join(REPAIRED_NAME), source })
     }
 
     /// Has the shard check a segment that a backup has failed on, so that it reports and repairs corruption.
@@ -154,6 +149,13 @@ impl Log {
     pub fn has_unhandled_restore(&self, name: &str) -> io::Result<bool> {
         let marker = self.inner.backups.get().map_or(Ok(None), |source| source.marker())?;
         Ok(marker.is_some_and(|it| !it.handled_by.contains(&name.escape_debug().to_string())))
+    }
+
+    /// When the backup that the directory was restored from started, ms since the Unix epoch; 0 if unknown.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restored_from_ms(&self) -> Option<i64> {
+        Some(self.inner.backups.get()?.marker().ok()??.started_ms)
     }
 
     /// Whether the directory was restored from a backup of release 0.1.2, whose marker records nothing.

@@ -36,7 +36,7 @@ use crate::wal::scan::{Scan, scan};
 pub use changes::{DumpedChange, DumpedControl, DumpedSettings};
 pub use dump::{Dumped, DumpedCommit, dump, dump_file, dump_pieces};
 pub use piece::{DumpedPiece, DumpedReplica};
-pub use repair::{Lost, RepairReport, Repaired, repair, repair_on};
+pub use repair::{Lost, RepairReport, Repaired, repair, repair_on, repaired_ms};
 pub(crate) use segments::{Depth, Examiner};
 pub use verify::{Damage, VerifyReport, verify, verify_on};
 

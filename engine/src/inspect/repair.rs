@@ -80,6 +80,18 @@ impl RepairReport {
     }
 }
 
+/// When a repair last gave up records in a data directory, ms since the Unix epoch.
+///
+/// # Errors
+/// An I/O error.
+#[doc(hidden)]
+pub fn repaired_ms(data_dir: &Path) -> io::Result<Option<i64>> {
+    match small_file::read(data_dir, REPAIRED_NAME) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => String::from_utf8_lossy(&read?).trim_end().parse().map(Some).map_err(io::Error::other),
+    }
+}
+
 /// Plans a repair of the data directory at `data_dir`, and applies it if `apply` is set.
 ///
 /// # Errors

@@ -45,7 +45,8 @@ pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
 #[cfg(not(feature = "remote"))]
 #[doc(hidden)]
 pub use self::no_http::Download;
-pub(crate) use self::prefixed::Prefixed;
+#[doc(hidden)]
+pub use self::prefixed::Prefixed;
 pub use self::race::{RaceReport, race};
 #[cfg(feature = "remote")]
 #[doc(hidden)]

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use super::listing::list_of_pages;
 use super::{Created, Multipart, ObjectInfo, ObjectStore, Page, StoreFuture};
 
-pub(crate) struct Prefixed {
+/// The objects of a store in one of its folders.
+pub struct Prefixed {
     store: Arc<dyn ObjectStore>,
     /// Ends with a slash.
     prefix: String,
@@ -17,7 +18,7 @@ pub(crate) struct Prefixed {
 
 impl Prefixed {
     /// The objects of `store` in `folder`; all of them if that is empty.
-    pub(crate) fn wrap(store: Arc<dyn ObjectStore>, folder: &str) -> Arc<dyn ObjectStore> {
+    pub fn wrap(store: Arc<dyn ObjectStore>, folder: &str) -> Arc<dyn ObjectStore> {
         if folder.is_empty() {
             return store;
         }

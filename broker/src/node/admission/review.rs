@@ -20,6 +20,8 @@ use crate::catalog::KEYS;
 use crate::config::ConfigError;
 use crate::metadata::terms;
 use crate::node::BrokerOptions;
+use crate::node::cluster::with_cluster_defaults;
+use crate::recovery::StatedDefaults;
 
 /// What a node was last started with.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -123,6 +125,8 @@ pub(super) fn key_of(node: NodeId) -> String {
 pub(in crate::node) struct Applicant {
     pub(super) id: NodeId,
     pub(super) settings: Values,
+    /// Those of its defaults that it states. It declares the cluster's values for the others.
+    pub(super) stated: StatedDefaults,
     /// See [`ClusterConfig::changing`].
     pub(super) changing: Vec<String>,
     /// Whether it is already running with its settings, or did so before the cluster had terms.
@@ -140,17 +144,37 @@ pub(super) struct Review {
 }
 
 impl Applicant {
-    pub(in crate::node) fn new(
+    pub(in crate::node) fn check(
         options: &BrokerOptions,
         cluster: &ClusterConfig,
-    ) -> Result<Self, ConfigError> {
-        let (settings, changing) = (settings::of_node(options, cluster), cluster.changing.clone());
+    ) -> Result<(), ConfigError> {
+        let settings = settings::of_node(options, cluster);
         let names = Vec::from_iter(settings.keys().map(String::as_str).filter(|it| !FOLLOWED.contains(it)));
-        if let Some(unknown) = changing.iter().find(|name| !names.contains(&name.as_str())) {
+        if let Some(unknown) = cluster.changing.iter().find(|name| !names.contains(&name.as_str())) {
             let rule = format!("must be among {}; other settings need no permission", names.join(", "));
             return Err(ConfigError::new("cluster.changing", unknown.escape_debug(), rule));
         }
-        Ok(Applicant { id: options.config.node_id, settings, changing, is_established: false })
+        Ok(())
+    }
+
+    pub(in crate::node) fn new(options: &BrokerOptions, cluster: &ClusterConfig) -> Applicant {
+        Applicant {
+            id: options.config.node_id,
+            settings: settings::of_node(options, cluster),
+            stated: options.stated_defaults(),
+            changing: cluster.changing.clone(),
+            is_established: false,
+        }
+    }
+
+    /// Takes the cluster's values for the defaults that the node omits, so that an omission changes nothing
+    /// even if all nodes share it. Returns a sentence for each that is not the built-in one.
+    pub(super) fn keep_omitted(&mut self, terms: &Terms) -> Vec<String> {
+        let Some(stored) = StatedDefaults::stored(|key| terms.get(key)) else { return Vec::new() };
+        let [all, configured] = [self.stated.or(&stored), self.stated.clone()]
+            .map(|it| StatedDefaults { topic_defaults: with_cluster_defaults(it.topic_defaults), ..it });
+        settings::set_defaults(&mut self.settings, &all);
+        all.kept_despite(&configured)
     }
 
     pub(super) fn review(&self, terms: &Terms) -> Review {

@@ -10,6 +10,7 @@ use thalweg_cluster::config::ClusterConfig;
 use crate::config::BrokerConfig;
 use crate::node::BrokerOptions;
 use crate::node::cluster::with_cluster_defaults;
+use crate::recovery::StatedDefaults;
 use crate::services::Broker;
 use crate::settings::Settings;
 use crate::topology::security_protocol;
@@ -88,6 +89,19 @@ pub(super) fn of_node(options: &BrokerOptions, cluster: &ClusterConfig) -> Value
         ("tier.gc_grace_ms", json!(tier.linger_ms)),
     ];
     values.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Puts `defaults` among a node's own values.
+pub(super) fn set_defaults(values: &mut Values, defaults: &StatedDefaults) {
+    values.insert(TOPIC_DEFAULTS.to_owned(), json!(defaults.topic_defaults));
+    for (table, field, ms) in [
+        ("groups", "offsets_retention_ms", defaults.offsets_retention_ms),
+        ("transactions", "id_retention_ms", defaults.id_retention_ms),
+    ] {
+        if let Some((table, ms)) = values.get_mut(table).zip(ms) {
+            table[field] = ms.into();
+        }
+    }
 }
 
 /// Gives the coordinators the cluster's values. The catalog reads its own from the metadata.

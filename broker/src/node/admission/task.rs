@@ -135,6 +135,7 @@ impl AdmissionTask {
 
     /// Reviews the node, commits the result and acts on it. Returns whether the commit has succeeded.
     async fn round(&mut self, terms: Option<&Terms>, of_store: &Decision, progress: &mut Progress) -> bool {
+        let mut logged = terms.map(|terms| self.applicant.keep_omitted(terms)).unwrap_or_default();
         let mut review = terms.map(|terms| self.applicant.review(terms)).unwrap_or_default();
         let lacks_store = self.broker.topics.check_store().err().map(|error| error.to_string());
         let of_settings = match lacks_store.or(review.refusal.take()) {
@@ -156,7 +157,8 @@ impl AdmissionTask {
         {
             return false;
         }
-        for note in review.notes.iter().filter(|note| !progress.logged.contains(note)) {
+        logged.append(&mut review.notes);
+        for note in logged.iter().filter(|note| !progress.logged.contains(note)) {
             tracing::warn!("node {}: {note}", self.applicant.id);
         }
         if progress.applied != review.agreed {
@@ -172,7 +174,7 @@ impl AdmissionTask {
             Decision::Refuse(reason) => self.admission.refuse(reason.clone()),
             Decision::Admit => self.admission.admit(),
         }
-        (progress.decision, progress.applied, progress.logged) = (decision, review.agreed, review.notes);
+        (progress.decision, progress.applied, progress.logged) = (decision, review.agreed, logged);
         true
     }
 

@@ -23,8 +23,8 @@ fn agreed(name: &str, present: Option<Value>, members: &[Value], has_topics: boo
         terms.records.insert(key_of(id), json!(declaration).to_string().into());
         terms.members.insert(id);
     }
-    let node =
-        Applicant { id: 0, settings: settings(&members[0]), changing: Vec::new(), is_established: false };
+    let (stated, changing) = Default::default();
+    let node = Applicant { id: 0, settings: settings(&members[0]), stated, changing, is_established: false };
     node.review(&terms).agreed[name].clone()
 }
 

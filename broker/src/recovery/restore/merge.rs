@@ -13,8 +13,8 @@ use uuid::Uuid;
 use crate::catalog::{EPOCHS, KEYS, PRODUCERS, STORAGE, TopicRecord};
 use crate::groups::topic_of_offset_key;
 use crate::metadata::{Change, Found, JournalError, LOG_STARTS, ProducerIds};
-use crate::recovery::retention::DefaultsChange;
-use crate::settings::{Settings, of_replica};
+use crate::recovery::{DefaultsChange, STATED, StatedDefaults};
+use crate::settings::of_replica;
 use crate::topology::GROUPS;
 
 /// What the object store contributes.
@@ -48,7 +48,7 @@ impl Merge {
         log: &Log,
         backup: &Metadata,
         store: &Metadata,
-        defaults: &Settings,
+        configured: &StatedDefaults,
     ) -> Result<(Merge, Found), JournalError> {
         let (mut merge, mut merged, known) = (Merge::default(), backup.clone(), topics(backup)?);
         let (partitions, is_newer) = (log.partitions(), recency(store) >= recency(backup));
@@ -77,19 +77,44 @@ impl Merge {
                 .extend(newer.filter(|(key, it)| is_stored(key) || ProducerIds::end_in(key, it).is_some()));
             merged.image.partitions.extend(store.image.partitions.clone());
         }
-        let [of_backup, of_store] = [backup, store].map(|it| DefaultsChange::new(it, backup, defaults));
-        for (name, topic) in topics(&merged)? {
-            let change = if is_newer && merge.stored.contains(&topic.id) { &of_store } else { &of_backup };
-            if let Some(Change { key, value: Some(value) }) = change.keep_retention(&name, topic) {
-                merged.values.insert(key, value);
-            }
-        }
+        let changes = merge.keep_retention(&merged, backup, is_newer.then_some(store), configured)?;
+        merged.values.extend(changes.into_iter().filter_map(|it| Some((it.key, it.value?))));
         // An earlier restore may have left the store with one replica of each partition.
         let factors = topics(&merged)?.into_values().filter_map(|topic| {
             let id = topic.id.as_u128();
             Some(Record::regrow(id, backup.replication_factor(id).or(store.replication_factor(id))?))
         });
         Ok((merge, merged.records_to_restore().chain(factors).map(Change::from).collect()))
+    }
+
+    /// The defaults after the restore, and the topics that would otherwise keep less than they last did.
+    fn keep_retention(
+        &self,
+        merged: &Metadata,
+        backup: &Metadata,
+        newer: Option<&Metadata>,
+        configured: &StatedDefaults,
+    ) -> Result<Vec<Change>, JournalError> {
+        let stored =
+            newer.into_iter().chain([backup]).find_map(|it| StatedDefaults::stored(|key| it.get(key)));
+        let stored = stored.unwrap_or_default();
+        let file = configured.or(&stored).topic_defaults;
+        let of_backup = DefaultsChange::new(backup, backup, &file);
+        let of_store = newer.map(|it| (it, DefaultsChange::new(it, backup, &file)));
+        let mut changes = vec![Change::put(STATED, &stored)];
+        for (name, mut topic) in topics(merged)? {
+            let (key, own, id) = (format!("{KEYS}{name}"), topic.settings.clone(), topic.id);
+            let is_from_backup = newer.is_none() || !self.stored.contains(&id);
+            let mut has_changed = is_from_backup && of_backup.keep(&name, &mut topic, own);
+            // The store also knows if the retention of a local topic was raised after the backup.
+            if let Some((store, change)) = &of_store
+                && let Some(later) = store.get::<TopicRecord>(&key).filter(|it| it.id == id)
+            {
+                has_changed |= change.keep(&name, &mut topic, later.settings);
+            }
+            changes.extend(has_changed.then(|| Change::put(key, &topic)));
+        }
+        Ok(changes)
     }
 
     /// A group partition has the backup's values, and the store's offsets of newer topics.

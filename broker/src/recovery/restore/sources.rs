@@ -16,7 +16,7 @@ use crate::tiering::LastStore;
 #[non_exhaustive]
 pub struct NodeBackup {
     path: PathBuf,
-    log: Log,
+    pub(super) log: Log,
     pub(super) label: BackupLabel,
 }
 
@@ -106,6 +106,8 @@ pub(super) struct Sources<'a> {
     pub metadata: Metadata,
     /// Whether the cluster had an object store.
     pub has_store: bool,
+    /// The time of the last change of the metadata, which a backup ends with.
+    pub last_ms: i64,
 }
 
 impl<'a> Sources<'a> {
@@ -122,7 +124,12 @@ impl<'a> Sources<'a> {
         let newest = best(&all, PARTITION, |_| true).await?.ok_or_else(no_metadata)?;
         let mut metadata = Metadata::of(newest.values().await?.into_iter().map(Record::from))?;
         metadata.end = newest.info.log_end;
-        Ok(Sources { all, skipped, metadata, has_store: newest.config.tiered })
+        let mut last_ms = 0;
+        if metadata.end > newest.info.log_start {
+            let last = newest.fetch(Offset(metadata.end.0 - 1)).await?.batches;
+            last_ms = last.iter().map(|it| it.header().max_timestamp_ms).fold(0, i64::max);
+        }
+        Ok(Sources { all, skipped, metadata, has_store: newest.config.tiered, last_ms })
     }
 
     fn is_in_sync(&self, backup: &NodeBackup, key: PartitionKey) -> bool {

@@ -13,7 +13,8 @@ use thalweg_remote::store::{Memory, ObjectStore};
 use thalweg_remote::tier::Tier;
 use uuid::Uuid;
 
-use crate::metadata::{JournalError, LOG_STARTS, PARTITION, partition_record_key};
+use crate::clock;
+use crate::metadata::{Change, Found, JournalError, LOG_STARTS, PARTITION, partition_record_key};
 use crate::recovery::bucket::{settle, start_tier, take_over};
 use crate::recovery::journals::Journals;
 use crate::recovery::partitions::Wanted;
@@ -21,7 +22,7 @@ use crate::recovery::restore::copy::{Copied, copy};
 use crate::recovery::restore::merge::Merge;
 use crate::recovery::restore::sources::Sources;
 use crate::recovery::restore::{NodeBackup, RestoreError, store};
-use crate::settings::Settings;
+use crate::recovery::{Applied, STATED, StatedDefaults};
 use crate::tiering;
 use crate::topology::{GROUP_PARTITIONS, GROUPS, GROUPS_PREFIX};
 
@@ -103,10 +104,12 @@ impl<'a> Restore<'a> {
         mut self,
         log: &Log,
         data_dir: &Path,
-        defaults: &Settings,
+        defaults: &StatedDefaults,
         mut progress: impl FnMut(u64, u64),
     ) -> Result<Restored, RestoreError> {
         let (store, tier) = self.open_store(log, data_dir).await?;
+        clock::begin_at(data_dir, self.sources.last_ms);
+        self.recall_defaults((&store, &tier), defaults).await?;
         let mut journals = Journals::read(log, (&*store, &tier)).await?;
         // The backup has no commit in progress, but the store's partitions may.
         let decisions = journals.decisions()?;
@@ -152,11 +155,34 @@ impl<'a> Restore<'a> {
         Ok((store.clone(), start_tier(log, store, manifest).await?))
     }
 
+    /// Gives the backup's metadata the defaults that its partitions show, if it has stored none.
+    async fn recall_defaults(
+        &mut self,
+        (store, tier): (&Arc<dyn ObjectStore>, &Tier),
+        configured: &StatedDefaults,
+    ) -> Result<(), JournalError> {
+        if StatedDefaults::stored(|key| self.sources.metadata.get(key)).is_some() {
+            return Ok(());
+        }
+        let (metadata, mut applied) = (Found::of(&self.sources.metadata), Applied::default());
+        for backup in &self.sources.all {
+            applied.add_log(&backup.log).await;
+        }
+        applied.add_manifest(&tier.catalog_root(), false);
+        if Applied::needs_diskless(&metadata) {
+            applied.add_diskless(store.clone()).await;
+        }
+        let Change { key, value } =
+            Change::put(STATED, &applied.defaults(&metadata, &configured.topic_defaults)?);
+        self.sources.metadata.values.extend(value.map(|value| (key, value)));
+        Ok(())
+    }
+
     async fn merge(
         &mut self,
         log: &Log,
         journals: &mut Journals,
-        defaults: &Settings,
+        defaults: &StatedDefaults,
     ) -> Result<Merge, RestoreError> {
         let values = journals.values(PARTITION).take_where(|_| true);
         let mut stored = Metadata::of(values.into_iter().map(Record::from))?;

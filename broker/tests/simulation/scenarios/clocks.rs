@@ -105,7 +105,7 @@ fn what_is_written_while_a_clock_is_behind_does_not_expire_early() {
 #[test]
 fn a_broker_that_cannot_compare_clocks_believes_a_jump_only_once_it_has_lasted() {
     let level_2 = Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(2));
-    for setup in [with_bucket(Setup::single()), Setup::cluster(1), level_2] {
+    for setup in [Setup::single(), Setup::cluster(1), level_2] {
         simulate(setup, async |sim| {
             create(&sim).await;
             let written = Perishables::write(&sim).await;
@@ -118,6 +118,85 @@ fn a_broker_that_cannot_compare_clocks_believes_a_jump_only_once_it_has_lasted()
             for node in sim.nodes() {
                 until("the replica is empty", async || local_start(&sim, node).await == 1).await;
             }
+            until("the record has expired", async || sim.start_offset("t", 0).await == 1).await;
+        });
+    }
+}
+
+#[test]
+fn a_wrong_clock_is_never_believed_while_the_store_contradicts_it() {
+    for setup in [with_bucket(Setup::single()), Setup::stateless(), with_bucket(Setup::cluster(1))] {
+        simulate(setup, async |sim| {
+            create(&sim).await;
+            sim.shift_clock(1, -MONTH_MS);
+            pass(2000).await;
+            sim.skip_hours(1).await;
+            pass(2000).await;
+            let written = Perishables::write(&sim).await;
+            sim.kill(1);
+            sim.shift_clock(1, 2 * MONTH_MS);
+            for _ in 0..2 {
+                sim.restart(1).await;
+                pass(2000).await;
+                sweep(&sim).await;
+                sim.skip_hours(1).await;
+                sweep(&sim).await;
+                written.check(&sim).await;
+            }
+            sim.produce("t", 0, &["written meanwhile"]).await;
+            sweep(&sim).await;
+            sim.skip_hours(8 * 24).await;
+            until("the records have expired", async || sim.start_offset("t", 0).await == 2).await;
+        });
+    }
+}
+
+#[test]
+fn the_first_start_after_a_recovery_or_a_restore_doubts_the_new_machines_clock() {
+    let check = async |new: Sim| {
+        new.start(1).await;
+        sweep(&new).await;
+        assert_eq!(new.read("t", 0, Committed).await, ["kept"]);
+        new.skip_hours(8 * 24).await;
+        until("the record has expired", async || new.start_offset("t", 0).await == 1).await;
+    };
+    let prepare = async |old: &Sim| {
+        create(old).await;
+        old.produce("t", 0, &["kept"]).await;
+        pass(3000).await;
+        let new = Sim::new(old.setup.borrow().clone());
+        new.shift_clock(1, MONTH_MS);
+        new
+    };
+    simulate(with_bucket(Setup::single()), async move |old| {
+        let new = prepare(&old).await;
+        old.kill(1);
+        new.offline(1, crate::world::recover).await;
+        check(new).await;
+    });
+    simulate(Setup::cluster(1), async move |old| {
+        let new = prepare(&old).await;
+        new.restore_cluster(&old.back_up(1, "first").await.unwrap(), "--new-cluster").await.unwrap();
+        old.kill(1);
+        check(new).await;
+    });
+}
+
+#[test]
+fn a_broker_that_never_runs_for_long_still_expires_records_after_a_downtime() {
+    for (setup, pause_seconds) in [Setup::single(), Setup::stateless()].into_iter().zip([300, 86_400]) {
+        simulate(setup, async move |sim| {
+            create(&sim).await;
+            sim.produce("t", 0, &["expires"]).await;
+            sim.stop(1).await;
+            sim.skip_hours(8 * 24).await;
+            for _ in 0..5 {
+                sim.start(1).await;
+                pass(3000).await;
+                sim.stop(1).await;
+                sim.skip_seconds(pause_seconds).await;
+            }
+            sim.start(1).await;
             until("the record has expired", async || sim.start_offset("t", 0).await == 1).await;
         });
     }

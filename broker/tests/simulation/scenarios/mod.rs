@@ -10,6 +10,7 @@ mod busy_bucket;
 mod clocks;
 mod clones;
 mod corruption;
+mod defaults;
 mod diskless;
 mod epochs;
 mod evacuation;

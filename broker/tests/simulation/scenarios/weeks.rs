@@ -100,10 +100,12 @@ fn is_small(sim: &Sim, retained: usize) -> bool {
     let waiting_max = SIZE_TIERS * (TierConfig::default().merge_fan_in as usize - 1);
     // The migration rewrites nothing, so the objects that wait at that time stay.
     let migrated_max = if sim.kind() == Kind::Cluster { waiting_max } else { 0 };
+    // A stateless broker stores the time in its metadata, which gets a checkpoint once it has 33 objects.
+    let metadata_max = if sim.kind() == Kind::Stateless { 33 } else { 0 };
     let sizes = store::sizes("segment/").into_iter();
     let (padded, others): (Vec<u64>, _) = sizes.partition(|it| *it <= PADDED_BYTES);
     let bytes = others.iter().sum::<u64>() + store::bytes("index/");
-    padded.len() <= waiting_max + migrated_max && 10 * bytes <= 13 * retained as u64
+    padded.len() <= waiting_max + migrated_max + metadata_max && 10 * bytes <= 13 * retained as u64
 }
 
 async fn live_for_weeks(sim: Sim) {
@@ -123,7 +125,13 @@ async fn live_for_weeks(sim: Sim) {
             (22, _) => topics[1].retain(&sim, Some(5)).await,
             (27, Kind::Single | Kind::Cluster) => topics[1].set(&sim, "storage.mode", "hybrid").await,
             (36, _) => topics[2].retain(&sim, Some(8)).await,
-            (9 | 31 | 38, _) => sim.restart(sim.leader("changed", 0).await).await,
+            (9 | 31 | 38, kind) => {
+                // Until it has stored the time, the pause would count as downtime.
+                if kind == Kind::Stateless {
+                    pass(2000).await;
+                }
+                sim.restart(sim.leader("changed", 0).await).await;
+            }
             _ => {}
         }
         let mut retained = 0;

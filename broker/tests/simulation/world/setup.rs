@@ -40,6 +40,8 @@ pub(crate) struct Setup {
     pub groups: ConsumerGroupsConfig,
     pub maintenance: MaintenanceConfig,
     pub transactions: TransactionsConfig,
+    /// The keys that count as stated even with their default values.
+    pub given: Vec<String>,
 }
 
 impl Setup {
@@ -66,6 +68,7 @@ impl Setup {
             groups,
             maintenance,
             transactions: TransactionsConfig::default(),
+            given: Vec::new(),
         }
     }
 
@@ -116,7 +119,7 @@ impl Setup {
         options.backup_dir = Some("backups".into());
         options.topic_defaults = self.topic_defaults;
         (options.consumer_groups, options.maintenance) = (self.groups, self.maintenance);
-        options.transactions = self.transactions;
+        (options.transactions, options.given) = (self.transactions, self.given);
         options.authentication = Some(self.authentication);
         Running::launch(options).await.map_err(explain)
     }

@@ -37,6 +37,13 @@ impl Tier {
         })
     }
 
+    /// The current state as [`read_catalog_root`](crate::tier::read_catalog_root) has it, without a request.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn catalog_root(&self) -> Catalog {
+        self.catalog.read().clone()
+    }
+
     fn expand_blocking(&self, mut catalog: Catalog) -> Result<Catalog, Box<dyn Error>> {
         self.check_process()?;
         if Process::current().is_some() {

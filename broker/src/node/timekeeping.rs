@@ -1,0 +1,118 @@
+//! Stores what a broker believes about the time, and asks its object store when the host's clock is in doubt.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use thalweg::Clock;
+use thalweg_remote::modes::{Storage, StorageMode};
+use thalweg_remote::store::{ObjectStore, StoreError};
+use tokio::time::{Instant, sleep, timeout};
+use uuid::Uuid;
+
+use crate::clock::{self, Known, now_ms};
+use crate::metadata::{Change, Found, Journal};
+use crate::services::Broker;
+use crate::tiering::open_raw_store;
+
+/// The key of [`Known`] in a stateless broker's metadata.
+const KEY: &str = "clock";
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+const STORE_EVERY: Duration = Duration::from_secs(600);
+/// A stateless broker pays for each write. This is half of the downtime after which a start doubts the clock.
+const UPLOAD_EVERY: Duration = Duration::from_secs(1800);
+const ASK_EVERY: Duration = Duration::from_secs(60);
+const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How S3 refuses every request of a client whose clock is wrong.
+const SKEW_CODE: &str = "RequestTimeTooSkewed";
+
+/// Gives a stateless broker's clock the time that its predecessors have believed. `started_ms` is the host's
+/// time before this broker wrote to the store.
+pub(super) fn recall(
+    clock: &Clock,
+    storage: &Storage,
+    (metadata, found): (&Journal, &mut Found),
+    started_ms: i64,
+) {
+    metadata.adopt(found, &[KEY]);
+    // Releases before 0.2.0 stored no time.
+    let of_objects = || {
+        let catalog = storage.tier(StorageMode::Diskless)?.catalog_root();
+        let times = catalog.objects.values().map(|it| it.meta.created_ms);
+        times.filter(|it| *it < started_ms).max().map(Known::trusting)
+    };
+    if let Some(known) = metadata.get::<Known>(KEY).or_else(of_objects) {
+        clock.recall_reference(known.reference_at(now_ms()));
+    }
+}
+
+/// The time by the store's own clock. None if the store does not tell it in time.
+async fn time_of(store: &dyn ObjectStore) -> Result<Option<i64>, StoreError> {
+    let name = format!("trial/{}", Uuid::new_v4().simple());
+    let asking = async {
+        store.create(&name, Bytes::from("clock")).await?;
+        store.info(&name).await
+    };
+    let info = timeout(ASK_TIMEOUT, asking).await;
+    // The credentials need not allow this.
+    let _ = timeout(ASK_TIMEOUT, store.delete(&name)).await;
+    Ok(info.unwrap_or(Ok(None))?.map(|it| it.modified_ms).filter(|it| *it > 0))
+}
+
+/// Whether the store contradicts the host's clock, in which case the broker takes its time. None if unknown.
+async fn ask(store: &dyn ObjectStore, clock: &Clock) -> Option<bool> {
+    let store_ms = match time_of(store).await {
+        Ok(store_ms) => store_ms?,
+        Err(error) => return error.reason.contains(SKEW_CODE).then_some(true),
+    };
+    let is_contradicted = clock::contradicts(store_ms, now_ms(), clock.reference_ms());
+    if is_contradicted && store_ms.abs_diff(clock.reference_ms()) > Clock::TOLERANCE_MS {
+        clock.set_reference(store_ms);
+    }
+    Some(is_contradicted)
+}
+
+async fn store(broker: &Broker, known: Known) {
+    let stored = if broker.is_stateless() {
+        broker.metadata.write(vec![Change::put(KEY, &known)]).await.map_err(|error| error.to_string())
+    } else {
+        let data_dir = broker.config.engine.data_dir.clone();
+        let written = thalweg_remote::threads::spawn_blocking(move || known.write(&data_dir)).await;
+        written.unwrap_or(Ok(())).map_err(|error| error.to_string())
+    };
+    // An older time only delays expiry after the next start.
+    if let Err(error) = stored {
+        tracing::debug!(error, "could not store the time");
+    }
+}
+
+/// It never ends.
+pub(super) async fn keep_time(broker: &Broker) {
+    let (clock, is_stateless) = (broker.log.clock(), broker.is_stateless());
+    let witness = match &broker.history {
+        Some(tiering) => Some(tiering.raw_store()),
+        None => open_raw_store(&broker.config).ok().flatten(),
+    };
+    let before =
+        if is_stateless { broker.metadata.get(KEY) } else { Known::read(&broker.config.engine.data_dir) };
+    let (mut doubted_ms, period) =
+        (before.and_then(|it| it.doubted_ms), if is_stateless { UPLOAD_EVERY } else { STORE_EVERY });
+    let (mut ask_at, mut store_at, mut is_contradicted) = (Instant::now(), Instant::now(), false);
+    loop {
+        let is_in_doubt = now_ms().abs_diff(clock.reference_ms()) > Clock::TOLERANCE_MS;
+        if let Some(witness) = witness.as_ref().filter(|_| is_in_doubt && Instant::now() >= ask_at) {
+            let verdict = ask(&**witness, &clock).await;
+            is_contradicted = verdict.unwrap_or(is_contradicted);
+            ask_at = Instant::now() + if verdict.is_some() { ASK_EVERY } else { ASK_TIMEOUT };
+        } else if !is_in_doubt {
+            (is_contradicted, ask_at) = (false, Instant::now());
+        }
+        broker.monitor.set_clock_contradicted(is_contradicted);
+        let doubted_now =
+            (is_in_doubt && !is_contradicted).then(|| clock::doubted_since(doubted_ms, now_ms()));
+        if std::mem::replace(&mut doubted_ms, doubted_now) != doubted_now || Instant::now() >= store_at {
+            store(broker, Known { trusted_ms: clock.reference_ms(), doubted_ms }).await;
+            store_at = Instant::now() + period;
+        }
+        sleep(CHECK_EVERY).await;
+    }
+}
