@@ -252,7 +252,7 @@ pub(crate) async fn progress_never_goes_backwards(store: &Shared) {
         let store = store.clone();
         tasks.spawn(async move {
             let now = progress::advance(&*store, "billing/eu", "topics/orders/0", at(offset * 7 % 41)).await;
-            assert!(now.unwrap() >= at(offset * 7 % 41));
+            assert!(now.unwrap().offset >= offset * 7 % 41);
         });
     }
     tasks.join_all().await;
