@@ -3,6 +3,7 @@
 import ast
 import asyncio
 import gc
+import inspect
 import os
 import signal
 import subprocess
@@ -254,6 +255,8 @@ class Asyncio(Case):
 
         asyncio.run(handler())
         self.assertEqual(events.flush(), 2)
+        # Otherwise a framework would call it on a thread, and never await the result.
+        self.assertTrue(inspect.iscoroutinefunction(events.append_async))
 
     def test_a_cancelled_wait_loses_no_record_and_closing_ends_a_wait(self):
         events = self.open(share_tail=True)

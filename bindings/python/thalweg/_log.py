@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Mapping
 from os import PathLike
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from . import _native, _warnings
-from ._callers import current_caller
+from ._callers import current_caller, keeps_caller
 from ._reader import Reader, Start, to_start
 from ._records import Appendable, to_fields
 from ._wait import wait, wait_async
@@ -150,10 +150,6 @@ class PartitionInfo(NamedTuple):
     settings: Settings
 
 
-async def _run_as(caller: _native.Caller, start: Callable[[_native.Caller], _native.Operation[int]]) -> int:
-    return await wait_async(start(caller))
-
-
 class Partition:
     """An ordered sequence of records. Threads may share it."""
 
@@ -171,16 +167,10 @@ class Partition:
         finally:
             appending.discard()
 
-    def append_async(
-        self, *records: Appendable, expected_offset: int | None = None
-    ) -> Coroutine[Any, Any, int]:
+    @keeps_caller
+    async def append_async(self, *records: Appendable, expected_offset: int | None = None) -> int:
         """As `append`. Concurrent appends share their syncs. One that has started cannot be taken back."""
-        return self._append_async(records, expected_offset, current_caller())
-
-    async def _append_async(
-        self, records: tuple[Appendable, ...], expected_offset: int | None, caller: _native.Caller
-    ) -> int:
-        appending = self._native.append([*map(to_fields, records)], expected_offset, False, caller)
+        appending = self._native.append([*map(to_fields, records)], expected_offset, False, current_caller())
         try:
             return await wait_async(appending)
         finally:
@@ -193,9 +183,10 @@ class Partition:
         """
         return wait(self._native.flush(current_caller()))
 
-    def flush_async(self) -> Coroutine[Any, Any, int]:
+    @keeps_caller
+    async def flush_async(self) -> int:
         """As `flush`."""
-        return _run_as(current_caller(), self._native.flush)
+        return await wait_async(self._native.flush(current_caller()))
 
     def resume(self) -> int:
         """Goes on after a LostError. Returns the offset after the earlier appends that were stored.
@@ -204,9 +195,10 @@ class Partition:
         """
         return wait(self._native.resume(current_caller()))
 
-    def resume_async(self) -> Coroutine[Any, Any, int]:
+    @keeps_caller
+    async def resume_async(self) -> int:
         """As `resume`."""
-        return _run_as(current_caller(), self._native.resume)
+        return await wait_async(self._native.resume(current_caller()))
 
     def read(self, start: Start = "earliest") -> Reader:
         """Reads to the partition's end."""
