@@ -9,8 +9,8 @@ use crate::mailbox::remote::RemoteTrim;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
 use crate::planted::{Planted, planted};
 use crate::state::State;
-use crate::superblock::HISTORY_VERSION;
 use crate::wal::control::Control;
+use crate::wire::HISTORY_VERSION;
 
 pub(super) fn refuse(reply: Option<ControlReply>, error: ControlError) {
     if let Some(reply) = reply {

@@ -24,6 +24,7 @@ use crate::state::State;
 use crate::state::partitions::Partition;
 use crate::state::runs::RunRef;
 use crate::superblock;
+use crate::wire::HISTORY_VERSION;
 
 /// What the first queued request waits for.
 pub(super) enum Need {
@@ -59,7 +60,7 @@ pub(super) fn need(config: &Config, state: &State, is_upgraded: bool) -> Option<
     let request = match &state.arrivals.front()?.arrival {
         Arrival::Write(request) => request,
         Arrival::Control(request) => {
-            let may_upgrade = !is_upgraded && config.format_version >= superblock::HISTORY_VERSION;
+            let may_upgrade = !is_upgraded && config.format_version >= HISTORY_VERSION;
             return (may_upgrade && request.control.needs_version_3()).then_some(Need::Upgrade);
         }
         _ => return unapproved(state).map(|_| Need::Votes),
