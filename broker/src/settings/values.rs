@@ -379,6 +379,7 @@ impl Settings {
             segment_age_max_ms: set("segment.ms").into_iter().chain(self.half_compaction_lag_ms()).min(),
             segment_bytes_max: set("segment.bytes"),
             tiered: self.is_tiered(),
+            ..PartitionConfig::default()
         }
     }
 
