@@ -11,7 +11,7 @@ from thalweg import NewRecord
 
 def structure(*kinds, base=ctypes.Structure, **more):
     # The names are the codes of objects and pointers in a buffer's format.
-    return type("Row", (base,), {"_fields_": list(zip("OPz", kinds)), **more})
+    return type("Row", (base,), {"_fields_": list(zip("OPz", kinds, strict=False)), **more})
 
 
 def places(data):

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
 use thalweg::{Offset, Partition};
-use thalweg_remote::modes::{Components, LocalSegments, SegmentBackend, WalBackend, WalError, WriteThrough};
+use thalweg_remote::modes::{Components, SegmentBackend, WalBackend, WalError, WriteThrough};
 use thalweg_remote::tier::Tier;
 
 /// Tiered storage may start after the partitions open, and stops before they close. Clones share the link.
@@ -43,7 +43,7 @@ impl SegmentBackend for TierLink {
             if let Some(tier) = self.holding(partition).await {
                 tier.trim(partition.id(), to).await?;
             }
-            LocalSegments::default().trim(partition, to).await
+            Ok(partition.save_and_trim(to).await.map(drop)?)
         })
     }
 }

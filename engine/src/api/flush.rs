@@ -14,8 +14,8 @@ impl Partition {
     /// after them. For a replica it returns the high watermark.
     ///
     /// If an append is refused and nobody reads its ticket, `flush` and `close` fail until you call
-    /// [`resume`], and a `resume` on another thread or through another handle does not count for you. Appends
-    /// fail too, until a `resume` or until one of them has returned the error.
+    /// [`resume`], and a `resume` on another thread or through another handle does not count for your flush.
+    /// Appends fail too, until a `resume` or until one of them has returned the error.
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();

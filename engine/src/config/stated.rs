@@ -36,11 +36,11 @@ impl Stated {
 
     /// The settings of a partition after this statement.
     pub(crate) fn apply(self, mut config: PartitionConfig) -> PartitionConfig {
-        let (present, last) = (Stated::of(&config).0, config.stated.0);
-        let raised = |at: usize| Some(self.0[at]).filter(|it| *it != last[at] && *it > present[at]);
-        let limit = |at, present| raised(at).map_or(present, |it| Some(it).filter(|it| *it != NO_LIMIT));
-        config.retention.bytes_max = limit(0, config.retention.bytes_max);
-        config.retention.age_max_ms = limit(1, config.retention.age_max_ms);
+        let (present, last, omitted) = (Stated::of(&config).0, config.stated.0, Stated::default().0);
+        let is_new = |at: usize| ![last[at], omitted[at]].contains(&self.0[at]);
+        let raised = |at: usize| Some(self.0[at]).filter(|it| is_new(at) && *it > present[at]);
+        config.retention.bytes_max = raised(0).or(config.retention.bytes_max);
+        config.retention.age_max_ms = raised(1).or(config.retention.age_max_ms);
         config.tombstone_age_ms = raised(2).unwrap_or(config.tombstone_age_ms);
         config.compact_lag_ms = raised(3).unwrap_or(config.compact_lag_ms);
         PartitionConfig { stated: self, ..config }
@@ -82,7 +82,8 @@ mod tests {
         check(age(5), age(30), age(30), age(5));
         check(age(30), age(30), age(5), age(30));
         check(keeping(Some(9), Some(5)), age(5), age(30), keeping(Some(9), Some(30)));
-        check(keeping(Some(9), Some(5)), keeping(Some(9), Some(5)), age(5), age(5));
+        // Otherwise a change from one kind of limit to the other would leave none.
+        check(age(5), age(5), keeping(Some(9), None), age(5));
         let patient = PartitionConfig { tombstone_age_ms: u64::MAX, compact_lag_ms: 7, ..nothing };
         check(nothing, nothing, patient, patient);
         check(patient, patient, age(5), patient);

@@ -19,6 +19,8 @@ const MAGIC: [u8; 8] = *b"TLWCLK\x00\x01";
 const OPENING_MS: i64 = 5000;
 /// While nothing else changes, the believed time is stored this often, ms.
 const STORE_EVERY_MS: u64 = 600_000;
+/// A jump of less than these three days may be a suspend, ms.
+const SUSPEND_MS_MAX: i64 = 3 * 86_400_000;
 
 /// A time of the host's clock that is not believed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,9 +98,11 @@ impl Belief {
         self.doubt = self.doubt.filter(stands);
         if let Some(doubt) = self.doubt.take_if(|it| it.lasted_ms >= Clock::BELIEVE_AFTER_MS) {
             self.now_ms = doubt.shown_ms;
-            if doubt.is_jump || self.now_ms < believed_ms {
-                self.jump =
-                    Jump { believed_ms: self.now_ms, by_ms: self.now_ms.saturating_sub(believed_ms).max(0) };
+            let by_ms = self.now_ms.saturating_sub(believed_ms).max(0);
+            // A suspend must not end the discount of a larger jump.
+            let is_minor = (1..self.jump.by_ms.min(SUSPEND_MS_MAX)).contains(&by_ms);
+            if (doubt.is_jump || self.now_ms < believed_ms) && !is_minor {
+                self.jump = Jump { believed_ms: self.now_ms, by_ms };
             }
         }
         if host_ms.abs_diff(self.now_ms) <= Clock::TOLERANCE_MS {
@@ -257,6 +261,10 @@ mod tests {
         belief.advance(20 * MINUTE, 100 * DAY + 20 * MINUTE);
         let expiry_ms = |days: i64| belief.jump.discount(&retention, belief.now_ms + days * DAY);
         assert_eq!([0, 1, 2].map(expiry_ms), [0, 1, 102].map(|days| days * DAY + 20 * MINUTE));
+        let (jump, resumed_ms) = (belief.jump, belief.now_ms + 60 * MINUTE);
+        belief.advance(0, resumed_ms);
+        belief.advance(20 * MINUTE, resumed_ms + 20 * MINUTE);
+        assert_eq!((belief.now_ms, belief.jump), (resumed_ms + 20 * MINUTE, jump), "after a suspend");
     }
 
     #[test]

@@ -22,7 +22,7 @@ impl ClockFile {
         if !core.config.clock().is_unchecked() {
             return file;
         }
-        let has_partitions = core.state().partitions.len() > 0;
+        let has_partitions = core.state().partitions.len() > 0 || keeps_time_for_others(core);
         if has_partitions {
             file.stored = read_block(core, CLOCK_NAME).await.and_then(|bytes| Belief::decode(&bytes));
         }
@@ -46,7 +46,7 @@ impl ClockFile {
         let Some(belief) = core.mailbox.clock_guard.get().map(ClockGuard::belief) else { return };
         let is_wanted = match &self.stored {
             Some(stored) => is_due(&belief, stored),
-            None => core.state().partitions.may_expire_by_age(),
+            None => core.state().partitions.may_expire_by_age() || keeps_time_for_others(core),
         };
         if is_wanted && core.state().halt_error().is_none() {
             self.stored = Some(belief);
@@ -54,6 +54,11 @@ impl ClockFile {
             let _ = core.scheduler.write_file(core.dir.join(CLOCK_NAME), &belief.encode()).await;
         }
     }
+}
+
+/// Tiered storage expires the records of all shards by the first one's clock.
+fn keeps_time_for_others(core: &Core) -> bool {
+    core.shard.0 == 0 && core.shards > 1
 }
 
 /// When a shard without the file was last in use, as far as its other files tell.

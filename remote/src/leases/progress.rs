@@ -10,14 +10,14 @@ use super::{Condition, Entry, Metadata, MetadataError, Put, keys};
 pub struct Progress {
     /// The next offset to be read: all before it are done with.
     pub offset: u64,
-    /// The end of a compacted partition when the subscription started, until it gets there. Tombstones before
-    /// it may be dropped unread.
+    /// How far tombstones were dropped when `offset` was stored, if that is further. The subscription is not
+    /// told of those.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
 }
 
 impl Progress {
-    /// A subscription at `offset`, which started when its partition ended at `since`.
+    /// A subscription at `offset`, whose partition has dropped its tombstones before `since`.
     #[must_use]
     pub fn new(offset: u64, since: Option<u64>) -> Progress {
         Progress { offset, since: since.filter(|since| *since > offset) }
@@ -64,10 +64,9 @@ pub async fn advance(
     let key = keys::progress(subscription, partition);
     let mut found = metadata.get(&key).await?.map(Box::new);
     loop {
-        let to = match found.as_deref().map(parse).transpose()? {
-            Some(there) if there.offset >= to.offset => return Ok(there),
-            there => Progress::new(to.offset, there.unwrap_or(to).since),
-        };
+        if let Some(there) = found.as_deref().map(parse).transpose()?.filter(|it| it.offset >= to.offset) {
+            return Ok(there);
+        }
         let put = Put::new(key.as_str(), serde_json::to_vec(&to).expect("progress is JSON"));
         let unchanged = [Condition::unchanged(key.as_str(), found.as_deref())];
         match metadata.put_if(put, &unchanged).await {

@@ -44,14 +44,14 @@ pub trait SegmentBackend: Send + Sync + 'static {
     fn trim<'a>(&'a self, partition: &'a Partition, to: Offset) -> BoxFuture<'a, Result<(), WalError>>;
 }
 
-/// The engine's segments on disk.
+/// The engine's segments on disk, and those that it has in tiered storage.
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct LocalSegments;
 
 impl SegmentBackend for LocalSegments {
     fn trim<'a>(&'a self, partition: &'a Partition, to: Offset) -> BoxFuture<'a, Result<(), WalError>> {
-        Box::pin(async move { Ok(partition.save_and_trim(to).await.map(drop)?) })
+        Box::pin(async move { Ok(partition.trim(to).await.map(drop)?) })
     }
 }
 
@@ -73,7 +73,7 @@ impl SegmentBackend for Tier {
                 return Err(WalError::Closed);
             }
             Tier::trim(self, partition.id(), to).await?;
-            LocalSegments.trim(partition, to).await
+            Ok(partition.save_and_trim(to).await.map(drop)?)
         })
     }
 }

@@ -64,13 +64,12 @@ impl CursorStore for Cursors {
         let (name, id) = (partition.name().to_owned(), runtime.is_none().then(|| partition.id()));
         let partition = partition.clone();
         let work = async move {
-            let info = partition.describe().await;
-            let end = info.as_ref().filter(|it| it.config.compact).map(|it| it.flushed.0);
+            let end = partition.describe().await.map_or(Offset(0), |info| info.tombstones_end);
             let cursor = Cursor { metadata: &*metadata, subscription: &subscription, partition: &name };
-            let Some(Progress { offset, since }) = cursor.apply(id, change, end).await? else {
+            let Some(Progress { offset, since }) = cursor.apply(id, change, Some(end.0)).await? else {
                 return Ok(None);
             };
-            let (offset, end) = (Offset(offset), info.map_or(Offset(0), |it| it.tombstones_end));
+            let offset = Offset(offset);
             // A cursor at offset 0 has no key that a tombstone could delete.
             let has_missed = offset > Offset(0) && end > offset.max(Offset(since.unwrap_or_default()));
             if matches!(change, Move::Resume) && has_missed {
@@ -97,7 +96,7 @@ struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    /// `end` is that of a compacted partition.
+    /// `end` is how far the partition's tombstones are dropped.
     async fn apply(
         &self,
         id: Option<PartitionId>,

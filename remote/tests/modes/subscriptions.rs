@@ -49,10 +49,10 @@ fn a_subscription_is_told_of_a_dropped_tombstone_that_it_has_not_read() {
     log.checkpoint("early", Offset(1)).wait().unwrap();
     table.append_blocking(Record::tombstone("a")).unwrap();
     table.append_blocking(Record::new("1").with_key("b")).unwrap();
-    log.checkpoint("late", Offset(1)).wait().unwrap();
     while table.get(Offset(1)).wait().unwrap().is_some() {
         table.append_blocking(Record::new(vec![0; 100_000]).with_key("busy")).unwrap();
     }
+    log.checkpoint("late", Offset(1)).wait().unwrap();
     let missed = log.create_reader("early").wait().map(drop);
     assert!(matches!(missed, Err(LogError::MissedTombstones { end: Offset(2), .. })), "{missed:?}");
     log.subscription("early").seek(Offset(1)).wait().unwrap();

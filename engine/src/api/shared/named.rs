@@ -45,6 +45,9 @@ pub struct NamedReader {
     position: Position,
     /// The position's point in the log's history holds for the records before this offset.
     covered: Offset,
+    /// While the reader runs, tombstones before this offset may be dropped unread. A reader that begins among
+    /// compacted records would otherwise fail whenever compaction drops one whose value is long gone.
+    first_scan_end: Offset,
     has_failed: bool,
 }
 
@@ -97,7 +100,8 @@ impl NamedReader {
         let position = Position { witness, point, ..present };
         check_kept(&reader, &file, position.offset)?;
         file.replace(position)?;
-        Ok(NamedReader { reader, file, position, covered: Offset(0), has_failed: false })
+        let first_scan_end = reader.info().flushed;
+        Ok(NamedReader { reader, file, position, covered: Offset(0), first_scan_end, has_failed: false })
     }
 
     fn resume(
@@ -125,7 +129,16 @@ impl NamedReader {
         check_kept(&reader, &file, stored.offset)?;
         check_tombstones(&reader, &file, &stored)?;
         reader.seek(ReadFrom::Offset(stored.offset))?;
-        Ok(NamedReader { reader, file, position: stored, covered: Offset(0), has_failed: false })
+        let is_first_scan = stored.offset == Offset(0) || stored.offset < stored.since;
+        let first_scan_end = if is_first_scan { reader.info().flushed } else { Offset(0) };
+        Ok(NamedReader {
+            reader,
+            file,
+            position: stored,
+            covered: Offset(0),
+            first_scan_end,
+            has_failed: false,
+        })
     }
 
     /// As [`SharedReader::to_end`].
@@ -185,13 +198,17 @@ impl NamedReader {
     /// [`sync`](Self::sync).
     pub fn try_next(&mut self) -> Result<Option<BatchView>, PositionError> {
         self.file.sync_if_due()?;
-        let before = Position { offset: self.reader.position(), ..self.position };
-        let batch = self.reader.try_next()?;
+        let (offset, batch) = (self.reader.position(), self.reader.try_next()?);
+        if offset == Offset(0) {
+            self.first_scan_end = self.first_scan_end.max(self.reader.tombstones_end());
+        }
+        let before = Position { offset, since: self.first_scan_end, ..self.position };
         if let Err(error) = check_tombstones(&self.reader, &self.file, &before) {
             // Return to before the batch, so that the next call fails too.
             self.reader.seek(ReadFrom::Offset(before.offset))?;
             return Err(error);
         }
+        self.position.since = self.reader.tombstones_end();
         let Some(batch) = batch else { return Ok(None) };
         if let Some(last) = batch.records().map_while(Result::ok).last() {
             self.position.witness = Some(Witness::of(&last));
@@ -238,7 +255,7 @@ fn position_of(reader: &SharedReader, data_dir: &Path) -> Result<Position, Posit
         offset,
         witness: None,
         point,
-        since: reader.info().flushed,
+        since: reader.tombstones_end(),
     })
 }
 

@@ -53,7 +53,7 @@ pub(super) struct Position {
     pub offset: Offset,
     pub witness: Option<Witness>,
     pub point: HistoryPoint,
-    /// The partition's end when the reader started. Tombstones before it may be dropped unread.
+    /// How far tombstones were dropped when the reader last read. It is not told of those again.
     pub since: Offset,
 }
 

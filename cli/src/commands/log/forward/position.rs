@@ -20,7 +20,7 @@ pub(super) struct Position {
     /// Releases up to 0.1.4 do not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub point: Option<HistoryPoint>,
-    /// The partition's end when the route started. Tombstones before it may be dropped unread.
+    /// How far tombstones were dropped at the commit, if that is past `next`. Those stop no later run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
     /// The last record that was forwarded. It tells the same, as long as the log keeps that record.

@@ -1,5 +1,7 @@
 //! The partition that a route reads, through a view of its log.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
@@ -54,12 +56,15 @@ pub(super) struct Source {
     view: LogView,
     partition: Partition,
     pub is_compacted: bool,
+    /// Tombstones before this offset may be dropped unread during this run. A route that begins among
+    /// compacted records would otherwise stop whenever compaction drops one whose value is long gone.
+    first_scan_end: AtomicU64,
 }
 
 impl Source {
     pub(super) fn open(view: &LogView, name: &str) -> Result<Source, AttachError> {
         let (partition, is_compacted) = (view.partition(name)?, view.describe(name)?.config.compact);
-        Ok(Source { view: view.clone(), partition, is_compacted })
+        Ok(Source { view: view.clone(), partition, is_compacted, first_scan_end: 0.into() })
     }
 
     /// The partition with all that has been acknowledged.
@@ -92,12 +97,13 @@ impl Source {
     pub(super) fn position_at(&self, place: Place) -> anyhow::Result<Position> {
         let info = self.describe()?;
         let next = place.resolve(&info)?.0;
+        self.first_scan_end.store(info.flushed.0, Relaxed);
         Ok(Position {
             log: self.identity(),
             partition: self.partition.id().0.into(),
             next,
             point: Some(self.point_at(next)?),
-            since: Some(info.flushed.0),
+            since: dropped_past(&info, next),
             last: None,
             batch: None,
         })
@@ -110,7 +116,10 @@ impl Source {
         ensure!(position.partition == u64::from(info.id.0), Mismatch::Recreated);
         ensure!(next <= info.flushed.0, Mismatch::Shorter { next, end: info.flushed });
         check_start(&info, next)?;
-        check_tombstones(&info, position)?;
+        check_tombstones(&info, next, position.since.unwrap_or_default())?;
+        if next == 0 || position.since.is_some() {
+            self.first_scan_end.store(info.flushed.0, Relaxed);
+        }
         self.check_last(position, &info).await?;
         ensure!(
             !self.view.was_rolled_back(info.id, position.point.unwrap_or_default())?,
@@ -120,8 +129,14 @@ impl Source {
     }
 
     /// Fails if compaction has dropped a tombstone after `position`. Call it after reading from there.
-    pub(super) async fn check_read(&self, position: &Position) -> anyhow::Result<()> {
-        check_tombstones(&self.known().await?, position)
+    /// Returns the position's new `since`.
+    pub(super) async fn check_read(&self, position: &Position) -> anyhow::Result<Option<u64>> {
+        let info = self.known().await?;
+        if position.next == 0 {
+            self.first_scan_end.fetch_max(info.tombstones_end.0, Relaxed);
+        }
+        check_tombstones(&info, position.next, self.first_scan_end.load(Relaxed))?;
+        Ok(dropped_past(&info, position.next))
     }
 
     async fn check_last(&self, position: &Position, info: &PartitionInfo) -> anyhow::Result<()> {
@@ -197,9 +212,13 @@ impl Source {
     }
 }
 
-fn check_tombstones(info: &PartitionInfo, position: &Position) -> anyhow::Result<()> {
-    let (next, end) = (position.next, info.tombstones_end);
-    let has_missed = next > 0 && end.0 > next.max(position.since.unwrap_or_default());
+fn dropped_past(info: &PartitionInfo, next: u64) -> Option<u64> {
+    Some(info.tombstones_end.0).filter(|end| *end > next)
+}
+
+fn check_tombstones(info: &PartitionInfo, next: u64, since: u64) -> anyhow::Result<()> {
+    let end = info.tombstones_end;
+    let has_missed = next > 0 && end.0 > next.max(since);
     ensure!(!has_missed, Mismatch::MissedTombstones { next, end });
     Ok(())
 }
