@@ -13,7 +13,7 @@ use crate::faulty::{Fate, Faulty};
 use crate::tier::away::Away;
 use crate::tier::mistakes::obedient;
 use crate::tier::truth::names;
-use crate::tier::world::{World, asked, new_folder, small, wait};
+use crate::tier::world::{World, asked, block_on, new_folder, small, wait};
 
 #[test]
 fn another_directory_is_refused_and_the_old_owner_stops_once_it_is_taken_over() {
@@ -231,9 +231,9 @@ fn a_copy_from_before_an_idle_start_is_refused_until_it_is_accepted() {
     world.flush();
     world.close();
 
-    let plan = wait(Acceptance::plan(old.log(), old.store.clone(), old.copy())).unwrap();
+    let plan = block_on(Acceptance::plan(old.log(), old.store.clone(), old.copy())).unwrap();
     assert!(plan.is_directory_older() && !plan.is_store_older() && plan.lost().is_empty());
-    wait(plan.apply()).unwrap();
+    block_on(plan.apply()).unwrap();
     old.start(false).unwrap();
     old.fill("a", 200, 300);
     old.check("a", 0, 300);
@@ -249,7 +249,7 @@ fn an_older_store_is_accepted_without_the_records_that_have_left_the_disk() {
     world.flush();
     let older = Arc::new(Memory::default());
     for name in names(&*world.store, "") {
-        wait(older.create(&name, wait(world.store.get(&name)).unwrap())).unwrap();
+        block_on(older.create(&name, block_on(world.store.get(&name)).unwrap())).unwrap();
     }
     world.fill("a", 100, 3000);
     world.flush();
@@ -259,10 +259,10 @@ fn an_older_store_is_accepted_without_the_records_that_have_left_the_disk() {
     world.open_log();
     world.start(false).unwrap_err();
 
-    let plan = wait(Acceptance::plan(world.log(), world.store.clone(), world.copy())).unwrap();
+    let plan = block_on(Acceptance::plan(world.log(), world.store.clone(), world.copy())).unwrap();
     let start = world.info("a").local_start;
     assert_eq!(Vec::from_iter(plan.lost().iter().map(|it| it.from..it.to)), [Offset(0)..start]);
-    wait(plan.apply()).unwrap();
+    block_on(plan.apply()).unwrap();
     world.start(false).unwrap();
     world.flush();
     world.reopen();

@@ -204,6 +204,10 @@ impl Drop for World {
 }
 
 /// Waits for something of the tier's.
-pub(crate) fn wait<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn wait<T>(future: impl Future<Output = Result<T, TierError>>) -> Result<T, TierError> {
+    block_on(future)
+}
+
+pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
