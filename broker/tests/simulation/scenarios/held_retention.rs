@@ -3,13 +3,14 @@
 use std::time::Instant;
 
 use thalweg::planted::{Planted, plant};
+use thalweg_remote::store::{Failure, Operation};
 
 use super::ages::{
     DISKLESS, OLD_MS, SEALED_SOON, TIERED, check_all, create_all, stay_busy, with_bucket, write,
 };
 use super::replicas::create_on;
 use crate::client::Producer;
-use crate::world::{Setup, Sim, network, pass, simulate, until};
+use crate::world::{Setup, Sim, network, pass, simulate, store, until};
 
 const YEAR_MS: i64 = 365 * 86_400_000;
 const RETENTION: (&str, &str) = ("retention.ms", "12000");
@@ -258,6 +259,8 @@ fn a_clock_in_doubt_is_reported_in_every_mode() {
         let topics = create_all(&sim, "t", &[("retention.ms", "600000"), SEALED_SOON]).await;
         write(&sim, &topics, 0, "kept").await;
         pass(3000).await;
+        // The store's clock would settle the doubt.
+        store::refuse(Operation::Create, Failure::Refused, |name| name.starts_with("trial/"));
         sim.shift_clock(1, YEAR_MS);
         await_holds(&sim, &topics, &["clock"]).await;
         sim.shift_clock(1, -YEAR_MS);
