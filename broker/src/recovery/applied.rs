@@ -61,7 +61,8 @@ impl Seen {
             Some(config) if !settings.commits_to_store() => config.compact,
             _ => settings.compacts(),
         };
-        let has_limit = |key| settings.is_given(key) && !settings.value(key).starts_with('-');
+        // A default may be newer than the partition's settings.
+        let has_limit = |key| settings.has_own(key) && !settings.value(key).starts_with('-');
         let deletes = match self.retention {
             Some(retention) if retention != Retention::default() => true,
             _ if compacts && !settings.compacts() => false,
