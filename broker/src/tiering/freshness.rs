@@ -91,7 +91,7 @@ impl Freshness {
     /// A directory that is refused here stays refused, or it would take over when its original restarts.
     pub(crate) async fn call_roll(&self, store: &dyn ObjectStore) -> Result<(), TierError> {
         tracing::info!("the last run did not stop cleanly; checking that no broker still uses the store");
-        if !roll_call::is_in_use(store).await? {
+        if !roll_call::is_in_use_at_start(store).await? {
             return Ok(());
         }
         self.starts.forget().await?;

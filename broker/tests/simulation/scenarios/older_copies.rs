@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use thalweg_remote::store::{Failure, Operation};
 use tokio::time::timeout;
 
 use crate::client::Isolation::Committed;
@@ -256,6 +257,32 @@ fn crashes_during_the_start_a_move_and_a_restore_of_both_sides_cause_no_refusal(
             sim.start(1).await;
             expect(&sim, ["ab"; 4]).await;
         });
+    }
+}
+
+#[test]
+fn a_store_that_refuses_the_roll_call_does_not_fail_the_start_after_a_crash() {
+    for setup in [single(), quick(Setup::cluster(1))] {
+        for operation in [Operation::Create, Operation::Delete] {
+            simulate(setup.clone(), async move |sim| {
+                fill(&sim).await;
+                sim.kill(1);
+                // As after a reboot, the directory's lock does not show that the last run has ended.
+                sim.relocate(1);
+                store::refuse(operation, Failure::Refused, |_| true);
+                sim.start(1).await;
+                assert_eq!(read(&sim, "local").await, "a");
+                if operation == Operation::Create {
+                    pass(10_000).await;
+                    store::refuse_nothing();
+                    pass(20_000).await;
+                }
+                write(&sim, "b").await;
+                expect(&sim, ["ab"; 4]).await;
+                assert!(!store::creates("health-probe").is_empty());
+                assert_eq!(sim.readiness(1), Ok(()));
+            });
+        }
     }
 }
 
