@@ -45,7 +45,7 @@ pub(super) fn recall(
     }
 }
 
-/// The time by the store's own clock. None if the store does not tell it in time.
+/// The time by the store's own clock, or 0 if it has none. None if the store does not tell it in time.
 async fn time_of(store: &dyn ObjectStore) -> Result<Option<i64>, StoreError> {
     let name = format!("trial/{}", Uuid::new_v4().simple());
     let asking = async {
@@ -55,7 +55,7 @@ async fn time_of(store: &dyn ObjectStore) -> Result<Option<i64>, StoreError> {
     let info = timeout(ASK_TIMEOUT, asking).await;
     // The credentials need not allow this.
     let _ = timeout(ASK_TIMEOUT, store.delete(&name)).await;
-    Ok(info.unwrap_or(Ok(None))?.map(|it| it.modified_ms).filter(|it| *it > 0))
+    Ok(info.unwrap_or(Ok(None))?.map(|it| it.modified_ms))
 }
 
 /// Whether the store contradicts the host's clock, in which case the broker takes its time. None if unknown.
@@ -64,7 +64,7 @@ async fn ask(store: &dyn ObjectStore, clock: &Clock) -> Option<bool> {
         Ok(store_ms) => store_ms?,
         Err(error) => return error.reason.contains(SKEW_CODE).then_some(true),
     };
-    let is_contradicted = clock::contradicts(store_ms, now_ms(), clock.reference_ms());
+    let is_contradicted = store_ms > 0 && clock::contradicts(store_ms, now_ms(), clock.reference_ms());
     if is_contradicted && store_ms.abs_diff(clock.reference_ms()) > Clock::TOLERANCE_MS {
         clock.set_reference(store_ms);
     }
@@ -96,19 +96,24 @@ pub(super) async fn keep_time(broker: &Broker) {
         if is_stateless { broker.metadata.get(KEY) } else { Known::read(&broker.config.engine.data_dir) };
     let (mut doubted_ms, period) =
         (before.and_then(|it| it.doubted_ms), if is_stateless { UPLOAD_EVERY } else { STORE_EVERY });
-    let (mut ask_at, mut store_at, mut is_contradicted) = (Instant::now(), Instant::now(), false);
+    let (unasked, offset_ms) = (witness.is_none().then_some(false), || now_ms() - clock.reference_ms());
+    let (mut ask_at, mut store_at, mut verdict, mut judged_ms) = (Instant::now(), Instant::now(), unasked, 0);
     loop {
-        let is_in_doubt = now_ms().abs_diff(clock.reference_ms()) > Clock::TOLERANCE_MS;
-        if let Some(witness) = witness.as_ref().filter(|_| is_in_doubt && Instant::now() >= ask_at) {
-            let verdict = ask(&**witness, &clock).await;
-            is_contradicted = verdict.unwrap_or(is_contradicted);
-            ask_at = Instant::now() + if verdict.is_some() { ASK_EVERY } else { ASK_TIMEOUT };
-        } else if !is_in_doubt {
-            (is_contradicted, ask_at) = (false, Instant::now());
+        let is_in_doubt = offset_ms().unsigned_abs() > Clock::TOLERANCE_MS;
+        // A verdict holds only for the jump that it was given for.
+        if !is_in_doubt || offset_ms().abs_diff(judged_ms) > Clock::TOLERANCE_MS {
+            (verdict, ask_at, judged_ms) = (unasked, Instant::now(), offset_ms());
+            broker.monitor.set_clock_contradicted(verdict);
         }
-        broker.monitor.set_clock_contradicted(is_contradicted);
+        if let Some(witness) = witness.as_ref().filter(|_| is_in_doubt && Instant::now() >= ask_at) {
+            let told = ask(&**witness, &clock).await;
+            verdict = told.or(verdict);
+            broker.monitor.set_clock_contradicted(verdict);
+            ask_at = Instant::now() + if told.is_some() { ASK_EVERY } else { ASK_TIMEOUT };
+        }
+        // A start believes a stored doubt without asking the store.
         let doubted_now =
-            (is_in_doubt && !is_contradicted).then(|| clock::doubted_since(doubted_ms, now_ms()));
+            (is_in_doubt && verdict == Some(false)).then(|| clock::doubted_since(doubted_ms, now_ms()));
         if std::mem::replace(&mut doubted_ms, doubted_now) != doubted_now || Instant::now() >= store_at {
             store(broker, Known { trusted_ms: clock.reference_ms(), doubted_ms }).await;
             store_at = Instant::now() + period;

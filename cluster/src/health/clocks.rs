@@ -5,7 +5,7 @@
 //! expires nothing.
 //!
 //! A broker without peers, or below feature level 3, has only its monotonic clock to compare with. It
-//! believes a jump once that has lasted, unless its object store's clock contradicts it.
+//! believes a jump once that has lasted, and its object store, if it has one, has told a time that fits.
 
 use std::time::Duration;
 
@@ -50,6 +50,8 @@ pub(super) struct Timekeeper {
     has_checked: bool,
     /// Whether the object store's clock shows that the jump is wrong.
     pub is_contradicted: bool,
+    /// Whether the store has yet to tell its time. A wrong clock can itself make every request fail.
+    pub awaits_store: bool,
 }
 
 impl Timekeeper {
@@ -101,12 +103,18 @@ impl Timekeeper {
                 "{difference} the last known time, and the object store's clock does not agree"
             ));
         }
-        if agree(own.shown_ms, reference_ms) || own.at - first.at >= BELIEVE_AFTER {
+        let has_lasted = own.at - first.at >= BELIEVE_AFTER;
+        if agree(own.shown_ms, reference_ms) || (has_lasted && !self.awaits_store) {
             clock.set_reference(own.shown_ms);
             return None;
         }
         self.jump = Some((first, was_down));
         let (difference, minutes) = (difference(own.shown_ms, reference_ms), BELIEVE_AFTER.as_secs() / 60);
+        if has_lasted {
+            return Some(format!(
+                "{difference} the last known time, and the object store does not tell its own"
+            ));
+        }
         let reason = format!(
             "{difference} the last known time; data expires by it once that has lasted {minutes} minutes"
         );

@@ -98,10 +98,12 @@ impl Monitor {
         self.set(Problem::Clock, lock(&self.timekeeper).check_alone(&log.clock(), Reading::of_host()));
     }
 
-    /// Sets whether the object store's clock contradicts the host's. A jump is not believed meanwhile.
+    /// Sets whether the object store's clock contradicts the host's, or none if the store has not told. A
+    /// jump is believed only with `Some(false)`, which also suits a broker without a store.
     #[doc(hidden)]
-    pub fn set_clock_contradicted(&self, is_contradicted: bool) {
-        lock(&self.timekeeper).is_contradicted = is_contradicted;
+    pub fn set_clock_contradicted(&self, verdict: Option<bool>) {
+        let mut timekeeper = lock(&self.timekeeper);
+        (timekeeper.is_contradicted, timekeeper.awaits_store) = (verdict == Some(true), verdict.is_none());
     }
 
     pub(super) fn compare_clocks(&self, log: &Log, peers: &[Option<Reading>]) {

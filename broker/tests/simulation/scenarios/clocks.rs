@@ -1,9 +1,11 @@
 //! A wrong clock expires nothing, and followers leave retention to their leader.
 
+use thalweg_remote::store::{Failure, Operation};
+
 use super::replicas::create_on;
 use crate::client::Isolation::Committed;
 use crate::client::{Batch, Producer, retry};
-use crate::world::{Setup, Sim, pass, simulate, until};
+use crate::world::{Setup, Sim, pass, simulate, store, until};
 
 const MONTH_MS: i64 = 30 * 86_400_000;
 
@@ -147,6 +149,28 @@ fn a_wrong_clock_is_never_believed_while_the_store_contradicts_it() {
             sweep(&sim).await;
             sim.skip_hours(8 * 24).await;
             until("the records have expired", async || sim.start_offset("t", 0).await == 2).await;
+        });
+    }
+}
+
+#[test]
+fn a_jump_is_not_believed_while_the_store_refuses_to_tell_its_time_and_retention_goes_on() {
+    for setup in [Setup::single(), Setup::cluster(1)] {
+        simulate(setup.with_store(), async |sim| {
+            sim.create_topic("t", 1, &[]).await;
+            sim.produce("t", 0, &["kept"]).await;
+            store::refuse(Operation::Create, Failure::Refused, |_| true);
+            sim.shift_clock(1, MONTH_MS);
+            for _ in 0..2 {
+                pass(2000).await;
+                sim.skip_seconds(1500).await;
+                sweep(&sim).await;
+                assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
+                sim.kill(1);
+                sim.start(1).await;
+            }
+            sim.skip_hours(8 * 24).await;
+            until("the record has expired", async || sim.start_offset("t", 0).await == 1).await;
         });
     }
 }
