@@ -89,7 +89,12 @@ impl Positions {
     /// An I/O error.
     pub fn forget(data_dir: &Path) -> io::Result<()> {
         let mut names = MODES.map(file_name).into_iter().filter(|name| small_file::exists(data_dir, name));
-        names.try_for_each(|name| small_file::replace(data_dir, &name, &Position::default().encode()))
+        let bytes = Position::default().encode();
+        // Only the first way is durable, and only the second works on a full disk.
+        names.try_for_each(|name| {
+            small_file::replace(data_dir, &name, &bytes)
+                .or_else(|_| small_file::overwrite(data_dir, &name, &bytes))
+        })
     }
 
     /// Checks that a broker's store has got this far.

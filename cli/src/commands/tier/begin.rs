@@ -79,9 +79,9 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
         drop(copy);
         runtime.block_on(begin_store_of_node(&engine, &data_dir, store))?
     } else {
-        let tier = Tier::start(engine.log(), store, copy, TierConfig::default(), true)?;
+        // This comes first, because the command cannot be repeated after the takeover.
         Positions::forget(&data_dir)?;
-        tier
+        Tier::start(engine.log(), store, copy, TierConfig::default(), true)?
     };
     let mut progress = Progress::start(args.progress, Unit::Bytes, None);
     let mut look = |status: &TierStatus| {
