@@ -37,6 +37,8 @@ pub(crate) fn for_data_dir(global: &Global) -> anyhow::Result<Config> {
     if thalweg_cluster::node::is_node(&config.data_dir) {
         // No peer confirms the time, so nothing expires.
         format = format.with_clock(thalweg::Clock::with_reference(0));
+        // As the node itself does, so that it can still be rolled back.
+        config.format_version = thalweg::wire::REPLICA_VERSION;
     }
     config.opaque = Some(format);
     validated(config, &layers)
