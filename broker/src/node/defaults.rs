@@ -15,7 +15,7 @@ use crate::tiering::{self, open_raw_store};
 use crate::transactions::TransactionsConfig;
 
 /// The key in the metadata log with the time of the last repair that the broker has dealt with.
-const REPAIRED: &str = "repaired";
+pub(super) const REPAIRED: &str = "repaired";
 
 impl BrokerOptions {
     pub(super) fn stated_defaults(&self) -> StatedDefaults {
@@ -81,9 +81,11 @@ impl Recalled {
         if let Some(repaired_ms) = repair {
             repaired = applied.after_repair(found, &all.topic_defaults)?;
             repaired.iter().for_each(|change| found.put(change.clone()));
-            repaired.push(Change::put(REPAIRED, &repaired_ms));
+            repaired.extend(applied.is_complete().then(|| Change::put(REPAIRED, &repaired_ms)));
         }
-        let stated = (stored.as_ref() != Some(&all)).then(|| Change::put(STATED, &all));
+        // After a failed read, the next start looks again.
+        let must_store = stored.map_or(applied.is_complete(), |stored| stored != all);
+        let stated = must_store.then(|| Change::put(STATED, &all));
         parts.policy.defaults = all.topic_defaults.clone();
         parts.options.use_defaults(all);
         Ok(Recalled { repaired, stated })
@@ -91,12 +93,15 @@ impl Recalled {
 
     /// Stores the changes, and the cluster's id if that is new.
     pub(super) async fn store(self, metadata: &Journal, new_id: Option<Change>) -> Result<(), JournalError> {
+        // A broker must start on a full disk too, so that an operator can delete topics.
         for change in self.repaired {
-            metadata.write(vec![change]).await?;
+            if let Err(error) = metadata.write(vec![change]).await {
+                tracing::warn!(%error, "cannot store the result of the repair; the next start retries");
+                break;
+            }
         }
         let is_optional = new_id.is_none();
         match metadata.write(new_id.into_iter().chain(self.stated).collect()).await {
-            // A broker must start on a full disk too, so that an operator can delete topics.
             Err(error) if is_optional => {
                 tracing::warn!(%error, "cannot store the defaults; the next start must state them again");
                 Ok(())

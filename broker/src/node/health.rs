@@ -11,6 +11,7 @@ use uuid::Uuid;
 use crate::batch::TOPICS_PREFIX;
 use crate::catalog::KEYS;
 use crate::metadata::{LOG_STARTS, PARTITION, terms};
+use crate::node::defaults::REPAIRED;
 use crate::node::timekeeping::keep_time;
 use crate::recovery::STATED;
 use crate::server::Admission;
@@ -32,7 +33,7 @@ pub(super) fn priority_on_single_broker(partition: &str, records: &[Record]) -> 
     let frees_space = |record: &Record| {
         let key = record.key.as_deref().unwrap_or_default();
         record.value.is_none()
-            || [KEYS, LOG_STARTS, STATED].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+            || [KEYS, LOG_STARTS, STATED, REPAIRED].iter().any(|prefix| key.starts_with(prefix.as_bytes()))
     };
     match priority_on_node(partition, records) {
         Priority::Essential if !records.iter().any(|it| frees_space(it) || is_ending(it)) => Priority::Normal,

@@ -4,12 +4,14 @@
 //! - The topic defaults of a release that did not store them.
 //! - The topics and settings that a repair has given up.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use thalweg::{Log, PartitionConfig, Retention};
+use thalweg_cluster::image::PartitionKey;
 use thalweg_remote::modes::{StorageConfig, StorageMode};
 use thalweg_remote::store::{ObjectStore, Prefixed, RetryConfig, RetryingStore};
 use thalweg_remote::tier::catalog::Catalog;
@@ -17,8 +19,8 @@ use thalweg_remote::tier::read_catalog_root;
 use tokio::time::timeout;
 use uuid::Uuid;
 
-use crate::catalog::{KEYS, TopicRecord, stored_defaults};
-use crate::metadata::{Change, Found, JournalError};
+use crate::catalog::{KEYS, STORAGE, StorageRecord, TopicRecord, stored_defaults};
+use crate::metadata::{Change, Found, JournalError, partition_record_key};
 use crate::recovery::StatedDefaults;
 use crate::recovery::retention::{
     AGE, BYTES, COMPACTION_LAG, DECIDING, POLICY, TOMBSTONE_AGE, keep_former, keeps_less,
@@ -37,16 +39,18 @@ struct Seen {
     /// The total. None if only a remote manifest would have it.
     retention: Option<Retention>,
     is_diskless: bool,
+    /// The highest number of a partition in a remote manifest. Later partitions get higher ones.
+    number: u32,
 }
 
 impl Seen {
     /// The value that a setting must have had, if the others were as in `settings`. None if it had no effect.
-    fn former(&self, key: &str, settings: &Settings) -> Option<String> {
+    fn former(&self, key: &str, mode: StorageMode, settings: &Settings) -> Option<String> {
         let limit = |it: Option<u64>| it.map_or("-1".to_owned(), |it| it.to_string());
         // A replica keeps its tombstones for ever while another is away, or its mode changes.
         let time = |ms: u64| (settings.compacts() && ms < i64::MAX as u64).then(|| ms.to_string());
         match key {
-            POLICY => self.former_policy(settings).map(str::to_owned),
+            POLICY => self.former_policy(mode, settings).map(str::to_owned),
             AGE if settings.deletes() => Some(limit(self.retention?.age_max_ms)),
             BYTES if settings.deletes() => Some(limit(self.retention?.bytes_max)),
             TOMBSTONE_AGE => time(self.config?.tombstone_age_ms),
@@ -55,10 +59,10 @@ impl Seen {
         }
     }
 
-    fn former_policy(&self, settings: &Settings) -> Option<&'static str> {
+    fn former_policy(&self, mode: StorageMode, settings: &Settings) -> Option<&'static str> {
         // Only the store compacts hybrid and diskless topics, and it does not record that.
         let compacts = match self.config {
-            Some(config) if !settings.commits_to_store() => config.compact,
+            Some(config) if mode == StorageMode::Local => config.compact,
             _ => settings.compacts(),
         };
         // A default may be newer than the partition's settings.
@@ -73,9 +77,22 @@ impl Seen {
     }
 }
 
-/// By a topic's name, and the id in the names of its partitions.
 #[derive(Default)]
-pub(crate) struct Applied(BTreeMap<(String, Option<Uuid>), Seen>);
+pub(crate) struct Applied {
+    /// By a topic's name, and the id in the names of its partitions.
+    seen: BTreeMap<(String, Option<Uuid>), Seen>,
+    /// Whether the manifest of the diskless topics could not be read.
+    lacks_diskless: bool,
+}
+
+/// The modes of a topic's partitions, and the ids in their names. Those that have moved have their own.
+fn locations(metadata: &Found, topic: &TopicRecord) -> Vec<(StorageMode, Option<Uuid>)> {
+    let distinct = if topic.created_as.is_some() { topic.partitions } else { 1 };
+    Vec::from_iter((0..distinct).map(|index| {
+        let key = partition_record_key(STORAGE, PartitionKey::new(topic.id.as_u128(), index));
+        topic.location(metadata.get::<StorageRecord>(&key).as_ref())
+    }))
+}
 
 fn id_in_names(topic: &TopicRecord) -> Option<Uuid> {
     topic.named_by_id.then_some(topic.id)
@@ -84,7 +101,7 @@ fn id_in_names(topic: &TopicRecord) -> Option<Uuid> {
 impl Applied {
     fn entry(&mut self, partition: &str) -> Option<&mut Seen> {
         let (topic, index, id) = of_replica(partition)?;
-        let seen = self.0.entry((topic.to_owned(), id)).or_default();
+        let seen = self.seen.entry((topic.to_owned(), id)).or_default();
         seen.partitions = seen.partitions.max(index.saturating_add(1));
         Some(seen)
     }
@@ -100,10 +117,10 @@ impl Applied {
 
     /// Adds a remote manifest, after the logs. That of a disk also has topics that are no longer tiered.
     pub(crate) fn add_manifest(&mut self, catalog: &Catalog, is_diskless: bool) {
-        for meta in catalog.partitions.values().map(|entry| &entry.meta) {
-            let Some(seen) = self.entry(&meta.name) else { continue };
-            seen.retention.get_or_insert(meta.retention);
-            seen.is_diskless = is_diskless;
+        for (number, entry) in &catalog.partitions {
+            let Some(seen) = self.entry(&entry.meta.name) else { continue };
+            seen.retention.get_or_insert(entry.meta.retention);
+            (seen.is_diskless, seen.number) = (is_diskless, *number);
         }
     }
 
@@ -113,21 +130,39 @@ impl Applied {
         let StorageConfig { store, folders: [_, diskless], .. } = StorageConfig::new(Arc::new(store));
         let folder = Prefixed::wrap(store, &diskless);
         match timeout(STORE_TIMEOUT, Box::pin(read_catalog_root(&*folder))).await {
-            Ok(Ok(catalog)) => self.add_manifest(&catalog, true),
+            Ok(Ok(catalog)) => return self.add_manifest(&catalog, true),
             Ok(Err(error)) => tracing::warn!(%error, "cannot read the former retention of diskless topics"),
             Err(_) => tracing::warn!("cannot read the former retention of diskless topics in time"),
         }
+        self.lacks_diskless = true;
+    }
+
+    /// Whether every read has succeeded.
+    pub(crate) fn is_complete(&self) -> bool {
+        !self.lacks_diskless
     }
 
     /// Whether [`defaults`](Self::defaults) needs [`add_diskless`](Self::add_diskless).
     pub(crate) fn needs_diskless(metadata: &Found) -> bool {
         let topics = metadata.read::<TopicRecord>(KEYS).unwrap_or_default();
-        topics.iter().any(|(_, topic)| topic.settings.mode() == StorageMode::Diskless)
+        topics
+            .iter()
+            .flat_map(|(_, topic)| locations(metadata, topic))
+            .any(|it| it.0 == StorageMode::Diskless)
     }
 
-    /// The partitions that have moved to another mode have ids of their own.
-    fn of(&self, name: &str, topic: &TopicRecord) -> Option<&Seen> {
-        self.0.get(&(name.to_owned(), id_in_names(topic))).filter(|_| topic.created_as.is_none())
+    /// As [`Seen::former`], for the partitions of a topic that are in one location.
+    fn former(
+        &self,
+        (name, mode, id): (&str, StorageMode, Option<Uuid>),
+        key: &str,
+        settings: &Settings,
+    ) -> Option<String> {
+        // What could not be read may have been kept for ever.
+        if self.lacks_diskless && mode == StorageMode::Diskless {
+            return (key == AGE && settings.deletes()).then(|| "-1".to_owned());
+        }
+        self.seen.get(&(name.to_owned(), id))?.former(key, mode, settings)
     }
 
     /// The former topic defaults that are not `stated`, and that keep more than the built-in ones.
@@ -140,11 +175,14 @@ impl Applied {
         stated: &Settings,
     ) -> Result<StatedDefaults, JournalError> {
         let (topics, mut former) = (metadata.read::<TopicRecord>(KEYS)?, Settings::default());
+        let located = Vec::from_iter(topics.iter().flat_map(|(name, topic)| {
+            locations(metadata, topic).into_iter().map(move |(mode, id)| (topic, (name.as_str(), mode, id)))
+        }));
         for key in DECIDING {
             let defaults = Arc::new(stored_defaults(metadata, stated.or(&former))?);
-            let values = topics.iter().filter_map(|(name, topic)| {
+            let values = located.iter().filter_map(|(topic, location)| {
                 let settings = topic.settings.clone().with_defaults(&defaults);
-                self.of(name, topic).filter(|_| !settings.is_given(key))?.former(key, &settings)
+                self.former(*location, key, &settings).filter(|_| !settings.is_given(key))
             });
             let least = values.reduce(|least, it| if keeps_less(key, &it, &least) { it } else { least });
             if let Some(value) = least.filter(|it| keeps_less(key, Settings::default().value(key), it)) {
@@ -165,7 +203,11 @@ impl Applied {
         let defaults = Arc::new(stored_defaults(metadata, file.clone())?);
         let mut topics = BTreeMap::<_, TopicRecord>::from_iter(metadata.read(KEYS)?);
         let mut changes = Vec::new();
-        for ((name, id), seen) in self.0.iter().filter(|(_, it)| it.config.is_some() || it.is_diskless) {
+        let mut all =
+            Vec::from_iter(self.seen.iter().filter(|(_, it)| it.config.is_some() || it.is_diskless));
+        // The store may still have a deleted topic of the same name, so the disk and the newest come first.
+        all.sort_by_key(|(_, it)| Reverse((it.config.is_some(), it.number)));
+        for ((name, id), seen) in all {
             let topic = topics.entry(name.clone()).or_insert_with(|| lost_topic(*id, seen));
             if id_in_names(topic) != *id || topic.created_as.is_some() {
                 continue;
@@ -179,7 +221,8 @@ impl Applied {
                 );
                 topic.partitions = seen.partitions;
             }
-            if keep_former((name, topic), &defaults, |key, settings| seen.former(key, settings)) || grows {
+            let mode = topic.settings.mode();
+            if keep_former((name, topic), &defaults, |key, it| seen.former(key, mode, it)) || grows {
                 changes.push(Change::put(format!("{KEYS}{name}"), topic));
             }
         }

@@ -1,12 +1,15 @@
 //! Only a stated value shortens what is kept: neither an omitted default nor a recovery does.
 
+use std::time::Duration;
+
 use thalweg::Engine;
 use thalweg_broker::cluster::{self, recover_quorum};
 use thalweg_broker::metadata::{Change, Journal};
+use tokio::time::timeout;
 
 use crate::client::Isolation::Committed;
 use crate::client::Producer;
-use crate::world::{Setup, Sim, pass, simulate, until};
+use crate::world::{Setup, Sim, network, pass, simulate, until};
 
 const WEEK: &str = "604800000";
 const YEAR_MS: u64 = 365 * 86_400_000;
@@ -159,6 +162,70 @@ fn the_defaults_of_a_release_that_did_not_store_them_are_found_in_the_partitions
             check(&sim, retention_ms).await;
         });
     }
+}
+
+#[test]
+fn a_former_default_is_found_in_a_topic_that_has_changed_its_mode() {
+    for mode in ["hybrid", "diskless"] {
+        simulate(Setup::single().with_store().with(keep_all), async move |sim| {
+            write(&sim, &[]).await;
+            sim.set_config(1, "t", "storage.mode", mode).await.unwrap();
+            sim.await_mode("t", mode).await;
+            pass(14_000).await;
+            sim.stop(1).await;
+            lose_keys(&sim, &["stated-defaults"]).await;
+            omit_all(&sim);
+            sim.start(1).await;
+            check(&sim, "-1").await;
+        });
+    }
+}
+
+#[test]
+fn a_former_default_that_only_an_unreachable_store_shows_is_not_given_up() {
+    for (retention_ms, restarts) in [("-1", false), ("-1", true), (WEEK, true)] {
+        let setup = Setup::single().with_store();
+        simulate(if retention_ms == WEEK { setup } else { setup.with(keep_all) }, async move |sim| {
+            write(&sim, STORED[2]).await;
+            pass(14_000).await;
+            sim.stop(1).await;
+            lose_keys(&sim, &["stated-defaults"]).await;
+            omit_all(&sim);
+            sim.cut_store();
+            sim.start(1).await;
+            if restarts {
+                sim.kill(1);
+            }
+            network::heal();
+            if restarts {
+                sim.start(1).await;
+            }
+            check(&sim, retention_ms).await;
+        });
+    }
+}
+
+#[test]
+fn a_repaired_directory_starts_on_a_full_disk() {
+    simulate(Setup::single(), async |sim| {
+        write(&sim, &[]).await;
+        sim.create_topic("big", 1, &[]).await;
+        sim.disk(1).leave_free(28 << 20);
+        sim.fill("big").await;
+        sim.disk(1).repair();
+        sim.disk(1).files.put("REPAIRED", b"1700000000000\n");
+        sim.disk(1).leave_free(0);
+        // These use up the room that the WAL has for ordinary records.
+        let commit = async || timeout(Duration::from_secs(10), sim.commit_offset("group", "t", 0, 1)).await;
+        let mut commits = 0;
+        while matches!(commit().await, Ok(Ok(()))) {
+            commits += 1;
+            assert!(commits < 2000, "the disk is not full");
+            pass(25).await;
+        }
+        sim.restart(1).await;
+        assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
+    });
 }
 
 #[test]
