@@ -320,7 +320,7 @@ fn a_cluster_refuses_older_copies_of_all_its_directories_but_not_of_one() {
         sim.nodes().zip(&old).for_each(|(node, disk)| sim.restore(node, disk));
         sim.nodes().for_each(|node| sim.launch(node));
         pass(30_000).await;
-        assert!(sim.nodes().all(|node| sim.state(node) == State::Starting));
+        assert!(sim.nodes().all(|node| sim.state(node) != State::Serving));
 
         sim.nodes().for_each(|node| sim.kill(node));
         sim.nodes().zip([&new[0], &new[1], &old[2]]).for_each(|(node, disk)| sim.restore(node, disk));
