@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use thalweg_remote::store::{Failure, ObjectStore, StoreError};
+use thalweg_remote::store::{Created, Failure, ObjectStore, StoreError};
 use tokio::time::sleep;
 
 const NAME: &str = "health-probe";
@@ -45,7 +45,8 @@ pub(super) async fn is_in_use_at_start(store: &dyn ObjectStore) -> Result<bool, 
 async fn is_answered(store: &dyn ObjectStore) -> Result<bool, StoreError> {
     for _ in 0..WAIT_SECONDS {
         sleep(Duration::from_secs(1)).await;
-        if store.info(NAME).await?.is_none() {
+        // A read may miss a new object, but a conditional create does not.
+        if store.info(NAME).await?.is_none() && store.create(NAME, Bytes::new()).await? == Created::Yes {
             return Ok(true);
         }
     }

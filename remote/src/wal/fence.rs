@@ -106,7 +106,10 @@ impl StreamEnd {
         let id = StreamId { writer: self.writer, number: self.stream };
         let step = || async move {
             let [objects, fences] = list(store, id).await?;
-            Ok(Some(fences.contains(&MERGED) || unmerged(store, id, &objects).await?.end >= self.objects))
+            // The listing usually shows all objects up to the last commit, which saves a read.
+            let first = objects.first().map_or(0, |first| (self.objects - 1).min(*first));
+            let is_listed = (first..self.objects).all(|at| objects.contains(&at)) || fences.contains(&MERGED);
+            Ok(Some(is_listed || unmerged(store, id, &objects).await?.end >= self.objects))
         };
         if self.objects == 0 {
             return Ok(true);
