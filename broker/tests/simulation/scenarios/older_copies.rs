@@ -280,7 +280,7 @@ fn a_store_that_refuses_the_roll_call_does_not_fail_the_start_after_a_crash() {
                 write(&sim, "b").await;
                 expect(&sim, ["ab"; 4]).await;
                 assert!(!store::creates("health-probe").is_empty());
-                assert_eq!(sim.readiness(1), Ok(()));
+                assert!(sim.is_healthy().await);
             });
         }
     }
