@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thalweg::{Engine, Log};
+use thalweg_cluster::node::is_node;
 use tokio::sync::{Mutex, Semaphore, watch};
 use uuid::Uuid;
 
@@ -124,7 +125,12 @@ pub(super) const RESTORE_FILE: &str = "RESTORE";
 pub(super) const UNFINISHED: &[u8] = b"unfinished\n";
 
 pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
-    open_placed(config, false)
+    let mut config = config.clone();
+    if is_node(&config.engine.data_dir) {
+        // As the node itself does, so that it can still be rolled back.
+        config.engine.format_version = thalweg::wire::REPLICA_VERSION;
+    }
+    open_placed(&config, false)
 }
 
 /// As [`open_engine`]. With `always_pins`, the shards are pinned in a container too.
