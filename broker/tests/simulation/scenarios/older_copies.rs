@@ -262,7 +262,7 @@ fn crashes_during_the_start_a_move_and_a_restore_of_both_sides_cause_no_refusal(
 
 #[test]
 fn a_store_that_refuses_the_roll_call_does_not_fail_the_start_after_a_crash() {
-    for (setup, is_node) in [(single(), false), (quick(Setup::cluster(1)), true)] {
+    for setup in [single(), quick(Setup::cluster(1))] {
         for operation in [Operation::Create, Operation::Delete] {
             simulate(setup.clone(), async move |sim| {
                 fill(&sim).await;
