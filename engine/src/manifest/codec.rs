@@ -124,7 +124,7 @@ fn read_segment(fields: &mut Fields<'_>) -> Result<SegmentMeta, Malformed> {
     })
 }
 
-fn read_change(tag: u8, version: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
+fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
     Ok(match tag {
         1 => Change::WalFileAdded(FileNumber(fields.u64("WAL file")?)),
         2 => Change::WalFileRemoved(FileNumber(fields.u64("WAL file")?)),
@@ -150,13 +150,28 @@ fn read_change(tag: u8, version: u8, fields: &mut Fields<'_>) -> Result<Change, 
         11 => Change::NextFile(FileNumber(fields.u64("next file")?)),
         12 => Change::JointResolved(fields.u64("atomic append")?),
         13 => Change::Durable(GroupNumber(fields.u64("durable group")?)),
-        HISTORY_TAG if version >= HISTORY_VERSION => Change::History(History::read(fields)?),
-        TOMBSTONES_TAG if version >= HISTORY_VERSION => Change::TombstonesDropped {
+        HISTORY_TAG => Change::History(History::read(fields)?),
+        TOMBSTONES_TAG => Change::TombstonesDropped {
             partition: read_partition(fields)?,
             end: Offset(fields.u64("end of the tombstones")?),
         },
         tag => return Err(Malformed::Impossible { field: "manifest change", value: u64::from(tag) }),
     })
+}
+
+/// The lowest version that has all these changes.
+fn version_of(changes: &[Change], replicas: &[ReplicaChange]) -> u8 {
+    let is_version_3 = |change: &Change| match change {
+        Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => {
+            needs_version_3(config)
+        }
+        change => matches!(change, Change::History(_) | Change::TombstonesDropped { .. }),
+    };
+    match changes.iter().any(is_version_3) {
+        true => HISTORY_VERSION,
+        false if replicas.is_empty() => EDIT_MAGIC[7],
+        false => REPLICA_VERSION,
+    }
 }
 
 /// Encodes an edit; returns its bytes, unpadded, and its checksum.
@@ -175,17 +190,7 @@ pub(crate) fn encode_any_edit(
 ) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 32 * edit.changes.len());
     out.extend_from_slice(&EDIT_MAGIC[..7]);
-    let is_version_3 = |change: &Change| match change {
-        Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => {
-            needs_version_3(config)
-        }
-        change => matches!(change, Change::History(_) | Change::TombstonesDropped { .. }),
-    };
-    out.push(match edit.changes.iter().any(is_version_3) {
-        true => HISTORY_VERSION,
-        false if replicas.is_empty() => EDIT_MAGIC[7],
-        false => REPLICA_VERSION,
-    });
+    out.push(version_of(&edit.changes, replicas));
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&edit.revision.to_le_bytes());
     out.extend_from_slice(&previous.to_le_bytes());
@@ -252,15 +257,19 @@ pub(crate) fn decode_any_edit(bytes: &[u8]) -> Result<AnyEdit, Malformed> {
     let (mut changes, mut replicas) = (Vec::new(), Vec::new());
     for _ in 0..count {
         match fields.u8("manifest change")? {
-            tag if version > 1 && ReplicaChange::has_tag(tag) => {
+            tag if ReplicaChange::has_tag(tag) => {
                 replicas.push(ReplicaChange::read(tag, read_partition(&mut fields)?, &mut fields)?);
             }
-            tag => changes.push(read_change(tag, magic[7], &mut fields)?),
+            tag => changes.push(read_change(tag, &mut fields)?),
         }
     }
     if fields.remaining() > 0 {
         let value = fields.remaining() as u64;
         return Err(Malformed::Impossible { field: "bytes after the last change", value });
+    }
+    // The checksum does not cover the version.
+    if magic[7] != version_of(&changes, &replicas) {
+        return Err(Malformed::Impossible { field: "manifest version", value: version.into() });
     }
     Ok((EditFrame { crc, len, previous, shard, directory }, Edit { revision, snapshot, changes }, replicas))
 }

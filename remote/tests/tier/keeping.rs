@@ -142,6 +142,7 @@ fn a_damaged_object_is_made_anew_from_the_disk() {
 fn no_key_comes_back_with_an_object_that_is_made_anew() {
     let mut world = World::new();
     let config = PartitionConfig { compact: true, tiered: true, tombstone_age_ms: 0, ..Default::default() };
+    let config = PartitionConfig { expire_by_timestamp: true, ..config };
     let keys = world.log().create("keys", config).unwrap();
     keys.append(Record::new("v").with_key("gone")).wait().unwrap();
     world.flush();
