@@ -134,22 +134,26 @@ fn an_idle_log_costs_a_follower_few_reads_and_its_next_record_comes_soon() {
 
 #[test]
 fn a_follower_of_a_busy_log_reads_little_more_than_the_new_bytes() {
-    let mut stage = Stage::new(true);
-    stage.append(100);
-    stage.delay_ms();
-    stage.read = (0, 0);
     // These fit in one file, because each seal also costs an update of all shards.
-    let (began, groups) = (stage.disk.now(), 80);
-    for _ in 0..groups {
-        // Each group fills one block.
-        stage.append(3000);
-        stage.run(1);
+    let (groups, bursts, mut read) = (80, 10, (0, 0));
+    // What a burst costs depends on where it falls between two polls.
+    for pause_ms in 0..bursts {
+        let mut stage = Stage::new(true);
+        stage.append(100);
+        stage.delay_ms();
+        stage.run(pause_ms);
+        stage.read = (0, 0);
+        for _ in 0..groups {
+            // Each group fills one block.
+            stage.append(3000);
+            stage.run(1);
+        }
+        assert!(stage.delay_ms() <= 50);
+        println!("busy: {} reads of {} B, for {} B", stage.read.0, stage.read.1, groups * 4096);
+        read = (read.0 + stage.read.0, read.1 + stage.read.1);
     }
-    assert!(stage.delay_ms() <= 50);
-    let (ms, (reads, bytes)) = (stage.disk.now().since(began) / 1_000_000, stage.read);
-    println!("busy: {reads} reads of {bytes} B in {ms} ms, for {} B", groups * 4096);
     // The polls at both ends of so short a burst misjudge how much to read.
-    assert!(bytes <= groups * 4096 * 7 / 4 && reads <= groups / 3);
+    assert!(read.1 <= bursts * groups * 4096 * 7 / 4 && read.0 <= bursts * groups / 3);
 }
 
 #[test]
