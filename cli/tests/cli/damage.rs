@@ -135,9 +135,9 @@ fn a_dump_shows_every_kind_of_file() {
         kinds.dedup();
         kinds
     };
-    let all = ["batch", "control", "edit", "group", "record", "superblock", "wal_file"];
+    let all = ["batch", "control", "edit", "format", "group", "record", "superblock", "wal_file"];
     assert_eq!(kinds("dump --json --records"), all);
-    assert_eq!(kinds("dump --json data/SUPERBLOCK"), ["superblock"]);
+    assert_eq!(kinds("dump --json data/SUPERBLOCK"), ["format", "superblock"]);
     assert!(!kinds("dump --json data/shard-0").contains(&"superblock".to_owned()));
     let text = home.run("dump data --records");
     assert!(text.quiet().contains("\n        record offset=100 "), "{}", text.text());

@@ -130,5 +130,5 @@ fn rust_examples_run_twice_on_one_directory() {
         let partition = engine.partition(name).expect("an example created it");
         partition.read(thalweg::ReadFrom::Earliest).to_end().records().count()
     };
-    assert_eq!([count("events"), count("audit"), count("orders")], [2, 2, 204]);
+    assert_eq!([count("events"), count("audit"), count("orders")], [2, 2, 404]);
 }
