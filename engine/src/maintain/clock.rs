@@ -1,5 +1,7 @@
 //! Gives a shard its clock, and keeps what the [guard](ClockGuard) believes in a small file.
 
+use thalweg_io::Clock;
+
 use crate::ids::FileNumber;
 use crate::mailbox::clock::{Belief, ClockGuard};
 use crate::maintain::schedule::read_block;
@@ -56,9 +58,11 @@ impl ClockFile {
     }
 }
 
-/// Tiered storage expires the records of all shards by the first one's clock.
+/// Tiered storage expires the records of all shards by the first one's clock. A young log has no time to
+/// doubt.
 fn keeps_time_for_others(core: &Core) -> bool {
-    core.shard.0 == 0 && core.shards > 1
+    let age_ms = core.reactor.wall_ms().saturating_sub(core.state().created_ms);
+    core.shard.0 == 0 && core.shards > 1 && age_ms > Clock::DOWNTIME_MS_MAX
 }
 
 /// When a shard without the file was last in use, as far as its other files tell.
