@@ -282,15 +282,17 @@ impl Reader {
         Ok(())
     }
 
-    /// Without tiered storage, a search by time is left to the disk only if the disk's first record is older
-    /// than that time. The timestamps in the store are unknown here, and are taken to be older still.
+    /// Without tiered storage, a search by time is left to the disk only if the disk's first record had
+    /// arrived before that time. The store's records arrived earlier, so none matches unless it was dated
+    /// ahead.
     fn probe(&mut self, found: &Found) -> Result<(), FetchError> {
         let is_kept = |batch: &BatchView, offset| batch.is_opaque() || offset >= self.start;
         let first_ms = found.batches.iter().find_map(|batch| {
-            batch.records().flatten().find(|it| is_kept(batch, it.offset)).map(|it| it.timestamp_ms)
+            let first = batch.records().flatten().find(|it| is_kept(batch, it.offset))?;
+            Some(first.timestamp_ms.max(batch.header().arrived_by_ms()))
         });
         match (first_ms, self.seeking) {
-            (Some(first_ms), Some(wanted)) if (0..wanted).contains(&first_ms) => {
+            (Some(first_ms), Some(wanted)) if first_ms < wanted => {
                 (self.from, self.is_probing) = (ReadFrom::Timestamp(wanted), false);
             }
             // Compaction has emptied these offsets.

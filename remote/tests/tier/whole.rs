@@ -27,15 +27,14 @@ fn is_missing(error: &FetchError) -> bool {
     matches!(error, FetchError::NotOnDisk { local_start: Offset(100), .. })
 }
 
-/// A record's timestamp is its offset plus 1000. The store may have more records of the disk's first time.
+/// A record's timestamp is its offset plus 1000. The store may have any timestamp up to the time at which the
+/// disk's first record arrived.
 const NEED_STORE: [ReadFrom; 4] =
-    [ReadFrom::Earliest, ReadFrom::Offset(Offset(99)), ReadFrom::Timestamp(1050), ReadFrom::Timestamp(1100)];
-const ON_DISK: [(ReadFrom, usize); 4] = [
-    (ReadFrom::Offset(Offset(100)), 100),
-    (ReadFrom::Timestamp(1101), 99),
-    (ReadFrom::Timestamp(5000), 0),
-    (ReadFrom::Latest, 0),
-];
+    [ReadFrom::Earliest, ReadFrom::Offset(Offset(99)), ReadFrom::Timestamp(1050), ReadFrom::Timestamp(1101)];
+const ON_DISK: [(ReadFrom, usize); 3] =
+    [(ReadFrom::Offset(Offset(100)), 100), (ReadFrom::Timestamp(LATER_MS), 0), (ReadFrom::Latest, 0)];
+/// In the year 2096.
+const LATER_MS: i64 = 4_000_000_000_000;
 
 #[track_caller]
 fn check_without_tier(a: &Partition) {
@@ -90,6 +89,8 @@ fn another_process_reads_only_the_disk() {
     }
     world.partition("a").trim_local(Offset(110)).wait().unwrap();
     assert!(named(ReadFrom::Earliest).unwrap_err().to_string().contains("before offset 110 are not on"));
+    world.partition("a").append(thalweg::Record::new("later").at_ms(LATER_MS)).wait().unwrap();
+    assert_eq!(shared(ReadFrom::Timestamp(LATER_MS)).unwrap(), 1);
 }
 
 #[test]
