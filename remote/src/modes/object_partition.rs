@@ -65,11 +65,12 @@ impl ObjectPartition {
         };
         Pending::spawn_tracked(&self.runtime, async move {
             let mut appending = Box::pin(appending);
-            tokio::time::timeout(timeout, &mut appending).await.unwrap_or_else(|_| {
-                // A timeout is no refusal. The append goes on as one whose result was dropped.
-                drop(tokio::spawn(appending));
-                Err(WalError::Timeout.into())
-            })
+            if let Ok(appended) = tokio::time::timeout(timeout, &mut appending).await {
+                return appended;
+            }
+            // A timeout is no refusal. The append goes on as one whose result was dropped.
+            drop(tokio::spawn(appending));
+            Err(WalError::Timeout.into())
         })
     }
 
