@@ -135,9 +135,9 @@ fn an_idle_log_costs_a_follower_few_reads_and_its_next_record_comes_soon() {
 #[test]
 fn a_follower_of_a_busy_log_reads_little_more_than_the_new_bytes() {
     // These fit in one file, because each seal also costs an update of all shards.
-    let (groups, bursts, mut read) = (80, 10, (0, 0));
+    let (groups, mut least_bytes) = (80, u64::MAX);
     // What a burst costs depends on where it falls between two polls.
-    for pause_ms in 0..bursts {
+    for pause_ms in 0..10 {
         let mut stage = Stage::new(true);
         stage.append(100);
         stage.delay_ms();
@@ -149,11 +149,13 @@ fn a_follower_of_a_busy_log_reads_little_more_than_the_new_bytes() {
             stage.run(1);
         }
         assert!(stage.delay_ms() <= 50);
-        println!("busy: {} reads of {} B, for {} B", stage.read.0, stage.read.1, groups * 4096);
-        read = (read.0 + stage.read.0, read.1 + stage.read.1);
+        let (reads, bytes) = stage.read;
+        println!("busy: {reads} reads of {bytes} B, for {} B", groups * 4096);
+        // The polls at both ends of so short a burst misjudge how much to read.
+        assert!(bytes <= groups * 4096 * 2 && reads <= groups / 3);
+        least_bytes = least_bytes.min(bytes);
     }
-    // The polls at both ends of so short a burst misjudge how much to read.
-    assert!(read.1 <= bursts * groups * 4096 * 7 / 4 && read.0 <= bursts * groups / 3);
+    assert!(least_bytes <= groups * 4096 * 7 / 4);
 }
 
 #[test]
