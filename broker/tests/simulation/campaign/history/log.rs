@@ -151,8 +151,9 @@ impl Log {
     /// The least and the greatest offset at which the log may start.
     pub(crate) fn possible_start(&self) -> (i64, i64) {
         let Some(expired_ms) = self.expired_before_ms() else { return self.deleted };
-        let kept = self.kept(move |write| write.since_ms() >= expired_ms).next().unwrap_or(i64::MAX);
-        (self.deleted.0, self.deleted.1.max(kept))
+        // A record that may have been deleted keeps no later one, however young it is.
+        let mut young = self.kept(move |write| write.since_ms() >= expired_ms);
+        (self.deleted.0, young.find(|offset| *offset >= self.deleted.1).unwrap_or(i64::MAX))
     }
 
     /// Call this before the short retention is requested.
