@@ -1,4 +1,4 @@
-//! Measures durable appends beside bare synced writes, and reads every record back.
+//! Measures an appender, and durable appends beside bare synced writes, and reads every record back.
 //!
 //! `cargo run --release -p thalweg [DIR]` works in a new directory below DIR, and removes it afterwards.
 
@@ -21,6 +21,11 @@ const RECORD_BYTES: usize = 256;
 /// A thread stops at this many writes, or on a slow disk after this time.
 const WRITES_MAX: usize = 1000;
 const TIME_MAX: Duration = Duration::from_secs(1);
+/// The appender stops at this many records, which take 230 MiB, or after the same time.
+const TICKS_MAX: u64 = 5_000_000;
+const TICK_BYTES: usize = 40;
+/// The clock costs more than a call, so only one call in so many is timed.
+const TIMED_ONE_IN: u64 = 61;
 
 fn main() -> Outcome<()> {
     let given = std::env::args_os().nth(1).map(PathBuf::from);
@@ -46,7 +51,7 @@ pub(crate) fn run(parent: &Path, out: &mut impl Write) -> Outcome<()> {
 fn compare(directory: &Path, out: &mut impl Write) -> Outcome<()> {
     let engine = Engine::open(Config::new(directory.join("log")))?;
     let (file_system, backend) = (Device::of(directory)?.file_system_name(), engine.backend().kind);
-    writeln!(out, "Records of {RECORD_BYTES} bytes in {directory:?} ({file_system}, backend {backend})")?;
+    writeln!(out, "A log in {directory:?} ({file_system}, backend {backend})")?;
     if file_system == "tmpfs" {
         writeln!(out, "This is memory, so nothing is durable. Name a directory on a disk as the argument.")?;
     }
@@ -61,8 +66,10 @@ fn compare(directory: &Path, out: &mut impl Write) -> Outcome<()> {
         writeln!(out, "The log is not prepared, which slows some appends: {error}")?;
     }
 
-    writeln!(out, "\n{:<20}{:>8}{:>10}{:>10}{:>10}", "", "threads", "p50, µs", "p90, µs", "p99, µs")?;
-    let mut verified = 0;
+    let mut verified = stream(&engine.create("ticks", PartitionConfig::default())?, out)?;
+
+    writeln!(out, "\nThreads that wait for each record of {RECORD_BYTES} bytes")?;
+    writeln!(out, "{:<20}{:>8}{:>10}{:>10}{:>10}", "", "threads", "p50, µs", "p90, µs", "p99, µs")?;
     for threads in [1, THREADS] {
         let synced = measure(threads, |thread, number, record| {
             bare.write_all_at(&record, ((thread * WRITES_MAX + number) * BLOCK) as u64)?;
@@ -80,6 +87,44 @@ fn compare(directory: &Path, out: &mut impl Write) -> Outcome<()> {
     }
     engine.close()?;
     Ok(writeln!(out, "\nRead back all {verified} records, intact and in order.")?)
+}
+
+/// Appends small records from one thread as fast as they become durable. Returns how many it has read back.
+fn stream(partition: &Partition, out: &mut impl Write) -> Outcome<usize> {
+    let tick = |number: u64| {
+        let mut bytes = [b'x'; TICK_BYTES];
+        bytes[..8].copy_from_slice(&number.to_le_bytes());
+        bytes
+    };
+    let (mut appender, mut calls, begin) = (partition.appender()?, Vec::new(), Instant::now());
+    while appender.end().0 < TICKS_MAX && begin.elapsed() < TIME_MAX {
+        for _ in 1..TIMED_ONE_IN {
+            appender.append(&tick(appender.end().0))?;
+        }
+        let (bytes, start) = (tick(appender.end().0), Instant::now());
+        appender.append(&bytes)?;
+        calls.push(start.elapsed());
+    }
+    let count = appender.close()?.0; // all are durable when it returns
+    let millions = count as f64 / begin.elapsed().as_secs_f64() / 1e6;
+    calls.sort_unstable();
+    let [p50, p99] = [50_usize, 99].map(|percent| calls[calls.len() * percent / 100].as_nanos());
+    writeln!(out, "\nOne thread with an appender, and records of {TICK_BYTES} bytes")?;
+    writeln!(out, "{millions:.1} million durable records/s; a call's p50 is {p50} ns, and its p99 {p99} ns")?;
+
+    let mut read = 0;
+    for batch in partition.read(ReadFrom::Earliest).to_end() {
+        for stored in batch?.records() {
+            if stored?.value() != Some(&tick(read)) {
+                return Err(format!("the record at offset {read} is not what was appended").into());
+            }
+            read += 1;
+        }
+    }
+    if read != count {
+        return Err(format!("the appender stored {count} records, but {read} were read").into());
+    }
+    Ok(read as usize)
 }
 
 /// A record's first byte names its thread.

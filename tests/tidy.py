@@ -23,7 +23,7 @@ TOP = set("""Cargo.toml Cargo.lock README.md ARCHITECTURE.md LICENSE rust-toolch
     clippy.toml deny.toml io engine raft remote cluster broker cli tuning bindings bench tests docs deploy
     CHANGELOG.md""".split())
 MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend on
-    "io": set(), "engine": {"io"}, "raft": {"engine", "io"}, "remote": {"engine", "io"},
+    "io": {"io"}, "engine": {"io"}, "raft": {"engine", "io"}, "remote": {"engine", "io"},
     "cluster": {"raft", "remote", "engine", "io"},
     "broker": {"cluster", "remote", "engine", "io"},
     "tuning": {"engine", "io"}, "bindings": {"bindings", "remote", "engine", "io"},
@@ -32,12 +32,12 @@ MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend o
 }
 ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import only those before it
     "ids", "wire", "planted", "record", "files", "scheduler", "config", "superblock", "manifest", "segment", "wal",
-    "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "probe", "inspect", "backup",
-    "shard", "api", "stages",
+    "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "inspect", "backup",
+    "shard", "probe", "api", "stages", "detail", "internal",
 ]
 BROKER_LAYERS = [  # the same for broker/src
-    "fixture", "planted", "clock", "mutex", "re2",
-    "session", "batch", "protocol", "config", "metrics", "producers", "log_format", "settings",
+    "fixture", "planted", "clock", "mutex", "re2", "space",
+    "session", "batch", "protocol", "settings", "config", "metrics", "producers", "log_format",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
     "fetch_sessions", "groups", "catalog", "spreading", "transactions", "backups", "services", "requests", "server",
     "admin", "recovery", "node",
@@ -48,12 +48,12 @@ CLUSTER_LAYERS = [  # the same for cluster/src
 ]
 REMOTE_LAYERS = [  # and for remote/src
     "backoff", "mutex", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle",
-    "names", "store", "leases", "tier", "wal", "subscriptions", "modes",
+    "names", "store", "leases", "tier", "tiered", "archive", "wal", "subscriptions", "modes", "internal",
 ]
 TIER_LAYERS = [  # and for remote/src/tier
-    "config", "error", "panics", "scrub_period", "lifetime", "roles", "commands", "starts", "manifest", "restored",
-    "owner", "names", "state", "read", "ranges", "health", "status", "committer", "context", "follow", "upload",
-    "maintenance", "recovery", "handle",
+    "config", "error", "panics", "lifetime", "roles", "commands", "starts", "manifest", "restored",
+    "owner", "names", "state", "read", "ranges", "read_only", "health", "status", "committer", "context", "follow",
+    "upload", "maintenance", "recovery", "handle",
 ]
 CLI_LAYERS = [  # and for cli/src, below main.rs
     "global", "terminal", "values", "ratio", "records", "config", "open", "broker", "arguments", "commands",
@@ -62,6 +62,12 @@ COMMAND_LAYERS = [  # and for cli/src/commands
     "acl", "backup", "config", "group", "quota", "restore", "shell", "soak", "txn", "user", "topic", "log", "serve",
     "probe", "verify", "dump", "repair", "tier", "doctor", "recover", "cluster", "meta", "bench",
 ]
+C_LAYERS = [  # and for bindings/c/src: first what the Python module shares, then the functions of the header
+    "last_error", "status", "settings", "events", "wait", "operations", "open", "read_only", "columns", "stream",
+    "handles", "pointers", "record", "warnings", "log", "manage", "erase", "backup", "append", "appender", "queue",
+    "reader", "prefix", "lookup", "store", "round_trip",
+]
+ROOT_ITEMS_MAX = 60
 UNSAFE = ("io/", "bindings/")  # the folders that may have it
 STD = "(?:fs|net|process|env|thread)"
 ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's second run another one
@@ -75,15 +81,15 @@ ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/api/backup.rs": ("std::thread::Builder::new", "a slow target must not block a shard"),
     "engine/src/inspect/mod.rs": (".try_exists()", "no lock file may be made in a folder that is not ours"),
     "engine/src/maintain/keys.rs": ("RandomState", "no producer may predict a hash, and no result depends on one"),
-    "engine/src/probe/measure.rs": ("std::thread::scope", "measuring where a shard would run"),
-    "engine/src/probe/slice.rs": ("std::thread::yield_now", "it waits as a shard's thread does"),
+    "engine/src/probe/sampler.rs": ("std::thread::scope", "measuring where a shard would run"),
+    "engine/src/probe/scratch.rs": ("std::thread::yield_now", "it waits as a shard's thread does"),
     "engine/src/shard/turn.rs": ("std::thread::panicking", "who waits hears why the shard is gone"),
     "engine/src/append/handover.rs": ("std::thread::panicking", "the shard fails a dead caller's requests"),
     "engine/src/mailbox/slot.rs": (
         "std::thread::ThreadId std::thread::current", "a caller waits"),
-    "engine/src/api/shared/running.rs": ("std::thread::Builder::new std::thread::JoinHandle", "it reads files"),
-    "engine/src/api/shared/reader.rs": ("std::thread::sleep", "the writer wakes nobody"),
-    "engine/src/api/shared/named.rs": ("std::thread::sleep", "the writer wakes nobody"),
+    "engine/src/api/archive.rs": ("std::thread::Builder::new", "starts the shard of a log without files"),
+    "engine/src/api/shared/running.rs": (
+        "std::thread::Builder::new std::thread::JoinHandle std::thread::current", "it reads files"),
     "engine/src/api/shared/attachment.rs": ("std::thread::sleep", "it waits for a ring to start"),
     "engine/src/api/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
     "engine/src/api/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
@@ -240,6 +246,14 @@ def impls(tree: Tree, root: str) -> Iterator[tuple[str, int, str]]:
         if " for " not in match.group() and (path.split("/")[2].removesuffix(".rs"), match.group(1)) not in defined:
             yield path, line, f"`{match.group(1)}` is defined in another module: write a function that takes it"
 
+def root_items(tree: Tree) -> Iterator[tuple[str, int, str]]:
+    """The root of `thalweg` stays small enough to read."""
+    path = "engine/src/lib.rs"
+    exports = re.findall(r"(?m)^pub (?:use ([^;]+))?", tree.code[path])
+    count = sum(len(re.findall(r"\w+\s*(?:[,}]|$)", names)) or 1 for names in exports)
+    if count > ROOT_ITEMS_MAX:
+        yield path, 1, f"{count} items at the root, at most {ROOT_ITEMS_MAX}: move one to `detail` or `internal`"
+
 def named_paths(tree):
     spans = list(find(tree.of(".md"), r"`([^`\n]+)`"))
     spans += find(tree.of("ARCHITECTURE.md"), r"^ {4}([\w-]+/)\s|([\w./-]+\.rs)\b")
@@ -316,12 +330,17 @@ RULES = {  # each gives path, line, and what is wrong and what to do
     "tier_layers": lambda tree: layers(tree, "remote/src/tier/", TIER_LAYERS),
     "cli_layers": lambda tree: layers(tree, "cli/src/", CLI_LAYERS),
     "command_layers": lambda tree: layers(tree, "cli/src/commands/", COMMAND_LAYERS),
+    "c_layers": lambda tree: layers(tree, "bindings/c/src/", C_LAYERS),
     "engine_impls": lambda tree: impls(tree, "engine/src/"),
     "cluster_impls": lambda tree: impls(tree, "cluster/src/"),
     "leftovers": lambda tree: find(tree.of("", but=SELF), r"\b(?:TODO|FIXME|XXX)\b|\b(?:todo|unimplemented|dbg)!",
                                    "`{}`: do it, or leave it out"),
     "unwraps": lambda tree: find(shipped(tree, "io/src/", "engine/src/", "cli/src/"), r"\.\s*unwrap\s*\(\s*\)",
                                  "`unwrap` outside tests: return an error, or `expect` with a reason"),
+    "deprecated": lambda tree: find(tree.code.items(), r"#!?\[deprecated\b", "a deprecated item: delete it"),
+    "hidden": lambda tree: find(tree.code.items(), r"\bdoc\(hidden\)(?!\]\s*pub mod internal\b)",
+                                "a hidden item: make it private, or move it to the module `internal`"),
+    "root_items": root_items,
     "named_paths": named_paths,
     "named_tests": named_tests,
     "links": links,
@@ -333,6 +352,7 @@ RULES = {  # each gives path, line, and what is wrong and what to do
 
 # A workspace that breaks every rule: `~rule*3` in a line means that the rule finds three things there.
 SIGNS = {"<tab>": "\t", "<blank>": " ", "<100>": "x" * 100, "<cut>\n": "",
+         "<59 names>": "A," * 29 + "\n" + "B," * 30,
          "<68 lines>\n": "\n" * 68, "<500 lines>\n": "\n" * 500, "<forbid>": "#![forbid(unsafe_code)]"}
 PLANTED = r'''
 == Cargo.toml: workspace = { resolver = "3", members = ["io", "engine", "cli"] }
@@ -351,6 +371,7 @@ dev-dependencies.thalweg-cli.path = "../cli" # ~imports
 == cli/src/main.rs: // #![forbid(unsafe_code)] ~unsafe_forbidden
 == cli/src/values/utils.rs: use crate::Cli; use crate::commands::log; // ~names ~cli_layers*2
 == cli/src/commands/topic/list.rs: use crate::records::A; use crate::commands::log::B; // ~command_layers
+== bindings/c/src/open.rs: use crate::status::Failure; use crate::handles::LogHandle; // ~c_layers
 == broker/src/metadata/view.rs: use crate::refusal::Refusal; use crate::node::Running; // ~broker_layers
 == cluster/src/health/peers.rs: use crate::local::Local; use crate::node::Node; // ~cluster_layers
 impl Node {} // ~cluster_impls
@@ -373,7 +394,12 @@ impl<B: Backend> Shard<B> {} // ~engine_impls
 == engine/src/wal/not_long.rs: <500 lines>
 == engine/src/log/tests.rs: fn a_test_of_this_name_is_there() { std::fs::read(b).unwrap(); }
 == engine/examples/root.rs: fn main() { a.unwrap() } // ~unsafe_forbidden
-== engine/src/lib.rs: <forbid> //! not code: unsafe { std::fs::read(a).unwrap() }
+== engine/src/lib.rs: <forbid> //! not code: unsafe { std::fs::read(a).unwrap() } ~root_items
+pub use a::{<59 names>};
+pub use b::C;
+#[doc(hidden)]
+pub mod internal;
+#[doc(hidden)] #[deprecated] fn old() {} // ~hidden ~deprecated
 const A: (&str, char, &str) = (r#"" unsafe { std::fs"#, '"', "\" unsafe {"); fn f<'a>(b: &'a u8, c: &'a u8) {}
 fn long(a: [u8; 2]) -> [u8; 2] { // ~function_lines
     let b = ('}', "}", '\'', '\"'); /* } /* } */ } */ a.unwrap(); // ~unwraps

@@ -74,7 +74,7 @@ fn grow(bench: &Bench<'_>, config: &Config, segments: u64) -> Result<()> {
             (bench.progress)(&format!("writing segment {count} of {segments}"));
             told = Instant::now();
         }
-        let tickets = thalweg::burst(|| Vec::from_iter(partitions.iter().map(|it| it.append("x"))));
+        let tickets = thalweg::internal::burst(|| Vec::from_iter(partitions.iter().map(|it| it.append("x"))));
         tickets.into_iter().try_for_each(|ticket| ticket.wait().map(drop))?;
     }
     bench.settle(&engine)?;
@@ -85,7 +85,7 @@ fn measure_in_child(orders: &Orders) -> Result<Cost> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["bench", "reopen-aged"]).arg(&orders.config.data_dir);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let config = Config { data_dir: Default::default(), ..orders.config.clone() };
+    let config = orders.config.clone().with_data_dir("");
     let line = serde_json::to_string(&Orders { config, ..*orders })?;
     writeln!(child.stdin.take().ok_or("the child process has no standard input")?, "{line}")?;
     let output = child.wait_with_output()?;
@@ -104,7 +104,7 @@ pub fn reopen_aged(dir: &Path, orders: impl BufRead) -> Result<()> {
     let line = orders.lines().next().ok_or("expected a line of JSON on standard input")??;
     let Orders { config, idle } = serde_json::from_str(&line)?;
     let (memory_before, cpu) = (resident_bytes(), Cpu::start());
-    let engine = Engine::open(Config { data_dir: dir.to_owned(), ..config })?;
+    let engine = Engine::open(config.with_data_dir(dir))?;
     let open_cpu_s = cpu.own_ns() as f64 / 1e9;
     let (cpu, start) = (Cpu::start(), Instant::now());
     std::thread::sleep(idle);

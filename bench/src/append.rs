@@ -29,7 +29,7 @@ const WARM_UP_QUICK: Duration = Duration::from_millis(600);
 ///
 /// # Errors
 /// If the engine or the operating system fails.
-pub fn run(bench: &Bench<'_>) -> Result<()> {
+pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     one_in_flight(bench)?;
     many_in_flight(bench)?;
     open_loop(bench)?;

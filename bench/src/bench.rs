@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use thalweg::{Config, Engine, Log};
-use thalweg_io::pin;
+use thalweg_io::{interrupts, pin};
 
 use crate::Result;
 use crate::report::Recorded;
@@ -61,14 +61,14 @@ impl Bench<'_> {
     /// The caller's settings on the folder `name`.
     #[must_use]
     pub fn config(&self, name: &str) -> Config {
-        Config { data_dir: self.dir.join(name), ..self.config.clone() }
+        self.config.clone().with_data_dir(self.dir.join(name))
     }
 
     /// Like [`config`](Bench::config), with one shard and the smallest tail cache of at least
     /// `cache_bytes`, so that reads go to the disk.
     #[must_use]
-    pub fn config_with_little_cache(&self, name: &str, cache_bytes: u64) -> Config {
-        let mut config = Config { shards: None, ..self.config(name) };
+    pub(crate) fn config_with_little_cache(&self, name: &str, cache_bytes: u64) -> Config {
+        let mut config = self.config(name).with_shards(None);
         config.cache.bytes = config.cache_bytes_min().max(cache_bytes);
         config
     }
@@ -98,7 +98,7 @@ impl Bench<'_> {
     }
 
     /// Keeps a distribution, as a curve of the chart `group`.
-    pub fn curve(&self, id: &str, what: &str, group: &str, load: Loop, histogram: Histogram<u64>) {
+    pub(crate) fn curve(&self, id: &str, what: &str, group: &str, load: Loop, histogram: Histogram<u64>) {
         let recorded = Recorded::new(id, what, group, load, histogram);
         self.report.borrow_mut().curves.push(recorded.curve.clone());
         self.recorded.borrow_mut().push(recorded);
@@ -107,17 +107,22 @@ impl Bench<'_> {
 
 /// Where a thread of a measurement runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub(crate) enum Place {
     /// The first shard's core, which baselines use too.
     Shard,
-    /// The last allowed core, for threads that call the shard.
+    /// The core that shards take last, for threads that call the shard.
     Caller,
     /// Any allowed core. New threads inherit this.
     Anywhere,
 }
 
+/// Gives [`Place::Shard`] the core that a log in `dir` takes by default.
+pub(crate) fn choose_cores(dir: &std::path::Path) {
+    CORES.get_or_init(|| pin::preferred_cores(&interrupts::cores_for_directory(dir)));
+}
+
 /// Moves the calling thread. Where the process has one core all places are the same.
-pub fn run_at(place: Place) {
+pub(crate) fn run_at(place: Place) {
     let cores = CORES.get_or_init(|| pin::allowed_cores().unwrap_or_default());
     let some = match place {
         Place::Shard => cores.get(..1),
@@ -133,7 +138,7 @@ static CORES: std::sync::OnceLock<Vec<usize>> = std::sync::OnceLock::new();
 
 /// What all shards of an engine have counted so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counted {
+pub(crate) struct Counted {
     /// Groups written.
     pub groups: u64,
     /// Bytes of those, padding included.
@@ -156,7 +161,7 @@ pub struct Counted {
 ///
 /// # Errors
 /// The engine is closed.
-pub fn counted(engine: &Log) -> Result<Counted> {
+pub(crate) fn counted(engine: &Log) -> Result<Counted> {
     let mut all = Counted::default();
     for shard in 0..engine.shards() {
         let stats = engine.stats(shard).wait().ok_or("the engine is closed")?;
@@ -176,7 +181,7 @@ pub fn counted(engine: &Log) -> Result<Counted> {
 ///
 /// # Errors
 /// The engine is closed.
-pub fn settle(engine: &Log) -> Result<()> {
+pub(crate) fn settle(engine: &Log) -> Result<()> {
     const WHILE: Duration = Duration::from_millis(1500);
     /// Regrouping starts a few seconds after a load.
     const WHILE_SCATTERED: Duration = Duration::from_secs(4);
@@ -198,7 +203,7 @@ pub(crate) fn await_regrouping(engine: &Log, time: Duration) -> Result<()> {
 ///
 /// # Errors
 /// The engine is closed.
-pub fn quiet(engine: &Log) -> Result<()> {
+pub(crate) fn quiet(engine: &Log) -> Result<()> {
     const WHILE: Duration = Duration::from_millis(50);
     const WAITS_MAX: u32 = 40;
     for _ in 0..WAITS_MAX {

@@ -6,18 +6,19 @@ use std::time::Duration;
 use thalweg::{Engine, PartitionConfig, Retention};
 
 use crate::bench::{Bench, quiet};
-use crate::load::{self, RECORD_BYTES, Waiting};
+use crate::load::RECORD_BYTES;
 use crate::meter::space_limit;
 use crate::mixed::COMMIT_P99;
 use crate::result::{Target, Unit, over};
-use crate::scan::{self, BACKLOG_BYTES, BACKLOG_BYTES_QUICK, Trials};
-use crate::{Result, clock, kafka, partitions, sustained};
+use crate::scan::{self, Trials};
+use crate::{Result, clock, kafka};
 
 const NAME: &str = "catch-up";
+/// The bytes that a cold reader reads, in a full run and in a quick one.
+const BACKLOG_BYTES: u64 = 1 << 30;
+const BACKLOG_BYTES_QUICK: u64 = 64 << 20;
 /// The two ingest rates, MB/s.
-pub(crate) const INGEST_MB_PER_S: [u32; 2] = [20, 100];
-/// Partitions that are read one after the other.
-const PARTITIONS: usize = 1000;
+const INGEST_MB_PER_S: [u32; 2] = [20, 100];
 /// A load's duration is divided among at most so many trials.
 const TRIALS_MAX: usize = 5;
 
@@ -39,11 +40,10 @@ pub(crate) fn run(bench: &Bench<'_>, duration: Duration) -> Result<()> {
     let backlog_bytes = bench.if_quick(BACKLOG_BYTES_QUICK, BACKLOG_BYTES);
     let plan = Plan { backlog_bytes, trials, together, alone: together / 3 };
     during_appends(bench, plan)?;
-    kafka::catch_up(bench, plan)?;
-    many_partitions(bench, plan)
+    kafka::catch_up(bench, plan)
 }
 
-/// Reopens the engine, which empties its tail cache.
+/// Reopens the engine, after which its tail cache holds only the records that are not sealed.
 fn reopen(bench: &Bench<'_>, engine: Engine) -> Result<Engine> {
     quiet(&engine)?;
     engine.close()?;
@@ -112,38 +112,4 @@ fn report_writer(bench: &Bench<'_>, mb_per_s: u32, trials: &Trials) {
         report.figure(&format!("{id}.reader"), &what, Unit::Us, &together);
         report.row(&id, &format!("{what} / alone"), Unit::Ratio, target, &over(&together, &alone));
     }
-}
-
-/// Reads partitions whose records arrived interleaved, and as many records from one partition.
-fn many_partitions(bench: &Bench<'_>, plan: Plan) -> Result<()> {
-    (bench.progress)(&format!("a cold read of {PARTITIONS} partitions"));
-    let records = plan.backlog_bytes / 2 / RECORD_BYTES as u64;
-    let engine = bench.engine(NAME, |_| {})?;
-    let many = partitions::create(&engine, PARTITIONS, PartitionConfig::default())?;
-    let one = vec![engine.create("one", PartitionConfig::default())?];
-    for partitions in [many, one] {
-        let record = load::record();
-        let append = |nth: usize| partitions[nth % partitions.len()].append(record.clone());
-        let next = |nth, _| (nth < records as usize).then(|| append(nth));
-        load::pipeline(sustained::IN_FLIGHT, Waiting::Park, next, |_, _| {})?;
-    }
-    let engine = reopen(bench, engine)?;
-    let open = |nth| engine.partition(&partitions::partition_name(nth));
-    let many = (0..PARTITIONS).map(open).collect::<std::result::Result<Vec<_>, _>>()?;
-    let one = [engine.partition("one")?];
-    let (mut of_many, mut of_one) = (Vec::new(), Vec::new());
-    let payload = (records * RECORD_BYTES as u64) as f64;
-    for _ in 0..plan.trials {
-        of_one.push(payload / scan::once(&one, records)?.0.as_secs_f64());
-        of_many.push(payload / scan::once(&many, records)?.0.as_secs_f64());
-    }
-    engine.close()?;
-    let mut report = bench.report.borrow_mut();
-    let what = format!("cold read of {PARTITIONS} partitions in turn");
-    report.figure("catch_up.partitions.speed", &what, Unit::BytesPerS, &of_many);
-    let in_one = "cold read of the same records in 1 partition";
-    report.figure("catch_up.partitions.one", in_one, Unit::BytesPerS, &of_one);
-    let what = format!("{what} / 1 partition");
-    report.row("catch_up.partitions", &what, Unit::RateRatio, Target::AtLeast(0.3), &over(&of_many, &of_one));
-    bench.clear(NAME)
 }

@@ -24,7 +24,7 @@ use crate::load::{Loaded, histogram, note, record};
 ///
 /// # Errors
 /// An append fails.
-pub fn open(partitions: &[Partition], per_s: f64, time: Duration) -> Result<Loaded> {
+pub(crate) fn open(partitions: &[Partition], per_s: f64, time: Duration) -> Result<Loaded> {
     let total = (per_s * time.as_secs_f64()) as u64;
     open_while(partitions, per_s, |sent, _| sent < total)
 }
@@ -33,7 +33,7 @@ pub fn open(partitions: &[Partition], per_s: f64, time: Duration) -> Result<Load
 ///
 /// # Errors
 /// An append fails.
-pub fn open_while(
+pub(crate) fn open_while(
     partitions: &[Partition],
     per_s: f64,
     go_on: impl Fn(u64, Instant) -> bool,

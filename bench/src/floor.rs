@@ -24,7 +24,7 @@ pub enum FloorKind {
 }
 
 /// Bytes of the floor's file: as large as a WAL file.
-pub const FLOOR_FILE_BYTES: u64 = 32 << 20;
+pub(crate) const FLOOR_FILE_BYTES: u64 = 32 << 20;
 
 /// The pre-written file.
 pub struct Floor {
@@ -38,7 +38,7 @@ impl Floor {
     ///
     /// # Errors
     /// If a system call fails, as on a file system without direct I/O.
-    pub fn open(dir: &Path) -> io::Result<Floor> {
+    pub(crate) fn open(dir: &Path) -> io::Result<Floor> {
         Floor::at(&dir.join("floor"))
     }
 
@@ -69,17 +69,17 @@ impl Floor {
     /// If a system call fails.
     pub fn commit(&mut self, kind: FloorKind, bytes: usize) -> io::Result<()> {
         let len = bytes.next_multiple_of(BLOCK);
-        if self.buf.len() != len {
-            self.buf = AlignedBuf::zeroed(len);
+        if self.buf.len() < len {
+            self.buf = AlignedBuf::zeroed(len.next_power_of_two());
             self.buf.fill(b'x');
         }
         if self.position + len as u64 > FLOOR_FILE_BYTES {
             self.position = 0;
         }
         match kind {
-            FloorKind::Dsync => write(&self.file, &self.buf, self.position, ReadWriteFlags::DSYNC)?,
+            FloorKind::Dsync => write(&self.file, &self.buf[..len], self.position, ReadWriteFlags::DSYNC)?,
             FloorKind::WriteThenSync => {
-                write(&self.file, &self.buf, self.position, ReadWriteFlags::empty())?;
+                write(&self.file, &self.buf[..len], self.position, ReadWriteFlags::empty())?;
                 rustix::fs::fdatasync(&self.file)?;
             }
         }

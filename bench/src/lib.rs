@@ -3,40 +3,35 @@
 //! Hosts are shared and their speed drifts, so a time alone says little. Each trial therefore measures both
 //! the log and a device baseline ([`floor`]), and a result is the median of their ratios. Closed loops
 //! measure throughput ([`load`]). Open loops ([`clock`]) and single appends measure latency.
+//!
+//! This crate is a part of the `thalweg` binary, and promises no stable interface.
 
 #![forbid(unsafe_code)]
-// Only the command and the tests call this crate.
-#![doc(hidden)]
+#![allow(rustdoc::private_intra_doc_links, reason = "the comments are for readers of the source")]
 
 pub mod aging;
-pub mod append;
-mod backup;
-pub mod bench;
-pub mod bound;
+mod append;
+mod bench;
 mod catch_up;
-pub mod clock;
+mod clock;
 pub mod columns;
-mod crash;
-pub mod embed;
+pub mod features;
 pub mod floor;
 pub mod kafka;
 pub mod load;
 pub mod machine;
-pub mod meter;
-pub mod mixed;
-pub mod partitions;
+mod meter;
+mod mixed;
+mod partitions;
 pub mod peers;
-pub mod read;
-pub mod recover;
 pub mod report;
 pub mod result;
 mod scan;
+mod small;
 pub mod soak;
-pub mod strategies;
 pub mod suite;
 mod sustained;
-pub mod tail;
-pub mod tier;
+mod tier;
 
 /// Why a benchmark ended early.
 pub type Error = Box<dyn std::error::Error + Send + Sync>;

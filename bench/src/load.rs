@@ -12,7 +12,7 @@ use thalweg::{AppendResult, Batch, OwnedShard, Partition, Record, Ticket};
 use crate::Result;
 
 /// Bytes of a record's value, unless said otherwise.
-pub const RECORD_BYTES: usize = 1024;
+pub(crate) const RECORD_BYTES: usize = 1024;
 
 /// A histogram for nanoseconds: three digits, growing with its values.
 #[must_use]
@@ -64,7 +64,7 @@ impl Waiting {
 
 /// A record to send again and again: cloning shares the bytes.
 #[must_use]
-pub fn record() -> Record {
+pub(crate) fn record() -> Record {
     Record::new(vec![b'x'; RECORD_BYTES])
 }
 
@@ -72,7 +72,7 @@ pub fn record() -> Record {
 ///
 /// # Errors
 /// An append fails.
-pub fn one_by_one(partition: &Partition, waiting: Waiting, time: Duration) -> Result<Loaded> {
+pub(crate) fn one_by_one(partition: &Partition, waiting: Waiting, time: Duration) -> Result<Loaded> {
     let record = record();
     pipeline_for(time, 1, waiting, |_| partition.append(record.clone()))
 }
@@ -81,7 +81,7 @@ pub fn one_by_one(partition: &Partition, waiting: Waiting, time: Duration) -> Re
 ///
 /// # Errors
 /// An append fails.
-pub fn closed(
+pub(crate) fn closed(
     partitions: &[Partition],
     in_flight: usize,
     waiting: Waiting,
@@ -94,7 +94,7 @@ pub fn closed(
 ///
 /// # Errors
 /// An append fails.
-pub fn closed_with(
+pub(crate) fn closed_with(
     batch: &Batch,
     partitions: &[Partition],
     in_flight: usize,
@@ -153,7 +153,7 @@ pub(crate) fn pipeline(
 ///
 /// # Errors
 /// An append fails.
-pub fn turned(
+pub(crate) fn turned(
     shard: &mut OwnedShard,
     partition: &Partition,
     in_flight: usize,
@@ -187,7 +187,12 @@ pub fn turned(
 ///
 /// # Errors
 /// An append fails.
-pub fn fill(partition: &Partition, bytes: u64, record_bytes: usize, batch_records: usize) -> Result<()> {
+pub(crate) fn fill(
+    partition: &Partition,
+    bytes: u64,
+    record_bytes: usize,
+    batch_records: usize,
+) -> Result<()> {
     let batch = Batch::from(vec![Record::new(vec![b'x'; record_bytes]); batch_records]);
     let appends = bytes.div_ceil((record_bytes * batch_records) as u64) as usize;
     let next = |nth, _| (nth < appends).then(|| partition.append(batch.clone()));
@@ -198,7 +203,7 @@ pub fn fill(partition: &Partition, bytes: u64, record_bytes: usize, batch_record
 const FILL_IN_FLIGHT: usize = 64;
 
 /// Keeps appends in flight between calls, so that a part of a run can be measured alone.
-pub struct Flying {
+pub(crate) struct Flying {
     record: Record,
     tickets: VecDeque<Ticket<AppendResult>>,
     in_flight: usize,
@@ -207,7 +212,7 @@ pub struct Flying {
 impl Flying {
     /// Makes room for `in_flight` appends.
     #[must_use]
-    pub fn new(in_flight: usize) -> Flying {
+    pub(crate) fn new(in_flight: usize) -> Flying {
         Flying { record: record(), tickets: VecDeque::with_capacity(in_flight), in_flight }
     }
 
@@ -215,7 +220,7 @@ impl Flying {
     ///
     /// # Errors
     /// An append fails.
-    pub fn send(&mut self, partition: &Partition, time: Duration) -> Result<u64> {
+    pub(crate) fn send(&mut self, partition: &Partition, time: Duration) -> Result<u64> {
         let (begin, mut answered) = (Instant::now(), 0);
         while begin.elapsed() < time {
             while self.tickets.len() < self.in_flight {
@@ -233,7 +238,7 @@ impl Flying {
     ///
     /// # Errors
     /// An append fails.
-    pub fn finish(&mut self) -> Result<()> {
+    pub(crate) fn finish(&mut self) -> Result<()> {
         self.tickets.drain(..).try_for_each(|ticket| ticket.spin().map(drop))?;
         Ok(())
     }

@@ -79,7 +79,7 @@ impl Machine {
 
 /// The device that holds `dir`, as a folder under `/sys/block`.
 #[must_use]
-pub fn device_of(dir: &Path) -> Option<PathBuf> {
+pub(crate) fn device_of(dir: &Path) -> Option<PathBuf> {
     let path = block_of(dir)?;
     // A partition's queue is its disk's.
     let disk = if path.join("partition").exists() { path.parent()?.to_owned() } else { path };
@@ -122,7 +122,7 @@ fn has_journal(dir: &Path) -> Option<bool> {
 
 /// The steal time so far in seconds, averaged over the cores. 0 if the kernel does not report it.
 #[must_use]
-pub fn stolen_s() -> f64 {
+pub(crate) fn stolen_s() -> f64 {
     // proc_stat(5): the eighth time of the line of all cores, in hundredths of a second.
     let stat = line("/proc/stat");
     let ticks: f64 = stat.split_whitespace().nth(8).and_then(|ticks| ticks.parse().ok()).unwrap_or(0.0);

@@ -25,7 +25,7 @@ pub(crate) const COMMIT_P99: Target = Target::AtMost(3.0);
 ///
 /// # Errors
 /// If the engine or the operating system fails.
-pub fn run(bench: &Bench<'_>) -> Result<()> {
+pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     let little = bench.config_with_little_cache("mixed", CACHE_BYTES);
     let engine = bench.engine("mixed", |config| *config = little)?;
     (bench.progress)("writing the data to scan");

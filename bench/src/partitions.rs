@@ -46,7 +46,7 @@ struct Rounds {
 ///
 /// # Errors
 /// If the engine or the operating system fails.
-pub fn run(bench: &Bench<'_>) -> Result<()> {
+pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     let mut cases = Vec::new();
     for count in COUNTS {
         (bench.progress)(&format!("creating {count} partitions"));

@@ -3,13 +3,15 @@
 //! The same tree is printed as a table, written as JSON, drawn as HTML and compared with another.
 //! Targets are the project's goals for its own hardware, so only the JSON has them and their verdicts.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::machine::Machine;
 use crate::report::{line_points, number, numbers};
 
 /// Version of the JSON. A reader refuses what it does not know.
-pub const REPORT_VERSION: u32 = 1;
+pub(crate) const REPORT_VERSION: u32 = 1;
 
 /// Everything one run found.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -28,12 +30,21 @@ pub struct Report {
     pub curves: Vec<Curve>,
     /// One figure against another, such as throughput against appends in flight.
     pub sweeps: Vec<Sweep>,
+    /// The results of `features`.
+    #[serde(default)]
+    pub costs: Vec<Cost>,
+    /// The sizes of its inputs, in words.
+    #[serde(default)]
+    pub inputs: String,
+    /// What it has skipped and why, with the ids of the rows.
+    #[serde(default)]
+    pub skipped: BTreeMap<String, Vec<String>>,
 }
 
 impl Report {
     /// A report without results yet.
     #[must_use]
-    pub fn new(machine: Machine, effort: Effort) -> Report {
+    pub(crate) fn new(machine: Machine, effort: Effort) -> Report {
         Report {
             version: REPORT_VERSION,
             machine,
@@ -42,11 +53,14 @@ impl Report {
             figures: Vec::new(),
             curves: Vec::new(),
             sweeps: Vec::new(),
+            costs: Vec::new(),
+            inputs: String::new(),
+            skipped: BTreeMap::new(),
         }
     }
 
     /// Adds a figure without a target.
-    pub fn figure(&mut self, id: &str, what: &str, unit: Unit, rounds: &[f64]) {
+    pub(crate) fn figure(&mut self, id: &str, what: &str, unit: Unit, rounds: &[f64]) {
         self.figures.push(Figure {
             id: id.into(),
             what: what.into(),
@@ -57,7 +71,7 @@ impl Report {
     }
 
     /// Adds a figure with a target.
-    pub fn row(&mut self, id: &str, what: &str, unit: Unit, target: Target, rounds: &[f64]) {
+    pub(crate) fn row(&mut self, id: &str, what: &str, unit: Unit, target: Target, rounds: &[f64]) {
         let value = median(rounds);
         self.rows.push(Row {
             id: id.into(),
@@ -125,7 +139,7 @@ pub enum Target {
 impl Target {
     /// Whether `value` reaches the target. NaN never does.
     #[must_use]
-    pub fn judge(self, value: f64) -> Verdict {
+    pub(crate) fn judge(self, value: f64) -> Verdict {
         let reached = match self {
             Target::AtMost(bound) => value <= bound,
             Target::AtLeast(bound) => value >= bound,
@@ -180,6 +194,43 @@ pub struct Figure {
     /// One value a round, in order.
     #[serde(deserialize_with = "numbers")]
     pub rounds: Vec<f64>,
+}
+
+/// What a feature costs through one interface. Less is better.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Cost {
+    /// The row, such as `get.sealed`.
+    pub id: String,
+    /// What the figures are the cost of, such as `call` or `record`.
+    pub per: String,
+    /// What they count.
+    pub unit: Unit,
+    /// The interface's figures.
+    pub thalweg: Series,
+    /// Those of what it is compared with, from the same trials.
+    pub peer: Option<Series>,
+}
+
+impl Cost {
+    /// The cost on the large input, which two runs are compared by.
+    pub(crate) fn figure(&self) -> Figure {
+        let Series { name, large, .. } = &self.thalweg;
+        let (id, what) = (format!("features.{}.{name}", self.id), format!("{} {name}", self.id));
+        Figure { id, what, unit: self.unit, value: median(large), rounds: large.clone() }
+    }
+}
+
+/// The figures of an interface or a peer, one for each trial.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Series {
+    /// Such as `python` or `SQLite`.
+    pub name: String,
+    /// On the small input.
+    #[serde(deserialize_with = "numbers")]
+    pub small: Vec<f64>,
+    /// On the large input.
+    #[serde(deserialize_with = "numbers")]
+    pub large: Vec<f64>,
 }
 
 /// How a load decides when to send the next request.
@@ -245,7 +296,7 @@ pub struct Line {
 /// The median of `values`, or NaN if there are none.
 #[must_use]
 pub fn median(values: &[f64]) -> f64 {
-    thalweg::probe::stats::median(values)
+    thalweg::internal::probe::stats::median(values)
 }
 
 /// Each round of `of` over the same round of `base`.

@@ -1,4 +1,4 @@
-//! The cold reader of `read`, `mixed` and `catch-up`, and how a load runs beside it or beside a backup.
+//! The cold reader of `mixed` and `catch-up`, and how a load runs beside it or beside a backup.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,9 +11,6 @@ use crate::append::us;
 use crate::bench::{Place, run_at};
 use crate::load::{self, Loaded, RECORD_BYTES};
 
-/// The bytes that a cold reader reads, in a full run and in a quick one.
-pub(crate) const BACKLOG_BYTES: u64 = 1 << 30;
-pub(crate) const BACKLOG_BYTES_QUICK: u64 = 64 << 20;
 /// Records in each append that writes a backlog.
 const FILL_RECORDS: usize = 64;
 
@@ -34,7 +31,7 @@ pub(crate) struct Trials {
 }
 
 impl Trials {
-    /// Adds the result of [`during`] or [`repeat_during`].
+    /// Adds the result of [`during`].
     pub(crate) fn add(&mut self, (together, speed): (Loaded, f64)) {
         self.together.push(together);
         self.speeds.push(speed);
@@ -46,26 +43,10 @@ impl Trials {
     }
 }
 
-/// Reads each partition from its start, unless `is_done` is set first. Returns the records and their bytes.
-fn read(partitions: &[Partition], is_done: &AtomicBool) -> Result<(u64, u64)> {
-    let (mut records, mut bytes) = (0, 0);
-    let batches = partitions.iter().flat_map(|partition| partition.read(ReadFrom::Earliest).to_end());
-    for batch in batches.take_while(|_| !is_done.load(Ordering::Relaxed)) {
-        let batch = batch?;
-        records += batch.end_offset().0 - batch.base_offset().0;
-        bytes += batch.bytes().len() as u64;
-    }
-    Ok((records, bytes))
-}
-
-/// Reads partitions that hold `records` together. Returns the time taken and the bytes of the batches.
-pub(crate) fn once(partitions: &[Partition], records: u64) -> Result<(Duration, u64)> {
-    let begin = Instant::now();
-    let (found, bytes) = read(partitions, &AtomicBool::new(false))?;
-    if found != records {
-        return Err(format!("read {found} records, expected {records}").into());
-    }
-    Ok((begin.elapsed(), bytes))
+/// Reads `cold` from its start, unless `is_done` is set first. Returns the bytes read.
+fn read(cold: &Partition, is_done: &AtomicBool) -> Result<u64> {
+    let batches = cold.read(ReadFrom::Earliest).to_end().take_while(|_| !is_done.load(Ordering::Relaxed));
+    batches.map(|batch| Ok(batch?.bytes().len() as u64)).sum()
 }
 
 /// Reads `cold` repeatedly for `time`. Returns the bytes per second.
@@ -79,7 +60,7 @@ pub(crate) fn alone(cold: &Partition, time: Duration) -> Result<f64> {
 
 /// Reads `cold` repeatedly during `work`. Also returns the bytes read per second.
 pub(crate) fn during<T>(cold: &Partition, work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
-    repeat_during(|is_done| Ok(read(std::slice::from_ref(cold), is_done)?.1), work)
+    repeat_during(|is_done| read(cold, is_done), work)
 }
 
 /// Repeats `pass` on another thread during `work`. A pass ends early when its flag is set, and returns the

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use thalweg::{Backup, BackupProgress, Log};
-use thalweg_cluster::image::{FEATURE_LEVEL_3, NodeId};
+use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::Node;
 
 use self::cluster::Coordinated;
@@ -91,9 +91,6 @@ impl Backups {
     /// Starts to back up every node that is up.
     pub(crate) fn start_on_cluster(&self, node: &Node, name: &str) -> Result<(), Refusal> {
         let path = self.path(name)?.display().to_string();
-        if node.feature_level() < FEATURE_LEVEL_3 {
-            return Err(Refusal::invalid("a backup of a cluster needs feature level 3: upgrade all nodes"));
-        }
         let mut latest = lock(&self.coordinated);
         if let Some(running) = latest.as_ref().filter(|it| lock(&it.status).result.is_none()) {
             return Err(in_progress(&running.name));

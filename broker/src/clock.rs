@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use serde::{Deserialize, Serialize};
-use thalweg::Clock;
+use thalweg::detail::Clock;
 use thalweg_io::small_file;
 
 /// Milliseconds since the Unix epoch, in decimal.

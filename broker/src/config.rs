@@ -1,24 +1,35 @@
 //! The broker's settings: one typed tree, validated once. An invalid value is rejected, never adjusted.
 
-mod batch_limit;
+mod consumer_groups;
+mod listener;
 mod memory;
+pub(crate) mod security;
+mod transactions;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use thalweg_remote::redact;
+use thalweg::config::AUTO;
+use thalweg::internal::auto::{self, Auto};
+use thalweg::internal::memory::{Fit, Memory};
+use thalweg_cluster::config::ClusterConfig;
+use thalweg_cluster::node::NodeError;
+use thalweg_remote::internal::redact;
 use thalweg_remote::store::RetryConfig;
 use thalweg_remote::tier::TierConfig;
 
-use batch_limit::BATCH_BYTES_DEFAULT;
+use crate::settings::Settings;
 
-pub use batch_limit::fit_batch_limit;
-pub(crate) use memory::Shares;
+pub(crate) use consumer_groups::ConsumerGroupsConfig;
+pub(crate) use listener::host_and_port;
+pub(crate) use memory::{CONNECTION_BYTES, FRAME_BYTES_DEFAULT, PARTITION_BYTES, PRODUCER_BYTES, Shares};
+pub use security::FirstUser;
+pub(crate) use security::{OAuthConfig, SecurityConfig};
+pub(crate) use transactions::TransactionsConfig;
 
-/// Kafka's `socket.request.max.bytes`. A smaller limit would disconnect a producer that Kafka tells
-/// MESSAGE_TOO_LARGE.
-const FRAME_BYTES_DEFAULT: u32 = 100 << 20;
+/// A broker's `auto` batch limit: a value of 64 MiB, and 1 MiB for its key, headers and framing.
+pub const BATCH_BYTES_DEFAULT: u32 = 65 << 20;
 
 /// A setting that cannot work, named by its path in the tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -34,20 +45,24 @@ pub struct ConfigError {
 
 impl ConfigError {
     /// Names a setting, its value and the rule it breaks. Secrets in the value are hidden.
-    pub fn new(key: impl Into<String>, value: impl ToString, rule: impl Into<String>) -> ConfigError {
+    pub(crate) fn new(key: impl Into<String>, value: impl ToString, rule: impl Into<String>) -> ConfigError {
         let key = key.into();
         ConfigError { value: redact::setting(&key, &value.to_string()), key, rule: rule.into() }
     }
 }
 
-/// All settings of a broker. Under a cgroup's memory limit, the start lowers the default sizes to fit it.
+/// All settings of a broker. The sizes that bound memory are [`AUTO`] until they are set, and the start then
+/// chooses them to fit the memory limit.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
 pub struct BrokerConfig {
     /// The broker id. In a cluster it is unique, and fixed once the node has joined.
     pub node_id: i32,
     /// The number of threads that serve clients. If unset, there is one for every two cores.
     pub client_threads: Option<u32>,
+    /// The directory in which `thalweg backup` creates backups. Without one, the broker refuses that command.
+    pub backup_dir: Option<PathBuf>,
     /// Where clients connect. The default is one plaintext listener on loopback.
     pub listeners: Vec<ListenerConfig>,
     /// The HTTP port for metrics, health checks and the status page.
@@ -56,16 +71,28 @@ pub struct BrokerConfig {
     pub limits: LimitsConfig,
     /// The creation of topics.
     pub topics: TopicDefaults,
+    /// Defaults for the settings that topics do not set. One that is omitted keeps its stored value.
+    #[serde(skip)]
+    pub topic_defaults: Settings,
     /// Consumer groups.
     pub groups: GroupsConfig,
+    /// The timing of groups that use the consumer protocol.
+    pub consumer_groups: ConsumerGroupsConfig,
+    /// The bounds of the transaction coordinator.
+    pub transactions: TransactionsConfig,
     /// Authorization, users and sessions.
     pub security: SecurityConfig,
     /// The object store for tiered, hybrid and diskless topics.
     pub store: StoreConfig,
     /// Uploads to the store, reads from it, and its maintenance.
     pub tier: TierConfig,
+    /// The cluster, if the broker is a node of one.
+    pub cluster: ClusterConfig,
     /// The log engine: its directory, memory, disk and threads.
     pub engine: thalweg::Config,
+    /// The memory limit to which the `auto` sizes were fitted.
+    #[serde(skip)]
+    pub(crate) fitted_to: Memory,
 }
 
 impl Default for BrokerConfig {
@@ -73,19 +100,25 @@ impl Default for BrokerConfig {
         let mut engine = thalweg::Config::default();
         // Topic names take up to 249 bytes; the partition's number and a prefix come on top.
         engine.limits.name_bytes_max = 300;
-        engine.limits.batch_bytes_max = BATCH_BYTES_DEFAULT;
+        engine.limits.batch_bytes_max = u32::AUTO;
         BrokerConfig {
             node_id: 1,
             client_threads: None,
+            backup_dir: None,
             listeners: vec![ListenerConfig::default()],
             admin: AdminConfig::default(),
             limits: LimitsConfig::default(),
             topics: TopicDefaults::default(),
+            topic_defaults: Settings::default(),
             groups: GroupsConfig::default(),
+            consumer_groups: ConsumerGroupsConfig::default(),
+            transactions: TransactionsConfig::default(),
             security: SecurityConfig::default(),
             store: StoreConfig::default(),
             tier: TierConfig::default(),
+            cluster: ClusterConfig::default(),
             engine,
+            fitted_to: Memory::UNLIMITED,
         }
     }
 }
@@ -117,6 +150,9 @@ pub struct ListenerConfig {
     pub tls: Option<TlsConfig>,
     /// Whether clients must log in with SASL.
     pub authentication: bool,
+    /// The listener's name: 1 to 64 letters, digits, `-` or `_`. The nodes of a cluster match their listeners
+    /// by name, so it tells apart those with the same security settings.
+    pub name: Option<String>,
 }
 
 impl Default for ListenerConfig {
@@ -126,6 +162,7 @@ impl Default for ListenerConfig {
             advertised: None,
             tls: None,
             authentication: false,
+            name: None,
         }
     }
 }
@@ -140,8 +177,8 @@ pub struct TlsConfig {
     pub key: PathBuf,
     /// A PEM file with the CA certificates for mutual TLS. Clients then need a certificate. Its subject is
     /// their principal, such as `User:CN=billing,O=Example`, unless they also log in with SASL.
-    #[serde(default, alias = "client_ca")]
-    pub client_roots: Option<PathBuf>,
+    #[serde(default)]
+    pub client_ca: Option<PathBuf>,
 }
 
 /// The admin port.
@@ -165,9 +202,12 @@ impl Default for AdminConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct LimitsConfig {
-    /// The most connections on all listeners together. Ten thousand idle ones take about 100 MB.
+    /// The most connections on all listeners together. Ten thousand idle ones take about 100 MB. `auto` is
+    /// 20,000, or fewer under a memory limit.
+    #[serde(with = "auto")]
     pub connections_max: u32,
-    /// The largest request. If you leave it unset, it is lowered to fit `requests_bytes_max`.
+    /// The largest request. `auto` is 100 MiB, or as much as `requests_bytes_max` holds.
+    #[serde(with = "auto")]
     pub frame_bytes_max: u32,
     /// The largest request before authentication.
     pub unauthenticated_frame_bytes_max: u32,
@@ -175,7 +215,8 @@ pub struct LimitsConfig {
     /// counts 2 KiB more than its size.
     pub connection_bytes_max: u32,
     /// The memory for all requests. Above it, the broker reads only one request of 64 KiB per connection. It
-    /// must exceed both frame limits by at least 4 bytes.
+    /// must exceed both frame limits by at least 4 bytes. `auto` is 512 MiB, or less under a memory limit.
+    #[serde(with = "auto")]
     pub requests_bytes_max: u64,
     /// The most Produce requests in flight per connection. By default only `connection_bytes_max` bounds
     /// them, because a client may send thousands of small ones during one upload to an object store.
@@ -183,11 +224,18 @@ pub struct LimitsConfig {
     /// The largest Fetch response, whatever the client asks for. A larger first batch is still sent.
     pub fetch_bytes_max: u32,
     /// The memory for all unsent responses. Three quarters are for fetched records, and the rest for other
-    /// responses over 64 KiB. Fetched batches over 2 MiB may take as much again.
-    #[serde(alias = "responses_bytes_max")]
-    pub answers_bytes_max: u64,
+    /// responses over 64 KiB. Fetched batches over 2 MiB may take as much again. `auto` is 512 MiB, or less
+    /// under a memory limit.
+    #[serde(with = "auto")]
+    pub responses_bytes_max: u64,
+    /// The most partitions of all topics together, in a cluster too. More are refused, but existing ones are
+    /// served. `auto` is unlimited, or as many as fit a memory limit.
+    #[serde(with = "auto")]
+    pub partitions_max: u32,
     /// The most idempotent producers, counted once for each replica that they have written to. New ones then
-    /// replace the longest idle ones, or get a retriable error while none is idle.
+    /// replace the longest idle ones, or get a retriable error while none is idle. `auto` is a million, or
+    /// fewer under a memory limit.
+    #[serde(with = "auto")]
     pub producers_max: u32,
     /// How long a producer must have been silent to make room for another. It must exceed the clients'
     /// `delivery.timeout.ms`, because a later retry may be stored twice.
@@ -196,38 +244,27 @@ pub struct LimitsConfig {
     pub idle_ms: u64,
     /// The timeout for finishing a request, for authenticating, and for a client that stops reading a
     /// response with reserved memory. A large response without records must be read at 16 MiB in this time.
-    #[serde(alias = "client_timeout_ms")]
-    pub slow_ms: u64,
+    /// Under a memory limit, a stalled client has only 2 s while others wait for its memory.
+    pub client_timeout_ms: u64,
 }
 
 impl Default for LimitsConfig {
     fn default() -> LimitsConfig {
         LimitsConfig {
-            connections_max: 20_000,
-            frame_bytes_max: FRAME_BYTES_DEFAULT,
+            connections_max: u32::AUTO,
+            frame_bytes_max: u32::AUTO,
             unauthenticated_frame_bytes_max: 16 << 10,
             connection_bytes_max: 32 << 20,
-            requests_bytes_max: 512 << 20,
+            requests_bytes_max: AUTO,
             produce_in_flight_max: u32::MAX,
             fetch_bytes_max: 16 << 20,
-            answers_bytes_max: 512 << 20,
-            producers_max: 1_000_000,
+            responses_bytes_max: AUTO,
+            partitions_max: u32::AUTO,
+            producers_max: u32::AUTO,
             // By default librdkafka retries for five minutes and Java for two, and a request may be delayed.
             producer_idle_min_ms: 360_000,
             idle_ms: 600_000,
-            slow_ms: 30_000,
-        }
-    }
-}
-
-impl LimitsConfig {
-    /// The largest request. The default of `frame_bytes_max` yields to a smaller `requests_bytes_max`.
-    pub(crate) fn request_bytes_max(&self) -> u32 {
-        match self.frame_bytes_max {
-            FRAME_BYTES_DEFAULT => {
-                self.requests_bytes_max.saturating_sub(4).min(FRAME_BYTES_DEFAULT.into()) as u32
-            }
-            given => given,
+            client_timeout_ms: 30_000,
         }
     }
 }
@@ -267,10 +304,14 @@ pub struct GroupsConfig {
     /// The memory for one group's member metadata, assignments and ids.
     pub group_bytes_max: u64,
     /// The memory for all groups: half for members, and half for offsets. Above it, new ones are rejected.
+    /// `auto` is 512 MiB, or less under a memory limit.
+    #[serde(with = "auto")]
     pub bytes_max: u64,
     /// The longest metadata string of a committed offset, counted in characters as Kafka does.
     pub offset_metadata_bytes_max: u32,
     /// How long a group keeps its offsets once it is empty, or those of a topic that it no longer reads.
+    /// `auto` is the value that was last stated, or else 7 days.
+    #[serde(with = "auto")]
     pub offsets_retention_ms: u64,
 }
 
@@ -283,75 +324,23 @@ impl Default for GroupsConfig {
             members_max: 10_000,
             groups_max: 100_000,
             group_bytes_max: 32 << 20,
-            bytes_max: 512 << 20,
+            bytes_max: AUTO,
             offset_metadata_bytes_max: 4096,
-            offsets_retention_ms: 7 * 86_400_000,
+            offsets_retention_ms: AUTO,
         }
     }
 }
 
-/// Authorization, users and sessions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct SecurityConfig {
-    /// Whether the broker enforces ACLs. It then denies whatever no ACL allows.
-    pub authorization: bool,
-    /// The principals that bypass ACLs, such as `User:admin` or `User:CN=billing,O=Example`.
-    pub super_users: Vec<String>,
-    /// A user to create at startup if there are none.
-    pub first_user: Option<FirstUser>,
-    /// Whether remote clients may use SASL/PLAIN and OAUTHBEARER without TLS, which exposes their passwords
-    /// and tokens. With TLS or on loopback they always may.
-    pub plain_without_tls: bool,
-    /// The time after which a client must authenticate again, which most do by themselves (KIP-368). With 0,
-    /// a session lasts until its connection closes or its token expires.
-    pub session_lifetime_ms: u64,
-}
-
-/// The user that a broker begins with, with which an operator creates the others. It is created at the
-/// start if there is no user at all. After that only its stored password counts: change it as any other's,
-/// and remove the file. If all passwords are lost, open a listener on loopback without `authentication`, with
-/// `User:ANONYMOUS` in `super_users`, and set new ones there.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FirstUser {
-    /// A user to create at startup if there are none, without `User:`. It has 1 to 255 bytes. With
-    /// `authorization`, it must be in `super_users`.
-    pub name: String,
-    /// A file whose only line is that user's password.
-    pub password_file: PathBuf,
-}
-
-impl SecurityConfig {
-    fn validate(&self) -> Result<(), ConfigError> {
-        for (index, name) in self.super_users.iter().enumerate() {
-            if name.strip_prefix("User:").is_none_or(str::is_empty) {
-                let rule = "must have the form User:NAME, as in ACLs";
-                return Err(ConfigError::new(format!("security.super_users[{index}]"), name, rule));
-            }
-        }
-        let Some(first) = &self.first_user else { return Ok(()) };
-        let refused = |rule| Err(ConfigError::new("security.first_user.name", &first.name, rule));
-        if !crate::session::is_user_name(&first.name) {
-            return refused("must have 1 to 255 bytes and no control characters");
-        }
-        let is_super =
-            self.super_users.iter().any(|name| name.strip_prefix("User:") == Some(first.name.as_str()));
-        if self.authorization && !is_super {
-            return refused(
-                "must also be in security.super_users, or this user could not create other users",
-            );
-        }
-        Ok(())
+impl GroupsConfig {
+    /// `offsets_retention_ms`, or seven days if no start has stated it.
+    pub(crate) fn offsets_retention_or_default_ms(&self) -> u64 {
+        self.offsets_retention_ms.explicit().unwrap_or(7 * 86_400_000)
     }
 }
 
 impl BrokerConfig {
-    /// Checks every setting and their relations.
-    ///
-    /// # Errors
-    /// [`ConfigError`] naming the first setting that cannot work.
-    pub fn validate(&self) -> Result<(), ConfigError> {
+    /// The part of [`validate`](Self::validate) that needs no other module.
+    pub(crate) fn check_values(&self) -> Result<(), ConfigError> {
         if self.node_id < 0 {
             return Err(ConfigError::new("node_id", self.node_id, "must be 0 or more"));
         }
@@ -360,8 +349,11 @@ impl BrokerConfig {
         }
         for (index, listener) in self.listeners.iter().enumerate() {
             listener.validate(index)?;
+            listener.validate_name(&self.listeners[..index])?;
         }
-        for (key, value, least, most) in self.bounded() {
+        let mut usual = self.clone();
+        usual.fit(&mut Fit::new(Memory::UNLIMITED), Memory::UNLIMITED);
+        for (key, value, least, most) in usual.bounded() {
             if !(least..=most).contains(&value) {
                 let rule = match most {
                     u64::MAX => format!("must be at least {least}"),
@@ -371,6 +363,11 @@ impl BrokerConfig {
             }
         }
         self.security.validate()?;
+        self.consumer_groups.validate()?;
+        self.transactions.validate()?;
+        if let Err(NodeError::Setting { key, value, rule }) = self.cluster.validate() {
+            return Err(ConfigError::new(format!("cluster.{key}"), value, rule));
+        }
         if let Some(member) = self.store.etcd.first() {
             let refused = |rule| Err(ConfigError::new("store.etcd", member, rule));
             if !cfg!(feature = "etcd") {
@@ -393,11 +390,11 @@ impl BrokerConfig {
     }
 
     /// Settings with bounds: key, value, least, most.
-    fn bounded(&self) -> [(&'static str, u64, u64, u64); 21] {
+    fn bounded(&self) -> [(&'static str, u64, u64, u64); 22] {
         const ANY: u64 = u64::MAX;
         const LONGEST: u64 = i32::MAX as u64 - 4; // what fits behind a length of the protocol
         let BrokerConfig { limits, topics, groups, .. } = self;
-        let frame = limits.request_bytes_max().max(limits.unauthenticated_frame_bytes_max);
+        let frame = limits.frame_bytes_max.max(limits.unauthenticated_frame_bytes_max);
         [
             ("client_threads", self.client_threads.map_or(1, u64::from), 1, 1024),
             ("limits.connections_max", limits.connections_max.into(), 1, ANY),
@@ -412,10 +409,11 @@ impl BrokerConfig {
             ("limits.requests_bytes_max", limits.requests_bytes_max, u64::from(frame) + 4, ANY),
             ("limits.produce_in_flight_max", limits.produce_in_flight_max.into(), 1, ANY),
             ("limits.fetch_bytes_max", limits.fetch_bytes_max.into(), 1, LONGEST),
+            ("limits.partitions_max", limits.partitions_max.into(), 1, ANY),
             ("limits.producers_max", limits.producers_max.into(), 1, ANY),
             ("limits.producer_idle_min_ms", limits.producer_idle_min_ms, 1, 86_400_000),
             ("limits.idle_ms", limits.idle_ms, 1, ANY),
-            ("limits.client_timeout_ms", limits.slow_ms, 1, ANY),
+            ("limits.client_timeout_ms", limits.client_timeout_ms, 1, ANY),
             ("topics.partitions_max", topics.partitions_max.into(), 1, i32::MAX as u64),
             ("topics.partitions", topics.partitions.into(), 1, topics.partitions_max.into()),
             ("groups.session_timeout_min_ms", groups.session_timeout_min_ms.into(), 1, ANY),
@@ -432,69 +430,5 @@ impl BrokerConfig {
             ("groups.offset_metadata_bytes_max", groups.offset_metadata_bytes_max.into(), 0, 32_767),
             ("groups.offsets_retention_ms", groups.offsets_retention_ms, 1, ANY),
         ]
-    }
-}
-
-impl ListenerConfig {
-    fn validate(&self, index: usize) -> Result<(), ConfigError> {
-        let key = |name: &str| format!("listeners[{index}].{name}");
-        if self.address.ip().is_unspecified() && self.advertised.is_none() {
-            let rule = "clients cannot connect to a wildcard address: also set `advertised` to \
-                this broker's host:port";
-            return Err(ConfigError::new(key("address"), self.address, rule));
-        }
-        let Some(advertised) = &self.advertised else { return Ok(()) };
-        match host_and_port(advertised) {
-            Some(_) => Ok(()),
-            None => Err(ConfigError::new(
-                key("advertised"),
-                advertised,
-                "must be the host:port that clients connect to",
-            )),
-        }
-    }
-}
-
-/// What `host:port` tells clients, an IPv6 address without its brackets. None if they can't reach that.
-pub(crate) fn host_and_port(text: &str) -> Option<(String, u16)> {
-    let (host, port) = text.rsplit_once(':')?;
-    let port = port.parse().ok().filter(|port| *port > 0)?;
-    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    let is_reached = match bare.parse::<IpAddr>() {
-        Ok(ip) => !ip.is_unspecified(),
-        // Kafka's `PLAINTEXT://` or another port would become part of the name.
-        Err(_) => !host.is_empty() && !host.contains(['/', ':', '[']),
-    };
-    is_reached.then(|| (bare.to_owned(), port))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Pitfall: clients reconnect to the advertised address, so it must be reachable and of their own
-    /// listener.
-    #[test]
-    fn clients_are_told_an_address_that_they_can_reach() {
-        let told = |text| host_and_port(text).map(|(host, port)| format!("{host} {port}"));
-        assert_eq!(told("broker.example:9092").as_deref(), Some("broker.example 9092"));
-        assert_eq!(told("[2001:db8::1]:9092").as_deref(), Some("2001:db8::1 9092"));
-        for wrong in [
-            "broker.example",
-            "broker.example:0",
-            "broker.example:9092:9092",
-            "PLAINTEXT://broker.example:9092",
-            ":9092",
-            "0.0.0.0:9092",
-            "[::]:9092",
-            ":::9092",
-        ] {
-            assert_eq!(told(wrong), None, "{wrong}");
-        }
-        let everywhere = SocketAddr::from(([0, 0, 0, 0], 9092));
-        let mut listener = ListenerConfig { address: everywhere, ..ListenerConfig::default() };
-        assert_eq!(listener.validate(0).unwrap_err().key, "listeners[0].address");
-        listener.advertised = Some("broker.example:9092".into());
-        assert_eq!(listener.validate(0), Ok(()));
     }
 }

@@ -10,7 +10,7 @@ use crate::metadata::JournalError;
 /// What a client is told when an append failed. Never success, and only errors that its library retries
 /// where trying again can help.
 #[must_use]
-pub fn of_append(error: &AppendError) -> ResponseError {
+pub(crate) fn of_append(error: &AppendError) -> ResponseError {
     match error {
         AppendError::NoSuchPartition(_) => ResponseError::UnknownTopicOrPartition,
         AppendError::BatchTooLarge { .. } => ResponseError::MessageTooLarge,
@@ -43,7 +43,7 @@ pub(crate) fn of_wal(error: &WalError) -> ResponseError {
 
 /// What a client is told when a fetch failed.
 #[must_use]
-pub fn of_fetch(error: &FetchError) -> ResponseError {
+pub(crate) fn of_fetch(error: &FetchError) -> ResponseError {
     match error {
         FetchError::NoSuchPartition(_) => ResponseError::UnknownTopicOrPartition,
         FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. } => ResponseError::OffsetOutOfRange,
@@ -55,7 +55,7 @@ pub fn of_fetch(error: &FetchError) -> ResponseError {
 
 /// What a client is told when a partition could not be made, trimmed or changed.
 #[must_use]
-pub fn of_control(error: &ControlError) -> ResponseError {
+pub(crate) fn of_control(error: &ControlError) -> ResponseError {
     match error {
         ControlError::NameTaken(_) => ResponseError::TopicAlreadyExists,
         ControlError::BadName { .. } => ResponseError::InvalidTopicException,
@@ -71,17 +71,20 @@ pub fn of_control(error: &ControlError) -> ResponseError {
 
 /// What a client is told when metadata could not be changed.
 #[must_use]
-pub fn of_journal(error: &JournalError) -> ResponseError {
+pub(crate) fn of_journal(error: &JournalError) -> ResponseError {
     match error {
         // The change was not confirmed, and may still take effect.
-        JournalError::Append(AppendError::Closed) => ResponseError::RequestTimedOut,
+        JournalError::Unconfirmed(_) | JournalError::Append(AppendError::Closed) => {
+            ResponseError::RequestTimedOut
+        }
         _ => ResponseError::KafkaStorageError,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use thalweg::{Offset, PartitionId, ShardId};
+    use thalweg::detail::ShardId;
+    use thalweg::{Offset, PartitionId};
 
     use super::*;
 

@@ -5,6 +5,7 @@
 //! offset and leader epoch are set on the way. `acks=1` and `acks=all` both mean that the batch survives a
 //! power cut.
 //!
+//! This crate is a part of the `thalweg` binary, and promises no stable interface.
 //! `ARCHITECTURE.md` follows a produce request and a fetch request through the files.
 //!
 //! # Layers
@@ -38,7 +39,7 @@
 //! **A partition's leader** decides on:
 //!
 //! - Retention on disk (`engine/src/maintain/retain.rs`). Followers trim to its log start
-//!   (`broker/src/node/trimming.rs`). Below feature level 3, each replica applies retention itself.
+//!   (`broker/src/node/trimming.rs`).
 //! - Compaction in the bucket (`remote/src/tier/maintenance/key_compaction.rs`).
 //! - A follower's diverging end, and a replica that must be copied again
 //!   (`cluster/src/replication/setup.rs`). Committed records go only after an unclean election, or once the
@@ -87,22 +88,23 @@
 //!   (`cluster/src/membership/directory.rs`).
 
 #![forbid(unsafe_code)]
+#![allow(rustdoc::private_intra_doc_links, reason = "the comments are for readers of the source")]
 
-pub mod admin;
+mod admin;
 mod backups;
 pub mod batch;
 mod catalog;
 pub mod client;
 mod clock;
 pub mod config;
-pub mod errors;
+mod errors;
 mod fetch_sessions;
 #[cfg(test)]
 mod fixture;
 pub mod groups;
 mod log_format;
 pub mod metadata;
-pub mod metrics;
+mod metrics;
 mod mutex;
 mod node;
 mod partition;
@@ -120,12 +122,13 @@ mod requests;
 pub mod security;
 pub mod server;
 mod services;
-pub mod session;
+mod session;
 mod settings;
+mod space;
 mod spreading;
 mod tiering;
 mod topology;
-pub mod transactions;
+mod transactions;
 mod transport;
 
 /// How a client starts and follows a backup.
@@ -135,17 +138,14 @@ pub mod backup {
 
 /// Starts, serves and stops a broker.
 pub mod broker {
-    #[doc(hidden)]
-    pub use crate::node::MemoryPlan;
-    pub use crate::node::{BrokerError, BrokerOptions, Deployment, Running};
+    pub use crate::node::{BrokerError, Deployment, MemoryPlan, Running};
     pub use crate::services::Broker;
 }
 
 /// The broker as a node of a cluster.
 pub mod cluster {
     pub use crate::node::{
-        ClusterError, init, is_recovered_cluster, read_metadata, recover_quorum, recover_quorum_with_topics,
-        restore,
+        ClusterError, init, read_metadata, recover_quorum, recover_quorum_with_topics, restore,
     };
     pub use crate::recovery::{NodeBackup, RestoreError, RestoreOptions, Restored};
     pub use crate::topology::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
@@ -157,15 +157,12 @@ pub mod history {
         Acceptance, Continued, Recovery, RecoveryError, begin_store_of_node, bring_metadata_home,
         heal_metadata, recover,
     };
-    pub use crate::tiering::{History, HistoryError, Places, check_closed, copy, has_stateless_broker};
+    pub use crate::tiering::{Places, check_closed, copy, has_stateless_broker};
 }
 
 /// Topics, their settings and their partitions.
 pub mod topics {
-    pub use crate::catalog::{Catalog, Rules, Topic, TopicError};
+    pub use crate::catalog::Topic;
     pub use crate::clock::now_ms;
-    pub use crate::partition::{Appending, Guarded, Placed, TopicPartition};
-    pub use crate::settings::{
-        Kind, SETTINGS, Setting, Settings, SettingsError, TimestampType, all_settings, defaultable_settings,
-    };
+    pub use crate::settings::{Settings, all_settings, defaultable_settings};
 }

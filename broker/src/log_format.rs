@@ -1,9 +1,11 @@
 //! What the engine is told about topics: how to read their batches, and when their records may go.
 
-use thalweg::{Clock, OpaqueFormat};
+use thalweg::detail::Clock;
+use thalweg::internal::OpaqueFormat;
+use thalweg::internal::auto::Auto;
 
 use crate::batch::{KafkaRecords, TOPICS_PREFIX};
-use crate::config::BrokerConfig;
+use crate::config::{BATCH_BYTES_DEFAULT, BrokerConfig};
 use crate::producers::Producers;
 
 impl KafkaRecords {
@@ -19,5 +21,8 @@ impl KafkaRecords {
 }
 
 pub(crate) fn engine_config(config: &BrokerConfig, clock: Clock) -> thalweg::Config {
-    thalweg::Config { opaque: Some(KafkaRecords::of_broker().with_clock(clock)), ..config.engine.clone() }
+    let mut engine = config.engine.clone();
+    engine.limits.batch_bytes_max = engine.limits.batch_bytes_max.explicit().unwrap_or(BATCH_BYTES_DEFAULT);
+    engine.opaque = Some(KafkaRecords::of_broker().with_clock(clock));
+    engine
 }

@@ -20,6 +20,11 @@ pub enum Planted {
     // Full disks.
     /// A full disk refuses a transaction's marker as it does records.
     MarkersLackReserve,
+    // The data of release 0.1.1, for the tests of its migration.
+    /// A cluster stores no terms.
+    NoTerms,
+    /// The producer snapshots in the object store have no index of aborted transactions.
+    NoAbortIndex,
 }
 
 thalweg_io::planted_switch!(feature = "planted");

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use thalweg::Log;
 use thalweg_cluster::node::Monitor;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 
 use crate::backups::Backups;
+use crate::catalog::Catalog;
 use crate::catalog::modes::Modes;
-use crate::catalog::{Catalog, TopicError};
 use crate::config::{BrokerConfig, ConfigError, TopicDefaults};
 use crate::fetch_sessions::FetchSessions;
 use crate::groups::Groups;
@@ -16,14 +16,12 @@ use crate::metadata::{Journal, ProducerIds, terms};
 use crate::metrics::Metrics;
 use crate::producers::RefusedBatches;
 use crate::quotas::Quotas;
-use crate::security::{AuthenticationConfig, Security};
-use crate::settings::{Settings, SettingsError};
+use crate::security::Security;
 use crate::spreading::Aliases;
 use crate::tiering::History;
 use crate::topology::Topology;
 use crate::transactions::Transactions;
-use crate::transport::fetch_memory::FetchPools;
-use crate::transport::outgoing::Outgoing;
+use crate::transport::client_memory::ClientMemory;
 
 /// What every connection shares.
 pub struct Broker {
@@ -38,20 +36,14 @@ pub struct Broker {
     /// Where topics with `remote.storage.enable` go, if anywhere.
     pub history: Option<Arc<History>>,
     /// Consumer groups.
-    pub groups: Groups,
+    pub(crate) groups: Groups,
     /// Users and access lists.
-    pub security: Arc<Security>,
+    pub(crate) security: Arc<Security>,
     /// Numbers for idempotent producers.
-    pub producer_ids: ProducerIds,
+    pub(crate) producer_ids: ProducerIds,
     /// What it counts.
     pub metrics: Arc<Metrics>,
-    /// Leave to keep requests in memory, one permit a byte.
-    pub(crate) request_memory: Arc<Semaphore>,
-    pub(crate) fetch_pools: FetchPools,
-    /// Memory for all other answers. These wait for it, and must not wait for consumers that take their time.
-    pub(crate) answers: Outgoing,
-    /// Permits to validate a batch on a blocking thread, which may take `RECORDS_BYTES_MAX` of memory.
-    pub(crate) validators: Arc<Semaphore>,
+    pub(crate) memory: ClientMemory,
     /// Held by who asks shards how large partitions are, and keeps what they said until they have said all.
     pub(crate) measuring: Mutex<()>,
     /// Hybrid and diskless topics. None without an object store.
@@ -79,31 +71,15 @@ impl Broker {
         }
     }
 
-    /// Whether the engine below can do what a topic's settings ask for.
-    ///
-    /// # Errors
-    /// [`SettingsError`].
-    pub fn check_settings(&self, settings: &Settings) -> Result<(), SettingsError> {
-        self.topics.current_policy().check_settings(settings)
-    }
-
     /// The table `topics`: that of the cluster, or else this broker's.
     pub(crate) fn topics_config(&self) -> TopicDefaults {
         self.metadata.get(terms::TOPICS).unwrap_or_else(|| self.config.topics.clone())
     }
 
-    /// Deletes a topic, and all that is kept for it.
-    ///
-    /// # Errors
-    /// [`TopicError`].
-    pub async fn delete_topic(&self, name: &str) -> Result<(), TopicError> {
-        self.topics.delete(name).await
-    }
-
     /// The memory that is reserved for fetched records, which are being read or sent.
     #[must_use]
     pub fn fetch_memory_bytes(&self) -> u64 {
-        self.fetch_pools.reserved_bytes() as u64
+        self.memory.fetch.reserved_bytes() as u64
     }
 
     /// Whether it was started without a disk.
@@ -112,7 +88,8 @@ impl Broker {
         !self.topics.policy.has_disk
     }
 
-    pub(crate) fn configure_authentication(&self, config: &AuthenticationConfig) -> Result<(), ConfigError> {
-        self.security.configure(config, (!self.is_stateless()).then(|| self.config.engine.data_dir.clone()))
+    pub(crate) fn configure_authentication(&self) -> Result<(), ConfigError> {
+        let data_dir = (!self.is_stateless()).then(|| self.config.engine.data_dir.clone());
+        self.security.configure(&self.config.security, data_dir)
     }
 }

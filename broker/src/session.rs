@@ -10,13 +10,13 @@ pub struct Principal(pub Arc<str>);
 impl Principal {
     /// The principal of an unauthenticated client.
     #[must_use]
-    pub fn anonymous() -> Principal {
+    pub(crate) fn anonymous() -> Principal {
         Principal("User:ANONYMOUS".into())
     }
 
     /// The user of this name.
     #[must_use]
-    pub fn user(name: &str) -> Principal {
+    pub(crate) fn user(name: &str) -> Principal {
         Principal(format!("User:{name}").into())
     }
 }
@@ -43,7 +43,7 @@ impl From<Principal> for Identity {
 
 /// What the broker knows of a connection while it answers a request.
 #[derive(Clone, Debug)]
-pub struct Session {
+pub(crate) struct Session {
     /// The client's principal.
     pub principal: Principal,
     /// The client's address.

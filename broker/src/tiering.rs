@@ -14,17 +14,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{
-    Clock, ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention, block_on,
-};
+use thalweg::detail::Clock;
+use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
 #[cfg(feature = "etcd")]
-use thalweg_remote::leases::{Etcd, EtcdOptions};
-use thalweg_remote::modes::{Storage, StorageConfig};
+use thalweg_remote::internal::leases::{Etcd, EtcdOptions};
+use thalweg_remote::internal::modes::{Storage, StorageConfig};
+use thalweg_remote::internal::tier::{Ownership, Roles, TierExt, open_tier};
+use thalweg_remote::internal::tiered::MANIFEST_COPY;
 use thalweg_remote::store::{
     self, Folder, ObjectStore, OperationStats, RetryingStore, StoreOptions, StoreStats,
 };
-use thalweg_remote::tier::{Ownership, Roles, StartError, Tier, TierError, TierStatus};
-use tokio::task::unconstrained;
+use thalweg_remote::tier::{StartError, Tier, TierError, TierStatus};
 
 pub(crate) use self::freshness::{Freshness, forget_run};
 pub(crate) use self::gate::{GatedStore, Verdict};
@@ -38,8 +38,6 @@ use crate::config::{BrokerConfig, ConfigError};
 use crate::log_format::engine_config;
 use crate::metadata::{JournalError, PARTITION};
 
-/// The folder in the data directory that has the local copy of the remote manifest.
-const COPY: &str = "history";
 /// The metadata log and a cluster's group partitions have names that begin so.
 const INTERNAL_PREFIX: &str = "broker/";
 /// How much of the backlog that is allowed makes producers wait, and how much is worth a warning.
@@ -135,10 +133,13 @@ fn with_retries(
 /// # Errors
 /// [`HistoryError::Copy`].
 pub fn copy(data_dir: &Path) -> Result<Arc<dyn ObjectStore>, HistoryError> {
-    if let Some(stores) = thalweg_io::sim::Process::service::<store::SimulatedStores>() {
+    #[cfg(feature = "planted")]
+    if let Some(stores) =
+        thalweg_io::sim::Process::service::<thalweg_remote::internal::store::SimulatedStores>()
+    {
         return Ok(stores.local.clone());
     }
-    let path = data_dir.join(COPY);
+    let path = data_dir.join(MANIFEST_COPY);
     let opened = Folder::open_journaled(&path);
     let opened = opened.map_err(|source| HistoryError::Copy { path: path.display().to_string(), source });
     Ok(Arc::new(opened?))
@@ -177,15 +178,7 @@ impl History {
         }
     }
 
-    /// Starts tiered storage. Call it before any read: until then the records in the store seem to be
-    /// deleted.
-    ///
-    /// # Errors
-    /// [`HistoryError`].
-    pub fn start(log: &Log, config: &BrokerConfig) -> Result<Option<Arc<History>>, HistoryError> {
-        block_on(unconstrained(History::start_on(log, config, open_raw_store(config)?)))
-    }
-
+    /// Starts tiered storage, if there is a store. Call it before any read.
     pub(crate) async fn start_on(
         log: &Log,
         config: &BrokerConfig,
@@ -198,7 +191,7 @@ impl History {
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
         let freshness = Freshness::new(log, config, copy.clone());
         let check = Some(freshness.clone().start_check());
-        let open = |ownership| Tier::open_with(log, store.clone(), Some(copy), settings, ownership, check);
+        let open = |ownership| open_tier(log, store.clone(), Some(copy), settings, ownership, check);
         let mut tiering = match &config.store.etcd[..] {
             #[cfg(feature = "etcd")]
             members @ [_, ..] => {
@@ -226,7 +219,8 @@ impl History {
     ) -> Result<Arc<History>, HistoryError> {
         let store = with_retries(config, store)?;
         let (copy, settings) = (copy(&config.engine.data_dir)?, config.tier.clone());
-        let tier = Tier::open(log, store.clone(), copy, settings, Ownership::Shared(owner, roles)).await?;
+        let tier = open_tier(log, store.clone(), Some(copy), settings, Ownership::Shared(owner, roles), None)
+            .await?;
         Ok(Arc::new(History { freshness: Some(freshness), ..History::new(tier, store) }))
     }
 
@@ -268,18 +262,18 @@ impl History {
 
     /// See [`Tier::status`].
     #[must_use]
-    pub fn status(&self) -> TierStatus {
+    pub(crate) fn status(&self) -> TierStatus {
         self.tier.status()
     }
 
-    /// See [`Tier::manifest_status`].
+    /// See [`TierExt::manifest_status`].
     #[must_use]
     pub fn manifest_status(&self) -> thalweg_remote::tier::ManifestStatus {
         self.tier.manifest_status()
     }
 
     /// Sets a partition's total retention, on disk and in the store.
-    pub fn retain(&self, partition: PartitionId, retention: Retention) {
+    pub(crate) fn retain(&self, partition: PartitionId, retention: Retention) {
         self.tier.retain(partition, retention);
     }
 
@@ -288,27 +282,13 @@ impl History {
         self.tier.refreshes()
     }
 
-    /// Permanently drops the records below `to` from the store.
-    ///
-    /// # Errors
-    /// [`TierError`]: they are still there.
-    pub async fn trim(&self, partition: &Partition, to: Offset) -> Result<(), TierError> {
-        self.tier.trim(partition.id(), to).await
-    }
-
-    /// The offset after the last one that the store has of a partition.
-    #[must_use]
-    pub fn end(&self, partition: PartitionId) -> Option<Offset> {
-        self.tier.remote_range(partition).map(|range| range.end)
-    }
-
     /// How long a produce request waits, for the store to catch up: a full disk would refuse it.
-    pub fn wait(&self) -> Option<Duration> {
+    pub(crate) fn wait(&self) -> Option<Duration> {
         wait_of(self.tier.pressure())
     }
 
     /// Warns once when the upload backlog approaches its limit.
-    pub fn watch(&self) {
+    pub(crate) fn watch(&self) {
         use std::sync::atomic::Ordering::Relaxed;
         let pressure = self.tier.pressure();
         if pressure < WARN_FROM / 2.0 {
@@ -328,15 +308,18 @@ impl History {
 
 /// The terms of an upload lease in this etcd. The call sends no request, but needs a tokio runtime.
 #[cfg(feature = "etcd")]
-async fn in_etcd(members: &[String]) -> Result<(Etcd, thalweg_remote::tier::LeaseTerms), ConfigError> {
+async fn in_etcd(
+    members: &[String],
+) -> Result<(Etcd, thalweg_remote::internal::tier::LeaseTerms), ConfigError> {
     /// Outlasts an election in etcd, and after a restart records wait no longer than they do anyway.
     const TTL: Duration = Duration::from_secs(10);
-    let shown = Vec::from_iter(members.iter().map(|it| thalweg_remote::redact::setting("store.etcd", it)));
+    let shown =
+        Vec::from_iter(members.iter().map(|it| thalweg_remote::internal::redact::setting("store.etcd", it)));
     let refused = |rule| ConfigError { key: "store.etcd".into(), value: shown.join(", "), rule };
     tokio::runtime::Handle::try_current().map_err(|error| refused(error.to_string()))?;
     let etcd = Etcd::connect_with(members, &EtcdOptions::from_env()).await;
     let etcd = etcd.map_err(|error| refused(error.to_string()))?;
-    Ok((etcd.clone(), thalweg_remote::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
+    Ok((etcd.clone(), thalweg_remote::internal::tier::LeaseTerms { metadata: Arc::new(etcd), ttl: TTL }))
 }
 
 /// The wait of a produce request: none below `SLOW_FROM`, and then longer as the backlog grows.

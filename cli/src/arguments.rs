@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::error::ContextValue;
 use clap::{Arg, Command, Parser};
-use thalweg_remote::redact;
+use thalweg_remote::internal::redact;
 
 use crate::terminal::output::remark;
 use crate::values::path;

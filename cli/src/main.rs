@@ -130,7 +130,7 @@ enum Command {
     Verify(verify::VerifyArgs),
     /// Repair a corrupt data directory, keeping every record that can be read
     Repair(repair::RepairArgs),
-    /// Measure the commit strategies on a directory's device, and store the best one
+    /// Measure the latency and throughput of commits on a directory's device
     Probe(probe::ProbeArgs),
     /// Check this host's settings for running a log, explain their impact, and fix them
     Doctor(doctor::DoctorArgs),

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use indicatif::ProgressBar;
-use thalweg::superblock::SUPERBLOCK_NAME;
+use thalweg::internal::ViewExt;
+use thalweg::internal::superblock::SUPERBLOCK_NAME;
 use thalweg::{
     AttachError, Config, ControlError, Engine, LogView, Offset, OpenError, Partition, PartitionInfo,
     ReadFrom, SharedReader,
@@ -28,7 +29,7 @@ const SPINNER_TICK: Duration = Duration::from_millis(100);
 #[derive(Debug, clap::Args)]
 pub(crate) struct ShareArgs {
     /// Let readers in other processes, such as `log tail -f`, follow this command through SIZE of shared
-    /// memory for each shard instead of polling its files [default: 32MiB]
+    /// memory for each shard instead of reading its files [default: 32MiB]
     #[arg(
         long, value_name = "SIZE", num_args = 0..=1, require_equals = true, default_missing_value = "32MiB",
         value_parser = size::bytes
@@ -100,6 +101,11 @@ pub(crate) fn reader(
     }
 }
 
+/// While the result is kept, a [`reader`] does not cache the WAL. That call also reports any error.
+pub(crate) fn for_few_reads(data_dir: &Path) -> Option<LogView> {
+    with_spinner(data_dir, || LogView::open_for_few_reads(data_dir)).ok()
+}
+
 /// Asks a view of the log, which takes no lock.
 pub(crate) fn view<T>(
     global: &Global,
@@ -109,7 +115,7 @@ pub(crate) fn view<T>(
     let data_dir = &config.data_dir;
     require_data_dir(data_dir)?;
     let open_and_ask = || {
-        let view = LogView::open(data_dir)?;
+        let view = LogView::open_for_few_reads(data_dir)?;
         view.check_config(&config)?;
         ask(view)
     };
@@ -152,7 +158,7 @@ fn open_with(config: Config, open: fn(Config) -> Result<Engine, OpenError>) -> a
 /// Says what can be done about an engine that did not open.
 fn explain(error: OpenError, data_dir: &Path) -> anyhow::Error {
     let hint = match &error {
-        OpenError::Lock(thalweg::LockError::Held { .. }) => Some(
+        OpenError::Lock(thalweg::detail::LockError::Held { .. }) => Some(
             "only one process at a time can open a data directory: stop the other process, or wait for it \
              to exit; `log list` and `log describe` can run beside it, and so can `log read`, `log tail` \
              and `log export`, except on a replica",
@@ -179,7 +185,7 @@ fn no_partition(name: &str) -> anyhow::Error {
 
 /// The name may be that of a broker's topic.
 fn no_partition_to_read(data_dir: &Path, name: &str) -> anyhow::Error {
-    let all = LogView::open(data_dir).and_then(|view| view.partitions()).unwrap_or_default();
+    let all = LogView::open(data_dir).and_then(|view| view.local_partitions()).unwrap_or_default().0;
     let prefix = format!("topics/{name}/");
     let Some(first) = all.iter().find(|info| info.name.starts_with(&prefix)) else {
         return no_partition(name);

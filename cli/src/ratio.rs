@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::fmt;
 
 use serde::Serialize;
-use thalweg::probe::stats::{Estimate, TRIALS_MIN, median};
+use thalweg::internal::probe::stats::{Estimate, TRIALS_MIN, median};
 
 /// The fewest trials that give a confidence interval.
 pub(crate) const ROUNDS_MIN: u16 = TRIALS_MIN as u16;

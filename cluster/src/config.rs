@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use thalweg::config::memory::{Fit, MIB, Memory};
+use thalweg::config::AUTO;
+use thalweg::internal::auto::{self, Auto};
+use thalweg::internal::memory::{Fit, MIB, Memory};
 
 use crate::error::NodeError;
-use crate::ids::{FEATURE_LEVEL_MAX, Member};
+use crate::ids::{FEATURE_LEVEL, Member};
 use crate::replication::ReplicationConfig;
 
 /// The partition that has the checkpoints of the metadata log.
@@ -53,20 +55,18 @@ pub struct ClusterConfig {
     /// never ends if its partitions grow faster.
     pub move_bytes_per_s: u64,
     /// What a shard may send to a peer without an acknowledgement. It limits replication to that much per
-    /// round trip, so raise it on all nodes if they are far apart.
+    /// round trip, so raise it on all nodes if they are far apart. `auto` is 8 MiB, or less under a memory
+    /// limit.
+    #[serde(with = "auto")]
     pub window_bytes: u64,
     /// Whether leadership returns to each partition's first replica once that is in sync.
     pub prefer_leaders: bool,
     /// How long a node keeps what a rebuilt quorum has superseded or does not know, ms.
     pub set_aside_ms: u64,
-    /// Keeps the cluster's feature level from rising above this, so that an upgrade can be rolled back.
+    /// The highest feature level that the cluster may reach. This release runs only at level 3.
     pub feature_level_max: Option<u32>,
     /// The settings in which this node may differ from its cluster, during a rolling change of them.
     pub changing: Vec<String>,
-    /// The largest batch of a node at feature level 1, if that is below the engine's limit. It bounds all
-    /// batches at that level, and those of the metadata log at any level. The broker derives it.
-    #[serde(skip)]
-    pub level_1_batch_bytes_max: Option<u32>,
 }
 
 /// PEM files, as `thalweg cluster certs` writes them.
@@ -101,12 +101,11 @@ impl Default for ClusterConfig {
             failure_timeout_ms: 2000,
             lag_max_ms: 10_000,
             move_bytes_per_s: 100 << 20,
-            window_bytes: ReplicationConfig::default().window_bytes,
+            window_bytes: AUTO,
             prefer_leaders: true,
             set_aside_ms: 7 * 86_400_000,
             feature_level_max: None,
             changing: Vec::new(),
-            level_1_batch_bytes_max: None,
         }
     }
 }
@@ -140,13 +139,19 @@ impl ClusterConfig {
             ("lag_max_ms", self.lag_max_ms, 500, 3_600_000),
             ("set_aside_ms", self.set_aside_ms, 1000, 1 << 40),
             ("move_bytes_per_s", self.move_bytes_per_s, 1024, 1 << 40),
-            ("window_bytes", self.window_bytes, 1 << 20, 1 << 30),
-            ("feature_level_max", self.supported_feature_level().into(), 1, FEATURE_LEVEL_MAX.into()),
+            ("window_bytes", self.window_bytes(), 1 << 20, 1 << 30),
         ];
         for (key, value, least, most) in ranges {
             if !(least..=most).contains(&value) {
                 return Err(NodeError::setting(key, value, format!("must be {least} to {most}")));
             }
+        }
+        if let Some(level) = self.feature_level_max.filter(|level| *level != FEATURE_LEVEL) {
+            let rule = format!(
+                "must be {FEATURE_LEVEL}, the only level at which this release runs; to upgrade a cluster \
+                 from a lower level, remove the setting and stop all nodes first"
+            );
+            return Err(NodeError::setting("feature_level_max", level, rule));
         }
         if let Some(name) = self.name.as_ref().filter(|name| !(1..=255).contains(&name.len())) {
             return Err(NodeError::setting("name", name.escape_debug(), "must have 1 to 255 bytes"));
@@ -196,14 +201,12 @@ impl ClusterConfig {
     }
 
     /// Whether the node knows its addresses. Otherwise the operator gives them, and they may be a proxy's.
-    #[doc(hidden)]
     #[must_use]
     pub fn announces(&self) -> bool {
         !self.seeds.is_empty() || self.advertised_host.is_some()
     }
 
     /// The addresses that the node announces, given what its first listener advertises to clients.
-    #[doc(hidden)]
     #[must_use]
     pub fn member(&self, (host, port): &(String, u16)) -> Member {
         let reachable = |bound: SocketAddr| match &self.advertised_host {
@@ -211,10 +214,6 @@ impl ClusterConfig {
             advertised => with_port(advertised.as_ref().unwrap_or(host), bound.port()),
         };
         Member::new(with_port(host, *port), reachable(self.wal_address), reachable(self.raft_address))
-    }
-
-    pub(crate) fn supported_feature_level(&self) -> u32 {
-        self.feature_level_max.unwrap_or(FEATURE_LEVEL_MAX)
     }
 
     pub(crate) fn failure_timeout(&self) -> Duration {
@@ -235,23 +234,25 @@ impl ClusterConfig {
     pub(crate) fn replication(&self) -> ReplicationConfig {
         let (lag_max, move_bytes_per_s) =
             (Duration::from_millis(self.lag_max_ms), Some(self.move_bytes_per_s));
-        let (window_bytes, feed_bytes) = (self.window_bytes, feed_bytes(Memory::limit()));
+        let (window_bytes, feed_bytes) = (self.window_bytes(), feed_bytes(Memory::limit()));
         ReplicationConfig { lag_max, move_bytes_per_s, window_bytes, feed_bytes, ..Default::default() }
     }
 
-    /// Lowers the defaults that bound memory, for a log of so many shards.
-    #[doc(hidden)]
-    pub fn fit(&mut self, fit: &mut Fit<'_>, shards: u64) {
-        let usual = ReplicationConfig::default().window_bytes;
-        fit.lower("cluster.window_bytes", &mut self.window_bytes, usual, (64 * shards, MIB));
+    fn window_bytes(&self) -> u64 {
+        self.window_bytes.explicit().unwrap_or(ReplicationConfig::default().window_bytes)
+    }
+
+    /// Replaces every `auto` setting, for a log with this many shards.
+    pub fn fit(&mut self, fit: &mut Fit, shards: u64) {
+        let range = MIB..=self.window_bytes();
+        fit.bytes("cluster.window_bytes", &mut self.window_bytes, 64 * shards, range);
     }
 
     /// The sum of the replicators' bounds, under a memory limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn memory_bytes(&self, shards: u64, limit: Memory) -> u64 {
         // A follower holds eight windows that are not flushed. What a leader sends is in its tail cache.
-        shards * (8 * self.window_bytes + feed_bytes(limit))
+        shards * (8 * self.window_bytes() + feed_bytes(limit))
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use thalweg_remote::redact;
+use thalweg_remote::internal::redact;
 
 use crate::image::NodeId;
 

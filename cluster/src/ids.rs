@@ -2,14 +2,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::image::{FEATURE_LEVEL_3, NodeId, PartitionKey};
+use crate::image::{NodeId, PartitionKey};
 
 /// The metadata log. Raft decides who leads it, and that node is the controller.
 pub const METADATA: PartitionKey = PartitionKey { topic: 1, index: 0 };
 /// The name of the metadata log in the engine.
 pub const METADATA_NAME: &str = "broker/metadata";
-/// The highest feature level that this version supports. Release e0d8571 supports level 1, and 0.1.1 level 2.
-pub const FEATURE_LEVEL_MAX: u32 = FEATURE_LEVEL_3;
+/// The feature level: which records and frames the nodes of a cluster may use.
+///
+/// This release runs only at this level. It raises a stored cluster to it before any node serves, and talks
+/// to no node that states a lower one in its greeting. Raft has the level, and the metadata log has a copy.
+pub(crate) const FEATURE_LEVEL: u32 = 3;
 
 /// A generation has the number of rebuilds in its millions, and the last one's node in its tens. The ones are
 /// for releases before 0.1.4, which add 1 and only compare generations.

@@ -11,14 +11,6 @@ use crate::planted::{Planted, planted};
 /// A broker's id, as Kafka's clients see it.
 pub type NodeId = i32;
 
-/// The [feature level](crate::node::Node::feature_level) from which the controller executes commands,
-/// replicas prove what they have, and every replica keeps its producer state.
-pub const FEATURE_LEVEL_2: u32 = 2;
-
-/// The feature level from which remote manifests have format 2, and the controller commits to them for all
-/// nodes.
-pub const FEATURE_LEVEL_3: u32 = 3;
-
 /// A partition of the cluster. A topic's id is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -181,7 +173,7 @@ impl Assignment {
 
     /// Whether a replica is out of sync, other than one that is being added.
     #[must_use]
-    pub fn is_under_replicated(&self) -> bool {
+    pub(crate) fn is_under_replicated(&self) -> bool {
         self.replicas.iter().any(|node| !self.isr.contains(node) && !self.adding.contains(node))
     }
 }

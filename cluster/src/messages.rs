@@ -33,15 +33,14 @@ pub struct Proposal {
     pub records: Vec<Record>,
     /// Every key that starts with one of these is deleted with the records.
     pub delete_prefixes: Vec<String>,
-    /// Whether the records count as written only if this proposal is known to have written them. Otherwise
-    /// it is enough, after a lost response, that the keys have their values.
-    pub is_exclusive: bool,
+    /// Unused. It keeps its place in the frames that 0.1.4 reads.
+    is_exclusive: bool,
 }
 
 impl Proposal {
     /// A proposal of these requests alone.
     #[must_use]
-    pub fn of_requests(requests: Vec<Request>) -> Proposal {
+    pub(crate) fn of_requests(requests: Vec<Request>) -> Proposal {
         Proposal { requests, ..Proposal::default() }
     }
 
@@ -101,7 +100,7 @@ pub(crate) enum Command {
     Retire(NodeId),
     /// A request about the metadata log.
     Decide(Request),
-    /// Every member supports this feature level.
+    /// Nodes that do not support this feature level are refused from here on.
     RaiseFeatureLevel(u32),
 }
 
@@ -141,9 +140,9 @@ pub(crate) enum Reply {
     },
     /// To a heartbeat: another process responds at the caller's address in the member list.
     Replaced,
-    /// To a heartbeat, from feature level 2 on, once the node has registered.
+    /// To a heartbeat, from a starting node of 0.1.4 that has not learned the feature level yet.
     Vitals(Heartbeat, Vitals),
-    /// To a heartbeat, from feature level 3 on, with the time of the host in ms since the Unix epoch.
+    /// To a heartbeat, with the time of the host in ms since the Unix epoch.
     Timed(Heartbeat, Option<Vitals>, i64),
 }
 

@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use rustix::net::sockopt;
 use thalweg_io::sim::Process;
 use thalweg_raft::openraft::Stream;
-use thalweg_remote::names::{Lookup, Names, system_lookup};
+use thalweg_remote::internal::names::{Lookup, Names, system_lookup};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{ToSocketAddrs, lookup_host};
 use tokio::time::sleep;
@@ -152,7 +152,6 @@ impl TcpStream {
     }
 
     /// Keeps the kernel from growing the socket's two buffers beyond about `bytes` each.
-    #[doc(hidden)]
     pub fn limit_buffers(&self, bytes: usize) -> io::Result<()> {
         let TcpStream::Real(stream) = self else { return Ok(()) };
         // The kernel doubles the value, for its own overhead.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use thalweg::{BatchView, FetchOptions, Log, Offset, Partition};
 
 use crate::error::NodeError;
-use crate::ids::{FEATURE_LEVEL_MAX, METADATA_NAME, Member};
+use crate::ids::{FEATURE_LEVEL, METADATA_NAME, Member};
 use crate::image::{Change, Image, NodeId, PartitionKey};
 
 /// The keys of the cluster itself start with this. All others are the broker's.
@@ -74,8 +74,8 @@ impl Record {
         Record { key, value: value.map(encode) }
     }
 
-    pub(crate) fn feature_level(level: u32) -> Record {
-        Record::json(FORMAT_KEY.into(), Some(&level))
+    pub(crate) fn feature_level() -> Record {
+        Record::json(FORMAT_KEY.into(), Some(&FEATURE_LEVEL))
     }
 
     pub(crate) fn member(node: NodeId, member: Option<&Member>) -> Record {
@@ -111,9 +111,9 @@ impl Record {
             let id = id.parse().map_err(|error| self.malformed(error))?;
             return Ok(Some(self.parse()?.map_or(Change::NodeRemoved(id), |node| Change::Node(id, node))));
         }
-        if self.key == FORMAT_KEY && self.parse()? > Some(FEATURE_LEVEL_MAX) {
+        if self.key == FORMAT_KEY && self.parse()? > Some(FEATURE_LEVEL) {
             return Err(
-                self.malformed(format_args!("this version knows feature levels up to {FEATURE_LEVEL_MAX}"))
+                self.malformed(format_args!("this version knows feature levels up to {FEATURE_LEVEL}"))
             );
         }
         let Some(name) = self.key.strip_prefix(PARTITIONS) else { return Ok(None) };

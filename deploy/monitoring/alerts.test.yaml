@@ -152,6 +152,21 @@ tests:
 
   - interval: 1m
     input_series:
+      - series: thalweg_disk_free_bytes{job="thalweg", instance="a"}
+        values: 110+0x9 80+0x9 500+0x9
+      - series: thalweg_disk_size_bytes{job="thalweg", instance="a"}
+        values: 1000+0x29
+    alert_rule_test:
+      - { alertname: ThalwegDiskSpaceLow, eval_time: 14m, exp_alerts: [] }
+      - alertname: ThalwegDiskSpaceLow
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: thalweg, instance: a }
+            exp_annotations: { summary: "a has 8% of its disk left. Add space, or lower the retention." }
+      - { alertname: ThalwegDiskSpaceLow, eval_time: 20m, exp_alerts: [] }
+
+  - interval: 1m
+    input_series:
       - series: thalweg_disk_limited_seconds_total{job="thalweg", instance="a", limit="iops"}
         values: 5+6x9 89+30x24 815+6x9
     alert_rule_test:
@@ -415,8 +430,8 @@ tests:
             exp_annotations: { summary: "a has had no successful backup for two days." }
       - { alertname: ThalwegBackupOld, eval_time: 51h, exp_alerts: [] }
 
-  # The group "stuck" changes its coordinator. The others are catching up, busy, idle after a transaction,
-  # and a forwarder's.
+  # The group "stuck" changes its coordinator. The others are catching up, busy, and idle after a
+  # transaction.
   - interval: 1m
     input_series:
       - series: thalweg_consumer_group_lag_records{job="thalweg", instance="a", group="stuck", topic="orders"}
@@ -429,8 +444,6 @@ tests:
         values: 500+50x6 500+50x6 500+50x6 500+50x6 500+50x6 500+50x6
       - series: thalweg_consumer_group_lag_records{job="thalweg", instance="a", group="idle", topic="orders"}
         values: 3+0x39
-      - series: thalweg_consumer_group_lag_records{job="thalweg", group="thalweg-forward-orders-0", topic="orders"}
-        values: 500+50x39
     alert_rule_test:
       - { alertname: ThalwegConsumerLagging, eval_time: 24m, exp_alerts: [] }
       - alertname: ThalwegConsumerLagging

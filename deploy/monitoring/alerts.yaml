@@ -82,6 +82,13 @@ groups:
         annotations:
           summary: "Producers on {{ $labels.instance }} are waiting for disk maintenance."
 
+      - alert: ThalwegDiskSpaceLow
+        expr: thalweg_disk_free_bytes / thalweg_disk_size_bytes < 0.1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its disk left. Add space, or lower the retention."
+
       - alert: ThalwegDiskAtLimit
         expr: rate(thalweg_disk_limited_seconds_total[5m]) > 0.25
         for: 15m
@@ -109,10 +116,9 @@ groups:
           summary: "A transaction on {{ $labels.instance }} has been open for 20 minutes. See `thalweg txn`."
 
       # The threshold leaves room for transaction markers, which count as lag. Adjust it to your traffic.
-      # The group of a forwarder reads nothing, and its lag is the size of the topic's other partitions.
       - alert: ThalwegConsumerLagging
         expr: >-
-          max by (job, group, topic) (thalweg_consumer_group_lag_records{group!~"thalweg-forward-.+"}) > 100
+          max by (job, group, topic) (thalweg_consumer_group_lag_records) > 100
           and max by (job, group, topic) (thalweg_consumer_group_lag_records)
           >= max by (job, group, topic) (thalweg_consumer_group_lag_records offset 5m)
         for: 15m

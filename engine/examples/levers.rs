@@ -14,7 +14,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use thalweg::config::{BackendSetting, CommitSetting};
+use thalweg::config::BackendSetting;
 use thalweg::{Config, Engine, IoPolicy, MaintenanceConfig, Partition, PartitionConfig, ReadFrom, Ticket};
 
 type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
@@ -77,7 +77,6 @@ impl Variant {
                 ("core", core) => it.core = Some(core.parse()?),
                 ("unpinned", "") => it.config.threads.pin = false,
                 ("poll", us) => it.config.threads.poll_us = us.parse()?,
-                ("strategy", "blocking") => it.config.commit.strategy = CommitSetting::Blocking,
                 ("workers", "") => it.config.threads.backend = BackendSetting::Blocking,
                 _ => return Err(format!("unknown word {word:?}: see `Variant::parse`").into()),
             }

@@ -21,10 +21,25 @@ macro_rules! number {
 
 number!(
     /// A record's position in its partition, dense from 0. Once acknowledged, only a truncation frees it.
+    ///
+    /// ```
+    /// # use thalweg::*;
+    /// assert_eq!(Offset(40).plus(2), Offset(42));
+    /// ```
     Offset(u64)
 );
 number!(
     /// A partition of one data directory. Never reused. Its shard is `id % shards`.
+    ///
+    /// ```
+    /// # use thalweg::*;
+    /// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+    /// # let orders = engine.create("orders", Default::default())?;
+    /// let first: PartitionId = orders.id();
+    /// engine.delete("orders")?;
+    /// assert_ne!(engine.create("orders", PartitionConfig::default())?.id(), first);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     PartitionId(u32)
 );
 number!(
@@ -49,6 +64,11 @@ number!(
 );
 number!(
     /// The epoch of the leader that appended a batch to a [`Replica`](crate::Replica); 0 in other partitions.
+    ///
+    /// ```
+    /// # use thalweg::*;
+    /// assert!(LeaderEpoch(2) > LeaderEpoch(1)); // a write of the later epoch fences the earlier one
+    /// ```
     LeaderEpoch(u32)
 );
 

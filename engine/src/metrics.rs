@@ -191,6 +191,15 @@ pub struct DiskStats {
 }
 
 /// A snapshot of one shard.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// if let Some(stats) = engine.stats(0).wait() {
+///     println!("{} commits, with a p99 of {} ns on the device", stats.groups, stats.device.p99_ns);
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ShardStats {

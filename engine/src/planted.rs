@@ -70,6 +70,10 @@ bugs! {
     AtomicRefusalHarmless,
     /// An atomic append that reports a loss lifts only the fence of its first partition.
     OnlyFirstFenceLifted,
+    /// An appender's durable end passes its records when their write starts.
+    AppenderDurableBeforeSync,
+    /// An appender's batch is stored although the one before it was refused.
+    AppenderLeavesGap,
 
     // Reading.
 

@@ -14,6 +14,7 @@ use crate::append::group::{Assigned, GroupBuilder, GroupStart};
 use crate::config::{Config, PartitionConfig};
 use crate::ids::{GroupNumber, Offset, PartitionId, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::{Ack, Appended};
+use crate::mailbox::content::Content;
 use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::request::{AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
@@ -30,7 +31,7 @@ use crate::wal::group::Placed;
 
 fn part(partition: PartitionId, batch: Batch) -> Part {
     let bytes_max = batch.encoded_len_max();
-    Part { partition, batch, expected: None, bytes_max }
+    Part { partition, batch: Content::Batch(batch), expected: None, bytes_max }
 }
 
 /// The input of one commit group: appends that have their offsets.

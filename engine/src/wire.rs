@@ -79,6 +79,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// [`Malformed::Short`] if there are fewer.
+    #[inline(always)]
     pub fn take(&mut self, len: usize, field: &'static str) -> Result<&'a [u8], Malformed> {
         if len > self.remaining() {
             return Err(Malformed::Short { field, at: self.at });
@@ -137,7 +138,20 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// [`Malformed::Short`], or [`Malformed::Impossible`] if it is longer than 64 bits.
+    #[inline(always)]
     pub fn uvarint(&mut self, field: &'static str) -> Result<u64, Malformed> {
+        // Most lengths and deltas in a batch take one or two bytes.
+        let (value, end) = match self.bytes[self.at..] {
+            [low @ ..0x80, ..] => (u64::from(low), self.at + 1),
+            [low, high @ ..0x80, ..] => (u64::from(low & 0x7f) | u64::from(high) << 7, self.at + 2),
+            _ => self.clone().long_uvarint(field)?,
+        };
+        self.at = end;
+        Ok(value)
+    }
+
+    /// A varint and the position after it. It takes a copy, so that the caller's can stay in registers.
+    fn long_uvarint(mut self, field: &'static str) -> Result<(u64, usize), Malformed> {
         let mut value = 0u64;
         for shift in (0..64).step_by(7) {
             let byte = self.u8(field)?;
@@ -147,7 +161,7 @@ impl<'a> Fields<'a> {
             }
             value |= bits << shift;
             if byte & 0x80 == 0 {
-                return Ok(value);
+                return Ok((value, self.at));
             }
         }
         Err(Malformed::Impossible { field, value })
@@ -157,6 +171,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// As [`uvarint`](Self::uvarint).
+    #[inline(always)]
     pub fn ivarint(&mut self, field: &'static str) -> Result<i64, Malformed> {
         let zigzag = self.uvarint(field)?;
         Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64))
@@ -166,6 +181,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// [`Malformed::Short`] if the length exceeds the remaining input.
+    #[inline(always)]
     pub fn prefixed(&mut self, field: &'static str) -> Result<&'a [u8], Malformed> {
         let len = self.uvarint(field)?;
         self.take(usize::try_from(len).unwrap_or(usize::MAX), field)
@@ -175,6 +191,7 @@ impl<'a> Fields<'a> {
     ///
     /// # Errors
     /// [`Malformed::Short`] if the length exceeds the remaining input.
+    #[inline(always)]
     pub fn optional(&mut self, field: &'static str) -> Result<Option<&'a [u8]>, Malformed> {
         match self.uvarint(field)? {
             0 => Ok(None),
@@ -184,6 +201,7 @@ impl<'a> Fields<'a> {
 }
 
 /// The bytes a varint takes: 1 to 10.
+#[inline]
 #[must_use]
 pub fn uvarint_len(value: u64) -> usize {
     (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
@@ -196,6 +214,7 @@ pub fn zigzag(value: i64) -> u64 {
 }
 
 /// The bytes an optional field takes, its length included.
+#[inline]
 #[must_use]
 pub fn optional_len(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(1, |bytes| uvarint_len(bytes.len() as u64 + 1) + bytes.len())
@@ -210,6 +229,7 @@ pub struct Writer<'a> {
 
 impl<'a> Writer<'a> {
     /// Starts at the front of `out`.
+    #[inline]
     pub fn new(out: &'a mut [u8]) -> Writer<'a> {
         Writer { out, at: 0 }
     }
@@ -224,12 +244,14 @@ impl<'a> Writer<'a> {
     ///
     /// # Panics
     /// If `out` is too small: callers size it with the `_len` functions first.
+    #[inline]
     pub fn put(&mut self, bytes: &[u8]) {
         self.out[self.at..self.at + bytes.len()].copy_from_slice(bytes);
         self.at += bytes.len();
     }
 
     /// Writes an unsigned varint.
+    #[inline]
     pub fn uvarint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.out[self.at] = value as u8 | 0x80;
@@ -241,6 +263,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes the length plus one and then the bytes, or 0 for `None`.
+    #[inline]
     pub fn optional(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             None => self.uvarint(0),

@@ -55,50 +55,6 @@ unsafe impl GlobalAlloc for Counted {
     }
 }
 
-/// The same allocator as [`Counted`].
-#[deprecated(note = "use `Counted`")]
-#[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
-pub struct OnDemand;
-
-#[expect(deprecated)]
-impl OnDemand {
-    /// The allocator, for a `#[global_allocator]` static.
-    pub const ALLOCATOR: OnDemand = OnDemand;
-}
-
-#[expect(deprecated)]
-// SAFETY: every call is forwarded to `Counted`.
-unsafe impl GlobalAlloc for OnDemand {
-    /// # Safety
-    /// As for [`GlobalAlloc::alloc`].
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as promised by the caller.
-        unsafe { Counted.alloc(layout) }
-    }
-
-    /// # Safety
-    /// As for [`GlobalAlloc::alloc_zeroed`].
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as promised by the caller.
-        unsafe { Counted.alloc_zeroed(layout) }
-    }
-
-    /// # Safety
-    /// As for [`GlobalAlloc::realloc`].
-    unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: as promised by the caller.
-        unsafe { Counted.realloc(ptr, layout, new_size) }
-    }
-
-    /// # Safety
-    /// As for [`GlobalAlloc::dealloc`].
-    unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
-        // SAFETY: as promised by the caller.
-        unsafe { Counted.dealloc(ptr, layout) }
-    }
-}
-
 /// Counts the allocations of all threads of the process, until it is dropped.
 #[derive(Debug)]
 pub struct Counting(());
@@ -133,7 +89,6 @@ mod tests {
     use super::*;
 
     #[test]
-    #[expect(deprecated)]
     fn calls_are_counted_only_while_counting_is_on() {
         assert!(start().is_none(), "this test program has the default allocator");
         let [small, large] = [64, 1 << 16].map(|size| Layout::from_size_align(size, 4096).unwrap());
@@ -141,10 +96,10 @@ mod tests {
             ON.store(is_on, Ordering::Relaxed);
             // SAFETY: the layouts are not empty, and each block is used within its size and freed once.
             unsafe {
-                let grown = OnDemand.realloc(OnDemand.alloc_zeroed(small), small, large.size());
+                let grown = Counted.realloc(Counted.alloc_zeroed(small), small, large.size());
                 assert_eq!(std::slice::from_raw_parts(grown, 64), [0; 64]);
-                OnDemand.dealloc(grown, large);
-                OnDemand.dealloc(OnDemand.alloc(small), small);
+                Counted.dealloc(grown, large);
+                Counted.dealloc(Counted.alloc(small), small);
             }
             assert_eq!(COUNT.swap(0, Ordering::Relaxed), want);
         }

@@ -54,6 +54,12 @@ impl Arena {
         Some(Arena { map, start, taken, idle, idle_max: AtomicU32::new(PAGES_KEPT) })
     }
 
+    /// Lowers [`PAGES_KEPT`] to the pages that fit `bytes`, but at least one. Call it only once.
+    pub(crate) fn keep_at_most(&self, bytes: u64) {
+        let pages = (bytes / PAGE_BYTES as u64).clamp(1, PAGES_KEPT.into()) as u32;
+        self.idle_max.fetch_sub(PAGES_KEPT - pages, Ordering::Relaxed);
+    }
+
     /// Allocates `len` bytes, which the caller owns until they are [given back](Self::give_back). They still
     /// hold their previous contents. `None` if no page has enough contiguous free leaves.
     pub(crate) fn take(&self, len: usize) -> Option<NonNull<u8>> {
@@ -172,6 +178,19 @@ fn mask(first: u32, count: u32) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn fewer_pages_stay_idle_under_a_memory_limit() {
+        for (bytes, pages) in [(0, 1), (5 << 20, 2), (u64::MAX, PAGES_KEPT)] {
+            let arena = Arena::new().unwrap();
+            arena.keep_at_most(bytes);
+            for part in Vec::from_iter((0..10).map(|_| arena.take(PAGE_BYTES).unwrap())) {
+                // SAFETY: the part was taken with this length, and is not used.
+                unsafe { arena.give_back(part, PAGE_BYTES) };
+            }
+            assert_eq!(arena.idle.load(Ordering::Relaxed).count_ones(), pages);
+        }
+    }
 
     #[test]
     fn a_run_is_found_where_it_first_fits() {

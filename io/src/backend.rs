@@ -77,40 +77,15 @@ pub enum Durability {
 
 /// How a backend makes a [`Durability::Durable`] write durable.
 ///
-/// The fastest strategy depends on the device and kernel, so it is selectable. A backend uses `RWF_DSYNC`
-/// only on ext4, XFS and tmpfs. Elsewhere, `Dsync` means `WriteThenSync`, and `Blocking` means `Hybrid`.
+/// A backend uses `RWF_DSYNC` only on ext4, XFS and tmpfs. Elsewhere, `Dsync` means `WriteThenSync`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum CommitStrategy {
     /// One write carrying `RWF_DSYNC`: one round trip, and a single FUA write where the device
     /// has it.
     #[default]
     Dsync,
-    /// A write, and an `fdatasync` by the ring's worker once it has completed.
+    /// A write, and an `fdatasync` once it has completed.
     WriteThenSync,
-    /// A write, and an `fdatasync` on the shard's thread when its completion is reaped. This avoids the
-    /// handoff to a worker, but blocks the thread. Writes that are reaped together share one sync.
-    Hybrid,
-    /// `pwritev2` with `RWF_DSYNC` on the shard's thread, which does nothing else meanwhile.
-    Blocking,
-}
-
-impl CommitStrategy {
-    /// All strategies, in order of preference for a tie. Those that do not block the shard's thread come
-    /// first.
-    pub const ALL: [CommitStrategy; 4] = [
-        CommitStrategy::Dsync,
-        CommitStrategy::WriteThenSync,
-        CommitStrategy::Hybrid,
-        CommitStrategy::Blocking,
-    ];
-
-    /// The closest strategy that does not use `RWF_DSYNC`.
-    pub(crate) fn with_explicit_sync(self) -> CommitStrategy {
-        match self {
-            CommitStrategy::Dsync | CommitStrategy::WriteThenSync => CommitStrategy::WriteThenSync,
-            CommitStrategy::Blocking | CommitStrategy::Hybrid => CommitStrategy::Hybrid,
-        }
-    }
 }
 
 impl fmt::Display for CommitStrategy {
@@ -118,8 +93,6 @@ impl fmt::Display for CommitStrategy {
         f.pad(match self {
             CommitStrategy::Dsync => "dsync",
             CommitStrategy::WriteThenSync => "write_then_sync",
-            CommitStrategy::Hybrid => "hybrid",
-            CommitStrategy::Blocking => "blocking",
         })
     }
 }
@@ -353,7 +326,6 @@ pub trait Backend: 'static {
 
     /// If the backend makes durable writes on threads of its own: starts `count` of them, which never end
     /// for being idle.
-    #[doc(hidden)]
     fn keep_commit_threads(&mut self, count: usize) {
         let _ = count;
     }

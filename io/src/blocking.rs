@@ -11,9 +11,6 @@
 //! The threads of the commit lane inherit the shard's cores and scheduling policy. The shard of a pinned core
 //! yields or sleeps during a commit, and a switch on that core is cheaper than waking another. The threads of
 //! the other lanes move off that core, as a ring's workers do.
-//!
-//! Without a ring, only two strategies differ: [`CommitStrategy::Blocking`] behaves as `Dsync`, and
-//! [`CommitStrategy::Hybrid`] as `WriteThenSync`.
 
 mod job;
 mod lane;
@@ -77,7 +74,6 @@ impl BlockingBackend {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    #[doc(hidden)]
     pub fn without_threads(root: &Path) -> io::Result<BlockingBackend> {
         let backend = BlockingBackend::open(root, CommitStrategy::Dsync)?;
         Ok(BlockingBackend { own_jobs: Some(Vec::new()), ..backend })
@@ -89,14 +85,8 @@ impl BlockingBackend {
         self.files.sync_support.strategy(self.strategy)
     }
 
-    /// Sets the commit strategy for subsequent durable writes.
-    pub fn set_strategy(&mut self, strategy: CommitStrategy) {
-        self.strategy = strategy;
-    }
-
     /// For a pinned shard: keeps the threads for background I/O that start from now on on `cores`, unless
     /// that is empty. Those for commits share the shard's core, and so preempt it.
-    #[doc(hidden)]
     pub fn set_worker_cores(&mut self, cores: &[usize]) {
         self.commits.placement = Placement::Urgent;
         if !cores.is_empty() {
@@ -107,7 +97,6 @@ impl BlockingBackend {
 
     /// For a shard in a program's own loop, which may never give its core up: threads that start from now on
     /// do not inherit its pinning.
-    #[doc(hidden)]
     pub fn unpin_workers(&mut self) {
         for lane in [&mut self.commits, &mut self.reads, &mut self.others] {
             lane.placement = Placement::Unpinned;
@@ -124,7 +113,7 @@ impl BlockingBackend {
 
     fn complete(&mut self, Finished { tag, buffer, result, dsync_refusal }: Finished) -> Completion {
         if let Some(refused) = dsync_refusal
-            && matches!(self.strategy, CommitStrategy::Dsync | CommitStrategy::Blocking)
+            && self.strategy == CommitStrategy::Dsync
         {
             self.strategy = CommitStrategy::WriteThenSync;
             real_files::say_dsync_is_refused(refused);

@@ -5,10 +5,14 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::OnceLock;
 
 use crate::mounts::Mount;
+use crate::pin::core_list;
 use crate::sim::Process;
 
 /// Version 1 reports a larger number for a group without a limit.
 const LIMIT_BYTES_MAX: u64 = 1 << 60;
+
+/// The most directories that a search for a namespace's group lists. A host has a few hundred groups.
+const SEARCHED_MAX: usize = 10_000;
 
 /// Why the groups of a controller cannot be found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +21,8 @@ pub enum Missing {
     Group,
     /// The controller's file system is not mounted.
     Mount,
+    /// A cgroup namespace hides the process's group.
+    Hidden,
 }
 
 /// The groups of one controller, from the process's own outwards. The limits of all of them apply.
@@ -24,16 +30,23 @@ pub enum Missing {
 pub struct Groups {
     /// Whether they are of version 2, whose files have other names.
     pub unified: bool,
-    /// Their directories, as far as they are mounted.
+    /// Their directories on the host, as far as they are mounted.
     pub dirs: Vec<PathBuf>,
+    root: PathBuf,
 }
 
 impl Groups {
-    /// Finds the groups that the text of `/proc/PID/cgroup` names.
+    /// Finds the groups that the text of `/proc/PID/cgroup` names, on the host whose files are below `root`.
     ///
     /// # Errors
     /// [`Missing`].
-    pub fn find(membership: &str, mounts: &[Mount], controller: &str) -> Result<Groups, Missing> {
+    pub fn find(
+        root: &Path,
+        pid: u32,
+        membership: &str,
+        mounts: &[Mount],
+        controller: &str,
+    ) -> Result<Groups, Missing> {
         let groups = || membership.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
         let own = groups().find(|(controllers, _)| controllers.split(',').any(|it| it == controller));
         let unified = own.is_none();
@@ -45,83 +58,168 @@ impl Groups {
         });
         // Another mount may show the part of the tree that belongs to some other container.
         let mount = mounts.min_by_key(|mount| !own.starts_with(&mount.root)).ok_or(Missing::Mount)?;
-        Ok(Groups { unified, dirs: dirs(mount, own) })
+        let inner = own_dir(root, pid, mount, own).ok_or(Missing::Hidden)?;
+        let dirs = inner.ancestors().take_while(|dir| dir.starts_with(&mount.point)).map(Path::to_owned);
+        Ok(Groups { unified, dirs: dirs.collect(), root: root.to_owned() })
+    }
+
+    /// The groups of this process, as they were when `cell` was first used.
+    fn of_process(cell: &'static OnceLock<Option<Groups>>, controller: &str) -> Option<&'static Groups> {
+        let (root, pid) = (Path::new("/"), std::process::id());
+        let find = || {
+            let mounts = Mount::parse_all(&read(root, "/proc/self/mountinfo".as_ref())?);
+            Groups::find(root, pid, &read(root, "/proc/self/cgroup".as_ref())?, &mounts, controller).ok()
+        };
+        once(cell, find).as_ref()
     }
 
     /// The lowest memory limit of these groups, bytes. `memory.high` counts too: above it, the kernel stalls
     /// a process that has nothing to reclaim.
-    pub fn memory_limit(&self, read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    #[must_use]
+    pub fn memory_limit(&self) -> Option<u64> {
         let names = match self.unified {
             true => ["memory.max", "memory.high"],
             // The statistics include the limits of the groups around a container, which it cannot see.
             false => ["memory.limit_in_bytes", "memory.stat"],
         };
-        let texts = self.dirs.iter().flat_map(|dir| names.map(|name| read(&dir.join(name)))).flatten();
+        let texts = self.dirs.iter().flat_map(|dir| names.map(|name| read(&self.root, &dir.join(name))));
         let limit = |text: String| {
             let inherited = text.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
             inherited.unwrap_or(&text).trim().parse::<u64>().ok()
         };
-        texts.filter_map(limit).filter(|limit| *limit < LIMIT_BYTES_MAX).min()
+        texts.flatten().filter_map(limit).filter(|limit| *limit < LIMIT_BYTES_MAX).min()
+    }
+
+    /// Whether there are groups of version 2 around these, whose limits cannot be seen, as in a container.
+    #[must_use]
+    pub fn has_hidden_parent(&self) -> bool {
+        // Only the host's top group lacks this file.
+        let has_parent = |dir: &PathBuf| place(&self.root, &dir.join("cgroup.events")).exists();
+        self.unified && self.dirs.last().is_some_and(has_parent)
+    }
+
+    /// The cores of the isolated partitions that these groups show. The host's top group lists all of them,
+    /// whereas a container sees only whether it is one itself.
+    #[must_use]
+    pub fn isolated_cores(&self) -> Vec<usize> {
+        let cores = |dir: &PathBuf| {
+            let file = |name| read(&self.root, &dir.join(name)).unwrap_or_default();
+            let is_isolated = file("cpuset.cpus.partition").trim() == "isolated";
+            core_list(&file(if is_isolated { "cpuset.cpus.effective" } else { "cpuset.cpus.isolated" }))
+        };
+        self.dirs.iter().flat_map(cores).collect()
     }
 }
 
-/// The group's directory and those above it, as far as they are mounted.
-fn dirs(mount: &Mount, own: &Path) -> Vec<PathBuf> {
-    // A group outside the process's namespace is called `/../..`, and cannot be reached.
-    let hidden = own.components().any(|part| part == Component::ParentDir);
-    let below = own.strip_prefix(&mount.root).or_else(|_| own.strip_prefix("/")).unwrap_or(own);
-    let inner = if hidden { mount.point.clone() } else { mount.point.join(below) };
-    inner.ancestors().take_while(|dir| dir.starts_with(&mount.point)).map(Path::to_owned).collect()
+fn place(root: &Path, path: &Path) -> PathBuf {
+    root.join(path.strip_prefix("/").unwrap_or(path))
+}
+
+fn read(root: &Path, path: &Path) -> Option<String> {
+    Some(String::from_utf8_lossy(&fs::read(place(root, path)).ok()?).into_owned())
+}
+
+/// Splits a group's path into the levels that it lies above the namespace's top group, and the rest.
+fn split_levels(path: &Path) -> (usize, PathBuf) {
+    let names = path.components().filter(|part| matches!(part, Component::Normal(_)));
+    (path.components().filter(|part| *part == Component::ParentDir).count(), names.collect())
+}
+
+/// The directory of the group `own`, unless the mount does not reach it.
+fn own_dir(root: &Path, pid: u32, mount: &Mount, own: &Path) -> Option<PathBuf> {
+    let ((own_levels, own), (mount_levels, mounted)) = (split_levels(own), split_levels(&mount.root));
+    let depth = mount_levels.checked_sub(own_levels)?;
+    if depth == 0 {
+        return Some(mount.point.join(own.strip_prefix(mounted).unwrap_or(&own)));
+    }
+    // A mount from outside the namespace has a root such as `/../..`, which tells only the group's depth.
+    let children = |dir: PathBuf| {
+        let entries = fs::read_dir(place(root, &dir)).into_iter().flatten().flatten();
+        let groups = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+        groups.map(move |entry| dir.join(entry.file_name()))
+    };
+    let mut dirs = vec![mount.point.clone()];
+    for _ in 0..depth {
+        dirs = dirs.into_iter().flat_map(children).take(SEARCHED_MAX).collect();
+    }
+    let lists_process = |procs: String| procs.lines().any(|line| line.parse() == Ok(pid));
+    let mut candidates = dirs.into_iter().map(|dir| dir.join(&own));
+    candidates.find(|dir| read(root, &dir.join("cgroup.procs")).is_some_and(lists_process))
+}
+
+/// Not `get_or_init`: a child that is forked meanwhile would wait for it forever.
+fn once<T>(cell: &'static OnceLock<T>, make: impl FnOnce() -> T) -> &'static T {
+    cell.get().unwrap_or_else(|| {
+        let made = make();
+        cell.get_or_init(|| made)
+    })
 }
 
 /// The memory limit that this process had at the first call, bytes. A simulated process has none.
 #[must_use]
 pub fn memory_limit() -> Option<u64> {
+    static GROUPS: OnceLock<Option<Groups>> = OnceLock::new();
     static LIMIT: OnceLock<Option<u64>> = OnceLock::new();
-    let read = |path: &Path| Some(String::from_utf8_lossy(&fs::read(path).ok()?).into_owned());
-    let find = || {
-        let mounts = Mount::parse_all(&read("/proc/self/mountinfo".as_ref())?);
-        Groups::find(&read("/proc/self/cgroup".as_ref())?, &mounts, "memory").ok()?.memory_limit(read)
-    };
     if Process::current().is_some() {
         return None;
     }
-    // Not `get_or_init`: a child that is forked meanwhile would wait for it forever.
-    LIMIT.get().copied().unwrap_or_else(|| {
-        let found = find();
-        *LIMIT.get_or_init(|| found)
-    })
+    *once(&LIMIT, || Groups::of_process(&GROUPS, "memory")?.memory_limit())
+}
+
+/// The [isolated cores](Groups::isolated_cores) that the groups of this process show.
+pub(crate) fn isolated_cores() -> Vec<usize> {
+    static GROUPS: OnceLock<Option<Groups>> = OnceLock::new();
+    Groups::of_process(&GROUPS, "cpuset").map(Groups::isolated_cores).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn groups(membership: &str, mounts: &str) -> Groups {
-        Groups::find(membership, &Mount::parse_all(mounts), "memory").unwrap()
+    /// Asks the groups of process 7, on a host with these mounts and files.
+    fn ask<T>(
+        membership: &str,
+        mounts: &str,
+        files: &[(&str, &str)],
+        question: impl FnOnce(&Groups) -> T,
+    ) -> Result<T, Missing> {
+        let root = tempfile::tempdir().unwrap();
+        for (path, text) in files {
+            let path = place(root.path(), path.as_ref());
+            fs::create_dir_all(path.parent().unwrap()).and_then(|()| fs::write(&path, text)).unwrap();
+        }
+        Groups::find(root.path(), 7, membership, &Mount::parse_all(mounts), "memory").map(|it| question(&it))
+    }
+
+    fn unified(root: &str) -> String {
+        format!("1 0 0:1 {root} /cg rw - cgroup2 none rw")
     }
 
     #[test]
     fn all_groups_around_a_process_are_found_as_far_as_they_are_mounted() {
+        let files = [("/cg/a/b/cgroup.procs", "77\n"), ("/cg/c/d/cgroup.procs", "3\n7\n")];
         let check = |root: &str, own: &str, want: &[&str]| {
-            let found = groups(&format!("0::{own}"), &format!("1 0 0:1 {root} /cg rw - cgroup2 none rw"));
-            assert_eq!(found.dirs, Vec::from_iter(want.iter().map(PathBuf::from)));
+            let found = ask(&format!("0::{own}"), &unified(root), &files, |it| it.dirs.clone());
+            let want = Some(Vec::from_iter(want.iter().map(PathBuf::from))).filter(|it| !it.is_empty());
+            assert_eq!(found, want.ok_or(Missing::Hidden), "{root} {own}");
         };
         check("/", "/a/b", &["/cg/a/b", "/cg/a", "/cg"]);
         check("/", "/", &["/cg"]);
         check("/docker/x", "/docker/x", &["/cg"]);
         check("/docker/x", "/docker/x/y", &["/cg/y", "/cg"]);
-        check("/", "/../../z", &["/cg"]);
+        check("/", "/../../z", &[]);
+        // The mount is from outside the process's namespace.
+        for (root, own) in [("/../..", "/"), ("/..", "/d"), ("/../..", "/../d"), ("/..", "/../c/d")] {
+            check(root, own, &["/cg/c/d", "/cg/c", "/cg"]);
+        }
+        check("/..", "/", &[]);
     }
 
     #[test]
     fn the_lowest_limit_of_any_level_counts_in_both_versions() {
         let mounts = "1 0 0:1 /other /other rw - cgroup2 none rw\n2 0 0:1 / /two rw - cgroup2 none rw\n\
                       3 0 0:2 / /one rw - cgroup none rw,memory";
-        let limit = |membership, files: &[(&str, &str)]| {
-            let read = |path: &Path| files.iter().find(|it| path == Path::new(it.0)).map(|it| it.1.into());
-            groups(membership, mounts).memory_limit(read)
-        };
+        let limit = |membership, files: &[_]| ask(membership, mounts, files, Groups::memory_limit).unwrap();
         let (one, two) = ("0::/a/b\n4:memory:/a/b", "0::/a/b");
         assert_eq!(limit(two, &[("/two/a/b/memory.max", "max\n")]), None);
         assert_eq!(limit(two, &[("/two/a/b/memory.max", "9\n"), ("/two/a/memory.max", "7\n")]), Some(7));
@@ -129,5 +227,16 @@ mod tests {
         assert_eq!(limit(one, &[("/one/a/b/memory.limit_in_bytes", "9223372036854771712\n")]), None);
         assert_eq!(limit(one, &[("/one/a/memory.limit_in_bytes", "9\n")]), Some(9));
         assert_eq!(limit(one, &[("/one/a/b/memory.stat", "rss 1\nhierarchical_memory_limit 8\n")]), Some(8));
+    }
+
+    #[test]
+    fn isolated_partitions_are_found_on_the_host_and_in_a_container() {
+        let cores = |files: &[_]| ask("0::/a", &unified("/"), files, Groups::isolated_cores).unwrap();
+        assert_eq!(cores(&[("/cg/cpuset.cpus.isolated", "1,4\n")]), [1, 4]);
+        let partition = |kind| [("/cg/cpuset.cpus.partition", kind), ("/cg/cpuset.cpus.effective", "2-3\n")];
+        assert_eq!(cores(&partition("isolated\n")), [2, 3]);
+        for kind in ["member\n", "root\n", "isolated invalid (Parent is not a partition root)\n"] {
+            assert!(cores(&partition(kind)).is_empty(), "{kind}");
+        }
     }
 }

@@ -43,10 +43,8 @@ impl Clock {
     pub const TOLERANCE_MS: u64 = 10_000;
     /// A jump of the host's clock is believed once it has lasted this long. That is longer than the 15
     /// minutes that ntpd may wait before it steps a clock back.
-    #[doc(hidden)]
     pub const BELIEVE_AFTER_MS: i64 = 20 * 60_000;
     /// A start believes the host's clock at once if that is at most this far past the stored time.
-    #[doc(hidden)]
     pub const DOWNTIME_MS_MAX: i64 = 3_600_000;
 
     /// A clock by which nothing expires until [`limit_expiry`](Self::limit_expiry) allows it.
@@ -57,14 +55,12 @@ impl Clock {
 
     /// As [`with_reference`](Self::with_reference), for an owner that has a monotonic clock of its own: the
     /// reference moves only when it is set.
-    #[doc(hidden)]
     #[must_use]
     pub fn stepped(reference_ms: i64) -> Clock {
         Clock::new(None, reference_ms)
     }
 
     /// Whether it trusts the host without any check.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_unchecked(&self) -> bool {
         self.0.is_none()
@@ -88,7 +84,6 @@ impl Clock {
 
     /// As [`now_ms`](Self::now_ms), but it ignores a jump of the host's clock until the reference follows.
     /// It suits a record's timestamp, which can't be corrected later.
-    #[doc(hidden)]
     #[must_use]
     pub fn trusted_ms(&self) -> i64 {
         let host_ms = wall_ms();
@@ -98,7 +93,6 @@ impl Clock {
 
     /// The time to show to users. It is the [trusted](Self::trusted_ms) one, except after a long downtime,
     /// when the host is more likely to be right than the reference.
-    #[doc(hidden)]
     #[must_use]
     pub fn likely_ms(&self) -> i64 {
         let is_current = self.0.as_ref().is_some_and(|it| it.is_current.load(SeqCst));
@@ -143,7 +137,6 @@ impl Clock {
     }
 
     /// Replaces the reference that the clock was created with by a stored one, which may lack some downtime.
-    #[doc(hidden)]
     pub fn recall_reference(&self, reference_ms: i64) {
         self.0.iter().for_each(|it| it.origin_ms.store(reference_ms.saturating_sub(it.elapsed_ms()), SeqCst));
     }

@@ -64,13 +64,12 @@ impl Device {
         })
     }
 
-    /// Whether a single commit waits for a full disk rotation, while concurrent commits are written in one
-    /// pass. True for a rotational disk without a volatile cache. The cache condition excludes most virtual
-    /// disks, which often wrongly report that they are rotational.
+    /// Whether this is a rotational disk without a volatile cache, on which each serial commit waits for a
+    /// full rotation. The cache condition excludes most virtual disks, which wrongly report that they rotate.
     #[must_use]
-    pub fn waits_for_turns(&self) -> bool {
-        let turns = queue_file(self.major, self.minor, "rotational").is_some_and(|digit| digit.trim() == "1");
-        turns && self.write_cache == WriteCache::Through
+    pub fn is_uncached_hard_disk(&self) -> bool {
+        let rotates = queue_file(self.major, self.minor, "rotational").is_some_and(|it| it.trim() == "1");
+        rotates && self.write_cache == WriteCache::Through
     }
 
     /// The file system's name, or its magic number in hex if it is not a common one.

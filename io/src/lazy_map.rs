@@ -50,10 +50,18 @@ impl LazyMap {
         }
     }
 
+    /// Gives a forked child zeros instead of a copy, so that the parent's writes do not fault afterwards.
+    pub(crate) fn wipe_on_fork(&self) {
+        // SAFETY: the range is the map's, and the advice changes no content in this process.
+        let _ = unsafe { mm::madvise(self.start.cast(), self.len, Advice::LinuxWipeOnFork) };
+    }
+
+    #[inline]
     pub(crate) fn as_mut_ptr(&self) -> *mut u8 {
         self.start
     }
 
+    #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len
     }

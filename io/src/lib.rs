@@ -12,10 +12,12 @@
 //! | `GlommioBackend` | inside a glommio executor (feature `glommio`) |
 //! | `TokioUringBackend` | inside a tokio-uring runtime (feature `tokio-uring`) |
 //! | [`MemoryBackend`] | files in memory, for a log that an object store makes durable |
-//! | [`sim::SimBackend`] | a deterministic disk in memory, which simulates every effect of a power cut |
+//! | `sim::SimBackend` | a deterministic disk in memory, which simulates power cuts (feature `sim`) |
 //!
 //! [`Reactor`] turns a backend into futures and [`boot`] chooses a backend for this host.
 //! Besides the C binding, this is the only crate of the workspace that contains `unsafe`.
+//!
+//! This crate serves Thalweg's own crates. Only the names that the examples of `thalweg` use are stable.
 
 // The compiler continues after `compile_error!`, so the modules are left out too: their errors would hide it.
 cfg_if::cfg_if! {
@@ -29,55 +31,49 @@ cfg_if::cfg_if! {
         pub mod blocking;
         pub mod boot;
         mod buffer;
-        #[doc(hidden)]
         pub mod cgroup;
         mod clock;
         mod copied;
         mod data_dir;
         pub mod descriptors;
         pub mod device;
-        #[doc(hidden)]
         pub mod exiting;
         pub mod extents;
         pub mod fork;
         #[cfg(feature = "glommio")]
         pub mod glommio;
-        #[doc(hidden)]
         pub mod heap;
         mod in_memory;
-        #[doc(hidden)]
+        pub mod interrupts;
         pub mod isolation;
         mod lazy_map;
         pub mod lock;
-        #[doc(hidden)]
         pub mod locked_file;
         pub mod memory;
-        #[doc(hidden)]
         pub mod mounts;
         mod owner;
-        #[doc(hidden)]
         pub mod parker;
         pub mod pin;
         #[cfg(not(feature = "planted"))]
         mod planted;
         #[cfg(feature = "planted")]
-        #[doc(hidden)]
         pub mod planted;
         pub mod pool;
         pub mod power;
         pub mod priority;
+        pub mod progress;
         mod pwrite;
         pub mod reactor;
         mod real_files;
         pub mod shared;
         mod shared_file;
         pub mod signals;
+        #[cfg_attr(not(feature = "sim"), path = "no_sim.rs")]
         pub mod sim;
-        #[doc(hidden)]
         pub mod slow_disk;
         pub mod small_file;
         pub mod spin;
-        #[doc(hidden)]
+        pub mod spsc;
         pub mod staging;
         mod stat;
         mod sync_support;
@@ -103,15 +99,11 @@ cfg_if::cfg_if! {
         pub use in_memory::MemoryBackend;
         pub use lock::DirLock;
         pub use memory::{AlignedBuf, Chunk, ChunkView, ChunkWriter, Region, View};
-        #[doc(hidden)]
         pub use owner::Owner;
         pub use reactor::{Bell, Pending, Reactor};
-        #[doc(hidden)]
-        pub use real_files::{DIR_MODE, FILE_MODE};
-        pub use real_files::{monotonic, wall_ms};
+        pub use real_files::{DIR_MODE, FILE_MODE, monotonic, wall_ms};
         pub use shared_file::SharedFile;
         pub use stat::{DirIdentity, settled_change_time};
-        #[doc(hidden)]
         pub use sync_support::strategy_in;
         pub use uring::UringBackend;
         pub use wake::Wake;

@@ -27,6 +27,9 @@ pub const LOCK_FILE: &str = "LOCK";
 /// The delay between two attempts to lock.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// While other processes take turns with the lock, a wait lasts at most this many timeouts.
+const TIMEOUTS_MAX: u32 = 12;
+
 /// The most bytes of the lock file that are read to identify the holder.
 const HOLDER_BYTES_MAX: usize = 256;
 
@@ -151,8 +154,29 @@ impl std::error::Error for LockError {
     }
 }
 
+/// When a wait for the lock fails. The lock has no queue, so a waiter can lose many turns in a row. Each new
+/// holder therefore restarts the timeout.
+struct Deadline {
+    timeout: Duration,
+    holder: Option<Holder>,
+    /// The time from the start of the wait until `holder` was first seen.
+    seen_after: Duration,
+}
+
+impl Deadline {
+    /// The time that is left after `waited`.
+    fn left(&mut self, holder: Option<Holder>, waited: Duration) -> Duration {
+        if holder != self.holder {
+            (self.holder, self.seen_after) = (holder, waited);
+        }
+        let end = self.seen_after.saturating_add(self.timeout);
+        end.min(self.timeout.saturating_mul(TIMEOUTS_MAX)).saturating_sub(waited)
+    }
+}
+
 impl DirLock {
-    /// Locks the data directory `root`, which must exist. Retries for up to `timeout`.
+    /// Locks the data directory `root`, which must exist. Retries until one holder has kept it for `timeout`,
+    /// and for at most twelve times as long in all.
     ///
     /// # Errors
     /// [`LockError::Held`] names the holder; [`LockError::Io`] is anything else.
@@ -190,17 +214,23 @@ impl DirLock {
         Ok(lock)
     }
 
+    pub(crate) fn directory(&self) -> BorrowedFd<'_> {
+        self.dir.as_fd()
+    }
+
     fn wait(&self, root: &Path, how: FlockOperation, timeout: Duration) -> Result<(), LockError> {
         let start = Instant::now();
+        let mut deadline = Deadline { timeout, holder: None, seen_after: Duration::ZERO };
         while !self.try_lock(how).map_err(|source| LockError::Io { root: root.to_owned(), source })? {
             let waited = start.elapsed();
-            if waited >= timeout {
+            let left = deadline.left(self.file.as_deref().and_then(read_holder), waited);
+            if left.is_zero() {
                 // If a shared lock succeeds, readers hold the lock, and `LOCK` names an earlier writer.
                 let is_writer = |file: &&OwnedFd| flock(file, FlockOperation::NonBlockingLockShared).is_err();
                 let holder = self.file.as_deref().filter(is_writer).and_then(read_holder);
                 return Err(LockError::Held { root: root.to_owned(), holder, waited });
             }
-            std::thread::sleep(RETRY_PAUSE.min(timeout - waited));
+            std::thread::sleep(RETRY_PAUSE.min(left));
         }
         Ok(())
     }
@@ -322,6 +352,23 @@ mod tests {
         std::thread::sleep(Duration::from_millis(20));
         drop(first);
         second.join().unwrap().unwrap();
+    }
+
+    #[test]
+    fn a_wait_goes_on_while_holders_take_turns_but_not_for_ever() {
+        // Returns the second at which a wait with a timeout of 5 s fails.
+        let fails_at = |turn_at: fn(u32) -> u32| {
+            let (timeout, seen_after) = (Duration::from_secs(5), Duration::ZERO);
+            let mut deadline = Deadline { timeout, holder: None, seen_after };
+            (0..100).find(|&second| {
+                let since_ms = turn_at(second).into();
+                let holder = Holder { pid: 7, pid_namespace: None, since_ms, program: String::new() };
+                deadline.left(Some(holder), Duration::from_secs(second.into())).is_zero()
+            })
+        };
+        assert_eq!(fails_at(|_| 0), Some(5));
+        assert_eq!(fails_at(|second| second.min(20)), Some(25));
+        assert_eq!(fails_at(|second| second / 4), Some(60));
     }
 
     #[test]

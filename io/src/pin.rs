@@ -1,5 +1,6 @@
 //! CPU affinity: pins threads to cores, and spreads pinned threads over the cores.
 
+use std::collections::BTreeSet;
 use std::hash::{BuildHasher, RandomState};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
@@ -64,7 +65,6 @@ fn set_cores(thread: Option<Pid>, cores: &[usize]) -> io::Result<()> {
 }
 
 /// Reads a list such as `0-3,8`, and leaves out what is no number.
-#[doc(hidden)]
 #[must_use]
 pub fn core_list(text: &str) -> Vec<usize> {
     /// No kernel has more cores.
@@ -81,11 +81,10 @@ fn cores_in(path: &str) -> Vec<usize> {
 }
 
 /// Whether the kernel balances no load on one of these cores, so that threads stay where they have started.
-#[doc(hidden)]
 #[must_use]
 pub fn is_any_isolated(cores: &[usize]) -> bool {
-    let lists = ["/sys/devices/system/cpu/isolated", "/sys/fs/cgroup/cpuset.cpus.isolated"];
-    lists.into_iter().flat_map(cores_in).any(|core| cores.contains(&core))
+    let at_boot = cores_in("/sys/devices/system/cpu/isolated");
+    at_boot.into_iter().chain(crate::cgroup::isolated_cores()).any(|core| cores.contains(&core))
 }
 
 /// Whether this process is in the host's network namespace, the only one with `netdev_max_backlog`. In any
@@ -101,18 +100,19 @@ fn is_of_host(net_core: &Path) -> bool {
 
 /// Whether to pin shards by default. Shards of several containers might take the same core and could not
 /// leave it, so the kernel places those better, unless their cores are isolated.
-#[doc(hidden)]
 #[must_use]
 pub fn helps() -> bool {
     sees_claims() || is_any_isolated(&allowed_cores().unwrap_or_default())
 }
 
-/// The allowed cores, in the order in which shards should take them.
-#[doc(hidden)]
+/// The allowed cores, in the order in which shards should take them. Those that their disk
+/// [interrupts](crate::interrupts) come first.
 #[must_use]
-pub fn preferred_cores() -> Vec<usize> {
+pub fn preferred_cores(interrupted: &BTreeSet<usize>) -> Vec<usize> {
     let mut cores = allowed_cores().unwrap_or_default();
-    if !sees_claims() {
+    if sees_claims() {
+        cores.sort_by_key(|core| !interrupted.contains(core));
+    } else {
         // Otherwise every container would take the same core.
         let first = RandomState::new().hash_one(()) as usize % cores.len().max(1);
         cores.rotate_left(first);
@@ -124,7 +124,6 @@ pub fn preferred_cores() -> Vec<usize> {
 
 /// Orders `cores` so that every physical core comes once before any comes again. `siblings` gives the
 /// hardware threads that share a core.
-#[doc(hidden)]
 pub fn siblings_last(cores: &[usize], siblings: impl Fn(usize) -> Vec<usize>) -> Vec<usize> {
     let mut ranked = Vec::from_iter(cores.iter().enumerate().map(|(at, core)| {
         (siblings(*core).iter().filter(|sibling| cores[..at].contains(sibling)).count(), *core)
@@ -140,9 +139,8 @@ pub fn siblings_last(cores: &[usize], siblings: impl Fn(usize) -> Vec<usize>) ->
 ///
 /// # Errors
 /// The threads cannot be listed.
-#[doc(hidden)]
 pub fn spread_threads(taken: &[usize], first: &str) -> io::Result<()> {
-    let mut others = preferred_cores();
+    let mut others = preferred_cores(&BTreeSet::new());
     others.retain(|core| !taken.contains(core));
     let mut threads = Vec::new();
     for task in fs::read_dir("/proc/self/task")?.flatten() {

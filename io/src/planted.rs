@@ -11,6 +11,7 @@ pub enum Planted {
     /// A chunk of the tail cache is reused while a reader still holds it.
     ChunkRecycledWhileHeld,
     /// A short write is reported as complete.
+    #[cfg(feature = "sim")]
     ShortWriteIgnored,
 }
 
@@ -22,7 +23,6 @@ impl Planted {
 
 /// Defines `plant` and `planted` for the enum `Planted` beside it. Unless the `cfg` condition holds,
 /// `planted` is a constant `false`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! planted_switch {
     ($condition:meta) => {

@@ -54,7 +54,6 @@ pub fn give_way() -> io::Result<()> {
 ///
 /// # Errors
 /// The kernel refuses the time slice. The thread still yields.
-#[doc(hidden)]
 pub fn yield_to_commits() -> io::Result<()> {
     RESUMED.set(Some(now()));
     let mut attributes = attributes()?;

@@ -146,7 +146,6 @@ impl<B: Backend> Reactor<B> {
 
     /// The serial number of the operation that has been in flight the longest, and if that is a read, how
     /// many writes have ended. Neither changes while the device hangs.
-    #[doc(hidden)]
     #[must_use]
     pub fn oldest_in_flight(&self) -> Option<(u64, u64)> {
         let (slots, serials) = (self.inner.slots.borrow(), self.inner.serials.borrow());

@@ -38,12 +38,8 @@ impl SharedFile {
         let fd = self.lock();
         let fd = fd.as_ref().ok_or_else(|| io::Error::other("the file is closed"))?.as_fd();
         match self.strategy {
-            CommitStrategy::WriteThenSync | CommitStrategy::Hybrid => {
-                pwrite::write_then_sync(fd, position, bytes)
-            }
-            CommitStrategy::Dsync | CommitStrategy::Blocking => {
-                pwrite::write_dsync(fd, position, bytes).map(drop)
-            }
+            CommitStrategy::WriteThenSync => pwrite::write_then_sync(fd, position, bytes),
+            CommitStrategy::Dsync => pwrite::write_dsync(fd, position, bytes).map(drop),
         }
     }
 

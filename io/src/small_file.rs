@@ -17,7 +17,7 @@ use crate::sim::Process;
 /// An I/O error, such as [`io::ErrorKind::NotFound`].
 pub fn read(data_dir: &Path, name: &str) -> io::Result<Vec<u8>> {
     match Process::current() {
-        Some(process) => process.disk().contents(name).ok_or(io::ErrorKind::NotFound.into()),
+        Some(process) => process.read_file(name).ok_or(io::ErrorKind::NotFound.into()),
         None => fs::read(data_dir.join(name)),
     }
 }
@@ -26,7 +26,7 @@ pub fn read(data_dir: &Path, name: &str) -> io::Result<Vec<u8>> {
 #[must_use]
 pub fn exists(data_dir: &Path, name: &str) -> bool {
     match Process::current() {
-        Some(process) => process.disk().contents(name).is_some(),
+        Some(process) => process.read_file(name).is_some(),
         None => data_dir.join(name).exists(),
     }
 }
@@ -37,7 +37,7 @@ pub fn exists(data_dir: &Path, name: &str) -> bool {
 /// An I/O error.
 pub fn replace(data_dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     if let Some(process) = Process::current() {
-        process.disk().put(name, bytes);
+        process.replace_file(name, bytes);
         return Ok(());
     }
     let (path, draft) = (data_dir.join(name), data_dir.join(name).with_extension("new"));

@@ -90,9 +90,9 @@ impl SyncSupport {
         }
     }
 
-    /// `wanted`, or the closest strategy that is durable here.
+    /// `wanted`, or `WriteThenSync` if `RWF_DSYNC` is not known to be durable here.
     pub(crate) fn strategy(&self, wanted: CommitStrategy) -> CommitStrategy {
-        if self.honours_dsync.load(Ordering::Relaxed) { wanted } else { wanted.with_explicit_sync() }
+        if self.honours_dsync.load(Ordering::Relaxed) { wanted } else { CommitStrategy::WriteThenSync }
     }
 
     /// See [`Backend::may_overlap_commits`](crate::Backend::may_overlap_commits).
@@ -138,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    const SAFE: [CommitStrategy; 2] = [CommitStrategy::WriteThenSync, CommitStrategy::Hybrid];
+    const BOTH: [CommitStrategy; 2] = [CommitStrategy::Dsync, CommitStrategy::WriteThenSync];
 
     fn inspect(support: &SyncSupport, file: &File) {
         support.inspect(file.as_fd(), &rustix::fs::fstat(file).unwrap());
@@ -151,14 +151,12 @@ mod tests {
             [(fuse, 0), (fuse, 8), (overlay, 0), (nfs, 0), (btrfs, 0), (EXT4_MAGIC, 0), (0, 8)]
         {
             let support = SyncSupport::new(0, FileSystem::identify(magic, major));
-            assert!(CommitStrategy::ALL.iter().all(|it| SAFE.contains(&support.strategy(*it))), "{magic:x}");
+            assert_eq!(BOTH.map(|it| support.strategy(it)), [CommitStrategy::WriteThenSync; 2], "{magic:x}");
             assert!(!support.may_overlap(), "{magic:x}");
         }
         for magic in [EXT4_MAGIC, XFS_MAGIC] {
             let support = SyncSupport::new(0, FileSystem::identify(magic, 8));
-            assert!(
-                CommitStrategy::ALL.iter().all(|it| support.strategy(*it) == *it) && support.may_overlap()
-            );
+            assert!(BOTH.iter().all(|it| support.strategy(*it) == *it) && support.may_overlap());
         }
     }
 

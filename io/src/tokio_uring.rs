@@ -32,8 +32,7 @@ pub struct TokioUringBackend {
 }
 
 impl TokioUringBackend {
-    /// Opens the data directory `root`, which must exist. Strategies other than `Dsync` and `WriteThenSync`
-    /// block the runtime during each sync.
+    /// Opens the data directory `root`, which must exist.
     ///
     /// # Errors
     /// The caller is not inside a runtime, the host has no io_uring, or the directory cannot be opened.

@@ -51,11 +51,6 @@ impl Transfer {
         (self.position + start as u64, start..end)
     }
 
-    /// The file position at which the whole transfer starts.
-    pub(crate) fn position(&self) -> u64 {
-        self.position
-    }
-
     /// Counts a piece that moved `bytes`. Returns whether that was any progress.
     pub(crate) fn moved(&mut self, bytes: usize) -> bool {
         let (_, range) = self.next();

@@ -1,6 +1,7 @@
 //! Waking a shard from another thread, at no cost while it is awake.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 use std::task::Waker;
 
@@ -70,5 +71,11 @@ impl Wake {
     #[must_use]
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.eventfd.as_fd()
+    }
+}
+
+impl std::task::Wake for Wake {
+    fn wake(self: Arc<Self>) {
+        self.notify();
     }
 }

@@ -133,17 +133,6 @@ fn without_rwf_dsync_a_commit_is_a_write_and_a_sync() {
 }
 
 #[test]
-fn without_rwf_dsync_a_ring_whose_thread_blocks_syncs_on_that_thread() {
-    in_child(|| {
-        forbid([(libc::SYS_pwritev2, vec![])], libc::EOPNOTSUPP);
-        let dir = tempfile::tempdir().unwrap();
-        let reactor = commit(UringBackend::open(dir.path(), CommitStrategy::Blocking).unwrap()).unwrap();
-        let strategy = reactor.with_backend(|backend| backend.strategy());
-        assert_eq!(strategy, CommitStrategy::Hybrid);
-    });
-}
-
-#[test]
 fn a_data_directory_that_is_there_opens_where_its_name_can_not_be_synced() {
     in_child(|| {
         let dir = tempfile::tempdir().unwrap();

@@ -65,7 +65,7 @@ fn commits_and_reads_go_on_while_any_number_of_other_operations_hang() {
 fn an_operation_keeps_its_file_although_that_is_closed_and_its_id_reused() {
     let dir = tempfile::tempdir().unwrap();
     let (reactor, file) = open(dir.path());
-    let _hung = Vec::from_iter((0..100).map(|_| hang(&reactor)));
+    let hung = Vec::from_iter((0..100).map(|_| hang(&reactor)));
     let allocate = reactor.start(Op::Allocate { file, len: BLOCK as u64 });
     let _close = reactor.start(Op::Close { file });
     let other = reactor.start(Op::Open { path: "other".into(), mode: OpenMode::CreateNew });
@@ -77,6 +77,8 @@ fn an_operation_keeps_its_file_although_that_is_closed_and_its_id_reused() {
         .for_each(|it| _ = it.unwrap());
     let lengths = ["data", "other"].map(|name| fs::metadata(dir.path().join(name)).unwrap().len());
     assert_eq!(lengths, [BLOCK as u64, 0]);
+    // A worker that reached the FIFO after its writer had closed would hang again.
+    hung.into_iter().for_each(|pending| drop(reactor.block_on(pending)));
 }
 
 #[test]

@@ -44,6 +44,8 @@ mod entries;
 mod error;
 #[cfg(any(feature = "openraft", feature = "raft-rs"))]
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 pub mod kv;
 mod log;
 #[cfg(feature = "openraft")]
@@ -52,8 +54,7 @@ pub mod openraft;
 pub mod openraft_0_10;
 #[cfg(feature = "openraft-0-9")]
 pub mod openraft_0_9;
-#[doc(hidden)]
-pub mod planted;
+mod planted;
 #[cfg(feature = "raft-rs")]
 pub mod raft_rs;
 mod sole_member;

@@ -242,8 +242,8 @@ mod tests {
     #[test]
     fn records_have_the_documented_bytes() {
         let typed = TypedLog::<u8, crate::MessagePack>::new(GroupLog::in_memory());
-        thalweg::block_on(typed.save_vote(&7)).unwrap();
-        thalweg::block_on(typed.purge(8, 3)).unwrap();
+        thalweg::internal::block_on(typed.save_vote(&7)).unwrap();
+        thalweg::internal::block_on(typed.purge(8, 3)).unwrap();
         typed.start_append([(9, 4)], |(leader, index)| (leader, *index)).unwrap().wait().unwrap();
         assert_eq!(typed.log.metadata(), b"TLWO\x01\x01\x07\x01\x01\x08\x03"[..]);
         let entry = Entry { context: vec![9].into(), ..Entry::new(0, 4, vec![0x92, 9, 4]) };

@@ -35,7 +35,7 @@ pub fn with_shard<T>(shard: &Rc<RefCell<OwnedShard>>, work: impl FnOnce() -> T) 
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     match driven() {
         Some(shard) => shard.borrow_mut().block_on(future),
-        None => thalweg::block_on(future),
+        None => thalweg::internal::block_on(future),
     }
 }
 

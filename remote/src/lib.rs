@@ -1,28 +1,40 @@
-//! Remote storage for the log: object stores, tiered storage, storage modes, leases and subscriptions.
+//! Remote storage for the log.
 //!
-//! Imports point one way: `modes` → `subscriptions` → `wal` → `tier` → `leases` → `store`.
+//! | To | Use |
+//! |---|---|
+//! | Keep a consumer's position | [`subscriptions`] |
+//! | Move old records to an object store | [`open`] |
+//! | Read those records from another process or machine | [`open_view`], [`Archive`] |
+//! | Commit to an object store, with or without a disk | [`modes::ObjectLog`] |
+//! | Open such a store | [`store::open`], or [`store::Folder`] for a directory |
+
+// Imports point one way: `archive` → `tiered` → `tier`, and
+// `modes` → `subscriptions` → `wal` → `tier` → `leases` → `store`.
 
 #![forbid(unsafe_code)]
 
+mod archive;
 mod backoff;
+#[doc(hidden)]
+pub mod internal;
 pub mod leases;
 mod memory;
 pub mod modes;
 mod mutex;
-#[doc(hidden)]
-pub mod names;
-#[doc(hidden)]
-pub mod pem;
-#[doc(hidden)]
-pub mod redact;
+mod names;
+mod pem;
+mod redact;
 mod reservation;
 pub mod store;
 mod stretches;
 pub mod subscriptions;
-#[doc(hidden)]
-pub mod text_file;
-#[doc(hidden)]
-pub mod threads;
+mod text_file;
+mod threads;
 mod throttle;
 pub mod tier;
+mod tiered;
 mod wal;
+
+pub use archive::{Archive, ArchiveError, open_view, open_view_with, read_archives};
+pub use tier::handle::{maintain, status, upload};
+pub use tiered::{OpenError, attach, attach_recorded, open, open_with};

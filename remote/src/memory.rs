@@ -4,7 +4,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thalweg::config::memory::Memory;
+use thalweg::internal::memory::Memory;
 use thalweg_io::pool::BufferPool;
 
 use crate::mutex::lock;

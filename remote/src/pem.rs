@@ -1,11 +1,14 @@
 //! Reads the PEM files of TLS. The parser's own errors quote the file, so none of them leaves this module.
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use rustls_pki_types::pem::{Error, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use crate::text_file::{self, TextFile};
+use crate::text_file;
+
+const CONVERT: &str = "if it is DER, PKCS #12 or a Java keystore, convert it to PEM";
 
 /// The certificates in a file, which are at least one.
 ///
@@ -38,22 +41,23 @@ pub fn checked<T>(file: &Path, parse: fn(&Path) -> Result<T, String>) -> Result<
     parse(file).and_then(|_| read(file))
 }
 
-/// The parser silently skips a section whose BEGIN does not start a line. That happens after indentation,
-/// and in concatenated files after a byte order mark or a missing line break.
 fn read(file: &Path) -> Result<String, String> {
-    let TextFile { text, is_lossy } = text_file::read(file).map_err(|error| error.to_string())?;
-    if is_lossy && !text.contains("-----BEGIN") {
-        return Err(
-            "is a binary file, such as DER, PKCS #12 or a Java keystore; convert it to PEM".to_owned()
-        );
+    let text = text_file::read(file).map(|file| file.text).map_err(|error| match error.kind() {
+        ErrorKind::InvalidData => format!("{error}; {CONVERT}"),
+        _ => error.to_string(),
+    })?;
+    // The parser would silently skip such a section, and with it a part of a chain.
+    let hides_begin =
+        |line: &str| line.trim_start().starts_with("-----") && line.rfind("-----BEGIN") > Some(0);
+    if text.lines().any(hides_begin) {
+        return Err("invalid PEM: a BEGIN is indented, or follows an END without line breaks".to_owned());
     }
-    let text = text.replace(['\u{feff}', '\x1a'], "").replace("----------BEGIN", "-----\n-----BEGIN");
-    Ok(text.lines().map(str::trim).filter(|line| !line.is_empty()).flat_map(|line| [line, "\n"]).collect())
+    Ok(text)
 }
 
 fn describe(error: &Error, what: &str) -> String {
     match error {
-        Error::NoItemsFound => format!("contains no {what} in PEM format (-----BEGIN ...)"),
+        Error::NoItemsFound => format!("contains no {what} in PEM format (-----BEGIN ...); {CONVERT}"),
         Error::MissingSectionEnd { .. } | Error::IllegalSectionStart { .. } => {
             "invalid PEM: a section lacks its BEGIN or END line; the file may be truncated, or have lost its \
              line breaks"

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thalweg::Log;
+use thalweg::internal::LogExt;
 
 use crate::mutex::lock;
 

@@ -1,4 +1,4 @@
-//! Reads configuration, PEM, password and token files as editors on any system save them.
+//! Reads configuration, PEM, password and token files as text.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,25 +20,25 @@ pub struct TextFile {
     pub is_lossy: bool,
 }
 
-/// Reads UTF-8 or UTF-16, with or without a byte order mark.
+/// Reads UTF-8, or UTF-16 with a byte order mark.
 ///
 /// A pipe or a terminal is read once, and gives the same text from then on. Reading it again would give
 /// nothing, or wait for ever.
 ///
 /// # Errors
-/// The file is unreadable or too large.
+/// The file is unreadable or too large. `InvalidData` if it is not text.
 pub fn read(path: &Path) -> io::Result<TextFile> {
     /// By device and inode.
     static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
     let metadata = fs::metadata(path)?;
     if metadata.is_file() {
-        return Ok(decode(&read_bytes(path)?));
+        return decode(&read_bytes(path)?);
     }
     let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
-    Ok(match pipes.entry((metadata.dev(), metadata.ino())) {
+    match pipes.entry((metadata.dev(), metadata.ino())) {
         Entry::Occupied(known) => decode(known.get()),
         Entry::Vacant(new) => decode(new.insert(read_bytes(path)?)),
-    })
+    }
 }
 
 fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
@@ -56,7 +56,7 @@ fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
 pub fn password(path: &Path) -> io::Result<String> {
     static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
     let TextFile { text, is_lossy } = read(path)?;
-    if is_lossy || text.contains('\0') {
+    if is_lossy {
         return Err(io::Error::other("the file is not valid UTF-8 or UTF-16 text"));
     }
     let mut lines: Vec<_> = text.lines().skip_while(|line| line.trim().is_empty()).collect();
@@ -85,20 +85,16 @@ pub fn token(path: &Path) -> io::Result<String> {
     Ok(token)
 }
 
-fn decode(bytes: &[u8]) -> TextFile {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let (pairs, odd) = bytes.as_chunks();
-        let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-        (String::from_utf16_lossy(&units), !odd.is_empty() || String::from_utf16(&units).is_err())
+fn decode(bytes: &[u8]) -> io::Result<TextFile> {
+    let (text, _, is_lossy) = encoding_rs::UTF_8.decode(bytes);
+    // These are invisible, and would become part of a password or hide a setting.
+    let reason = match text.chars().find(|it| ['\0', '\x1a', '\u{feff}'].contains(it)) {
+        None => return Ok(TextFile { text: text.replace("\r\n", "\n").replace('\r', "\n"), is_lossy }),
+        Some('\0') => "the file is binary, or UTF-16 without a byte order mark: save it as UTF-8",
+        Some('\x1a') => "the file has a Ctrl-Z character: remove it",
+        Some(_) => "the file has a byte order mark after its start: remove it",
     };
-    let (text, is_lossy) = match bytes {
-        [0xff, 0xfe, ..] | [1..=0x7f, 0, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=0x7f, ..] => utf16(u16::from_be_bytes),
-        _ => (String::from_utf8_lossy(bytes).into_owned(), str::from_utf8(bytes).is_err()),
-    };
-    // `copy` on Windows ends a file with Ctrl-Z.
-    let text = text.trim_start_matches('\u{feff}').trim_end_matches('\x1a');
-    TextFile { text: text.replace("\r\n", "\n").replace('\r', "\n"), is_lossy }
+    Err(io::Error::new(io::ErrorKind::InvalidData, reason))
 }
 
 #[cfg(test)]
@@ -107,13 +103,26 @@ mod tests {
 
     #[test]
     fn every_encoding_and_line_ending_gives_the_same_text() {
-        for saved in ["a = \"ö\"\n", "\u{feff}a = \"ö\"\r\n", "a = \"ö\"\r", "a = \"ö\"\r\n\x1a"] {
-            let utf16 = |bytes: fn(u16) -> [u8; 2]| saved.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
-            for bytes in [saved.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
-                let file = decode(&bytes);
+        for saved in ["a = \"ö\"\n", "a = \"ö\"\r\n", "a = \"ö\"\r"] {
+            let marked = format!("\u{feff}{saved}");
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
+            for bytes in
+                [saved.into(), marked.clone().into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)]
+            {
+                let file = decode(&bytes).unwrap();
                 assert_eq!((file.text.as_str(), file.is_lossy), ("a = \"ö\"\n", false), "{bytes:?}");
             }
         }
-        assert!(decode(b"# gr\xf6\xdfer").is_lossy);
+        assert!(decode(b"# gr\xf6\xdfer").unwrap().is_lossy);
+    }
+
+    #[test]
+    fn invisible_characters_are_refused_with_the_cause() {
+        for (text, cause) in
+            [("a\0\n\0", "UTF-16"), ("a\r\n\x1a", "Ctrl-Z"), ("\u{feff}\u{feff}a", "after its start")]
+        {
+            let error = decode(text.as_bytes()).err().unwrap().to_string();
+            assert!(error.contains(cause), "{error}");
+        }
     }
 }

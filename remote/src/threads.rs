@@ -36,7 +36,7 @@ pub(crate) async fn sleep_without_timer(delay: Duration) {
 /// Runs a future on this thread.
 pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
     // Inside a tokio task, an exhausted budget would keep the result from ever being seen.
-    thalweg::block_on(tokio::task::unconstrained(future))
+    thalweg::internal::block_on(tokio::task::unconstrained(future))
 }
 
 /// Runs `work` in the context of `runtime`. A thread that is exiting has lost tokio's thread-local state, so

@@ -10,13 +10,13 @@ use crate::mutex::lock;
 /// Shortest time between two lines.
 const INTERVAL: Duration = Duration::from_secs(30);
 
-/// Lets the first line through at once, then one for each [`INTERVAL`].
-#[derive(Default)]
-pub(crate) struct LogThrottle(Mutex<Option<Instant>>);
+/// Lets the first line through at once, then one every 30 seconds.
+#[derive(Debug, Default)]
+pub struct LogThrottle(Mutex<Option<Instant>>);
 
 impl LogThrottle {
     /// Whether a line may be logged now.
-    pub(crate) fn allows(&self) -> bool {
+    pub fn allows(&self) -> bool {
         let mut last = lock(&self.0);
         let is_due = last.is_none_or(|last| last.elapsed() >= INTERVAL);
         if is_due {

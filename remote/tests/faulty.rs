@@ -7,9 +7,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use thalweg_remote::store::{
-    Failure, Hook, Hooked, Memory, ObjectStore, Operation, Request, StoreError, StoreFuture,
-};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::store::{Failure, Memory, ObjectStore, Operation, StoreError, StoreFuture};
 
 /// How long a new object may be invisible.
 const UNSEEN: Duration = Duration::from_millis(20);

@@ -13,5 +13,4 @@ mod port;
 #[cfg(any(feature = "etcd", feature = "remote"))]
 mod proxy;
 mod store;
-#[expect(deprecated, reason = "only `Tier::catalog` shows the manifest that a tier has in memory")]
 mod tier;

@@ -95,6 +95,13 @@ def names_are_text(browser, _):
     assert browser.ask("document.querySelectorAll('main img').length") == 0, "a group's name became an element"
     assert browser.ask("document.title") == "Thalweg"
 
+def free_disk(browser, _):
+    browser.wait("/^[\\d.]+ [MGT]B$/.test(document.getElementById('space').textContent)")
+
+def names_are_whole(browser, _):
+    cut = "[...document.querySelectorAll('summary > :first-child')].filter(it => it.scrollWidth > it.clientWidth)"
+    assert browser.ask(f"{cut}.map(it => it.textContent)") == []
+
 def latency(browser, _):
     rows = f"{text(browser, 'appends')} {text(browser, 'stages')}"
     assert len(re.findall(r"[\d.]+ (?:ns|µs|ms|s)\b", rows)) == 15, rows
@@ -306,7 +313,8 @@ def look(given, browser, broker, admin):
     for name, what in {"guarded": guarded, "healthy": healthy, "metrics": metrics}.items():
         check(given, broker.folder, name, what, admin)
     looks = {"serving": serving, "topic": topic, "group": group, "names are text": names_are_text,
-             "latency": latency, "chart": chart, "stays open": stays_open, "fits a phone": fits_a_phone, "alone": alone}
+             "latency": latency, "chart": chart, "stays open": stays_open, "fits a phone": fits_a_phone,
+             "names are whole": names_are_whole, "free disk": free_disk, "alone": alone}
     for name, what in looks.items():
         check(given, broker.folder, name, what, browser, admin)
 

@@ -32,14 +32,14 @@ TOPIC, GROUP, PARTITIONS, VALUE_BYTES = "long", "readers", 2, 1000
 #: Small files and objects, so that much happens to few bytes.
 SETTINGS = ["engine.cache.bytes=50331648", "tier.object_bytes_max=1048576",
             "tier.upload_bytes_min=524288", "tier.upload_age_max_ms=200", "tier.check_interval_ms=1000",
-            "tier.linger_ms=2000"]
+            "tier.gc_grace_ms=2000"]
 #: Stand for the first offset on disk, and the last in the store, where a time is asked for (KIP-405, KIP-1005).
 EARLIEST_LOCAL, LATEST_TIERED = -4, -5
 PATIENCE_SECONDS = 300
 #: More producer ids than the broker notes at once: their last note may be on the disk only when that is lost.
 IDS = 1001
 #: Little may wait for the store; and it is given up soon, so that a short outage has several attempts.
-OUTAGE = ["tier.backlog_bytes_max=8388608", "store.requests.answer_ms=3000", "store.requests.deadline_ms=3000"]
+OUTAGE = ["tier.backlog_bytes_max=8388608", "store.requests.timeout_ms=3000", "store.requests.deadline_ms=3000"]
 #: Records of each partition that are sent at a time while the store is away: a quarter of what may wait.
 STEP = 1000
 

@@ -48,13 +48,13 @@ changing = ["security.super_users"]
 rack = "a"
 seeds = ["127.0.0.1:9192", "127.0.0.2:9192"]
 advertised_host = "localhost"
-feature_level_max = 2
+feature_level_max = 3
 tls = { ca = "ca.pem", certificate = "node.pem", key = "node.key" }
 [[listeners]]
 name = "clients"
 address = "127.0.0.1:9092"
 advertised = "localhost:9092"
-tls = { certificate = "certificate.pem", key = "key.pem", client_roots = "roots.pem" }
+tls = { certificate = "certificate.pem", key = "key.pem", client_ca = "roots.pem" }
 """
 ETCD_SETTING = 'store.etcd = ["http://127.0.0.1:2379"]'
 
@@ -70,16 +70,6 @@ def assignments(value: Any, key: str = "") -> Iterator[str]:
         yield f"{key}={json.dumps(value)}"
 
 
-def toml_assignments(shown: str) -> Iterator[str]:
-    """The same for the text that `config show` prints."""
-    table = ""
-    for line in shown.splitlines():
-        if line.startswith("["):
-            table = line.strip("[]").replace("listeners", "listeners.0") + "."
-        elif setting := re.fullmatch(r"(\w+) = (.*?) +# .*", line):
-            yield f"{table}{setting[1]}={setting[2]}"
-
-
 def settings(rig: Cluster, listed: set[Fact], has_etcd: bool) -> Iterator[Fact]:
     """The settings that the binary shows, and the listed ones that it still accepts."""
     (rig.folder / "settings.toml").write_text(ETCD_SETTING * has_etcd + SETTINGS)
@@ -89,8 +79,7 @@ def settings(rig: Cluster, listed: set[Fact], has_etcd: bool) -> Iterator[Fact]:
     yield from (("output of thalweg config show", fact) for fact in scenario.fields(sample))
     released = {fact for subject, fact in listed if subject == "settings"}
     keys = {fact.partition("=")[0] for fact in released}
-    # The JSON has the former names of settings, and the TOML their present ones.
-    offered = {*assignments(shown["config"]), *toml_assignments(rig.attempt(*show.split()).stdout)}
+    offered = assignments(shown["config"])
     added = {fact for fact in offered if fact.partition("=")[0] not in keys}
     for fact in released | added:
         if rig.attempt(*show.split(), "--set", fact).returncode == 0:

@@ -43,6 +43,10 @@ RUST_RUNS = {
     "ledger": ("", "198 transfers"),
 }
 C_RUNS = {"hello": "0: hello", "orders": "1000: paid", "backup": "the restored log continues at offset 1"}
+#: The changelog's upgrade steps that these programs need: a file, its former text, and the new text.
+UPGRADE_STEPS = [
+    ("engine/examples/levers.rs", "CommitSetting::Blocking", "CommitSetting::Auto"),
+]
 RESULT = "Result<(), Box<dyn std::error::Error>>"
 RAFT_LOG = """let engine = thalweg::Engine::open(thalweg::Config::small("data"))?;
 let log = thalweg_raft::RaftStore::open(engine.log())?.group(0)?;
@@ -144,6 +148,9 @@ def main() -> int:
         return 0
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["tar", "-xJf", ARCHIVE], cwd=folder, check=True)
+        for name, former, new in UPGRADE_STEPS:
+            source = Path(folder, name)
+            source.write_text(source.read_text().replace(former, new))
         check = Check(Path(folder), libraries(sys.argv[1:]))
         for part in check.rust_examples, check.rust_guides, check.c, check.python:
             part()

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-use thalweg::record::BatchKind;
+use thalweg::internal::record::BatchKind;
 use thalweg::{Config, Offset, OwnedShard, PartitionConfig, ReadFrom, Record, Replica, Retention};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::simulated;

@@ -10,7 +10,6 @@ mod embedding;
 mod fuzz;
 mod golden;
 mod model;
-mod probe;
 mod real_kernel;
 mod sampling;
 mod scale;

@@ -147,11 +147,11 @@ def another_disk(guest):
     guest.run("thalweg doctor undo")
     same(before, settings(guest))
     guest.run(put([(cache, "write back"), (scheduler, "none")]))
-    # A shard is on the first core that it may use, and doctor complains only if there is another one.
+    # A shard takes the core that its disk interrupts, so doctor does not complain of that.
     number = guest.run("sed -n 's/^ *\\([0-9]*\\):.* virtio.-req.0$/\\1/p' /proc/interrupts").strip()
     core = int(guest.run(f"cat /proc/irq/{number}/effective_affinity_list"))
     found = wrong(look(guest, f"{on}taskset -pc {core},{core + 1} $$"))
-    expect(found, {"block-size": "warn", "isolation": "warn", "disk-interrupts": "warn"})
+    expect(found, {"block-size": "warn", "isolation": "warn"})
 
 
 def small_container(guest):

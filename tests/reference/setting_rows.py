@@ -12,12 +12,13 @@ STRUCTS = {
     "broker/src/config.rs": {
         "BrokerConfig": "", "ListenerConfig": "listeners.0", "TlsConfig": "listeners.0.tls",
         "AdminConfig": "admin", "LimitsConfig": "limits", "TopicDefaults": "topics", "GroupsConfig": "groups",
-        "SecurityConfig": "security", "FirstUser": "security.first_user", "StoreConfig": "store",
+        "StoreConfig": "store",
     },
-    "broker/src/groups/consumer/config.rs": {"ConsumerGroupsConfig": "consumer_groups"},
-    "broker/src/node/options.rs": {"BrokerOptions": ""},
-    "broker/src/security/config.rs": {"AuthenticationConfig": "security", "OAuthConfig": "security.oauth"},
-    "broker/src/transactions/config.rs": {"TransactionsConfig": "transactions"},
+    "broker/src/config/consumer_groups.rs": {"ConsumerGroupsConfig": "consumer_groups"},
+    "broker/src/config/security.rs": {
+        "SecurityConfig": "security", "FirstUser": "security.first_user", "OAuthConfig": "security.oauth",
+    },
+    "broker/src/config/transactions.rs": {"TransactionsConfig": "transactions"},
     "cluster/src/config.rs": {"ClusterConfig": "cluster", "PeerTlsConfig": "cluster.tls"},
     "engine/src/config.rs": {
         "Config": "engine", "ThreadConfig": "engine.threads", "WalConfig": "engine.wal",
@@ -29,8 +30,16 @@ STRUCTS = {
     "remote/src/store/retrying/config.rs": {"RetryConfig": "store.requests"},
     "remote/src/tier/config.rs": {"TierConfig": "tier"},
 }
-#: Settings that are not named after their fields.
-FIELDS = {"listeners.0.name": "listener_names"}
+#: The engine's settings that stand at the top of a broker's file.
+AT_TOP = ("io_policy", "prefault_cache", "prepare_log")
+#: The settings that the reference leaves out, because nobody should need them. Tests set them.
+WITHDRAWN = re.compile(
+    r"""engine\.(segment\.(?!seal_age_max_ms)\w+ | read\.(?!open_files_max)\w+ | wal\.idle_marker_delay_us
+                | limits\.(name_bytes_max|queue_requests_max))
+      | tier\.(check_interval_ms|merge_fan_in)
+      | store\.requests\.(backoff_ms|backoff_max_ms|bytes_per_second_min)""",
+    re.X,
+)
 #: `config show` lists the settings of an optional table only if the required ones are set.
 REQUIRED = """listeners.0.tls.certificate listeners.0.tls.key security.first_user.name
     security.first_user.password_file cluster.tls.ca cluster.tls.certificate cluster.tls.key""".split()
@@ -48,14 +57,15 @@ class Row(NamedTuple):
 
 def fields(root: Path) -> Iterator[tuple[str, tuple[str, str]]]:
     """The key of each field, with its type and the first paragraph of its rustdoc."""
-    field = re.compile(r'((?: *///.*\n)+)(?: *#\[.*?(?:alias = "(\w+)".*)?\n)? *pub (\w+): (.*),')
+    field = re.compile(r'((?: *///.*\n)+)(?: *#\[.*\n)? *pub (\w+): (.*),')
     for path, structs in STRUCTS.items():
         for name, body in re.findall(r"(?ms)^pub struct (\w+) \{\n(.*?)^\}", (root / path).read_text()):
-            for comment, alias, own_name, kind in field.findall(body) if name in structs else []:
+            for comment, own_name, kind in field.findall(body) if name in structs else []:
                 text = " ".join(re.sub(r"(?m)^ *///", "", comment).split("\n\n")[0].split())
                 text = re.sub(r"\[(`[^`]+`)\](?:\([^)]*\))?", r"\1", text)  # links to Rust items
                 kind = re.sub(r"^Option<(.*)>$", r"\1", kind)
-                yield f"{structs[name]}.{alias or own_name}".lstrip("."), (kind, text)
+                table = "" if name == "Config" and own_name in AT_TOP else structs[name]
+                yield f"{table}.{own_name}".lstrip("."), (kind, text)
 
 
 def defaults(rig: Cluster) -> dict[str, str]:
@@ -116,13 +126,15 @@ def numeric_range(rig: Cluster, key: str, largest: int, values: dict[str, str]) 
 def observe(rig: Cluster, root: Path) -> dict[str, Row]:
     documented, values, rows = dict(fields(root)), defaults(rig), {}
     for key, value in values.items():
-        if (name := FIELDS.get(key, key)) not in documented:
+        if WITHDRAWN.fullmatch(key):
+            continue
+        if key not in documented:
             raise SystemExit(f"{key} has no rustdoc, or its struct is not listed in {Path(__file__).name}")
-        kind, meaning = documented[name]
+        kind, meaning = documented[key]
         if kind in LARGEST:
             allowed = numeric_range(rig, key, LARGEST[kind], values)
-        elif kind in KINDS or key in FIELDS:
-            allowed = KINDS.get(kind, "text")
+        elif kind in KINDS:
+            allowed = KINDS[kind]
         elif kind.startswith("Vec<"):
             allowed = "a list"
         else:

@@ -1,5 +1,6 @@
 """The broker processes of a cluster, a single broker or a stateless one, and the commands that ask them."""
 
+import fnmatch
 import json
 import os
 import re
@@ -226,8 +227,10 @@ class Cluster:
     def check_alive(self) -> None:
         for node, process in self.running.items():
             assert process.poll() is None, f"node {node} has exited with {process.returncode}"
-        for log in self.folder.rglob("node-*.log"):
-            assert "panicked" not in log.read_text(), f"a panic in {log}"
+        # Unlike `rglob`, this walk tolerates the folders that brokers remove meanwhile.
+        for parent, _, names in os.walk(self.folder):
+            for log in (Path(parent, name) for name in fnmatch.filter(names, "node-*.log")):
+                assert "panicked" not in log.read_text(), f"a panic in {log}"
 
     # Commands.
 

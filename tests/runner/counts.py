@@ -8,6 +8,7 @@ COUNTS = """
 THALWEG_SIM_SEEDS        +1000   simulated worlds
 THALWEG_SIM_TRUNCATING   +1000   simulated worlds of replicas
 THALWEG_SIM_BACKUPS      +1000   simulated worlds of backups
+THALWEG_SIM_APPENDERS    +1000   simulated worlds with appenders
 THALWEG_YEAR_SEEDS       +2      simulated logs that age
 THALWEG_YEAR_DAYS        365     days of each
 THALWEG_RAFT_SEEDS       +300    simulated Raft clusters
@@ -26,6 +27,7 @@ THALWEG_FUZZ_SECONDS     10      seconds of fuzzing for each decoder
 THALWEG_KILLS            50      cycles of kill -9 on each backend
 THALWEG_READER_FAULTS    1000    kills of a reader in another process, and of its writer
 THALWEG_VIEW_SEEDS       100     runs of a view beside compaction and truncation
+THALWEG_ARCHIVE_SEEDS    +100    runs of readers in other processes beside changes in the store
 THALWEG_FUSE_STATES      3000    disk states after a power cut on FUSE
 THALWEG_BLOCK_IMAGES     500     images of ext4, and of XFS
 THALWEG_LIVE_CUTS        20      power cuts under a running engine

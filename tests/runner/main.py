@@ -41,7 +41,10 @@ AT_ONCE = 3
 HOURS_MAX = {"area": 2, "ci": 2, "full": 6}
 RESULTS = TARGET / "test-results"
 #: Needs that the run prepares itself, with the tools that this takes.
-PREPARED = {"thalweg": [], "arrow": ["venv"], "minio": [], "stores": ["venv"], "clients": ["venv"]}
+PREPARED = {
+    "thalweg": [], "arrow": ["venv"], "polars": ["venv"], "minio": [], "stores": ["venv"],
+    "clients": ["venv"],
+}
 #: Without one of these tools, only the clients and stores that use it are skipped.
 OPTIONAL = {"stores": ["npm"], "clients": ["npm", "kcat", "xz"]}
 

@@ -41,6 +41,7 @@ CLIENT_SUITES = [
     ("container manifests", "deploy", "operations", "deployment/manifests",
      "bwrap", "curl", "kcat", "openssl"),
     ("a container's limits", "deploy", "operations", "deployment/container"),
+    ("a crowd under a memory limit", "deploy", "operations", "memory"),
     ("alerts and the dashboard", "deploy", "operations", "deployment/monitoring", "prometheus", "promtool"),
 ]
 #: CI has these in place of all the above.
@@ -113,6 +114,7 @@ class Steps:
         more += ["--python"] if self.tier == "ci" else []
         return {
             "arrow": step("install Arrow libraries", "bindings/python/tests/install", "arrow"),
+            "polars": step("install polars", "bindings/python/tests/install", "polars", "polars"),
             "clients": step("install clients", "tests/clients/install", "clients", *more),
             "minio": step("install MinIO", "tests/install/stores", "stores", "minio"),
             "stores": step("install object stores", "tests/install/stores", "stores"),
@@ -163,11 +165,13 @@ class Steps:
         optional = [*self.selection(BENCHMARKS), OPTIONAL_FEATURES, *BENCHMARKS.targets.split()]
         with_features = [
             self.nextest("Rust tests [optional features]", "full", "package(thalweg-bench)", optional),
-            *(self.bench(name, "--rounds=1") for name in ("peers", "waiting", "raft", "kafka")),
+            *(self.bench(name, "--rounds=1") for name in ("peers", "waiting", "raft", "kafka", "features")),
             self.bench("side-by-side", "--duration=0.5"),
             self.bench("latency", "--duration=0.5", "--loads=growing.20000,retaining.20000"),
         ]
         yield from (replace(each, part="features") for each in with_features)
+        in_python = self.bench("features", "--interfaces=python", "--records=1000")
+        yield replace(in_python, name="thalweg bench in Python", command=[*WITH_MODULE, *in_python.command])
         # CI runs it on the workspace's build, whose dependencies have more features.
         yield step("the quick tier on its own build", "lint", ["./tests/run"])
         yield step("packages", "packages", ["tests/release/packages"], "kcat", "pkg-config", "venv")
@@ -230,6 +234,9 @@ class Steps:
             command = [TARGET / "debug/examples" / name, self.scratch / name]
             area = "remote" if name == "diskless" else "engine"
             yield Step(f"the {name} example", command, [area], in_ci=True)
+        (self.scratch / "tiered").mkdir(exist_ok=True)
+        tiered = "env", "-C", self.scratch / "tiered", TARGET / "debug/examples/tiered"
+        yield Step("the tiered example", tiered, ["remote"], in_ci=True)
         levers = TARGET / "debug/examples/levers", self.scratch, "stream,reader,prepare", "wait,workers"
         yield Step("the levers example", levers, ["engine"])
         references = ["python3", "-B", "tests/reference/generate.py", str(THALWEG)]
@@ -275,8 +282,11 @@ class Steps:
 
     def python_module(self) -> Iterator[Step]:
         run = ["bindings/python/tests/run", f"{TARGET}/debug"]
-        need_libraries = ["test_arrow", "test_buffers"]
+        need_libraries = ["test_arrow", "test_buffers", "test_gevent"]
         tests = sorted({path.stem for path in Path(run[0]).parent.glob("test_*.py")} - {*need_libraries})
         yield Step("the Python module", [*WITH_MODULE, "python3", *run, *tests], ["bindings"], in_ci=True)
         with_arrow = [*WITH_MODULE, f"{TARGET}/arrow/bin/python3", *run, *need_libraries]
         yield Step("the Python module with Arrow libraries", with_arrow, ["bindings"], ["arrow"])
+        recipes = [*WITH_MODULE, f"{TARGET}/polars/bin/python3", "tests/clients", "recipes"]
+        recipes += [f"--thalweg={THALWEG}", f"--stores={TARGET}/stores"]
+        yield Step("the recipes for tiering", recipes, ["bindings"], ["minio", "polars"], in_ci=True)

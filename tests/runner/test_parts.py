@@ -37,7 +37,7 @@ class Parts(unittest.TestCase):
     def test_ci_needs_few_tools_and_not_the_feature_etcd(self):
         needs = {need for step in self.steps("ci") for need in step.needs}
         for_hosts = {"ip", "nft", "ss", "tc"}
-        self.assertEqual(needs, {"thalweg", "clients", "minio", "kcat", "venv", "xz", *for_hosts})
+        self.assertEqual(needs, {"thalweg", "clients", "minio", "polars", "kcat", "venv", "xz", *for_hosts})
         self.assertNotIn("/etcd", str([step.command for step in self.steps("ci")]))
 
     def test_every_rust_test_is_in_exactly_one_part_whichever_filters_match_it(self):

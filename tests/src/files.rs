@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use thalweg::wal::file_header::FileHeader;
-use thalweg::wal::group::GroupHeader;
+use thalweg::internal::wal::file_header::FileHeader;
+use thalweg::internal::wal::group::GroupHeader;
 use thalweg_io::BLOCK;
 use thalweg_io::sim::SimDisk;
 

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 
+use thalweg::detail::RecoveryReport;
 use thalweg::{
     AppendError, Appended, Batch, BatchView, Config, ControlError, FetchError, Log, Offset, OpenError,
-    Partition, PartitionConfig, PartitionInfo, ReadFrom, Reader, Record, RecoveryReport, ShardStats,
+    Partition, PartitionConfig, PartitionInfo, ReadFrom, Reader, Record, ShardStats,
 };
 
 /// A log and whatever runs it, over any number of openings. Made closed, with an empty directory.

@@ -1,6 +1,6 @@
 //! The engine on a simulated disk, compiled here once instead of in every suite.
 
-use thalweg::inspect::{InspectError, RepairReport, VerifyReport, repair_on, verify_on};
+use thalweg::internal::inspect::{InspectError, RepairReport, VerifyReport, repair_on, verify_on};
 use thalweg::{Config, OpenError, OwnedShard};
 use thalweg_io::Reactor;
 use thalweg_io::sim::SimDisk;

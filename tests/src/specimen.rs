@@ -1,17 +1,18 @@
 //! A specimen of every file: a small data directory of one shard, made with the encoders alone.
 //! The golden files are its bytes, and the fuzz targets start from them.
 
-use thalweg::manifest::{Change, Edit, History, Opening, SegmentKind, SegmentMeta, encode_edit};
-use thalweg::probe::{BackendKind, CommitStrategy, Device, DeviceProfile, Profiled, Way, WriteCache};
-use thalweg::record::{
+use thalweg::detail::{FileNumber, GroupNumber, ShardId};
+use thalweg::internal::WalSequence;
+use thalweg::internal::manifest::{Change, Edit, History, Opening, SegmentKind, SegmentMeta, encode_edit};
+use thalweg::internal::record::{
     BATCH_HEADER_BYTES, BatchHeader, BatchKind, Header, Record, encoded_len_max, write_record,
 };
-use thalweg::segment::{Footer, IndexEntry, Run, Trailer, encode_footer};
-use thalweg::superblock::Superblock;
-use thalweg::wal::control::Control;
-use thalweg::wal::file_header::FileHeader;
-use thalweg::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader};
-use thalweg::{FileNumber, GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalSequence};
+use thalweg::internal::segment::{Footer, IndexEntry, Run, Trailer, encode_footer};
+use thalweg::internal::superblock::Superblock;
+use thalweg::internal::wal::control::Control;
+use thalweg::internal::wal::file_header::FileHeader;
+use thalweg::internal::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader};
+use thalweg::{LeaderEpoch, Offset, PartitionId};
 use thalweg::{PartitionConfig, Retention};
 use thalweg_io::BLOCK;
 
@@ -319,13 +320,17 @@ pub fn version_3() -> Vec<(&'static str, Vec<u8>)> {
     let edit = Edit { revision: 2, snapshot: true, changes: vec![Change::History(history), dropped] };
     let (mut bytes, _) = encode_edit(&edit, SHARD, DIRECTORY, 0);
     bytes.resize(BLOCK, 0);
-    vec![("manifest_history", bytes), ("manifest_stated", manifest_of_stated())]
+    vec![
+        ("manifest_history", bytes),
+        ("manifest_stated", manifest_of_stated()),
+        ("manifest_tiered", manifest_of_store_settings()),
+    ]
 }
 
 /// Partitions with the settings of version 3.
 fn manifest_of_stated() -> Vec<u8> {
     let retention = Retention { bytes_max: None, age_max_ms: Some(3000) };
-    let stated = thalweg::config::Stated::of(&PartitionConfig { retention, ..PartitionConfig::default() });
+    let stated = thalweg::internal::stated_of(&PartitionConfig { retention, ..PartitionConfig::default() });
     let created = |id: u32, expire_by_timestamp, stated| Change::PartitionCreated {
         partition: PartitionId(id),
         config: PartitionConfig { expire_by_timestamp, stated, ..PartitionConfig::default() },
@@ -340,34 +345,15 @@ fn manifest_of_stated() -> Vec<u8> {
     block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
 }
 
-fn profile() -> DeviceProfile {
-    let entry = |strategy, polls, starved, p50_ns| Profiled {
-        way: Way { strategy, polls },
-        starved,
-        p50_ns,
-        p99_ns: 2 * p50_ns,
-        p999_ns: 3 * p50_ns,
-    };
-    DeviceProfile {
-        device: Device {
-            major: 259,
-            minor: 2,
-            file_system: 0xef53,
-            kernel: "6.18.0-test".to_owned(),
-            write_cache: WriteCache::Back,
-            fua: Some(false),
-        },
-        backend: BackendKind::Uring,
-        way: Way { strategy: CommitStrategy::Hybrid, polls: true },
-        in_flight: 2,
-        poll_us: 50,
-        measured_ms: MS,
-        commits: vec![
-            entry(CommitStrategy::Dsync, false, true, 45_000),
-            entry(CommitStrategy::Hybrid, true, false, 40_000),
-            entry(CommitStrategy::Blocking, true, false, 41_000),
-        ],
-    }
+/// A partition with the settings of an object store.
+fn manifest_of_store_settings() -> Vec<u8> {
+    let store_retention = Retention { bytes_max: Some(4000), age_max_ms: Some(5000) };
+    let config = PartitionConfig { tiered: true, store_retention, ..PartitionConfig::default() };
+    let config = PartitionConfig { stated: thalweg::internal::stated_of(&config), ..config };
+    let (partition, name) = (PartitionId(0), "p0".into());
+    let created = Change::PartitionCreated { partition, config, log_start: Offset(0), name };
+    let changes = vec![Change::NextPartition(PartitionId(1)), created];
+    block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
 }
 
 fn block(bytes: &[u8]) -> Vec<u8> {
@@ -438,7 +424,6 @@ pub fn all() -> Vec<(&'static str, Vec<u8>)> {
 
     vec![
         ("superblock", block(&superblock.encode())),
-        ("device", block(&profile().encode())),
         ("wal", wal.bytes),
         ("promoted", promoted),
         ("segment", shared),

@@ -51,8 +51,8 @@ pub struct Examined {
 }
 
 /// Runs every check.
-#[must_use]
-pub fn examine(host: &Host) -> Vec<Examined> {
+#[cfg(test)]
+pub(crate) fn examine(host: &Host) -> Vec<Examined> {
     CHECKS.iter().map(|check| check.examine(host)).collect()
 }
 

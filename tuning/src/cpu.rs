@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use thalweg_io::cgroup::Groups;
+
 use crate::finding::{Cost, Finding};
 use crate::host::{Host, Unseen, core_list, cores};
 use crate::placement::Placement;
+use crate::quota;
 
 /// A wake-up may take this long before it shows in a commit, µs.
 const WAKE_US_MAX: u64 = 10;
@@ -106,7 +109,8 @@ pub(crate) fn siblings(host: &Host) -> Result<Finding, Unseen> {
 }
 
 pub(crate) fn isolation(host: &Host) -> Result<Finding, Unseen> {
-    let isolated = core_list(&host.read(format!("{CORES}/isolated"))?);
+    let mut isolated = core_list(&host.read(format!("{CORES}/isolated"))?);
+    isolated.extend(quota::groups(host, "cpuset").iter().flat_map(Groups::isolated_cores));
     let shards = host.shard_cores()?;
     let outside: Vec<_> = shards.iter().copied().filter(|core| !isolated.contains(core)).collect();
     if isolated.is_empty() {
@@ -166,5 +170,10 @@ mod tests {
         assert!(finding.reason.contains("run on 0"), "{finding:?}");
         let there = apart.file("/proc/self/status", &STATUS.replace("0-3", "2-3"));
         there.expect("isolation", Pass, "nothing else");
+        let partition = Fake::server().files(&[
+            ("/sys/fs/cgroup/cpuset.cpus.partition", "isolated"),
+            ("/sys/fs/cgroup/cpuset.cpus.effective", "0-3"),
+        ]);
+        partition.expect("isolation", Pass, "nothing else");
     }
 }

@@ -120,20 +120,16 @@ impl Fake {
         let limits = "Limit                     Soft Limit           Hard Limit           Units\n\
                       Max open files            65536                65536                files\n\
                       Max locked memory         unlimited            unlimited            bytes";
-        let interrupts = "           CPU0       CPU1       CPU2       CPU3\n\
-                          30:  5 0 0 0  PCI-MSI 1-edge nvme0q0\n 31:  900 0 0 0  PCI-MSI 2-edge nvme0q1\n\
-                          32:  0 900 0 0  PCI-MSI 3-edge nvme0q2";
-        fake.processes(mounts, limits, interrupts).cores().disk().kernel()
+        fake.processes(mounts, limits).cores().disk().kernel()
     }
 
-    fn processes(self, mounts: &str, limits: &str, interrupts: &str) -> Fake {
+    fn processes(self, mounts: &str, limits: &str) -> Fake {
         self.files(&[
             ("/proc/self/status", STATUS),
             ("/proc/self/uid_map", "         0          0 4294967295"),
             ("/proc/self/mountinfo", mounts),
             ("/proc/self/cgroup", "0::/system.slice/thalweg.service"),
             ("/proc/self/limits", limits),
-            ("/proc/interrupts", interrupts),
             ("/proc/stat", "cpu  1000 0 500 90000 10 0 5 0 0 0"),
             ("/proc/swaps", "Filename Type Size Used Priority"),
             ("/proc/meminfo", "MemTotal:       16000000 kB\nMemAvailable:   12000000 kB"),
@@ -178,15 +174,18 @@ impl Fake {
             self = self.file(&format!("{NVME}/queue/{name}"), value);
         }
         let device = "/sys/devices/pci0000:00/0000:00:04.0";
+        for (number, name, core) in [(30, "nvme0q0", "2"), (31, "nvme0q1", "0"), (32, "nvme0q2", "1")] {
+            self = self
+                .file(&format!("{device}/msi_irqs/{number}"), "msix")
+                .file(&format!("/sys/kernel/irq/{number}/actions"), name)
+                .file(&format!("/proc/irq/{number}/effective_affinity_list"), core);
+        }
         self.file(&format!("{NVME}/wwid"), "eui.0025385b01b0a4d3")
             .file(&format!("{NVME}/nvme0n1p1/partition"), "1")
             .file(&format!("{NVME}/dev"), "259:0")
             .file(&format!("{NVME}/mq/0/cpu_list"), "0, 1")
             .file(&format!("{NVME}/mq/1/cpu_list"), "2, 3")
             .file(&format!("{device}/numa_node"), "0")
-            .file(&format!("{device}/msi_irqs/30"), "msix")
-            .file(&format!("{device}/msi_irqs/31"), "msix")
-            .file(&format!("{device}/msi_irqs/32"), "msix")
             .link("/sys/dev/block/259:1", &format!("../..{}/nvme0n1p1", &NVME[4..]))
             .link("/sys/block/nvme0n1", &format!("..{}", &NVME[4..]))
     }

@@ -36,7 +36,7 @@ pub struct Log {
 
 /// Room on a file system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
+pub(crate) struct Space {
     /// Bytes that an ordinary process may still use.
     pub free: u64,
     /// Bytes in all.
@@ -45,7 +45,7 @@ pub struct Space {
 
 /// What goes on between a machine and a disk, bytes a second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Traffic {
+pub(crate) struct Traffic {
     /// From the disk.
     pub read: u64,
     /// To it.
@@ -56,21 +56,21 @@ pub struct Traffic {
 #[derive(Clone, Debug, Default)]
 pub struct Answers {
     /// A ring that was made and used, or what stood in its way.
-    pub ring: Option<Result<Ring, String>>,
+    pub(crate) ring: Option<Result<Ring, String>>,
     /// Room where the data directory is.
-    pub space: Option<Space>,
+    pub(crate) space: Option<Space>,
     /// The files of its write-ahead log taken together, if there are any.
     pub written: Option<Written>,
     /// Whether a time service synchronises the clock.
-    pub synchronised: Option<bool>,
+    pub(crate) synchronised: Option<bool>,
     /// The recent traffic of all processes on the log's disks.
-    pub traffic: Option<Traffic>,
+    pub(crate) traffic: Option<Traffic>,
 }
 
 impl Answers {
     /// Asks this machine's kernel.
     #[must_use]
-    pub fn of_this_host(log: &Log) -> Answers {
+    pub(crate) fn of_this_host(log: &Log) -> Answers {
         Answers {
             ring: Some(boot::try_ring()),
             space: space(&log.data_dir),
@@ -135,6 +135,8 @@ pub struct Host {
     pub(crate) intent: Intent,
     /// The sum of the process's memory bounds, if the caller knows it.
     pub(crate) bounds_bytes: Option<u64>,
+    /// The memory limit that the settings state.
+    pub(crate) stated_limit_bytes: Option<u64>,
     /// What the log needs.
     pub log: Log,
     /// What the kernel said.
@@ -157,7 +159,15 @@ impl Host {
     #[must_use]
     pub fn copied(root: impl Into<PathBuf>, log: Log, answers: Answers) -> Host {
         let (process, intent) = ("self".to_owned(), Intent::default());
-        Host { root: root.into(), process, intent, bounds_bytes: None, log, answers }
+        Host {
+            root: root.into(),
+            process,
+            intent,
+            bounds_bytes: None,
+            stated_limit_bytes: None,
+            log,
+            answers,
+        }
     }
 
     /// Checks the limits of another process, such as a running broker.
@@ -167,15 +177,20 @@ impl Host {
         self
     }
 
-    /// The memory limit of the process's cgroup, bytes.
-    #[doc(hidden)]
+    /// Adds the memory limit that the settings state.
+    #[must_use]
+    pub fn with_stated_memory_limit(mut self, bytes: Option<u64>) -> Host {
+        self.stated_limit_bytes = bytes;
+        self
+    }
+
+    /// The memory limit of the process's cgroup, or the stated one if that is lower, bytes.
     #[must_use]
     pub fn memory_limit(&self) -> Option<u64> {
         crate::quota::memory_limit(self).ok()?
     }
 
     /// Judges that limit by this sum of the process's memory bounds.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_memory_bounds(mut self, bytes: u64) -> Host {
         self.bounds_bytes = Some(bytes);

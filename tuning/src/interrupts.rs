@@ -1,88 +1,59 @@
-//! Which core the disk interrupts: there run the kernel's threads that finish a commit.
+//! Which cores the disk interrupts: there run the kernel's threads that finish a commit.
 
 use std::collections::BTreeSet;
 
+use thalweg_io::interrupts::cores_for_device;
+
 use crate::disk::Disk;
 use crate::finding::Finding;
-use crate::host::{Host, Unseen, core_list, cores};
+use crate::host::{Host, Unseen, cores};
 
-/// Interrupts that have come from the disk's controller, by their number.
-fn numbers(host: &Host, disk: &Disk) -> Result<Vec<String>, Unseen> {
-    let how = "sysfs lists no interrupts for its controller: see /proc/interrupts";
-    let dir = disk.controller(host, "msi_irqs").ok_or_else(|| Unseen::new(&disk.name, how))?;
-    let own = host.names(dir);
-    let table = host.read("/proc/interrupts")?;
-    let used = table.lines().filter_map(|line| {
-        let (number, rest) = line.trim_start().split_once(':')?;
-        let mut counts = rest.split_whitespace().map_while(|count| count.parse::<u64>().ok());
-        // Queues for administration are quiet, or nearly so.
-        let busy = counts.any(|count| count > 0) && !rest.ends_with("-config") && !rest.ends_with("q0");
-        (busy && own.iter().any(|each| each == number)).then(|| number.to_owned())
-    });
-    Ok(used.collect())
+/// The cores that the data directory's disks interrupt. Empty if the kernel does not say.
+pub(crate) fn interrupted_cores(host: &Host) -> Result<BTreeSet<usize>, Unseen> {
+    let of =
+        |disk: &Disk| cores_for_device(&host.place("/"), &host.place(format!("/sys/block/{}", disk.name)));
+    Ok(Disk::of_data(host)?.iter().flat_map(of).collect())
 }
 
 pub(crate) fn disk(host: &Host) -> Result<Finding, Unseen> {
-    let shards: BTreeSet<usize> = host.shard_cores()?.into_iter().collect();
-    let mut quiet = Vec::new();
-    for disk in Disk::of_data(host)? {
-        let numbers = numbers(host, &disk)?;
-        let queues = host.names(format!("/sys/block/{}/mq", disk.name)).len();
-        // Each of several interrupts a core that asked, also if only one of them was used so far.
-        if queues > 1 {
-            quiet.push(format!("{}: {queues} queues", disk.name));
-            continue;
-        }
-        let [number] = numbers.as_slice() else {
-            quiet.push(format!("{}: {} queues", disk.name, numbers.len()));
-            continue;
-        };
-        let irq = format!("/proc/irq/{number}");
-        let on = host.read(format!("{irq}/effective_affinity_list"));
-        let on = core_list(&on.or_else(|_| host.read(format!("{irq}/smp_affinity_list")))?);
-        let has_other = host.allowed_cores()?.iter().any(|core| !shards.contains(core));
-        let found = format!("{}: core {}", disk.name, cores(on.iter().copied()));
-        if !has_other || on.is_disjoint(&shards) {
-            quiet.push(found);
-            continue;
-        }
-        let reason = "a shard runs on that core, and its polling delays its own commit completions";
-        return Ok(Finding::warn(found, reason)
-            .measured(
-                "a shard that polls on that core takes 1.03 times the raw device latency instead of 0.86",
-            )
-            .advice(
-                "keep the log off that core with `CPUAffinity=` in its unit; the kernel does not allow \
-                 moving the interrupts of virtio and NVMe disks",
-            ));
+    let mut interrupted = interrupted_cores(host)?;
+    if interrupted.is_empty() {
+        return Err(Unseen::new(
+            "the disk",
+            "sysfs lists no interrupts for its controller: see /proc/interrupts",
+        ));
     }
-    Ok(Finding::pass(quiet.join(", "), "no shard delays the disk's interrupts"))
+    let (found, allowed) = (format!("core {}", cores(interrupted.iter().copied())), host.allowed_cores()?);
+    interrupted.retain(|core| allowed.contains(core));
+    if interrupted.is_empty() || host.shard_cores()?.iter().any(|core| interrupted.contains(core)) {
+        return Ok(Finding::pass(
+            found,
+            "a shard has the core of the disk's interrupt, or no thread may use it",
+        ));
+    }
+    let reason = "no shard runs there, so another thread may, and delay the completion of commits";
+    Ok(Finding::warn(found, reason)
+        .measured("beside a thread that spins on that core, the median commit takes over 2 ms instead of 0.2")
+        .advice("let the log choose its cores, or keep busy threads off that one"))
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::fake::{Fake, NVME};
+    use crate::fake::Fake;
     use crate::finding::Verdict::{Pass, Unknown, Warn};
 
-    fn one_queue(core: &str) -> Fake {
-        one_used(core).without(&format!("{NVME}/mq/1"))
-    }
-
-    /// Only one interrupt has ever come, to that core.
-    fn one_used(core: &str) -> Fake {
-        let table = "    CPU0 CPU1 CPU2 CPU3\n 31:  0 900 0 0  PCI-MSIX virtio1-req.0\n\
-                     \x20 32: 1 0 0 0 PCI virtio1-config";
-        Fake::server().file("/proc/interrupts", table).file("/proc/irq/31/effective_affinity_list", core)
+    fn interrupting(core: &str) -> Fake {
+        let affinity = |number| format!("/proc/irq/{number}/effective_affinity_list");
+        Fake::server().file(&affinity(31), core).file(&affinity(32), core)
     }
 
     #[test]
-    fn the_only_queue_should_not_interrupt_a_shard() {
-        one_queue("3").expect("disk-interrupts", Pass, "core 3");
-        let finding = one_queue("0").expect("disk-interrupts", Warn, "CPUAffinity");
-        assert!(finding.fix.is_none_or(|fix| fix.now.is_empty()), "nothing that the kernel would refuse");
-        one_queue("0").shards(4).expect("disk-interrupts", Pass, "core 0");
-        Fake::server().expect("disk-interrupts", Pass, "2 queues");
-        one_used("0").expect("disk-interrupts", Pass, "2 queues");
+    fn a_shard_should_have_the_core_that_the_disk_interrupts() {
+        let fake = interrupting("3");
+        assert!(fake.host().describe_shard_cores().unwrap().starts_with("3, assuming"));
+        fake.expect("disk-interrupts", Pass, "core 3");
+        assert_eq!(super::disk(&fake.host().with_shard_cores(vec![0])).unwrap().verdict, Warn);
+        interrupting("7").expect("disk-interrupts", Pass, "core 7");
         let without = Fake::server().without("/sys/devices/pci0000:00/0000:00:04.0/msi_irqs");
         without.expect("disk-interrupts", Unknown, "/proc/interrupts");
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use thalweg_io::pin::siblings_last;
 
 use crate::host::{Host, Unseen, core_list, cores};
+use crate::interrupts::interrupted_cores;
 
 /// What is known about the cores of a log that may not be running.
 #[derive(Clone, Debug, Default)]
@@ -27,14 +28,12 @@ pub(crate) struct Placement {
 impl Host {
     /// Judges these cores, wherever the shards run.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_shard_cores(mut self, cores: Vec<usize>) -> Host {
         self.intent = Intent::Given(cores);
         self
     }
 
     /// Assumes that the shards are not pinned, unless the process has some that are.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_unpinned_shards(mut self) -> Host {
         self.intent = Intent::Unpinned;
@@ -42,7 +41,6 @@ impl Host {
     }
 
     /// The cores that the checks judge, and how they were found.
-    #[doc(hidden)]
     #[must_use]
     pub fn describe_shard_cores(&self) -> Option<String> {
         self.placement().ok().map(|found| format!("{}, {}", cores(found.cores), found.source))
@@ -67,7 +65,10 @@ impl Host {
             }
             (Intent::Pinned, _) => {
                 let siblings = |core| Vec::from_iter(self.siblings(core).unwrap_or_default());
-                let mut cores = siblings_last(&self.allowed_cores()?, siblings);
+                let (mut cores, interrupted) =
+                    (self.allowed_cores()?, interrupted_cores(self).unwrap_or_default());
+                cores.sort_by_key(|core| !interrupted.contains(core));
+                let mut cores = siblings_last(&cores, siblings);
                 cores.truncate(self.log.shards.max(1));
                 (cores, true, format!("assuming that no other log runs here; {ASSUMED}"))
             }

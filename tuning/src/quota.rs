@@ -11,8 +11,10 @@ use crate::mounts;
 
 const GUIDE: &str = "https://docs.kernel.org/admin-guide/cgroup-v2.html";
 
-fn groups(host: &Host, controller: &str) -> Result<Groups, Unseen> {
-    let found = Groups::find(&host.process_file("cgroup")?, &mounts::all(host)?, controller);
+pub(crate) fn groups(host: &Host, controller: &str) -> Result<Groups, Unseen> {
+    let pid = host.other_process().and_then(|id| id.parse().ok()).unwrap_or_else(std::process::id);
+    let (membership, mounts) = (host.process_file("cgroup")?, mounts::all(host)?);
+    let found = Groups::find(&host.place("/"), pid, &membership, &mounts, controller);
     found.map_err(|missing| match missing {
         Missing::Group => {
             Unseen::new("cgroup", format!("the process is in no cgroup with the {controller} controller"))
@@ -20,6 +22,9 @@ fn groups(host: &Host, controller: &str) -> Result<Groups, Unseen> {
         Missing::Mount => {
             let how = "no cgroup file system is mounted; check the limits from outside the container";
             Unseen::new("/sys/fs/cgroup", how)
+        }
+        Missing::Hidden => {
+            Unseen::new("cgroup", "a namespace hides the process's group; check the limits from outside it")
         }
     })
 }
@@ -73,7 +78,18 @@ fn throttled(stat: &str) -> u64 {
 }
 
 pub(crate) fn memory_limit(host: &Host) -> Result<Option<u64>, Unseen> {
-    Ok(groups(host, "memory")?.memory_limit(|path| host.read(path).ok()))
+    let found = groups(host, "memory").and_then(|groups| match groups.memory_limit() {
+        None if groups.has_hidden_parent() => {
+            Err(Unseen::new("cgroup", "this container has no limit, but cannot see the groups around it"))
+        }
+        limit => Ok(limit),
+    });
+    match host.stated_limit_bytes {
+        Some(stated) => Ok(Some(found.ok().flatten().map_or(stated, |limit| limit.min(stated)))),
+        None => found.map_err(|Unseen { what, how }| {
+            Unseen::new(what, format!("{how}; if there is a limit, set engine.memory_limit_bytes"))
+        }),
+    }
 }
 
 pub(crate) fn memory(host: &Host) -> Result<Finding, Unseen> {
@@ -178,6 +194,22 @@ mod tests {
         let older = |limit: &str| older("memory", "memory.limit_in_bytes", limit);
         older("9223372036854771712").expect("memory-limit", Pass, "no limit");
         older("67108864").expect("memory-limit", Fail, "64 MiB");
+    }
+
+    #[test]
+    fn a_limit_that_a_namespace_may_hide_is_unknown_until_it_is_stated() {
+        let contained = || Fake::server().file("/proc/self/cgroup", "0::/");
+        let container = contained().file("/sys/fs/cgroup/cgroup.events", "populated 1");
+        container.expect("memory-limit", Unknown, "engine.memory_limit_bytes");
+        let stated = container.host().with_stated_memory_limit(Some(64 << 20));
+        assert_eq!((stated.memory_limit(), super::memory(&stated).unwrap().verdict), (Some(64 << 20), Fail));
+        container.file("/sys/fs/cgroup/memory.max", "1073741824").expect("memory-limit", Pass, "1 GiB");
+
+        let sandbox = contained().file("/proc/self/mountinfo", "1 0 0:1 /.. /cg rw - cgroup2 none rw");
+        let sandbox = sandbox.file("/cg/a/memory.max", "1073741824");
+        sandbox.expect("memory-limit", Unknown, "namespace");
+        let listed = sandbox.file("/cg/a/cgroup.procs", &std::process::id().to_string());
+        listed.expect("memory-limit", Pass, "1 GiB");
     }
 
     #[test]

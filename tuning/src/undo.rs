@@ -28,7 +28,7 @@ use crate::plan::Plan;
 use crate::undo::following::{Theirs, changed_followers, keep};
 
 /// The undo record, which holds the old content of every changed file.
-pub const UNDO_FILE: &str = "/var/lib/thalweg-doctor/undo.json";
+pub(crate) const UNDO_FILE: &str = "/var/lib/thalweg-doctor/undo.json";
 
 /// Why a plan could not be applied or undone.
 #[derive(Debug, thiserror::Error)]

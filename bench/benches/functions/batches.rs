@@ -2,10 +2,10 @@
 
 use criterion::{BenchmarkId, Criterion, Throughput};
 use std::hint::black_box;
-use thalweg::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
-use thalweg::record::{encoded_len_max, write_record};
-use thalweg::stages::GroupParts;
-use thalweg::wire::{Fields, push_uvarint};
+use thalweg::internal::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
+use thalweg::internal::record::{encoded_len_max, write_record};
+use thalweg::internal::stages::GroupParts;
+use thalweg::internal::wire::{Fields, push_uvarint};
 use thalweg::{Batch, LeaderEpoch, Offset, PartitionId};
 
 use crate::record_of_1_kib;

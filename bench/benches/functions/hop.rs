@@ -2,8 +2,7 @@
 
 use criterion::Criterion;
 use std::hint::black_box;
-use thalweg::config::CommitSetting;
-use thalweg::stages::{Letter, Letterbox};
+use thalweg::internal::stages::{Letter, Letterbox};
 use thalweg::{Config, Engine, PartitionConfig};
 
 use crate::record_of_1_kib;
@@ -27,7 +26,6 @@ pub(crate) fn hop(criterion: &mut Criterion) {
     let mut config = Config::new(dir.path());
     config.wal.file_bytes = 4 << 20;
     config.cache.bytes = 16 << 20;
-    config.commit.strategy = CommitSetting::Dsync; // nothing to measure while it opens
     let engine = Engine::open(config).expect("an engine");
     let partition = engine.create("p", PartitionConfig::default()).expect("a partition");
     let mut group = criterion.benchmark_group("hop to a shard and back");

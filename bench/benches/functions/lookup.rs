@@ -2,8 +2,8 @@
 
 use criterion::{BenchmarkId, Criterion};
 use std::hint::black_box;
-use thalweg::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
-use thalweg::stages::{Indexed, Tail};
+use thalweg::internal::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
+use thalweg::internal::stages::{Indexed, Tail};
 use thalweg::{LeaderEpoch, Offset, PartitionId};
 
 /// Records under one entry of the index.

@@ -4,6 +4,7 @@
 
 #![forbid(unsafe_code)]
 
+mod appender;
 mod batches;
 mod checksum;
 mod hop;
@@ -20,6 +21,7 @@ fn record_of_1_kib() -> Record {
 
 criterion_group!(
     functions,
+    appender::calls,
     batches::records,
     batches::batches,
     batches::varints,

@@ -27,7 +27,7 @@ impl Host {
         let mut config = Config::new("data");
         config.wal.file_bytes = 64 << 20;
         config.cache.bytes = 16 << 20;
-        let mut shard = thalweg::stages::open_simulated(&disk, config).expect("a new log");
+        let mut shard = thalweg::internal::stages::open_simulated(&disk, config).expect("a new log");
         let creating = shard.log().start_create("p", PartitionConfig::default());
         let partition = shard.block_on(creating).expect("a partition");
         Host { shard, partition, appended: 0 }

@@ -27,7 +27,7 @@ const FILL_STEP: Duration = Duration::from_millis(50);
 pub(crate) fn catch_up(bench: &Bench<'_>, plan: Plan) -> Result<()> {
     (bench.progress)("a Kafka consumer during appends");
     let backlog = fill(bench, plan)?;
-    // The restart empties the tail cache.
+    // After the restart, the tail cache holds only the unsealed end of the backlog.
     let served = Served::start(bench, NAME)?;
     let (mut alone, mut together) = (Vec::new(), Vec::new());
     for _ in 0..plan.trials {

@@ -6,7 +6,7 @@ use std::thread::{self, JoinHandle};
 
 use thalweg::Log;
 use thalweg::config::BackendSetting;
-use thalweg_broker::broker::{Broker, BrokerError, Running};
+use thalweg_broker::broker::{Broker, BrokerError, Deployment, Running};
 use thalweg_broker::config::{AdminConfig, BrokerConfig, ListenerConfig};
 use thalweg_broker::server::runtime;
 use thalweg_broker::topics::{Settings, Topic};
@@ -39,7 +39,7 @@ impl Served {
         config.engine.threads.backend = backend;
         run_at(Place::Anywhere); // new threads inherit this thread's affinity
         let runtime = runtime(None)?;
-        let running = runtime.block_on(Running::start(config))?;
+        let running = runtime.block_on(Running::launch(config, Deployment::Single))?;
         let address = running.listeners().first().ok_or("the broker has no listener")?.address;
         let broker = running.broker().clone();
         let (stop, stopped) = oneshot::channel();

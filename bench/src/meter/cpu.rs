@@ -5,20 +5,20 @@ use std::fs;
 use rustix::time::{ClockId, clock_gettime};
 
 /// Processor time of the process since a point in time.
-pub struct Cpu {
+pub(crate) struct Cpu {
     own_ns: u64,
 }
 
 impl Cpu {
     /// Starts to count.
     #[must_use]
-    pub fn start() -> Cpu {
+    pub(crate) fn start() -> Cpu {
         Cpu { own_ns: own_ns() }
     }
 
     /// Nanoseconds that this process used since.
     #[must_use]
-    pub fn own_ns(&self) -> u64 {
+    pub(crate) fn own_ns(&self) -> u64 {
         own_ns().saturating_sub(self.own_ns)
     }
 }
@@ -26,7 +26,7 @@ impl Cpu {
 /// The CPU time so far of the shards' threads and of their io_uring threads, in ns. It excludes `kworker`
 /// threads.
 #[must_use]
-pub fn shard_cpu_ns() -> u64 {
+pub(crate) fn shard_cpu_ns() -> u64 {
     threads_ns(|name| name.starts_with("thalweg-") || name.starts_with("iou-"))
 }
 

@@ -15,7 +15,7 @@ const PROBES_MAX: usize = 20;
 const PROBE: Duration = Duration::from_millis(20);
 
 /// Counts a device's writes and flushes, including those of other processes.
-pub struct Device {
+pub(crate) struct Device {
     stat: PathBuf,
     start: Counters,
 }
@@ -30,7 +30,7 @@ struct Counters {
 impl Device {
     /// Starts to count on the device that holds `dir`; `None` if it has none that counts.
     #[must_use]
-    pub fn start(dir: &Path) -> Option<Device> {
+    pub(crate) fn start(dir: &Path) -> Option<Device> {
         let stat = crate::machine::device_of(dir)?.join("stat");
         let start = counters(&stat)?;
         Some(Device { stat, start })
@@ -38,18 +38,18 @@ impl Device {
 
     /// Bytes written since.
     #[must_use]
-    pub fn written_bytes(&self) -> Option<u64> {
+    pub(crate) fn written_bytes(&self) -> Option<u64> {
         Some(counters(&self.stat)?.written_bytes.saturating_sub(self.start.written_bytes))
     }
 
     /// Cache flushes since the start. Without FUA, each write with `RWF_DSYNC` causes one.
     #[must_use]
-    pub fn flushes(&self) -> Option<u64> {
+    pub(crate) fn flushes(&self) -> Option<u64> {
         Some(counters(&self.stat)?.flushes?.saturating_sub(self.start.flushes?))
     }
 
     /// Waits until the device is quiet, so that writes which follow an acknowledgement are counted.
-    pub fn wait_until_quiet(&self) {
+    pub(crate) fn wait_until_quiet(&self) {
         let (mut last, mut quiet) = (counters(&self.stat), 0);
         for _ in 0..PROBES_MAX {
             thread::sleep(PROBE);

@@ -6,8 +6,8 @@ mod disk;
 mod memory;
 mod syscalls;
 
-pub use cpu::{Cpu, shard_cpu_ns};
-pub use device::Device;
+pub(crate) use cpu::{Cpu, shard_cpu_ns};
+pub(crate) use device::Device;
 pub(crate) use disk::{Traffic, space_limit, used_bytes};
 pub(crate) use memory::resident_bytes;
-pub use syscalls::Syscalls;
+pub(crate) use syscalls::Syscalls;

@@ -10,7 +10,7 @@ const TRACEFS: [&str; 2] = ["/sys/kernel/tracing/events", "/sys/kernel/debug/tra
 const EVENT: &str = "raw_syscalls/sys_enter";
 
 /// Counts the system calls of a thread and of the threads it starts from then on.
-pub struct Syscalls {
+pub(crate) struct Syscalls {
     counter: Counter,
 }
 
@@ -20,7 +20,7 @@ impl Syscalls {
     /// # Errors
     /// The kernel does not let this process count: it takes root, or `kernel.perf_event_paranoid`
     /// of -1 and a readable tracefs.
-    pub fn start() -> io::Result<Syscalls> {
+    pub(crate) fn start() -> io::Result<Syscalls> {
         let ids = TRACEFS.iter().map(|root| fs::read_to_string(format!("{root}/{EVENT}/id")));
         let id = ids.reduce(|first, second| first.or(second)).unwrap_or_else(|| Ok(String::new()))?;
         let enter = Tracepoint::with_id(id.trim().parse().map_err(io::Error::other)?);
@@ -33,7 +33,7 @@ impl Syscalls {
     ///
     /// # Errors
     /// If a system call fails.
-    pub fn count(&mut self) -> io::Result<u64> {
+    pub(crate) fn count(&mut self) -> io::Result<u64> {
         self.counter.read()
     }
 }

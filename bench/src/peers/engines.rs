@@ -21,7 +21,7 @@ pub(super) enum PeerSet {
     Fastest,
     /// Adds raft-engine at its defaults.
     Logs,
-    /// Adds walrus-rust, fjall, redb and SQLite.
+    /// Adds SQLite.
     All,
 }
 
@@ -43,9 +43,6 @@ impl PeerSet {
             peers.push(Box::new(RaftEngine::open(dir)?));
         }
         if self >= PeerSet::All {
-            peers.push(Box::new(super::walrus::WalrusLog::open()?));
-            peers.push(Box::new(super::fjall::Fjall::open(dir)?));
-            peers.push(Box::new(super::redb::Redb::open(dir)?));
             peers.push(Box::new(super::sqlite::Sqlite::open(dir)?));
         }
         Ok(peers)

@@ -1,7 +1,7 @@
 //! What a log of 100 records costs: resident memory, and bytes read when it is opened again.
 
 use std::io::Read;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use thalweg::{Config, Engine, PartitionConfig};
@@ -24,7 +24,7 @@ struct Footprint {
 }
 
 pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
-    let config = Config { data_dir: PathBuf::new(), ..bench.config.clone() };
+    let config = bench.config.clone().with_data_dir("");
     let found: Footprint = child::ask(NAME, &bench.dir.join(NAME), &config)?;
     let mut report = bench.report.borrow_mut();
     let mut goal = |id: &str, what: &str, mib_max, bytes: Option<u64>| {
@@ -44,7 +44,7 @@ pub(super) fn run(bench: &Bench<'_>) -> Result<()> {
 /// `input` is invalid, or the engine fails.
 pub fn measure_small_log(dir: &Path, input: impl Read) -> Result<()> {
     child::respond(input, |config: Config| {
-        let (config, before) = (Config { data_dir: dir.to_owned(), ..config }, resident_bytes());
+        let (config, before) = (config.with_data_dir(dir), resident_bytes());
         let engine = Engine::open(config.clone())?;
         let partition = engine.create(NAME, PartitionConfig::default())?;
         (0..RECORDS).try_for_each(|_| partition.append_blocking(record()).map(drop))?;

@@ -16,7 +16,7 @@ const RAFT_TRIAL_MAX: Duration = Duration::from_secs(10);
 /// Fits the default batch limit.
 const RECORD_BYTES_MAX: usize = 512 << 10;
 
-/// Narrows or varies the comparisons with other engines.
+/// Narrows or varies `features`, and the comparisons with other engines.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Selection {
@@ -24,11 +24,14 @@ pub struct Selection {
     pub loads: Vec<String>,
     /// The numbers of callers that the `threads` benchmark tries. Empty for the powers of two up to 64.
     pub threads: Vec<usize>,
-    /// The size of its records. None for 1 KiB.
+    /// The size of the records of `threads` and `features`. None for their defaults.
     pub record_bytes: Option<usize>,
     /// The engines that the `latency` benchmark measures. Empty for all.
-    #[doc(hidden)]
     pub engines: Vec<String>,
+    /// The interfaces that `features` measures. Empty for all.
+    pub interfaces: Vec<String>,
+    /// The records of its large input. None for its default.
+    pub records: Option<u64>,
 }
 
 impl Selection {
@@ -50,13 +53,14 @@ impl Selection {
         }
     }
 
-    fn cases<'a>(&self, all: &'a [Case]) -> Result<Vec<&'a Case>> {
-        let names = |name: &String, case: &Case| case.id == *name || case.id.starts_with(&format!("{name}."));
+    /// Those of `all` whose id is one of the loads, or begins with one and a dot.
+    pub(crate) fn choose<'a, T>(&self, all: &'a [T], id: fn(&T) -> &str) -> Result<Vec<&'a T>> {
+        let names = |name: &String, case: &T| id(case) == name || id(case).starts_with(&format!("{name}."));
         if let Some(name) = self.loads.iter().find(|name| !all.iter().any(|case| names(name, case))) {
-            let known = Vec::from_iter(all.iter().map(|case| case.id.as_str())).join(", ");
+            let known = Vec::from_iter(all.iter().map(id)).join(", ");
             return Err(format!("there is no load {name:?}; the loads are {known}").into());
         }
-        let is_wanted = |case: &&Case| self.loads.is_empty() || self.loads.iter().any(|it| names(it, case));
+        let is_wanted = |case: &&T| self.loads.is_empty() || self.loads.iter().any(|it| names(it, case));
         Ok(all.iter().filter(is_wanted).collect())
     }
 }
@@ -70,7 +74,7 @@ pub(crate) fn compare(
 ) -> Result<()> {
     selection.validate()?;
     let (mut appends, mut saves) = (Vec::new(), Vec::new());
-    for case in selection.cases(&preset.cases)? {
+    for case in selection.choose(&preset.cases, |case| &case.id)? {
         match &case.subjects {
             Subjects::WithPeers(styles) | Subjects::Alone(styles) => appends.push((case, &styles[..])),
             Subjects::Raft { groups } => saves.push((case, *groups)),

@@ -14,8 +14,6 @@ mod arrivals;
 mod child;
 mod engines;
 mod figures;
-#[cfg(feature = "peers")]
-mod fjall;
 mod footprint;
 mod harness;
 mod latency;
@@ -27,15 +25,11 @@ pub(crate) mod raft;
 #[cfg(feature = "peers")]
 mod raft_engine;
 #[cfg(feature = "peers")]
-mod redb;
-#[cfg(feature = "peers")]
-mod sqlite;
+pub(crate) mod sqlite;
 mod styles;
 mod tailing;
 mod tasks;
 mod trials;
-#[cfg(feature = "peers")]
-mod walrus;
 
 use std::time::Duration;
 
@@ -46,20 +40,10 @@ use crate::load::Loaded;
 use load::Load;
 
 pub use footprint::measure_small_log;
-pub use harness::Selection;
+pub(crate) use harness::Selection;
 pub(crate) use harness::compare;
 pub(crate) use presets::Preset;
 pub use raft::reopen_raft;
-#[cfg(feature = "peers")]
-pub use walrus::run_again;
-
-/// Runs the preset `peers`.
-///
-/// # Errors
-/// An engine's or the host's; or the process is not the one that `run_again` made.
-pub fn run(bench: &Bench<'_>) -> Result<()> {
-    compare(bench, &Preset::peers(), &Selection::default(), bench.time())
-}
 
 /// Runs the preset `waiting`, and measures a small log.
 pub(crate) fn waiting(bench: &Bench<'_>, selection: &Selection, time: Option<Duration>) -> Result<()> {

@@ -16,15 +16,20 @@ pub(super) const ABOUT: About = About { name: "sqlite", package: Some("rusqlite"
 /// One connection: several would sleep and retry for the one write lock, which is slower.
 pub(super) struct Sqlite(Mutex<Connection>);
 
+/// Opens a database with these settings.
+pub(crate) fn connect(path: &Path) -> Result<Connection> {
+    let connection = Connection::open(path)?;
+    let mode: String = connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))?;
+    if mode != "wal" {
+        return Err(format!("SQLite could not enable its WAL: journal_mode is {mode}").into());
+    }
+    connection.pragma_update(None, "synchronous", "FULL")?;
+    Ok(connection)
+}
+
 impl Sqlite {
     pub(super) fn open(dir: &Path) -> Result<Sqlite> {
-        let connection = Connection::open(dir.join("sqlite"))?;
-        let mode: String =
-            connection.pragma_update_and_check(None, "journal_mode", "WAL", |row| row.get(0))?;
-        if mode != "wal" {
-            return Err(format!("SQLite could not enable its WAL: journal_mode is {mode}").into());
-        }
-        connection.pragma_update(None, "synchronous", "FULL")?;
+        let connection = connect(&dir.join("sqlite"))?;
         connection.execute_batch("CREATE TABLE log (place INTEGER PRIMARY KEY, record BLOB NOT NULL)")?;
         Ok(Sqlite(Mutex::new(connection)))
     }

@@ -100,7 +100,7 @@ fn pipelined(log: &Partition, load: &Load) -> Result<Loaded> {
 }
 
 fn turn(config: Config) -> Result<Box<dyn Subject>> {
-    let mut shard = OwnedShard::open(Config { shards: None, ..config })?;
+    let mut shard = OwnedShard::open(config.with_shards(None))?;
     let creating = shard.log().start_create("log", kept());
     let log = shard.block_on(creating)?;
     Ok(subject(About::own("thalweg turn"), move |load| {
@@ -146,8 +146,10 @@ impl Spread {
     fn append(&self, records: &[&[u8]]) -> Result<()> {
         let targets = (self.next.fetch_add(records.len(), Ordering::Relaxed)..)
             .map(|nth| &self.partitions[nth % self.partitions.len()]);
-        let results = self.engine.log().append_many_blocking(targets.zip(records.iter().copied()));
-        Ok(results.into_iter().try_for_each(|result| result.map(drop))?)
+        let tickets = thalweg::internal::burst_blocking(|| {
+            self.engine.append_many(targets.zip(records.iter().copied()))
+        });
+        Ok(tickets.into_iter().try_for_each(|ticket| ticket.wait().map(drop))?)
     }
 }
 

@@ -1,9 +1,9 @@
 //! Decides whether a figure has changed between two runs.
 
 use serde::Serialize;
-use thalweg::probe::stats::Estimate;
+use thalweg::internal::probe::stats::Estimate;
 
-use crate::result::{Target, Unit, median};
+use crate::result::{Target, Unit};
 
 /// Changes up to this fraction of the smaller figure are ignored.
 const CHANGE_MIN: f64 = 0.10;
@@ -23,7 +23,7 @@ pub enum Better {
 impl Better {
     /// The direction that a target implies.
     #[must_use]
-    pub fn of_target(target: Target) -> Better {
+    pub(crate) fn of_target(target: Target) -> Better {
         match target {
             Target::AtMost(_) => Better::Lower,
             Target::AtLeast(_) => Better::Higher,
@@ -32,7 +32,7 @@ impl Better {
 
     /// The direction for a figure without a target.
     #[must_use]
-    pub fn of_unit(unit: Unit) -> Better {
+    pub(crate) fn of_unit(unit: Unit) -> Better {
         match unit {
             Unit::RateRatio | Unit::RecordsPerS | Unit::BytesPerS => Better::Higher,
             Unit::Ratio | Unit::Ns | Unit::Us | Unit::S | Unit::Count | Unit::CorePercent => Better::Lower,
@@ -58,7 +58,7 @@ pub enum Outcome {
 
 /// A figure's rounds in one run.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Rounds {
+pub(crate) struct Rounds {
     /// The middle of them.
     pub median: f64,
     /// From the first to the third quartile; `None` with fewer than three rounds.
@@ -68,23 +68,11 @@ pub struct Rounds {
 impl Rounds {
     /// Of a figure whose value is `median`.
     #[must_use]
-    pub fn new(median: f64, rounds: &[f64]) -> Rounds {
+    pub(crate) fn new(median: f64, rounds: &[f64]) -> Rounds {
         let mut sorted: Vec<f64> = rounds.iter().copied().filter(|value| value.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);
         let spread = sorted.len() >= SPREAD_ROUNDS_MIN;
         Rounds { median, quartiles_apart: spread.then(|| quartile(&sorted, 0.75) - quartile(&sorted, 0.25)) }
-    }
-
-    /// Of a value measured over all rounds together.
-    #[must_use]
-    pub fn pooled(value: f64) -> Rounds {
-        Rounds { median: value, quartiles_apart: None }
-    }
-
-    /// Of rounds alone.
-    #[must_use]
-    pub fn of(rounds: &[f64]) -> Rounds {
-        Rounds::new(median(rounds), rounds)
     }
 }
 
@@ -113,7 +101,7 @@ pub struct Change {
 /// quartiles of either run. Without a spread on both sides, noise cannot be told: then a change is
 /// [`Outcome::Unproven`].
 #[must_use]
-pub fn judge(better: Better, before: Rounds, after: Rounds) -> Outcome {
+pub(crate) fn judge(better: Better, before: Rounds, after: Rounds) -> Outcome {
     let (old, new) = (before.median, after.median);
     if !old.is_finite() || !new.is_finite() {
         return Outcome::Unknown;
@@ -156,10 +144,15 @@ fn quartile(sorted: &[f64], part: f64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::result::median;
 
     #[track_caller]
     fn check(better: Better, before: &[f64], after: &[f64], want: Outcome) {
-        assert_eq!(judge(better, Rounds::of(before), Rounds::of(after)), want, "{before:?} {after:?}");
+        assert_eq!(
+            judge(better, Rounds::new(median(before), before), Rounds::new(median(after), after)),
+            want,
+            "{before:?} {after:?}"
+        );
     }
 
     #[test]
@@ -200,7 +193,7 @@ mod tests {
         check(Better::Lower, &[100.0], &[150.0], Outcome::Unproven);
         check(Better::Lower, &[100.0, 100.0], &[150.0, 150.0, 150.0], Outcome::Unproven);
         check(Better::Lower, &[100.0], &[105.0], Outcome::Within);
-        assert_eq!(judge(Better::Lower, Rounds::pooled(1.0), Rounds::pooled(9.0)), Outcome::Unproven);
+        assert_eq!(judge(Better::Lower, Rounds::new(1.0, &[]), Rounds::new(9.0, &[])), Outcome::Unproven);
     }
 
     #[test]

@@ -13,7 +13,7 @@ use super::text::wrap;
 use super::units;
 use crate::Result;
 use crate::columns::Align::{Left, Right};
-use crate::result::{Figure, Report, Target, Unit};
+use crate::result::{Cost, Figure, Report, Target, Unit};
 
 /// How the later of two runs differs from the earlier.
 #[derive(Clone, Debug, Serialize)]
@@ -48,7 +48,7 @@ pub fn compare(before: &Path, after: &Path) -> Result<Comparison> {
 impl Comparison {
     /// Compares two reports.
     #[must_use]
-    pub fn of(before: &Report, after: &Report) -> Comparison {
+    pub(crate) fn of(before: &Report, after: &Report) -> Comparison {
         let (old, new) = (entries(before), entries(after));
         let mut warnings = differing_conditions(before, after);
         let mut changes = Vec::new();
@@ -128,7 +128,7 @@ fn entries(report: &Report) -> Vec<Entry> {
         })
     });
     let targets = report.rows.iter().map(|row| Some(row.target)).chain(std::iter::repeat(None));
-    report.results().chain(percentiles).zip(targets).collect()
+    report.results().chain(percentiles).chain(report.costs.iter().map(Cost::figure)).zip(targets).collect()
 }
 
 fn change(before: &Figure, after: &Figure, target: Option<Target>) -> Change {

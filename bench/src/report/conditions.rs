@@ -1,5 +1,7 @@
 //! The conditions of a run, by name.
 
+use jiff::Timestamp;
+
 use super::units::NO_VALUE;
 use crate::machine::Machine;
 use crate::result::{Effort, Report};
@@ -44,17 +46,8 @@ fn or_no_value(text: String) -> String {
 
 /// Day and minute of a time since the Unix epoch, in UTC.
 fn date(unix_s: u64) -> String {
-    // Days are counted in eras of 400 years that begin on a 1 March: a leap day is a year's last.
-    let days = unix_s / 86_400 + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = if month_from_march < 10 { month_from_march + 3 } else { month_from_march - 9 };
-    let year = era * 400 + year_of_era + u64::from(month <= 2);
-    let (hour, minute) = (unix_s % 86_400 / 3600, unix_s % 3600 / 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02} UTC")
+    let time = i64::try_from(unix_s).ok().and_then(|seconds| Timestamp::from_second(seconds).ok());
+    time.unwrap_or(Timestamp::MAX).strftime("%F %R UTC").to_string()
 }
 
 #[cfg(test)]

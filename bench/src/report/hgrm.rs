@@ -15,7 +15,7 @@ const NS_PER_US: f64 = 1e3;
 
 /// The curve of `histogram`, which holds nanoseconds; without points if that is empty.
 #[must_use]
-pub fn curve(id: &str, what: &str, group: &str, load: Loop, histogram: &Histogram<u64>) -> Curve {
+pub(crate) fn curve(id: &str, what: &str, group: &str, load: Loop, histogram: &Histogram<u64>) -> Curve {
     let at = |quantile| if histogram.is_empty() { 0 } else { histogram.value_at_quantile(quantile) };
     let steps = histogram.iter_quantiles(DRAWN_PER_HALF);
     let points = steps.map(|step| (step.quantile_iterated_to(), step.value_iterated_to()));
@@ -41,7 +41,7 @@ pub fn curve(id: &str, what: &str, group: &str, load: Loop, histogram: &Histogra
 ///
 /// # Errors
 /// Those of `out`.
-pub fn write_hgrm(histogram: &Histogram<u64>, out: &mut impl Write) -> io::Result<()> {
+pub(crate) fn write_hgrm(histogram: &Histogram<u64>, out: &mut impl Write) -> io::Result<()> {
     let us = |ns: f64| ns / NS_PER_US;
     let digits = usize::from(histogram.sigfig());
     writeln!(out, "{:>12} {:>14} {:>10} {:>14}\n", "Value", "Percentile", "TotalCount", "1/(1-Percentile)")?;

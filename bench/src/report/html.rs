@@ -2,6 +2,7 @@
 
 use super::charts::charts;
 use super::conditions::{build, conditions};
+use super::costs::{COST_COLUMNS, cost_cells, cost_notes};
 use super::grid::Column;
 use super::table::{LATENCY_COLUMNS, QUICK_NOTE, RESULT_COLUMNS, latency_cells, result_cells};
 use super::text::escape;
@@ -10,7 +11,7 @@ use crate::result::Report;
 
 /// The page of a report. It is well-formed XML too.
 #[must_use]
-pub fn html(report: &Report) -> String {
+pub(crate) fn html(report: &Report) -> String {
     let (style, build) = (include_str!("page.css"), escape(&build(&report.machine)));
     let quick = if report.effort.quick { QUICK_NOTE } else { "" };
     let conditions = conditions(report)
@@ -20,6 +21,8 @@ pub fn html(report: &Report) -> String {
     let mut columns = RESULT_COLUMNS.to_vec();
     columns.push(("id", Align::Left));
     let results = table(&columns, report.results().map(|it| [result_cells(&it), vec![it.id]].concat()));
+    let costs = table(&COST_COLUMNS, report.costs.iter().map(cost_cells));
+    let notes: String = cost_notes(report).iter().map(|note| format!("<p>{}</p>\n", escape(note))).collect();
     let latencies = table(&LATENCY_COLUMNS, report.curves.iter().map(latency_cells));
     format!(
         r#"<!DOCTYPE html>
@@ -35,7 +38,7 @@ pub fn html(report: &Report) -> String {
 {charts}<h2>All results</h2>
 <p>Each result is the median of its trials; ratios are computed within a trial. An open loop sends at a fixed
 rate, so it counts stalls in full. A closed loop waits for acknowledgements, so a stall also pauses it.</p>
-{results}{latencies}</body>
+{costs}{notes}{results}{latencies}</body>
 </html>
 "#
     )

@@ -12,7 +12,7 @@ use crate::result::{REPORT_VERSION, Report};
 ///
 /// # Errors
 /// If it cannot be written as JSON.
-pub fn to_json(report: &Report) -> Result<String> {
+pub(crate) fn to_json(report: &Report) -> Result<String> {
     Ok(serde_json::to_string_pretty(report)? + "\n")
 }
 
@@ -20,7 +20,7 @@ pub fn to_json(report: &Report) -> Result<String> {
 ///
 /// # Errors
 /// Names the file and what is wrong with it: unreadable, not JSON, of another version, or not a report.
-pub fn read(path: &Path) -> Result<Report> {
+pub(crate) fn read(path: &Path) -> Result<Report> {
     let file = if path.is_dir() { path.join("report.json") } else { path.to_owned() };
     let text = fs::read_to_string(&file).map_err(|error| format!("{}: {error}", file.display()))?;
     parse(&text).map_err(|error| format!("{}: {error}", file.display()).into())

@@ -1,13 +1,14 @@
 //! The output of a run: a table, an HTML page, charts, percentile files, and the comparison of two runs.
 //!
 //! Everything here is a pure function of a [`Report`](crate::result::Report), but for [`save`] and
-//! [`read`], which touch files.
+//! `read`, which touch files.
 
 mod axis;
 mod change;
 mod charts;
 mod compare;
 mod conditions;
+mod costs;
 mod grid;
 mod hgrm;
 mod html;
@@ -22,11 +23,10 @@ mod units;
 #[cfg(test)]
 mod sample;
 
-pub use change::{Better, Change, Outcome, Rounds, judge};
-pub use compare::{Comparison, compare};
-pub use hgrm::{curve, write_hgrm};
-pub use html::html;
+pub use compare::compare;
+#[cfg(test)]
+pub(crate) use json::read;
 pub(crate) use json::{line_points, number, numbers};
-pub use json::{read, to_json};
-pub use save::{Recorded, save};
+pub(crate) use save::Recorded;
+pub use save::save;
 pub use table::table;

@@ -19,15 +19,15 @@ use crate::result::{Curve, Loop, Report};
 #[derive(Clone, Debug)]
 pub struct Recorded {
     /// What the report holds of it.
-    pub curve: Curve,
+    pub(crate) curve: Curve,
     /// Nanoseconds.
-    pub histogram: Histogram<u64>,
+    pub(crate) histogram: Histogram<u64>,
 }
 
 impl Recorded {
     /// Of a histogram of nanoseconds.
     #[must_use]
-    pub fn new(id: &str, what: &str, group: &str, load: Loop, histogram: Histogram<u64>) -> Recorded {
+    pub(crate) fn new(id: &str, what: &str, group: &str, load: Loop, histogram: Histogram<u64>) -> Recorded {
         Recorded { curve: curve(id, what, group, load, &histogram), histogram }
     }
 }

@@ -1,6 +1,7 @@
 //! The tables of a report, and their text for a terminal.
 
 use super::conditions::{build, conditions};
+use super::costs::costs;
 use super::grid::{Column, WIDTH_MAX, grid};
 use super::text::{pack, wrap};
 use super::units;
@@ -25,7 +26,12 @@ pub(super) const LATENCY_COLUMNS: [Column; 7] = [
 pub fn table(report: &Report) -> String {
     let results = Vec::from_iter(report.results().map(|figure| result_cells(&figure)));
     let latencies = Vec::from_iter(report.curves.iter().map(latency_cells));
-    let mut parts = vec![head(report), grid(&RESULT_COLUMNS, &results), grid(&LATENCY_COLUMNS, &latencies)];
+    let mut parts = vec![
+        head(report),
+        costs(report),
+        grid(&RESULT_COLUMNS, &results),
+        grid(&LATENCY_COLUMNS, &latencies),
+    ];
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }

@@ -6,11 +6,11 @@ use std::fmt;
 use thalweg::{Log, Offset, Partition, ReadFrom, Record, RecordView};
 
 /// Keys of a compacted partition: offset `o` has the key `o % KEYS`.
-pub const KEYS: u64 = 512;
+pub(crate) const KEYS: u64 = 512;
 
 /// Why a check failed.
 #[derive(Debug)]
-pub enum Found {
+pub(crate) enum Found {
     /// An operation returned an error.
     Failed(crate::Error),
     /// The log returned wrong data.
@@ -35,7 +35,7 @@ impl<E: std::error::Error + Send + Sync + 'static> From<E> for Found {
 
 /// The value of a record: 9 to 2,047 bytes.
 #[must_use]
-pub fn value(partition: u32, offset: u64) -> Vec<u8> {
+pub(crate) fn value(partition: u32, offset: u64) -> Vec<u8> {
     let seed = (offset << 8 | u64::from(partition)).wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut value = offset.to_le_bytes().to_vec();
     value.extend_from_slice(&seed.to_le_bytes().repeat(1 + (seed >> 32) as usize % 254));

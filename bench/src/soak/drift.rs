@@ -73,7 +73,7 @@ impl Drift {
 
     /// Change from the first to the last, percent.
     #[must_use]
-    pub fn percent(&self) -> f64 {
+    pub(crate) fn percent(&self) -> f64 {
         if self.first == 0.0 { 0.0 } else { (self.last / self.first - 1.0) * 100.0 }
     }
 }

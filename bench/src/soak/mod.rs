@@ -9,6 +9,5 @@ mod drift;
 mod life;
 mod run;
 
-pub use check::{Found, KEYS, value};
-pub use drift::{Drift, Sample, SoakReport};
+pub use drift::SoakReport;
 pub use run::{Folder, Plan, run};

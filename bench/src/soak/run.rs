@@ -147,7 +147,7 @@ fn run_for(
     stop: &dyn Fn() -> bool,
     progress: &mut dyn FnMut(f64, &str),
 ) -> Result<SoakReport> {
-    let config = Config { data_dir: dir.join("log"), ..config.clone() };
+    let config = config.clone().with_data_dir(dir.join("log"));
     let machine = Machine::below(dir);
     let mut tally = Tally::new();
     let mut show = |tally: &Tally| {

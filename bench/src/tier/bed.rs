@@ -41,7 +41,7 @@ impl Bed {
             upload_bytes_min: u64::MAX,
             upload_age_max_ms: u64::MAX,
             check_interval_ms: u64::MAX,
-            linger_ms: 0,
+            gc_grace_ms: 0,
             cache_bytes,
             ..TierConfig::default()
         };

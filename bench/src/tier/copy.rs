@@ -58,7 +58,7 @@ impl PlainCopy {
         for file in &self.files {
             fadvise(fs::File::open(file)?, 0, None, Advice::DontNeed)?;
         }
-        let config = TierConfig::default();
+        let config = TierConfig::default().resolved();
         let slots = Arc::new(Semaphore::new(config.uploads_max as usize));
         let begin = Instant::now();
         let bytes = runtime.block_on(async {

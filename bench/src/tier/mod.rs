@@ -78,7 +78,7 @@ struct Fetches {
 ///
 /// # Errors
 /// If the engine, the store or the operating system fails.
-pub fn run(bench: &Bench<'_>) -> Result<()> {
+pub(crate) fn run(bench: &Bench<'_>) -> Result<()> {
     (bench.progress)("writing the data to upload");
     let folder = format!("file://{}", bench.dir.join("tier-store").display());
     let bytes = if bench.effort.quick { BYTES_QUICK } else { BYTES };

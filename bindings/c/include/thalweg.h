@@ -6,6 +6,39 @@
 #include <stddef.h>
 #include <stdint.h>
 
+// Compacts first, regardless of `compact_lag_ms`, and drops tombstones regardless of their age.
+#define THALWEG_ERASE_COMPACT 1
+
+// Leaves tombstones for their `tombstone_age_ms`, so that slow readers see them.
+#define THALWEG_ERASE_KEEP_TOMBSTONES 2
+
+// Backups and exports may keep copies. It is always set.
+#define THALWEG_REMAINS_BACKUPS 1
+
+// Readers' memory and position files. It is always set.
+#define THALWEG_REMAINS_READERS 2
+
+// Blocks that the file system has freed. It is always set.
+#define THALWEG_REMAINS_FREED_BLOCKS 4
+
+// Files in a shard's quarantine, such as those that a repair has set aside.
+#define THALWEG_REMAINS_QUARANTINE 8
+
+// Corrupt segments or objects.
+#define THALWEG_REMAINS_CORRUPT 16
+
+// Opaque batches that are partly trimmed.
+#define THALWEG_REMAINS_OPAQUE_BATCHES 32
+
+// Overwritten values and tombstones that are not compacted yet.
+#define THALWEG_REMAINS_UNCOMPACTED 64
+
+// Versioned or held objects in the store.
+#define THALWEG_REMAINS_STORE_VERSIONS 128
+
+// The other copies of the log's replicas.
+#define THALWEG_REMAINS_REPLICAS 256
+
 // Settings for tests: a few MiB of memory and disk.
 #define THALWEG_SMALL 1
 
@@ -14,6 +47,12 @@
 
 // Passes new records to readers in other processes through shared memory, which is faster than the files.
 #define THALWEG_SHARE_TAIL 4
+
+// A flag of `thalweg_prefix_open`: end where the partitions end now, instead of waiting.
+#define THALWEG_PREFIX_TO_END 1
+
+// A flag of `thalweg_prefix_open`: durably replace any stored position with `from`.
+#define THALWEG_PREFIX_RESET 2
 
 // In place of an offset: the partition's first record.
 #define THALWEG_EARLIEST -1
@@ -27,15 +66,16 @@ typedef enum {
   THALWEG_STATUS_OK = 0,
   // Nothing is there yet.
   THALWEG_STATUS_AGAIN = 1,
-  // The reader has reached its end.
+  // The reader has reached its end, or `thalweg_get` has found no record.
   THALWEG_STATUS_END = 2,
   // An argument is wrong, and nothing was changed.
   THALWEG_STATUS_INVALID = -1,
   // There is no such partition, or no process shares the log.
   THALWEG_STATUS_NOT_FOUND = -2,
-  // Another process has the data directory open, or another reader has that name.
+  // Another process has the data directory open, another reader has that name, or the partition has an
+  // appender.
   THALWEG_STATUS_LOCKED = -3,
-  // The disk or a queue is full. Nothing was stored, and a retry may succeed.
+  // The disk, a queue or an appender's buffer is full. Nothing was stored, and a retry may succeed.
   THALWEG_STATUS_FULL = -4,
   // The offset was trimmed, or lies beyond the end.
   THALWEG_STATUS_OUT_OF_RANGE = -5,
@@ -52,9 +92,12 @@ typedef enum {
   // An earlier append was refused, and the program has not taken its completion. A retry does not store
   // the missing records: call `thalweg_resume`, and append them again.
   THALWEG_STATUS_LOST = -11,
-  // A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it with a new
-  // reader.
+  // A read or the object store has failed for a reason that may pass, such as a lack of file descriptors
+  // or an outage. Retry a read with a new reader.
   THALWEG_STATUS_UNAVAILABLE = -12,
+  // The log has refused an appender's record, as on a full disk, and stores none after it. The call's
+  // `offset` or `end` gets the first missing offset. Close the appender, and go on in a new one.
+  THALWEG_STATUS_STOPPED = -13,
 } ThalwegStatus;
 
 // How serious a message of the engine is. The values are those of syslog.
@@ -65,16 +108,25 @@ typedef enum {
   THALWEG_SEVERITY_WARNING = 4,
 } ThalwegSeverity;
 
+// The one writer of a partition. One thread at a time may use it.
+typedef struct ThalwegAppender ThalwegAppender;
+
+// Tells how far an appender's records are durable. Threads may share it, and it may outlive the appender.
+typedef struct ThalwegDurability ThalwegDurability;
+
 // An open data directory. Threads may share it.
 typedef struct ThalwegLog ThalwegLog;
 
 // A partition. Threads may share it. After its log is closed, calls on it fail.
 typedef struct ThalwegPartition ThalwegPartition;
 
+// Reads many partitions, each in order, with no order between them. One thread at a time may use it.
+typedef struct ThalwegPrefixReader ThalwegPrefixReader;
+
 // Requests in flight. One thread at a time may use it.
 typedef struct ThalwegQueue ThalwegQueue;
 
-// Reads durable records in offset order. One thread at a time may use it.
+// Reads durable records in offset order, or newest first. One thread at a time may use it.
 typedef struct ThalwegReader ThalwegReader;
 
 // Bytes. A null `data` means none, which differs from empty.
@@ -130,7 +182,7 @@ typedef void (*ThalwegTextCallback)(void *context, const char *text);
 
 // A partition's offsets and size.
 typedef struct {
-  // The first offset that is kept.
+  // The first offset that is kept, on disk or in the object store.
   uint64_t start_offset;
   // The offset after the last durable record.
   uint64_t end_offset;
@@ -141,6 +193,15 @@ typedef struct {
 // As `ThalwegTextCallback`, for a metric.
 typedef void (*ThalwegMetricCallback)(void *context, const char *name, uint64_t value);
 
+// The next records of a partition, or its deletion.
+typedef struct {
+  // The partition's name.
+  const char *partition;
+  const ThalwegRecord *records;
+  // 0 if the partition was deleted. Later records with its name belong to a new one.
+  size_t count;
+} ThalwegPrefixEvent;
+
 // The end of a request.
 typedef struct {
   // As given to `thalweg_submit`.
@@ -150,6 +211,16 @@ typedef struct {
   // If it is an error, `thalweg_error_message` describes it.
   ThalwegStatus status;
 } ThalwegCompletion;
+
+// Where the records of a tiered partition are.
+typedef struct {
+  // The first offset on disk. Older records are only in the store.
+  uint64_t local_start;
+  // The offset after the last uploaded record, or 0.
+  uint64_t uploaded_end;
+  // The bytes of its batches in the store.
+  uint64_t bytes;
+} ThalwegStoreInfo;
 
 // Receives a message, which is valid until it returns. It runs on any thread, one call at a time, and delays
 // appends while it runs. It must not throw, jump, exit or call this library.
@@ -198,6 +269,111 @@ ThalwegStatus thalweg_flush(const ThalwegPartition *partition, uint64_t *end);
 // and may be null.
 ThalwegStatus thalweg_resume(const ThalwegPartition *partition, uint64_t *end);
 
+// Opens the partition's only writer, and waits for earlier appends. Until it is closed or freed, other
+// appends and appenders get `THALWEG_STATUS_LOCKED`.
+//
+// `buffer_bytes` is from 4 KiB to 1 GiB, or 0 for 4 MiB. It is rounded up to a power of two, and a record
+// may take half of it.
+ThalwegStatus thalweg_appender_open(const ThalwegPartition *partition,
+                                    size_t buffer_bytes,
+                                    ThalwegAppender **appender);
+
+// Copies a value into the buffer, and waits only if that is full. `offset` gets the record's offset, and may
+// be null. A crash may lose the record until the durable end has passed it. Its timestamp is its commit's.
+//
+// It does not allocate or lock, and only the first record after idleness makes a system call. After
+// `THALWEG_STATUS_INVALID`, the record has taken no offset, and the appender goes on.
+//
+// # Safety
+// `value` points to `len` bytes.
+ThalwegStatus thalweg_appender_append(ThalwegAppender *appender,
+                                      const void *value,
+                                      size_t len,
+                                      uint64_t *offset);
+
+// As `thalweg_appender_append`, but it returns `THALWEG_STATUS_FULL` instead of waiting.
+//
+// # Safety
+// As for `thalweg_appender_append`.
+ThalwegStatus thalweg_appender_try_append(ThalwegAppender *appender,
+                                          const void *value,
+                                          size_t len,
+                                          uint64_t *offset);
+
+// As `thalweg_appender_append`, with a key, headers or a timestamp. It may allocate for over 1,024 headers.
+//
+// # Safety
+// The record's pointers are valid during the call.
+ThalwegStatus thalweg_appender_append_record(ThalwegAppender *appender,
+                                             const ThalwegRecord *record,
+                                             uint64_t *offset);
+
+// As `thalweg_appender_append_record`, but it returns `THALWEG_STATUS_FULL` instead of waiting.
+//
+// # Safety
+// As for `thalweg_appender_append_record`.
+ThalwegStatus thalweg_appender_try_append_record(ThalwegAppender *appender,
+                                                 const ThalwegRecord *record,
+                                                 uint64_t *offset);
+
+// Gets `len` bytes of the buffer, into which you serialise a value before `thalweg_appender_publish`. They
+// are neither zeroed nor aligned. The key, the headers and the timestamp are those of `record`, which may be
+// null. Another append or claim cancels this one, unless it fails for a null pointer. It waits if the buffer
+// is full.
+//
+// # Safety
+// The record's pointers are valid during the call. Do not use the bytes after the claim has ended.
+ThalwegStatus thalweg_appender_claim(ThalwegAppender *appender,
+                                     const ThalwegRecord *record,
+                                     size_t len,
+                                     void **value);
+
+// As `thalweg_appender_claim`, but it returns `THALWEG_STATUS_FULL` instead of waiting.
+//
+// # Safety
+// As for `thalweg_appender_claim`.
+ThalwegStatus thalweg_appender_try_claim(ThalwegAppender *appender,
+                                         const ThalwegRecord *record,
+                                         size_t len,
+                                         void **value);
+
+// Ends the claim, and appends its record with the first `len` of the claimed bytes as the value. `offset`
+// gets the record's offset, and may be null.
+ThalwegStatus thalweg_appender_publish(ThalwegAppender *appender, size_t len, uint64_t *offset);
+
+// The offset that the next record gets; 0 for null.
+uint64_t thalweg_appender_end(const ThalwegAppender *appender);
+
+// The offset after the last durable record; 0 for null. It costs one atomic load.
+uint64_t thalweg_appender_durable_end(const ThalwegAppender *appender);
+
+// Waits until all appended records are durable. `end` gets the offset after them, and may be null.
+ThalwegStatus thalweg_appender_flush(const ThalwegAppender *appender, uint64_t *end);
+
+// As `thalweg_appender_flush`, and frees the appender whatever the result. Null is ignored.
+ThalwegStatus thalweg_appender_close(ThalwegAppender *appender, uint64_t *end);
+
+// Frees the appender without waiting. Its records are still stored. If one is refused, or was and no call
+// has returned that, the partition reports `THALWEG_STATUS_LOST`. Null is ignored.
+void thalweg_appender_free(ThalwegAppender *appender);
+
+// Creates a handle through which any thread waits for the appender's records.
+ThalwegStatus thalweg_appender_durability(const ThalwegAppender *appender, ThalwegDurability **durability);
+
+// As `thalweg_appender_durable_end`, from any thread.
+uint64_t thalweg_durability_end(const ThalwegDurability *durability);
+
+// Waits until the record at `offset` is durable, even if it has yet to be appended. `end` gets the offset
+// after the last durable record, and may be null. It returns `THALWEG_STATUS_AGAIN` after `timeout_ms`,
+// unless that is negative, and `THALWEG_STATUS_CLOSED` if the appender was closed before that offset.
+ThalwegStatus thalweg_durability_wait(const ThalwegDurability *durability,
+                                      uint64_t offset,
+                                      int timeout_ms,
+                                      uint64_t *end);
+
+// Frees the handle. Null is ignored.
+void thalweg_durability_free(ThalwegDurability *durability);
+
 // Backs the log up while appends continue, and waits until the backup is durable. `directory` must be
 // absent, empty or an earlier backup of this log, which stays intact until the new one is complete.
 //
@@ -224,6 +400,14 @@ ThalwegStatus thalweg_restore(const char *backup,
                               ThalwegBackupCallback callback,
                               void *context);
 
+// Waits until all records that were trimmed, deleted, expired or compacted away have left the log's files,
+// its shared tail and its store. `flags` is 0, or some `THALWEG_ERASE_` flags. `remains` may be null, or
+// gets the `THALWEG_REMAINS_` flags of the kinds of copy that may remain.
+//
+// It returns `THALWEG_STATUS_FULL` on a full disk, and `THALWEG_STATUS_UNAVAILABLE` if the store fails. No
+// live record is lost then, and the call can be repeated.
+ThalwegStatus thalweg_erase(const ThalwegLog *log, uint32_t flags, uint32_t *remains);
+
 // The message of this thread's last error. It is valid until the thread's next call.
 const char *thalweg_error_message(void);
 
@@ -234,6 +418,9 @@ const char *thalweg_error_message(void);
 ThalwegStatus thalweg_open(const char *directory, uint32_t flags, ThalwegLog **log);
 
 // As `thalweg_open`, with settings such as `"shards=2 cores=[4,5] prefault_cache=true"`.
+//
+// `store=URL` gives the log an object store or a directory for its `tiered` partitions, with settings such
+// as `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers.
 //
 // # Safety
 // `directory` and `settings` are C strings.
@@ -248,7 +435,8 @@ ThalwegStatus thalweg_open_with(const char *directory,
 // After `THALWEG_STATUS_FULL` or `THALWEG_STATUS_STORAGE`, the log works as before.
 ThalwegStatus thalweg_prepare(const ThalwegLog *log);
 
-// Finishes the queued appends, and frees the log whatever the result. Null is ignored.
+// Finishes the queued appends and the uploads, and frees the log whatever the result. Null is ignored.
+// `THALWEG_STATUS_UNAVAILABLE` means that all records are on disk, but the object store lacks some.
 ThalwegStatus thalweg_close(ThalwegLog *log);
 
 // Opens a partition, and creates it if it does not exist.
@@ -256,6 +444,16 @@ ThalwegStatus thalweg_close(ThalwegLog *log);
 // # Safety
 // `name` is a C string.
 ThalwegStatus thalweg_create(const ThalwegLog *log, const char *name, ThalwegPartition **partition);
+
+// As `thalweg_create`, with settings as `thalweg_configure` takes them. A new partition gets them all.
+// An existing one takes only those that keep more than the program has asked for before.
+//
+// # Safety
+// `name` and `settings` are C strings.
+ThalwegStatus thalweg_create_with(const ThalwegLog *log,
+                                  const char *name,
+                                  const char *settings,
+                                  ThalwegPartition **partition);
 
 // Opens an existing partition.
 //
@@ -265,6 +463,20 @@ ThalwegStatus thalweg_partition_open(const ThalwegLog *log, const char *name, Th
 
 // Frees the handle, and leaves the partition as it is. Null is ignored.
 void thalweg_partition_free(ThalwegPartition *partition);
+
+// Gets the durable record at `offset`, which you free with `thalweg_record_free`. If it was trimmed,
+// compacted away or not written yet, the call stores null and returns `THALWEG_STATUS_END`.
+ThalwegStatus thalweg_get(const ThalwegPartition *partition, uint64_t offset, ThalwegRecord **record);
+
+// Frees a record from `thalweg_get`. Null is ignored.
+//
+// # Safety
+// `record` is null, or came from `thalweg_get`.
+void thalweg_record_free(ThalwegRecord *record);
+
+// Creates a reader of the last `count` durable records, oldest first; fewer if the partition has no more. It
+// reads them all into memory before it returns.
+ThalwegStatus thalweg_last(const ThalwegPartition *partition, size_t count, ThalwegReader **reader);
 
 // Calls `callback` with the name of each partition, in order.
 ThalwegStatus thalweg_list(const ThalwegLog *log, ThalwegTextCallback callback, void *context);
@@ -304,6 +516,46 @@ ThalwegStatus thalweg_metrics(const ThalwegLog *log,
                               size_t shard,
                               ThalwegMetricCallback callback,
                               void *context);
+
+// Creates a reader of all partitions whose names begin with `prefix`, from any process. Those that exist
+// start at `from`, and later ones at offset 0. `positions` and `name` are both null, or as for
+// `thalweg_reader_open_named`: the reader then resumes where it last called `thalweg_prefix_store`.
+//
+// # Safety
+// `directory` and `prefix` are C strings. `positions` and `name` are C strings or null.
+ThalwegStatus thalweg_prefix_open(const char *directory,
+                                  const char *prefix,
+                                  const char *positions,
+                                  const char *name,
+                                  int64_t from,
+                                  uint32_t flags,
+                                  ThalwegPrefixReader **reader);
+
+// As `thalweg_next`, for the next event. Its pointers are valid until the next call of this function.
+//
+// After an error, the event's `partition` is the one that has failed, or null. The others go on, and the
+// error comes again until its cause has passed or `thalweg_prefix_seek` has moved that partition. It is
+// `THALWEG_STATUS_OUT_OF_RANGE` for missed records or tombstones, and `THALWEG_STATUS_CONFLICT` for a
+// rollback.
+ThalwegStatus thalweg_prefix_next(ThalwegPrefixReader *reader, int timeout_ms, ThalwegPrefixEvent *event);
+
+// Moves the reader in one partition. The next `thalweg_prefix_store` stores that.
+//
+// # Safety
+// `partition` is a C string.
+ThalwegStatus thalweg_prefix_seek(ThalwegPrefixReader *reader, const char *partition, int64_t from);
+
+// As `thalweg_reader_store`, for all the events that the reader has returned.
+ThalwegStatus thalweg_prefix_store(ThalwegPrefixReader *reader);
+
+// Waits until the stored position survives a power cut, and no longer names deleted partitions.
+ThalwegStatus thalweg_prefix_sync(ThalwegPrefixReader *reader);
+
+// As `thalweg_reader_fd`, for `thalweg_prefix_next`.
+ThalwegStatus thalweg_prefix_fd(ThalwegPrefixReader *reader, int *fd);
+
+// Frees the reader. Null is ignored.
+void thalweg_prefix_free(ThalwegPrefixReader *reader);
 
 // Creates a queue. It can take appends to any partitions.
 ThalwegStatus thalweg_queue_new(ThalwegQueue **queue);
@@ -365,6 +617,21 @@ ThalwegStatus thalweg_read(const ThalwegPartition *partition, int64_t from, Thal
 // Creates a reader that starts at the offset `from`, and waits for more at the partition's end.
 ThalwegStatus thalweg_tail(const ThalwegPartition *partition, int64_t from, ThalwegReader **reader);
 
+// Creates a reader that returns the records below the offset `before`, newest first. With `THALWEG_LATEST`,
+// that is all of them. It ends with the oldest record that is kept.
+ThalwegStatus thalweg_read_backward(const ThalwegPartition *partition,
+                                    int64_t before,
+                                    ThalwegReader **reader);
+
+// Makes a reader end before `offset`, or a backward reader end with it. Call it before the first
+// `thalweg_next`. A reader that follows the log waits for that offset, or with `THALWEG_LATEST` ends at the
+// partition's end. Named readers and those of `thalweg_last` refuse it.
+ThalwegStatus thalweg_reader_until(ThalwegReader *reader, int64_t offset);
+
+// As `thalweg_reader_until`, for the offset of the first record with this timestamp or a later one. A
+// forward reader looks for that record from its start on.
+ThalwegStatus thalweg_reader_until_time(ThalwegReader *reader, int64_t timestamp_ms);
+
 // As `thalweg_tail`, from any process and without opening the log. It takes no lock, and goes on whether a
 // writer runs, stops or restarts.
 //
@@ -424,7 +691,7 @@ ThalwegStatus thalweg_reader_stored(ThalwegReader *reader, uint64_t *offset);
 ThalwegStatus thalweg_next(ThalwegReader *reader, int timeout_ms, ThalwegRecord *record);
 
 // Gets a descriptor that becomes readable when there may be records. Only poll it: then call `thalweg_next`
-// until that returns `THALWEG_STATUS_AGAIN`. For another process's log, it is a timer.
+// until that returns `THALWEG_STATUS_AGAIN`.
 ThalwegStatus thalweg_reader_fd(ThalwegReader *reader, int *fd);
 
 // Gets the offset of the first record with this timestamp or a later one, or else the partition's end.
@@ -432,6 +699,27 @@ ThalwegStatus thalweg_offset_at(const ThalwegPartition *partition, int64_t times
 
 // Frees the reader. Null is ignored.
 void thalweg_reader_free(ThalwegReader *reader);
+
+// Opens the records that a log has uploaded to the store at `url` as a read-only log, on any machine.
+//
+// # Safety
+// `url` is a C string.
+ThalwegStatus thalweg_open_archive(const char *url, ThalwegLog **log);
+
+// Uploads the durable records of all tiered partitions now, and waits for that. During an outage, it returns
+// `THALWEG_STATUS_UNAVAILABLE` after about 90 s.
+ThalwegStatus thalweg_upload(const ThalwegLog *log);
+
+// Applies `store_retention`, deletions and compaction to the store now, and waits for that. Otherwise this
+// happens every `tier.check_interval_ms`, or at a close if the program ends sooner.
+ThalwegStatus thalweg_maintain_store(const ThalwegLog *log);
+
+// Calls `callback` with each field of the uploads' status as `NAME=JSON`, such as `backlog_bytes=0` and
+// `last_failure=null`. It sends no request, and the backlog is up to 2 s old.
+ThalwegStatus thalweg_store_status(const ThalwegLog *log, ThalwegTextCallback callback, void *context);
+
+// Gets which of the partition's records are on disk, and which in the store.
+ThalwegStatus thalweg_describe_store(const ThalwegPartition *partition, ThalwegStoreInfo *info);
 
 // Sets the callback for the warnings and errors of all logs in this process, such as a full disk. Null
 // discards them, which is the default. When this returns, the previous callback is no longer running.

@@ -2,7 +2,9 @@
 
 use std::mem::MaybeUninit;
 
-use thalweg::{AppendOptions, AtomicAppendResult, Lookup, Offset, Partition, Ticket, burst_blocking};
+use thalweg::detail::AtomicAppendResult;
+use thalweg::internal::burst_blocking;
+use thalweg::{AppendOptions, Lookup, Offset, Partition, Ticket};
 
 use crate::log::{ThalwegLog, ThalwegPartition};
 use crate::pointers::{Out, required, slice};
@@ -33,7 +35,7 @@ unsafe fn append(
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
         let options = AppendOptions { expected_offset, ..AppendOptions::default() };
-        let ticket = burst_blocking(|| partition.append_with(batch, options));
+        let ticket = burst_blocking(|| partition.prepare(batch).with_options(options).submit());
         let appended = ticket.wait().map_err(|error| partition.named(error))?;
         if let Some(offset) = offset {
             offset.write(appended.base_offset.0);

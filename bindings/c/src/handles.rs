@@ -1,21 +1,57 @@
 //! Logs and partitions as the C API and the Python module use them: those of a writer, or read-only ones.
 
-use std::sync::Arc;
+use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
+use thalweg::internal::block_on;
 use thalweg::{
-    AppendError, AttachError, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo, ReadFrom,
-    SharedReader, block_on,
+    AppendError, AttachError, Engine, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo,
+    ReadFrom, Record, SharedReader,
 };
 
+use crate::open::Request;
 use crate::read_only::ReadOnlyLog;
 use crate::status::{Failure, Status};
 use crate::stream::RecordStream;
 use crate::{operations, settings};
 
+/// The owner of an open log.
+pub struct OpenLog {
+    pub handle: LogHandle,
+    /// None if the log is read-only.
+    engine: Option<Engine>,
+}
+
+impl OpenLog {
+    pub fn open(directory: &Path, flags: u32, settings: &str) -> Result<OpenLog, Failure> {
+        let request = Request::parse(directory, flags, settings)?;
+        if request.is_read_only {
+            return ReadOnlyLog::open(directory, request.store).map(OpenLog::read_only);
+        }
+        let engine = request.start_engine()?;
+        Ok(OpenLog { handle: LogHandle::Writer(engine.log().clone()), engine: Some(engine) })
+    }
+
+    /// The records in the store at `url`.
+    pub fn archive(url: &str) -> Result<OpenLog, Failure> {
+        ReadOnlyLog::open_archive(url).map(OpenLog::read_only)
+    }
+
+    fn read_only(log: ReadOnlyLog) -> OpenLog {
+        OpenLog { handle: LogHandle::ReadOnly(Arc::new(log)), engine: None }
+    }
+
+    pub fn close(self) -> Result<(), Failure> {
+        if let LogHandle::ReadOnly(log) = &self.handle {
+            log.close()?;
+        }
+        Ok(self.engine.map_or(Ok(()), Engine::close)?)
+    }
+}
+
 /// The calls on a read-only log read files on the caller's thread, also the `async` ones.
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum LogHandle {
     Writer(Log),
     ReadOnly(Arc<ReadOnlyLog>),
@@ -41,12 +77,20 @@ impl LogHandle {
         self.writer().map_or(&[], Log::cores)
     }
 
+    /// As [`Log::open_or_create`].
+    pub fn create(&self, name: &str, settings: &str) -> Result<PartitionHandle, Failure> {
+        let config = settings::apply(PartitionConfig::default(), settings)?;
+        let log = self.writer()?;
+        // A log that has ended has no store either.
+        log.ended().filter(|_| config.tiered).map_or(Ok(()), Err)?;
+        operations::check_tiered(config.tiered, || thalweg_remote::status(log).is_some())?;
+        Ok(PartitionHandle::Writer(log.open_or_create(name, config)?.into()))
+    }
+
     pub fn partition(&self, name: &str, creates: bool) -> Result<PartitionHandle, Failure> {
         match self {
-            LogHandle::Writer(log) if creates => {
-                Ok(PartitionHandle::Writer(log.open_or_create(name, PartitionConfig::default())?))
-            }
-            LogHandle::Writer(log) => Ok(PartitionHandle::Writer(log.partition(name)?)),
+            LogHandle::Writer(_) if creates => self.create(name, ""),
+            LogHandle::Writer(log) => Ok(PartitionHandle::Writer(log.partition(name)?.into())),
             LogHandle::ReadOnly(log) => match log.id_of(name) {
                 Err(Failure { status: Status::NotFound, .. }) if creates => Err(AppendError::ReadOnly.into()),
                 found => found.map(|id| PartitionHandle::ReadOnly(log.clone(), name.into(), id)),
@@ -59,7 +103,7 @@ impl LogHandle {
             LogHandle::Writer(log) => {
                 Ok(operations::partitions(log)?.iter().map(|it| it.name().to_owned()).collect())
             }
-            LogHandle::ReadOnly(log) => Ok(log.partitions()?.into_iter().map(|info| info.name).collect()),
+            LogHandle::ReadOnly(log) => log.partition_names(),
         }
     }
 
@@ -79,16 +123,15 @@ impl LogHandle {
 }
 
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum PartitionHandle {
-    Writer(Partition),
+    Writer(OwnPartition),
     ReadOnly(Arc<ReadOnlyLog>, Arc<str>, PartitionId),
 }
 
 impl PartitionHandle {
     pub fn writer(&self) -> Result<&Partition, Failure> {
         match self {
-            PartitionHandle::Writer(partition) => Ok(partition),
+            PartitionHandle::Writer(own) => Ok(&own.partition),
             PartitionHandle::ReadOnly(..) => Err(AppendError::ReadOnly.into()),
         }
     }
@@ -96,8 +139,12 @@ impl PartitionHandle {
     /// If it `follows`, the stream waits for more at the partition's end.
     pub fn read(&self, from: ReadFrom, follows: bool) -> Result<RecordStream, Failure> {
         match self {
-            PartitionHandle::Writer(partition) => {
-                Ok(RecordStream::own(partition, readable(partition)?.read(from), follows))
+            PartitionHandle::Writer(own) => {
+                Ok(RecordStream::own(&own.partition, own.readable()?.read(from), follows))
+            }
+            PartitionHandle::ReadOnly(log, ..) if log.is_archive() => {
+                let partition = self.current()?;
+                Ok(RecordStream::own(&partition, partition.read(from), follows).closing_with(log.clone()))
             }
             PartitionHandle::ReadOnly(log, name, id) => {
                 Ok(RecordStream::shared(log.reader(name, *id, from)?, follows).closing_with(log.clone()))
@@ -105,26 +152,84 @@ impl PartitionHandle {
         }
     }
 
+    /// Newest first, from below `before`.
+    pub fn read_backward(&self, before: ReadFrom) -> Result<RecordStream, Failure> {
+        let stream = RecordStream::backward(&self.current()?, before);
+        Ok(match self {
+            PartitionHandle::Writer(_) => stream,
+            PartitionHandle::ReadOnly(log, ..) => stream.closing_with(log.clone()),
+        })
+    }
+
+    /// None if the record was trimmed, compacted away or not written yet.
+    pub async fn get(&self, offset: Offset) -> Result<Option<Record>, Failure> {
+        match self.get_without_refresh(offset).await {
+            Some(record) => Ok(Some(record)),
+            None => Ok(self.current()?.get(offset).await?),
+        }
+    }
+
+    /// Looks in the view of a read-only log as it is. A refresh takes longer than the lookup, and blocks.
+    pub async fn get_without_refresh(&self, offset: Offset) -> Option<Record> {
+        let PartitionHandle::ReadOnly(log, name, id) = self else { return None };
+        log.known_partition(name, *id).ok()??.get(offset).await.ok()?
+    }
+
+    /// Oldest first.
+    pub async fn last(&self, count: usize) -> Result<Vec<(Offset, Record)>, Failure> {
+        Ok(self.current()?.last(count).await?)
+    }
+
+    /// The partition, with every record that is durable by now.
+    fn current(&self) -> Result<Partition, Failure> {
+        match self {
+            PartitionHandle::Writer(own) => Ok(own.readable()?.clone()),
+            PartitionHandle::ReadOnly(log, name, id) => log.partition(name, *id),
+        }
+    }
+
     pub async fn describe(&self) -> Result<PartitionInfo, Failure> {
         match self {
-            PartitionHandle::Writer(partition) => operations::describe(partition).await,
+            PartitionHandle::Writer(own) => operations::describe(&own.partition).await,
             PartitionHandle::ReadOnly(log, name, id) => log.describe(name, *id),
         }
     }
 
     pub(crate) fn offset_at(&self, timestamp_ms: i64) -> Result<Offset, Failure> {
         match self {
-            PartitionHandle::Writer(partition) => {
-                block_on(operations::offset_at(readable(partition)?, timestamp_ms))
-            }
-            PartitionHandle::ReadOnly(log, name, id) => {
+            PartitionHandle::ReadOnly(log, name, id) if !log.is_archive() => {
                 Ok(SharedReader::position(&log.reader(name, *id, ReadFrom::Timestamp(timestamp_ms))?))
             }
+            _ => block_on(operations::offset_at(&self.current()?, timestamp_ms)),
         }
     }
 }
 
-/// The bindings cannot set a replica's high watermark, so its readers would find it empty.
-fn readable(partition: &Partition) -> Result<&Partition, AttachError> {
-    partition.as_replica().map_or(Ok(partition), |_| Err(AttachError::Replica(partition.name().to_owned())))
+/// A partition of the log that this process writes.
+#[derive(Clone)]
+pub struct OwnPartition {
+    partition: Partition,
+    /// The shard is asked once, because that takes longer than a lookup. The bindings create no replicas.
+    is_replica: Arc<OnceLock<bool>>,
+}
+
+impl From<Partition> for OwnPartition {
+    fn from(partition: Partition) -> OwnPartition {
+        OwnPartition { partition, is_replica: Arc::default() }
+    }
+}
+
+impl OwnPartition {
+    /// The bindings cannot set a replica's high watermark, so its readers would find it empty.
+    fn readable(&self) -> Result<&Partition, AttachError> {
+        // `get_or_init` would leave a lock that a forked child could wait for.
+        let is_replica =
+            self.is_replica.get().copied().unwrap_or_else(|| self.partition.as_replica().is_some());
+        let _ = self.is_replica.set(is_replica);
+        if is_replica {
+            Err(AttachError::Replica(self.partition.name().to_owned()))
+        } else {
+            Ok(&self.partition)
+        }
+    }
 }

@@ -2,39 +2,34 @@
 //!
 //! Every function runs inside `status::guard`, so no panic reaches C. A null pointer is an error. Any other
 //! pointer must be valid, and a handle must not be used after it was closed or freed.
+//!
+//! The header is the only stable interface. The public modules serve the Python module and the benchmarks.
 
-#![allow(unreachable_pub, reason = "the items are exported to C, and not to Rust")]
+#![allow(unreachable_pub, missing_docs, reason = "the items are exported to C, and not to Rust programs")]
 
 mod append;
+mod appender;
 mod backup;
+pub mod columns;
+mod erase;
+pub mod events;
+pub mod handles;
 mod last_error;
 mod log;
+mod lookup;
 mod manage;
+pub mod open;
+pub mod operations;
 mod pointers;
+pub mod prefix;
 mod queue;
+pub mod read_only;
 mod reader;
 mod record;
-#[doc(hidden)]
 pub mod round_trip;
-mod timer;
-mod warnings;
-
-// The Python module shares these. They are no stable API.
-#[doc(hidden)]
-pub mod events;
-#[doc(hidden)]
-pub mod handles;
-#[doc(hidden)]
-pub mod open;
-#[doc(hidden)]
-pub mod operations;
-#[doc(hidden)]
-pub mod read_only;
-#[doc(hidden)]
 pub mod settings;
-#[doc(hidden)]
 pub mod status;
-#[doc(hidden)]
+mod store;
 pub mod stream;
-#[doc(hidden)]
 pub mod wait;
+mod warnings;

@@ -3,19 +3,11 @@
 use std::ffi::c_char;
 use std::mem::MaybeUninit;
 
-use thalweg::block_on;
+use thalweg::internal::block_on;
 
-use crate::handles::PartitionHandle;
-use crate::open::OpenLog;
+use crate::handles::{OpenLog, PartitionHandle};
 use crate::pointers::{self, create, free, required};
 use crate::status::{Status, guard};
-
-/// Settings for tests: a few MiB of memory and disk.
-pub const THALWEG_SMALL: u32 = 1;
-/// Opens an existing log for reading. It takes no lock, so a writer may run, stop or start at any time.
-pub const THALWEG_READ_ONLY: u32 = 2;
-/// Passes new records to readers in other processes through shared memory, which is faster than the files.
-pub const THALWEG_SHARE_TAIL: u32 = 4;
 
 /// An open data directory. Threads may share it.
 pub struct ThalwegLog(pub(crate) OpenLog);
@@ -38,6 +30,9 @@ pub unsafe extern "C" fn thalweg_open(
 }
 
 /// As `thalweg_open`, with settings such as `"shards=2 cores=[4,5] prefault_cache=true"`.
+///
+/// `store=URL` gives the log an object store or a directory for its `tiered` partitions, with settings such
+/// as `tier.upload_age_max_ms=1000`. The log remembers the URL for later openings, and for its readers.
 ///
 /// # Safety
 /// `directory` and `settings` are C strings.
@@ -66,7 +61,8 @@ pub extern "C" fn thalweg_prepare(log: Option<&ThalwegLog>) -> Status {
     guard(|| block_on(required(log, "log")?.0.handle.prepare()).map(|()| Status::Ok))
 }
 
-/// Finishes the queued appends, and frees the log whatever the result. Null is ignored.
+/// Finishes the queued appends and the uploads, and frees the log whatever the result. Null is ignored.
+/// `THALWEG_STATUS_UNAVAILABLE` means that all records are on disk, but the object store lacks some.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_close(log: Option<Box<ThalwegLog>>) -> Status {
     guard(|| log.map_or(Ok(()), |log| log.0.close()).map(|()| Status::Ok))
@@ -86,6 +82,25 @@ pub unsafe extern "C" fn thalweg_create(
         // SAFETY: as the caller promises.
         let name = unsafe { pointers::name(name) }?;
         Ok(ThalwegPartition(required(log, "log")?.0.handle.partition(name, true)?))
+    })
+}
+
+/// As `thalweg_create`, with settings as `thalweg_configure` takes them. A new partition gets them all.
+/// An existing one takes only those that keep more than the program has asked for before.
+///
+/// # Safety
+/// `name` and `settings` are C strings.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_create_with(
+    log: Option<&ThalwegLog>,
+    name: *const c_char,
+    settings: *const c_char,
+    partition: Option<&mut MaybeUninit<*mut ThalwegPartition>>,
+) -> Status {
+    create(partition, || {
+        // SAFETY: as the caller promises.
+        let (name, settings) = unsafe { (pointers::name(name)?, pointers::text(settings, "settings")?) };
+        Ok(ThalwegPartition(required(log, "log")?.0.handle.create(name, settings)?))
     })
 }
 

@@ -3,7 +3,7 @@
 use std::ffi::{CString, c_char, c_int, c_void};
 use std::mem::MaybeUninit;
 
-use thalweg::block_on;
+use thalweg::internal::block_on;
 
 use crate::log::{ThalwegLog, ThalwegPartition};
 use crate::pointers::{self, required};
@@ -13,7 +13,7 @@ use crate::{operations, settings};
 /// A partition's offsets and size.
 #[repr(C)]
 pub struct ThalwegPartitionInfo {
-    /// The first offset that is kept.
+    /// The first offset that is kept, on disk or in the object store.
     pub start_offset: u64,
     /// The offset after the last durable record.
     pub end_offset: u64,

@@ -1,28 +1,33 @@
-//! Opens a data directory from flags and settings.
+//! Starts an engine from flags and settings.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use thalweg::{AppendError, Config, Engine, IoPolicy, MaintenanceConfig};
+use thalweg::internal::memory::resolved;
+use thalweg::{Config, Engine};
+use thalweg_remote::internal::tiered::absolute_url;
+use thalweg_remote::tier::TierConfig;
 
-use crate::handles::LogHandle;
-use crate::log::{THALWEG_READ_ONLY, THALWEG_SHARE_TAIL, THALWEG_SMALL};
-use crate::read_only::ReadOnlyLog;
 use crate::settings;
 use crate::status::{Failure, Status};
 
-/// What a Rust program sets with calls, and not in `Config`.
-#[derive(Default, Serialize, Deserialize)]
-struct Options {
-    cores: Option<Vec<usize>>,
-    io_policy: IoPolicy,
-    maintenance: MaintenanceConfig,
-    prefault_cache: bool,
-}
+/// Settings for tests: a few MiB of memory and disk.
+pub const THALWEG_SMALL: u32 = 1;
+/// Opens an existing log for reading. It takes no lock, so a writer may run, stop or start at any time.
+pub const THALWEG_READ_ONLY: u32 = 2;
+/// Passes new records to readers in other processes through shared memory, which is faster than the files.
+pub const THALWEG_SHARE_TAIL: u32 = 4;
 
-fn is_option(setting: &&str) -> bool {
-    matches!(setting.split(['.', '=']).next(), Some("cores" | "io_policy" | "maintenance" | "prefault_cache"))
+const ONE_WRITER: &str = "A log has one writing process: open it read-only in the others. A server needs \
+                          one worker with threads, or a directory for each worker";
+
+/// The settings that are not in `Config`. A Rust program passes them to `Engine::open_on_cores` and to
+/// `thalweg_remote::open_with`.
+#[derive(Default, Serialize, Deserialize)]
+struct Arguments {
+    cores: Option<Vec<usize>>,
+    store: Option<String>,
+    tier: TierConfig,
 }
 
 fn invalid(error: impl ToString) -> Failure {
@@ -32,11 +37,12 @@ fn invalid(error: impl ToString) -> Failure {
 /// The checked arguments of a call that opens a log.
 pub(crate) struct Request {
     config: Config,
-    options: Options,
-    is_read_only: bool,
+    cores: Option<Vec<usize>>,
+    /// The URL of the object store.
+    pub(crate) store: Option<String>,
+    tier: TierConfig,
+    pub(crate) is_read_only: bool,
     shares_tail: bool,
-    /// Whether pinning was asked for explicitly, so that it applies in a container too.
-    always_pins: bool,
 }
 
 impl Request {
@@ -50,30 +56,33 @@ impl Request {
             return Err(invalid("a read-only log has no tail to share"));
         }
         let preset = if has(THALWEG_SMALL) { Config::small("") } else { Config::new("") };
-        let (options, settings): (Vec<_>, Vec<_>) = settings.split_whitespace().partition(is_option);
-        let options = settings::apply(Options::default(), &options.join(" "))?;
-        options.maintenance.validate().map_err(invalid)?;
+        let is_argument =
+            |setting: &&str| ["cores=", "store=", "tier."].iter().any(|it| setting.starts_with(it));
+        let (arguments, settings): (Vec<_>, Vec<_>) = settings.split_whitespace().partition(is_argument);
+        let Arguments { cores, store, tier } = settings::apply(Arguments::default(), &arguments.join(" "))?;
+        let store = store.as_deref().map(absolute_url).transpose()?;
+        tier.validate().map_err(invalid)?;
         // The path comes last, because it need not be UTF-8.
-        let config = Config { data_dir: directory.into(), ..settings::apply(preset, &settings.join(" "))? };
-        let always_pins = config.threads.pin && settings.iter().any(|it| it.starts_with("threads.pin="));
-        Ok(Request { config, options, is_read_only, shares_tail, always_pins })
+        let config = settings::apply(preset, &settings.join(" "))?.with_data_dir(directory);
+        Ok(Request { config, cores, store, tier, is_read_only, shares_tail })
     }
 
     pub(crate) fn start_engine(self) -> Result<Engine, Failure> {
-        let Request { config, options, is_read_only, shares_tail, always_pins } = self;
-        let shared_bytes = config.cache.bytes / 4;
-        let engine = match &options.cores {
+        let Request { config, cores, store, tier, is_read_only, shares_tail } = self;
+        let shared_bytes = resolved(&config).cache.bytes / 4;
+        let engine = match &cores {
             _ if is_read_only => Engine::open_read_only(config),
             Some(cores) => Engine::open_on_cores(config, cores),
-            None if always_pins => Engine::open_pinned(config),
             None => Engine::open(config),
-        }?;
-        engine.configure_maintenance(options.maintenance).map_err(invalid)?;
-        engine.set_io_policy(options.io_policy);
-        if options.prefault_cache {
-            for ticket in engine.prefault_cache() {
-                ticket.wait().ok_or_else(|| engine.ended().unwrap_or(AppendError::Closed))?;
+        };
+        let mut engine = engine.map_err(|error| match Failure::from(error) {
+            Failure { status: Status::Locked, message, .. } if !is_read_only => {
+                Failure::new(Status::Locked, format!("{message}. {ONE_WRITER}"))
             }
+            failure => failure,
+        })?;
+        if !is_read_only {
+            attach_store(&mut engine, store.as_deref(), tier)?;
         }
         if shares_tail {
             engine.share_tail(shared_bytes).map_err(|error| Failure::new(Status::Storage, error))?;
@@ -82,40 +91,35 @@ impl Request {
     }
 }
 
-/// The owner of an open log.
-#[non_exhaustive]
-pub struct OpenLog {
-    pub handle: LogHandle,
-    /// None if the log is read-only.
-    engine: Option<Engine>,
-}
-
-impl OpenLog {
-    pub fn open(directory: &Path, flags: u32, settings: &str) -> Result<OpenLog, Failure> {
-        let request = Request::parse(directory, flags, settings)?;
-        if request.is_read_only {
-            let handle = LogHandle::ReadOnly(Arc::new(ReadOnlyLog::open(directory)?));
-            return Ok(OpenLog { handle, engine: None });
-        }
-        let engine = request.start_engine()?;
-        Ok(OpenLog { handle: LogHandle::Writer(engine.log().clone()), engine: Some(engine) })
+/// Without a `url`, the log goes on with the store that it was last opened with, if there is one.
+fn attach_store(engine: &mut Engine, url: Option<&str>, tier: TierConfig) -> Result<(), Failure> {
+    if let Some(url) = url {
+        return Ok(thalweg_remote::attach(engine, url, tier)?);
     }
-
-    pub fn close(self) -> Result<(), Failure> {
-        if let LogHandle::ReadOnly(log) = &self.handle {
-            log.close()?;
-        }
-        Ok(self.engine.map_or(Ok(()), Engine::close)?)
+    let has_settings = tier != TierConfig::default();
+    if !thalweg_remote::attach_recorded(engine, tier)? && has_settings {
+        return Err(invalid("the settings of `tier` need a store, and the log has none"));
     }
+    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse(flags: u32, settings: &str) -> Option<Config> {
+        Request::parse(Path::new("log"), flags, settings).ok().map(|it| it.config)
+    }
+
     #[test]
-    fn only_an_explicit_setting_pins_in_a_container() {
-        let pins = |settings| Request::parse(Path::new("log"), 0, settings).ok().map(|it| it.always_pins);
-        assert_eq!(["", "threads.pin=false", "threads.pin=true"].map(pins), [false, false, true].map(Some));
+    fn a_setting_is_auto_until_it_is_set() {
+        assert_eq!(parse(THALWEG_SMALL, "io_policy=balanced"), Some(Config::small("log")));
+        assert_eq!(parse(0, "cache.bytes=1 cache.bytes=auto threads.pin=auto"), Some(Config::new("log")));
+        let set = parse(0, "cache.bytes=134217728 threads.pin=true maintenance.disk_iops=99").unwrap();
+        assert_eq!((set.cache.bytes, set.threads.pin, set.maintenance.disk_iops), (128 << 20, true, 99));
+        assert_eq!(
+            ["cache.bytes=true", "cache.bytes=-1", "threads.pin=2"].map(|it| parse(0, it)),
+            [None, None, None]
+        );
     }
 }

@@ -7,23 +7,20 @@ use std::time::{Duration, Instant};
 
 use futures_util::{FutureExt, StreamExt};
 use serde_json::Value;
+use thalweg::detail::{EraseOptions, Erased};
+use thalweg::internal::PartitionExt;
 use thalweg::{
-    AppendResult, BackupProgress, ControlError, Engine, Log, Offset, Partition, PartitionInfo, ReadFrom,
-    Ticket,
+    AppendResult, BackupProgress, ControlError, Log, Offset, Partition, PartitionInfo, ReadFrom, Ticket,
 };
+use thalweg_remote::internal::subscriptions::include_cursors_in_erasure;
+use thalweg_remote::tier::TierStatus;
 
-use crate::open::Request;
 use crate::settings;
 use crate::status::{Failure, Status};
 use crate::wait::poll_for;
 
 /// How often a backup or a restore reports its progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The engine locks the directory, also if it is read-only.
-pub fn open(directory: &Path, flags: u32, settings: &str) -> Result<Engine, Failure> {
-    Request::parse(directory, flags, settings)?.start_engine()
-}
 
 pub fn partitions(log: &Log) -> Result<Vec<Partition>, Failure> {
     log.ended().map_or_else(|| Ok(log.partitions()), |error| Err(error.into()))
@@ -49,19 +46,49 @@ pub async fn describe(partition: &Partition) -> Result<PartitionInfo, Failure> {
     Err(ControlError::NoSuchPartition(format!("{:?}", partition.name())).into())
 }
 
+/// Fails if the log has no object store, or has ended.
+fn tier_status(log: &Log) -> Result<TierStatus, Failure> {
+    log.ended().map_or(Ok(()), Err)?;
+    thalweg_remote::status(log).ok_or_else(|| Failure::new(Status::Invalid, "the log has no object store"))
+}
+
+pub fn store_status(log: &Log) -> Result<Vec<(String, Value)>, Failure> {
+    settings::flatten(&tier_status(log)?)
+}
+
+/// Blocks until the store has all durable records.
+pub fn upload(log: &Log) -> Result<(), Failure> {
+    tier_status(log)?;
+    Ok(thalweg_remote::upload(log)?)
+}
+
+/// Blocks until retention, deletions and compaction are applied to the store.
+pub fn maintain_store(log: &Log) -> Result<(), Failure> {
+    tier_status(log)?;
+    Ok(thalweg_remote::maintain(log)?)
+}
+
 /// Waits for an append, and returns a function that reads its first offset. Call that only to hand the result
 /// to the program: a refusal counts as seen once it is read.
 pub async fn appended(
     partition: Partition,
     ticket: Ticket<AppendResult>,
 ) -> impl FnOnce() -> Result<u64, Failure> + Send + use<> {
-    let ticket = ticket.finished().await;
+    let ticket = thalweg::internal::finished(ticket).await;
     move || Ok(ticket.wait().map_err(|error| partition.named(error))?.base_offset.0)
+}
+
+/// Refuses to make a partition tiered in a log without a store, where it would fill the disk.
+pub(crate) fn check_tiered(is_tiered: bool, has_store: impl FnOnce() -> bool) -> Result<(), Failure> {
+    let reason = "a tiered partition needs a store, but the log has no object store: open it with one";
+    if is_tiered && !has_store() { Err(Failure::new(Status::Invalid, reason)) } else { Ok(()) }
 }
 
 /// Changes the named settings, and keeps the others.
 pub async fn configure(partition: &Partition, settings: &str) -> Result<(), Failure> {
-    let config = settings::apply(describe(partition).await?.config, settings)?;
+    let before = describe(partition).await?.config;
+    let config = settings::apply(before, settings)?;
+    check_tiered(config.tiered && !before.tiered, || partition.has_store())?;
     partition.configure(config).await.map_err(|error| partition.named(error))?;
     Ok(())
 }
@@ -74,11 +101,17 @@ pub fn trim(partition: &Partition, offset: u64) -> impl Future<Output = Result<(
 
 /// The first record with this timestamp or a later one, or else the partition's end.
 pub async fn offset_at(partition: &Partition, timestamp_ms: i64) -> Result<Offset, Failure> {
-    // Before the search, or a record that is appended in between would be skipped.
+    let search = async || {
+        let mut records = partition.read(ReadFrom::Timestamp(timestamp_ms)).to_end().records().stream();
+        let first = records.next().await.transpose().map_err(|error| partition.named(error))?;
+        Ok::<_, Failure>(first.map(|(offset, _)| offset))
+    };
+    if let Some(offset) = search().await? {
+        return Ok(offset);
+    }
+    // Search again after asking for the end, or a record that is appended in between would be skipped.
     let end = describe(partition).await?.flushed;
-    let mut records = partition.read(ReadFrom::Timestamp(timestamp_ms)).to_end().records().stream();
-    let first = records.next().await.transpose().map_err(|error| partition.named(error))?;
-    Ok(first.map_or(end, |(offset, _)| offset))
+    Ok(search().await?.unwrap_or(end))
 }
 
 /// Waits for a backup, and reports its progress on this thread. If `report` returns false, it is not called
@@ -90,9 +123,7 @@ pub fn backup(
 ) -> Result<BackupProgress, Failure> {
     let mut backup = log.backup(directory);
     while report(backup.progress()) {
-        if let Poll::Ready(totals) =
-            poll_for(REPORT_INTERVAL, REPORT_INTERVAL, |context| backup.poll_unpin(context))?
-        {
+        if let Poll::Ready(totals) = poll_for(REPORT_INTERVAL, |context| backup.poll_unpin(context))? {
             report(totals);
             return Ok(totals);
         }
@@ -108,7 +139,7 @@ pub fn restore(
     mut report: impl FnMut(BackupProgress) -> bool,
 ) -> Result<BackupProgress, Failure> {
     let mut reported_at: Option<Instant> = None;
-    let totals = thalweg::restore_with_progress(backup, directory, &mut |progress| {
+    let totals = thalweg::internal::restore_with_progress(backup, directory, &mut |progress| {
         if reported_at.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
             return ControlFlow::Continue(());
         }
@@ -117,4 +148,10 @@ pub fn restore(
     })?;
     report(totals);
     Ok(totals)
+}
+
+/// Erases removed records, and the cursors of deleted partitions. It blocks.
+pub fn erase(log: &Log, options: EraseOptions) -> Result<Erased, Failure> {
+    include_cursors_in_erasure(log);
+    Ok(log.erase(options)?)
 }

@@ -7,8 +7,15 @@ use std::path::Path;
 
 use crate::status::{Failure, Status, guard};
 
+/// Out of line, so that the checks cost an appender only their comparisons.
+#[cold]
+fn invalid(message: impl FnOnce() -> String) -> Failure {
+    Failure::new(Status::Invalid, message())
+}
+
+#[inline]
 pub(crate) fn required<T>(value: Option<T>, name: &str) -> Result<T, Failure> {
-    value.ok_or_else(|| Failure::new(Status::Invalid, format!("{name} is null")))
+    value.ok_or_else(|| invalid(move || format!("{name} is null")))
 }
 
 /// Where a function stores a result. C's null is none.
@@ -18,6 +25,8 @@ pub(crate) type Out<'a, T> = Option<&'a mut MaybeUninit<T>>;
 pub(crate) fn create<T>(out: Out<'_, *mut T>, make: impl FnOnce() -> Result<T, Failure>) -> Status {
     guard(|| {
         let out = required(out, "the result pointer")?.write(std::ptr::null_mut());
+        // Every reader and read-only log is made here, and has to reach its log's store.
+        thalweg_remote::read_archives();
         *out = Box::into_raw(Box::new(make()?));
         Ok(Status::Ok)
     })
@@ -58,11 +67,12 @@ pub(crate) unsafe fn text<'a>(text: *const c_char, name: &str) -> Result<&'a str
 ///
 /// # Safety
 /// `start` is null, or points to `len` values that outlive `'a`.
+#[inline]
 pub(crate) unsafe fn slice<'a, T>(start: *const T, len: usize) -> Result<Option<&'a [T]>, Failure> {
     match (start.is_null(), len) {
         (true, 0) => Ok(None),
-        (true, _) => Err(Failure::new(Status::Invalid, format!("a null pointer has the length {len}"))),
-        _ if len > u32::MAX as usize => Err(Failure::new(Status::Invalid, format!("{len} is too long"))),
+        (true, _) => Err(invalid(move || format!("a null pointer has the length {len}"))),
+        _ if len > u32::MAX as usize => Err(invalid(move || format!("{len} is too long"))),
         // SAFETY: it is not null, so it points to so many values.
         _ => Ok(Some(unsafe { std::slice::from_raw_parts(start, len) })),
     }

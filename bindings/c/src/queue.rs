@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use thalweg::{AppendOptions, AppendResult, Partition, Ticket, TryAppendError};
+use thalweg::{AppendResult, Partition, Ticket, TryAppendError};
 use thalweg_io::fork::ProcessLocal;
 
 use crate::append::{ThalwegBatch, start_atomic};
@@ -108,7 +108,7 @@ pub unsafe extern "C" fn thalweg_submit(
         let partition = required(partition, "partition")?.0.writer()?;
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
-        let ticket = partition.try_append(batch, AppendOptions::default()).map_err(|error| match error {
+        let ticket = partition.prepare(batch).try_submit().map_err(|error| match error {
             TryAppendError::Append(error) => partition.named(error).into(),
             full => Failure::new(Status::Full, partition.named(full)),
         })?;
@@ -136,7 +136,11 @@ pub unsafe extern "C" fn thalweg_submit_within(
         let partition = required(partition, "partition")?.0.writer()?;
         // SAFETY: as the caller promises.
         let batch = unsafe { copy_batch(records, count) }?;
-        let ticket = partition.append_within(Duration::from_micros(deadline_us), batch)?;
+        let append = partition.prepare(batch).within(Duration::from_micros(deadline_us))?;
+        let ticket = append.try_submit().map_err(|error| match error {
+            TryAppendError::Append(error) => partition.named(error).into(),
+            full => Failure::new(Status::TooSlow, partition.named(full)),
+        })?;
         queue.add_append(user_data, partition, ticket);
         Ok(Status::Ok)
     })
@@ -160,7 +164,7 @@ pub unsafe extern "C" fn thalweg_submit_atomic(
         // SAFETY: as the caller promises.
         let ticket = unsafe { start_atomic(log, batches, count) }?;
         queue.add(user_data, async {
-            let ticket = ticket.finished().await;
+            let ticket = thalweg::internal::finished(ticket).await;
             || Ok(ticket.wait()?.first().map_or(0, |first| first.base_offset.0))
         });
         Ok(Status::Ok)

@@ -3,78 +3,72 @@
 use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
 use std::path::Path;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
-use std::time::Duration;
+use std::task::{Poll, ready};
 
-use thalweg::{NamedReader, Offset, ReadFrom, Record, SharedReader};
+use thalweg::{NamedReader, Offset, ReadFrom, SharedReader};
 
+use crate::columns::Columns;
 use crate::log::ThalwegPartition;
 use crate::pointers::{self, create, free, required};
 use crate::record::{ThalwegHeader, ThalwegRecord};
 use crate::status::{Failure, Status, guard};
 use crate::stream::RecordStream;
-use crate::timer::Timer;
-use crate::wait::{Signal, poll_paced};
+use crate::wait::Waiter;
 
 /// In place of an offset: the partition's first record.
 pub const THALWEG_EARLIEST: i64 = -1;
 /// In place of an offset: the partition's end.
 pub const THALWEG_LATEST: i64 = -2;
 
-/// Reads durable records in offset order. One thread at a time may use it.
+/// The program may want only one record. So a reader copies one at first, and then this many times more.
+const GROWTH: usize = 16;
+
+/// Reads durable records in offset order, or newest first. One thread at a time may use it.
 pub struct ThalwegReader {
     stream: RecordStream,
-    /// What the last record that C got points into.
-    lent: (Record, Vec<ThalwegHeader>),
-    descriptor: Option<Descriptor>,
-}
-
-/// What the host's event loop polls.
-enum Descriptor {
-    Signal(Arc<Signal>),
-    Timer(Timer),
-}
-
-impl Descriptor {
-    fn of(stream: &RecordStream) -> Result<Descriptor, Failure> {
-        match stream.is_shared() {
-            true => Timer::new().map(Descriptor::Timer),
-            // Readable at first, because the reader has not asked to be woken yet.
-            false => Signal::new().inspect(|signal| signal.notify()).map(Descriptor::Signal),
-        }
-    }
+    /// The last record that C got points into these two.
+    columns: Columns,
+    headers: Vec<ThalwegHeader>,
+    /// The records of `columns` that C has got.
+    taken: usize,
+    /// The most records to copy next.
+    portion: usize,
+    waiter: Waiter,
 }
 
 impl ThalwegReader {
-    fn new(stream: RecordStream) -> ThalwegReader {
-        ThalwegReader { stream, lent: Default::default(), descriptor: None }
+    pub(crate) fn new(stream: RecordStream) -> ThalwegReader {
+        ThalwegReader {
+            stream,
+            columns: Columns::default(),
+            headers: Vec::new(),
+            taken: 0,
+            portion: 1,
+            waiter: Waiter::default(),
+        }
     }
 
     fn of(partition: Option<&ThalwegPartition>, from: i64, follows: bool) -> Result<Self, Failure> {
-        required(partition, "partition")?.0.read(start(from)?, follows).map(ThalwegReader::new)
+        required(partition, "partition")?.0.read(place(from)?, follows).map(ThalwegReader::new)
     }
 
-    fn wait(&mut self, timeout: Duration) -> Poll<Result<Option<(Offset, Record)>, Failure>> {
-        // Most records are there already, and need no waker or clock.
-        let mut next = self.stream.poll(&mut Context::from_waker(Waker::noop()));
-        if next.is_pending() && !timeout.is_zero() {
-            next = poll_paced(timeout, |context| (self.stream.poll(context), self.stream.pause()));
-        }
-        match self.descriptor.as_ref().filter(|_| next.is_pending()) {
-            Some(Descriptor::Signal(signal)) => {
-                signal.reset()?;
-                let waker = Waker::from(signal.clone());
-                next = self.stream.poll(&mut Context::from_waker(&waker));
+    /// Ready with true when there is a record to take, and with false at the end.
+    fn wait(&mut self, timeout_ms: c_int) -> Poll<Result<bool, Failure>> {
+        self.waiter.wait(timeout_ms, |context| {
+            while self.taken == self.columns.len() {
+                self.columns.clear();
+                self.taken = 0;
+                if !ready!(self.stream.poll_into(context, &mut self.columns, self.portion))? {
+                    return Poll::Ready(Ok(false));
+                }
+                self.portion = self.portion.saturating_mul(GROWTH);
             }
-            Some(Descriptor::Timer(timer)) => timer.restart(self.stream.pause())?,
-            None => {}
-        }
-        next
+            Poll::Ready(Ok(true))
+        })
     }
 }
 
-fn start(from: i64) -> Result<ReadFrom, Failure> {
+pub(crate) fn place(from: i64) -> Result<ReadFrom, Failure> {
     match from {
         THALWEG_EARLIEST => Ok(ReadFrom::Earliest),
         THALWEG_LATEST => Ok(ReadFrom::Latest),
@@ -103,6 +97,35 @@ pub extern "C" fn thalweg_tail(
     create(reader, || ThalwegReader::of(partition, from, true))
 }
 
+/// Creates a reader that returns the records below the offset `before`, newest first. With `THALWEG_LATEST`,
+/// that is all of them. It ends with the oldest record that is kept.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_read_backward(
+    partition: Option<&ThalwegPartition>,
+    before: i64,
+    reader: Option<&mut MaybeUninit<*mut ThalwegReader>>,
+) -> Status {
+    create(reader, || {
+        required(partition, "partition")?.0.read_backward(place(before)?).map(ThalwegReader::new)
+    })
+}
+
+/// Makes a reader end before `offset`, or a backward reader end with it. Call it before the first
+/// `thalweg_next`. A reader that follows the log waits for that offset, or with `THALWEG_LATEST` ends at the
+/// partition's end. Named readers and those of `thalweg_last` refuse it.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_until(reader: Option<&mut ThalwegReader>, offset: i64) -> Status {
+    guard(|| required(reader, "reader")?.stream.end_at(place(offset)?).map(|()| Status::Ok))
+}
+
+/// As `thalweg_reader_until`, for the offset of the first record with this timestamp or a later one. A
+/// forward reader looks for that record from its start on.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_until_time(reader: Option<&mut ThalwegReader>, timestamp_ms: i64) -> Status {
+    let end = ReadFrom::Timestamp(timestamp_ms);
+    guard(|| required(reader, "reader")?.stream.end_at(end).map(|()| Status::Ok))
+}
+
 /// As `thalweg_tail`, from any process and without opening the log. It takes no lock, and goes on whether a
 /// writer runs, stops or restarts.
 ///
@@ -118,7 +141,7 @@ pub unsafe extern "C" fn thalweg_reader_open(
     create(reader, || {
         // SAFETY: as the caller promises.
         let (directory, name) = unsafe { (pointers::path(directory, "directory")?, pointers::name(name)?) };
-        Ok(ThalwegReader::new(RecordStream::shared(SharedReader::open(directory, name, start(from)?)?, true)))
+        Ok(ThalwegReader::new(RecordStream::shared(SharedReader::open(directory, name, place(from)?)?, true)))
     })
 }
 
@@ -137,7 +160,7 @@ pub unsafe extern "C" fn thalweg_attach(
     create(reader, || {
         // SAFETY: as the caller promises.
         let (directory, name) = unsafe { (pointers::path(directory, "directory")?, pointers::name(name)?) };
-        let reader = SharedReader::attach(directory, name, start(from)?)?;
+        let reader = SharedReader::attach(directory, name, place(from)?)?;
         Ok(ThalwegReader::new(RecordStream::shared(reader, true)))
     })
 }
@@ -180,7 +203,7 @@ pub unsafe extern "C" fn thalweg_reader_open_named(
         // SAFETY: as the caller promises.
         let (directory, partition, positions, name) =
             unsafe { texts(directory, partition, positions, name) }?;
-        let reader = NamedReader::open(directory, partition, positions, name, start(from)?)?;
+        let reader = NamedReader::open(directory, partition, positions, name, place(from)?)?;
         Ok(ThalwegReader::new(RecordStream::named(reader, true)))
     })
 }
@@ -202,7 +225,7 @@ pub unsafe extern "C" fn thalweg_reader_reset(
         // SAFETY: as the caller promises.
         let (directory, partition, positions, name) =
             unsafe { texts(directory, partition, positions, name) }?;
-        let reader = NamedReader::reset(directory, partition, positions, name, start(from)?)?;
+        let reader = NamedReader::reset(directory, partition, positions, name, place(from)?)?;
         Ok(ThalwegReader::new(RecordStream::named(reader, true)))
     })
 }
@@ -250,17 +273,18 @@ pub extern "C" fn thalweg_next(
 ) -> Status {
     guard(|| {
         let (reader, out) = (required(reader, "reader")?, required(record, "record")?);
-        let timeout = u64::try_from(timeout_ms).map_or(Duration::MAX, Duration::from_millis);
-        let Poll::Ready(next) = reader.wait(timeout) else { return Ok(Status::Again) };
-        let Some((offset, record)) = next? else { return Ok(Status::End) };
-        reader.lent.0 = record;
-        out.write(ThalwegRecord::of(offset.0, &reader.lent.0, &mut reader.lent.1));
+        let Poll::Ready(next) = reader.wait(timeout_ms) else { return Ok(Status::Again) };
+        if !next? {
+            return Ok(Status::End);
+        }
+        out.write(ThalwegRecord::of(reader.columns.row(reader.taken), &mut reader.headers));
+        reader.taken += 1;
         Ok(Status::Ok)
     })
 }
 
 /// Gets a descriptor that becomes readable when there may be records. Only poll it: then call `thalweg_next`
-/// until that returns `THALWEG_STATUS_AGAIN`. For another process's log, it is a timer.
+/// until that returns `THALWEG_STATUS_AGAIN`.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_reader_fd(
     reader: Option<&mut ThalwegReader>,
@@ -268,11 +292,7 @@ pub extern "C" fn thalweg_reader_fd(
 ) -> Status {
     guard(|| {
         let (reader, fd) = (required(reader, "reader")?, required(fd, "fd")?);
-        let descriptor = reader.descriptor.take().map_or_else(|| Descriptor::of(&reader.stream), Ok)?;
-        fd.write(match reader.descriptor.insert(descriptor) {
-            Descriptor::Signal(signal) => signal.fd(),
-            Descriptor::Timer(timer) => timer.fd(),
-        });
+        fd.write(reader.waiter.fd()?);
         Ok(Status::Ok)
     })
 }

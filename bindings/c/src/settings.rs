@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::status::{Failure, Status};
 
-/// Settings whose field in `Config` has their former name. Both names are accepted.
+/// The current and the former name of each renamed setting.
 const RENAMED: [(&str, &str); 3] = [
     ("commit.io_timeout_ms", "commit.stuck_ms"),
     ("segment.dedicated_bytes_min", "segment.own_bytes_min"),
@@ -20,9 +20,13 @@ fn to_tree(value: &impl Serialize) -> Result<Value, Failure> {
 /// Applies `settings`, such as `wal.file_bytes=4194304 threads.pin=false`, to `config`.
 pub fn apply<T: Serialize + DeserializeOwned>(mut config: T, settings: &str) -> Result<T, Failure> {
     for setting in settings.split_whitespace() {
-        let invalid = |reason: &str| Failure::new(Status::Invalid, format!("{setting}: {reason}"));
+        // A misplaced URL may have a credential.
+        let shown = setting.split_once("://").map_or(setting, |(before, _)| before);
+        let invalid = |reason: &str| Failure::new(Status::Invalid, format!("{shown}: {reason}"));
         let (name, value) = setting.split_once('=').ok_or_else(|| invalid("expected NAME=VALUE"))?;
-        let name = RENAMED.iter().find(|names| names.0 == name).map_or(name, |names| names.1);
+        if let Some((current, _)) = RENAMED.iter().find(|(_, former)| *former == name) {
+            return Err(invalid(&format!("this setting is now named {current}")));
+        }
         let mut tree = to_tree(&config)?;
         let field = name.split('.').try_fold(&mut tree, |tree, part| tree.get_mut(part));
         let field = field.filter(|field| !field.is_object() && name != "data_dir");

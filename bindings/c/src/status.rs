@@ -4,11 +4,17 @@ use std::cell::Cell;
 use std::ffi::CString;
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
+use thalweg::detail::{EraseError, LockError, PrepareError};
+use thalweg::prefix::PrefixError;
 use thalweg::{
-    AppendError, AttachError, BackupError, ControlError, DeadlineError, FetchError, LockError, OpenError,
-    PositionError, PrepareError, RestoreError,
+    AppendError, AttachError, BackupError, ControlError, DeadlineError, FetchError, OpenError, PositionError,
+    RestoreError,
 };
+use thalweg_remote::tier::{StartError, TierError};
+use thalweg_remote::{ArchiveError, store};
 
 use crate::last_error;
 pub use crate::last_error::thalweg_error_message;
@@ -21,15 +27,16 @@ pub enum Status {
     Ok = 0,
     /// Nothing is there yet.
     Again = 1,
-    /// The reader has reached its end.
+    /// The reader has reached its end, or `thalweg_get` has found no record.
     End = 2,
     /// An argument is wrong, and nothing was changed.
     Invalid = -1,
     /// There is no such partition, or no process shares the log.
     NotFound = -2,
-    /// Another process has the data directory open, or another reader has that name.
+    /// Another process has the data directory open, another reader has that name, or the partition has an
+    /// appender.
     Locked = -3,
-    /// The disk or a queue is full. Nothing was stored, and a retry may succeed.
+    /// The disk, a queue or an appender's buffer is full. Nothing was stored, and a retry may succeed.
     Full = -4,
     /// The offset was trimmed, or lies beyond the end.
     OutOfRange = -5,
@@ -46,23 +53,39 @@ pub enum Status {
     /// An earlier append was refused, and the program has not taken its completion. A retry does not store
     /// the missing records: call `thalweg_resume`, and append them again.
     Lost = -11,
-    /// A read has failed for a reason that may pass, such as a lack of file descriptors. Retry it with a new
-    /// reader.
+    /// A read or the object store has failed for a reason that may pass, such as a lack of file descriptors
+    /// or an outage. Retry a read with a new reader.
     Unavailable = -12,
+    /// The log has refused an appender's record, as on a full disk, and stores none after it. The call's
+    /// `offset` or `end` gets the first missing offset. Close the appender, and go on in a new one.
+    Stopped = -13,
 }
 
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub status: Status,
     pub message: String,
+    /// With [`Status::Stopped`], the offset of the first record that is not stored.
+    pub missing_from: Option<u64>,
+    /// With [`Status::Conflict`], the offset that the append would have got.
+    pub actual_offset: Option<u64>,
+    /// The name of the partition that has failed, if it is known.
+    pub partition: Option<Arc<str>>,
 }
 
 impl Failure {
     pub fn new(status: Status, message: impl ToString) -> Failure {
-        Failure { status, message: message.to_string() }
+        Failure {
+            status,
+            message: message.to_string(),
+            missing_from: None,
+            actual_offset: None,
+            partition: None,
+        }
     }
 
     /// Keeps the message for `thalweg_error_message`.
+    #[cold]
     pub(crate) fn report(self) -> Status {
         last_error::set(&to_c_string(&self.message));
         self.status
@@ -78,16 +101,23 @@ thread_local! {
     static REFUSES_CALLS: Cell<bool> = const { Cell::new(false) };
 }
 
+/// The threads that have set `REFUSES_CALLS`. It spares an append the function call that a thread-local
+/// costs in a shared library.
+static REFUSING_THREADS: AtomicUsize = AtomicUsize::new(0);
+
 /// Runs the warning callback. A call from it could wait for the shard on whose thread it runs.
 pub(crate) fn refusing_calls(callback: impl FnOnce()) {
+    REFUSING_THREADS.fetch_add(1, Ordering::Relaxed);
     REFUSES_CALLS.set(true);
     callback();
     REFUSES_CALLS.set(false);
+    REFUSING_THREADS.fetch_sub(1, Ordering::Relaxed);
 }
 
 /// Runs the body of a function of the API.
+#[inline]
 pub(crate) fn guard(body: impl FnOnce() -> Result<Status, Failure>) -> Status {
-    if REFUSES_CALLS.get() {
+    if REFUSING_THREADS.load(Ordering::Relaxed) > 0 && REFUSES_CALLS.get() {
         // It may own a handle, and dropping a log waits for its shards.
         std::mem::forget(body);
         return Failure::new(Status::Invalid, "the warning callback must not call Thalweg").report();
@@ -95,6 +125,7 @@ pub(crate) fn guard(body: impl FnOnce() -> Result<Status, Failure>) -> Status {
     catch_panic(body).unwrap_or_else(Failure::report)
 }
 
+#[inline]
 pub fn catch_panic<T>(body: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|panic| {
         let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref().copied());
@@ -105,17 +136,49 @@ pub fn catch_panic<T>(body: impl FnOnce() -> Result<T, Failure>) -> Result<T, Fa
 /// An error of the engine.
 pub trait Coded: std::error::Error {
     fn status(&self) -> Status;
+
+    /// See [`Failure::missing_from`].
+    fn missing_from(&self) -> Option<u64> {
+        None
+    }
+
+    /// See [`Failure::actual_offset`].
+    fn actual_offset(&self) -> Option<u64> {
+        None
+    }
+
+    /// See [`Failure::partition`].
+    fn partition(&self) -> Option<Arc<str>> {
+        None
+    }
 }
 
 impl<E: Coded> From<E> for Failure {
     fn from(error: E) -> Failure {
-        Failure::new(error.status(), error)
+        Failure {
+            missing_from: error.missing_from(),
+            actual_offset: error.actual_offset(),
+            partition: error.partition(),
+            ..Failure::new(error.status(), error)
+        }
     }
 }
 
 impl<E: Coded + 'static> Coded for thalweg::PartitionError<E> {
     fn status(&self) -> Status {
         self.source.status()
+    }
+
+    fn missing_from(&self) -> Option<u64> {
+        self.source.missing_from()
+    }
+
+    fn actual_offset(&self) -> Option<u64> {
+        self.source.actual_offset()
+    }
+
+    fn partition(&self) -> Option<Arc<str>> {
+        Some(self.partition.clone())
     }
 }
 
@@ -127,9 +190,23 @@ impl Coded for AppendError {
             AppendError::EarlierAppendLost { .. } => Status::Lost,
             AppendError::NoSuchPartition(_) => Status::NotFound,
             AppendError::UnexpectedOffset { .. } => Status::Conflict,
-            AppendError::BackgroundFailed { .. } => Status::Storage,
+            AppendError::BackgroundFailed { .. } | AppendError::UploadsStopped(_) => Status::Storage,
+            AppendError::NotUploaded(_) => Status::Unavailable,
+            AppendError::HasAppender(_) => Status::Locked,
+            AppendError::AppenderStopped { .. } => Status::Stopped,
+            AppendError::AppenderClosed(_) => Status::Closed,
             _ => Status::Invalid,
         }
+    }
+
+    fn missing_from(&self) -> Option<u64> {
+        let AppendError::AppenderStopped { missing_from, .. } = self else { return None };
+        Some(missing_from.0)
+    }
+
+    fn actual_offset(&self) -> Option<u64> {
+        let AppendError::UnexpectedOffset { actual, .. } = self else { return None };
+        Some(actual.0)
     }
 }
 
@@ -139,6 +216,7 @@ impl Coded for ControlError {
             ControlError::NoSuchPartition(_) => Status::NotFound,
             ControlError::BeyondEnd { .. } => Status::OutOfRange,
             ControlError::Append(error) => error.status(),
+            ControlError::RemoteTrim { .. } => Status::Unavailable,
             _ => Status::Invalid,
         }
     }
@@ -190,6 +268,18 @@ impl Coded for PrepareError {
     }
 }
 
+impl Coded for EraseError {
+    fn status(&self) -> Status {
+        match self {
+            EraseError::NoSpace(_) => Status::Full,
+            EraseError::NoTieredStorage => Status::Invalid,
+            EraseError::Store(_) => Status::Unavailable,
+            EraseError::Append(error) => error.status(),
+            _ => Status::Storage,
+        }
+    }
+}
+
 impl Coded for BackupError {
     fn status(&self) -> Status {
         match self {
@@ -233,6 +323,23 @@ impl Coded for AttachError {
     }
 }
 
+impl Coded for PrefixError {
+    fn status(&self) -> Status {
+        match self {
+            PrefixError::Overtaken { .. } | PrefixError::MissedTombstones { .. } => Status::OutOfRange,
+            PrefixError::RolledBack { .. } | PrefixError::Mismatch { .. } => Status::Conflict,
+            PrefixError::Position(error) => error.status(),
+            PrefixError::Attach(error) => error.status(),
+            PrefixError::Follow(error) => error.status(),
+            _ => Status::Invalid,
+        }
+    }
+
+    fn partition(&self) -> Option<Arc<str>> {
+        PrefixError::partition(self).cloned()
+    }
+}
+
 impl Coded for PositionError {
     fn status(&self) -> Status {
         match self {
@@ -243,6 +350,47 @@ impl Coded for PositionError {
             PositionError::Forked(_) => Status::Closed,
             PositionError::Io { source, .. } => status_of_io(source),
             PositionError::Attach(error) => error.status(),
+            _ => Status::Storage,
+        }
+    }
+}
+
+impl Coded for thalweg_remote::OpenError {
+    fn status(&self) -> Status {
+        match self {
+            Self::Engine(error) => error.status(),
+            Self::Url(error) => error.status(),
+            Self::Start(StartError::Tier(error)) => error.status(),
+            Self::Start(StartError::Config(_)) | Self::Refused(_) => Status::Invalid,
+            Self::Io { source, .. } => status_of_io(source),
+            _ => Status::Storage,
+        }
+    }
+}
+
+impl Coded for store::OpenError {
+    fn status(&self) -> Status {
+        if let Self::Folder { source, .. } = self { status_of_io(source) } else { Status::Invalid }
+    }
+}
+
+impl Coded for TierError {
+    fn status(&self) -> Status {
+        match self {
+            TierError::Stopped => Status::Closed,
+            error if error.is_retryable() => Status::Unavailable,
+            _ => Status::Storage,
+        }
+    }
+}
+
+impl Coded for ArchiveError {
+    fn status(&self) -> Status {
+        match self {
+            ArchiveError::Url(error) => error.status(),
+            ArchiveError::Store(error) => error.status(),
+            ArchiveError::Empty(_) | ArchiveError::NoSuchPartition(_) => Status::NotFound,
+            ArchiveError::Forked => Status::Closed,
             _ => Status::Storage,
         }
     }

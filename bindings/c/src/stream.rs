@@ -1,13 +1,14 @@
 //! The records of a partition, from the writer's process or from another.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
-use thalweg::{BatchView, NamedReader, Offset, Partition, Reader, Record, RecordView, SharedReader};
+use futures_util::task::AtomicWaker;
+use thalweg::detail::Backward;
+use thalweg::{BatchView, NamedReader, Offset, Partition, ReadFrom, Reader, Record, SharedReader};
 
+use crate::columns::{Columns, row_of};
 use crate::read_only::ReadOnlyLog;
 use crate::status::{Failure, Status};
 
@@ -15,7 +16,17 @@ enum Source {
     Own(Partition, Box<Reader>),
     Shared(Box<SharedReader>),
     Named(Box<NamedReader>),
+    Backward(Partition, Box<Backward>),
+    Records(std::vec::IntoIter<(Offset, Record)>),
     Closed,
+}
+
+/// What a source gives at a time.
+enum Piece {
+    /// A batch, and how many of its records were taken.
+    Batch(BatchView, usize),
+    /// A record, and where to resume after it.
+    Record(Offset, Record, Offset),
 }
 
 fn closed() -> Failure {
@@ -26,16 +37,18 @@ fn closed() -> Failure {
 pub struct RecordStream {
     source: Source,
     follows: bool,
-    /// The rest of the batch that [`poll`](Self::poll) has begun.
-    records: VecDeque<(Offset, Record)>,
-    log: Option<Arc<ReadOnlyLog>>,
+    was_polled: bool,
+    /// A batch that may have more records.
+    begun: Option<Piece>,
+    /// The log that ends the stream, with the waker that its close calls.
+    log: Option<(Arc<ReadOnlyLog>, Arc<AtomicWaker>)>,
     /// Every later call repeats it, so that an error is never followed by the end or by a gap.
     failure: Option<Failure>,
 }
 
 impl RecordStream {
     fn new(source: Source, follows: bool) -> RecordStream {
-        RecordStream { source, follows, records: VecDeque::new(), log: None, failure: None }
+        RecordStream { source, follows, was_polled: false, begun: None, log: None, failure: None }
     }
 
     pub fn own(partition: &Partition, reader: Reader, follows: bool) -> RecordStream {
@@ -53,6 +66,35 @@ impl RecordStream {
         RecordStream::new(Source::Named(Box::new(reader)), follows)
     }
 
+    pub(crate) fn backward(partition: &Partition, before: ReadFrom) -> RecordStream {
+        let reader = Box::new(partition.read_backward(before));
+        RecordStream::new(Source::Backward(partition.clone(), reader), false)
+    }
+
+    pub(crate) fn of_records(records: Vec<(Offset, Record)>) -> RecordStream {
+        RecordStream::new(Source::Records(records.into_iter()), false)
+    }
+
+    /// Sets where the stream ends, as [`Reader::until`] and [`Backward::until`] do.
+    pub fn end_at(&mut self, end: ReadFrom) -> Result<(), Failure> {
+        if self.was_polled {
+            return Err(Failure::new(Status::Invalid, "a reader's end must be set before its first read"));
+        }
+        self.source = match std::mem::replace(&mut self.source, Source::Closed) {
+            Source::Own(partition, reader) => Source::Own(partition, Box::new(reader.until(end))),
+            Source::Shared(reader) => Source::Shared(Box::new(reader.until(end))),
+            Source::Backward(partition, reader) => Source::Backward(partition, Box::new(reader.until(end))),
+            Source::Closed => return Err(closed()),
+            other => {
+                self.source = other;
+                let message = "the end of a named reader, or of a reader of the last records, cannot be set";
+                return Err(Failure::new(Status::Invalid, message));
+            }
+        };
+        self.follows &= end != ReadFrom::Latest;
+        Ok(())
+    }
+
     /// The reader that stores the stream's position.
     pub fn named_reader(&mut self) -> Result<&mut NamedReader, Failure> {
         match &mut self.source {
@@ -64,6 +106,7 @@ impl RecordStream {
 
     /// Syncs a named reader's position, and releases its name whatever the result. Later reads fail.
     pub fn close(&mut self) -> Result<(), Failure> {
+        self.begun = None;
         match std::mem::replace(&mut self.source, Source::Closed) {
             Source::Named(mut reader) => Ok(reader.sync()?),
             _ => Ok(()),
@@ -72,7 +115,8 @@ impl RecordStream {
 
     /// Makes the stream fail once `log` is closed.
     pub(crate) fn closing_with(self, log: Arc<ReadOnlyLog>) -> RecordStream {
-        RecordStream { log: Some(log), ..self }
+        let waker = log.waker_for_close();
+        RecordStream { log: Some((log, waker)), ..self }
     }
 
     /// Whether it waits for more at the partition's end.
@@ -80,65 +124,87 @@ impl RecordStream {
         self.follows
     }
 
-    /// Whether the writer is another process, which wakes nobody.
+    /// Whether the writer is another process, so that a poll may wait for the disk.
     pub fn is_shared(&self) -> bool {
         matches!(self.source, Source::Shared(_) | Source::Named(_))
     }
 
-    /// The longest sleep before the next poll.
-    pub fn pause(&self) -> Duration {
-        match &self.source {
-            Source::Own(..) | Source::Closed => Duration::MAX,
-            Source::Named(reader) => reader.poll_interval(),
-            Source::Shared(reader) => reader.poll_interval(),
-        }
-    }
-
-    /// The next record; none at the end.
-    pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<(Offset, Record)>, Failure>> {
-        while self.records.is_empty() {
-            let mut records = std::mem::take(&mut self.records);
-            let polled = self.poll_each(context, |it| records.push_back((it.offset, it.to_owned())));
-            self.records = records;
-            if !ready!(polled)? {
-                break;
-            }
-        }
-        Poll::Ready(Ok(self.records.pop_front()))
-    }
-
-    /// Calls `visit` with each record of the next batch, which may have none. Returns false at the end.
-    pub fn poll_each(
+    /// Adds up to `count_max` records of one batch to `columns`, and possibly none. Returns false at the end.
+    pub fn poll_into(
         &mut self,
         context: &mut Context<'_>,
-        mut visit: impl FnMut(&RecordView<'_>),
+        columns: &mut Columns,
+        count_max: usize,
     ) -> Poll<Result<bool, Failure>> {
-        assert!(self.records.is_empty(), "a stream is read by records or by batches");
+        self.was_polled = true;
         self.failure.clone().map_or(Ok(()), Err)?;
-        self.log.as_deref().map_or(Ok(()), ReadOnlyLog::check_open)?;
-        let Some(batch) = ready!(self.poll_batch(context)) else { return Poll::Ready(Ok(false)) };
-        let visited = batch.and_then(|batch| {
-            let visited = batch.records().try_for_each(|record| record.map(|record| visit(&record)));
-            visited.map_err(|error| Failure::new(Status::Storage, error))
-        });
-        // The next call returns it, after the caller has used the records before it.
-        self.failure = visited.err();
+        if let Some((log, waker)) = &self.log {
+            waker.register(context.waker());
+            log.check_open()?;
+        }
+        let piece = match self.begun.take() {
+            Some(begun) => begun,
+            None => match ready!(self.poll_piece(context)) {
+                Some(Ok(piece)) => piece,
+                Some(Err(failure)) => return Poll::Ready(Err(self.failure.insert(failure).clone())),
+                None => return Poll::Ready(Ok(false)),
+            },
+        };
+        match piece {
+            Piece::Batch(batch, taken) => match copy_records(&batch, taken, count_max, columns) {
+                Ok(count) => self.begun = (count == count_max).then(|| Piece::Batch(batch, taken + count)),
+                // The next call returns it, after the caller has used the records before it.
+                Err(failure) => self.failure = Some(failure),
+            },
+            Piece::Record(offset, record, resume_at) => {
+                columns.push(row_of(offset, &record));
+                columns.end_offset = resume_at.0;
+            }
+        }
         Poll::Ready(Ok(true))
     }
 
-    fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, Failure>>> {
-        let next = match &mut self.source {
+    fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Piece, Failure>>> {
+        let batch = match &mut self.source {
             Source::Own(partition, reader) => {
-                let polled = pin!(reader.next_batch()).poll(context);
-                return polled.map_err(|error| partition.named(error).into());
+                pin!(reader.next_batch()).poll(context).map_err(|error| partition.named(error).into())
             }
-            Source::Shared(reader) => reader.try_next().map_err(Failure::from),
-            Source::Named(reader) => reader.try_next().map_err(Failure::from),
-            Source::Closed => Err(closed()),
+            Source::Shared(reader) => reader.poll_next(context).map_err(Failure::from),
+            Source::Named(reader) => reader.poll_next(context).map_err(Failure::from),
+            Source::Backward(partition, reader) => {
+                return (pin!(reader.next_record()).poll(context))
+                    .map_ok(|(offset, record)| Piece::Record(offset, record, offset))
+                    .map_err(|error| partition.named(error).into());
+            }
+            Source::Records(records) => {
+                let next = records.next();
+                return Poll::Ready(next.map(|(at, record)| Ok(Piece::Record(at, record, at.plus(1)))));
+            }
+            Source::Closed => Poll::Ready(Some(Err(closed()))),
         };
-        match next {
-            Ok(None) if self.follows => Poll::Pending,
-            next => Poll::Ready(next.transpose()),
+        batch.map_ok(|batch| Piece::Batch(batch, 0))
+    }
+}
+
+/// Copies up to `count_max` records after the first `skipped`, and returns how many.
+fn copy_records(
+    batch: &BatchView,
+    skipped: usize,
+    count_max: usize,
+    columns: &mut Columns,
+) -> Result<usize, Failure> {
+    let (mut seen, end) = (0, skipped.saturating_add(count_max));
+    // Without adapters, so that each record is decoded straight into the columns.
+    for record in batch.records() {
+        if seen == end {
+            break;
+        }
+        let it = record.map_err(|error| Failure::new(Status::Storage, error))?;
+        seen += 1;
+        if seen > skipped {
+            columns.end_offset = it.end_offset().0;
+            columns.push((it.offset.0.cast_signed(), it.timestamp_ms, it.key(), it.value(), it.headers()));
         }
     }
+    Ok(seen - skipped)
 }

@@ -1,5 +1,6 @@
 //! How a host waits for the engine: on a descriptor, or on its own thread.
 
+use std::ffi::c_int;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -50,28 +51,50 @@ impl Wake for Signal {
     }
 }
 
-/// Polls until `timeout`, and sleeps in between: until it is woken, or for at most `pause`.
-pub fn poll_for<T>(
-    timeout: Duration,
-    pause: Duration,
-    mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
-) -> Poll<T> {
-    poll_paced(timeout, |context| (poll(context), pause))
+/// Waits for a reader, and has the descriptor that the host's event loop polls for it.
+#[derive(Default)]
+pub(crate) struct Waiter(Option<Arc<Signal>>);
+
+impl Waiter {
+    pub(crate) fn fd(&mut self) -> Result<RawFd, Failure> {
+        // Readable at first, because the reader has not asked to be woken yet.
+        let new = || Signal::new().inspect(|signal| signal.notify());
+        let own = self.0.take().filter(|signal| signal.check_process().is_ok());
+        Ok(self.0.insert(own.map_or_else(new, Ok)?).fd())
+    }
+
+    /// Polls for `timeout_ms`, or without a limit if that is negative. If that gives nothing, the descriptor
+    /// becomes readable when there may be more.
+    #[inline]
+    pub(crate) fn wait<T>(
+        &self,
+        timeout_ms: c_int,
+        mut poll: impl FnMut(&mut Context<'_>) -> Poll<Result<T, Failure>>,
+    ) -> Poll<Result<T, Failure>> {
+        // Most records are there already, and need no waker or clock.
+        let mut next = poll(&mut Context::from_waker(Waker::noop()));
+        if next.is_pending() && timeout_ms != 0 {
+            next =
+                poll_for(u64::try_from(timeout_ms).map_or(Duration::MAX, Duration::from_millis), &mut poll);
+        }
+        if let Some(signal) = self.0.as_ref().filter(|_| next.is_pending()) {
+            signal.reset()?;
+            next = poll(&mut Context::from_waker(&Waker::from(signal.clone())));
+        }
+        next
+    }
 }
 
-/// As [`poll_for`], with the pause that each poll returns.
-pub fn poll_paced<T>(
-    timeout: Duration,
-    mut poll: impl FnMut(&mut Context<'_>) -> (Poll<T>, Duration),
-) -> Poll<T> {
+/// Polls until `timeout`, and sleeps in between until it is woken.
+pub fn poll_for<T>(timeout: Duration, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
     let (start, parker) = (Instant::now(), Arc::new(Parker::default()));
     let waker = Waker::from(parker.clone());
     loop {
-        let (polled, pause) = poll(&mut Context::from_waker(&waker));
+        let polled = poll(&mut Context::from_waker(&waker));
         let left = timeout.saturating_sub(start.elapsed());
         if polled.is_ready() || left.is_zero() {
             return polled;
         }
-        parker.park(Some(left.min(pause)));
+        parker.park(Some(left));
     }
 }

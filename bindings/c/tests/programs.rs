@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use thalweg::{Config, Engine, ReadFrom};
-use thalweg_c::open::OpenLog;
+use thalweg_c::handles::OpenLog;
 
 fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
@@ -92,9 +92,49 @@ fn a_program_looks_after_its_log() {
 }
 
 #[test]
+fn lookups_and_bounded_reads_work_in_writable_and_read_only_logs() {
+    check("tests/lookups.c", false, "");
+}
+
+#[test]
+fn a_tiered_log_is_read_from_its_disk_and_its_store() {
+    check("tests/tiering.c", false, "");
+}
+
+#[test]
+fn the_guides_tiered_program_runs_with_the_static_library() {
+    check("examples/tiered.c", true, "");
+}
+
+#[test]
 fn a_named_reader_resumes_after_it_is_killed() {
     // The address sanitizer does not support its forks.
     check_under("undefined", "tests/positions.c", false, "");
+}
+
+#[test]
+fn one_reader_follows_many_partitions() {
+    // It forks only without the address sanitizer.
+    for sanitizers in ["address", "undefined"] {
+        check_under(sanitizers, "tests/prefix.c", false, "");
+    }
+}
+
+#[test]
+fn an_appender_stores_its_records_without_allocating() {
+    // It counts allocations with the address sanitizer, and forks without it.
+    for sanitizers in ["address", "undefined"] {
+        check_under(sanitizers, "tests/appender.c", false, "");
+    }
+}
+
+#[test]
+fn a_full_disk_stops_an_appender_at_a_known_offset() {
+    if Command::new("unshare").args(["--mount", "true"]).output().is_ok_and(|it| it.status.success()) {
+        check("tests/full_disk.c", false, "");
+    } else {
+        let _ = writeln!(std::io::stderr(), "!! NOT RUN: a full disk in C (it needs a mount namespace)");
+    }
 }
 
 /// In Rust, because C cannot make a replica.

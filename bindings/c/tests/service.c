@@ -34,6 +34,10 @@ static void cores(void) {
     start(settings);
     FAILS(thalweg_prepare(NULL), INVALID, "log is null");
     IS(thalweg_prepare(db), OK);
+    uint32_t remains = 0;
+    FAILS(thalweg_erase(db, 4, NULL), INVALID, "unknown flags");
+    IS(thalweg_erase(db, THALWEG_ERASE_COMPACT, &remains), OK);
+    assert(remains == (THALWEG_REMAINS_BACKUPS | THALWEG_REMAINS_READERS | THALWEG_REMAINS_FREED_BLOCKS));
     assert(thalweg_core(db, 1) == core && thalweg_core(db, 2) == -1 && thalweg_core(NULL, 0) == -1);
     stop();
 }
@@ -60,21 +64,22 @@ static void readers(void) {
     ThalwegPartition *viewed;
     ThalwegReader *reader, *tail;
     ThalwegRecord found;
-    struct pollfd timer = {.events = POLLIN};
+    struct pollfd readable = {.events = POLLIN};
     FAILS(thalweg_reader_open("data", "other", 0, &reader), NOT_FOUND, "other");
     IS(thalweg_reader_open("data", "events", THALWEG_EARLIEST, &reader), OK);
     IS(thalweg_open("data", THALWEG_READ_ONLY, &view), OK);
     IS(thalweg_prepare(view), OK);
+    FAILS(thalweg_erase(view, 0, NULL), INVALID, "read");
     IS(thalweg_partition_open(view, "events", &viewed), OK);
     IS(thalweg_tail(viewed, THALWEG_LATEST, &tail), OK);
-    IS(thalweg_reader_fd(tail, &timer.fd), OK);
+    IS(thalweg_reader_fd(tail, &readable.fd), OK);
     for (uint64_t offset = 0; offset < 2; offset++) {
         IS(thalweg_next(tail, 0, &found), AGAIN);
         start("");
         IS(thalweg_append(events, &one, 1, NULL), OK);
         ThalwegStatus status;
         do {
-            assert(poll(&timer, 1, -1) == 1);
+            assert(poll(&readable, 1, -1) == 1);
         } while ((status = thalweg_next(tail, 0, &found)) == THALWEG_STATUS_AGAIN);
         assert(status == THALWEG_STATUS_OK && found.offset == offset);
         stop();

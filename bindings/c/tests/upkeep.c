@@ -113,6 +113,8 @@ static void descriptors_beside_a_child(void) {
     if (fork() == 0) {
         FAILS(thalweg_queue_next(queue, &(ThalwegCompletion){0}), CLOSED, "forked");
         FAILS(thalweg_next(reader, -1, &found), CLOSED, "forked");
+        FAILS(thalweg_get(a, 0, &(ThalwegRecord *){NULL}), CLOSED, "forked");
+        FAILS(thalweg_last(a, 1, &(ThalwegReader *){NULL}), CLOSED, "forked");
         FAILS(thalweg_append(a, &one, 1, NULL), CLOSED, "forked");
         FAILS(thalweg_list(db, join, NULL), CLOSED, "forked");
         FAILS(thalweg_close(db), CLOSED, "forked");

@@ -4,49 +4,38 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use thalweg::BackupProgress;
-use thalweg_c::handles::LogHandle;
-use thalweg_c::open::OpenLog;
+use thalweg::detail::EraseOptions;
+use thalweg::internal::{block_on, burst_blocking, finished};
+use thalweg::{AppendError, Offset};
+use thalweg_c::handles::{LogHandle, OpenLog};
 use thalweg_c::operations;
 use thalweg_c::status::Failure;
 
+use crate::background::{Transfer, spawn};
 use crate::operation::Operation;
 use crate::owner::Owner;
-use crate::partition::Partition;
-use crate::values::{raise, to_texts};
+use crate::partition::{Caller, Partition};
+use crate::values::{Fields, raise, to_batch, to_texts};
 
-/// The fields of `thalweg.BackupProgress`.
-fn to_fields(progress: BackupProgress) -> [u64; 4] {
-    [progress.total_bytes, progress.copied_bytes, progress.linked_bytes, progress.reused_bytes]
-}
-
-/// Runs a backup or a restore without the GIL. An exception from `report` or a signal handler cancels it.
-fn with_reports(
-    py: Python<'_>,
-    report: &Py<PyAny>,
-    work: impl FnOnce(&mut dyn FnMut(BackupProgress) -> bool) -> Result<BackupProgress, Failure> + Send,
-) -> PyResult<[u64; 4]> {
-    let mut reported = Ok(());
-    let mut goes_on = |progress| {
-        // An interpreter that is finalizing gets no reports.
-        Python::try_attach(|py| {
-            reported = py.check_signals().and_then(|()| report.call1(py, (to_fields(progress),))).map(drop);
-        });
-        reported.is_ok()
-    };
-    let totals = py.detach(|| work(&mut goes_on));
-    reported?;
-    totals.map(to_fields).map_err(raise)
+#[pyfunction]
+pub(crate) fn open(directory: PathBuf, flags: u32, settings: String) -> Operation {
+    Operation::start(spawn(move || {
+        let (owner, handle) = Owner::open(&directory, flags, &settings)?;
+        Ok(Log { handle, owner })
+    }))
 }
 
 #[pyfunction]
-pub(crate) fn restore(
-    py: Python<'_>,
-    backup: PathBuf,
-    directory: PathBuf,
-    report: Py<PyAny>,
-) -> PyResult<[u64; 4]> {
-    with_reports(py, &report, |goes_on| operations::restore(&backup, &directory, goes_on))
+pub(crate) fn open_archive(url: String) -> Operation {
+    Operation::start(spawn(move || {
+        let (owner, handle) = Owner::new(OpenLog::archive(&url)?, None);
+        Ok(Log { handle, owner })
+    }))
+}
+
+#[pyfunction]
+pub(crate) fn restore(backup: PathBuf, directory: PathBuf) -> (Transfer, Operation) {
+    Transfer::start(move |report| operations::restore(&backup, &directory, report))
 }
 
 #[pyclass(frozen)]
@@ -55,25 +44,76 @@ pub(crate) struct Log {
     owner: Arc<Owner>,
 }
 
+/// Adds the name of the partition that has refused an atomic append.
+fn named(partitions: &[thalweg::Partition], error: AppendError) -> Failure {
+    let (AppendError::UnexpectedOffset { partition: id, .. }
+    | AppendError::BatchTooLarge { partition: id, .. }
+    | AppendError::NoSuchPartition(id)
+    | AppendError::EmptyBatch(id)
+    | AppendError::KeyRequired(id)
+    | AppendError::HasAppender(id)) = error
+    else {
+        return error.into();
+    };
+    match partitions.iter().find(|partition| partition.id() == id) {
+        Some(partition) => partition.named(error).into(),
+        None => error.into(),
+    }
+}
+
 #[pymethods]
 impl Log {
-    #[new]
-    fn new(py: Python<'_>, directory: PathBuf, flags: u32, settings: &str) -> PyResult<Log> {
-        let log = py.detach(|| OpenLog::open(&directory, flags, settings)).map_err(raise)?;
-        Ok(Log { handle: log.handle.clone(), owner: Owner::new(log) })
+    /// None in a forked child, which leaves its parent's `with` blocks when it exits.
+    fn close(&self) -> Option<Operation> {
+        self.owner.start_close()
     }
 
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        py.detach(|| self.owner.close()).map_err(raise)
+    fn partition(&self, name: String, create: bool) -> Operation {
+        let (log, owner) = (self.handle.clone(), self.owner.clone());
+        // A writer has its partitions in memory.
+        let blocks = !log.writer().is_ok_and(|log| !create || log.partition(&name).is_ok());
+        let find = move || Ok(Partition { handle: log.partition(&name, create)?, owner });
+        if blocks { Operation::start(spawn(find)) } else { Operation::start(async { find() }) }
     }
 
-    fn partition(&self, py: Python<'_>, name: &str, create: bool) -> PyResult<Partition> {
-        let handle = py.detach(|| self.handle.partition(name, create)).map_err(raise)?;
-        Ok(Partition { handle, owner: self.owner.clone() })
+    fn create(&self, name: String, settings: String) -> Operation {
+        let (log, owner) = (self.handle.clone(), self.owner.clone());
+        Operation::start(spawn(move || Ok(Partition { handle: log.create(&name, &settings)?, owner })))
     }
 
-    fn partitions(&self, py: Python<'_>) -> PyResult<Vec<String>> {
-        py.detach(|| self.handle.partition_names()).map_err(raise)
+    fn partitions(&self) -> Operation {
+        let log = self.handle.clone();
+        match self.handle {
+            LogHandle::Writer(_) => Operation::start(async move { log.partition_names() }),
+            LogHandle::ReadOnly(_) => Operation::start(spawn(move || log.partition_names())),
+        }
+    }
+
+    /// If the caller `blocks`, it may make the commit on its own thread.
+    fn append_atomic(
+        &self,
+        py: Python<'_>,
+        batches: Vec<(Bound<'_, Partition>, Option<u64>, Vec<Fields<'_>>)>,
+        blocks: bool,
+        caller: &Caller,
+    ) -> PyResult<Operation> {
+        let log = self.handle.writer().map_err(raise)?;
+        let (mut partitions, mut parts) = (Vec::new(), Vec::new());
+        for (partition, expected, records) in batches {
+            let partition = partition.get().writer(caller)?;
+            // The engine counts a lost atomic append for the handle that this one was cloned from.
+            parts.push((partition.clone(), expected.map(Offset), to_batch(records)));
+            partitions.push(partition);
+        }
+        let append = || log.append_atomic_if(parts);
+        let ticket = if blocks { py.detach(|| burst_blocking(append)) } else { append() };
+        Ok(Operation::start_deferred(async move {
+            let ticket = finished(ticket).await;
+            move || {
+                let appended = ticket.wait().map_err(|error| named(&partitions, error))?;
+                Ok(Vec::from_iter(appended.iter().map(|it| it.base_offset.0)))
+            }
+        }))
     }
 
     fn delete(&self, name: &str) -> PyResult<Operation> {
@@ -81,14 +121,38 @@ impl Log {
         Ok(Operation::start(async { Ok(ticket.await.map(drop)?) }))
     }
 
-    fn backup(&self, py: Python<'_>, directory: PathBuf, report: Py<PyAny>) -> PyResult<[u64; 4]> {
-        let log = self.handle.writer().map_err(raise)?;
-        with_reports(py, &report, |goes_on| operations::backup(log, &directory, goes_on))
+    fn backup(&self, directory: PathBuf) -> PyResult<(Transfer, Operation)> {
+        let log = self.handle.writer().map_err(raise)?.clone();
+        Ok(Transfer::start(move |report| operations::backup(&log, &directory, report)))
     }
 
     fn prepare(&self) -> Operation {
         let log = self.handle.clone();
         Operation::start(async move { log.prepare().await })
+    }
+
+    /// On a thread of its own, so that it goes on after the wait for it is cancelled.
+    fn erase(&self, compact: bool, keep_tombstones: bool) -> PyResult<Operation> {
+        let log = self.handle.writer().map_err(raise)?.clone();
+        Ok(Operation::start(spawn(move || {
+            let erased = operations::erase(&log, EraseOptions { compact, keep_tombstones })?;
+            Ok((erased.rewritten_bytes, Vec::from_iter(erased.remains.iter().map(|kind| kind.name()))))
+        })))
+    }
+
+    fn upload(&self) -> Operation {
+        let log = self.handle.clone();
+        Operation::start(spawn(move || operations::upload(log.writer()?)))
+    }
+
+    fn maintain_store(&self) -> Operation {
+        let log = self.handle.clone();
+        Operation::start(spawn(move || operations::maintain_store(log.writer()?)))
+    }
+
+    fn store_status(&self) -> Operation {
+        let log = self.handle.clone();
+        Operation::start(spawn(move || operations::store_status(log.writer()?).map(to_texts)))
     }
 
     fn cores(&self) -> Vec<usize> {
@@ -97,6 +161,10 @@ impl Log {
 
     fn metrics(&self, shard: usize) -> Operation {
         let log = self.handle.clone();
-        Operation::start(async move { log.metrics(shard).await.map(to_texts) })
+        let request = async move { log.metrics(shard).await.map(to_texts) };
+        match self.handle {
+            LogHandle::Writer(_) => Operation::start(request),
+            LogHandle::ReadOnly(_) => Operation::start(spawn(|| block_on(request))),
+        }
     }
 }

@@ -9,8 +9,9 @@ use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use thalweg::AppendError;
 use thalweg_c::status::Failure;
-use thalweg_c::wait::{Signal, poll_paced};
+use thalweg_c::wait::Signal;
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::parker::Parker;
 
 use crate::values::raise;
 
@@ -20,14 +21,19 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Fails in a forked child, where a lock may be held for ever.
-fn own<T>(value: &ProcessLocal<T>) -> PyResult<&T> {
+pub(crate) fn own<T>(value: &ProcessLocal<T>) -> PyResult<&T> {
     if value.is_inherited() { Err(raise(AppendError::Forked)) } else { Ok(value) }
 }
 
 /// Results stay in their source until they are taken, so an interrupted or cancelled wait loses none.
 pub(crate) trait Source: Send + Sync + 'static {
-    /// Ready when there is a result to take. Also returns the longest sleep before the next poll.
-    fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration);
+    /// Ready when there is a result to take.
+    fn poll(&self, context: &mut Context<'_>) -> Poll<()>;
+
+    /// As `poll`, on a thread that must not wait for files.
+    fn poll_in_loop(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.poll(context)
+    }
 
     fn take(&self, py: Python<'_>) -> Poll<PyResult<Py<PyAny>>>;
 
@@ -46,12 +52,12 @@ where
     F: Future<Output: FnOnce() -> Result<T, Failure> + Send> + Send + 'static,
     T: for<'py> IntoPyObject<'py> + Send + 'static,
 {
-    fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration) {
+    fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut future = lock(&self.future);
         if let Some(Poll::Ready(result)) = future.as_mut().map(|future| future.as_mut().poll(context)) {
             (*future, *lock(&self.result)) = (None, Some(result));
         }
-        (if future.is_some() { Poll::Pending } else { Poll::Ready(()) }, Duration::MAX)
+        if future.is_some() { Poll::Pending } else { Poll::Ready(()) }
     }
 
     fn take(&self, py: Python<'_>) -> Poll<PyResult<Py<PyAny>>> {
@@ -113,16 +119,25 @@ impl Operation {
         }
     }
 
-    /// Whether there is a result within so many seconds.
-    fn wait(&self, py: Python<'_>, seconds: f64) -> PyResult<bool> {
+    /// Sleeps until there may be a result or a signal arrives, and for at most so many seconds.
+    fn sleep(&self, py: Python<'_>, seconds: f64) -> PyResult<()> {
         let (source, timeout) = (own(&self.0)?, Duration::try_from_secs_f64(seconds).unwrap_or_default());
-        Ok(py.detach(|| poll_paced(timeout, |context| source.poll(context)).is_ready()))
+        py.detach(|| {
+            let parker = Arc::new(Parker::default());
+            let waker = Waker::from(parker.clone());
+            let context = &mut Context::from_waker(&waker);
+            if source.poll(context).is_pending() && !timeout.is_zero() {
+                parker.park(Some(timeout));
+                let _ = source.poll(context);
+            }
+        });
+        Ok(())
     }
 
     /// Whether there is a result. If not, `notifier` gets `token` when there may be one.
     fn poll(&self, notifier: &Notifier, token: u64) -> PyResult<bool> {
         let waker = Waker::from(Arc::new(TokenWaker(notifier.0.clone(), token)));
-        Ok(own(&self.0)?.poll(&mut Context::from_waker(&waker)).0.is_ready())
+        Ok(own(&self.0)?.poll_in_loop(&mut Context::from_waker(&waker)).is_ready())
     }
 }
 

@@ -3,15 +3,19 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use thalweg::{AppendOptions, Batch, HandleId, Offset, burst_blocking};
+use thalweg::internal::{HandleId, PartitionExt, block_on, burst_blocking};
+use thalweg::{AppendOptions, Offset};
 use thalweg_c::handles::PartitionHandle;
+use thalweg_c::status::Failure;
 use thalweg_c::{operations, settings};
 
+use crate::appender::Appender;
+use crate::background::spawn;
 use crate::operation::Operation;
 use crate::owner::Owner;
-use crate::reader::{Reader, read_from};
+use crate::reader::{Place, Reader, read_from};
 use crate::subscription::Subscription;
-use crate::values::{Fields, raise, to_record, to_texts};
+use crate::values::{Fields, Stored, raise, to_batch, to_texts};
 
 #[pyclass(frozen)]
 pub(crate) struct Partition {
@@ -32,8 +36,19 @@ impl Caller {
 }
 
 impl Partition {
-    fn writer(&self, caller: &Caller) -> PyResult<thalweg::Partition> {
+    pub(crate) fn writer(&self, caller: &Caller) -> PyResult<thalweg::Partition> {
         Ok(self.handle.writer().map_err(raise)?.as_handle(&caller.0))
+    }
+
+    /// The requests of a read-only log wait for files, so they get a thread.
+    fn start<T>(&self, request: impl Future<Output = Result<T, Failure>> + Send + 'static) -> Operation
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        match self.handle {
+            PartitionHandle::Writer(_) => Operation::start(request),
+            PartitionHandle::ReadOnly(..) => Operation::start(spawn(|| block_on(request))),
+        }
     }
 }
 
@@ -49,11 +64,17 @@ impl Partition {
         caller: &Caller,
     ) -> PyResult<Operation> {
         let partition = self.writer(caller)?;
-        let batch = Batch::Many(records.into_iter().map(to_record).collect());
+        let batch = to_batch(records);
         let options = AppendOptions { expected_offset: expected.map(Offset), ..AppendOptions::default() };
-        let append = || partition.append_with(batch, options);
+        let append = || partition.prepare(batch).with_options(options).submit();
         let ticket = if blocks { py.detach(|| burst_blocking(append)) } else { append() };
         Ok(Operation::start_deferred(operations::appended(partition, ticket)))
+    }
+
+    fn appender(&self, py: Python<'_>, buffer_bytes: Option<usize>, caller: &Caller) -> PyResult<Operation> {
+        let opening = Appender::open(self.writer(caller)?, buffer_bytes, self.owner.clone());
+        // The first poll faults in the buffer.
+        Ok(py.detach(|| Operation::start(opening)))
     }
 
     fn flush(&self, caller: &Caller) -> PyResult<Operation> {
@@ -66,20 +87,49 @@ impl Partition {
         Ok(Operation::start(async { Ok(resuming.await?.0) }))
     }
 
-    fn read(&self, py: Python<'_>, start: (String, i64), follow: bool) -> PyResult<Reader> {
-        let from = read_from(start)?;
-        let stream = py.detach(|| self.handle.read(from, follow)).map_err(raise)?;
-        Ok(Reader::new(stream, Some(self.owner.clone())))
+    fn read(&self, start: Place, until: Option<Place>, follow: bool, reverse: bool) -> PyResult<Operation> {
+        let (from, until) = (read_from(start)?, until.map(read_from).transpose()?);
+        let (partition, owner) = (self.handle.clone(), self.owner.clone());
+        Ok(self.start(async move {
+            let stream = if reverse { partition.read_backward(from) } else { partition.read(from, follow) };
+            Reader::new(stream?, until, Some(owner))
+        }))
     }
 
-    fn describe(&self, py: Python<'_>) -> Operation {
+    fn get(&self, offset: u64) -> Operation {
+        let (partition, offset) = (self.handle.clone(), Offset(offset));
+        Operation::start(async move {
+            let record = match partition.get_without_refresh(offset).await {
+                Some(record) => Some(record),
+                None if partition.writer().is_ok() => partition.get(offset).await?,
+                None => spawn(move || block_on(partition.get(offset))).await?,
+            };
+            Ok(record.map(|record| Stored(offset, record)))
+        })
+    }
+
+    fn last(&self, count: usize) -> Operation {
         let partition = self.handle.clone();
-        let request = async move {
+        self.start(async move {
+            let records = partition.last(count).await?;
+            Ok(Vec::from_iter(records.into_iter().map(|(offset, record)| Stored(offset, record))))
+        })
+    }
+
+    fn describe(&self) -> Operation {
+        let partition = self.handle.clone();
+        self.start(async move {
             let info = partition.describe().await?;
             Ok((info.log_start.0, info.flushed.0, info.bytes, to_texts(settings::flatten(&info.config)?)))
-        };
-        // A read-only log reads its files in the first poll.
-        py.detach(|| Operation::start(request))
+        })
+    }
+
+    fn describe_store(&self) -> Operation {
+        let partition = self.handle.clone();
+        self.start(async move {
+            let info = partition.describe().await?;
+            Ok((info.local_start.0, info.store_end.map_or(0, |end| end.0), info.store_bytes))
+        })
     }
 
     fn configure(&self, settings: String) -> Operation {
@@ -91,7 +141,8 @@ impl Partition {
         Ok(Operation::start(operations::trim(self.handle.writer().map_err(raise)?, offset)))
     }
 
-    fn subscription(&self, py: Python<'_>, name: &str) -> PyResult<Subscription> {
-        py.detach(|| Subscription::open(&self.owner, &self.handle, name)).map_err(raise)
+    fn subscription(&self, name: String) -> Operation {
+        let (owner, partition) = (self.owner.clone(), self.handle.clone());
+        Operation::start(spawn(move || Subscription::open(&owner, &partition, &name)))
     }
 }

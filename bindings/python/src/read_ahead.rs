@@ -1,19 +1,22 @@
 //! The records that a reader has read without the GIL, and that Python has not taken yet.
 
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::task::{Context, Poll, Waker, ready};
 
 use thalweg::{NamedReader, PositionError};
-use thalweg_c::status::Failure;
+use thalweg_c::columns::Columns;
+use thalweg_c::status::{Failure, catch_panic};
 use thalweg_c::stream::RecordStream;
-use thalweg_c::wait::poll_paced;
+use thalweg_io::fork::ProcessLocal;
 
-use crate::columns::Columns;
+use crate::background::start_thread;
 use crate::operation::lock;
 
 /// A reader takes about this much each time it has released the GIL, which is slow to get back.
 const READ_BYTES: usize = 1 << 20;
+/// The program may want only one record. So the first read takes one, and each later read this many times
+/// more than the last.
+const GROWTH: usize = 16;
 
 /// Ready with none at the end.
 pub(crate) type Next<T> = Poll<Result<Option<T>, Failure>>;
@@ -24,6 +27,19 @@ struct Buffer {
     taken: usize,
     /// The end or the error that follows the records.
     ending: Option<Result<(), Failure>>,
+    /// The records that the last read was allowed to take.
+    portion: usize,
+    /// The last waiter, for a `close` and for the thread that reads for an event loop.
+    waker: Option<Waker>,
+    /// Whether that thread runs, and whether it has been polled since its read began.
+    is_reading: bool,
+    is_polled: bool,
+}
+
+impl Buffer {
+    fn is_ready(&self) -> bool {
+        self.taken < self.columns.len() || self.ending.is_some()
+    }
 }
 
 /// Records stay here until they are taken, so an interrupted or cancelled wait loses none.
@@ -38,10 +54,74 @@ impl ReadAhead {
         ReadAhead { stream: Mutex::new(stream), buffer: Mutex::default() }
     }
 
-    /// Ready when there is something to take. Also returns the longest sleep before the next poll.
-    pub(crate) fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration) {
+    /// Ready when there is something to take.
+    pub(crate) fn poll(&self, context: &mut Context<'_>, in_batches: bool) -> Poll<()> {
         let mut stream = lock(&self.stream);
-        (self.fill(&mut stream, context), stream.pause())
+        let mut buffer = lock(&self.buffer);
+        if buffer.is_ready() {
+            return Poll::Ready(());
+        }
+        let portion = if in_batches { usize::MAX } else { buffer.portion.saturating_mul(GROWTH).max(1) };
+        let previous = std::mem::take(&mut buffer.columns);
+        buffer.taken = 0;
+        drop(buffer);
+        let mut columns = Columns::after(previous);
+        let ending = read(&mut stream, context, &mut columns, portion);
+        let mut buffer = lock(&self.buffer);
+        (buffer.columns, buffer.ending) = (Arc::new(columns), ending);
+        if !buffer.is_ready() {
+            // A poll during this read has left a newer waker.
+            if !buffer.is_polled {
+                buffer.waker = Some(context.waker().clone());
+            }
+            return Poll::Pending;
+        }
+        buffer.portion = portion;
+        Poll::Ready(())
+    }
+
+    /// As [`poll`](Self::poll), for an event loop and a stream that waits for files: another thread reads.
+    pub(crate) fn poll_in_background(
+        this: &Arc<ProcessLocal<ReadAhead>>,
+        context: &mut Context<'_>,
+        in_batches: bool,
+    ) -> Poll<()> {
+        let mut buffer = lock(&this.buffer);
+        if buffer.is_ready() {
+            return Poll::Ready(());
+        }
+        (buffer.waker, buffer.is_polled) = (Some(context.waker().clone()), true);
+        if std::mem::replace(&mut buffer.is_reading, true) {
+            return Poll::Pending;
+        }
+        let (ahead, waker) = (this.clone(), context.waker().clone());
+        if start_thread(move || ahead.read_for(&waker, in_batches)).is_err() {
+            // The host may be out of threads only for a moment, which must not end the reader.
+            (buffer.is_reading, buffer.is_polled) = (false, false);
+            drop(buffer);
+            return this.poll(context, in_batches);
+        }
+        Poll::Pending
+    }
+
+    fn read_for(&self, waker: &Waker, in_batches: bool) {
+        let mut buffer = lock(&self.buffer);
+        let mut waker = waker.clone();
+        // A poll during a read may be the answer to the stream's wake-up, which does not come twice.
+        while std::mem::take(&mut buffer.is_polled) {
+            waker = buffer.waker.take().unwrap_or(waker);
+            drop(buffer);
+            let polled = catch_panic(|| Ok(self.poll(&mut Context::from_waker(&waker), in_batches)));
+            buffer = lock(&self.buffer);
+            if let Err(failure) = polled {
+                buffer.ending = Some(Err(failure));
+            }
+        }
+        buffer.is_reading = false;
+        if buffer.is_ready() {
+            drop(buffer);
+            waker.wake();
+        }
     }
 
     /// Call it without the GIL, because it may wait for a sync.
@@ -53,47 +133,19 @@ impl ReadAhead {
         call(stream.named_reader()?).map_err(Failure::from)
     }
 
-    /// Also drops the records that have not been taken. Call it without the GIL.
+    /// Also drops the records that have not been taken, and ends a wait. Call it without the GIL.
     pub(crate) fn close(&self) -> Result<(), Failure> {
         let mut stream = lock(&self.stream);
-        *lock(&self.buffer) = Buffer::default();
+        let mut buffer = lock(&self.buffer);
+        (buffer.columns, buffer.taken, buffer.ending) = (Arc::default(), 0, None);
+        buffer.waker.take().into_iter().for_each(Waker::wake);
+        drop(buffer);
         stream.close()
-    }
-
-    fn fill(&self, stream: &mut RecordStream, context: &mut Context<'_>) -> Poll<()> {
-        let previous = match &*lock(&self.buffer) {
-            Buffer { columns, taken, ending: None } if *taken == columns.len() => columns.clone(),
-            _ => return Poll::Ready(()),
-        };
-        let (mut columns, mut ending) = (Columns::default(), None);
-        while ending.is_none() && columns.bytes() < READ_BYTES {
-            let polled = stream.poll_each(context, |it| {
-                if columns.len() == 0 {
-                    columns.reserve_like(&previous);
-                }
-                columns.end_offset = it.end_offset().0;
-                columns.push((
-                    it.offset.0.cast_signed(),
-                    it.timestamp_ms,
-                    it.key(),
-                    it.value(),
-                    it.headers(),
-                ));
-            });
-            match polled {
-                Poll::Ready(Ok(true)) => {}
-                Poll::Ready(ended) => ending = Some(ended.map(drop)),
-                Poll::Pending if columns.len() == 0 => return Poll::Pending,
-                Poll::Pending => break,
-            }
-        }
-        *lock(&self.buffer) = Buffer { columns: Arc::new(columns), taken: 0, ending };
-        Poll::Ready(())
     }
 
     /// Takes up to `count_max` records, and returns their columns with the index of the first.
     pub(crate) fn take(&self, count_max: usize) -> Next<(Arc<Columns>, usize)> {
-        let Buffer { columns, taken, ending } = &mut *lock(&self.buffer);
+        let Buffer { columns, taken, ending, .. } = &mut *lock(&self.buffer);
         let first = *taken;
         if first == columns.len() {
             return ending.clone().map_or(Poll::Pending, |ending| Poll::Ready(ending.map(|()| None)));
@@ -109,13 +161,21 @@ impl ReadAhead {
         });
         Poll::Ready(Ok(batch))
     }
+}
 
-    pub(crate) fn wait_for_batch(&self) -> Result<Option<Arc<Columns>>, Failure> {
-        loop {
-            if let Poll::Ready(next) = self.take_batch() {
-                return next;
-            }
-            let _ = poll_paced(Duration::MAX, |context| self.poll(context));
+/// Reads up to `count_max` records that are at hand. Returns the end or the error that follows them.
+fn read(
+    stream: &mut RecordStream,
+    context: &mut Context<'_>,
+    columns: &mut Columns,
+    count_max: usize,
+) -> Option<Result<(), Failure>> {
+    while columns.len() < count_max && columns.bytes() < READ_BYTES {
+        match stream.poll_into(context, columns, count_max - columns.len()) {
+            Poll::Ready(Ok(true)) => {}
+            Poll::Ready(ended) => return Some(ended.map(drop)),
+            Poll::Pending => break,
         }
     }
+    None
 }

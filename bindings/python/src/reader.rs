@@ -3,83 +3,95 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use thalweg::{AppendError, NamedReader, Offset, PositionError, ReadFrom, SharedReader};
+use thalweg_c::columns::Columns;
 use thalweg_c::status::{Failure, Status};
 use thalweg_c::stream::RecordStream;
+use thalweg_c::wait::poll_for;
 use thalweg_io::fork::ProcessLocal;
 
+use crate::arrow::signals::{CHECK_INTERVAL, Signals};
 use crate::arrow::{array_capsule, stream_capsule};
-use crate::columns::Columns;
-use crate::operation::{Operation, Source};
+use crate::background::spawn;
+use crate::operation::{Operation, Source, own};
 use crate::owner::Owner;
 use crate::read_ahead::ReadAhead;
 use crate::values::raise;
 
-pub(crate) fn read_from((kind, number): (String, i64)) -> PyResult<ReadFrom> {
+/// The kind of a start or an end, and its offset or time. `to_place` in `_reader.py` makes it.
+pub(crate) type Place = (String, i64);
+
+pub(crate) fn read_from((kind, number): Place) -> PyResult<ReadFrom> {
     match (&*kind, number) {
         ("earliest", _) => Ok(ReadFrom::Earliest),
         ("latest", _) => Ok(ReadFrom::Latest),
         ("time", _) => Ok(ReadFrom::Timestamp(number)),
         ("offset", 0..) => Ok(ReadFrom::Offset(Offset(number.unsigned_abs()))),
-        _ => Err(raise(Failure::new(Status::Invalid, format!("cannot start at {kind} {number}")))),
+        _ => Err(raise(Failure::new(Status::Invalid, format!("{number} is not an offset")))),
     }
 }
 
 #[pyfunction]
 pub(crate) fn open_reader(
-    py: Python<'_>,
     directory: PathBuf,
-    name: &str,
-    start: (String, i64),
+    name: String,
+    start: Place,
+    until: Option<Place>,
     follow: bool,
     ends_with_writer: bool,
-) -> PyResult<Reader> {
-    let from = read_from(start)?;
-    let reader = py.detach(|| match ends_with_writer {
-        true => SharedReader::attach(directory, name, from),
-        false => SharedReader::open(directory, name, from),
-    });
-    Ok(Reader::new(RecordStream::shared(reader.map_err(raise)?, follow), None))
+) -> PyResult<Operation> {
+    let (from, until) = (read_from(start)?, until.map(read_from).transpose()?);
+    Ok(Operation::start(spawn(move || {
+        let reader = match ends_with_writer {
+            true => SharedReader::attach(directory, &name, from),
+            false => SharedReader::open(directory, &name, from),
+        };
+        Reader::new(RecordStream::shared(reader?, follow), until, None)
+    })))
 }
 
 /// `position` is the directory of the positions, and the reader's name.
 #[pyfunction]
 pub(crate) fn open_named_reader(
-    py: Python<'_>,
     directory: PathBuf,
-    partition: &str,
+    partition: String,
     position: (PathBuf, String),
-    start: (String, i64),
+    start: Place,
     follow: bool,
     reset: bool,
-) -> PyResult<Reader> {
+) -> PyResult<Operation> {
     let ((positions, name), from) = (position, read_from(start)?);
-    let reader = py.detach(|| match reset {
-        true => NamedReader::reset(directory, partition, positions, &name, from),
-        false => NamedReader::open(directory, partition, positions, &name, from),
-    });
-    Ok(Reader::new(RecordStream::named(reader.map_err(raise)?, follow), None))
+    Ok(Operation::start(spawn(move || {
+        let reader = match reset {
+            true => NamedReader::reset(directory, &partition, positions, &name, from),
+            false => NamedReader::open(directory, &partition, positions, &name, from),
+        };
+        Reader::new(RecordStream::named(reader?, follow), None, None)
+    })))
 }
 
 #[pyclass(frozen)]
 pub(crate) struct Reader {
     ahead: Arc<ProcessLocal<ReadAhead>>,
     follows: bool,
-    /// Whether the writer is another process, which wakes nobody.
-    #[pyo3(get)]
+    /// Whether it reads the files of another process, so that its calls may block.
     is_shared: bool,
     owner: Option<Arc<Owner>>,
 }
 
 impl Reader {
-    pub(crate) fn new(stream: RecordStream, owner: Option<Arc<Owner>>) -> Reader {
+    pub(crate) fn new(
+        mut stream: RecordStream,
+        until: Option<ReadFrom>,
+        owner: Option<Arc<Owner>>,
+    ) -> Result<Reader, Failure> {
+        until.map_or(Ok(()), |end| stream.end_at(end))?;
         let (follows, is_shared) = (stream.follows(), stream.is_shared());
-        Reader { ahead: Arc::new(ProcessLocal::new(ReadAhead::new(stream))), follows, is_shared, owner }
+        Ok(Reader { ahead: Arc::new(ProcessLocal::new(ReadAhead::new(stream))), follows, is_shared, owner })
     }
 
     fn with_named<T: Send>(
@@ -87,36 +99,39 @@ impl Reader {
         py: Python<'_>,
         call: impl FnOnce(&mut NamedReader) -> Result<T, PositionError> + Send,
     ) -> PyResult<T> {
-        if self.ahead.is_inherited() {
-            return Err(raise(AppendError::Forked));
-        }
-        py.detach(|| self.ahead.with_named(call)).map_err(raise)
+        let ahead = own(&self.ahead)?;
+        py.detach(|| ahead.with_named(call)).map_err(raise)
     }
 }
 
 #[pymethods]
 impl Reader {
-    /// The operations that give records and batches. They share one position.
-    fn operations(&self) -> (Operation, Operation) {
-        let operation = |in_batches| Operation::new(Reading { ahead: self.ahead.clone(), in_batches });
-        (operation(false), operation(true))
+    /// The operation that gives records, or batches. All share one position.
+    fn reading(&self, in_batches: bool) -> PyResult<Operation> {
+        let ahead = own(&self.ahead).map(|_| self.ahead.clone())?;
+        Ok(Operation::new(Reading { ahead, in_batches, is_shared: self.is_shared }))
     }
 
     fn store(&self, py: Python<'_>, offset: u64) -> PyResult<()> {
         self.with_named(py, |reader| reader.store(Offset(offset)))
     }
 
-    fn sync(&self, py: Python<'_>) -> PyResult<()> {
-        self.with_named(py, NamedReader::sync)
+    fn sync(&self) -> PyResult<Operation> {
+        let ahead = own(&self.ahead).map(|_| self.ahead.clone())?;
+        Ok(Operation::start(spawn(move || ahead.with_named(NamedReader::sync))))
     }
 
     fn stored(&self, py: Python<'_>) -> PyResult<u64> {
         self.with_named(py, |reader| Ok(reader.stored().0))
     }
 
-    /// Does nothing in a forked child, which leaves its parent's `with` blocks when it exits.
-    fn close(&self, py: Python<'_>) -> PyResult<()> {
-        if self.ahead.is_inherited() { Ok(()) } else { py.detach(|| self.ahead.close()).map_err(raise) }
+    /// None in a forked child, which leaves its parent's `with` blocks when it exits.
+    fn close(&self, py: Python<'_>) -> Option<Operation> {
+        let ahead = Some(self.ahead.clone()).filter(|ahead| !ahead.is_inherited())?;
+        Some(match self.is_shared {
+            true => Operation::start(spawn(move || ahead.close())),
+            false => Operation::start(std::future::ready(py.detach(|| ahead.close()))),
+        })
     }
 
     /// It takes no record before the consumer does: DuckDB asks for streams only to see their schema.
@@ -126,10 +141,20 @@ impl Reader {
                 "a reader that follows the log has no end: use read(), follow=False or next_batch()";
             return Err(raise(Failure::new(Status::Invalid, message)));
         }
-        let (ahead, owner) = (self.ahead.clone(), self.owner.clone());
+        let (ahead, owner, mut signals) = (self.ahead.clone(), self.owner.clone(), Signals::new());
         stream_capsule(py, move || {
             let _keeps_the_log_open = &owner;
-            if ahead.is_inherited() { Err(AppendError::Forked.into()) } else { ahead.wait_for_batch() }
+            loop {
+                signals.check()?;
+                if ahead.is_inherited() {
+                    return Err(AppendError::Forked.into());
+                }
+                if poll_for(CHECK_INTERVAL, |context| ahead.poll(context, true)).is_ready()
+                    && let Poll::Ready(next) = ahead.take_batch()
+                {
+                    return next;
+                }
+            }
         })
     }
 }
@@ -137,11 +162,19 @@ impl Reader {
 struct Reading {
     ahead: Arc<ProcessLocal<ReadAhead>>,
     in_batches: bool,
+    is_shared: bool,
 }
 
 impl Source for Reading {
-    fn poll(&self, context: &mut Context<'_>) -> (Poll<()>, Duration) {
-        self.ahead.poll(context)
+    fn poll(&self, context: &mut Context<'_>) -> Poll<()> {
+        self.ahead.poll(context, self.in_batches)
+    }
+
+    fn poll_in_loop(&self, context: &mut Context<'_>) -> Poll<()> {
+        match self.is_shared {
+            true => ReadAhead::poll_in_background(&self.ahead, context, self.in_batches),
+            false => self.poll(context),
+        }
     }
 
     fn take(&self, py: Python<'_>) -> Poll<PyResult<Py<PyAny>>> {

@@ -10,6 +10,7 @@ use thalweg_c::status::{Failure, Status};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_remote::subscriptions::{self, LogError};
 
+use crate::background::spawn;
 use crate::operation::Operation;
 use crate::owner::{Owner, open_cursors};
 
@@ -46,8 +47,7 @@ impl Subscription {
 
     fn start<T: 'static, U>(
         &self,
-        py: Python<'_>,
-        request: impl FnOnce(&subscriptions::Subscription) -> subscriptions::Operation<T> + Send,
+        request: impl FnOnce(&subscriptions::Subscription) -> subscriptions::Operation<T> + Send + 'static,
         convert: fn(T) -> U,
     ) -> Operation
     where
@@ -60,11 +60,12 @@ impl Subscription {
             }
             // Cursors need an engine, which locks the writer out. So it is open for one request only.
             Cursor::ReadOnly { log, partition, name } => {
-                Operation::start(std::future::ready(py.detach(|| {
+                let (log, partition, name) = (log.clone(), partition.clone(), name.clone());
+                Operation::start(spawn(move || {
                     let engine = log.open_engine()?;
-                    let cursor = open_cursors(&engine)?.subscription(name, &engine.partition(partition)?);
+                    let cursor = open_cursors(&engine)?.subscription(&name, &engine.partition(&partition)?);
                     request(&cursor).wait().map(convert).map_err(|error| failure(&engine, error))
-                })))
+                }))
             }
         }
     }
@@ -72,23 +73,23 @@ impl Subscription {
 
 #[pymethods]
 impl Subscription {
-    fn position(&self, py: Python<'_>) -> Operation {
-        self.start(py, |cursor| cursor.position(), |position| position.map(|offset| offset.0))
+    fn position(&self) -> Operation {
+        self.start(|cursor| cursor.position(), |position| position.map(|offset| offset.0))
     }
 
-    fn lag(&self, py: Python<'_>) -> Operation {
-        self.start(py, |cursor| cursor.lag(), |lag| lag)
+    fn lag(&self) -> Operation {
+        self.start(|cursor| cursor.lag(), |lag| lag)
     }
 
-    fn checkpoint(&self, py: Python<'_>, offset: u64) -> Operation {
-        self.start(py, |cursor| cursor.checkpoint(Offset(offset)), |position| position.0)
+    fn checkpoint(&self, offset: u64) -> Operation {
+        self.start(move |cursor| cursor.checkpoint(Offset(offset)), |position| position.0)
     }
 
-    fn seek(&self, py: Python<'_>, offset: u64) -> Operation {
-        self.start(py, |cursor| cursor.seek(Offset(offset)), drop)
+    fn seek(&self, offset: u64) -> Operation {
+        self.start(move |cursor| cursor.seek(Offset(offset)), drop)
     }
 
-    fn delete(&self, py: Python<'_>) -> Operation {
-        self.start(py, |cursor| cursor.delete(), drop)
+    fn delete(&self) -> Operation {
+        self.start(|cursor| cursor.delete(), drop)
     }
 }

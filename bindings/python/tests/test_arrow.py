@@ -2,20 +2,23 @@
 
 import asyncio
 import contextlib
+import ctypes
+import functools
 import gc
 import io
+import operator
+import os
 import random
-import runpy
-import sys
+import signal
+import time
 import tracemalloc
-from unittest import mock
 
 import duckdb
 import pandas
 import polars
 import pyarrow
 import thalweg
-from case import CRATE, Case, guide
+from case import Case, guide
 from thalweg import NewRecord, Record
 
 CONSUMERS = {
@@ -68,6 +71,19 @@ class Arrow(Case):
                 self.assertTrue(records_of(consume(source)) == expected, (name, source))
         self.assertEqual(pyarrow.record_batch(batch).schema, pyarrow.schema(events))
 
+    def test_a_long_stream_gives_aligned_buffers_that_outlive_it(self):
+        events = self.open()
+        values = [bytes([n]) * (250_001 + n) for n in range(84)]
+        for value in values:
+            events.append(NewRecord(value, b"k" * (len(value) % 3)))
+        table = pyarrow.table(events)
+        table.validate(full=True)
+        keys, found = table["key"], table["value"]
+        del table
+        self.assertTrue(found.to_pylist() == values)
+        self.assertEqual(keys.to_pylist(), [b"k" * (len(value) % 3) for value in values])
+        self.assertEqual([buffer.address % 64 for buffer in found.chunks[-1].buffers()[1:]], [0, 0])
+
     def test_records_batches_and_streams_share_a_position(self):
         events = self.open()
         records, reader = fill(events), events.read()
@@ -84,6 +100,21 @@ class Arrow(Case):
             self.assertRaisesRegex(Exception, '"events"', consume, events.read(0))
         self.assertRaises(thalweg.OutOfRangeError, events.read(0).next_batch)
         self.assertRaisesRegex(thalweg.InvalidError, "no end", pyarrow.table, events.tail())
+
+    def test_a_signal_ends_a_stream_only_if_its_handler_raises(self):
+        def read(handler):
+            signal.signal(signal.SIGUSR1, handler)
+            stream = pyarrow.RecordBatchReader.from_stream(reader)
+            # No bytecode runs between these calls, so only the stream can run the handler.
+            send = functools.partial(ctypes.CDLL(None).kill, os.getpid(), signal.SIGUSR1)
+            return [*map(operator.call, [functools.partial(time.sleep, 0.02), send, stream.read_all])][-1]
+
+        events, seen = self.open(), []
+        events.append("a", "b")
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.SIG_DFL)
+        reader = events.read()
+        self.assertRaisesRegex(OSError, "interrupted by KeyboardInterrupt", read, signal.default_int_handler)
+        self.assertEqual((len(read(lambda *_: seen.append("signal"))), seen), (2, ["signal"]))
 
     def test_a_tail_gives_batches_and_a_cancelled_wait_loses_none(self):
         async def follow(reader):
@@ -126,10 +157,8 @@ class Arrow(Case):
             print({"duckdb", "numpy", "pandas", "polars", "pyarrow"} & set(sys.modules))"""
         self.assertEqual(self.python(program), "set()\n")
 
-    def test_the_guides_program_and_the_benchmark_run(self):
+    def test_the_guides_program_runs(self):
         # In this process, because the libraries take seconds to import.
         with contextlib.chdir(self.folder), contextlib.redirect_stdout(io.StringIO()) as output:
             exec(guide("Data frames"), {})
-            with mock.patch.object(sys, "argv", ["", "--records=25", "--trials=1", "--batches=10"]):
-                runpy.run_path(str(CRATE / "examples/data_frame.py"), run_name="__main__")
-        self.assertRegex(output.getvalue(), r"(?s)^1000 100 1000\n\[\(10,\)\]\n.*polars .*appends of 10: \d")
+        self.assertEqual(output.getvalue(), "1000 100 1000\n[(10,)]\n")

@@ -7,7 +7,6 @@ import inspect
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -24,16 +23,15 @@ class Blocking(Case):
     def test_the_version_is_that_of_the_workspace(self):
         self.assertIn(f'\nversion = "{thalweg.__version__}"\n', (CRATE.parents[1] / "Cargo.toml").read_text())
 
-    def test_a_renamed_setting_has_both_names_and_the_last_value_wins(self):
-        for names in [
+    def test_a_former_name_is_refused_with_the_current_one(self):
+        for current, former in [
             ("commit.io_timeout_ms", "commit.stuck_ms"),
             ("segment.dedicated_bytes_min", "segment.own_bytes_min"),
             ("wal.idle_marker_delay_us", "wal.witness_after_us"),
         ]:
-            for first, last in names, names[::-1]:
-                self.open(settings={first: 1, last: 600_000}).log.close()
-        with self.assertRaisesRegex(thalweg.InvalidError, "=1: must be 1000 to"):
-            self.open(settings={"commit.stuck_ms": 600_000, "commit.io_timeout_ms": 1})
+            self.open(settings={current: 600_000}).log.close()
+            with self.assertRaisesRegex(thalweg.InvalidError, f"now named {current}"):
+                self.open(settings={former: 600_000})
 
     def test_records_keep_every_field_past_a_restart(self):
         events = self.open()
@@ -68,7 +66,6 @@ class Blocking(Case):
             (thalweg.OutOfRangeError, "events", trimmed.next),
             (thalweg.OutOfRangeError, "events", trimmed.next),
             (thalweg.StorageError, "none", lambda: thalweg.open(self.folder / "none", read_only=True)),
-            (thalweg.LockedError, str(os.getpid()), self.open),
             (TypeError, "int", lambda: events.append(3)),
             (TypeError, "a list is not a record: to append several", lambda: events.append([b"a", b"b"])),
             (TypeError, "not dict: encode it first", lambda: events.append({"a": 1})),
@@ -112,15 +109,14 @@ class Blocking(Case):
         gc.collect()
         self.assertEqual(values(reader), [b"a"])
 
-    def test_threads_append_while_another_waits_without_the_gil(self):
+    def test_threads_append_while_another_waits(self):
         events = self.open()
         reader = events.tail(0)
         with ThreadPoolExecutor(4) as pool:
-            # One long wait: between the usual short ones, Python would switch threads anyway.
-            waiting = pool.submit(reader._reading.wait, 300)
+            waiting = pool.submit(reader.next)
             offsets = list(pool.map(events.append, map(str, range(100))))
-        self.assertTrue(waiting.result())
-        self.assertEqual([offsets[int(next(reader).value)] for _ in offsets], list(range(100)))
+        records = [waiting.result(), *(next(reader) for _ in offsets[1:])]
+        self.assertEqual([offsets[int(record.value)] for record in records], list(range(100)))
 
 
 class Host(Case):
@@ -142,6 +138,7 @@ class Host(Case):
             with thalweg.open("data", small=True, share_tail=True) as log:
                 events = log.partition("events", create=True)
                 calls = [lambda: events.append("child"), events.tail().next, events.subscription("s").delete]
+                calls += [thalweg.open_reader("data", "events").next_batch, lambda: events.get(0)]
                 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
                 os.kill(os.getpid(), signal.SIGTERM)
                 signal.sigwait([signal.SIGTERM])
@@ -150,12 +147,28 @@ class Host(Case):
                         try:
                             call()
                         except thalweg.ClosedError as error:
-                            print("forked" in str(error))
+                            print("forked" in str(error) and "one worker with threads" in str(error))
                     print(next(thalweg.attach("data", "events")).value)
                     sys.exit()
                 events.append("parent")
                 print(os.wait()[1], events.append("more"), next(thalweg.attach("data", "events", 1)).value)"""
-        self.assertEqual(self.python(program), "True\nTrue\nTrue\nb'parent'\n0 1 b'more'\n")
+        self.assertEqual(self.python(program), "True\n" * 5 + "b'parent'\n0 1 b'more'\n")
+
+    def test_a_tilde_is_the_home_directory_unless_that_path_exists(self):
+        program = """if True:
+            import os, thalweg
+            os.environ["HOME"] = os.path.abspath("home")
+            with thalweg.open("~/log", small=True) as log:
+                log.partition("events", create=True).append("a")
+                log.backup("~/backup")
+            thalweg.restore("~/backup", "~/restored")
+            print(next(thalweg.open_named_reader("~/restored", "events", "~/positions", "mine")).value)
+            print(os.listdir(), sorted(os.listdir("home")))
+            os.makedirs("~/log")
+            print(thalweg.open("~/log", small=True).partitions())"""
+        (self.folder / "home").mkdir()
+        expected = "b'a'\n['home'] ['backup', 'log', 'positions', 'restored']\n[]\n"
+        self.assertEqual(self.python(program), expected)
 
     def test_it_tails_a_rust_program_across_a_kill(self):
         def write(line):
@@ -282,11 +295,6 @@ class Package(Case):
         self.assertEqual(self.python(guide("Python")), "0 b'hello'\n")
         blocks = map(guide, ["Append and read", "Read from another process", "Subscriptions and asyncio"])
         self.assertIn("billed", self.python("\n".join(["import thalweg", *blocks])))
-
-    def test_the_benchmark_runs(self):
-        command = [sys.executable, CRATE / "examples/lone_append.py", EXAMPLES / "lone_append"]
-        output = subprocess.check_output([*command, "--rounds=1", "--appends=10", f"--on={self.folder}"])
-        self.assertRegex(output, rb"Python / Rust: \d")
 
     def test_the_stubs_are_shipped_and_have_the_native_methods(self):
         package = Path(thalweg.__file__).parent

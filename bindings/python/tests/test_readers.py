@@ -43,19 +43,17 @@ class Faults(Case):
             for _ in range(200):
                 log.partition("events", create=True).append(bytes(100_000))
         program = """if True:
-            import contextlib, os, resource, thalweg
-            resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
+            import resource, thalweg
             for read_only in [False, True]:
                 with thalweg.open("data", small=True, read_only=read_only) as log:
-                    reader, taken = log.partition("events").read(), []
-                    with contextlib.suppress(OSError):
-                        while True:
-                            taken.append(os.dup(1))
+                    reader = log.partition("events").read()
+                    # With this limit, a file that the log closes meanwhile frees no usable descriptor.
+                    resource.setrlimit(resource.RLIMIT_NOFILE, (3, 256))
                     try:
                         [*reader]
                     except thalweg.UnavailableError as error:
                         print("corrupt" in str(error))
-                    [*map(os.close, taken)]
+                    resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
                     print(len([*log.partition("events").read()]))"""
         self.assertEqual(self.python(program).split(), ["False", "200"] * 2)
 

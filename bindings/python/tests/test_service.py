@@ -1,6 +1,7 @@
 """What surrounds a writer: its exit, its warnings, its cores and its backups."""
 
 import asyncio
+import contextlib
 import itertools
 import logging
 import logging.handlers
@@ -136,6 +137,34 @@ class Engine(Case):
         self.assertEqual(events.append("first"), 0)
         log.close()
         self.assertRaises(thalweg.ClosedError, log.prepare)
+
+    def test_erasing_leaves_no_trace_of_a_deleted_partition_or_key(self):
+        events = self.open()
+        log = events.log
+        # Without the lag, the log would compact what the first erasure seals.
+        events.configure({"compact": True, "compact_lag_ms": 86_400_000})
+        events.append(thalweg.NewRecord("paris", key="alice"), thalweg.NewRecord("rome", key="bob"))
+        events.append(thalweg.NewRecord(None, key="alice"))
+        account = log.partition("account/alice", create=True)
+        account.append("opened")
+        account.subscription("billing").checkpoint(1)
+        log.delete("account/alice")
+
+        def holds(text):
+            for path in self.data.rglob("*"):
+                # The open log may be renaming a spare WAL file.
+                with contextlib.suppress(FileNotFoundError):
+                    if path.is_file() and text in path.read_bytes():
+                        return True
+            return False
+
+        self.assertIn("uncompacted", log.erase().remains)
+        self.assertEqual([holds(b"account/alice"), holds(b"paris")], [False, True])
+        erased = asyncio.run(log.erase_async(compact=True))
+        self.assertEqual(erased.remains, ["backups", "readers", "freed_blocks"])
+        self.assertEqual([holds(b"alice"), holds(b"rome")], [False, True])
+        log.close()
+        self.assertRaises(thalweg.ClosedError, log.erase)
 
 
 class Backup(Case):

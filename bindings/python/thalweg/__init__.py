@@ -1,9 +1,24 @@
 """A durable log: `open` a data directory, or read one from any process with `open_reader`."""
 
-from ._log import BackupProgress, Log, Partition, PartitionInfo, Subscription, open, restore
+from ._appender import Appender
+from ._log import (
+    BackupProgress,
+    Erased,
+    Log,
+    Partition,
+    PartitionInfo,
+    Settings,
+    StoreInfo,
+    Subscription,
+    open,
+    open_archive,
+    open_async,
+    restore,
+)
 from ._native import __version__
-from ._reader import Batch, NamedReader, Reader, attach, open_named_reader, open_reader
-from ._records import NewRecord, Record
+from ._prefix import PrefixEvent, PrefixReader, open_prefix_reader
+from ._reader import Batch, NamedReader, Reader, Start, attach, open_named_reader, open_reader
+from ._records import Appendable, NewRecord, Record
 from .errors import (
     ClosedError,
     ConflictError,
@@ -15,15 +30,19 @@ from .errors import (
     LostError,
     NotFoundError,
     OutOfRangeError,
+    StoppedError,
     StorageError,
     UnavailableError,
 )
 
 __all__ = [
+    "Appendable",
+    "Appender",
     "BackupProgress",
     "Batch",
     "ClosedError",
     "ConflictError",
+    "Erased",
     "Error",
     "FullError",
     "InternalError",
@@ -37,15 +56,24 @@ __all__ = [
     "OutOfRangeError",
     "Partition",
     "PartitionInfo",
+    "PrefixEvent",
+    "PrefixReader",
     "Reader",
     "Record",
+    "Settings",
+    "Start",
+    "StoppedError",
     "StorageError",
+    "StoreInfo",
     "Subscription",
     "UnavailableError",
     "__version__",
     "attach",
     "open",
+    "open_archive",
+    "open_async",
     "open_named_reader",
+    "open_prefix_reader",
     "open_reader",
     "restore",
 ]

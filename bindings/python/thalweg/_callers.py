@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import functools
+import sys
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from ._native import Caller
+
+if TYPE_CHECKING:
+    import asyncio
 
 Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
@@ -26,9 +29,13 @@ _callers = _Callers()
 
 
 def _current_task() -> asyncio.Task[object] | None:
+    # Importing asyncio takes longer than starting Python. Until the program has done so, it has no tasks.
+    module: Any = sys.modules.get("asyncio")
+    if module is None or not hasattr(module, "current_task"):
+        return None
     # Unlike `get_running_loop`, it raises no exception, which would slow down every blocking append.
-    loop = asyncio._get_running_loop()
-    return asyncio.current_task(loop) if loop else None
+    loop = module._get_running_loop()
+    return module.current_task(loop) if loop else None
 
 
 def current_caller() -> Caller:

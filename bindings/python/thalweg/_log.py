@@ -2,29 +2,72 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Mapping
+import functools
+import operator
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from os import PathLike
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from . import _native, _warnings
+from ._appender import Appender
 from ._callers import current_caller, keeps_caller
-from ._reader import Reader, Start, to_start
-from ._records import Appendable, to_fields
-from ._wait import wait, wait_async
+from ._paths import to_path
+from ._reader import Reader, Start, to_end, to_place
+from ._records import Appendable, Record, to_batch, to_fields, to_record
+from ._wait import finish, finish_async, gevent_hub, wait, wait_async
+from .errors import Error, InvalidError
 
 Settings = Mapping[str, int | bool | str | list[int] | None]
 #: The flags of the C API.
 SMALL, READ_ONLY, SHARE_TAIL = 1, 2, 4
 
 
+@functools.cache
+def _json() -> Any:
+    # At the top, it would slow down the module's import.
+    import json
+
+    return json
+
+
 def _to_text(settings: Settings) -> str:
-    return " ".join(f"{name}={json.dumps(value, separators=(',', ':'))}" for name, value in settings.items())
+    pairs = ((name, _json().dumps(it, separators=(",", ":"))) for name, it in settings.items())
+    # Spaces separate the settings, and a store's path may have some.
+    return " ".join(name + "=" + value.replace(" ", r"\u0020") for name, value in pairs)
+
+
+def _from_texts(texts: list[tuple[str, str]]) -> dict[str, Any]:
+    return {name: _json().loads(value) for name, value in texts}
+
+
+def _natural(number: int, meaning: str) -> int:
+    if (number := operator.index(number)) < 0:
+        raise InvalidError(f"{number} is not {meaning}")
+    return number
+
+
+def _opening(
+    directory: str | PathLike[str],
+    store: str | PathLike[str] | None,
+    small: bool,
+    read_only: bool,
+    share_tail: bool,
+    settings: Settings | None,
+) -> _native.Operation[_native.Log]:
+    # Now, because a destructor at the interpreter's exit can import nothing.
+    _json()
+    if store is not None:
+        # JSON would hide that a path is not valid UTF-8.
+        settings = {**(settings or {}), "store": to_path(store).encode().decode()}
+    flags = (SMALL if small else 0) | (READ_ONLY if read_only else 0) | (SHARE_TAIL if share_tail else 0)
+    return _native.open(to_path(directory), flags, _to_text(settings) if settings else "")
 
 
 def open(
     directory: str | PathLike[str],
     *,
+    store: str | PathLike[str] | None = None,
     small: bool = False,
     read_only: bool = False,
     share_tail: bool = False,
@@ -34,12 +77,37 @@ def open(
 
     `small` takes a few MiB of memory and disk. `read_only` needs no settings and takes no lock, so a writer
     may run, stop or start meanwhile. `share_tail` gets new records to readers in other processes sooner.
+
+    `store` is a directory, or a URL such as `s3://bucket/prefix`, for the partitions that are `tiered`. The
+    log remembers it for later openings, and for its readers. `settings` then also takes those of `tier`.
     """
-    flags = (SMALL if small else 0) | (READ_ONLY if read_only else 0) | (SHARE_TAIL if share_tail else 0)
     try:
-        return Log(_native.Log(directory, flags, _to_text(settings or {})))
+        return Log(finish(_opening(directory, store, small, read_only, share_tail, settings)))
     finally:
         _warnings.forward()
+
+
+async def open_async(
+    directory: str | PathLike[str],
+    *,
+    store: str | PathLike[str] | None = None,
+    small: bool = False,
+    read_only: bool = False,
+    share_tail: bool = False,
+    settings: Settings | None = None,
+) -> Log:
+    """As `open`."""
+    try:
+        return Log(await finish_async(_opening(directory, store, small, read_only, share_tail, settings)))
+    finally:
+        _warnings.forward()
+
+
+def open_archive(store: str | PathLike[str]) -> Log:
+    """Opens the records that a log has uploaded to `store` as a read-only log, on any machine."""
+    _json()
+    _warnings.forward()
+    return Log(finish(_native.open_archive(to_path(store))))
 
 
 class BackupProgress(NamedTuple):
@@ -56,12 +124,27 @@ class BackupProgress(NamedTuple):
         return self.copied_bytes + self.linked_bytes + self.reused_bytes
 
 
-def _reporter(progress: Callable[[BackupProgress], object] | None) -> Callable[[list[int]], None]:
-    def report(fields: list[int]) -> None:
-        if progress is not None and (now := BackupProgress._make(fields)).total_bytes:
-            progress(now)
+def _report(fields: list[int], progress: Callable[[BackupProgress], object] | None) -> None:
+    if progress is not None and (now := BackupProgress._make(fields)).total_bytes:
+        progress(now)
 
-    return report
+
+def _follow(
+    transfer: _native.Transfer,
+    totals: _native.Operation[list[int]],
+    progress: Callable[[BackupProgress], object] | None,
+) -> BackupProgress:
+    """Reports the progress of a backup or a restore until it ends."""
+    try:
+        while (fields := wait(transfer.next_report())) is not None:
+            _report(fields, progress)
+    except BaseException:
+        transfer.cancel()
+        # It removes what it has written, so that the caller can try again at once.
+        with suppress(Error):
+            wait(totals)
+        raise
+    return BackupProgress._make(wait(totals))
 
 
 def restore(
@@ -75,7 +158,7 @@ def restore(
     `directory` must be absent or empty. After a crash it does not open until the call is repeated. A corrupt
     backup raises `StorageError`. `progress` works as that of `Log.backup`.
     """
-    return BackupProgress._make(_native.restore(backup, directory, _reporter(progress)))
+    return _follow(*_native.restore(to_path(backup), to_path(directory)), progress)
 
 
 class Log:
@@ -90,20 +173,90 @@ class Log:
     def __exit__(self, *exception: object) -> None:
         self.close()
 
+    async def __aenter__(self) -> Log:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close_async()
+
     def close(self) -> None:
-        """Finishes the queued appends and unlocks the directory. A second call does nothing."""
+        """Finishes the queued appends and the uploads, and unlocks the directory. A second call does nothing.
+
+        A close that is interrupted goes on, and the next call waits for it. UnavailableError means that all
+        records are on disk, but the object store lacks some.
+        """
         try:
-            self._native.close()
+            if (closing := self._native.close()) is not None:
+                finish(closing)
         finally:
             _warnings.forward()
 
-    def partition(self, name: str, *, create: bool = False) -> Partition:
-        """The partition of that name. With `create`, it need not exist yet."""
-        return Partition(self, name, self._native.partition(name, create))
+    async def close_async(self) -> None:
+        """As `close`."""
+        try:
+            if (closing := self._native.close()) is not None:
+                await finish_async(closing)
+        finally:
+            _warnings.forward()
+
+    def partition(self, name: str, *, create: bool = False, settings: Settings | None = None) -> Partition:
+        """The partition of that name. With `create`, it need not exist yet.
+
+        A new partition gets `settings`. An existing one takes only those that keep more than the program has
+        asked for before, so use `configure` to keep less.
+        """
+        if not settings:
+            return Partition(self, name, finish(self._native.partition(name, create)))
+        if not create:
+            raise InvalidError("settings need create=True: to change those of a partition, call configure")
+        return Partition(self, name, finish(self._native.create(name, _to_text(settings))))
 
     def partitions(self) -> list[str]:
         """The names of the partitions, in order."""
-        return self._native.partitions()
+        return wait(self._native.partitions())
+
+    def append_atomic(
+        self,
+        batches: Mapping[Partition, Appendable | Sequence[Appendable]],
+        *,
+        expected_offsets: Mapping[Partition, int] | None = None,
+    ) -> dict[Partition, int]:
+        """Appends a record or a list of records to each partition. All are stored or none, even in a crash.
+
+        Returns each partition's first new offset when they are durable. Raises ConflictError if one of those
+        would differ from `expected_offsets`.
+        """
+        appending = self._append_atomic(batches, expected_offsets or {}, gevent_hub() is None)
+        return dict(zip([*batches], finish(appending), strict=True))
+
+    @keeps_caller
+    async def append_atomic_async(
+        self,
+        batches: Mapping[Partition, Appendable | Sequence[Appendable]],
+        *,
+        expected_offsets: Mapping[Partition, int] | None = None,
+    ) -> dict[Partition, int]:
+        """As `append_atomic`. One that has started cannot be taken back."""
+        appending = self._append_atomic(batches, expected_offsets or {}, False)
+        return dict(zip([*batches], await finish_async(appending), strict=True))
+
+    def _append_atomic(
+        self,
+        batches: Mapping[Partition, Appendable | Sequence[Appendable]],
+        expected_offsets: Mapping[Partition, int],
+        blocks: bool,
+    ) -> _native.Operation[list[int]]:
+        for partition in *batches, *expected_offsets:
+            if not isinstance(partition, Partition):
+                raise TypeError(f"the keys are partitions, not {type(partition).__name__}")
+            if partition.log is not self:
+                raise InvalidError(f"the partition {partition.name!r} belongs to another log")
+        # By name, because each lookup of a partition makes a new object.
+        expected = {partition.name: offset for partition, offset in expected_offsets.items()}
+        parts = [(it._native, expected.pop(it.name, None), to_batch(batch)) for it, batch in batches.items()]
+        if expected:
+            raise InvalidError(f"the partition {min(expected)!r} has an expected offset, but no records")
+        return self._native.append_atomic(parts, blocks, current_caller())
 
     def delete(self, name: str) -> None:
         """Durably deletes a partition with its records."""
@@ -118,7 +271,19 @@ class Log:
         one is complete. Once the size is known, `progress` runs on this thread every 50 ms, and at the end.
         An exception from it cancels the backup, and so does Ctrl-C.
         """
-        return BackupProgress._make(self._native.backup(directory, _reporter(progress)))
+        return _follow(*self._native.backup(to_path(directory)), progress)
+
+    async def backup_async(
+        self, directory: str | PathLike[str], *, progress: Callable[[BackupProgress], object] | None = None
+    ) -> BackupProgress:
+        """As `backup`. Cancelling the task cancels the backup."""
+        transfer, totals = self._native.backup(to_path(directory))
+        try:
+            while (fields := await wait_async(transfer.next_report())) is not None:
+                _report(fields, progress)
+        finally:
+            transfer.cancel()
+        return BackupProgress._make(await wait_async(totals))
 
     def prepare(self) -> None:
         """Makes the first appends as fast as later ones. Call it after each opening.
@@ -132,13 +297,55 @@ class Log:
         """As `prepare`."""
         await wait_async(self._native.prepare())
 
+    def erase(self, compact: bool = False, *, keep_tombstones: bool = False) -> Erased:
+        """Waits until trimmed, deleted, expired and compacted records have left the files and the store.
+
+        `compact` first compacts the compacted partitions, regardless of `compact_lag_ms`. It also drops their
+        tombstones regardless of their age, unless you `keep_tombstones` for readers that have not seen them.
+        It raises `FullError` on a full disk, and `UnavailableError` if the store fails; call it again then.
+        """
+        return Erased._make(wait(self._native.erase(compact, keep_tombstones)))
+
+    async def erase_async(self, compact: bool = False, *, keep_tombstones: bool = False) -> Erased:
+        """As `erase`. Cancelling the task does not stop the erasure."""
+        return Erased._make(await wait_async(self._native.erase(compact, keep_tombstones)))
+
+    def upload(self) -> None:
+        """Uploads the durable records of all tiered partitions now, and waits for that.
+
+        During an outage, it raises UnavailableError after about 90 s.
+        """
+        wait(self._native.upload())
+
+    async def upload_async(self) -> None:
+        """As `upload`."""
+        await wait_async(self._native.upload())
+
+    def maintain_store(self) -> None:
+        """Applies `store_retention`, deletions and compaction to the store now, and waits for that.
+
+        Otherwise this happens every `tier.check_interval_ms`, or at a close if the program ends sooner.
+        """
+        wait(self._native.maintain_store())
+
+    def store_status(self) -> dict[str, Any]:
+        """The uploads' counters, such as `backlog_bytes`, and their `last_failure`. It sends no request."""
+        return _from_texts(wait(self._native.store_status()))
+
     def cores(self) -> list[int]:
         """The core of each shard; empty if they are not pinned. The setting `cores` chooses them."""
         return self._native.cores()
 
     def metrics(self, shard: int = 0) -> dict[str, int]:
         """A shard's counters and latencies."""
-        return {name: json.loads(value) for name, value in wait(self._native.metrics(shard))}
+        return _from_texts(wait(self._native.metrics(shard)))
+
+
+class Erased(NamedTuple):
+    """The bytes that `erase` has rewritten on disk, and the kinds of copy that may remain."""
+
+    rewritten_bytes: int
+    remains: list[str]
 
 
 class PartitionInfo(NamedTuple):
@@ -148,6 +355,14 @@ class PartitionInfo(NamedTuple):
     end_offset: int
     bytes: int
     settings: Settings
+
+
+class StoreInfo(NamedTuple):
+    """The first offset on disk, the offset after the last uploaded record or 0, and the uploaded bytes."""
+
+    local_start: int
+    uploaded_end: int
+    bytes: int
 
 
 class Partition:
@@ -161,20 +376,28 @@ class Partition:
 
         Raises ConflictError if that would not be `expected_offset`.
         """
-        appending = self._native.append([*map(to_fields, records)], expected_offset, True, current_caller())
-        try:
-            return wait(appending)
-        finally:
-            appending.discard()
+        # A commit on this thread would stop the other greenlets, and keep them from sharing its sync.
+        fields, blocks = [*map(to_fields, records)], gevent_hub() is None
+        return finish(self._native.append(fields, expected_offset, blocks, current_caller()))
 
     @keeps_caller
     async def append_async(self, *records: Appendable, expected_offset: int | None = None) -> int:
         """As `append`. Concurrent appends share their syncs. One that has started cannot be taken back."""
-        appending = self._native.append([*map(to_fields, records)], expected_offset, False, current_caller())
-        try:
-            return await wait_async(appending)
-        finally:
-            appending.discard()
+        fields = [*map(to_fields, records)]
+        return await finish_async(self._native.append(fields, expected_offset, False, current_caller()))
+
+    def appender(self, buffer_bytes: int | None = None) -> Appender:
+        """Opens the partition's only writer. Until it is closed, other appends raise LockedError.
+
+        It waits for earlier appends. The buffer has from 4 KiB to 1 GiB, and by default 4 MiB. It is rounded
+        up to a power of two, and a record may take half of it.
+        """
+        return Appender(finish(self._native.appender(buffer_bytes, current_caller())))
+
+    @keeps_caller
+    async def appender_async(self, buffer_bytes: int | None = None) -> Appender:
+        """As `appender`."""
+        return Appender(await finish_async(self._native.appender(buffer_bytes, current_caller())))
 
     def flush(self) -> int:
         """Waits until the appends that have started are durable, and returns the offset after them.
@@ -200,13 +423,39 @@ class Partition:
         """As `resume`."""
         return await wait_async(self._native.resume(current_caller()))
 
-    def read(self, start: Start = "earliest") -> Reader:
-        """Reads to the partition's end."""
-        return Reader(self._native.read(to_start(start), False))
+    def read(
+        self, start: Start | None = None, *, until: Start | None = None, reverse: bool = False
+    ) -> Reader:
+        """Reads from `start`, by default the earliest record, and ends before `until` or at the end.
 
-    def tail(self, start: Start = "latest") -> Reader:
-        """Reads, and waits for more at the partition's end."""
-        return Reader(self._native.read(to_start(start), True))
+        A datetime stands for the first record with that time or a later one. With `reverse`, it reads newest
+        first: from below `start`, by default the end, down to and including `until`.
+        """
+        if start is None:
+            start = "latest" if reverse else "earliest"
+        return Reader(wait(self._native.read(to_place(start), to_end(until), False, reverse)))
+
+    def tail(self, start: Start = "latest", *, until: Start | None = None) -> Reader:
+        """Reads, and waits for more at the partition's end, until a record would be at or past `until`."""
+        return Reader(wait(self._native.read(to_place(start), to_end(until), True, False)))
+
+    def get(self, offset: int) -> Record | None:
+        """The durable record at `offset`. None if it was trimmed, compacted away or not written yet."""
+        fields = wait(self._native.get(_natural(offset, "an offset")))
+        return None if fields is None else to_record(fields)
+
+    async def get_async(self, offset: int) -> Record | None:
+        """As `get`."""
+        fields = await wait_async(self._native.get(_natural(offset, "an offset")))
+        return None if fields is None else to_record(fields)
+
+    def last(self, count: int) -> list[Record]:
+        """The last `count` durable records, oldest first; fewer if the partition has no more."""
+        return [*map(to_record, wait(self._native.last(_natural(count, "a count"))))]
+
+    async def last_async(self, count: int) -> list[Record]:
+        """As `last`."""
+        return [*map(to_record, await wait_async(self._native.last(_natural(count, "a count"))))]
 
     def __arrow_c_schema__(self) -> object:
         return _native.schema_capsule()
@@ -218,7 +467,11 @@ class Partition:
     def describe(self) -> PartitionInfo:
         """The partition's offsets, size and settings."""
         start, end, size, settings = wait(self._native.describe())
-        return PartitionInfo(start, end, size, {name: json.loads(value) for name, value in settings})
+        return PartitionInfo(start, end, size, _from_texts(settings))
+
+    def describe_store(self) -> StoreInfo:
+        """Which of the partition's records are on disk, and which in the object store."""
+        return StoreInfo._make(wait(self._native.describe_store()))
 
     def configure(self, settings: Settings) -> None:
         """Durably changes some settings, such as `{"retention.bytes_max": 10**9}`."""
@@ -230,7 +483,7 @@ class Partition:
 
     def subscription(self, name: str) -> Subscription:
         """The subscription of that name. It has no position before its first checkpoint."""
-        return Subscription(self, self._native.subscription(name))
+        return Subscription(self, finish(self._native.subscription(name)))
 
 
 class Subscription:

@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
-import asyncio
-import math
 import operator
+import sys
 import time
+from collections.abc import Callable
 from datetime import datetime
 from os import PathLike
-from typing import Literal
+from typing import Literal, TypeVar
 
 from . import _native, _warnings
-from ._records import Record
-from ._wait import T, poll_async, wait, wait_async
+from ._paths import to_path
+from ._records import Record, to_record
+from ._wait import T, finish, wait, wait_async
 from .errors import InvalidError
 
 Start = int | datetime | Literal["earliest", "latest"]
 #: With records at hand no wait suspends, so a reader yields to the event loop this often.
 YIELD_SECONDS = 0.002
 
+AnyReader = TypeVar("AnyReader", bound="BaseReader")
 
-def to_start(start: Start) -> tuple[str, int]:
-    if isinstance(start, datetime):
-        return "time", round(start.timestamp() * 1_000_000) // 1000
-    if not isinstance(start, str):
-        return "offset", operator.index(start)
-    if start not in ("earliest", "latest"):
-        raise InvalidError(f"cannot start at {start!r}: give an offset, a datetime, 'earliest' or 'latest'")
-    return start, 0
+
+def to_place(place: Start) -> tuple[str, int]:
+    if isinstance(place, datetime):
+        return "time", round(place.timestamp() * 1_000_000) // 1000
+    if not isinstance(place, str):
+        return "offset", operator.index(place)
+    if place not in ("earliest", "latest"):
+        raise InvalidError(f"expected an offset, a datetime, 'earliest' or 'latest', not {place!r}")
+    return place, 0
+
+
+def to_end(until: Start | None) -> tuple[str, int] | None:
+    return None if until is None else to_place(until)
 
 
 class Batch:
@@ -41,7 +48,7 @@ class Batch:
 
     @property
     def end_offset(self) -> int:
-        """The offset after the last record, from which to resume."""
+        """The offset from which to resume: after the last record, or with `reverse` that record's own."""
         return self._native.end_offset()
 
     def __arrow_c_schema__(self) -> object:
@@ -54,28 +61,71 @@ class Batch:
         return self._native.stream_capsule()
 
 
-class Reader:
-    """Durable records in offset order, for `for`, `async for` or Arrow. One thread at a time may use it."""
+class BaseReader:
+    """What all readers share: closing, and taking turns with an event loop's other tasks."""
+
+    def __init__(self, close: Callable[[], _native.Operation[object] | None]) -> None:
+        self._close, self._yield_at = close, 0.0
+
+    def __enter__(self: AnyReader) -> AnyReader:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    async def __aenter__(self: AnyReader) -> AnyReader:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close_async()
+
+    def close(self) -> None:
+        """Frees the reader, whose calls then raise ClosedError. A second call does nothing.
+
+        A named reader syncs its position and releases its name.
+        """
+        if (closing := self._close()) is not None:
+            wait(closing)
+
+    async def close_async(self) -> None:
+        """As `close`."""
+        if (closing := self._close()) is not None:
+            await wait_async(closing)
+
+    async def _take_async(self, operation: _native.Operation[T]) -> T:
+        # Before a record is taken, so that a cancellation loses none.
+        if time.monotonic() >= self._yield_at:
+            await sys.modules["asyncio"].sleep(0)
+            self._yield_at = time.monotonic() + YIELD_SECONDS
+        return await wait_async(operation)
+
+
+class Reader(BaseReader):
+    """Durable records in order, for `for`, `async for` or Arrow. One thread at a time may use it."""
 
     def __init__(self, native: _native.Reader) -> None:
-        self._native, self._yield_at = native, 0.0
-        self._reading, self._batches = native.operations()
-        self._wait_async = poll_async if native.is_shared else wait_async
+        super().__init__(native.close)
+        self._native, self._reading = native, native.reading(False)
+        self._batches: _native.Operation[_native.Batch | None] | None = None
 
     def next(self, timeout: float | None = None) -> Record | None:
         """The next record, or None at the end. Raises TimeoutError after `timeout` seconds."""
-        fields = wait(self._reading, math.inf if timeout is None else timeout)
-        return None if fields is None else Record._make(fields)
+        fields = wait(self._reading, timeout)
+        return None if fields is None else to_record(fields)
 
     def next_batch(self, timeout: float | None = None) -> Batch | None:
         """As `next`, for all the records that are at hand, up to about 1 MiB."""
-        batch = wait(self._batches, math.inf if timeout is None else timeout)
+        batch = wait(self._reading_batches(), timeout)
         return None if batch is None else Batch(batch)
 
     async def next_batch_async(self) -> Batch | None:
         """As `next_batch`."""
-        batch = await self._take_async(self._batches)
+        batch = await self._take_async(self._reading_batches())
         return None if batch is None else Batch(batch)
+
+    def _reading_batches(self) -> _native.Operation[_native.Batch | None]:
+        self._batches = self._batches or self._native.reading(True)
+        return self._batches
 
     def __arrow_c_schema__(self) -> object:
         return _native.schema_capsule()
@@ -88,9 +138,9 @@ class Reader:
         return self
 
     def __next__(self) -> Record:
-        if (record := self.next()) is None:
+        if (fields := wait(self._reading)) is None:
             raise StopIteration
-        return record
+        return to_record(fields)
 
     def __aiter__(self) -> Reader:
         return self
@@ -99,24 +149,11 @@ class Reader:
         fields = await self._take_async(self._reading)
         if fields is None:
             raise StopAsyncIteration
-        return Record._make(fields)
-
-    async def _take_async(self, operation: _native.Operation[T]) -> T:
-        # Before a record is taken, so that a cancellation loses none.
-        if time.monotonic() >= self._yield_at:
-            await asyncio.sleep(0)
-            self._yield_at = time.monotonic() + YIELD_SECONDS
-        return await self._wait_async(operation)
+        return to_record(fields)
 
 
 class NamedReader(Reader):
     """A reader that resumes where it last called `store`. It has its name until it is closed."""
-
-    def __enter__(self) -> NamedReader:
-        return self
-
-    def __exit__(self, *exception: object) -> None:
-        self.close()
 
     def store(self, offset: int) -> None:
         """Records that all before `offset` is processed. It is cheap enough to follow each record.
@@ -130,26 +167,28 @@ class NamedReader(Reader):
 
     def sync(self) -> None:
         """Waits until the stored position survives a power cut."""
-        self._native.sync()
+        wait(self._native.sync())
 
     def stored(self) -> int:
         """The offset at which the next reader of this name would start."""
         return self._native.stored()
 
-    def close(self) -> None:
-        """Syncs the position and releases the name. A second call does nothing."""
-        self._native.close()
-
 
 def open_reader(
-    directory: str | PathLike[str], partition: str, start: Start = "earliest", *, follow: bool = True
+    directory: str | PathLike[str],
+    partition: str,
+    start: Start = "earliest",
+    *,
+    until: Start | None = None,
+    follow: bool = True,
 ) -> Reader:
     """Reads a log from any process, without a lock, whether its writer runs, stops or restarts.
 
-    Without `follow`, it ends at the partition's present end.
+    It ends before `until`, and without `follow` also at the partition's present end.
     """
     _warnings.forward()
-    return Reader(_native.open_reader(directory, partition, to_start(start), follow, ends_with_writer=False))
+    path, end = to_path(directory), to_end(until)
+    return Reader(finish(_native.open_reader(path, partition, to_place(start), end, follow, False)))
 
 
 def open_named_reader(
@@ -169,9 +208,9 @@ def open_named_reader(
     records after the position were trimmed.
     """
     _warnings.forward()
-    place = (positions, name)
-    native = _native.open_named_reader(directory, partition, place, to_start(start), follow, reset)
-    return NamedReader(native)
+    place = (to_path(positions), name)
+    opening = _native.open_named_reader(to_path(directory), partition, place, to_place(start), follow, reset)
+    return NamedReader(finish(opening))
 
 
 def attach(
@@ -179,4 +218,5 @@ def attach(
 ) -> Reader:
     """As `open_reader`, for one run of a writer that shares its tail. ClosedError follows its last record."""
     _warnings.forward()
-    return Reader(_native.open_reader(directory, partition, to_start(start), follow, ends_with_writer=True))
+    opening = _native.open_reader(to_path(directory), partition, to_place(start), None, follow, True)
+    return Reader(finish(opening))

@@ -2,7 +2,9 @@
 
 
 class Error(Exception):
-    """The base of the log's exceptions."""
+    """The base of the log's exceptions. `partition` names the partition that has failed, if it is known."""
+
+    partition: str | None = None
 
 
 class InvalidError(Error, ValueError):
@@ -14,15 +16,28 @@ class NotFoundError(Error, LookupError):
 
 
 class LockedError(Error):
-    """The data directory is open elsewhere, or another reader has that name."""
+    """The directory is open elsewhere, another reader has that name, or the partition has an appender.
+
+    A log has one writing process, so a server needs one worker with threads, or a directory for each worker.
+    """
 
 
 class FullError(Error):
-    """The disk or a queue is full. Nothing was stored, and a retry may succeed."""
+    """The disk, a queue or an appender's buffer is full. Nothing was stored, and a retry may succeed."""
 
 
 class LostError(Error):
     """An append that was cancelled or interrupted was refused. Call `resume`, and append it again."""
+
+
+class StoppedError(Error):
+    """The log has refused an appender's record, as on a full disk, and stores none after it.
+
+    `Appender.close` raises it too, and frees the partition. Open a new appender, and append the records from
+    the offset `missing_from` again.
+    """
+
+    missing_from: int
 
 
 class OutOfRangeError(Error, LookupError):
@@ -30,7 +45,12 @@ class OutOfRangeError(Error, LookupError):
 
 
 class ConflictError(Error):
-    """The partition does not end at the expected offset, or a position is not its own. Nothing was stored."""
+    """The partition does not end at the expected offset, or a position is not its own. Nothing was stored.
+
+    After an append, `actual_offset` is the end of the partition with the name `partition`.
+    """
+
+    actual_offset: int | None = None
 
 
 class ClosedError(Error):
@@ -42,9 +62,9 @@ class StorageError(Error):
 
 
 class UnavailableError(StorageError):
-    """A read has failed for a reason that may pass, such as a lack of file descriptors.
+    """A read or the object store has failed for a reason that may pass, such as an outage.
 
-    Retry it with a new reader.
+    Retry a read with a new reader.
     """
 
 

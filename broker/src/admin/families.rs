@@ -4,7 +4,8 @@
 use hdrhistogram::Histogram;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
-use thalweg::{Latency, ShardStats};
+use thalweg::ShardStats;
+use thalweg::detail::Latency;
 use thalweg_remote::tier::TierStatus;
 
 use crate::admin::exposition::{Family, Labels, Value};
@@ -27,7 +28,7 @@ pub(super) const ALL: &str = "all";
 pub(super) fn of(metrics: &Metrics, survey: &Survey) -> Vec<Family> {
     let mut families = engine(&survey.shards);
     families.extend(scheduler(&survey.shards));
-    families.extend(disk::families(&survey.shards));
+    families.extend(disk::families(&survey.shards, survey.space));
     families.extend(maintenance(&survey.shards));
     let help = "When the last successful backup started, since the Unix epoch; 0 if there has been none.";
     let last_backup_s = survey.shards.first().map_or(0, |stats| stats.last_backup_ms / 1000);
@@ -435,12 +436,6 @@ fn tiered_storage(status: &TierStatus) -> Vec<Family> {
             "Corrupt objects found. Each is replaced if its records are still on disk.",
             None,
             one(status.damaged_objects),
-        ),
-        counter(
-            "damaged_segments",
-            "Corrupt local segments that the scrub has found. Deprecated: use thalweg_scrub_corruptions.",
-            None,
-            one(status.damaged_segments),
         ),
     ]
 }

@@ -1,7 +1,6 @@
 //! What is wrong with a broker or its cluster, and the page's headline that sums it up.
 
 use serde::Serialize;
-use thalweg_cluster::image::FEATURE_LEVEL_2;
 use thalweg_cluster::node::{ClusterStatus, NodeState};
 
 use crate::admin::health::check_ready;
@@ -66,7 +65,7 @@ impl Headline {
 fn of_cluster(status: &ClusterStatus, reports: &Reports<'_>) -> Vec<String> {
     let mut problems = Vec::new();
     for node in &status.nodes {
-        let is_silent = status.feature_level >= FEATURE_LEVEL_2 && !reports.contains_key(&node.id);
+        let is_silent = !reports.contains_key(&node.id);
         let state = match node.state {
             NodeState::Down => Some("is down"),
             NodeState::Joining => Some("has not joined"),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
-use thalweg::Latency;
+use thalweg::detail::Latency;
 
 use crate::admin::health::Unavailable;
 use crate::admin::server::Site;

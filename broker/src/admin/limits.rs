@@ -23,6 +23,10 @@ pub(super) fn families(broker: &Broker, survey: &Survey) -> [Family; 2] {
         ("transactions.bytes_max", transactions.open_bytes, config.bytes_max),
         ("quota_entities", broker.quotas.entity_count() as u64, ENTITIES_MAX as u64),
     ];
+    if broker.config.limits.partitions_max < u32::MAX {
+        let all = broker.topics.partition_count() as u64;
+        limits.push(("limits.partitions_max", all, broker.config.limits.partitions_max.into()));
+    }
     limits.extend(broker.security.limits());
     limits.extend(&survey.group_limits);
     let label = |name: &str| vec![("limit", name.to_owned())];

@@ -46,7 +46,7 @@ impl ManifestFigures {
         };
         let disk = broker.history.as_ref().zip(disk).map(|(tiering, tier)| ManifestFigures {
             name: "disk",
-            status: with_wal(tiering.tier().manifest_status(), StorageMode::Hybrid),
+            status: with_wal(tiering.manifest_status(), StorageMode::Hybrid),
             tier: tier.clone(),
         });
         let diskless = modes.iter().filter(|it| it.mode == StorageMode::Diskless);

@@ -25,4 +25,4 @@ mod survey;
 mod transactions;
 
 pub(crate) use peers::Reporter;
-pub use server::Admin;
+pub(crate) use server::Admin;

@@ -42,7 +42,9 @@ impl Attempts {
             for (failure, count) in &operation.failures {
                 match failure {
                     // These concern one object.
-                    Failure::NotFound | Failure::Short | Failure::Damaged => self.responses += count,
+                    Failure::NotFound | Failure::Short | Failure::Damaged | Failure::Archived => {
+                        self.responses += count
+                    }
                     _ => self.failures += count,
                 }
             }

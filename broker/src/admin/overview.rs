@@ -1,12 +1,15 @@
 //! `/overview`: the JSON behind the status page. It changes with the page, so programs should use `/metrics`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Query, State};
 use kafka_protocol::ResponseError;
 use serde::Serialize;
-use thalweg::{DiskStats, Latency, ShardStats};
+use thalweg::ShardStats;
+use thalweg::detail::{DiskStats, Latency};
+use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::ClusterStatus;
 
 use crate::admin::headline::Headline;
@@ -18,6 +21,7 @@ use crate::admin::survey::Survey;
 use crate::admin::{disk, peers};
 use crate::metrics::{Moment, SAMPLES_MAX, latency};
 use crate::services::Broker;
+use crate::space::Space;
 
 #[derive(Serialize)]
 pub(super) struct Overview {
@@ -38,6 +42,8 @@ pub(super) struct Overview {
     stages: Vec<(&'static str, Latency)>,
     /// The disk's limits, and how long they have slowed commits.
     disk: DiskStats,
+    /// The disk space of each node that has reported it.
+    space: BTreeMap<NodeId, Space>,
     errors: Vec<(String, u64)>,
     /// Empty without an object store.
     manifests: Vec<ManifestRow>,
@@ -88,6 +94,7 @@ impl Overview {
             appends: metrics.recent_appends(),
             stages: stages(&survey.shards).into_iter().chain(store.map(|it| ("store", it))).collect(),
             disk: disk::of(&survey.shards),
+            space: reports.iter().filter_map(|(node, report)| Some((*node, report.space?))).collect(),
             errors: errors.map(|(error, count)| (format!("{error:?}"), count)).collect(),
             manifests: manifests::merge(reports.values().flat_map(|report| report.manifests())),
             topics: rows::topics(broker, reports, cursor),

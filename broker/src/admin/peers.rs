@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thalweg_cluster::image::{FEATURE_LEVEL_2, NodeId};
+use thalweg_cluster::image::NodeId;
 use tokio::time::timeout;
 
 use crate::admin::rows::{Cursor, Report};
@@ -31,7 +31,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 enum Request {
     /// The response has the high watermarks of these topics, as [`LedOffsets`].
     Ends(BTreeSet<String>),
-    /// The same for the log start offsets. A node of release 0.1.2 declines it.
+    /// The same for the log start offsets.
     Starts(BTreeSet<String>),
     Report(Cursor),
 }
@@ -67,7 +67,7 @@ async fn ask_others<T: DeserializeOwned>(
     request: &Request,
     limit: Duration,
 ) -> BTreeMap<NodeId, T> {
-    let node = broker.topology.node().ok().filter(|node| node.feature_level() >= FEATURE_LEVEL_2);
+    let node = broker.topology.node().ok();
     let Some((node, request)) = node.zip(encode(&PeerRequest::Report.tag(), request)) else {
         return BTreeMap::new();
     };

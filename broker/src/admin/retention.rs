@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::RetentionHold;
+use thalweg::internal::RetentionHold;
 
 use crate::admin::exposition::Family;
 use crate::admin::families::{ALL, gauge};

@@ -12,6 +12,7 @@ use crate::admin::survey::{GroupFigures, Survey};
 use crate::catalog::{Topic, key_of};
 use crate::services::Broker;
 use crate::settings::{DEFINITIONS, Definition, Source};
+use crate::space::Space;
 use crate::topology::{GROUP_PARTITIONS, GROUPS};
 
 /// Topics, and groups, that the page gets at a time.
@@ -37,6 +38,8 @@ pub(super) struct Report {
     store: Option<StoreReport>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub space: Option<Space>,
 }
 
 /// What one node knows of the object store.
@@ -55,7 +58,7 @@ pub(super) type Reports<'a> = BTreeMap<NodeId, &'a Report>;
 pub(super) struct Cursor {
     topics_after: Option<String>,
     groups_after: Option<String>,
-    /// Text that a name must contain, in any letter case. A node of release 0.1.2 ignores the filters.
+    /// Text that a name must contain, in any letter case.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     topics_filter: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -135,6 +138,8 @@ pub(super) struct GroupRow {
     topics: Vec<(String, u64)>,
     /// Whether the lag lacks a partition that no leader has reported.
     is_partial: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_forwarder: bool,
 }
 
 impl Report {
@@ -157,6 +162,7 @@ impl Report {
             replica_lag: nodes.map(|node| (node.id, node.lag_records)).collect(),
             store: Some(StoreReport { topics: stored.collect(), manifests }),
             warnings: survey.warnings(),
+            space: survey.space,
         }
     }
 
@@ -276,6 +282,7 @@ impl GroupRow {
             lag: (!group.lags.is_empty()).then(|| group.lags.iter().map(|(_, lag)| lag).sum()),
             topics: topics.collect(),
             is_partial: group.is_partial,
+            is_forwarder: group.is_forwarder,
         }
     }
 }

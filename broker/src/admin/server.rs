@@ -71,7 +71,7 @@ impl Site {
 }
 
 /// The admin port.
-pub struct Admin {
+pub(crate) struct Admin {
     /// The address that it has.
     pub address: SocketAddr,
     stage: watch::Sender<Stage>,
@@ -83,7 +83,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`ListenError::Admin`].
-    pub async fn start(config: &AdminConfig) -> Result<Admin, ListenError> {
+    pub(crate) async fn start(config: &AdminConfig) -> Result<Admin, ListenError> {
         let refused = |source| ListenError::Admin { address: config.address, source };
         let listener = TcpListener::bind(config.address).await.map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{PartitionInfo, RetentionHold, ShardStats, Ticket};
+use thalweg::internal::RetentionHold;
+use thalweg::{PartitionInfo, ShardStats, Ticket};
 use thalweg_cluster::node::Problem;
+use thalweg_remote::internal::threads::spawn_blocking;
 use thalweg_remote::modes::{ModeStats, StorageMode};
-use thalweg_remote::threads::spawn_blocking;
 use thalweg_remote::tier::TierStatus;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -20,6 +21,7 @@ use crate::groups::{Monitored, lag};
 use crate::metrics::Waits;
 use crate::partition::TopicPartition;
 use crate::services::Broker;
+use crate::space::Space;
 use crate::tiering::RemoteStats;
 use crate::transactions::TransactionFigures;
 
@@ -34,6 +36,7 @@ const SIZED_MAX: usize = 1000;
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub shards: Vec<ShardStats>,
+    pub space: Option<Space>,
     pub problems: Vec<Problem>,
     pub set_aside: u64,
     pub topics: Vec<TopicFigures>,
@@ -89,6 +92,7 @@ pub(super) struct GroupFigures {
     pub lags: Vec<(Arc<str>, u64)>,
     /// Whether the lag of one of its partitions is unknown.
     pub is_partial: bool,
+    pub is_forwarder: bool,
 }
 
 impl TopicFigures {
@@ -115,7 +119,7 @@ impl GroupFigures {
             let of_partition = |index: i32| {
                 let committed = committed.get(&(&**topic, index)).copied().filter(|it| *it >= 0);
                 let (start, end) = logs.get(topic, index);
-                // A leader of release 0.1.2 reports no start.
+                // The starts come in a response of their own, which may be missing.
                 Some(lag(committed, start.or(committed)?..end?))
             };
             let each = Vec::from_iter((0..).take(partitions(topic)).map(of_partition));
@@ -127,9 +131,10 @@ impl GroupFigures {
             name: group.summary.group.clone(),
             kind: group.kind,
             state: group.state,
-            members: group.summary.members.len(),
+            members: group.summary.members,
             lags,
             is_partial,
+            is_forwarder: group.is_forwarder,
         }
     }
 }
@@ -182,6 +187,8 @@ impl Survey {
         let deadline = Instant::now() + PATIENCE;
         // All are asked before the first answer is waited for.
         let stats: Vec<_> = (0..broker.log.shards()).map(|shard| broker.log.stats(shard)).collect();
+        let data_dir = broker.config.engine.data_dir.clone();
+        let space = spawn_blocking(move || Space::of(&data_dir));
         let all = broker.topics.topics();
         let partitions_not_led = all.iter().map(|topic| count_not_led(broker, topic)).sum();
         let topics = topics(&all, deadline).await;
@@ -210,6 +217,7 @@ impl Survey {
             .sum();
         Survey {
             shards,
+            space: timeout_at(deadline, space).await.ok().and_then(|it| it.ok()?),
             topics,
             retention_holds: broker.topics.retention_holds(),
             groups,
@@ -280,22 +288,20 @@ async fn groups(broker: &Arc<Broker>) -> Vec<GroupFigures> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::groups::{GroupSummary, State, TopicOffsets};
+    use crate::groups::{GroupSummary, TopicOffsets};
 
     /// The lags of a group that has committed in two of the three partitions of `orders`.
     fn lags(starts: &[i64], ends: &[i64]) -> (Vec<(Arc<str>, u64)>, bool) {
         let summary = GroupSummary {
             group: "billing".into(),
-            state: State::Empty,
-            generation: 1,
-            members: Vec::new(),
+            members: 0,
             offsets: vec![
                 TopicOffsets { topic: "orders".into(), partitions: vec![(0, 40), (1, 500)] },
                 TopicOffsets { topic: "deleted".into(), partitions: vec![(0, 7)] },
             ],
         };
         let topics = ["orders".into(), "deleted".into()].into();
-        let group = Monitored { summary, kind: "classic", state: "Empty", topics };
+        let group = Monitored { summary, kind: "classic", state: "Empty", topics, is_forwarder: false };
         let of_orders = |all: &[i64]| [("orders".to_owned(), (0..).zip(all.to_vec()).collect())].into();
         let logs = Logs { starts: of_orders(starts), ends: of_orders(ends) };
         let figures = GroupFigures::of(&group, &logs, |topic| if topic == "orders" { 3 } else { 0 });

@@ -26,7 +26,6 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(30);
 const CHECK_EVERY: Duration = Duration::from_millis(2);
 
 /// Stands in for the engine's backup in a simulated process. It gets the label that the copy is to have.
-#[doc(hidden)]
 pub struct SimulatedBackups(pub fn(BackupLabel) -> BoxFuture<'static, ()>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -110,7 +109,7 @@ impl Job {
         work: fn(BackupLabel, PathBuf) -> Result<T, NodeError>,
     ) -> Result<T, String> {
         let (label, path) = (self.label.clone(), self.path.clone());
-        let ended = thalweg_remote::threads::spawn_blocking(move || work(label, path)).await;
+        let ended = thalweg_remote::internal::threads::spawn_blocking(move || work(label, path)).await;
         ended.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
     }
 

@@ -7,7 +7,7 @@ use crate::batch::records::{RecordRef, Records, RecordsError};
 ///
 /// # Errors
 /// [`RecordsError`]; what was shown until then counts for nothing.
-pub fn visit(batch: &[u8], each: &mut dyn FnMut(&RecordRef<'_>)) -> Result<(), RecordsError> {
+pub(crate) fn visit(batch: &[u8], each: &mut dyn FnMut(&RecordRef<'_>)) -> Result<(), RecordsError> {
     let records = Records::open(batch)?;
     if records.header().is_control() {
         return Ok(());
@@ -22,7 +22,7 @@ pub fn visit(batch: &[u8], each: &mut dyn FnMut(&RecordRef<'_>)) -> Result<(), R
 ///
 /// # Errors
 /// [`RecordsError`].
-pub fn retain(batch: &[u8], keep: &dyn Fn(u32) -> bool) -> Result<Option<Vec<u8>>, RecordsError> {
+pub(crate) fn retain(batch: &[u8], keep: &dyn Fn(u32) -> bool) -> Result<Option<Vec<u8>>, RecordsError> {
     let records = Records::open(batch)?;
     let mut kept = Vec::new();
     let mut count = 0;

@@ -58,7 +58,7 @@ impl Compression {
     ///
     /// # Errors
     /// [`DecompressError`].
-    pub fn decompress(self, bytes: &[u8], bytes_max: usize) -> Result<Cow<'_, [u8]>, DecompressError> {
+    pub(crate) fn decompress(self, bytes: &[u8], bytes_max: usize) -> Result<Cow<'_, [u8]>, DecompressError> {
         let read = match self {
             Compression::None if bytes.len() <= bytes_max => return Ok(Cow::Borrowed(bytes)),
             Compression::None => Ok(None),

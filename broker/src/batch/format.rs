@@ -1,7 +1,8 @@
 //! Kafka's batches as the engine sees them, which compacts topics without knowing what is in them.
 
-use thalweg::record::BatchKind;
-use thalweg::{BatchView, OpaqueBatch, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
+use thalweg::BatchView;
+use thalweg::internal::record::BatchKind;
+use thalweg::internal::{OpaqueBatch, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
 
 use crate::batch::compact::{retain, visit};
 use crate::batch::{BatchHeader, transaction_part};

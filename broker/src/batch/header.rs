@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::batch::compression::Compression;
 
 /// Bytes before the first record.
-pub const HEADER_BYTES: usize = 61;
+pub(crate) const HEADER_BYTES: usize = 61;
 
 /// Bytes before those that `batch_length` counts.
 const LENGTH_END: usize = 12;
@@ -130,7 +130,7 @@ impl BatchHeader {
     ///
     /// # Errors
     /// [`BatchError::Compression`].
-    pub fn compression(&self) -> Result<Compression, BatchError> {
+    pub(crate) fn compression(&self) -> Result<Compression, BatchError> {
         match self.attributes & 7 {
             0 => Ok(Compression::None),
             1 => Ok(Compression::Gzip),
@@ -180,7 +180,7 @@ pub(crate) fn checksum(bytes: &[u8]) -> u32 {
 /// As in Kafka the time stands once, as the batch's largest: the producer's own times stay in the records,
 /// and no client looks at them.
 #[must_use]
-pub fn stamp(bytes: Bytes, now_ms: i64) -> Bytes {
+pub(crate) fn stamp(bytes: Bytes, now_ms: i64) -> Bytes {
     let mut bytes = BytesMut::from(bytes);
     let attributes = i16::from_be_bytes([bytes[ATTRIBUTES], bytes[ATTRIBUTES + 1]]) | LOG_APPEND_TIME;
     bytes[ATTRIBUTES..].as_mut().put_i16(attributes);

@@ -47,13 +47,13 @@ pub(crate) fn marker(producer: (i64, i16), is_commit: bool, coordinator_epoch: u
 }
 
 /// What a stored batch is in a transaction, if it is in one. Only [`marker`] makes control batches.
-pub(crate) fn transaction_part(batch: &[u8]) -> Option<thalweg::OpaqueTransaction> {
+pub(crate) fn transaction_part(batch: &[u8]) -> Option<thalweg::internal::OpaqueTransaction> {
     let header = BatchHeader::read(batch).ok().filter(BatchHeader::is_transactional)?;
     let producer = header.producer_id;
     Some(match batch.get(TYPE_AT).filter(|_| header.is_control()) {
-        None => thalweg::OpaqueTransaction::Records { producer },
-        Some(1) => thalweg::OpaqueTransaction::Commit { producer },
-        Some(_) => thalweg::OpaqueTransaction::Abort { producer },
+        None => thalweg::internal::OpaqueTransaction::Records { producer },
+        Some(1) => thalweg::internal::OpaqueTransaction::Commit { producer },
+        Some(_) => thalweg::internal::OpaqueTransaction::Abort { producer },
     })
 }
 
@@ -69,7 +69,7 @@ pub fn is_abort_marker(batch: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use kafka_protocol::records::RecordBatchDecoder;
-    use thalweg::OpaqueTransaction::{Abort, Commit};
+    use thalweg::internal::OpaqueTransaction::{Abort, Commit};
 
     use super::*;
 

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::RangeInclusive;
 
 use kafka_protocol::ResponseError;
-use thalweg::config::memory::Memory;
+use thalweg::internal::memory::Memory;
 
 use crate::batch::compression::{Compression, DecompressError};
 use crate::batch::header::{BatchError, BatchHeader, HEADER_BYTES};
@@ -87,7 +87,7 @@ impl<'a> Records<'a> {
     ///
     /// # Errors
     /// As there.
-    pub fn open_within(bytes: &'a [u8], bytes_max: usize) -> Result<Records<'a>, RecordsError> {
+    pub(crate) fn open_within(bytes: &'a [u8], bytes_max: usize) -> Result<Records<'a>, RecordsError> {
         let header = BatchHeader::read(bytes)?;
         let codec = header.compression()?;
         let body = codec.decompress(&bytes[HEADER_BYTES..], bytes_max)?;
@@ -275,14 +275,6 @@ fn take_varlong(rest: &mut &[u8], bits: u32) -> Option<i64> {
     None
 }
 
-/// The first record of that time or a later one: its offset from the base, and its time. For `ListOffsets`.
-///
-/// # Errors
-/// [`RecordsError`], if one before it can't be read.
-pub fn first_at_or_after(bytes: &[u8], timestamp_ms: i64) -> Result<Option<(i32, i64)>, RecordsError> {
-    find_by_time(bytes, timestamp_ms, 0, -1)
-}
-
 /// Whether two batches have the same keys, values and headers. A retry may have new timestamps.
 pub(crate) fn same_contents(one: &[u8], other: &[u8]) -> bool {
     let (Ok(one), Ok(other)) = (Records::open(one), Records::open(other)) else { return false };
@@ -290,8 +282,9 @@ pub(crate) fn same_contents(one: &[u8], other: &[u8]) -> bool {
     ones.eq(other.iter().flatten().map(|it| (it.key, it.value, it.headers)))
 }
 
-/// As [`first_at_or_after`], among the records from `offset_delta_min` on. Records without a timestamp count
-/// as `arrival_ms`. The header's largest timestamp is not trusted: some producers leave it unset.
+/// The offset delta and time of the first record from `offset_delta_min` on that has this time or a later
+/// one. Records without a timestamp count as `arrival_ms`. The header's largest timestamp is not trusted:
+/// some producers leave it unset.
 pub(crate) fn find_by_time(
     bytes: &[u8],
     wanted_ms: i64,
@@ -306,20 +299,6 @@ pub(crate) fn find_by_time(
         }
     }
     Ok(None)
-}
-
-/// Whether a batch can go into a compacted topic. Looks at every record, so that compaction finds none that
-/// it can't read.
-///
-/// # Errors
-/// [`RecordsError`].
-pub fn all_have_keys(bytes: &[u8]) -> Result<bool, RecordsError> {
-    let records = Records::open(bytes)?;
-    let mut keyed = true;
-    for record in records.iter() {
-        keyed &= record?.key.is_some();
-    }
-    Ok(keyed)
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::Clock;
-use thalweg::config::memory::Memory;
+use thalweg::detail::Clock;
+use thalweg::internal::memory::Memory;
 
 use crate::batch::check::{BatchLimits, Rejected, check_header};
 use crate::batch::compression::{Compression, DecompressError};

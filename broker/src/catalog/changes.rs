@@ -10,10 +10,10 @@ use crate::catalog::commands::{
     ConfigureDefaults, ConfigureTopic, CreateTopic, Created, DeleteTopic, GrowTopic,
 };
 use crate::catalog::modes::STORE_TIMEOUT;
-use crate::catalog::{Catalog, NewPartitions, Rejection, Scope, Topic, TopicError};
-use crate::metadata::CommitError;
+use crate::catalog::room::Claim;
+use crate::catalog::{Catalog, NewPartitions, Rejection, Scope, Topic, TopicError, TopicPolicy};
 use crate::refusal::Refusal;
-use crate::settings::{Edits, Settings, SettingsError};
+use crate::settings::{Edits, Settings};
 
 impl Catalog {
     pub(crate) async fn create_topic(
@@ -23,6 +23,12 @@ impl Catalog {
         only_check: bool,
     ) -> Result<Created, Rejection> {
         let (policy, id) = (self.current_policy(), Uuid::new_v4());
+        // A topic that exists gets no partitions, and the command reports that.
+        let new = wanted.as_ref().ok().filter(|_| self.topic(name).is_none());
+        let (wanted, _claim) = match new.map(|(_, new)| self.claim(&policy, name, new)).transpose() {
+            Ok(claim) => (wanted, claim),
+            Err(refusal) => (Err(refusal), None),
+        };
         let created =
             self.journal.execute(CreateTopic { policy, name: name.into(), id, wanted, only_check }).await??;
         if !only_check {
@@ -38,8 +44,14 @@ impl Catalog {
         only_check: bool,
     ) -> Result<(), Rejection> {
         let policy = self.current_policy();
+        let _claim = self.topic(name).map(|_| self.claim(&policy, name, &new)).transpose()?;
         self.journal.execute(GrowTopic { policy, name: name.into(), new, only_check }).await??;
         if only_check { Ok(()) } else { self.opened(name).await }
+    }
+
+    /// An invalid count claims nothing, because the command has a better error for it.
+    fn claim(&self, policy: &TopicPolicy, name: &str, new: &NewPartitions) -> Result<Arc<Claim>, Refusal> {
+        self.room.claim(&self.registry, name, policy.check_count(name, new.count, 1).unwrap_or(0) as usize)
     }
 
     pub(crate) async fn delete_topic(&self, topic: &Topic) -> Result<(), Rejection> {
@@ -53,8 +65,7 @@ impl Catalog {
         only_check: bool,
     ) -> Result<(), Rejection> {
         let policy = self.current_policy();
-        let may_change_mode =
-            self.local.get().map_or(self.journal.takes_commands(), |local| local.reconciler.modes.is_some());
+        let may_change_mode = self.local.get().is_none_or(|local| local.reconciler.modes.is_some());
         self.journal
             .execute(ConfigureTopic { policy, name: name.into(), edits, only_check, may_change_mode })
             .await?
@@ -86,12 +97,6 @@ impl Catalog {
         opening.await.map_err(|_| Refusal::new(ResponseError::RequestTimedOut, why).into())
     }
 
-    /// A topic as it is after all changes that have been committed.
-    async fn current(&self, name: &str) -> Result<Arc<Topic>, TopicError> {
-        self.journal.sync().await.map_err(CommitError::into_released)?;
-        self.topic(name).ok_or_else(|| TopicError::Unknown(name.to_owned()))
-    }
-
     /// Creates a topic atomically, with all of its partitions.
     ///
     /// # Errors
@@ -110,40 +115,5 @@ impl Catalog {
         let creating = self.create_topic(name, Ok((settings, NewPartitions::up_to(partitions))), false);
         let created = creating.await.map_err(|it| it.into_error(name))?;
         self.topic_by_id(created.id).ok_or_else(|| TopicError::Unknown(name.to_owned()))
-    }
-
-    /// Gives a topic more partitions, `wanted` in all.
-    ///
-    /// # Errors
-    /// [`TopicError`], for example if `wanted` is less than the current count.
-    pub async fn grow(&self, name: &str, wanted: i32, only_check: bool) -> Result<(), TopicError> {
-        self.grow_topic(name, NewPartitions::up_to(wanted), only_check)
-            .await
-            .map_err(|it| it.into_error(name))
-    }
-
-    /// Deletes a topic with its records.
-    ///
-    /// # Errors
-    /// [`TopicError`].
-    pub async fn delete(&self, name: &str) -> Result<(), TopicError> {
-        let topic = self.current(name).await?;
-        self.delete_topic(&topic).await.map_err(|it| it.into_error(name))
-    }
-
-    /// Changes a topic's settings as `change` says; `only_check` changes nothing.
-    ///
-    /// # Errors
-    /// [`TopicError`].
-    pub async fn configure(
-        &self,
-        name: &str,
-        only_check: bool,
-        change: impl FnOnce(&Settings) -> Result<Settings, SettingsError>,
-    ) -> Result<(), TopicError> {
-        let _one_at_a_time = self.configuring.lock().await;
-        let topic = self.current(name).await?;
-        let edits = Edits::between(&topic.settings, &change(&topic.settings)?);
-        self.configure_topic(name, edits, only_check).await.map_err(|it| it.into_error(name))
     }
 }

@@ -27,7 +27,7 @@ fn put_topic(draft: &mut Draft<'_>, name: &str, record: &TopicRecord) {
 }
 
 pub(super) fn defaults(draft: &mut Draft<'_>, policy: &TopicPolicy) -> Arc<Defaults> {
-    let mut stored = |scope: Scope| draft.get(scope.key()).unwrap_or_default();
+    let stored = |scope: Scope| draft.get(scope.key()).unwrap_or_default();
     Arc::new(Defaults {
         broker: stored(Scope::Broker),
         cluster: stored(Scope::Cluster),
@@ -172,8 +172,7 @@ impl Command for ConfigureTopic {
         }
         if record.settings.mode() != before.mode() {
             if !self.may_change_mode {
-                let rule =
-                    "can change only in a running broker, and in a cluster once all nodes are upgraded";
+                let rule = "can change only in a running broker";
                 return Err(SettingsError::new(MODE, record.settings.mode().name(), rule).into());
             }
             record.created_as.get_or_insert(before.mode());

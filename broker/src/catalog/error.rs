@@ -69,7 +69,7 @@ impl From<TopicError> for Refusal {
     }
 }
 
-/// Why a command on a topic did not succeed. [`TopicError`] is released, and cannot gain the other causes.
+/// Why a command on a topic did not succeed. The controller sends it to other nodes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Rejection {
     Topic(TopicError),
@@ -81,7 +81,7 @@ impl Rejection {
         match self {
             Rejection::Topic(error) => error,
             Rejection::Other(refusal) if refusal.error() == ResponseError::RequestTimedOut => {
-                TopicError::Journal(CommitError::Refused(refusal).into_released())
+                TopicError::Journal(JournalError::Unconfirmed(refusal.to_string()))
             }
             Rejection::Other(refusal) => SettingsError::new("topic", topic, refusal.to_string()).into(),
         }

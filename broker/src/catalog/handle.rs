@@ -3,12 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
-use thalweg::{Log, RetentionHold, block_on};
+use thalweg::Log;
+use thalweg::internal::RetentionHold;
 use uuid::Uuid;
 
 use crate::catalog::local::LocalPartitions;
 use crate::catalog::modes::Modes;
 use crate::catalog::registry::Registry;
+use crate::catalog::room::PartitionRoom;
 use crate::catalog::{
     EPOCHS, KEYS, PRODUCERS, Prepared, Reconciler, STORAGE, Scope, SetAside, Topic, TopicError, TopicPolicy,
 };
@@ -16,7 +18,7 @@ use crate::config::TopicDefaults;
 use crate::groups::Groups;
 use crate::metadata::{Found, Journal, JournalError, terms};
 use crate::partition::ProducerStates;
-use crate::settings::{Settings, check_name, of_replica};
+use crate::settings::{Settings, of_replica};
 use crate::tiering::History;
 
 /// All topics of a broker. Its clones share them.
@@ -25,32 +27,15 @@ pub struct Catalog {
     pub(crate) registry: Arc<Registry>,
     pub(crate) policy: TopicPolicy,
     pub(crate) producers: Arc<ProducerStates>,
+    pub(crate) room: Arc<PartitionRoom>,
     /// Unused on a single broker.
     pub(crate) set_aside: Arc<SetAside>,
     pub(super) journal: Journal,
     /// Unset in a cluster, where the node opens the partitions.
     pub(super) local: Arc<OnceLock<Arc<LocalPartitions>>>,
-    /// Held by [`configure`](Self::configure), whose closure cannot run on the controller.
-    pub(super) configuring: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Catalog {
-    /// Loads the topics from the metadata log, and brings the engine's partitions in line with them.
-    ///
-    /// # Errors
-    /// [`TopicError`] if the log can't be understood, or the engine can't be changed.
-    pub fn open(
-        log: &Log,
-        journal: Journal,
-        found: &mut Found,
-        partitions_max: u32,
-    ) -> Result<Catalog, TopicError> {
-        let policy = TopicPolicy::new(partitions_max);
-        let catalog = Catalog::load(journal, found, policy, block_on(ProducerStates::open(log)))?;
-        block_on(catalog.lead_all(log, None, None, None))?;
-        Ok(catalog)
-    }
-
     /// The topics in `found`, with none of their partitions open.
     pub(crate) fn load(
         journal: Journal,
@@ -61,15 +46,8 @@ impl Catalog {
         let registry = Arc::new(Registry::new(policy.defaults.clone()));
         let prefixes = [Scope::Cluster.key(), Scope::Broker.key(), KEYS, EPOCHS, PRODUCERS, STORAGE];
         registry.follow(&journal.adopt(found, &prefixes), Prepared::new())?;
-        Ok(Catalog {
-            registry,
-            policy,
-            producers,
-            set_aside: Arc::default(),
-            journal,
-            local: Arc::default(),
-            configuring: Arc::default(),
-        })
+        let (room, set_aside, local) = Default::default();
+        Ok(Catalog { registry, policy, producers, room, set_aside, journal, local })
     }
 
     /// Opens the partitions of all present and future topics, as a single broker does.
@@ -88,21 +66,8 @@ impl Catalog {
     /// Whether all records of a topic were gone when the broker started, as when a topic that was not tiered
     /// is recovered from an object store.
     #[must_use]
-    pub fn has_begun_anew(&self, topic: &str) -> bool {
+    pub(crate) fn has_begun_anew(&self, topic: &str) -> bool {
         self.local.get().is_some_and(|local| local.begun_anew.contains(topic))
-    }
-
-    /// Attaches tiered storage.
-    ///
-    /// # Errors
-    /// [`TopicError::NoStore`] if `tiering` is none, but a topic has records in an object store.
-    pub fn with_history(mut self, tiering: Option<Arc<History>>) -> Result<Catalog, TopicError> {
-        if let Some((local, tiering)) = self.local.get().zip(tiering) {
-            self.producers.tier.connect(tiering.tier());
-            local.use_tiering(tiering);
-            self.policy.has_store = true;
-        }
-        self.check_store().map(|()| self)
     }
 
     /// Fails if a topic has records in an object store, and the broker has none.
@@ -131,7 +96,7 @@ impl Catalog {
 
     /// The topic of this id.
     #[must_use]
-    pub fn topic_by_id(&self, id: Uuid) -> Option<Arc<Topic>> {
+    pub(crate) fn topic_by_id(&self, id: Uuid) -> Option<Arc<Topic>> {
         self.registry.topic_by_id(id)
     }
 
@@ -141,9 +106,13 @@ impl Catalog {
         self.registry.topics()
     }
 
+    /// The partitions of all topics together.
+    pub(crate) fn partition_count(&self) -> usize {
+        self.registry.read().partition_count()
+    }
+
     /// The topics and partitions whose retention is held back, and why: on this broker's disk, or in the
     /// store if this broker leads them.
-    #[doc(hidden)]
     #[must_use]
     pub fn retention_holds(&self) -> BTreeSet<(String, u32, RetentionHold)> {
         let mut holds = BTreeSet::new();
@@ -157,18 +126,6 @@ impl Catalog {
             }
         }
         holds
-    }
-
-    /// Whether a topic of this name with so many partitions could be made, as far as this broker knows.
-    ///
-    /// # Errors
-    /// [`TopicError`] says why not.
-    pub fn check_new(&self, name: &str, partitions: i32) -> Result<(), TopicError> {
-        check_name(name).map_err(TopicError::BadName)?;
-        if self.readable(name).is_some() {
-            return Err(TopicError::Exists(name.to_owned()));
-        }
-        self.current_policy().check_count(name, partitions, 1).map(drop)
     }
 
     /// `settings`, with the broker's defaults for what they do not set.

@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use thalweg::{AppendError, ControlError, PartitionConfig};
 use thalweg_cluster::image::PartitionKey;
+use thalweg_remote::internal::tier::TierExt;
 
 use crate::catalog::{Followed, KEYS, PRODUCERS, Prepared, Reconciler, Topic, TopicRecord, key_of};
 use crate::metadata::{Change, JournalError, View, commit_all, partition_record_key};

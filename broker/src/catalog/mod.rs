@@ -4,7 +4,7 @@ mod changes;
 pub(crate) mod commands;
 mod error;
 #[cfg(test)]
-mod fixture;
+pub(crate) mod fixture;
 mod handle;
 mod local;
 pub(crate) mod modes;
@@ -15,6 +15,7 @@ mod producers;
 mod reconciler;
 mod record;
 mod registry;
+mod room;
 mod set_aside;
 pub(crate) mod storage;
 #[cfg(test)]
@@ -22,8 +23,8 @@ mod tests;
 mod topic;
 
 pub(crate) use error::Rejection;
-pub use error::TopicError;
-pub use handle::Catalog;
+pub(crate) use error::TopicError;
+pub(crate) use handle::Catalog;
 pub(crate) use placement::NewPartitions;
 pub(crate) use policy::{NO_STORE, TopicPolicy};
 pub(crate) use producers::DeleteSeeds;
@@ -32,5 +33,5 @@ pub(crate) use record::{EPOCHS, KEYS, PRODUCERS, Scope, TopicRecord, stored_defa
 pub(crate) use registry::{Followed, Prepared, Retired};
 pub(crate) use set_aside::SetAside;
 pub(crate) use storage::{STORAGE, StorageRecord};
+pub use topic::Topic;
 pub(crate) use topic::key_of;
-pub use topic::{Rules, Topic};

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use thalweg_cluster::image::PartitionKey;
 
 use crate::catalog::{Catalog, PRODUCERS, key_of};
-use crate::metadata::{Change, Command, Draft, JournalError, partition_record_key};
+use crate::metadata::{Change, Command, Draft, partition_record_key};
 
 /// A *seed* is a producer snapshot that an earlier release kept in the metadata log. Followers have this long
 /// to load one after their leader has.
@@ -28,16 +28,6 @@ impl Command for DeleteSeeds {
 }
 
 impl Catalog {
-    /// Snapshots the state of idempotent producers where that is due, or `everywhere`. A running broker does
-    /// so itself. Retention and compaction wait for these snapshots.
-    ///
-    /// # Errors
-    /// [`JournalError`] if a snapshot was not stored. The next start then takes longer.
-    pub async fn note_producers(&self, everywhere: bool) -> Result<(), JournalError> {
-        self.producers.catch_up().await;
-        Ok(self.producers.save(everywhere).await?)
-    }
-
     /// Loads idle leaders that have met a corrupt batch, as a request would. That hands the partition to an
     /// intact replica before the leader gives up on the batch. Runs until it is dropped.
     pub(crate) async fn report_corruption(&self) {

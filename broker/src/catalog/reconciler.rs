@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
-use thalweg::{
-    AppendError, CompactionTrigger, ControlError, LeaderEpoch, Log, Offset, Partition, PartitionConfig,
-    Retention, Watermarks,
-};
+use thalweg::config::CompactionTrigger;
+use thalweg::detail::Watermarks;
+use thalweg::internal::PartitionExt;
+use thalweg::{AppendError, ControlError, LeaderEpoch, Log, Offset, Partition, PartitionConfig, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{METADATA, METADATA_NAME, Node};
 use thalweg_remote::modes::{Components, StorageMode};

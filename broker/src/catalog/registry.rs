@@ -57,6 +57,10 @@ pub(super) struct Known {
 }
 
 impl Known {
+    pub(super) fn partition_count(&self) -> usize {
+        self.by_name.values().map(|topic| topic.partitions.len()).sum()
+    }
+
     fn put(&mut self, topic: Arc<Topic>) {
         self.names.insert(topic.id, topic.name.clone());
         self.by_name.insert(topic.name.clone(), topic);

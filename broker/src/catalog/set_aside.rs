@@ -159,7 +159,7 @@ fn report(partition: &str, place: &str) {
 async fn save(hold: &Hold, data_dir: &Path) -> bool {
     let (hold, data_dir) = (hold.clone(), data_dir.to_owned());
     let write = move || small_file::replace(&data_dir, FILE, &serde_json::to_vec(&hold)?);
-    matches!(thalweg_remote::threads::spawn_blocking(write).await, Ok(Ok(())))
+    matches!(thalweg_remote::internal::threads::spawn_blocking(write).await, Ok(Ok(())))
 }
 
 #[test]

@@ -5,6 +5,8 @@ use thalweg::Ack;
 use crate::batch::BatchHeader;
 use crate::batch::tests::{batch, record};
 use crate::catalog::fixture::{open_catalog, open_engine};
+use crate::clock::now_ms;
+use crate::producers::Decision;
 use crate::settings::{Settings, name};
 
 #[tokio::test]
@@ -29,9 +31,15 @@ async fn a_new_topic_does_not_inherit_the_producers_of_a_deleted_one() {
         open_catalog(&engine).create("orders", 1, Settings::default()).await.unwrap();
         let catalog = open_catalog(&engine);
         let partition = catalog.topic("orders").unwrap().partitions[0].clone();
-        partition.append_later(&header, &bytes, Ack::Flushed).await.unwrap();
+        let leader = partition.leader().unwrap();
+        let offer = || match leader.append(&header, &bytes, Ack::Flushed, now_ms(), None) {
+            Decision::Append(append) => Some(append),
+            Decision::Wait => None,
+            _ => panic!("the batch was refused, or taken for a retry"),
+        };
+        leader.until_decided(offer).await.unwrap().await.unwrap();
         assert_eq!(partition.high_watermark(), 1);
-        catalog.note_producers(true).await.unwrap();
-        catalog.delete("orders").await.unwrap();
+        catalog.producers.save(true).await.unwrap();
+        catalog.delete_topic(&catalog.topic("orders").unwrap()).await.unwrap();
     }
 }

@@ -31,7 +31,7 @@ pub struct Rules {
     /// The limits on a batch's size and timestamps.
     pub limits: BatchLimits,
     /// Whether records carry the producer's time or the broker's.
-    pub timestamp_type: TimestampType,
+    pub(crate) timestamp_type: TimestampType,
     /// Whether every record needs a key.
     pub keys: bool,
 }
@@ -39,7 +39,12 @@ pub struct Rules {
 impl Topic {
     /// A topic with these settings.
     #[must_use]
-    pub fn new(name: Arc<str>, id: Uuid, settings: Settings, partitions: Vec<Arc<TopicPartition>>) -> Topic {
+    pub(crate) fn new(
+        name: Arc<str>,
+        id: Uuid,
+        settings: Settings,
+        partitions: Vec<Arc<TopicPartition>>,
+    ) -> Topic {
         let timestamp_type = settings.timestamp_type();
         let (before, after) = match timestamp_type {
             TimestampType::CreateTime => settings.timestamp_bounds_ms(),

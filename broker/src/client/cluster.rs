@@ -1,5 +1,6 @@
 //! The brokers of a cluster, and which of them answers what.
 
+mod epochs;
 mod reconnect;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::epochs::Epochs;
 use crate::client::{ClientError, Connection, Settings, Token};
 
 /// Pause before asking again for a coordinator that is not ready.
@@ -50,6 +52,7 @@ pub struct Cluster {
     controller: i32,
     /// Where to look for the cluster when none of its known brokers responds.
     bootstrap: Vec<String>,
+    epochs: Epochs,
 }
 
 async fn open(address: &str, settings: &Settings, token: Option<&Token>) -> Result<Connection, ClientError> {
@@ -79,18 +82,17 @@ impl Cluster {
         token: Option<Token>,
     ) -> Result<Cluster, ClientError> {
         let first = open(address, &settings, token.as_ref()).await?;
-        let (others, addresses) = Default::default();
+        let (others, addresses, epochs) = Default::default();
         let bootstrap = vec![address.to_owned()];
         let timeout = settings.timeout;
         let credentials = Arc::new(move || (settings.clone(), token.clone()));
         let mut cluster =
-            Cluster { credentials, timeout, first, others, addresses, controller: -1, bootstrap };
+            Cluster { credentials, timeout, first, others, addresses, controller: -1, bootstrap, epochs };
         cluster.refresh().await?;
         Ok(cluster)
     }
 
     /// Makes each further connection ask `current` for its settings and its token.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_credentials(
         self,

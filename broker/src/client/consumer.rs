@@ -182,7 +182,7 @@ impl Consumer {
     async fn send(&mut self) -> Result<(), ClientError> {
         let (mut by_leader, mut offline) = (BTreeMap::<i32, Vec<_>>::new(), None);
         for (partition, left) in &self.ranges {
-            let wanted = FetchPartition::default().with_partition(*partition).with_fetch_offset(left.start);
+            let wanted = self.topic.fetch_from(*partition, left.start);
             match self.topic.leader(*partition) {
                 Ok(node) => {
                     by_leader.entry(node).or_default().push(wanted.with_partition_max_bytes(PARTITION_BYTES))
@@ -258,19 +258,25 @@ impl Consumer {
 }
 
 impl TopicClient {
+    fn fetch_from(&self, partition: i32, offset: i64) -> FetchPartition {
+        FetchPartition::default()
+            .with_partition(partition)
+            .with_current_leader_epoch(self.leader_epoch(partition))
+            .with_fetch_offset(offset)
+    }
+
     /// The batch or marker that has `offset`, committed or not. None if retention or compaction has removed
     /// it, or if the broker does not hand it out.
     ///
     /// # Errors
     /// [`ClientError`]. There is no retry.
-    #[doc(hidden)]
     pub async fn batch_at(
         &mut self,
         partition: i32,
         offset: i64,
     ) -> Result<Option<(BatchHeader, Bytes)>, ClientError> {
         use ResponseError as E;
-        let wanted = FetchPartition::default().with_partition(partition).with_fetch_offset(offset);
+        let wanted = self.fetch_from(partition, offset);
         let topic = FetchTopic::default().with_topic(self.name.clone());
         let request = FetchRequest::default()
             .with_max_wait_ms(WAIT_MS.min(self.cluster.broker_timeout_ms()))

@@ -145,7 +145,6 @@ impl ClientError {
     }
 
     /// Whether TLS or a login has been refused, by either side. Renewed credentials may end that.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_authentication(&self) -> bool {
         match self {

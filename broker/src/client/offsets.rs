@@ -52,6 +52,8 @@ pub struct Committed {
     pub offset: i64,
     /// The text that was committed with it.
     pub metadata: String,
+    /// The leader epoch that was committed with it, or -1.
+    pub leader_epoch: i32,
 }
 
 impl Cluster {
@@ -73,9 +75,13 @@ impl Cluster {
             Lookup::Timestamp(timestamp_ms) => (timestamp_ms.max(0), Isolation::ReadUncommitted),
         };
         let topics = per_topic(keys, |name, indexes| {
-            let partition = ListOffsetsPartition::default().with_timestamp(timestamp);
-            let partitions = indexes.into_iter().map(|index| partition.clone().with_partition_index(index));
-            ListOffsetsTopic::default().with_name(name).with_partitions(partitions.collect())
+            let partitions = Vec::from_iter(indexes.into_iter().map(|index| {
+                ListOffsetsPartition::default()
+                    .with_partition_index(index)
+                    .with_current_leader_epoch(self.leader_epoch(&name, index))
+                    .with_timestamp(timestamp)
+            }));
+            ListOffsetsTopic::default().with_name(name).with_partitions(partitions)
         });
         let request = ListOffsetsRequest::default()
             .with_replica_id((-1).into()) // a consumer
@@ -140,7 +146,6 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClientError`].
-    #[doc(hidden)]
     pub async fn fetch_offsets(
         &mut self,
         group: &str,
@@ -166,7 +171,7 @@ impl Cluster {
                 ClientError::check(it.error_code, None, what)?;
                 let (offset, metadata) = (it.committed_offset, it.metadata.unwrap_or_default().to_string());
                 let key = (topic.name.to_string(), it.partition_index);
-                found.insert(key, Committed { offset, metadata });
+                found.insert(key, Committed { offset, metadata, leader_epoch: it.committed_leader_epoch });
             }
         }
         Ok(found)
@@ -217,7 +222,8 @@ impl TopicClient {
         }
     }
 
-    /// As [`Cluster::committed`], for one partition.
+    /// As [`Cluster::committed`], for one partition. From then on, the client believes no leader that is
+    /// older than the commit.
     ///
     /// # Errors
     /// [`ClientError`]. There is no retry.
@@ -228,6 +234,10 @@ impl TopicClient {
         stable: bool,
     ) -> Result<Option<Committed>, ClientError> {
         let key = (self.name().to_owned(), partition);
-        Ok(self.cluster.committed(group, Some(key.clone()), stable).await?.remove(&key))
+        let found = self.cluster.committed(group, Some(key.clone()), stable).await?.remove(&key);
+        if let Some(commit) = &found {
+            self.cluster.raise_leader_epoch(&key.0, partition, commit.leader_epoch);
+        }
+        Ok(found)
     }
 }

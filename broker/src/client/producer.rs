@@ -94,7 +94,6 @@ pub struct Delivery {
     /// How many records.
     pub records: u32,
     /// The sequence number of the first, if the producer is idempotent.
-    #[doc(hidden)]
     pub sequence: i32,
     /// The time since their batch was complete, with retries.
     pub latency: Duration,
@@ -166,7 +165,6 @@ impl Producer {
     }
 
     /// Its producer id and epoch, or -1 for both unless it is idempotent.
-    #[doc(hidden)]
     #[must_use]
     pub fn id(&self) -> (i64, i16) {
         self.identity.as_ref().map_or((-1, -1), |identity| identity.producer)
@@ -182,7 +180,6 @@ impl Producer {
     ///
     /// # Errors
     /// An error that is not transient, or has lasted too long.
-    #[doc(hidden)]
     pub async fn refresh(&mut self) -> Result<(), ClientError> {
         assert!(self.is_idle(), "the lookup may need a connection that has requests in flight");
         if let Err(error) = self.topic.look_up().await {

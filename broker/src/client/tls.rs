@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use thalweg_remote::pem;
+use thalweg_remote::internal::pem;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::{WantsClientCert, WebPkiServerVerifier};
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -39,7 +39,7 @@ pub enum TlsError {
 }
 
 impl Tls {
-    /// Believes the roots in a PEM file, or those of this host.
+    /// Trusts the roots in a PEM file or in a directory of such files, or those of this host.
     ///
     /// # Errors
     /// [`TlsError`] if there are none.
@@ -65,6 +65,15 @@ impl Tls {
     fn trusting(roots: Option<&Path>) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, TlsError> {
         let mut store = RootCertStore::empty();
         let trusted = match roots {
+            Some(dir) if dir.is_dir() => {
+                let found = rustls_native_certs::load_certs_from_paths(None, Some(dir));
+                store.add_parsable_certificates(found.certs.iter().cloned());
+                if store.is_empty() {
+                    let reason = "the directory has no readable certificate in PEM format".to_owned();
+                    return Err(TlsError::Roots { file: dir.to_owned(), reason });
+                }
+                found.certs
+            }
             Some(file) => {
                 let wrong = |reason: String| TlsError::Roots { file: file.to_owned(), reason };
                 let found = pem::certificates(file).map_err(wrong)?;

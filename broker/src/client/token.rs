@@ -28,7 +28,7 @@ impl Token {
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the broker's reason, or an error of the connection.
-    pub async fn authenticate(&self, connection: &mut Connection) -> Result<(), ClientError> {
+    pub(crate) async fn authenticate(&self, connection: &mut Connection) -> Result<(), ClientError> {
         let what = format!("{}, login with a token", connection.address());
         let handshake =
             SaslHandshakeRequest::default().with_mechanism(StrBytes::from_static_str("OAUTHBEARER"));

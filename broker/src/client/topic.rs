@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::{MetadataRequest, TopicName};
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::Request;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
@@ -114,17 +114,36 @@ impl TopicClient {
         self.look_up().await
     }
 
-    pub(super) async fn look_up(&mut self) -> Result<(), ClientError> {
+    /// The newest leader epoch of a partition that it has seen, or -1. Each read names that epoch.
+    #[must_use]
+    pub fn leader_epoch(&self, partition: i32) -> i32 {
+        self.cluster.leader_epoch(self.name(), partition)
+    }
+
+    /// Asks one more broker for the leader epochs, in case the one that named the leaders is outdated.
+    ///
+    /// # Errors
+    /// [`ClientError`]. There is no retry.
+    pub async fn learn_epochs(&mut self, from: To<'_>) -> Result<(), ClientError> {
+        self.metadata(from).await.map(drop)
+    }
+
+    async fn metadata(&mut self, from: To<'_>) -> Result<MetadataResponse, ClientError> {
         let topics = vec![MetadataRequestTopic::default().with_name(Some(self.name.clone()))];
         let request = MetadataRequest::default().with_topics(Some(topics));
-        let response = self.cluster.call(To::Any, &request.with_allow_auto_topic_creation(false)).await?;
+        self.cluster.metadata(from, &request.with_allow_auto_topic_creation(false)).await
+    }
+
+    pub(super) async fn look_up(&mut self) -> Result<(), ClientError> {
+        let response = self.metadata(To::Any).await?;
         let topic = response.topics.into_iter().next().unwrap_or_default();
         let what = || format!("topic {:?}", self.name.as_str());
         ClientError::check(topic.error_code, None, what)?;
         if topic.partitions.is_empty() {
             return Err(refused(what(), ResponseError::LeaderNotAvailable, Some("it has no partitions yet")));
         }
-        if *self.id.get_or_insert(topic.topic_id) != topic.topic_id {
+        // Metadata has no topic id before version 10, and the brokers of a cluster may differ in that.
+        if !topic.topic_id.is_nil() && *self.id.get_or_insert(topic.topic_id) != topic.topic_id {
             let why = "it was deleted and created again";
             return Err(refused(what(), ResponseError::InvalidTopicException, Some(why)));
         }

@@ -48,20 +48,17 @@ struct Slots {
 pub(crate) struct FetchSessions {
     slots: Mutex<Slots>,
     partitions: Arc<Semaphore>,
-}
-
-impl Default for FetchSessions {
-    fn default() -> FetchSessions {
-        let slots = Slots { by_id: BTreeMap::new(), latest: BTreeMap::new(), expired_at: Instant::now() };
-        FetchSessions { slots: Mutex::new(slots), partitions: Arc::new(Semaphore::new(partitions_max())) }
-    }
-}
-
-fn partitions_max() -> usize {
-    Shares::of_process().session_partitions(PARTITIONS_MAX)
+    partitions_max: usize,
 }
 
 impl FetchSessions {
+    pub(crate) fn new(shares: Shares) -> FetchSessions {
+        let slots = Slots { by_id: BTreeMap::new(), latest: BTreeMap::new(), expired_at: Instant::now() };
+        let partitions_max = shares.session_partitions(PARTITIONS_MAX);
+        let partitions = Arc::new(Semaphore::new(partitions_max));
+        FetchSessions { slots: Mutex::new(slots), partitions, partitions_max }
+    }
+
     fn slots(&self) -> MutexGuard<'_, Slots> {
         let mut slots = lock(&self.slots);
         let Slots { by_id, latest, expired_at } = &mut *slots;
@@ -75,7 +72,7 @@ impl FetchSessions {
 
     /// The numbers of sessions, and of their partitions.
     pub(crate) fn usage(&self) -> (usize, usize) {
-        (self.slots().by_id.len(), partitions_max() - self.partitions.available_permits())
+        (self.slots().by_id.len(), self.partitions_max - self.partitions.available_permits())
     }
 
     /// Opens, continues or closes a session, as the request asks. Without one, it is a full fetch.
@@ -166,6 +163,7 @@ impl FetchSessions {
 #[cfg(test)]
 mod tests {
     use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+    use thalweg::internal::memory::Memory;
 
     use super::*;
 
@@ -186,7 +184,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_full_cache_declines_sessions_until_some_expire() {
-        let cache = FetchSessions::default();
+        let cache = FetchSessions::new(Shares(Memory::UNLIMITED));
         let open = |port| fetch(&cache, ("a", port), (0, 0), 0..1).unwrap();
         let ids = Vec::from_iter((0..SESSIONS_MAX).map(open));
         assert!(!ids.contains(&0) && open(SESSIONS_MAX) == 0);
@@ -200,18 +198,18 @@ mod tests {
 
     #[test]
     fn a_session_that_outgrows_the_cache_is_closed() {
-        let cache = FetchSessions::default();
-        let _others = cache.partitions.try_acquire_many(partitions_max() as u32 - 10).unwrap();
+        let cache = FetchSessions::new(Shares(Memory::UNLIMITED));
+        let _others = cache.partitions.try_acquire_many(PARTITIONS_MAX as u32 - 10).unwrap();
         assert_eq!(fetch(&cache, ("a", 0), (0, 0), 0..11), Ok(0));
         let id = fetch(&cache, ("a", 0), (0, 0), 0..9).unwrap();
         assert_eq!(fetch(&cache, ("a", 0), (id, 1), 0..10), Ok(id));
         assert_eq!(fetch(&cache, ("a", 0), (id, 2), 10..11), Err(ResponseError::FetchSessionIdNotFound));
-        assert_eq!(cache.usage(), (0, partitions_max() - 10));
+        assert_eq!(cache.usage(), (0, PARTITIONS_MAX - 10));
     }
 
     #[test]
     fn a_connection_keeps_one_unused_session_which_only_its_user_reaches() {
-        let cache = FetchSessions::default();
+        let cache = FetchSessions::new(Shares(Memory::UNLIMITED));
         let [.., id] = [(); 3].map(|()| fetch(&cache, ("a", 0), (0, 0), 0..2).unwrap());
         assert_eq!(cache.usage(), (1, 2));
         assert_eq!(fetch(&cache, ("b", 1), (id, 1), 0..0), Err(ResponseError::FetchSessionIdNotFound));

@@ -15,11 +15,11 @@ pub(super) struct Clock {
     began: Instant,
     began_ms: u64,
     /// Groups without a broker have none, and use the time of their deadlines throughout.
-    of_broker: Option<thalweg::Clock>,
+    of_broker: Option<thalweg::detail::Clock>,
 }
 
 impl Clock {
-    pub(super) fn new(of_broker: Option<thalweg::Clock>) -> Clock {
+    pub(super) fn new(of_broker: Option<thalweg::detail::Clock>) -> Clock {
         Clock { began: Instant::now(), began_ms: crate::clock::now_ms().cast_unsigned(), of_broker }
     }
 

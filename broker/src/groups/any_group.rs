@@ -75,14 +75,6 @@ impl AnyGroup {
         }
     }
 
-    /// The generation, or the group epoch.
-    pub(super) fn generation(&self) -> i32 {
-        match self {
-            Classic(group) => group.generation(),
-            Consumer(group) => group.epoch,
-        }
-    }
-
     pub(super) fn protocol_type(&self) -> Option<&StrBytes> {
         match self {
             Classic(group) => group.protocol_type(),

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::{PoisonError, RwLockReadGuard};
 
 use kafka_protocol::ResponseError;
-use thalweg_cluster::image::FEATURE_LEVEL_2;
 use uuid::Uuid;
 
 use super::offsets::Committed;
@@ -56,8 +55,8 @@ impl Shared {
 
     /// The topic id that a group's offsets are stored with, if any.
     pub(super) fn id_to_store(&self, group: &str, topic: &str) -> Option<Uuid> {
-        let level = Partition::of(&self.partitions(), group).ok()?.feature_level()?;
-        (level >= FEATURE_LEVEL_2).then(|| self.topics().find(topic))?.map(|(id, _)| id)
+        let is_replicated = Partition::of(&self.partitions(), group).ok()?.is_replicated();
+        is_replicated.then(|| self.topics().find(topic))?.map(|(id, _)| id)
     }
 
     pub(super) fn is_loading(&self) -> bool {

@@ -25,15 +25,14 @@ mod summary;
 mod sweep;
 mod table;
 
-pub use consumer::ConsumerGroupsConfig;
 pub(crate) use consumer::Topics;
-pub use group::State;
-pub use lag::lag;
+pub use lag::{is_forwarder, lag};
 pub(crate) use pending::PENDING;
 pub(crate) use recovery::{drop_pending, reconcile, topic_of_offset_key};
-pub use requests::{PartitionExists, find_coordinator, sync_again};
-pub(crate) use requests::{find_coordinator_among, join_refused};
+pub(crate) use requests::sync_again;
+pub(crate) use requests::{find_coordinator, join_refused};
 pub(crate) use store::group_of_key;
 pub(crate) use summary::Monitored;
-pub use summary::{GroupSummary, MemberSummary, TopicOffsets};
-pub use table::Groups;
+#[cfg(test)]
+pub(crate) use summary::{GroupSummary, TopicOffsets};
+pub(crate) use table::Groups;

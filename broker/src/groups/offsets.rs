@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use thalweg::Clock;
+use thalweg::detail::Clock;
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -32,8 +32,8 @@ pub(super) struct Committed {
     /// When it shall go, if its client said so, ms since 1970. Old clients can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expires_ms: Option<u64>,
-    /// In a cluster, from feature level 2 on. Its topics are in another log, so a coordinator can miss that
-    /// one was deleted and created again.
+    /// Only in a cluster. Its topics are in another log, so a coordinator can miss that one was
+    /// deleted and created again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) topic_id: Option<Uuid>,
 }

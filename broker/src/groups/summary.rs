@@ -3,47 +3,30 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kafka_protocol::protocol::StrBytes;
-
 use super::any_group::AnyGroup;
 use super::consumer::{Topics, read_assignment};
 use super::entry::Kept;
 use super::group::State;
+use super::lag::is_forwarder;
 
 /// One group at one moment.
 #[derive(Clone, Debug)]
-pub struct GroupSummary {
+pub(crate) struct GroupSummary {
     /// Its name.
     pub group: Arc<str>,
-    /// Its state. For a group of the consumer protocol, `Assigning` is `PreparingRebalance` and
-    /// `Reconciling` is `CompletingRebalance`.
-    pub state: State,
-    /// Its generation, or its group epoch.
-    pub generation: i32,
-    /// Its members.
-    pub members: Vec<MemberSummary>,
+    /// The number of its members.
+    pub members: usize,
     /// Its committed offsets, by topic.
     pub offsets: Vec<TopicOffsets>,
 }
 
 /// How far a group has come in one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TopicOffsets {
+pub(crate) struct TopicOffsets {
     /// The topic.
     pub topic: Arc<str>,
     /// Partitions, and the next record to read in each.
     pub partitions: Vec<(i32, i64)>,
-}
-
-/// One member.
-#[derive(Clone, Debug)]
-pub struct MemberSummary {
-    /// Its id.
-    pub member_id: StrBytes,
-    /// `client.id`.
-    pub client_id: StrBytes,
-    /// Its address.
-    pub client_host: StrBytes,
 }
 
 /// A group as the admin port shows it.
@@ -54,6 +37,7 @@ pub(crate) struct Monitored {
     pub state: &'static str,
     /// The topics that count towards its [lag](super::lag()).
     pub topics: BTreeSet<Arc<str>>,
+    pub is_forwarder: bool,
 }
 
 impl Monitored {
@@ -71,9 +55,12 @@ impl Monitored {
                 assigned.extend(each.flat_map(|(partitions, _)| partitions).map(|(id, _)| id));
             }
         }
-        let committed = summary.offsets.iter().map(|it| it.topic.clone());
+        let commits = kept.offsets.topics().flat_map(|(_, partitions)| partitions.values());
+        let is_forwarder = summary.members == 0 && is_forwarder(commits.map(|it| it.metadata.as_str()));
+        let committed = summary.offsets.iter().filter(|_| !is_forwarder).map(|it| it.topic.clone());
         let topics = committed.chain(assigned.into_iter().filter_map(|id| known.name(id))).collect();
-        Some(Monitored { summary, kind: kept.group.type_name(), state: kept.group.state_name(), topics })
+        let (kind, state) = (kept.group.type_name(), kept.group.state_name());
+        Some(Monitored { summary, kind, state, topics, is_forwarder })
     }
 }
 
@@ -86,29 +73,11 @@ impl GroupSummary {
         });
         kept.is_listed().then(|| GroupSummary {
             group: id.clone(),
-            state: kept.group.state(),
-            generation: kept.group.generation(),
-            members: members(&kept.group),
+            members: match &kept.group {
+                AnyGroup::Classic(group) => group.members().count(),
+                AnyGroup::Consumer(group) => group.members().count(),
+            },
             offsets: offsets.collect(),
         })
-    }
-}
-
-fn members(group: &AnyGroup) -> Vec<MemberSummary> {
-    let summary = |[member_id, client_id, client_host]: [StrBytes; 3]| MemberSummary {
-        member_id,
-        client_id,
-        client_host,
-    };
-    match group {
-        AnyGroup::Classic(group) => group
-            .members()
-            .map(|it| summary([&it.id, &it.client_id, &it.client_host].map(Clone::clone)))
-            .collect(),
-        AnyGroup::Consumer(group) => {
-            let texts =
-                group.members().map(|it| &it.profile).map(|it| [&it.id, &it.client_id, &it.client_host]);
-            texts.map(|texts| summary(texts.map(|text| StrBytes::from_string(text.clone())))).collect()
-        }
     }
 }

@@ -33,7 +33,9 @@ fn sweep_group(shared: &Arc<Shared>, entry: &Arc<Entry>) {
         // A clock that was ahead must not keep a group for ever.
         kept.group.set_since_ms(kept.group.since_ms().min(shared.clock.real_ms()));
         let times = (shared.clock.expiry_ms(), shared.clock.real_ms());
-        if let Some(forget) = outdated(kept, shared.topics(), times, shared.config().offsets_retention_ms) {
+        if let Some(forget) =
+            outdated(kept, shared.topics(), times, shared.config().offsets_retention_or_default_ms())
+        {
             kept.queue.push_back((Write::Forget(forget), None));
         }
     });

@@ -9,16 +9,16 @@ use tokio::task::JoinSet;
 use tracing::warn;
 
 use super::alarms::{Alarms, Clock, ring};
-use super::consumer::{ConsumerGroupsConfig, NoTopics, Topics};
+use super::consumer::{NoTopics, Topics};
 use super::coordinator::Partition;
 use super::entry::{Entry, Forget, Kept, Write};
 use super::group::Group;
 use super::memory::Halves;
 use super::store::write_queue;
-use super::summary::{GroupSummary, Monitored};
+use super::summary::Monitored;
 use super::sweep::sweep;
+use crate::config::ConsumerGroupsConfig;
 use crate::config::GroupsConfig;
-use crate::metadata::{Found, Journal, JournalError};
 use crate::producers::Fences;
 
 /// Longest group id, bytes. Kafka has no bound of its own; people's ids have a few dozen.
@@ -28,7 +28,7 @@ const RESOLVERS: usize = 2;
 
 /// All consumer groups. Dropping its last clone ends its timers, and drops what waits for members.
 #[derive(Clone, Debug)]
-pub struct Groups {
+pub(crate) struct Groups {
     pub(super) shared: Arc<Shared>,
     _tasks: Arc<JoinSet<()>>,
 }
@@ -64,22 +64,11 @@ impl Groups {
         *self.shared.config.write().unwrap_or_else(PoisonError::into_inner) = config;
     }
 
-    /// Takes over all groups that the metadata log has, and watches over them. Their members go on where
-    /// they were. Must be called in a tokio runtime.
-    ///
-    /// # Errors
-    /// [`JournalError::Malformed`].
-    pub fn open(journal: Journal, found: &mut Found, config: GroupsConfig) -> Result<Groups, JournalError> {
-        let groups = Groups::with_partitions(config, 1, None);
-        groups.load(0, journal, found)?;
-        Ok(groups)
-    }
-
     /// Groups that are stored in so many partitions, none of which is loaded yet.
     pub(crate) fn with_partitions(
         config: GroupsConfig,
         count: usize,
-        clock: Option<thalweg::Clock>,
+        clock: Option<thalweg::detail::Clock>,
     ) -> Groups {
         let shared = Arc::new(Shared {
             config: RwLock::new(config),
@@ -118,7 +107,7 @@ impl Groups {
     /// must not hold what answers them.
     ///
     /// Returns false if that did not become durable. The offsets may then be there after a restart.
-    pub async fn forget_topic(&self, topic: &str) -> bool {
+    pub(crate) async fn forget_topic(&self, topic: &str) -> bool {
         self.start_forgetting(topic).await
     }
 
@@ -146,7 +135,7 @@ impl Groups {
 
     /// Drops the offsets of topics whose records are gone: a broker that ended while it deleted one has left
     /// them, and they would be taken for those of other records.
-    pub async fn forget_gone(&self, exists: impl Fn(&str) -> bool) {
+    pub(crate) async fn forget_gone(&self, exists: impl Fn(&str) -> bool) {
         let mut gone = BTreeSet::new();
         for entry in self.shared.all() {
             let kept = entry.lock();
@@ -159,13 +148,7 @@ impl Groups {
         }
     }
 
-    /// All groups as monitoring wants to see them, by name.
-    #[must_use]
-    pub fn summaries(&self) -> Vec<GroupSummary> {
-        self.monitored().into_iter().map(|group| group.summary).collect()
-    }
-
-    /// As [`summaries`](Self::summaries), with what else the admin port needs.
+    /// All groups as the admin port shows them, by name.
     pub(crate) fn monitored(&self) -> Vec<Monitored> {
         let mut entries = self.shared.all();
         entries.sort_unstable_by(|a, b| a.id.cmp(&b.id));

@@ -58,6 +58,9 @@ pub enum JournalError {
     /// A change did not become durable.
     #[error("cannot write to the metadata log: {0}")]
     Append(#[from] AppendError),
+    /// A change was not confirmed by the other nodes or by the object store. It may still take effect.
+    #[error("a change of the metadata was not confirmed: {0}")]
+    Unconfirmed(String),
     /// Its partition, or one that a change needs, could not be set up.
     #[error("cannot create or configure a partition: {0}")]
     Create(#[from] ControlError),

@@ -48,11 +48,8 @@ pub(crate) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    /// The value of a key. The changes are conditional on it.
-    pub(crate) fn get<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
-        let value = self.values.get(key);
-        self.proposal.expected.push((key.to_owned(), value.cloned()));
-        serde_json::from_slice(value?).ok()
+    pub(crate) fn get<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_slice(self.values.get(key)?).ok()
     }
 
     /// What follows `prefix` in each key that starts with it.
@@ -80,11 +77,6 @@ impl<'a> Draft<'a> {
     /// Changes the assignments of partitions, which only a cluster has.
     pub(crate) fn assign(&mut self, request: Request) {
         self.proposal.requests.push(request);
-    }
-
-    /// Says that another node's identical changes must not count as this command's.
-    pub(super) fn set_exclusive(&mut self) {
-        self.proposal.is_exclusive = true;
     }
 }
 
@@ -140,7 +132,6 @@ impl Command for Initialize {
         let is_first = names(draft.values, &self.prefix).next().is_none();
         if is_first {
             let key = format!("{}{}", self.prefix, self.name);
-            draft.proposal.expected.push((key.clone(), None));
             draft.write(Change { key, value: Some(self.value.clone().into()) });
         }
         is_first

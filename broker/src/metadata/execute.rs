@@ -70,14 +70,12 @@ impl From<AppendError> for CommitError {
     }
 }
 
-impl CommitError {
-    /// Only for released functions. Their error cannot gain a variant, so the cause goes to the log.
-    pub(crate) fn into_released(self) -> JournalError {
-        if let CommitError::Failed(error) = self {
-            return error;
+impl From<CommitError> for JournalError {
+    fn from(error: CommitError) -> JournalError {
+        match error {
+            CommitError::Failed(error) => error,
+            error => JournalError::Unconfirmed(error.to_string()),
         }
-        tracing::warn!(error = %self, "a change of the metadata was not confirmed");
-        AppendError::Closed.into()
     }
 }
 
@@ -101,7 +99,7 @@ impl Journal {
             return Err(CommitError::Refused(Refusal::invalid(why)));
         }
         match &self.target {
-            Target::Cluster(node) => execute_in_cluster(node, command, encoded).await,
+            Target::Cluster(node) => execute_in_cluster::<C>(node, encoded).await,
             Target::Table(_) => self.unless_stalled(self.execute_here(command)).await,
             _ => self.execute_here(command).await,
         }
@@ -230,26 +228,10 @@ impl Journal {
     }
 }
 
-async fn execute_in_cluster<C: Command>(
-    node: &Node,
-    command: C,
-    encoded: String,
-) -> Result<C::Output, CommitError> {
-    let (outcome, output) = if node.can_execute() {
-        let (outcome, output) = node.execute(encoded, REPLICATION_TIMEOUT).await?;
-        let unreadable =
-            |error| CommitError::Unknown(format!("cannot read the controller's response: {error}"));
-        (outcome, serde_json::from_str(&output).map_err(unreadable)?)
-    } else {
-        // An older controller knows no commands, so this node validates. The controller only checks that the
-        // keys which the validation has read are unchanged.
-        node.sync(REPLICATION_TIMEOUT).await?;
-        let propose = || {
-            let metadata = node.metadata();
-            Ok::<_, CommitError>(validate(&command, &metadata.values, &metadata.image))
-        };
-        node.change(REPLICATION_TIMEOUT, propose).await?
-    };
+async fn execute_in_cluster<C: Command>(node: &Node, encoded: String) -> Result<C::Output, CommitError> {
+    let (outcome, output) = node.execute(encoded, REPLICATION_TIMEOUT).await?;
+    let unreadable = |error| CommitError::Unknown(format!("cannot read the controller's response: {error}"));
+    let output = serde_json::from_str(&output).map_err(unreadable)?;
     let refusals = outcome.refusals.iter().map(|(index, refusal)| (*index, refusal.into()));
     C::finish(output, refusals.collect()).map_err(CommitError::Refused)
 }

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
+use thalweg::internal::block_on;
 use thalweg::{
     AppendError, AppendResult, FetchError, Log, Offset, Partition, PartitionConfig, ReadFrom, Record,
-    Replica, Ticket, block_on,
+    Replica, Ticket,
 };
 use thalweg_cluster::node::{Node, Problem};
 use thalweg_cluster::replication::Leadership;
-use thalweg_remote::modes::{Table, WalError};
+use thalweg_remote::internal::modes::Table;
+use thalweg_remote::modes::WalError;
 use tokio::time::{sleep, timeout};
 
 use crate::metadata::view::Applied;
@@ -22,7 +24,7 @@ use crate::metadata::{Change, CommitError, Found, JournalError};
 use crate::refusal::Refusal;
 
 /// The name of the engine's partition that holds the metadata log.
-pub const PARTITION: &str = "broker/metadata";
+pub(crate) const PARTITION: &str = "broker/metadata";
 
 /// The approximate size of one append when all keys are rewritten.
 const BYTES_AT_ONCE: usize = 1 << 20;
@@ -129,14 +131,9 @@ impl Journal {
         if let Target::Led(leadership, _) = &self.target { leadership.epoch().0 } else { 0 }
     }
 
-    /// The cluster's feature level, if this is a partition that a node leads.
-    pub(crate) fn feature_level(&self) -> Option<u32> {
-        if let Target::Led(_, node) = &self.target { Some(node.feature_level()) } else { None }
-    }
-
-    /// Whether this is the metadata log of a cluster whose feature level has commands.
-    pub(crate) fn takes_commands(&self) -> bool {
-        matches!(&self.target, Target::Cluster(node) if node.can_execute())
+    /// Whether this is a partition that a node of a cluster leads.
+    pub(crate) fn is_replicated(&self) -> bool {
+        matches!(self.target, Target::Led(..))
     }
 
     /// Whether this node has stopped leading the partition.
@@ -150,15 +147,15 @@ impl Journal {
     }
 
     /// Makes changes: when this returns without an error all of them are durable, else none is, or the
-    /// engine has stopped. In a cluster or without a disk, an error means that they may still take effect.
+    /// engine has stopped.
     ///
     /// # Errors
-    /// [`JournalError::Append`].
+    /// [`JournalError::Append`]. In a cluster or without a disk, [`JournalError::Unconfirmed`].
     pub async fn write(&self, changes: Vec<Change>) -> Result<(), JournalError> {
-        self.store(changes).await.map_err(CommitError::into_released)
+        Ok(self.store(changes).await?)
     }
 
-    /// As [`write`](Self::write), with the cause of a failure.
+    /// As [`write`](Self::write), but its error tells a refusal from an unknown outcome.
     pub(crate) async fn store(&self, changes: Vec<Change>) -> Result<(), CommitError> {
         self.in_time(self.write_without_timeout(changes)).await
     }
@@ -166,12 +163,12 @@ impl Journal {
     /// As [`store`](Self::store), for the end of a transaction. Followers with full disks catch up once they
     /// see it, so it is appended even if they lag.
     pub(crate) async fn store_urgent(&self, changes: Vec<Change>) -> Result<(), CommitError> {
-        let Some((leadership, node)) = self.led_with_full_peer() else { return self.store(changes).await };
+        let Some(leadership) = self.led_with_full_peer() else { return self.store(changes).await };
         let urgent_end = &self.applied.urgent_end;
         let writing = async {
             // Nothing commits before the last such write does, so retries would only use up the reserve.
             committed(leadership, Offset(urgent_end.load(Ordering::Relaxed))).await?;
-            let end = append_as_leader(leadership, node, changes).await?;
+            let end = append_as_leader(leadership, changes).await?;
             urgent_end.fetch_max(end.0, Ordering::Relaxed);
             committed(leadership, end).await
         };
@@ -192,9 +189,9 @@ impl Journal {
         matches!(&self.target, Target::Led(leadership, _) if !leadership.has_enough_replicas())
     }
 
-    fn led_with_full_peer(&self) -> Option<(&Leadership, &Node)> {
+    fn led_with_full_peer(&self) -> Option<&Leadership> {
         let Target::Led(leadership, node) = &self.target else { return None };
-        (node.has_peer_with(Problem::DiskFull) && !node.is_isolated()).then_some((leadership, node))
+        (node.has_peer_with(Problem::DiskFull) && !node.is_isolated()).then_some(leadership)
     }
 
     async fn in_time(
@@ -252,7 +249,7 @@ impl Journal {
     ///
     /// # Errors
     /// [`JournalError::Append`].
-    pub async fn write_again(&self, found: Found) -> Result<(), JournalError> {
+    pub(crate) async fn write_again(&self, found: Found) -> Result<(), JournalError> {
         let (mut some, mut bytes) = (Vec::new(), 0);
         for (key, value) in found.0 {
             let more = key.len() + value.len();
@@ -298,22 +295,13 @@ async fn replicate(leadership: &Leadership, node: &Node, changes: Vec<Change>) -
         let why = "too few replicas are in sync, or this node is cut off from them";
         return Err(CommitError::Refused(Refusal::new(ResponseError::NotEnoughReplicas, why)));
     }
-    let end = append_as_leader(leadership, node, changes).await?;
+    let end = append_as_leader(leadership, changes).await?;
     committed(leadership, end).await
 }
 
 /// Returns the end offset of the changes, which are not committed yet.
-async fn append_as_leader(
-    leadership: &Leadership,
-    node: &Node,
-    changes: Vec<Change>,
-) -> Result<Offset, CommitError> {
-    let batch = thalweg::Batch::from(records(changes));
-    let (size, limit) = (batch.encoded_len_max(), node.batch_bytes_max());
-    if size > u64::from(limit) {
-        return Err(AppendError::BatchTooLarge { partition: leadership.partition().id(), size, limit }.into());
-    }
-    match leadership.append(batch).await {
+async fn append_as_leader(leadership: &Leadership, changes: Vec<Change>) -> Result<Offset, CommitError> {
+    match leadership.append(records(changes)).await {
         Ok(offsets) => Ok(offsets[0].end),
         Err(thalweg::ReplicaError::Append(error)) => Err(error.into()),
         Err(error) => Err(CommitError::Unknown(error.to_string())),

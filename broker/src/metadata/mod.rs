@@ -11,9 +11,6 @@
 //! - In a cluster, the controller commits a receipt with the records. A repeated command is therefore
 //!   executed once, and even a refusal comes from a controller that can still commit.
 //! - Brokers apply committed records whether or not the client still waits.
-//!
-//! A controller of feature level 1 knows no commands. The node then catches up, runs the same validation
-//! itself, and proposes the records on the condition that the keys it has read are unchanged.
 
 mod change;
 mod command;
@@ -24,15 +21,17 @@ mod producer_ids;
 pub(crate) mod terms;
 mod view;
 
-pub use change::{Change, Found, JournalError};
+pub use change::Change;
+pub(crate) use change::{Found, JournalError};
 pub(crate) use command::{Command, Draft, Initialize, Refusals, refusals, validate_encoded};
 pub(crate) use execute::CommitError;
-pub use journal::{Journal, PARTITION};
+pub use journal::Journal;
+pub(crate) use journal::PARTITION;
 pub(crate) use journal::{REPLICATION_TIMEOUT, commit_all};
 pub(crate) use log_starts::{
     LOG_STARTS, SetLogStart, partition_of_record, partition_record_key, set_log_start,
 };
-pub use producer_ids::ProducerIds;
+pub(crate) use producer_ids::ProducerIds;
 pub(crate) use producer_ids::TakeProducerIds;
 pub(crate) use view::View;
 

@@ -23,7 +23,7 @@ struct Taken {
 
 /// Gives out producer ids.
 #[derive(Clone)]
-pub struct ProducerIds {
+pub(crate) struct ProducerIds {
     journal: Journal,
     /// The ids that this broker has taken and not given out.
     block: Arc<Mutex<Range<i64>>>,
@@ -34,7 +34,7 @@ impl ProducerIds {
     ///
     /// # Errors
     /// [`JournalError`].
-    pub fn open(journal: Journal, found: &mut Found) -> Result<ProducerIds, JournalError> {
+    pub(crate) fn open(journal: Journal, found: &mut Found) -> Result<ProducerIds, JournalError> {
         for change in journal.adopt(found, &[KEY]) {
             change.parse::<Taken>()?;
         }
@@ -45,7 +45,7 @@ impl ProducerIds {
     ///
     /// # Errors
     /// [`JournalError`].
-    pub fn leap(found: &mut Found) -> Result<Change, JournalError> {
+    pub(crate) fn leap(found: &mut Found) -> Result<Change, JournalError> {
         ProducerIds::first_after_loss(found).map(ProducerIds::taken_below)
     }
 
@@ -66,14 +66,6 @@ impl ProducerIds {
     }
 
     /// An id that no producer has had.
-    ///
-    /// # Errors
-    /// [`JournalError`].
-    pub async fn next(&self) -> Result<i64, JournalError> {
-        self.take().await.map_err(CommitError::into_released)
-    }
-
-    /// As [`next`](Self::next), with the cause of a failure.
     pub(crate) async fn take(&self) -> Result<i64, CommitError> {
         let mut block = self.block.lock().await;
         loop {
@@ -96,7 +88,6 @@ impl Command for TakeProducerIds {
     fn validate(&self, draft: &mut Draft<'_>) -> Range<i64> {
         let start = draft.get::<Taken>(KEY).map_or(0, |taken| taken.end);
         draft.write(ProducerIds::taken_below(start + BLOCK_SIZE));
-        draft.set_exclusive();
         start..start + BLOCK_SIZE
     }
 }
@@ -123,7 +114,7 @@ mod tests {
             let (journal, mut found) = Journal::open(&engine).unwrap();
             let ids = ProducerIds::open(journal, &mut found).unwrap();
             for _ in 0..count {
-                let id = ids.next().await.unwrap();
+                let id = ids.take().await.unwrap();
                 assert!(id >= 0 && given.insert(id), "{id} was given out before");
             }
         }

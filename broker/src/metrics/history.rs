@@ -6,19 +6,19 @@ use std::time::Instant;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
-use thalweg::Latency;
+use thalweg::detail::Latency;
 
 use crate::metrics::{Metrics, Totals, requests};
 
 /// Seconds that are kept.
-pub const SAMPLES_MAX: usize = 180;
+pub(crate) const SAMPLES_MAX: usize = 180;
 /// How often the times of appends so far are kept, in seconds; and how many of those.
 const SLICE: u64 = 10;
 const SLICES_MAX: usize = 6;
 
 /// What went through the broker in one second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Moment {
+pub(crate) struct Moment {
     /// Records stored, a second.
     pub produced_records: f64,
     /// Their bytes.

@@ -9,12 +9,12 @@ mod traffic;
 
 use std::sync::Arc;
 
-pub use history::{Moment, SAMPLES_MAX};
-pub use requests::ApiFigures;
+pub(crate) use history::{Moment, SAMPLES_MAX};
+pub(crate) use requests::ApiFigures;
 pub(crate) use requests::{ANSWER_BOUNDS_NS, Timed, latency};
 pub(crate) use store_waits::{StoreWaits, Waits};
 pub(crate) use traffic::{Connected, Load};
-pub use traffic::{Counter, Totals, Traffic};
+pub(crate) use traffic::{Counter, Totals, Traffic};
 
 use history::History;
 use requests::Requests;

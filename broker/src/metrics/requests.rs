@@ -6,7 +6,7 @@ use std::time::Instant;
 use hdrhistogram::Histogram;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiKey, ResponseKind};
-use thalweg::Latency;
+use thalweg::detail::Latency;
 
 use crate::metrics::{Counter, Metrics, outcomes};
 use crate::protocol::APIS;
@@ -55,7 +55,7 @@ struct Taken {
 
 /// What is known of one API.
 #[derive(Clone, Debug)]
-pub struct ApiFigures {
+pub(crate) struct ApiFigures {
     /// As Kafka's documentation calls it.
     pub name: &'static str,
     /// Requests begun.

@@ -64,7 +64,7 @@ impl std::ops::AddAssign for Load {
 
 /// What was produced and fetched since the start. Bytes are those of batches, compressed as they are.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub(crate) struct Totals {
     /// Records that producers were told are stored.
     pub produced_records: u64,
     /// Their bytes.
@@ -96,14 +96,14 @@ impl Traffic {
 
     /// Connections there are.
     #[must_use]
-    pub fn connected(&self) -> u64 {
+    pub(crate) fn connected(&self) -> u64 {
         let ended = self.connections_ended.get();
         self.connections.get().saturating_sub(ended)
     }
 
     /// What was produced and fetched so far.
     #[must_use]
-    pub fn totals(&self) -> Totals {
+    pub(crate) fn totals(&self) -> Totals {
         Totals {
             produced_records: self.produced_records.get(),
             produced_bytes: self.produced_bytes.get(),

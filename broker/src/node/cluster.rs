@@ -4,15 +4,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use thalweg::internal::{LogExt, with_format_version};
 use thalweg::{Engine, Log};
-use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::{Admission, NodeError, RunningNode, Startup};
 
 use crate::admin::Reporter;
 use crate::backups;
 use crate::catalog::TopicPolicy;
 use crate::catalog::modes::Modes;
-use crate::config::{BrokerConfig, ConfigError, fit_batch_limit};
+use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Found, Journal};
 use crate::node::admission::{AdmissionTask, Applicant, StoreCheck, open_store};
 use crate::node::defaults::recall_on_node;
@@ -21,7 +21,7 @@ use crate::node::health::priority_on_node;
 use crate::node::host::BrokerHost;
 use crate::node::restoring::check_rebuilt_quorum;
 use crate::node::roles::{Led, commit_forwarded};
-use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, open_placed, trimming};
+use crate::node::{BrokerError, Deployment, Parts, Ports, Running, blocking, fitted, open_engine, trimming};
 use crate::partition::ProducerStates;
 use crate::recovery::{RestoreError, StatedDefaults};
 use crate::security::SecurityError;
@@ -63,27 +63,21 @@ pub(super) fn with_cluster_defaults(mut defaults: Settings) -> Settings {
     defaults
 }
 
-pub(super) fn start(
-    options: BrokerOptions,
-    cluster: ClusterConfig,
-) -> BoxFuture<'static, Result<Running, ClusterError>> {
-    Box::pin(start_node(options, cluster))
+pub(super) fn start(config: BrokerConfig) -> BoxFuture<'static, Result<Running, ClusterError>> {
+    Box::pin(start_node(config))
 }
 
-async fn start_node(options: BrokerOptions, mut cluster: ClusterConfig) -> Result<Running, ClusterError> {
-    let config = options.config.clone();
-    cluster.validate()?;
+async fn start_node(mut config: BrokerConfig) -> Result<Running, ClusterError> {
     if let Some(member) = config.store.etcd.first() {
         let rule = "is for a single broker: the nodes of a cluster share the store without a lease";
         return Err(BrokerError::from(ConfigError::new("store.etcd", member, rule)).into());
     }
-    cluster.level_1_batch_bytes_max = Some(fit_batch_limit(config.engine.clone()).limits.batch_bytes_max);
-    let options = options.fitted(Some(&mut cluster));
     // An orchestrator gives an empty value if it does not know the zone.
-    cluster.rack.take_if(|rack| rack.is_empty());
-    Applicant::check(&options, &cluster).map_err(BrokerError::from)?;
-    let ports = Ports::bind(&options).await?;
-    let joining = Box::pin(join(options, cluster, &ports));
+    config.cluster.rack.take_if(|rack| rack.is_empty());
+    let config = fitted(config, Deployment::Cluster).map_err(BrokerError::from)?;
+    Applicant::check(&config).map_err(BrokerError::from)?;
+    let ports = Ports::bind(&config).await?;
+    let joining = Box::pin(join(config, &ports));
     let (engine, node, host) = ports.refusing_clients(joining).await?;
     // The status now shows this node as up, so new connections wait in the listeners' backlogs.
     host.broker.security.initialize(|error| ClusterError::Unconfirmed(error.to_string())).await?;
@@ -92,30 +86,27 @@ async fn start_node(options: BrokerOptions, mut cluster: ClusterConfig) -> Resul
 
 /// Opens the log and joins the cluster, which may take indefinitely.
 async fn join(
-    mut options: BrokerOptions,
-    cluster: ClusterConfig,
+    mut config: BrokerConfig,
     ports: &Ports,
 ) -> Result<(Engine, RunningNode, BrokerHost), ClusterError> {
-    let (mut config, always_pins) = (options.config.clone(), options.always_pins());
     // Named readers cannot read replicas, so a node needs no history, and can still be rolled back.
-    config.engine.format_version = thalweg::wire::REPLICA_VERSION;
-    let opening = move || open_placed(&config, always_pins).map(|engine| (config, engine));
-    let (config, engine) = blocking(opening).await?;
+    config.engine = with_format_version(config.engine, thalweg::internal::wire::REPLICA_VERSION);
+    let opening = move || open_engine(&config).map(|engine| (config, engine));
+    let (mut config, engine) = blocking(opening).await?;
     engine.reserve_space(priority_on_node);
-    options.configure_log(&engine).await?;
     check_start(&config, None).await.map_err(BrokerError::from)?;
     check_rebuilt_quorum(&config).await?;
-    Box::pin(recall_on_node(&mut options, &engine)).await?;
-    let applicant = Applicant::new(&options, &cluster);
+    Box::pin(recall_on_node(&mut config, &engine)).await?;
+    let applicant = Applicant::new(&config);
     let advertised = ports.listeners.iter().map(|it| (*it.advertised).clone()).collect();
-    let startup = startup(Log::clone(&engine), config.clone(), options.stated_defaults());
+    let startup = startup(Log::clone(&engine), config.clone(), config.stated_defaults());
     if let Some(admin) = &ports.admin {
         admin.joining(startup.waiting());
     }
-    let (id, data_dir) = (config.node_id, &config.engine.data_dir);
-    let mut node = RunningNode::open_with(id, cluster, &engine, data_dir, advertised, startup).await?;
-    let (admission, listeners) = (Admission::require(node.node()), named_listeners(&options, ports));
-    let (host, store) = open(options, &engine, &admission).await?;
+    let (id, cluster, data_dir) = (config.node_id, config.cluster.clone(), &config.engine.data_dir);
+    let mut node = RunningNode::open(id, cluster, &engine, data_dir, advertised, startup).await?;
+    let (admission, listeners) = (Admission::require(node.node()), named_listeners(&config, ports));
+    let (host, store) = open(config, &engine, &admission).await?;
     let broker = host.broker.clone();
     let task = AdmissionTask { admission, broker: broker.clone(), applicant, listeners, store };
     node.spawn(async move { match task.run().await {} });
@@ -123,11 +114,9 @@ async fn join(
     Ok((engine, node, host))
 }
 
-fn named_listeners(options: &BrokerOptions, ports: &Ports) -> Vec<NamedListener> {
-    let listeners = options.config.listeners.iter().zip(&ports.listeners).enumerate();
-    Vec::from_iter(listeners.map(|(index, (config, bound))| {
-        let name = options.listener_names.get(index).cloned().flatten();
-        NamedListener::new(name, security_protocol(config), (*bound.advertised).clone())
+fn named_listeners(config: &BrokerConfig, ports: &Ports) -> Vec<NamedListener> {
+    Vec::from_iter(config.listeners.iter().zip(&ports.listeners).map(|(config, bound)| {
+        NamedListener::new(config.name.clone(), security_protocol(config), (*bound.advertised).clone())
     }))
 }
 
@@ -140,24 +129,23 @@ fn startup(log: Log, config: BrokerConfig, defaults: StatedDefaults) -> Startup 
 
 /// A broker without metadata, which it gets from its node.
 async fn open(
-    options: BrokerOptions,
+    config: BrokerConfig,
     log: &Log,
     admission: &Admission,
 ) -> Result<(BrokerHost, Option<Arc<StoreCheck>>), BrokerError> {
-    let (node, config, led) = (admission.node(), &options.config, Arc::new(Led::default()));
+    let (node, led) = (admission.node(), Arc::new(Led::default()));
     let producers = ProducerStates::open(log).await;
-    producers.join_cluster(led.clone());
-    let (store, tiering) = open_store(admission, log, config, led.clone()).await?;
+    let (store, tiering) = open_store(admission, log, &config, led.clone()).await?;
     let modes = tiering.as_ref().map(|tiering| {
-        Modes::new(tiering.storage(config, log, Some(led.clone())), Some(MetadataUploads::new(log, tiering)))
+        Modes::new(tiering.storage(&config, log, Some(led.clone())), Some(MetadataUploads::new(log, tiering)))
     });
     let policy = TopicPolicy {
         replication_factor: node.config().replication_factor.into(),
         names_by_id: true,
-        ..TopicPolicy::of(config, with_cluster_defaults(options.topic_defaults.clone()))
+        ..TopicPolicy::of(&config, with_cluster_defaults(config.topic_defaults.clone()))
     };
     let parts = Parts {
-        options,
+        config,
         policy,
         log: log.clone(),
         metadata: Journal::of_cluster(node.clone()),

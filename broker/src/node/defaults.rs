@@ -1,44 +1,33 @@
 //! Completes a starting broker's configuration with the defaults that earlier starts have stated.
 
 use thalweg::Log;
-use thalweg::inspect::repaired_ms;
+use thalweg::internal::auto::Auto;
+use thalweg::internal::inspect::repaired_ms;
 use thalweg_cluster::node::{Metadata, is_node};
+use thalweg_remote::internal::tier::{TierExt, read_catalog_root};
 use thalweg_remote::modes::StorageMode;
-use thalweg_remote::tier::read_catalog_root;
 
 use crate::catalog::KEYS;
-use crate::config::{BrokerConfig, ConfigError, GroupsConfig};
+use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::{Change, Found, Journal, JournalError, terms};
-use crate::node::{BrokerError, BrokerOptions, Parts, blocking};
+use crate::node::{BrokerError, Parts, blocking};
 use crate::recovery::{Applied, STATED, StatedDefaults};
 use crate::tiering::{self, open_raw_store};
-use crate::transactions::TransactionsConfig;
 
 /// The key in the metadata log with the time of the last repair that the broker has dealt with.
 pub(super) const REPAIRED: &str = "repaired";
 
-impl BrokerOptions {
+impl BrokerConfig {
     pub(super) fn stated_defaults(&self) -> StatedDefaults {
-        let stated = |key: &str, ms: u64, built_in_ms: u64| {
-            (ms != built_in_ms || self.given.iter().any(|it| it == key)).then_some(ms)
-        };
         StatedDefaults {
             topic_defaults: self.topic_defaults.clone(),
-            offsets_retention_ms: stated(
-                StatedDefaults::OFFSETS_RETENTION,
-                self.config.groups.offsets_retention_ms,
-                GroupsConfig::default().offsets_retention_ms,
-            ),
-            id_retention_ms: stated(
-                StatedDefaults::ID_RETENTION,
-                self.transactions.id_retention_ms,
-                TransactionsConfig::default().id_retention_ms,
-            ),
+            offsets_retention_ms: self.groups.offsets_retention_ms.explicit(),
+            id_retention_ms: self.transactions.id_retention_ms.explicit(),
         }
     }
 
     fn use_defaults(&mut self, defaults: StatedDefaults) {
-        let (groups, transactions) = (&mut self.config.groups, &mut self.transactions);
+        let (groups, transactions) = (&mut self.groups, &mut self.transactions);
         groups.offsets_retention_ms = defaults.offsets_retention_ms.unwrap_or(groups.offsets_retention_ms);
         transactions.id_retention_ms = defaults.id_retention_ms.unwrap_or(transactions.id_retention_ms);
         self.topic_defaults = defaults.topic_defaults;
@@ -65,8 +54,8 @@ pub(super) struct Recalled {
 impl Recalled {
     /// Gives `parts` the defaults that its configuration omits, and `found` what a repair has lost.
     pub(super) async fn new(parts: &mut Parts, found: &mut Found) -> Result<Recalled, JournalError> {
-        let configured = parts.options.stated_defaults();
-        let repair = parts.policy.has_disk.then(|| new_repair(&parts.options.config, found)).flatten();
+        let configured = parts.config.stated_defaults();
+        let repair = parts.policy.has_disk.then(|| new_repair(&parts.config, found)).flatten();
         found.take::<i64>(REPAIRED)?;
         let stored = found.take::<StatedDefaults>(STATED)?.pop().map(|(_, stored)| stored);
         let mut applied = Applied::default();
@@ -87,7 +76,7 @@ impl Recalled {
         let must_store = stored.map_or(applied.is_complete(), |stored| stored != all);
         let stated = must_store.then(|| Change::put(STATED, &all));
         parts.policy.defaults = all.topic_defaults.clone();
-        parts.options.use_defaults(all);
+        parts.config.use_defaults(all);
         Ok(Recalled { repaired, stated })
     }
 
@@ -129,8 +118,8 @@ async fn read_applied(Parts { log, tiering, modes, .. }: &Parts, with_diskless: 
 }
 
 /// Gives a node the defaults that its configuration omits, unless its cluster has terms, which it follows.
-pub(super) async fn recall_on_node(options: &mut BrokerOptions, log: &Log) -> Result<(), BrokerError> {
-    let (reading, configured) = (log.clone(), options.stated_defaults());
+pub(super) async fn recall_on_node(config: &mut BrokerConfig, log: &Log) -> Result<(), BrokerError> {
+    let (reading, configured) = (log.clone(), config.stated_defaults());
     // The node reports a corrupt copy, or gets a new one.
     let metadata = blocking(move || Ok(Metadata::read(&reading).unwrap_or_default())).await?;
     if metadata.values.contains_key(terms::TOPIC_DEFAULTS) {
@@ -140,12 +129,12 @@ pub(super) async fn recall_on_node(options: &mut BrokerOptions, log: &Log) -> Re
     let earlier = match StatedDefaults::stored(|key| metadata.get(key)) {
         Some(stored) => stored,
         None if has_topics(&metadata) => {
-            let applied = read_applied_on_node(&options.config, log, &metadata).await?;
+            let applied = read_applied_on_node(config, log, &metadata).await?;
             applied.defaults(&metadata, &configured.topic_defaults)?
         }
         None => return Ok(()),
     };
-    options.use_defaults(configured.keeping(&earlier));
+    config.use_defaults(configured.keeping(&earlier));
     Ok(())
 }
 

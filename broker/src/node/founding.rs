@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
 use std::sync::Arc;
 
-use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig, block_on};
+use thalweg::internal::block_on;
+use thalweg::{Engine, LeaderEpoch, Log, PartitionConfig};
 use thalweg_cluster::image::{NodeId, PartitionKey};
 use thalweg_cluster::node::{self, Founding, Member, Metadata, Record};
+use thalweg_remote::internal::tier::catalog::Catalog;
+use thalweg_remote::internal::tier::read_catalog_root;
 use thalweg_remote::modes::StorageMode;
-use thalweg_remote::tier::catalog::Catalog;
-use thalweg_remote::tier::read_catalog_root;
 use tokio::runtime::Builder;
 use tokio::task::unconstrained;
 
@@ -37,7 +38,7 @@ const CHANGES_BYTES: usize = 512 << 10;
 ///
 /// # Errors
 /// [`ClusterError`].
-pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result<String, ClusterError> {
+pub fn init(config: &BrokerConfig, member: Member) -> Result<String, ClusterError> {
     let engine = open_engine(config)?;
     refuse_node_backup(&engine, config)?;
     refuse_new_repair(config, &Metadata::read(&engine)?).map_err(BrokerError::from)?;
@@ -45,7 +46,8 @@ pub fn init(config: &BrokerConfig, defaults: Settings, member: Member) -> Result
     heal_metadata(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     fence_after_restore(&engine, &config.engine.data_dir).map_err(BrokerError::from)?;
     // The node states the other defaults when it starts.
-    let defaults = StatedDefaults { topic_defaults: defaults, ..StatedDefaults::default() };
+    let defaults =
+        StatedDefaults { topic_defaults: config.topic_defaults.clone(), ..StatedDefaults::default() };
     let id = found_cluster(&engine, config, &defaults, member, BTreeMap::new())?;
     close(engine).map(|()| id)
 }
@@ -162,7 +164,7 @@ fn partitions(
         let (id, partitions) = (topic.id, topic.partitions);
         for key in (0..partitions).map(|index| PartitionKey::new(id.as_u128(), index)) {
             if topic.location(storage.get(&partition_record_key("", key))).0 != StorageMode::Local {
-                founding.set_external_partition(key);
+                founding.set_external(key);
             }
         }
         let (min_isr, epochs) =
@@ -199,14 +201,6 @@ pub fn recover_quorum_with_topics(
     };
     let members = node::recover_quorum(&engine, &config.engine.data_dir, leap)?;
     close(engine).map(|()| members)
-}
-
-/// Whether a log that was rebuilt from an object store is that of a cluster.
-///
-/// # Errors
-/// [`ClusterError`].
-pub fn is_recovered_cluster(log: &Log) -> Result<bool, ClusterError> {
-    Ok(Metadata::read(log)?.values.keys().any(|key| Record::is_of_cluster(key)))
 }
 
 /// The keys and values of the metadata log of a node that is not running, without secrets.

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use thalweg::{AppendError, Log, Priority, Record};
+use thalweg::detail::Priority;
+use thalweg::{AppendError, Log, Record};
 use thalweg_cluster::node::{Node, Problem};
 use thalweg_remote::store::StoreFuture;
 use tokio::time::{sleep, timeout};

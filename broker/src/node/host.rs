@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
-use thalweg::{BatchView, LeaderEpoch, Offset, PartitionConfig, Priority, Replica};
+use thalweg::detail::Priority;
+use thalweg::{BatchView, LeaderEpoch, Offset, PartitionConfig, Replica};
 use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Host, METADATA, Node, NodeError, Proposal, Record};
 use thalweg_cluster::replication::{Leadership, Replicas, is_corrupt};

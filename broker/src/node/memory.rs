@@ -1,268 +1,238 @@
-//! Fits the default settings of all parts of a broker to its memory limit. `engine/src/config/memory.rs`
-//! explains the method.
+//! Chooses the `auto` sizes of all parts of a broker together, so that they fit its memory limit.
+//! `engine/src/config/memory.rs` explains the method.
 
 use std::fmt;
 
-use thalweg::config::memory::{Fit, MIB, Memory, Stored, total};
-use thalweg_cluster::config::ClusterConfig;
-use thalweg_remote::modes::Storage;
+use thalweg::config::AUTO;
+use thalweg::internal::adopt_directory;
+use thalweg::internal::memory::{Fit, MIB, Memory, engine_bytes, shard_count, total};
+use thalweg_remote::internal::modes::Storage;
+use thalweg_remote::internal::tier::{fit_tier, tier_bytes};
 
-use crate::config::{BrokerConfig, GroupsConfig, LimitsConfig, Shares};
+use crate::config::{BrokerConfig, CONNECTION_BYTES, ConfigError, PARTITION_BYTES, PRODUCER_BYTES, Shares};
 use crate::fetch_sessions::SESSION_PARTITIONS_MAX;
-use crate::node::BrokerOptions;
-use crate::transactions::TransactionsConfig;
+use crate::node::Deployment;
 
 /// The stacks, the runtimes and the metadata of a few topics. The kernel can reclaim the program's code.
 const PROCESS_BYTES: u64 = 12 * MIB;
-/// What a connection takes on average: 10 KiB while it is idle, and more for its unreserved buffers.
-const CONNECTION_BYTES: u64 = 32 << 10;
-/// What an idempotent producer takes in a leader's two tables and their snapshot.
-const PRODUCER_BYTES: u64 = 256;
-/// The defaults leave one part in this many of the limit to the allocator and the kernel.
-const SPARE_ONE_IN: u64 = 8;
-/// Up to this amount, the bounds on connections, groups and transactions are at their minimums.
-const SCANT_BYTES: u64 = 32 * MIB;
+/// An eighth of the limit is left to the allocator and the kernel.
+const HEADROOM_DIVISOR: u64 = 8;
+/// Up to this budget, the bounds on connections, groups and transactions are at their minimums.
+const MINIMAL_BUDGET_BYTES: u64 = 32 * MIB;
 
-/// How a broker's bounds relate to a memory limit.
+/// A broker's settings without `auto` sizes, and how their bounds relate to a memory limit.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct MemoryPlan {
-    /// The limit.
-    pub limit_bytes: u64,
-    /// The sum of the bounds.
+    /// The settings.
+    pub config: BrokerConfig,
+    /// The sum of their bounds.
     pub bounds_bytes: u64,
-    /// The default settings that were lowered, as `key=value`.
-    pub lowered: Vec<String>,
-    /// Whether the defaults that refuse clients are at their minimums.
-    is_scant: bool,
+    limit: Memory,
+    budget: Memory,
+    /// The settings that got less than their usual values, as `key=value`.
+    lowered: Vec<String>,
 }
 
 impl fmt::Display for MemoryPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (bounds, limit) = (self.bounds_bytes.div_ceil(MIB), self.limit_bytes / MIB);
+        let (bounds, limit) = (self.bounds_bytes.div_ceil(MIB), self.limit.0 / MIB);
         write!(f, "the bounds add up to {bounds} MiB, under a limit of {limit} MiB")
     }
 }
 
-/// The settings that bound memory.
-#[derive(Clone)]
-struct Bounded {
-    options: BrokerOptions,
-    cluster: Option<ClusterConfig>,
-    stored: Option<Stored>,
-    limit: Memory,
-    lowered: Vec<String>,
-}
-
-impl Bounded {
-    /// The amount of which the defaults take their shares.
-    fn amount(&self) -> Memory {
-        let limit = self.limit;
-        // If no amount makes the explicit settings fit, the smallest would only refuse clients.
-        let can_fit = self.fitted(Memory(0)).bytes() <= limit.0;
-        let counted = if can_fit { self.clone() } else { self.with_default_bounds() };
-        Memory::largest(limit.0 - limit.0 / SPARE_ONE_IN, |it| counted.fitted(it).bytes())
+impl MemoryPlan {
+    /// The plan for valid settings under a limit.
+    #[must_use]
+    pub fn new(config: &BrokerConfig, deployment: Deployment, limit_bytes: u64) -> MemoryPlan {
+        let (mut config, limit) = (config.clone(), Memory(limit_bytes));
+        adopt_directory(&mut config.engine);
+        let mut lowered = Vec::new();
+        if config.engine.wal.file_bytes == AUTO {
+            // A new directory keeps this length. Choose it first, so that later starts get the same plan.
+            let first = MemoryPlan::largest(&config, deployment, limit);
+            config.engine.wal.file_bytes = first.config.engine.wal.file_bytes;
+            lowered.extend(first.lowered.into_iter().filter(|it| it.starts_with("engine.wal.")));
+        }
+        let mut plan = MemoryPlan::largest(&config, deployment, limit);
+        plan.lowered.splice(..0, lowered);
+        plan
     }
 
-    /// The same deployment and shards, without explicit bounds.
-    fn with_default_bounds(&self) -> Bounded {
-        let mut options = BrokerOptions::default();
-        options.config.engine.shards = self.options.config.engine.shards;
-        options.config.store.url.clone_from(&self.options.config.store.url);
-        let cluster = self.cluster.is_some().then(ClusterConfig::default);
-        Bounded { options, cluster, stored: self.stored, limit: self.limit, lowered: Vec::new() }
+    /// The plan with the largest budget that fits the limit.
+    fn largest(config: &BrokerConfig, deployment: Deployment, limit: Memory) -> MemoryPlan {
+        let plan = |config: &BrokerConfig, budget| MemoryPlan::with_budget(config, deployment, limit, budget);
+        // If the explicit sizes alone exceed the limit, minimal `auto` sizes would refuse clients in vain.
+        // The budget is then that of a broker without explicit sizes.
+        let can_fit = plan(config, Memory(0)).bounds_bytes <= limit.0;
+        let counted = if can_fit { config.clone() } else { without_explicit_sizes(config) };
+        let available = limit.0 - limit.0 / HEADROOM_DIVISOR;
+        plan(config, Memory::largest_budget(available, |budget| plan(&counted, budget).bounds_bytes))
     }
 
-    fn fitted(&self, memory: Memory) -> Bounded {
-        let (mut fitted, given) = (self.clone(), &self.options.given);
-        let mut fit = Fit { memory: self.limit, given, prefix: "", lowered: self.lowered.clone() };
-        let BrokerOptions { config, maintenance, transactions, .. } = &mut fitted.options;
-        let shards = config.engine.shards_of(self.stored);
-        // It takes its share of the limit itself, whatever the explicit settings leave to the others.
-        let (producers, usual) = (&mut config.limits.producers_max, LimitsConfig::default().producers_max);
-        fit.lower("limits.producers_max", producers, usual, (32 * PRODUCER_BYTES, 10_000));
-        fit.memory = memory;
-        fit_limits(&mut config.limits, self.batch_bytes(), &mut fit);
-        let (groups, usual) = (&mut config.groups.bytes_max, GroupsConfig::default().bytes_max);
-        fit.lower("groups.bytes_max", groups, usual, (16, 2 * MIB));
-        let usual = TransactionsConfig::default().bytes_max;
-        fit.lower("transactions.bytes_max", &mut transactions.bytes_max, usual, (32, MIB));
-        maintenance.fit(&mut fit, shards);
-        fitted.cluster.iter_mut().for_each(|cluster| cluster.fit(&mut fit, shards));
+    fn with_budget(
+        config: &BrokerConfig,
+        deployment: Deployment,
+        limit: Memory,
+        budget: Memory,
+    ) -> MemoryPlan {
+        let (mut config, mut fit, mut engine_fit) = (config.clone(), Fit::new(budget), Fit::new(budget));
+        let shards = shard_count(&config.engine);
+        config.fit(&mut fit, limit);
+        engine_fit.engine(&mut config.engine);
+        let mut bounds_bytes = total([own_bytes(&config, limit), engine_bytes(&config.engine, limit)]);
+        if deployment == Deployment::Cluster {
+            config.cluster.fit(&mut fit, shards);
+            bounds_bytes = total([bounds_bytes, config.cluster.memory_bytes(shards, limit)]);
+        }
         if config.store.url.is_some() {
-            config.tier.fit(&mut fit);
+            fit_tier(&mut config.tier, &mut fit);
+            // Diskless topics have a tier of their own, and may be created at any time.
+            let tiers = tier_bytes(&config.tier).saturating_mul(2);
+            bounds_bytes = total([bounds_bytes, tiers, Storage::memory_bytes(limit), limit.key_bytes(1)]);
         }
-        fit.prefix = "engine.";
-        config.engine.fit(&mut fit, self.stored);
-        Bounded { lowered: fit.lowered, ..fitted }
+        fit.lowered.extend(engine_fit.lowered.iter().map(|it| format!("engine.{it}")));
+        MemoryPlan { config, bounds_bytes, limit, budget, lowered: fit.lowered }
     }
 
-    /// The largest batch that topics take by default, or that the engine was explicitly set to take.
-    fn batch_bytes(&self) -> u32 {
-        let BrokerOptions { config, topic_defaults, given, .. } = &self.options;
-        let engine = config.engine.limits.batch_bytes_max;
-        let is_given = engine != BrokerConfig::default().engine.limits.batch_bytes_max
-            || given.iter().any(|key| key == "engine.limits.batch_bytes_max");
-        topic_defaults.batch_bytes_max().max(if is_given { engine } else { 0 })
+    fn is_minimal(&self) -> bool {
+        self.budget.0 <= MINIMAL_BUDGET_BYTES
     }
 
-    fn bytes(&self) -> u64 {
-        let limit = self.limit;
-        let BrokerOptions { config, maintenance, transactions, .. } = &self.options;
-        let (limits, shards) = (&config.limits, config.engine.shards_of(self.stored));
-        // Diskless topics have tiered storage of their own, and may be created at any time.
-        let tier = config.tier.memory_bytes();
-        let store = total([tier, tier, Storage::memory_bytes(limit), limit.key_bytes(1)]);
-        total([
-            PROCESS_BYTES,
-            config.engine.memory_bytes(maintenance, self.stored, limit),
-            u64::from(limits.connections_max) * CONNECTION_BYTES,
-            limits.requests_bytes_max,
-            limits.answers_bytes_max,
-            config.groups.bytes_max,
-            transactions.bytes_max,
-            u64::from(limits.producers_max) * PRODUCER_BYTES,
-            Shares(limit).bytes(SESSION_PARTITIONS_MAX),
-            if config.store.url.is_some() { store } else { 0 },
-            self.cluster.as_ref().map_or(0, |cluster| cluster.memory_bytes(shards, limit)),
-        ])
-    }
-}
-
-fn fit_limits(limits: &mut LimitsConfig, batch_bytes: u32, fit: &mut Fit<'_>) {
-    let usual = LimitsConfig::default();
-    // A request of an explicit size must still find its memory.
-    let is_given = limits.frame_bytes_max != usual.frame_bytes_max
-        || fit.given.iter().any(|key| key == "limits.frame_bytes_max");
-    let needed = if is_given { u32::MAX } else { batch_bytes.saturating_add(1 << 20) };
-    let frame = limits.unauthenticated_frame_bytes_max.max(limits.frame_bytes_max.min(needed));
-    let (requests, least) = (&mut limits.requests_bytes_max, (u64::from(frame) + 4).max(4 * MIB));
-    fit.lower("limits.requests_bytes_max", requests, usual.requests_bytes_max, (4, least));
-    let responses = &mut limits.answers_bytes_max;
-    fit.lower("limits.responses_bytes_max", responses, usual.answers_bytes_max, (8, 4 * MIB));
-    let (connections, share) = (&mut limits.connections_max, (8 * CONNECTION_BYTES, 128));
-    fit.lower("limits.connections_max", connections, usual.connections_max, share);
-}
-
-impl BrokerOptions {
-    /// Lowers the defaults of valid settings, and those of a node's `cluster`, until all bounds fit a limit.
-    #[doc(hidden)]
-    pub fn fit_memory(&mut self, cluster: Option<&mut ClusterConfig>, limit_bytes: u64) -> MemoryPlan {
-        let (limit, stored) = (Memory(limit_bytes), thalweg::read_stored(&self.config.engine.data_dir));
-        let (options, lowered) = (self.clone(), Vec::new());
-        let mut bounded = Bounded { options, cluster: cluster.as_deref().cloned(), stored, limit, lowered };
-        if stored.is_none() {
-            // Settle what the directory will store first, so that later starts arrive at the same bounds.
-            let Bounded { options, mut lowered, .. } = bounded.fitted(bounded.amount());
-            let (engine, wal_file_bytes) = (&options.config.engine, options.config.engine.wal.file_bytes);
-            lowered.retain(|it| it.starts_with("engine.wal."));
-            bounded.options.config.engine.wal.file_bytes = wal_file_bytes;
-            bounded.stored = Some(Stored { shards: engine.shards.unwrap_or(1), wal_file_bytes });
-            bounded.lowered = lowered;
-        }
-        let amount = bounded.amount();
-        let fitted = bounded.fitted(amount);
-        let bounds_bytes = fitted.bytes();
-        *self = fitted.options;
-        if let Some((cluster, fitted)) = cluster.zip(fitted.cluster) {
-            *cluster = fitted;
-        }
-        MemoryPlan { limit_bytes, bounds_bytes, lowered: fitted.lowered, is_scant: amount.0 <= SCANT_BYTES }
-    }
-
-    /// Fits the defaults to this process's limit, if it has one, and logs the outcome.
-    pub(super) fn fitted(mut self, cluster: Option<&mut ClusterConfig>) -> BrokerOptions {
-        let Some(limit) = thalweg_io::cgroup::memory_limit().filter(|_| self.validate().is_ok()) else {
-            return self;
-        };
-        Memory::set_planned();
-        let plan = self.fit_memory(cluster, limit);
-        let lowered = plan.lowered.join(" ");
-        if plan.bounds_bytes > limit {
+    fn report(&self) {
+        let lowered = self.lowered.join(" ");
+        if self.bounds_bytes > self.limit.0 {
             tracing::warn!(
                 lowered,
-                "{plan}, so the broker may be killed under load: raise the limit, or lower the explicit \
+                "{self}, so the broker may be killed under load: raise the limit, or lower the explicit \
                  settings that bound memory"
             );
-        } else if plan.is_scant {
+        } else if self.is_minimal() {
             tracing::warn!(
                 lowered,
-                "{plan}, with the default bounds on connections, groups and transactions at their minimums: \
+                "{self}, with the default bounds on connections, groups and transactions at their minimums: \
                  raise the limit if clients are refused"
             );
         } else if !lowered.is_empty() {
-            tracing::info!(lowered, "lowered default settings to fit the memory limit: {plan}");
+            tracing::info!(lowered, "lowered default settings to fit the memory limit: {self}");
         }
-        self
     }
+}
+
+/// The default settings, with the same store, shards and WAL files.
+fn without_explicit_sizes(config: &BrokerConfig) -> BrokerConfig {
+    let mut usual = BrokerConfig::default();
+    (usual.engine.shards, usual.engine.wal) = (config.engine.shards, config.engine.wal.clone());
+    usual.store.url.clone_from(&config.store.url);
+    usual
+}
+
+/// The sum of the bounds outside the engine, the store and the cluster.
+fn own_bytes(config: &BrokerConfig, limit: Memory) -> u64 {
+    let BrokerConfig { limits, groups, transactions, .. } = config;
+    total([
+        PROCESS_BYTES,
+        u64::from(limits.connections_max) * CONNECTION_BYTES,
+        limits.requests_bytes_max,
+        limits.responses_bytes_max,
+        groups.bytes_max,
+        transactions.bytes_max,
+        u64::from(limits.producers_max) * PRODUCER_BYTES,
+        u64::from(limits.partitions_max) * PARTITION_BYTES,
+        Shares(limit).bytes(limits, SESSION_PARTITIONS_MAX),
+    ])
+}
+
+/// Validates the settings, and chooses the `auto` sizes for this process. Without a memory limit, the engine,
+/// the tier and the cluster choose their own.
+pub(super) fn fitted(mut config: BrokerConfig, deployment: Deployment) -> Result<BrokerConfig, ConfigError> {
+    config.validate()?;
+    let Some(limit_bytes) = Memory::adopt_limit(&config.engine) else {
+        config.fit(&mut Fit::new(Memory::UNLIMITED), Memory::UNLIMITED);
+        return Ok(config);
+    };
+    let plan = MemoryPlan::new(&config, deployment, limit_bytes);
+    plan.report();
+    Ok(plan.config)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn options(change: impl FnOnce(&mut BrokerOptions)) -> BrokerOptions {
-        let mut options = BrokerOptions::default();
-        options.config.engine.data_dir = "/nonexistent".into();
-        change(&mut options);
-        options
+    fn plan(limit_mib: u64, change: impl FnOnce(&mut BrokerConfig)) -> MemoryPlan {
+        let mut config = BrokerConfig::default();
+        config.engine.data_dir = "/nonexistent".into();
+        change(&mut config);
+        let deployment = if config.cluster.enabled { Deployment::Cluster } else { Deployment::Single };
+        MemoryPlan::new(&config, deployment, limit_mib * MIB)
     }
 
     #[test]
     fn the_defaults_of_every_deployment_fit_and_stay_valid() {
-        for limit in [128, 256, 512, 1024, 4096].map(|mib| mib * MIB) {
+        for limit in [128, 256, 512, 1024, 4096] {
             for (has_store, is_node) in [(false, false), (true, false), (false, true), (true, true)] {
-                let mut options = options(|it| it.config.store.url = has_store.then(|| "s3://b".to_owned()));
-                let mut cluster = ClusterConfig::default();
-                let plan = options.fit_memory(is_node.then_some(&mut cluster), limit);
-                assert!((limit / 2..=limit).contains(&plan.bounds_bytes), "{has_store} {is_node}: {plan:?}");
-                assert!(options.validate().is_ok() && cluster.validate().is_ok(), "{plan:?}");
+                // A node with a store has more minimums than fit 128 MiB, and warns of that.
+                let limit = if has_store && is_node { limit.max(144) } else { limit };
+                let url = has_store.then(|| "s3://b".to_owned());
+                let plan = plan(limit, |it| (it.store.url, it.cluster.enabled) = (url, is_node));
+                assert!((limit * MIB / 2..=limit * MIB).contains(&plan.bounds_bytes), "{plan:?}");
+                assert_eq!(plan.config.validate(), Ok(()));
             }
         }
     }
 
     #[test]
-    fn a_generous_limit_changes_nothing() {
-        let mut fitted = options(|_| {});
-        assert_eq!(fitted.fit_memory(None, 16 << 30).lowered, [""; 0]);
-        assert_eq!(fitted.config, options(|_| {}).config);
+    fn partitions_are_bounded_only_under_a_limit() {
+        let partitions = [128, 256, 1024].map(|limit| plan(limit, |_| {}).config.limits.partitions_max);
+        assert!(partitions.is_sorted() && (4000..5500).contains(&partitions[0]), "{partitions:?}");
+        let mut unlimited = BrokerConfig::default();
+        unlimited.fit(&mut Fit::new(Memory::UNLIMITED), Memory::UNLIMITED);
+        assert_eq!((unlimited.limits.partitions_max, unlimited.shares().is_limited()), (u32::MAX, false));
     }
 
     #[test]
-    fn explicit_settings_stay_and_leave_less_for_the_others() {
-        let mut usual = options(|_| {});
-        usual.fit_memory(None, 256 * MIB);
-        let mut cached = options(|it| it.given = vec!["engine.cache.bytes".to_owned()]);
-        assert!(cached.fit_memory(None, 256 * MIB).bounds_bytes <= 256 * MIB);
+    fn a_generous_limit_lowers_nothing() {
+        let MemoryPlan { config, lowered, .. } = plan(16 << 10, |_| {});
+        assert_eq!(lowered, [""; 0]);
+        assert_eq!((config.engine.cache.bytes, config.limits.frame_bytes_max), (128 * MIB, 100 << 20));
+    }
+
+    #[test]
+    fn explicit_settings_stay_even_at_their_usual_values_and_leave_less_for_the_others() {
+        let (usual, cached) = (plan(256, |_| {}), plan(256, |it| it.engine.cache.bytes = 128 * MIB));
+        assert!(cached.bounds_bytes <= 256 * MIB);
         assert_eq!(cached.config.engine.cache.bytes, 128 * MIB);
         assert!(cached.config.limits.requests_bytes_max < usual.config.limits.requests_bytes_max);
 
-        let mut excessive = options(|it| it.config.limits.frame_bytes_max = 300 << 20);
-        assert!(excessive.fit_memory(None, 256 * MIB).bounds_bytes > 300 * MIB);
-        assert_eq!((excessive.validate(), excessive.config.limits.request_bytes_max()), (Ok(()), 300 << 20));
+        let excessive = plan(256, |it| it.limits.frame_bytes_max = 300 << 20);
+        assert!(excessive.bounds_bytes > 300 * MIB);
+        assert_eq!(
+            (excessive.config.validate(), excessive.config.limits.frame_bytes_max),
+            (Ok(()), 300 << 20)
+        );
     }
 
     #[test]
     fn a_setting_that_cannot_fit_leaves_the_others_as_they_are_without_it() {
-        let usual = options(|_| {}).fit_memory(None, 2048 * MIB);
-        let plan = options(|it| it.config.groups.bytes_max = 2048 * MIB).fit_memory(None, 2048 * MIB);
+        let (usual, excessive) = (plan(2048, |_| {}), plan(2048, |it| it.groups.bytes_max = 2048 * MIB));
         let others = Vec::from_iter(usual.lowered.into_iter().filter(|it| !it.starts_with("groups.")));
-        assert!(plan.bounds_bytes > plan.limit_bytes && !plan.is_scant, "{plan:?}");
-        assert_eq!(plan.lowered, others);
+        assert!(excessive.bounds_bytes > 2048 * MIB && !excessive.is_minimal(), "{excessive:?}");
+        assert_eq!(excessive.lowered, others);
     }
 
     #[test]
     fn a_plan_tells_when_long_wal_files_leave_clients_the_minimum() {
-        assert!(!options(|_| {}).fit_memory(None, 128 * MIB).is_scant);
-        let long_files = || options(|it| it.given = vec!["engine.wal.file_bytes".to_owned()]);
-        assert!(long_files().fit_memory(None, 128 * MIB).is_scant);
-        assert!(!long_files().fit_memory(None, 256 * MIB).is_scant);
+        assert!(!plan(128, |_| {}).is_minimal());
+        let long_files = |limit| plan(limit, |it| it.engine.wal.file_bytes = 32 * MIB);
+        assert!(long_files(128).is_minimal());
+        assert!(!long_files(256).is_minimal());
     }
 
     #[test]
     fn a_request_has_room_for_a_batch_of_an_explicit_size() {
-        let mut options = options(|it| it.config.engine.limits.batch_bytes_max = 80 << 20);
-        options.fit_memory(None, 256 * MIB);
-        assert!(options.config.limits.request_bytes_max() >= 81 << 20);
+        for mib in [65, 80] {
+            let plan = plan(256, |it| it.engine.limits.batch_bytes_max = mib << 20);
+            assert!(plan.config.limits.frame_bytes_max >= (mib + 1) << 20);
+        }
     }
 }

@@ -3,19 +3,21 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use thalweg::internal::with_format_version;
 use thalweg::{Engine, Log};
 use thalweg_cluster::node::is_node;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use uuid::Uuid;
 
 use crate::catalog::modes::Modes;
 use crate::catalog::{Catalog, TopicPolicy};
 use crate::clock;
-use crate::config::{BrokerConfig, ConfigError, Shares};
+use crate::config::{BrokerConfig, ConfigError};
+use crate::fetch_sessions::FetchSessions;
 use crate::groups::Groups;
 use crate::log_format::engine_config;
 use crate::metadata::{Change, Found, Journal, JournalError, ProducerIds};
-use crate::node::{BrokerError, BrokerOptions};
+use crate::node::BrokerError;
 use crate::partition::ProducerStates;
 use crate::quotas::Quotas;
 use crate::security::Security;
@@ -25,11 +27,10 @@ use crate::spreading::Aliases;
 use crate::tiering::History;
 use crate::topology::Topology;
 use crate::transactions::{Services, Transactions};
-use crate::transport::fetch_memory::FetchPools;
-use crate::transport::outgoing::Outgoing;
+use crate::transport::client_memory::ClientMemory;
 
 pub(super) struct Parts {
-    pub options: BrokerOptions,
+    pub config: BrokerConfig,
     pub policy: TopicPolicy,
     pub log: Log,
     pub metadata: Journal,
@@ -48,11 +49,11 @@ impl Parts {
         group_partitions: usize,
         found: &mut Found,
     ) -> Result<Arc<Broker>, BrokerError> {
-        let Parts { options, policy, log, metadata, producers, tiering, modes } = self;
-        let config = options.config;
+        let Parts { config, policy, log, metadata, producers, tiering, modes } = self;
         tiering.iter().for_each(|tiering| producers.tier.connect(tiering.tier()));
         producers.room.configure(&config.limits);
         let topics = Catalog::load(metadata.clone(), found, policy, producers)?;
+        topics.room.configure(&config, topics.partition_count());
         let groups = Groups::with_partitions(config.groups, group_partitions, Some(log.clock()));
         groups.use_topics(Box::new(topics.registry.clone()));
         let producer_ids = ProducerIds::open(metadata.clone(), found)?;
@@ -64,8 +65,6 @@ impl Parts {
             groups: groups.clone(),
             producer_ids: producer_ids.clone(),
         };
-        let memory = usize::try_from(config.limits.requests_bytes_max).unwrap_or(usize::MAX);
-        let answers_bytes = config.limits.answers_bytes_max / 4;
         let broker = Arc::new(Broker {
             security: Security::load(&config.security, metadata.clone(), found)?,
             quotas: Quotas::open(metadata.clone(), found)?,
@@ -74,12 +73,8 @@ impl Parts {
             refused_batches: Default::default(),
             aliases: Aliases::new(topology.clone(), connection_limit(&config, &log, &*topology) as usize),
             monitor: topology.node().map(|node| node.monitor().clone()).unwrap_or_default(),
-            request_memory: Arc::new(Semaphore::new(memory.min(Semaphore::MAX_PERMITS))),
-            fetch_pools: FetchPools::new(config.limits.answers_bytes_max),
-            // However little it is, one response goes at a time.
-            answers: Outgoing::new(answers_bytes.max(1)),
-            validators: Arc::new(Semaphore::new(Shares::of_process().validators())),
-            fetch_sessions: Default::default(),
+            memory: ClientMemory::new(&config),
+            fetch_sessions: FetchSessions::new(config.shares()),
             backups: Default::default(),
             measuring: Mutex::default(),
             is_stopping: watch::Sender::new(false),
@@ -94,10 +89,10 @@ impl Parts {
             metadata,
             topology,
         });
-        broker.backups.set_directory(options.backup_dir);
-        broker.groups.configure(options.consumer_groups);
-        broker.transactions.configure(options.transactions);
-        options.authentication.iter().try_for_each(|config| broker.configure_authentication(config))?;
+        broker.backups.set_directory(broker.config.backup_dir.clone());
+        broker.groups.configure(broker.config.consumer_groups);
+        broker.transactions.configure(broker.config.transactions);
+        broker.configure_authentication()?;
         Ok(broker)
     }
 }
@@ -125,21 +120,15 @@ pub(super) const RESTORE_FILE: &str = "RESTORE";
 pub(super) const UNFINISHED: &[u8] = b"unfinished\n";
 
 pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> {
-    let mut config = config.clone();
-    if is_node(&config.engine.data_dir) {
-        // As the node itself does, so that it can still be rolled back.
-        config.engine.format_version = thalweg::wire::REPLICA_VERSION;
-    }
-    open_placed(&config, false)
-}
-
-/// As [`open_engine`]. With `always_pins`, the shards are pinned in a container too.
-pub(super) fn open_placed(config: &BrokerConfig, always_pins: bool) -> Result<Engine, BrokerError> {
     let data_dir = &config.engine.data_dir;
     if thalweg_io::small_file::read(data_dir, RESTORE_FILE).is_ok_and(|state| state == UNFINISHED) {
         let rule = "was left incomplete by `thalweg cluster restore`: empty it, and run that command again";
         return Err(ConfigError::new("engine.data_dir", data_dir.display(), rule).into());
     }
-    let open = if always_pins { Engine::open_pinned } else { Engine::open };
-    Ok(open(engine_config(config, clock::load(data_dir)))?)
+    let mut engine = engine_config(config, clock::load(data_dir));
+    if is_node(data_dir) {
+        // As the node itself does, so that it can still be rolled back.
+        engine = with_format_version(engine, thalweg::internal::wire::REPLICA_VERSION);
+    }
+    Ok(Engine::open(engine)?)
 }

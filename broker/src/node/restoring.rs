@@ -7,7 +7,7 @@ use thalweg_io::small_file;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::node::founding::found_cluster;
 use crate::node::parts::{CLUSTER, RESTORE_FILE, UNFINISHED};
-use crate::node::{BrokerError, BrokerOptions, ClusterError, open_engine};
+use crate::node::{BrokerError, ClusterError, open_engine};
 use crate::recovery::{NodeBackup, Restore, RestoreError, RestoreOptions, Restored};
 use crate::tiering::{open_store, roll_call};
 
@@ -20,13 +20,13 @@ use crate::tiering::{open_store, roll_call};
 /// # Errors
 /// [`ClusterError`].
 pub async fn restore(
-    broker: &BrokerOptions,
+    config: &BrokerConfig,
     member: Member,
     backups: &[NodeBackup],
     options: RestoreOptions,
     progress: impl FnMut(u64, u64),
 ) -> Result<Restored, ClusterError> {
-    let (config, data_dir) = (&broker.config, &broker.config.engine.data_dir);
+    let data_dir = &config.engine.data_dir;
     let store = open_store(config).map_err(BrokerError::from)?;
     let mut restore = Restore::check(backups, store.map(|it| it as _), options).await?;
     if options.is_new_cluster {
@@ -41,7 +41,7 @@ pub async fn restore(
             .map_err(|error| NodeError::Directory(data_dir.clone(), error.to_string()))
     };
     mark(UNFINISHED)?;
-    let defaults = broker.stated_defaults();
+    let defaults = config.stated_defaults();
     let restored = Box::pin(restore.run(&engine, data_dir, &defaults, progress)).await?;
     let cluster_id = found_cluster(&engine, config, &defaults, member, [].into())?;
     engine.close().map_err(BrokerError::from)?;

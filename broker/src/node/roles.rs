@@ -7,10 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use thalweg::{Offset, Retention};
-use thalweg_cluster::image::{FEATURE_LEVEL_3, PartitionKey};
+use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::METADATA_NAME;
+use thalweg_remote::internal::tier::{Roles, TierExt};
 use thalweg_remote::modes::StorageMode;
-use thalweg_remote::tier::Roles;
 use tokio::sync::watch;
 
 use crate::services::Broker;
@@ -106,15 +106,10 @@ impl Roles for Led {
         self.store.get().is_some_and(|verdict| *verdict.borrow() == Verdict::Verified)
     }
 
-    fn allows_format_upgrade(&self) -> bool {
-        let broker = self.broker.get().and_then(Weak::upgrade);
-        broker.is_some_and(|it| it.topology.node().is_ok_and(|node| node.feature_level() >= FEATURE_LEVEL_3))
-    }
-
     fn forward_commit(&self, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {
         Box::pin(async move {
             let node = self.broker.get()?.upgrade()?.topology.node().ok()?.clone();
-            let can_forward = node.feature_level() >= FEATURE_LEVEL_3 && request.len() <= REQUEST_BYTES_MAX;
+            let can_forward = request.len() <= REQUEST_BYTES_MAX;
             let controller = node.controller().filter(|id| can_forward && *id != node.id())?;
             node.request(controller, [&PeerRequest::ManifestCommit.tag(), &request[..]].concat().into()).await
         })

@@ -13,14 +13,12 @@ use tokio::task::{JoinHandle, JoinSet};
 
 use crate::admin::Admin;
 use crate::catalog::{NO_STORE, TopicError};
-use crate::config::ConfigError;
-use crate::groups::ConsumerGroupsConfig;
+use crate::config::{BrokerConfig, ConfigError};
 use crate::node::host::BrokerHost;
-use crate::node::{BrokerError, BrokerOptions, health, stateless};
-use crate::security::AuthenticationConfig;
+use crate::node::{BrokerError, health, stateless};
 use crate::server::{Admission, Bound, Stop};
 use crate::services::Broker;
-use crate::transactions::{self, TransactionsConfig};
+use crate::transactions;
 
 /// How often the upload backlog is checked.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -32,7 +30,7 @@ const GOODBYE_MAX: Duration = Duration::from_secs(3);
 pub(super) async fn blocking<T: Send + 'static>(
     step: impl FnOnce() -> Result<T, BrokerError> + Send + 'static,
 ) -> Result<T, BrokerError> {
-    thalweg_remote::threads::spawn_blocking(step).await.unwrap_or_else(|ended| Err(gave_up(ended)))
+    thalweg_remote::internal::threads::spawn_blocking(step).await.unwrap_or_else(|ended| Err(gave_up(ended)))
 }
 
 /// The listeners for clients and the admin port.
@@ -42,11 +40,10 @@ pub(super) struct Ports {
 }
 
 impl Ports {
-    /// Checks the settings and binds the ports. That comes first: opening the log may take a while, and a
-    /// port that is taken is the commoner mistake.
-    pub(super) async fn bind(options: &BrokerOptions) -> Result<Ports, BrokerError> {
-        options.validate()?;
-        let BrokerOptions { config, topic_defaults: defaults, .. } = options;
+    /// Checks the topic defaults and binds the ports. That comes first: opening the log may take a while, and
+    /// a port that is taken is the commoner mistake.
+    pub(super) async fn bind(config: &BrokerConfig) -> Result<Ports, BrokerError> {
+        let defaults = &config.topic_defaults;
         defaults.check_together().map_err(TopicError::from)?;
         if defaults.commits_to_store() && config.store.url.is_none() {
             return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), NO_STORE).into());
@@ -93,32 +90,6 @@ impl Running {
         let (Ports { listeners, admin }, (node, host)) = (ports, node.unzip());
         health::require_first_checks(&broker);
         Running { broker, engine, listeners, admin, node, host }
-    }
-
-    /// Sets the bounds of the transaction coordinator.
-    ///
-    /// # Errors
-    /// [`ConfigError`].
-    pub fn configure_transactions(&self, config: TransactionsConfig) -> Result<(), ConfigError> {
-        config.validate().map(|()| self.broker.transactions.configure(config))
-    }
-
-    /// Enables SASL/OAUTHBEARER and principal mapping rules. Call it at most once, on the broker's runtime.
-    /// A program that installs a `CryptoProvider` for `jsonwebtoken` must do so first. Without one,
-    /// the broker installs its own, which cannot sign.
-    ///
-    /// # Errors
-    /// [`ConfigError`]. An unreachable issuer is not an error.
-    pub fn configure_authentication(&self, config: &AuthenticationConfig) -> Result<(), ConfigError> {
-        self.broker.configure_authentication(config)
-    }
-
-    /// Sets the timing of groups that use the consumer protocol.
-    ///
-    /// # Errors
-    /// [`ConfigError`].
-    pub fn configure_consumer_groups(&self, config: ConsumerGroupsConfig) -> Result<(), ConfigError> {
-        config.validate().map(|()| self.broker.groups.configure(config))
     }
 
     /// The node, if the broker is in a cluster.
@@ -226,7 +197,7 @@ impl Running {
             admin.end().await;
         }
         drop(broker);
-        let closing = thalweg_remote::threads::spawn_blocking(move || engine.close());
+        let closing = thalweg_remote::internal::threads::spawn_blocking(move || engine.close());
         match closing.await {
             // The broker drops the ticket of a cancelled request, for which no client has an acknowledgement.
             Ok(Err(AppendError::EarlierAppendLost { .. })) => cause.map_or(Ok(()), Err),

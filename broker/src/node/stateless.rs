@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use thalweg::Clock;
-use thalweg_remote::modes::{Storage, StorageMode, Table, WalError};
+use thalweg::detail::Clock;
+use thalweg_remote::internal::modes::{Storage, Table};
+use thalweg_remote::modes::{StorageMode, WalError};
 use thalweg_remote::store::{ObjectStore, RetryingStore};
 
 use crate::catalog::modes::Modes;
@@ -13,7 +14,7 @@ use crate::clock::now_ms;
 use crate::config::{BrokerConfig, ConfigError};
 use crate::log_format::engine_config;
 use crate::metadata::{Journal, PARTITION};
-use crate::node::{BrokerError, BrokerOptions, Parts, Ports, Running, blocking, single, timekeeping};
+use crate::node::{BrokerError, Deployment, Parts, Ports, Running, blocking, fitted, single, timekeeping};
 use crate::partition::ProducerStates;
 use crate::services::Broker;
 use crate::settings::MODE;
@@ -36,36 +37,36 @@ async fn check_store(config: &BrokerConfig, store: Arc<dyn ObjectStore>) -> Resu
     Ok(())
 }
 
-pub(super) fn start(options: BrokerOptions) -> BoxFuture<'static, Result<Running, BrokerError>> {
-    Box::pin(start_broker(options))
+pub(super) fn start(config: BrokerConfig) -> BoxFuture<'static, Result<Running, BrokerError>> {
+    Box::pin(start_broker(config))
 }
 
-async fn start_broker(options: BrokerOptions) -> Result<Running, BrokerError> {
-    let mut options = options.fitted(None);
-    let (config, defaults) = (options.config.clone(), &mut options.topic_defaults);
+async fn start_broker(config: BrokerConfig) -> Result<Running, BrokerError> {
+    let mut config = fitted(config, Deployment::Stateless)?;
     let store = open_raw_store(&config)?;
     let store = store.ok_or_else(|| refused(&config, "must be set for a stateless broker"))?;
+    let defaults = &mut config.topic_defaults;
     if defaults.is_given(MODE) && defaults.mode() != StorageMode::Diskless {
         let rule = "must be diskless on a stateless broker";
         return Err(ConfigError::new("topic_defaults.storage_mode", defaults.mode(), rule).into());
     }
     defaults.set(MODE, StorageMode::Diskless.name()).map_err(TopicError::from)?;
-    let ports = Ports::bind(&options).await?;
+    let ports = Ports::bind(&config).await?;
     check_store(&config, store.clone()).await?;
     let started_ms = now_ms();
     let like = engine_config(&config, Clock::with_reference(started_ms));
     let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
-    options.configure_log(&engine).await?;
+    engine.set_io_policy(config.engine.io_policy);
     let mut storage = storage_config(&config, store, engine.clock());
     (storage.folders[1], storage.memory) = (STATELESS.to_owned(), Some(engine.log().clone()));
     let modes = Modes::new(Storage::new(storage), None);
     let table = Table::open(&modes.storage, PARTITION).await;
     let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
-    let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, options.topic_defaults.clone()) };
+    let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, config.topic_defaults.clone()) };
     let (log, (metadata, mut found)) = (engine.log().clone(), Journal::of_table(table));
     timekeeping::recall(&log.clock(), &modes.storage, (&metadata, &mut found), started_ms);
     let producers = ProducerStates::open(&log).await;
-    let parts = Parts { options, policy, log, metadata, producers, tiering: None, modes: Some(modes) };
+    let parts = Parts { config, policy, log, metadata, producers, tiering: None, modes: Some(modes) };
     Ok(Running::new(single::open(parts, found).await?, engine, ports, None))
 }
 

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use thalweg::Clock;
-use thalweg_remote::modes::{Storage, StorageMode};
+use thalweg::detail::Clock;
+use thalweg_remote::internal::modes::Storage;
+use thalweg_remote::internal::tier::TierExt;
+use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::{ObjectStore, StoreError};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
@@ -76,7 +78,7 @@ async fn store(broker: &Broker, known: Known) {
         broker.metadata.write(vec![Change::put(KEY, &known)]).await.map_err(|error| error.to_string())
     } else {
         let data_dir = broker.config.engine.data_dir.clone();
-        let written = thalweg_remote::threads::spawn_blocking(move || known.write(&data_dir)).await;
+        let written = thalweg_remote::internal::threads::spawn_blocking(move || known.write(&data_dir)).await;
         written.unwrap_or(Ok(())).map_err(|error| error.to_string())
     };
     // An older time only delays expiry after the next start.

@@ -1,4 +1,4 @@
-//! Has followers trim to their leader's log start, because from feature level 3 on they apply no retention.
+//! Has followers trim to their leader's log start, because they apply no retention.
 //!
 //! A leader repeats a start until the follower has reached it, and then sends nothing until the start, the
 //! epoch or the follower's process changes. That does not depend on the replication stream, so it also frees
@@ -12,9 +12,9 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use thalweg::{LeaderEpoch, Offset};
-use thalweg_cluster::image::{FEATURE_LEVEL_3, NodeId, PartitionKey};
+use thalweg_cluster::image::{NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::catalog::Reconciler;
 use crate::topology::PeerRequest;
@@ -32,10 +32,6 @@ type Follower = (NodeId, u64);
 
 /// The leader's side. It never ends.
 pub(super) async fn announce(node: &Node, replicas: &Reconciler) {
-    while node.feature_level() < FEATURE_LEVEL_3 {
-        sleep(SEND_EVERY).await;
-    }
-    replicas.producers.end_retention_on_followers();
     // A follower has no list while a request to it is in flight, so a slow one delays no other.
     let mut reached = HashMap::<Follower, Option<Vec<Start>>>::new();
     let (mut requests, mut ticks) = (FuturesUnordered::new(), interval(SEND_EVERY));

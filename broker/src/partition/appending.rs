@@ -15,7 +15,7 @@ use crate::partition::Leader;
 
 /// Where a batch went.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Placed {
+pub(crate) struct Placed {
     /// Offset of its first record.
     pub base_offset: u64,
     /// When it was appended, ms since the Unix epoch.
@@ -52,20 +52,10 @@ impl Leader {
     }
 }
 
-/// An append that was begun.
-pub enum Appending {
-    /// On its way to the disk.
-    UnderWay(Guarded),
-    /// Answered already.
-    Done(Result<Placed, ResponseError>),
-    /// It has to wait for others first: see [`append_later`](crate::topics::TopicPartition::append_later).
-    Waiting,
-}
-
 /// An append on its way: a future. It is seen through even if nobody waits for it any more, because what
 /// becomes of it decides about the producer's next ones.
 #[must_use = "the batch is acknowledged when this resolves"]
-pub struct Guarded(Option<UnderWay>);
+pub(crate) struct Guarded(Option<UnderWay>);
 
 struct UnderWay {
     partition: Arc<Leader>,

@@ -4,18 +4,15 @@ use std::cmp::Ordering;
 use std::sync::atomic::AtomicU64;
 
 use kafka_protocol::ResponseError;
-use thalweg::{BatchView, FetchError, LeaderEpoch, ReplicaInfo};
-use thalweg_cluster::image::{FEATURE_LEVEL_2, PartitionKey};
+use thalweg::detail::ReplicaInfo;
+use thalweg::{BatchView, FetchError, LeaderEpoch};
+use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::Node;
 use thalweg_cluster::replication::is_corrupt;
 
 use crate::errors;
 use crate::metadata::{LOG_STARTS, partition_record_key};
 use crate::partition::{Leader, LeaderEpochs};
-use crate::refusal::Refusal;
-
-/// The engine's limit also counts its own header in front of a batch.
-const ENGINE_OVERHEAD: u32 = 128;
 
 pub(crate) enum Deployment {
     /// The epochs are kept apart from the batches.
@@ -52,32 +49,11 @@ impl Deployment {
     /// Whether every node that could lead next has producer state of its own.
     pub(super) fn keeps_state_in_replicas(&self) -> bool {
         let Deployment::Cluster { node, key, .. } = self else { return true };
-        node.feature_level() >= FEATURE_LEVEL_2
-            && node.assignment(*key).is_some_and(|it| it.is_external || it.isr.len() == it.replicas.len())
+        node.assignment(*key).is_some_and(|it| it.is_external || it.isr.len() == it.replicas.len())
     }
 }
 
 impl Leader {
-    /// Refuses a batch that this broker, or another that may get the partition, cannot store.
-    pub(crate) fn check_size(&self, bytes: usize, engine_limit: u32) -> Result<(), Refusal> {
-        let limit = match &self.deployment {
-            Deployment::Single(_) => engine_limit,
-            Deployment::Cluster { node, .. } => node.batch_bytes_max(),
-        };
-        let most = limit.saturating_sub(ENGINE_OVERHEAD);
-        if bytes <= most as usize {
-            return Ok(());
-        }
-        let remedy = match limit < engine_limit {
-            true => "finish the cluster's upgrade",
-            false => "raise engine.limits.batch_bytes_max",
-        };
-        let why = format!(
-            "a record batch of {bytes} B is over the broker's limit of {most} B: send less, or {remedy}"
-        );
-        Err(Refusal::new(ResponseError::MessageTooLarge, why))
-    }
-
     pub(super) fn epoch(&self) -> i32 {
         match &self.deployment {
             Deployment::Single(epochs) => epochs.current(),

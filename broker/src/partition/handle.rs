@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::{Ack, Partition, PartitionInfo, RetentionHold};
+use thalweg::internal::RetentionHold;
+use thalweg::{Partition, PartitionInfo};
+use thalweg_remote::internal::tier::TierExt;
 
-use crate::batch::BatchHeader;
-use crate::clock::now_ms;
-use crate::partition::{Appending, Leader, Placed};
-use crate::producers::Decision;
+use crate::partition::Leader;
 
 /// A partition of a topic.
 #[derive(Debug)]
@@ -88,7 +86,7 @@ impl TopicPartition {
     /// Whether this broker leads it. A single broker does, except while it opens a hybrid or diskless one. If
     /// not, it has no records here: its offsets are 0, and appends fail.
     #[must_use]
-    pub fn is_led(&self) -> bool {
+    pub(crate) fn is_led(&self) -> bool {
         self.leader.is_some()
     }
 
@@ -117,55 +115,5 @@ impl TopicPartition {
     #[must_use]
     pub fn high_watermark(&self) -> i64 {
         self.leader.as_ref().map_or(0, |leader| leader.high_watermark())
-    }
-
-    /// Whether an append can begin at once. After a crash, the batches since the last snapshot of the
-    /// producers have to be read first.
-    #[must_use]
-    pub fn is_known(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| leader.is_loaded())
-    }
-
-    /// Begins to append a checked batch. Where [`is_known`](Self::is_known) it is on its way when this
-    /// returns, behind those that were before it. `now_ms` is the time, ms since the Unix epoch.
-    pub fn append(self: &Arc<Self>, header: &BatchHeader, bytes: Bytes, ack: Ack, now_ms: i64) -> Appending {
-        match self.leader().map_or(Decision::Wait, |leader| leader.append(header, &bytes, ack, now_ms, None))
-        {
-            Decision::Append(append) => Appending::UnderWay(append),
-            Decision::Duplicate { base_offset, appended_ms } => {
-                Appending::Done(Ok(Placed { base_offset, appended_ms }))
-            }
-            Decision::Wait => Appending::Waiting,
-            Decision::Hold(error) | Decision::Refuse(error) => Appending::Done(Err(error)),
-        }
-    }
-
-    /// Appends a checked batch, however long it has to wait for others.
-    ///
-    /// # Errors
-    /// What the client is told.
-    pub async fn append_later(
-        self: &Arc<Self>,
-        header: &BatchHeader,
-        bytes: &Bytes,
-        ack: Ack,
-    ) -> Result<Placed, ResponseError> {
-        let offer = || {
-            let now = if header.has_append_time() { header.max_timestamp_ms } else { now_ms() };
-            Some(self.append(header, bytes.clone(), ack, now)).filter(|it| !matches!(it, Appending::Waiting))
-        };
-        match self.leader()?.until_decided(offer).await? {
-            Appending::UnderWay(append) => append.await,
-            Appending::Done(done) => done,
-            Appending::Waiting => unreachable!("the batch was decided"),
-        }
-    }
-
-    /// Offset and time of the first record with this time or a later one.
-    ///
-    /// # Errors
-    /// What the client is told.
-    pub async fn first_at_or_after(&self, timestamp_ms: i64) -> Result<Option<(i64, i64)>, ResponseError> {
-        self.leader()?.first_at_or_after(timestamp_ms).await
     }
 }

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Instant;
 
 use kafka_protocol::ResponseError;
-use thalweg::{Offset, Partition, Watermarks};
+use thalweg::detail::Watermarks;
+use thalweg::{Offset, Partition};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::{Components, WalBackend, WalError, WriteGuarantee};
 use tokio::sync::Notify;
 
@@ -29,7 +31,7 @@ pub(crate) enum Contents {
 /// The interface for produce, fetch, offsets, DeleteRecords and markers.
 pub(crate) struct Leader {
     pub index: i32,
-    pub clock: thalweg::Clock,
+    pub clock: thalweg::detail::Clock,
     pub(super) storage: Components,
     pub(super) deployment: Deployment,
     pub(super) marks: Watermarks,

@@ -29,11 +29,11 @@ mod transactions;
 
 pub(crate) use aborted::AbortedTransaction;
 pub(crate) use append::Confirmation;
-pub use appending::{Appending, Guarded, Placed};
+pub(crate) use appending::{Guarded, Placed};
 pub(crate) use deployment::Deployment;
 pub(crate) use epochs::LeaderEpochs;
 pub(crate) use follower::Follower;
-pub use handle::TopicPartition;
+pub(crate) use handle::TopicPartition;
 pub(crate) use leader::{Contents, Leader};
 pub(crate) use offsets::OffsetQuery;
 pub(crate) use read::{FetchOffsets, Isolation, ReadOutcome, ReadReplica};

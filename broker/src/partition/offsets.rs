@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use thalweg::{Offset, ReadFrom, ReplicaError};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::WalError;
 use tokio::time::timeout;
 

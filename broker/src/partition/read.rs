@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
+use thalweg::internal::PartitionExt;
 use thalweg::{BatchView, FetchError, FetchOptions, Fetched, Offset, Partition};
 
 use crate::batch::{HEADER_BYTES, is_kafka_batch};

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use thalweg_cluster::image::{FEATURE_LEVEL_2, NodeId};
+use thalweg_cluster::image::NodeId;
 use tokio::time::Instant;
 
 use crate::mutex::lock;
@@ -52,7 +52,7 @@ impl Leader {
     pub(crate) fn follower_in(&self, rack: &str) -> Option<NodeId> {
         let Deployment::Cluster { node, key, .. } = &self.deployment else { return None };
         let is_near = rack.is_empty() || node.config().rack.as_deref() == Some(rack);
-        if is_near || self.holds_groups() || node.feature_level() < FEATURE_LEVEL_2 {
+        if is_near || self.holds_groups() {
             return None;
         }
         let image = &node.metadata().image;

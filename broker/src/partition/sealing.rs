@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use thalweg::{DerivedState, LeaderEpoch, Offset, StateSnapshot};
+use thalweg::internal::{DerivedState, StateSnapshot};
+use thalweg::{LeaderEpoch, Offset};
 use thalweg_remote::modes::WalError;
 
 use crate::partition::{Deployment, Leader};

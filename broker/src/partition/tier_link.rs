@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::BoxFuture;
+use thalweg::internal::PartitionExt;
 use thalweg::{Offset, Partition};
 use thalweg_remote::modes::{Components, SegmentBackend, WalBackend, WalError, WriteThrough};
 use thalweg_remote::tier::Tier;

@@ -2,8 +2,9 @@
 //!
 //! Source: `docs/internals/format.md`, "Producer snapshots".
 
-use thalweg::wire::{Fields, Malformed, push_prefixed, push_uvarint, zigzag};
-use thalweg::{Offset, StateSnapshot};
+use thalweg::Offset;
+use thalweg::internal::StateSnapshot;
+use thalweg::internal::wire::{Fields, Malformed, push_prefixed, push_uvarint, zigzag};
 
 use crate::producers::aborts::AbortIndex;
 use crate::producers::batches::{Appended, Batches};

@@ -18,7 +18,9 @@ pub(crate) use admission::{Arrival, Boundary, Decision, RefusedBatches};
 pub(crate) use encoding::split_snapshot;
 pub(crate) use fences::{Fences, Marker, ProducerEpoch, Stamp};
 pub(crate) use origin::{NewestConnection, Origin};
-pub use partition::{BATCHES_KEPT, IDLE_MS_MAX, Producers, Ticket, Verdict};
+#[cfg(test)]
+pub(crate) use partition::BATCHES_KEPT;
+pub(crate) use partition::{IDLE_MS_MAX, Producers, Ticket, Verdict};
 pub(crate) use room::{NO_ROOM, Room};
 pub(crate) use silence::{Cutoffs, SilenceClock, Silent};
 pub use snapshot::{ProducerSnapshot, ProducersSnapshot};

@@ -2,23 +2,21 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use kafka_protocol::ResponseError;
-
 use crate::batch::BatchHeader;
 use crate::producers::aborts::AbortIndex;
 use crate::producers::batches::{Appended, Batches};
 use crate::producers::transactions::Transactions;
 
 /// Batches of a producer that are known again. Clients have 5 under way at most.
-pub const BATCHES_KEPT: usize = 5;
+pub(crate) const BATCHES_KEPT: usize = 5;
 
 /// A producer that was not heard of for so long is forgotten, ms. A day, as in Kafka
 /// (`producer.id.expiration.ms`). It may go on with any sequence then.
-pub const IDLE_MS_MAX: i64 = 86_400_000;
+pub(crate) const IDLE_MS_MAX: i64 = 86_400_000;
 
 /// What becomes of a batch.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub(crate) enum Verdict {
     /// Append it, before the next batch of this partition is asked about.
     Append(Ticket),
     /// It is in the log already: answer as the first time.
@@ -43,23 +41,11 @@ pub enum Verdict {
     },
 }
 
-impl Verdict {
-    /// How Kafka's clients hear of it, if it is a refusal.
-    #[must_use]
-    pub fn code(&self) -> Option<ResponseError> {
-        match self {
-            Verdict::Append(_) | Verdict::Duplicate { .. } | Verdict::InFlight => None,
-            Verdict::OutOfOrder { .. } => Some(ResponseError::OutOfOrderSequenceNumber),
-            Verdict::Fenced { .. } => Some(ResponseError::InvalidProducerEpoch),
-        }
-    }
-}
-
 /// An append under way. It has to come back, by [`Producers::appended`] or [`Producers::failed`], also if the
 /// client has gone: without that the producer's next batches wait for ever.
 #[derive(Debug, PartialEq, Eq)]
 #[must_use = "the producer's next batches wait for it"]
-pub struct Ticket {
+pub(crate) struct Ticket {
     pub(super) number: u64,
     pub(super) producer_id: i64,
     pub(super) count: u64,
@@ -73,7 +59,7 @@ impl Ticket {
     /// The offset that the batch must get, if others of its producer are under way before it: should one of
     /// them fail, this one must not come into the log without it. Append it on that condition.
     #[must_use]
-    pub fn expected_offset(&self) -> Option<u64> {
+    pub(crate) fn expected_offset(&self) -> Option<u64> {
         self.expected_offset
     }
 
@@ -93,7 +79,7 @@ pub(super) struct Producer {
 
 /// The idempotent producers of one partition. Knows no clock, no disk and no client.
 #[derive(Debug, Default)]
-pub struct Producers {
+pub(crate) struct Producers {
     pub(super) producers: BTreeMap<i64, Producer>,
     /// Appends under way by number, and where the log ended when each began: it gets no offset below that.
     pub(super) under_way: VecDeque<(u64, u64)>,
@@ -113,7 +99,7 @@ impl Producers {
     /// Decides about a batch that [`check_produced`](crate::batch::check_produced) has let through.
     ///
     /// A producer that is not known may begin with any sequence: it may have been forgotten.
-    pub fn begin(&mut self, header: &BatchHeader, now_ms: i64) -> Verdict {
+    pub(crate) fn begin(&mut self, header: &BatchHeader, now_ms: i64) -> Verdict {
         let known = self.producers.get(&header.producer_id);
         let follows = header.is_idempotent() && known.is_some_and(|known| known.batches.in_flight());
         if follows && self.expected_end.is_none() {
@@ -159,7 +145,7 @@ impl Producers {
     }
 
     /// The batch is in the log, from this offset on.
-    pub fn appended(&mut self, ticket: Ticket, base_offset: u64) {
+    pub(crate) fn appended(&mut self, ticket: Ticket, base_offset: u64) {
         debug_assert!(ticket.number < self.tickets, "the ticket belongs to this partition");
         self.log_end = self.log_end.max(base_offset + ticket.count);
         if let Some(transactions) = &mut self.transactions {
@@ -174,7 +160,7 @@ impl Producers {
     /// Later ones of the same producer do not come there either, if they were appended with the
     /// [offset they must get](Ticket::expected_offset): clients then send all of them again, in order. If one
     /// does, this batch is refused from then on, and its sender told so, rather than put behind it.
-    pub fn failed(&mut self, ticket: Ticket) {
+    pub(crate) fn failed(&mut self, ticket: Ticket) {
         self.expected_end = None;
         self.finish(&ticket, None);
     }
@@ -194,7 +180,7 @@ impl Producers {
     /// Learns of a batch from the log itself, in its order: what is there was decided before.
     ///
     /// Batches that are known already change nothing, so a replay may begin too early.
-    pub fn replay(&mut self, header: &BatchHeader, base_offset: u64, now_ms: i64) {
+    pub(crate) fn replay(&mut self, header: &BatchHeader, base_offset: u64, now_ms: i64) {
         // Compaction lowers the count, but a retry has all records.
         let count = header.count.max(header.last_offset_delta.saturating_add(1));
         let end = base_offset + u64::from(count.unsigned_abs());
@@ -221,20 +207,22 @@ impl Producers {
     }
 
     /// To be called after a replay: the log ends here. Its last records may have been deleted.
-    pub fn log_ends_at(&mut self, end: u64) {
+    pub(crate) fn log_ends_at(&mut self, end: u64) {
         self.log_end = self.log_end.max(end);
     }
 
     /// To be called after a replay that may have missed a producer's last batches, because they were
     /// compacted or deleted: each may go on ahead of what was found, once.
-    pub fn allow_skips(&mut self) {
+    pub(crate) fn allow_skips(&mut self) {
         self.producers.values_mut().for_each(|known| known.batches.may_skip = true);
     }
 
     /// Lets the producers that were last seen by a clock that was ahead count as seen at `now_ms`.
     pub(crate) fn correct_times(&mut self, now_ms: i64) {
-        let ahead =
-            self.producers.values_mut().filter(|known| thalweg::record::is_ahead(known.seen_ms, now_ms));
+        let ahead = self
+            .producers
+            .values_mut()
+            .filter(|known| thalweg::internal::record::is_ahead(known.seen_ms, now_ms));
         ahead.for_each(|known| known.seen_ms = now_ms);
     }
 

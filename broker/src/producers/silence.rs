@@ -1,6 +1,6 @@
 //! Which producers have been silent for so long that they may be forgotten.
 
-use thalweg::Clock;
+use thalweg::detail::Clock;
 
 use crate::producers::partition::{IDLE_MS_MAX, Producer, Producers};
 
@@ -77,7 +77,7 @@ impl SilenceClock {
 impl Producers {
     /// How many are remembered.
     #[must_use]
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.producers.len()
     }
 

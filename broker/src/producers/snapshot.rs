@@ -51,7 +51,7 @@ impl ProducersSnapshot {
 impl Producers {
     /// The state as of the offset up to which every append has been heard of.
     #[must_use]
-    pub fn snapshot(&self) -> ProducersSnapshot {
+    pub(crate) fn snapshot(&self) -> ProducersSnapshot {
         let end_offset = self.complete_to();
         let producers = self.producers.iter().map(|(id, known)| ProducerSnapshot {
             id: *id,
@@ -71,7 +71,7 @@ impl Producers {
 
     /// The state that was kept. The log from `end_offset` on is to be replayed.
     #[must_use]
-    pub fn restore(snapshot: &ProducersSnapshot) -> Producers {
+    pub(crate) fn restore(snapshot: &ProducersSnapshot) -> Producers {
         let mut producers = Producers { log_end: snapshot.end_offset, ..Producers::default() };
         for kept in &snapshot.producers {
             let mut batches = Batches::new(0);

@@ -39,7 +39,7 @@ impl Api {
 
     /// Whether this version has compact lengths and tagged fields.
     #[must_use]
-    pub fn is_flexible(&self, version: i16) -> bool {
+    pub(crate) fn is_flexible(&self, version: i16) -> bool {
         version >= self.flexible
     }
 }
@@ -79,7 +79,7 @@ pub static APIS: &[Api] = &[
     api(ApiKey::ListGroups, "ListGroups", 0..=5, 3, shapes::LIST_GROUPS),
     api(ApiKey::SaslHandshake, "SaslHandshake", 0..=1, NEVER, shapes::SASL_HANDSHAKE),
     api(ApiKey::ApiVersions, "ApiVersions", 0..=4, 3, shapes::API_VERSIONS),
-    api(ApiKey::CreateTopics, "CreateTopics", 2..=7, 5, shapes::CREATE_TOPICS),
+    Api { advertised: 1..=7, ..api(ApiKey::CreateTopics, "CreateTopics", 2..=7, 5, shapes::CREATE_TOPICS) },
     api(ApiKey::DeleteTopics, "DeleteTopics", 1..=6, 4, shapes::DELETE_TOPICS),
     api(ApiKey::DeleteRecords, "DeleteRecords", 0..=2, 2, shapes::DELETE_RECORDS),
     api(ApiKey::InitProducerId, "InitProducerId", 0..=5, 2, shapes::INIT_PRODUCER_ID),

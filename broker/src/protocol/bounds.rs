@@ -14,10 +14,10 @@ use super::shapes::{Field, Kind};
 pub const ELEMENTS_MAX: usize = 131_072;
 
 /// Most memory that one element takes once decoded, without the bytes it shares with the frame.
-pub const ELEMENT_BYTES_MAX: usize = 160;
+pub(crate) const ELEMENT_BYTES_MAX: usize = 160;
 
 /// Most tagged fields in one request. No client sends any to a broker today; each takes half a kilobyte.
-pub const TAGS_MAX: usize = 1_024;
+pub(crate) const TAGS_MAX: usize = 1_024;
 
 /// Most memory that a request takes once decoded, for a frame of this many bytes: little for a small one, and
 /// never more than 21 MiB. Texts and bytes are slices of the frame and take nothing.
@@ -74,6 +74,24 @@ pub(super) fn check(api: &Api, version: i16, body: &[u8]) -> Result<Option<Vec<u
     Ok(walk.normalised)
 }
 
+/// What the lists of a request contain.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Counts {
+    /// The structs in its outermost lists, such as topics.
+    pub outer: usize,
+    /// The structs inside those, such as partitions.
+    pub inner: usize,
+    /// Texts and numbers.
+    pub plain: usize,
+}
+
+/// Counts as far as the body is valid.
+pub(super) fn count(api: &Api, version: i16, body: &[u8]) -> Counts {
+    let mut walk = Walk::new(body, version, api.is_flexible(version), ELEMENTS_MAX);
+    _ = walk.fields(api.body);
+    walk.counts
+}
+
 /// Walks over a response with these fields. Returns its `throttle_time_ms`, or 0 if it has none.
 pub(super) fn walk(
     fields: &[Field],
@@ -113,11 +131,25 @@ struct Walk<'a> {
     elements_max: usize,
     elements: usize,
     tags: usize,
+    counts: Counts,
+    is_in_list: bool,
 }
 
 impl<'a> Walk<'a> {
     fn new(body: &'a [u8], version: i16, flexible: bool, elements_max: usize) -> Walk<'a> {
-        Walk { body, normalised: None, left: body, version, flexible, elements_max, elements: 0, tags: 0 }
+        let (normalised, elements, tags, counts, is_in_list) = Default::default();
+        Walk {
+            body,
+            normalised,
+            left: body,
+            version,
+            flexible,
+            elements_max,
+            elements,
+            tags,
+            counts,
+            is_in_list,
+        }
     }
 
     fn fields(&mut self, fields: &[Field]) -> Result<(), BodyError> {
@@ -138,11 +170,20 @@ impl<'a> Walk<'a> {
                 self.skip(name, len)
             }
             Kind::Struct(fields) => self.fields(fields),
-            Kind::List(fields) => (0..self.count(name)?).try_for_each(|_| self.fields(fields)),
-            Kind::Texts => (0..self.count(name)?).try_for_each(|_| self.text(name)),
+            Kind::List(fields) => {
+                let (count, is_inner) = (self.count(name)?, std::mem::replace(&mut self.is_in_list, true));
+                (0..count).try_for_each(|_| self.fields(fields))?;
+                *(if is_inner { &mut self.counts.inner } else { &mut self.counts.outer }) += count;
+                self.is_in_list = is_inner;
+                Ok(())
+            }
+            Kind::Texts => {
+                let count = self.count(name)?;
+                (0..count).try_for_each(|_| self.text(name)).map(|()| self.counts.plain += count)
+            }
             Kind::Numbers(bytes) => {
                 let count = self.length(name)?;
-                self.skip(name, count.saturating_mul(bytes))
+                self.skip(name, count.saturating_mul(bytes)).map(|()| self.counts.plain += count)
             }
         }
     }

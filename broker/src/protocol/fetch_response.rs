@@ -79,6 +79,11 @@ pub(crate) struct FetchExtra {
 pub(crate) type FetchExtras = BTreeMap<usize, FetchExtra>;
 
 impl FetchAnswer {
+    /// The memory of its encoded form, beside the batches.
+    pub(crate) fn framing_bytes(&self) -> usize {
+        PARTITION_BYTES * (self.topics.iter().map(|topic| topic.partitions.len() + 1).sum::<usize>() + 1)
+    }
+
     /// Its own error code, and that of each partition.
     pub(crate) fn errors(&self) -> impl Iterator<Item = i16> {
         let partitions = self.topics.iter().flat_map(|topic| &topic.partitions);
@@ -116,8 +121,7 @@ pub(crate) fn encode_fetch_with_extras(
     extras: &FetchExtras,
     leaders: &NewLeaders,
 ) -> Result<Vec<Bytes>, EncodeError> {
-    let partitions = answer.topics.iter().map(|topic| topic.partitions.len() + 1).sum::<usize>();
-    let own = Layout::new(ApiKey::Fetch, version, correlation_id, PARTITION_BYTES * (partitions + 1));
+    let own = Layout::new(ApiKey::Fetch, version, correlation_id, answer.framing_bytes());
     let mut frame = Frame { own, batches: Vec::new(), batch_bytes: 0, extras, leaders, position: 0 };
     frame.own.out.put_i32(answer.throttle_ms);
     if version >= 7 {

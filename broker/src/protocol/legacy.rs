@@ -1,10 +1,11 @@
 //! Versions that the codec lacks. Such a request is rewritten to the nearest version before it is decoded.
 //!
 //! Kafka 4.0 dropped OffsetCommit 1 and DescribeConfigs 0, which older releases of Sarama send by default,
-//! whatever is advertised. ListOffsets 11 is newer than the codec, and has the fields of version 10.
+//! whatever is advertised, and CreateTopics 1, which Faust sends in the same way. ListOffsets 11 is newer
+//! than the codec, and has the fields of version 10.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kafka_protocol::messages::{ApiKey, DescribeConfigsResponse};
+use kafka_protocol::messages::{ApiKey, CreateTopicsResponse, DescribeConfigsResponse};
 
 use super::layout::Layout;
 use super::request::{self, Refused, Request};
@@ -12,6 +13,7 @@ use super::response::EncodeError;
 
 const OFFSET_COMMIT: i16 = ApiKey::OffsetCommit as i16;
 const LIST_OFFSETS: i16 = ApiKey::ListOffsets as i16;
+const CREATE_TOPICS: i16 = ApiKey::CreateTopics as i16;
 const DESCRIBE_CONFIGS: i16 = ApiKey::DescribeConfigs as i16;
 /// Kafka's `ConfigSource.DEFAULT_CONFIG`.
 const DEFAULT_CONFIG: i8 = 5;
@@ -19,25 +21,33 @@ const DEFAULT_CONFIG: i8 = 5;
 /// Decodes a frame in one of these versions; `None` for any other frame.
 pub(super) fn decode(frame: &Bytes) -> Option<Result<Request, Refused>> {
     let mut rest = &frame[..];
-    match (rest.try_get_i16().ok()?, rest.try_get_i16().ok()?) {
+    let (key, version) = (rest.try_get_i16().ok()?, rest.try_get_i16().ok()?);
+    match ((key, version), rewrite(frame)) {
         // The responses of versions 1 and 2 are the same.
-        (OFFSET_COMMIT, 1) => Some(match offset_commit(rest) {
-            Some(frame) => request::decode(frame),
-            None => {
-                let reason = "the request is truncated".to_owned();
-                Err(Refused::Malformed { api: "OffsetCommit", version: 1, reason })
-            }
-        }),
+        ((OFFSET_COMMIT, 1), Some(frame)) => Some(request::decode(frame)),
+        ((OFFSET_COMMIT, 1), None) => {
+            let reason = "the request is truncated".to_owned();
+            Some(Err(Refused::Malformed { api: "OffsetCommit", version: 1, reason }))
+        }
+        (_, frame) => Some(request::decode(frame?).map(|request| Request { version, ..request })),
+    }
+}
+
+/// A frame in one of these versions, in the nearest one that the codec has.
+pub(super) fn rewrite(frame: &[u8]) -> Option<Bytes> {
+    let mut rest = frame;
+    match (rest.try_get_i16().ok()?, rest.try_get_i16().ok()?) {
+        (OFFSET_COMMIT, 1) => offset_commit(rest),
         (DESCRIBE_CONFIGS, 0) => {
             let mut out = begin(DESCRIBE_CONFIGS, 1);
             out.put_slice(rest);
             out.put_u8(0); // include_synonyms
-            Some(request::decode(out.freeze()).map(|request| Request { version: 0, ..request }))
+            Some(out.freeze())
         }
-        (LIST_OFFSETS, 11) => {
-            let mut out = begin(LIST_OFFSETS, 10);
+        (key @ LIST_OFFSETS, 11) | (key @ CREATE_TOPICS, 1) => {
+            let mut out = begin(key, if key == LIST_OFFSETS { 10 } else { 2 });
             out.put_slice(rest);
-            Some(request::decode(out.freeze()).map(|request| Request { version: 11, ..request }))
+            Some(out.freeze())
         }
         _ => None,
     }
@@ -122,9 +132,25 @@ pub(super) fn encode_describe_configs(
     Ok(layout.finish(0)?.freeze())
 }
 
+/// A whole frame of CreateTopics 1, which has no throttle time.
+pub(super) fn encode_create_topics(
+    correlation_id: i32,
+    response: &CreateTopicsResponse,
+) -> Result<Bytes, EncodeError> {
+    let mut layout = Layout::new(ApiKey::CreateTopics, 1, correlation_id, 0);
+    layout.count(response.topics.len());
+    for topic in &response.topics {
+        layout.text(&topic.name)?;
+        layout.out.put_i16(topic.error_code);
+        layout.text_or_null(topic.error_message.as_deref())?;
+    }
+    Ok(layout.finish(0)?.freeze())
+}
+
 #[cfg(test)]
 mod tests {
     use kafka_protocol::messages::RequestKind;
+    use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
     use kafka_protocol::messages::describe_configs_response::{
         DescribeConfigsResourceResult, DescribeConfigsResult,
     };
@@ -148,6 +174,23 @@ mod tests {
         for len in 0..frame.len() {
             assert!(protocol::decode(Bytes::from_static(&frame[..len])).is_err(), "{len} B");
         }
+    }
+
+    #[test]
+    fn create_topics_1_is_answered_without_a_throttle_time() {
+        // Topic `t` with 3 partitions and 1 replica, a timeout of 9 ms, and `validate_only`.
+        let frame = b"\0\x13\0\x01\0\0\0\x07\xff\xff\0\0\0\x01\0\x01t\0\0\0\x03\0\x01\
+            \0\0\0\0\0\0\0\0\0\0\0\x09\x01";
+        let request = protocol::decode(Bytes::from_static(frame)).unwrap();
+        let RequestKind::CreateTopics(create) = request.body else { panic!("{:?}", request.body) };
+        assert!(create.validate_only && create.topics[0].num_partitions == 3);
+        let result = CreatableTopicResult::default()
+            .with_name(create.topics[0].name.clone())
+            .with_error_code(36)
+            .with_error_message(Some("x".into()));
+        let response = CreateTopicsResponse::default().with_topics(vec![result]).into();
+        let wanted = b"\0\0\0\x10\0\0\0\x07\0\0\0\x01\0\x01t\0\x24\0\x01x";
+        assert_eq!(protocol::encode(7, request.key, request.version, &response).unwrap(), wanted[..]);
     }
 
     #[test]

@@ -7,6 +7,7 @@ mod answers;
 mod apis;
 mod bounds;
 mod fetch_response;
+mod footprint;
 mod layout;
 mod legacy;
 mod new_leaders;
@@ -21,13 +22,15 @@ mod unserved;
 pub(crate) use answers::check as check_answer;
 pub(crate) use apis::FEATURES;
 pub use apis::{APIS, Api, api_versions};
-pub use bounds::{BodyError, ELEMENT_BYTES_MAX, ELEMENTS_MAX, TAGS_MAX, decoded_bytes_max};
+pub use bounds::{ELEMENTS_MAX, decoded_bytes_max};
 pub use fetch_response::{FetchAnswer, FetchedPartition, FetchedTopic, StoredBatch, encode_fetch};
+pub(crate) use footprint::{FETCH_PARTITION_BYTES, working_bytes};
 pub(crate) use new_leaders::NewLeaders;
 pub use produce_response::{ProduceAnswer, ProducedPartition, ProducedTopic, encode_produce};
 pub(crate) use produce_response::{RecordErrors, encode_produce_naming};
-pub use request::{Header, Refused, Request, decode, read_header};
-pub use response::{EncodeError, encode};
+pub use request::{Refused, Request, decode, read_header};
+pub(crate) use response::EncodeError;
+pub use response::encode;
 
 #[cfg(test)]
 mod tests;

@@ -20,7 +20,7 @@ pub struct Header {
     /// What the client calls itself.
     pub client_id: Option<StrBytes>,
     /// Where the body begins in the frame.
-    body: usize,
+    pub(super) body: usize,
 }
 
 /// A request as the handlers take it. Its texts and bytes are slices of the frame.

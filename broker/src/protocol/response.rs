@@ -44,6 +44,9 @@ pub fn encode(
     if let (ResponseKind::DescribeConfigs(response), 0) = (response, version) {
         return super::legacy::encode_describe_configs(correlation_id, response);
     }
+    if let (ResponseKind::CreateTopics(response), 1) = (response, version) {
+        return super::legacy::encode_create_topics(correlation_id, response);
+    }
     // See `legacy.rs`.
     let version = if (key, version) == (ApiKey::ListOffsets, 11) { 10 } else { version };
     let mut out = BytesMut::with_capacity(USUAL_BYTES);

@@ -13,9 +13,11 @@ use std::sync::Arc;
 use serde::Serialize;
 use thalweg::{Log, Offset};
 use thalweg_cluster::node::{Metadata, founder_of, is_node};
-use thalweg_remote::modes::{Positions, StorageMode};
+use thalweg_remote::internal::modes::Positions;
+use thalweg_remote::internal::tier::{Starts, read_catalog_root};
+use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::{ObjectStore, StoreError};
-use thalweg_remote::tier::{self, Held, Starts, TierError, read_catalog_root};
+use thalweg_remote::tier::{self, Held, TierError};
 
 use crate::catalog::{KEYS, TopicRecord};
 use crate::config::ConfigError;

@@ -12,10 +12,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use thalweg::{Log, PartitionConfig, Retention};
 use thalweg_cluster::image::PartitionKey;
-use thalweg_remote::modes::{StorageConfig, StorageMode};
-use thalweg_remote::store::{ObjectStore, Prefixed, RetryConfig, RetryingStore};
-use thalweg_remote::tier::catalog::Catalog;
-use thalweg_remote::tier::read_catalog_root;
+use thalweg_remote::internal::modes::StorageConfig;
+use thalweg_remote::internal::store::Prefixed;
+use thalweg_remote::internal::tier::catalog::Catalog;
+use thalweg_remote::internal::tier::read_catalog_root;
+use thalweg_remote::modes::StorageMode;
+use thalweg_remote::store::{ObjectStore, RetryConfig, RetryingStore};
 use tokio::time::timeout;
 use uuid::Uuid;
 

@@ -8,11 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use thalweg::Log;
 use thalweg_cluster::node::{NodeError, mark_recovered};
+use thalweg_remote::internal::tier::{
+    CorruptObject, OWNER_CHECK_INTERVAL, TierExt, read_catalog_root, verify_partition,
+};
 use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::{
-    self, CorruptObject, OWNER_CHECK_INTERVAL, RecoverError, Recovered, Tier, TierConfig, TierError,
-};
+use thalweg_remote::tier::{self, RecoverError, Recovered, Tier, TierConfig, TierError};
 use tokio::time::{Instant, sleep_until};
 
 use crate::clock;
@@ -86,7 +87,7 @@ pub async fn recover(
     let recovered = take_over(log, &store, &copy, progress).await?;
     let noticed_by = Instant::now() + 2 * OWNER_CHECK_INTERVAL;
     if Journals::exist(log) {
-        let objects = tier::read_catalog_root(&*copy).await.map_err(HistoryError::from)?.objects;
+        let objects = read_catalog_root(&*copy).await.map_err(HistoryError::from)?.objects;
         clock::begin_at(data_dir, objects.values().map(|it| it.meta.created_ms).max().unwrap_or(0));
     }
     let recovery = reconcile(log, store, copy.clone()).await?;
@@ -107,7 +108,7 @@ pub(super) async fn take_over(
     progress: impl FnMut(u64, u64),
 ) -> Result<Recovered, RecoveryError> {
     // Before the fencing: an owner that still runs may have the only intact copy.
-    if let Some(lost) = tier::verify_partition(&**store, PARTITION).await.map_err(RecoverError::from)? {
+    if let Some(lost) = verify_partition(&**store, PARTITION).await.map_err(RecoverError::from)? {
         return Err(RecoveryError::MetadataLost(lost));
     }
     Ok(tier::recover(log, store.clone(), copy.clone(), progress).await?)

@@ -7,10 +7,9 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::config::GroupsConfig;
+use crate::config::{GroupsConfig, TransactionsConfig};
 use crate::metadata::terms;
 use crate::settings::{DEFINITIONS, Settings};
-use crate::transactions::TransactionsConfig;
 
 /// The key of [`StatedDefaults`] in the metadata log.
 pub(crate) const STATED: &str = "stated-defaults";
@@ -55,8 +54,10 @@ impl StatedDefaults {
     /// A sentence for each value that differs from what the `configured` ones alone would give.
     pub(crate) fn kept_despite(&self, configured: &StatedDefaults) -> Vec<String> {
         let numbers = |it: &StatedDefaults| {
-            let offsets_ms = it.offsets_retention_ms.unwrap_or(GroupsConfig::default().offsets_retention_ms);
-            let id_ms = it.id_retention_ms.unwrap_or(TransactionsConfig::default().id_retention_ms);
+            let offsets_ms =
+                it.offsets_retention_ms.unwrap_or(GroupsConfig::default().offsets_retention_or_default_ms());
+            let id_ms =
+                it.id_retention_ms.unwrap_or(TransactionsConfig::default().id_retention_or_default_ms());
             [(Self::OFFSETS_RETENTION, offsets_ms), (Self::ID_RETENTION, id_ms)]
                 .map(|(key, ms)| (key.to_owned(), ms.to_string()))
         };

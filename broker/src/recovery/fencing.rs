@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use thalweg::{Log, block_on};
+use thalweg::Log;
+use thalweg::internal::{RestoreExt, block_on};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::is_node;
 use thalweg_remote::modes::StorageMode;

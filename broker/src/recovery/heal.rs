@@ -25,7 +25,7 @@ pub fn heal_metadata(log: &Log, data_dir: &Path) -> Result<(), JournalError> {
         return Ok(());
     }
     let Some(replica) = log.partition(PARTITION).ok().and_then(|it| it.as_replica()) else { return Ok(()) };
-    thalweg::block_on(commit_all(&replica));
+    thalweg::internal::block_on(commit_all(&replica));
     let (mut first, mut last_of_topics, mut id_ends) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     // Tiered storage has not started, and a recovery leaves all values on the disk.
     let start = replica.partition().info().wait().map_err(|error| error.source)?.local_start;
@@ -82,7 +82,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::catalog::Catalog;
+    use crate::catalog::fixture::open_catalog;
     use crate::recovery::journals::raise_leader_epochs;
     use crate::settings::Settings;
 
@@ -125,14 +125,14 @@ mod tests {
             heal_metadata(&engine, dir.path()).unwrap();
             let (journal, mut found) = Journal::open(&engine).unwrap();
             assert!(found.has_key(|key| key.starts_with(EPOCHS)), "a kept topic's leader epoch would fall");
-            let catalog = Catalog::open(&engine, journal.clone(), &mut found, 10).unwrap();
+            let catalog = open_catalog(&engine);
             let ends = |name| {
                 let topic = catalog.topic(name)?;
                 Some(Vec::from_iter(topic.partitions.iter().map(|it| it.high_watermark())))
             };
             assert_eq!([ends("deleted"), ends("shrunk")], [Some(vec![1, 1]), Some(vec![1, 1])]);
             assert_eq!([ends("new"), ends("unused")], [Some(vec![0, 0, 0]), None]);
-            assert_eq!(ProducerIds::open(journal, &mut found).unwrap().next().await.unwrap(), next_id);
+            assert_eq!(ProducerIds::open(journal, &mut found).unwrap().take().await.unwrap(), next_id);
         }
     }
 }

@@ -13,11 +13,13 @@ use futures_util::future::BoxFuture;
 use thalweg::{Log, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{Metadata, founder_of};
-use thalweg_remote::modes::{Positions, StorageMode};
-use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::{
-    Ownership, Roles, Tier, TierConfig, TierError, check_restored, read_catalog_root,
+use thalweg_remote::internal::modes::Positions;
+use thalweg_remote::internal::tier::{
+    Ownership, Roles, TierExt, check_restored, open_tier, read_catalog_root,
 };
+use thalweg_remote::modes::StorageMode;
+use thalweg_remote::store::ObjectStore;
+use thalweg_remote::tier::{Tier, TierConfig, TierError};
 
 use crate::catalog::{KEYS, STORAGE, StorageRecord, TopicRecord};
 use crate::config::ConfigError;
@@ -58,10 +60,6 @@ impl Roles for Uploads {
     fn deleted(&self, _: Vec<String>) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async { Vec::new() })
     }
-
-    fn allows_format_upgrade(&self) -> bool {
-        false
-    }
 }
 
 /// Prepares the directory of a stopped node for a new `store`, which must be empty, or have been given to
@@ -88,7 +86,7 @@ pub async fn begin_store_of_node(
     let ownership =
         Ownership::Shared(founder, Arc::new(Uploads(hybrid.into_iter().map(|it| it.1).collect())));
     let config = TierConfig { check_interval_ms: u64::MAX, ..TierConfig::default() };
-    let tier = Tier::open(log, store, copy, config, ownership).await?;
+    let tier = open_tier(log, store, Some(copy), config, ownership, None).await?;
     for replica in replicas {
         commit_all(&replica).await;
         tier.attach(replica.partition()).await;

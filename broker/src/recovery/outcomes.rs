@@ -89,7 +89,7 @@ fn may_be_half_aborted(participants: &[&Tail], marker: ProducerEpoch) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use thalweg::OpaqueTransaction::{Abort, Commit, Records};
+    use thalweg::internal::OpaqueTransaction::{Abort, Commit, Records};
     use uuid::Uuid;
 
     use super::*;

@@ -6,13 +6,14 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use futures_util::{StreamExt, stream};
+use thalweg::internal::memory::Memory;
 use thalweg::{Batch, FetchError, LeaderEpoch, Log, Offset, PartitionConfig, Retention};
 use thalweg_cluster::image::PartitionKey;
-use thalweg_remote::modes::{
-    Durability, PartitionOptions, Storage, StorageConfig, StorageMode, WalBackend, WalError,
-};
+use thalweg_remote::internal::modes::{Storage, StorageConfig};
+use thalweg_remote::internal::tier::Roles;
+use thalweg_remote::modes::{Durability, PartitionOptions, StorageMode, WalBackend, WalError};
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::{Roles, Tier, TierConfig, TierError};
+use thalweg_remote::tier::{Tier, TierConfig, TierError};
 use tokio::time::timeout;
 
 use crate::batch;
@@ -23,7 +24,9 @@ use crate::recovery::outcomes::Markers;
 use crate::recovery::reading::{Failures, read};
 use crate::recovery::scan::{Tail, Tails};
 
-const SCANS_AT_ONCE: usize = 16;
+const SCANS_AT_ONCE: u64 = 16;
+/// The part of a memory limit for each of them. A scan holds a few batches, which may be large.
+const SCAN_BYTES: u64 = 128 << 20;
 /// The offsets at the end of each partition that are searched for markers, which may prove a commit.
 const SCAN_OFFSETS: u64 = 10_000;
 /// The object WAL retries for ever.
@@ -119,7 +122,8 @@ impl Partitions {
         }
         let opened = Vec::from_iter(wanted.iter().filter(|it| partitions.open.contains_key(&it.key)));
         let scans = Vec::from_iter(opened.iter().map(|it| partitions.scan(it)));
-        let scans: Vec<_> = stream::iter(scans).buffered(SCANS_AT_ONCE).collect().await;
+        let at_once = Memory::limit().share(SCAN_BYTES, 1, SCANS_AT_ONCE) as usize;
+        let scans: Vec<_> = stream::iter(scans).buffered(at_once).collect().await;
         for (wanted, scanned) in opened.into_iter().zip(scans) {
             let (tail, loss) = scanned?;
             partitions.tails.insert(wanted.key, tail);
@@ -219,7 +223,6 @@ impl Partitions {
         Ok(())
     }
 
-    /// The released error types cannot gain a variant for the object WAL.
     fn failed(&self, error: WalError) -> TierError {
         match error {
             WalError::Store(error) => error.into(),

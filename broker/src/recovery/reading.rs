@@ -1,6 +1,7 @@
 //! Reads from a store that may have lost objects.
 
 use thalweg::{BatchView, FetchError, Offset, Partition, ReadFrom};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::{Tier, TierError};
 

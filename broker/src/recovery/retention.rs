@@ -66,7 +66,7 @@ fn defaults(metadata: &Metadata, file: Settings) -> Arc<Defaults> {
 }
 
 impl DefaultsChange {
-    /// `file` has the first node's defaults. Below feature level 3, they stand in for the original's too.
+    /// `file` has the first node's defaults. They stand in for those of an original without terms too.
     pub(crate) fn new(before: &Metadata, after: &Metadata, file: &Settings) -> DefaultsChange {
         let agreed = before.get(terms::TOPIC_DEFAULTS).unwrap_or_else(|| file.clone());
         DefaultsChange { before: defaults(before, agreed), after: defaults(after, file.clone()) }

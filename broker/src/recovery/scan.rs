@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{BatchView, OpaqueTransaction};
+use thalweg::BatchView;
+use thalweg::internal::OpaqueTransaction;
 use thalweg_cluster::image::PartitionKey;
 
 use crate::batch::{BatchHeader, transaction_part};

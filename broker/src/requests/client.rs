@@ -1,13 +1,13 @@
 //! The client of one connection: what it may send, and who it is.
 
 use std::future::poll_fn;
+use std::mem::take;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use kafka_protocol::messages::{ApiKey, FetchRequest, RequestKind};
-use tokio::sync::OwnedSemaphorePermit;
 
 use crate::config::LimitsConfig;
 use crate::metrics::{Metrics, Timed};
@@ -21,7 +21,9 @@ use crate::security::{Login, Peer, Step};
 use crate::services::Broker;
 use crate::session::{Identity, Principal, Session};
 use crate::spreading::Spreading;
+use crate::transport::client_memory::Reserved;
 use crate::transport::frame::Frame;
+use crate::transport::pool::Held;
 use crate::transport::queue::{InFlight, Kind, Response, Started, Submitting, ready};
 
 /// The client of one connection.
@@ -38,7 +40,8 @@ pub(crate) struct Prepared {
     message: Message,
     /// The whole request, as it was received.
     frame: Bytes,
-    permit: Option<OwnedSemaphorePermit>,
+    oversized: Option<u32>,
+    reserved: Reserved,
 }
 
 enum Message {
@@ -85,17 +88,21 @@ impl Client {
         self.caller.stall_watch.check(&*self.caller.broker.topology)
     }
 
+    pub(crate) fn is_authenticated(&self, now: Instant) -> bool {
+        self.login.has_principal(now)
+    }
+
     /// The largest request that the client may send now. Another limit applies before authentication.
     pub(crate) fn frame_bytes_max(&self, limits: &LimitsConfig, now: Instant) -> u32 {
         match self.login.has_principal(now) {
-            true => limits.request_bytes_max(),
+            true => limits.frame_bytes_max,
             false => self.login.frame_bytes_max(limits.unauthenticated_frame_bytes_max),
         }
     }
 
     /// Decodes a request. An error ends the connection: what follows could not be understood either.
-    pub(crate) fn prepare(&mut self, frame: Frame, now: Instant) -> Result<Prepared, String> {
-        let Frame { bytes: frame, permit } = frame;
+    pub(crate) fn prepare(&mut self, frame: Frame, working: Held, now: Instant) -> Result<Prepared, String> {
+        let Frame { bytes: frame, permit, oversized } = frame;
         let message = if self.login.wants_token() {
             Message::Token(self.login.clone(), frame.clone())
         } else {
@@ -104,7 +111,7 @@ impl Client {
                 Err(refused) => Message::Refused(self.refuse(&refused)?),
             }
         };
-        Ok(Prepared { message, frame, permit })
+        Ok(Prepared { message, frame, oversized, reserved: Reserved { frame: permit, working } })
     }
 
     fn accept(&mut self, request: Request, now: Instant) -> Result<Message, String> {
@@ -173,14 +180,15 @@ impl Prepared {
 
     /// Starts to handle the request.
     pub(crate) fn start(self, metrics: &Arc<Metrics>) -> Started {
-        let (kind, bytes, mut permit) = (self.kind(), self.bytes(), self.permit);
+        let (kind, bytes, mut reserved) = (self.kind(), self.bytes(), self.reserved);
         let response: BoxFuture<'static, Response> = match self.message {
             Message::Request(call, Request { key, correlation_id, body, .. }) => {
                 let (timed, frame) = (Timed::begin(metrics, key), self.frame);
                 let waits = matches!(body, RequestKind::JoinGroup(_) | RequestKind::SyncGroup(_));
                 let response: BoxFuture<'static, Response> = match body {
                     RequestKind::Produce(request) => {
-                        let producing = thalweg::burst(|| produce::begin(&call, &request));
+                        let producing =
+                            thalweg::internal::burst(|| produce::begin(&call, &request, self.oversized));
                         let (wants_response, paused_until) = (request.acks != 0, call.meter.produced(bytes));
                         return Produce {
                             call,
@@ -189,18 +197,23 @@ impl Prepared {
                             paused_until,
                             timed,
                             bytes,
-                            permit,
+                            reserved,
                         }
                         .proceed(producing);
                     }
                     RequestKind::Fetch(request) => {
-                        Box::pin(fetch_within_quota(call, correlation_id, request, bytes, timed))
+                        let working = take(&mut reserved.working);
+                        // Producers must not wait for a fetch's frame, and working memory is given up sooner.
+                        if working.bytes() >= bytes {
+                            reserved.frame = Held::default();
+                        }
+                        Box::pin(fetch_within_quota(call, correlation_id, request, bytes, working, timed))
                     }
                     other => Box::pin(async move {
                         responses::respond(&call, key, correlation_id, other, frame, timed).await
                     }),
                 };
-                if waits { release_when_waiting(response, permit.take()) } else { response }
+                if waits { release_when_waiting(response, take(&mut reserved)) } else { response }
             }
             Message::Login(login, request) => {
                 let timed = Timed::begin(metrics, request.key);
@@ -209,20 +222,20 @@ impl Prepared {
             Message::Token(login, token) => Box::pin(respond_to_token(login, token)),
             Message::Refused(response) => ready(response),
         };
-        Started::InFlight(InFlight { response, kind, bytes, permit })
+        Started::InFlight(InFlight { response, kind, bytes, reserved })
     }
 }
 
-/// Releases a request's memory permit once it waits for other members, which may take long. Groups copy what
+/// Releases a request's memory once it waits for other members, which may take long. Groups copy what
 /// they keep of a request.
 fn release_when_waiting(
     mut response: BoxFuture<'static, Response>,
-    mut permit: Option<OwnedSemaphorePermit>,
+    mut reserved: Reserved,
 ) -> BoxFuture<'static, Response> {
     Box::pin(poll_fn(move |context| {
         let polled = response.as_mut().poll(context);
         if polled.is_pending() {
-            drop(permit.take());
+            drop(take(&mut reserved));
         }
         polled
     }))
@@ -236,7 +249,7 @@ struct Produce {
     paused_until: Option<Instant>,
     timed: Timed,
     bytes: usize,
-    permit: Option<OwnedSemaphorePermit>,
+    reserved: Reserved,
 }
 
 impl Produce {
@@ -249,7 +262,7 @@ impl Produce {
             });
             return Started::Submitting(Submitting { work, needs_turn });
         }
-        let Produce { call, correlation_id, wants_response, paused_until, timed, bytes, permit } = self;
+        let Produce { call, correlation_id, wants_response, paused_until, timed, bytes, reserved } = self;
         // A throttled request ends pipelining, so that later requests wait for its pause.
         let kind =
             if producing.is_throttled() || paused_until.is_some() { Kind::Change } else { Kind::Produce };
@@ -272,7 +285,7 @@ impl Produce {
                 Err(error) => responses::encoding_failed(&error),
             }
         });
-        Started::InFlight(InFlight { response, kind, bytes, permit })
+        Started::InFlight(InFlight { response, kind, bytes, reserved })
     }
 }
 
@@ -281,6 +294,7 @@ async fn fetch_within_quota(
     correlation_id: i32,
     mut request: FetchRequest,
     bytes: usize,
+    working: Held,
     timed: Timed,
 ) -> Response {
     let (allowance, mut paused_until) = (call.meter.allowance(), None);
@@ -288,10 +302,11 @@ async fn fetch_within_quota(
         request.max_bytes = request.max_bytes.min(allowance.bytes_max());
         paused_until = allowance.pause_first();
     }
-    let (mut response, extras, fetch_memory) = match paused_until {
-        Some(_) => (fetch::throttled(&call, &request, bytes), Default::default(), Vec::new()),
-        None => fetch::answer(&call, request, bytes).await,
-    };
+    let fetch::Outcome { answer: mut response, extras, mut memory, paused_until: polls_at } =
+        match paused_until {
+            Some(_) => fetch::throttled(&call, &request, bytes).into(),
+            None => fetch::answer(&call, request, bytes, &working).await,
+        };
     if let Some(allowance) = allowance {
         let batches = response.topics.iter().flat_map(|it| &it.partitions).flat_map(|it| &it.batches);
         paused_until = paused_until.or_else(|| allowance.fetched(batches.map(|it| it.bytes.len()).sum()));
@@ -300,7 +315,11 @@ async fn fetch_within_quota(
     timed.end_with(response.errors());
     let leaders = new_leaders::for_fetch(&call, &response);
     match protocol::encode_fetch_with_extras(correlation_id, call.version, &response, &extras, &leaders) {
-        Ok(pieces) => Response { pieces, paused_until, fetch_memory, ..Response::default() },
+        Ok(pieces) => {
+            memory.extend(working.for_response(response.framing_bytes()));
+            let paused_until = paused_until.max(polls_at);
+            Response { pieces, paused_until, fetch_memory: memory, ..Response::default() }
+        }
         Err(error) => responses::encoding_failed(&error),
     }
 }

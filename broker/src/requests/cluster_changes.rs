@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kafka_protocol::ResponseError;
 use thalweg_cluster::controller::{Controller, Request, plan_internal_moves, plan_moves};
-use thalweg_cluster::image::{FEATURE_LEVEL_3, Image, NodeId, PartitionKey};
+use thalweg_cluster::image::{Image, NodeId, PartitionKey};
 use thalweg_cluster::node::{Member, NODES_MAX, Node, Proposal, Record};
 
 use crate::catalog::{Catalog, TopicError};
@@ -85,17 +85,15 @@ pub(super) async fn operate(
 
 async fn discard_set_aside(node: &Node) -> Result<(), Refusal> {
     let ask = |id: NodeId| async move {
-        let understands = id == node.id() || node.feature_level() >= FEATURE_LEVEL_3;
         let request = PeerRequest::DiscardSetAside.tag().to_vec();
         let asking = tokio::time::timeout(DISCARD_TIMEOUT, node.request(id, request.into()));
-        (!understands || !matches!(asking.await, Ok(Some(_)))).then_some(id)
+        (!matches!(asking.await, Ok(Some(_)))).then_some(id)
     };
     let missed = Vec::from_iter(join_all(node.members().into_keys().map(ask)).await.into_iter().flatten());
     match missed.is_empty() {
         true => Ok(()),
         false => Err(Refusal::invalid(format!(
-            "the nodes {missed:?} were not reached: repeat this when they are up, and below feature level 3 \
-             on each of them"
+            "the nodes {missed:?} were not reached: repeat this when they are up"
         ))),
     }
 }

@@ -138,13 +138,13 @@ fn read_only(call: &Call) -> impl Iterator<Item = DescribeConfigsResourceResult>
         ("log.dirs", text, config.engine.data_dir.display().to_string()),
         ("node.id", int, config.node_id.to_string()),
         ("num.partitions", int, topics.partitions.to_string()),
-        ("offsets.retention.minutes", int, (groups.offsets_retention_ms / 60_000).to_string()),
+        ("offsets.retention.minutes", int, (groups.offsets_retention_or_default_ms() / 60_000).to_string()),
         (
             "remote.log.storage.system.enable",
             BOOLEAN,
             call.broker.topics.current_policy().has_store.to_string(),
         ),
-        ("socket.request.max.bytes", int, config.limits.request_bytes_max().to_string()),
+        ("socket.request.max.bytes", int, config.limits.frame_bytes_max.to_string()),
     ];
     settings.into_iter().map(|(name, config_type, value)| read_only_entry(name, config_type, value))
 }

@@ -12,6 +12,7 @@ use crate::catalog::key_of;
 use crate::protocol::STORE_BYTES_TAG;
 use crate::requests::Call;
 use crate::security::{Operation, Resource};
+use crate::space::Space;
 
 pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> DescribeLogDirsResponse {
     if !call.access.allows(Operation::Describe, Resource::Cluster) {
@@ -62,23 +63,13 @@ pub(crate) async fn answer(call: &Call, request: DescribeLogDirsRequest) -> Desc
         topics.push(described);
     }
     let dir = &call.broker.config.engine.data_dir;
-    let (total, usable) = space(dir);
+    let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+    let (total, usable) =
+        Space::of(dir).map_or((-1, -1), |it| (signed(it.total_bytes), signed(it.free_bytes)));
     let result = DescribeLogDirsResult::default()
         .with_log_dir(dir.display().to_string().into())
         .with_topics(topics)
         .with_total_bytes(total)
         .with_usable_bytes(usable);
     DescribeLogDirsResponse::default().with_results(vec![result])
-}
-
-/// Bytes of the file system, and those that are free; -1 where nobody can say.
-fn space(dir: &std::path::Path) -> (i64, i64) {
-    match rustix::fs::statvfs(dir) {
-        Ok(space) => {
-            let bytes =
-                |blocks: u64| i64::try_from(blocks.saturating_mul(space.f_frsize)).unwrap_or(i64::MAX);
-            (bytes(space.f_blocks), bytes(space.f_bavail))
-        }
-        Err(_) => (-1, -1),
-    }
 }

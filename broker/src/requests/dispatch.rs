@@ -7,7 +7,7 @@ use kafka_protocol::messages::{
     SyncGroupResponse,
 };
 
-use crate::groups::{find_coordinator_among, join_refused};
+use crate::groups::{find_coordinator, join_refused};
 use crate::protocol;
 use crate::quotas::{alter_client_quotas, describe_client_quotas};
 use crate::requests::{
@@ -116,7 +116,7 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
                 let coordinator = topology.coordinator(key)?;
                 brokers.iter().find(|it| it.id == coordinator).map(|it| (it.id, it.host.clone(), it.port))
             };
-            find_coordinator_among(locate, access, version, request).into()
+            find_coordinator(locate, access, version, request).into()
         }
         RequestKind::JoinGroup(request) => {
             let joining = groups.join_group(&call.session, access, version, request);
@@ -135,7 +135,7 @@ async fn groups(call: &Call, request: RequestKind) -> Option<ResponseKind> {
         RequestKind::ConsumerGroupDescribe(request) => groups.consumer_group_describe(access, request).into(),
         RequestKind::LeaveGroup(request) => groups.leave_group(access, version, request).into(),
         RequestKind::OffsetCommit(request) => {
-            groups.offset_commit_in_version(access, &exists, version, request).await.into()
+            groups.offset_commit(access, &exists, version, request).await.into()
         }
         RequestKind::OffsetFetch(request) => groups.offset_fetch(access, version, request).into(),
         RequestKind::DescribeGroups(request) => groups.describe_groups(access, request).into(),

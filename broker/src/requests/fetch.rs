@@ -9,6 +9,7 @@ mod schedule;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
 use tokio::time::Instant;
@@ -23,7 +24,7 @@ use crate::metrics::Load;
 use crate::partition::Isolation;
 use crate::protocol::{FetchAnswer, FetchExtra, FetchExtras, FetchedPartition, FetchedTopic};
 use crate::requests::Call;
-use crate::transport::outgoing::Held;
+use crate::transport::pool::{Held, Pool};
 
 /// Largest request, bytes: some 30,000 partitions. It is in memory for as long as it waits for records, and
 /// all requests share `limits.requests_bytes_max`.
@@ -32,18 +33,40 @@ const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// How long a fetch searches the disk for markers. The next one continues the search.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the response, and the memory that it holds until it is sent.
+/// The longest pause after a fetch that had no memory to wait for records.
+const PAUSE_MAX: Duration = Duration::from_millis(250);
+
+/// A response, before it is encoded.
+#[derive(Default)]
+pub(crate) struct Outcome {
+    pub answer: FetchAnswer,
+    pub extras: FetchExtras,
+    /// What it holds until it is sent.
+    pub memory: Vec<Held>,
+    /// Until when the connection pauses, in place of the fetch's own wait.
+    pub paused_until: Option<std::time::Instant>,
+}
+
+impl From<FetchAnswer> for Outcome {
+    fn from(answer: FetchAnswer) -> Outcome {
+        Outcome { answer, ..Outcome::default() }
+    }
+}
+
+/// A fetch that has `working` memory waits for records only while no other request waits for that. It then
+/// responds early, and its connection pauses, which takes no memory.
 pub(crate) async fn answer(
     call: &Call,
     request: FetchRequest,
     request_bytes: usize,
-) -> (FetchAnswer, FetchExtras, Vec<Held>) {
+    working: &Held,
+) -> Outcome {
     if request_bytes > REQUEST_BYTES_MAX {
-        return (refuse(&request), FetchExtras::new(), Vec::new());
+        return refuse(&request).into();
     }
     let mut session = match call.broker.fetch_sessions.begin(&call.session, call.version, &request, true) {
         Ok(session) => session,
-        Err(error) => return (failed(error), FetchExtras::new(), Vec::new()),
+        Err(error) => return failed(error).into(),
     };
     let mut plan = Plan::new(call, request.min_bytes, request.max_bytes, request.max_wait_ms);
     let isolation = Isolation::of_level(request.isolation_level);
@@ -60,17 +83,21 @@ pub(crate) async fn answer(
     drop(request);
     let mut partitions = look_up(call, &rack, wanted, isolation);
     plan.read_available(&mut partitions).await;
+    let (pool, mut paused_until) = (call.broker.memory.working.as_ref().filter(|it| it.owns(working)), None);
     while let Some(deadline) = plan.waits_until(&partitions) {
         let waiting = async {
             tokio::select! {
                 biased;
+                Some(()) = OptionFuture::from(pool.map(Pool::wanted)) => {
+                    paused_until = Some(deadline.min(Instant::now() + PAUSE_MAX).into_std());
+                }
                 Some(changed) = async { Some(session.as_mut()?.changed().await) } => {
                     partitions.extend(look_up(call, &rack, changed, isolation));
                 }
                 () = plan.wait(&mut partitions, deadline) => {}
             }
         };
-        if call.broker.unless_stopping(waiting).await.is_none() {
+        if call.broker.unless_stopping(waiting).await.is_none() || paused_until.is_some() {
             break;
         }
         plan.read_available(&mut partitions).await;
@@ -78,10 +105,11 @@ pub(crate) async fn answer(
     let jobs = partitions.iter_mut().filter_map(|it| it.job.take().map(|job| (it.key.clone(), job)));
     call.fetch_jobs.save(jobs.collect());
     if partitions.iter().any(PartitionFetch::needs_search) {
-        Box::pin(find_aborted(&mut partitions)).await;
+        Box::pin(find_aborted(&mut partitions, call.broker.memory.shares.reads_at_once(JOBS_MAX))).await;
     }
+    let paused_until = paused_until.filter(|_| partitions.iter().all(|it| it.answer.batches.is_empty()));
     let (answer, extras) = respond(call, &rack, partitions, session.as_deref_mut());
-    (answer, extras, plan.memory.finish())
+    Outcome { answer, extras, memory: plan.memory.finish(), paused_until }
 }
 
 /// The empty response for a consumer over its quota. Its session takes the request's changes all the same.
@@ -146,12 +174,12 @@ fn look_up(call: &Call, rack: &str, wanted: Vec<Wanted>, isolation: Isolation) -
     wanted.into_iter().map(look_up).collect()
 }
 
-async fn find_aborted(partitions: &mut [PartitionFetch]) {
+async fn find_aborted(partitions: &mut [PartitionFetch], at_once: usize) {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let with_transactions =
         Vec::from_iter(partitions.iter_mut().filter(|partition| partition.needs_search()));
     let searching =
-        futures_util::stream::iter(with_transactions).for_each_concurrent(JOBS_MAX, |partition| async {
+        futures_util::stream::iter(with_transactions).for_each_concurrent(at_once, |partition| async {
             let Some(replica) = &partition.replica else { return };
             match replica.aborted_among(&mut partition.answer.batches, Some(deadline)).await {
                 Ok(aborted) => partition.extra.aborted = aborted,

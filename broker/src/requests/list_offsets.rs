@@ -89,6 +89,14 @@ async fn find(
     if isolation == Isolation::ReadCommitted && query.needs_end() {
         call.load_transactions(&partition).await?;
     }
+    let memory = &call.broker.memory;
+    let reads = matches!(query, OffsetQuery::Timestamp(_) | OffsetQuery::MaxTimestamp);
+    let _reserved = if reads && memory.shares.is_limited() {
+        let batch_bytes = call.broker.topics.topic(topic).map_or(0, |it| it.policy().limits.batch_bytes_max);
+        Some(memory.fetch.reserve_lookup(batch_bytes as usize).await)
+    } else {
+        None
+    };
     partition.find_offset(query, isolation).await.map_err(|error| match error {
         ResponseError::OffsetNotAvailable if call.version < 5 => ResponseError::LeaderNotAvailable,
         error => error,

@@ -117,6 +117,8 @@ async fn make(call: &Call, name: &str, may_create: bool) -> Result<Arc<Topic>, R
     authorize()?;
     let wanted = (Settings::default(), NewPartitions::up_to(defaults.partitions as i32));
     match call.broker.topics.create_topic(name, Ok(wanted), false).await.map_err(Refusal::from) {
+        // The catalog has logged that there is no room.
+        Err(refusal) if refusal.error() == ResponseError::PolicyViolation => Err(refusal.error()),
         // If it exists, another client was faster.
         Err(refusal) if refusal.error() != ResponseError::TopicAlreadyExists => {
             tracing::warn!(topic = name, error = %refusal, "could not auto-create a topic");

@@ -30,6 +30,8 @@ use crate::transactions::{self, Participant, Participants};
 
 /// The first version in which a producer may use zstd (KIP-110).
 const ZSTD_SINCE: i16 = 7;
+/// The engine's limit also counts its own header in front of a batch.
+const ENGINE_OVERHEAD: u32 = 128;
 
 /// From this version on, each transaction has a new epoch, and the broker adds its partitions (KIP-890).
 const TRANSACTIONS_V2_SINCE: i16 = 12;
@@ -103,8 +105,9 @@ impl State {
     }
 }
 
-/// Validates and submits every batch that can be without waiting.
-pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
+/// Validates and submits every batch that can be without waiting. `oversized` is the size of a request whose
+/// records were discarded, and are all refused.
+pub(crate) fn begin(call: &Call, request: &ProduceRequest, oversized: Option<u32>) -> Producing {
     let (now, timeout) =
         (Instant::now(), Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)));
     // The response is delayed while the object store has to catch up.
@@ -137,6 +140,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest) -> Producing {
             let header = BatchHeader::read(&bytes).ok();
             let slot = Slot { place: (topic_at, at), end: header.as_ref().and_then(Boundary::after) };
             let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
+                oversized.map_or(Ok(()), |bytes| Err(too_large(call, bytes)))?;
                 let partition = topic.led(part.index).map_err(Refusal::of)?;
                 if request.acks == -1 {
                     partition.check_can_commit().map_err(Refusal::of)?;
@@ -176,6 +180,16 @@ fn find(call: &Call, request: &ProduceRequest, name: &str) -> Result<Arc<Topic>,
     call.broker.topics.writable(name)
 }
 
+#[cold]
+fn too_large(call: &Call, bytes: u32) -> Refusal {
+    let (most, shares) = (call.broker.config.limits.frame_bytes_max, call.broker.memory.shares);
+    let why = format!(
+        "a request of {bytes} B is over the limit of {most} B: send less, or raise limits.frame_bytes_max or \
+         {shares}"
+    );
+    Refusal::new(ResponseError::MessageTooLarge, why)
+}
+
 /// Rejects a batch that uses what its request does not allow.
 fn check_features(call: &Call, request: &ProduceRequest, header: &BatchHeader) -> Result<(), Refusal> {
     if call.version < ZSTD_SINCE && header.compression() == Ok(Compression::Zstd) {
@@ -192,8 +206,8 @@ fn check_features(call: &Call, request: &ProduceRequest, header: &BatchHeader) -
 /// Runs work that decompresses batches on a blocking thread. None if it was interrupted.
 async fn offload<T: Send + 'static>(call: &Call, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     // The semaphore is never closed.
-    let permit = call.broker.validators.clone().acquire_owned().await;
-    let working = thalweg_remote::threads::spawn_blocking(move || {
+    let permit = call.broker.memory.validators.clone().acquire_owned().await;
+    let working = thalweg_remote::internal::threads::spawn_blocking(move || {
         let _permit = permit;
         work()
     });
@@ -250,8 +264,13 @@ impl Producing {
     /// Submits or refuses a batch. False if it has to wait.
     fn offer(&mut self, call: &Call, slot: Slot, partition: &Arc<Leader>, batch: &Validated) -> bool {
         let Validated { header, bytes } = batch;
-        if let Err(refusal) = partition.check_size(bytes.len(), self.batch_bytes_max) {
-            self.response.refuse(call, slot, refusal);
+        let (size, most) = (bytes.len(), self.batch_bytes_max.saturating_sub(ENGINE_OVERHEAD));
+        if size > most as usize {
+            let why = format!(
+                "a record batch of {size} B is over the broker's limit of {most} B: send less, or raise \
+                 engine.limits.batch_bytes_max"
+            );
+            self.response.refuse(call, slot, Refusal::new(ResponseError::MessageTooLarge, why));
             return true;
         }
         let state = match self.decide(call, slot, partition, batch) {
@@ -328,12 +347,15 @@ impl Producing {
         self.validate_deferred(call).await;
         let partitions = Vec::from_iter(self.waiting.iter().map(|(_, partition, _)| partition.clone()));
         // Each may have to read from the object store. `submit_in_order` reports a failure.
+        let at_once = call.broker.memory.shares.reads_at_once(LOADING_MAX);
         let loading = futures_util::stream::iter(partitions)
-            .for_each_concurrent(LOADING_MAX, |partition| async move { _ = partition.load().await });
+            .for_each_concurrent(at_once, |partition| async move { _ = partition.load().await });
         _ = timeout_at(self.deadline.into(), loading).await;
         self.verified = self.verify(call).await;
         let mut waiting = std::mem::take(&mut self.waiting);
-        thalweg::burst(|| waiting.retain(|(slot, partition, it)| !self.offer(call, *slot, partition, it)));
+        thalweg::internal::burst(|| {
+            waiting.retain(|(slot, partition, it)| !self.offer(call, *slot, partition, it))
+        });
         self.waiting = waiting;
         if self.has_turn {
             self.submit_in_order(call).await;

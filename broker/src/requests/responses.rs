@@ -9,7 +9,7 @@ use crate::groups::sync_again;
 use crate::metrics::Timed;
 use crate::protocol;
 use crate::requests::{Call, dispatch};
-use crate::transport::outgoing::Held;
+use crate::transport::pool::Held;
 use crate::transport::queue::Response;
 
 /// How to build a response a second time.
@@ -80,7 +80,7 @@ pub(super) async fn respond(
         return Response { close: Some(reason.to_owned()), ..Response::default() };
     }
     let rebuild = Rebuild::of(&request, frame);
-    let (answers, groups) = (&call.broker.answers, &call.broker.groups);
+    let (answers, groups) = (&call.broker.memory.answers, &call.broker.groups);
     let mut memory = Held::default();
     let mut response = dispatch::answer(call, request).await;
     while let Some(built) = response {
@@ -145,7 +145,7 @@ async fn send(
 /// Waits for the memory of a response that cannot be rebuilt. Its request keeps its memory permit meanwhile,
 /// which bounds the responses that wait.
 pub(super) async fn send_frame(call: &Call, frame: Bytes) -> Response {
-    let memory = call.broker.answers.wait(frame.len()).await;
+    let memory = call.broker.memory.answers.wait(frame.len()).await;
     Response { pieces: vec![frame], memory, ..Response::default() }
 }
 

@@ -15,7 +15,7 @@ use crate::session::{Identity, Principal};
 /// An operation, as Kafka's ACLs name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Operation {
+pub(crate) enum Operation {
     /// Read records or use a group.
     Read,
     /// Append records.
@@ -39,7 +39,7 @@ pub enum Operation {
 impl Operation {
     /// Whether an ACL that allows this allows `other` too. One that denies this denies nothing else.
     #[must_use]
-    pub fn implies(self, other: Operation) -> bool {
+    pub(crate) fn implies(self, other: Operation) -> bool {
         use Operation::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
         self == other
             || (other == Describe && matches!(self, Read | Write | Delete | Alter))
@@ -49,7 +49,7 @@ impl Operation {
 
 /// The target of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Resource<'a> {
+pub(crate) enum Resource<'a> {
     /// A topic.
     Topic(&'a str),
     /// A consumer group.
@@ -69,7 +69,7 @@ pub(super) struct Authorizer {
 
 /// What one client may do from its host. A change of the ACLs applies to the next check.
 #[derive(Clone)]
-pub struct Access {
+pub(crate) struct Access {
     identity: Identity,
     host: IpAddr,
     /// `None` allows everything.
@@ -78,8 +78,8 @@ pub struct Access {
 
 impl Access {
     /// Allows everything, as a broker without ACLs does.
-    #[must_use]
-    pub fn everything(principal: Principal) -> Access {
+    #[cfg(test)]
+    pub(crate) fn everything(principal: Principal) -> Access {
         Access::new(principal.into(), IpAddr::from([0; 4]), None)
     }
 
@@ -105,13 +105,13 @@ impl Access {
 
     /// The client's principal.
     #[must_use]
-    pub fn principal(&self) -> &Principal {
+    pub(crate) fn principal(&self) -> &Principal {
         &self.identity.principal
     }
 
     /// Authorizes an operation that the client has requested, and logs a denial.
     #[must_use]
-    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+    pub(crate) fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let is_allowed = self.would_allow(operation, resource);
         if !is_allowed && let Some(authorizer) = &self.authorizer {
             authorizer.denials.record(self.principal(), self.host, operation, resource);
@@ -135,7 +135,7 @@ impl Access {
     /// Whether the operation is allowed on some topic name. A producer asks for an id before it names a
     /// topic, and gets one if it may write to any (KIP-679).
     #[must_use]
-    pub fn allows_for_any_topic(&self, operation: Operation) -> bool {
+    pub(crate) fn allows_for_any_topic(&self, operation: Operation) -> bool {
         let Some(authorizer) = &self.authorizer else { return true };
         authorizer.lists.read().allows_any(&self.identity, self.host, operation, ResourceKind::Topic)
     }

@@ -8,14 +8,13 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
-use thalweg_remote::text_file;
+use thalweg_remote::internal::text_file;
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::ServerConnection;
 
 use super::access::{Access, Authorizer};
 use super::acl::{ENTRIES_MAX, Lists};
 use super::commands::{ACLS, USERS};
-use super::config::AuthenticationConfig;
 use super::credential::{Credential, ITERATIONS_DEFAULT};
 use super::exchange::{Exchange, Step};
 use super::hash::Hash;
@@ -24,7 +23,7 @@ use super::oauth::{ISSUER_KEYS, Storage, Validator};
 use super::users::{USERS_MAX, User, Users};
 use crate::config::{ConfigError, FirstUser, SecurityConfig};
 use crate::metadata::{Change, CommitError, Found, Initialize, Journal, JournalError, View};
-use crate::session::{Identity, Principal};
+use crate::session::Identity;
 
 /// Passwords that are hashed at once. The limit keeps password guessing from taking all cores.
 const PASSWORD_CHECKS_MAX: usize = 2;
@@ -52,15 +51,14 @@ pub enum SecurityError {
     Stopping,
 }
 
-impl SecurityError {
-    /// Converts the error for public functions, whose error type cannot gain a variant.
-    pub(crate) fn unconfirmed(error: CommitError) -> SecurityError {
-        error.into_released().into()
+impl From<CommitError> for SecurityError {
+    fn from(error: CommitError) -> SecurityError {
+        SecurityError::Journal(error.into())
     }
 }
 
 /// Authenticates and authorizes a broker's clients.
-pub struct Security {
+pub(crate) struct Security {
     pub(super) config: SecurityConfig,
     pub(super) journal: Journal,
     users: RwLock<Users>,
@@ -69,27 +67,13 @@ pub struct Security {
     authentication: OnceLock<Authentication>,
 }
 
-/// What an [`AuthenticationConfig`] enables.
+/// The principal mapping rules and the validator of tokens.
 struct Authentication {
     rules: MappingRules,
     tokens: Option<Arc<Validator>>,
 }
 
 impl Security {
-    /// Loads the users and ACLs, and creates the first user if there is none.
-    ///
-    /// # Errors
-    /// [`SecurityError`].
-    pub async fn open(
-        config: &SecurityConfig,
-        journal: Journal,
-        found: &mut Found,
-    ) -> Result<Arc<Security>, SecurityError> {
-        let security = Security::load(config, journal, found)?;
-        security.initialize(SecurityError::unconfirmed).await?;
-        Ok(security)
-    }
-
     /// Starts to follow the metadata log, and writes nothing.
     pub(crate) fn load(
         config: &SecurityConfig,
@@ -130,13 +114,12 @@ impl Security {
     /// Enables tokens and mapping rules. A stateless broker has no `data_dir`.
     pub(crate) fn configure(
         &self,
-        config: &AuthenticationConfig,
+        config: &SecurityConfig,
         data_dir: Option<PathBuf>,
     ) -> Result<(), ConfigError> {
-        config.validate()?;
         let storage = data_dir.map_or_else(|| Storage::Metadata(self.journal.clone()), Storage::Directory);
         let (rules, tokens) =
-            (config.mapping_rules()?, Validator::start(&config.oauth, storage)?.map(Arc::new));
+            (super::mapping_rules(config)?, Validator::start(&config.oauth, storage)?.map(Arc::new));
         let set = self.authentication.set(Authentication { rules, tokens });
         set.map_err(|_| ConfigError::new("security", "...", "authentication can be configured only once"))
     }
@@ -165,11 +148,6 @@ impl Security {
     }
 
     /// What a client may do from this host.
-    #[must_use]
-    pub fn access(&self, principal: &Principal, host: IpAddr) -> Access {
-        self.access_of(principal.clone().into(), host)
-    }
-
     pub(crate) fn access_of(&self, identity: Identity, host: IpAddr) -> Access {
         let is_super = identity.names().any(|name| self.config.super_users.iter().any(|it| it == name));
         Access::new(identity, host, (self.config.authorization && !is_super).then(|| self.authorizer.clone()))
@@ -192,7 +170,7 @@ impl Security {
         }
         // The work holds the permit, so that a client cannot free it by disconnecting.
         let permit = self.password_checks.clone().acquire_owned().await;
-        let work = thalweg_remote::threads::spawn_blocking(move || {
+        let work = thalweg_remote::internal::threads::spawn_blocking(move || {
             let done = step();
             drop(permit);
             done

@@ -18,7 +18,7 @@ const TOKEN_BYTES_MAX: usize = 16 << 10;
 
 /// What is known of a client before its first request.
 #[derive(Clone, Debug)]
-pub struct Peer {
+pub(crate) struct Peer {
     /// Its address.
     pub address: SocketAddr,
     /// Whether the connection is encrypted.
@@ -86,7 +86,7 @@ impl Login {
     /// With `authentication`, the client has no principal until it logs in. Otherwise it has that of its
     /// certificate or is anonymous, and may still log in.
     #[must_use]
-    pub fn new(security: Arc<Security>, peer: Peer, authentication: bool) -> Login {
+    pub(crate) fn new(security: Arc<Security>, peer: Peer, authentication: bool) -> Login {
         let given = peer.certificate.clone().unwrap_or_else(Principal::anonymous);
         let given = (!authentication).then_some(given);
         let state = State { given, ..State::default() };
@@ -96,7 +96,7 @@ impl Login {
     /// The principal; none before a required login, and after the session has expired. Only ApiVersions,
     /// SaslHandshake and SaslAuthenticate may be answered then.
     #[must_use]
-    pub fn principal(&self, now: Instant) -> Option<Principal> {
+    pub(crate) fn principal(&self, now: Instant) -> Option<Principal> {
         self.state().principal(now).cloned()
     }
 
@@ -107,7 +107,7 @@ impl Login {
 
     /// Whether the next frame is a SASL message without Kafka's header, as after SaslHandshake 0.
     #[must_use]
-    pub fn wants_token(&self) -> bool {
+    pub(crate) fn wants_token(&self) -> bool {
         matches!(self.state().exchange, Some((_, true)))
     }
 
@@ -118,7 +118,7 @@ impl Login {
 
     /// Whether the client was refused: the connection ends after the response.
     #[must_use]
-    pub fn is_refused(&self) -> bool {
+    pub(crate) fn is_refused(&self) -> bool {
         self.state().refused
     }
 

@@ -5,15 +5,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls_pki_types::CertificateDer;
 use thalweg_cluster::peer::Reloading;
-use thalweg_remote::{pem, redact};
+use thalweg_remote::internal::{pem, redact};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
-use tokio_rustls::rustls::{self, RootCertStore, ServerConfig, ServerConnection};
+use tokio_rustls::rustls::{self, RootCertStore, ServerConfig};
 
-use super::mapping::MappingRules;
 use crate::config::TlsConfig;
-use crate::session::Principal;
 
 /// Why a listener cannot use TLS.
 #[derive(Debug, thiserror::Error)]
@@ -54,8 +52,8 @@ impl Tls {
     ///
     /// # Errors
     /// [`TlsError`].
-    pub fn open(config: &TlsConfig) -> Result<Tls, TlsError> {
-        let files = [&config.certificate, &config.key].into_iter().chain(&config.client_roots);
+    pub(crate) fn open(config: &TlsConfig) -> Result<Tls, TlsError> {
+        let files = [&config.certificate, &config.key].into_iter().chain(&config.client_ca);
         let loaded = Reloading::new(files.cloned().collect(), || acceptor(config))?;
         Ok(Tls { config: config.clone(), loaded: Mutex::new(loaded) })
     }
@@ -63,7 +61,7 @@ impl Tls {
     /// The acceptor for the next connection. Changed files are reloaded within a few seconds. If they are
     /// invalid, the previous ones stay in use and the log says why.
     #[must_use]
-    pub fn acceptor(&self) -> TlsAcceptor {
+    pub(crate) fn acceptor(&self) -> TlsAcceptor {
         self.loaded.lock().unwrap_or_else(PoisonError::into_inner).get(|| acceptor(&self.config))
     }
 }
@@ -76,7 +74,7 @@ fn acceptor(config: &TlsConfig) -> Result<TlsAcceptor, TlsError> {
     let pair =
         |source| TlsError::Pair { certificate: config.certificate.clone(), key: config.key.clone(), source };
     let builder = builder.with_safe_default_protocol_versions().map_err(pair)?;
-    let builder = match &config.client_roots {
+    let builder = match &config.client_ca {
         Some(file) => builder.with_client_cert_verifier(verifier(file, provider)?),
         None => builder.with_no_client_auth(),
     };
@@ -123,13 +121,6 @@ pub(crate) fn version_hint(error: &impl ToString) -> &'static str {
     }
     "; X.509 version 1 is not supported: issue the certificate again with an extension, such as \
      subjectAltName, which makes it version 3"
-}
-
-/// The principal of a client's certificate without mapping rules: its subject as Kafka writes it, such as
-/// `User:CN=billing,O=Example`.
-#[must_use]
-pub fn certificate_principal(connection: &ServerConnection) -> Option<Principal> {
-    Some(MappingRules::default().identify(connection.peer_certificates()?.first()?).ok()?.principal)
 }
 
 #[cfg(test)]

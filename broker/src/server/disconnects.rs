@@ -26,7 +26,7 @@ impl DisconnectLog {
             limit.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now())
         };
         match end {
-            End::Refused(_) | End::Slow(_) | End::Frame(FrameError::Length { .. }) => {
+            End::Refused(_) | End::Slow(_) | End::HoldsMemory | End::Frame(FrameError::Length { .. }) => {
                 if let Some(suppressed) = admit(&self.errors) {
                     tracing::warn!(%peer, reason = end.to_string(), suppressed, "closed a connection");
                     return;

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
-use crate::config::{ListenerConfig, Shares, host_and_port};
+use crate::config::{ListenerConfig, host_and_port};
 use crate::requests::Client;
 use crate::security::{Peer, Tls, TlsError, version_hint};
 use crate::server::Admission;
@@ -101,7 +101,7 @@ impl Bound {
     ///
     /// # Errors
     /// [`ListenError`].
-    pub async fn bind(config: &ListenerConfig) -> Result<Bound, ListenError> {
+    pub(crate) async fn bind(config: &ListenerConfig) -> Result<Bound, ListenError> {
         let refused = |source| ListenError::Address { address: config.address, source };
         let listener = TcpListener::bind(config.address).await.map_err(refused)?;
         let address = listener.local_addr().map_err(refused)?;
@@ -152,7 +152,7 @@ impl Bound {
                 continue;
             };
             full = false;
-            if Shares::of_process().is_tight() {
+            if broker.memory.shares.is_tight() {
                 let _ = stream.limit_buffers(SOCKET_BYTES);
             }
             let connection = Accepted {
@@ -199,7 +199,7 @@ impl Accepted {
 
     async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, stop: Stop) -> End {
         let _ = stream.set_nodelay(true);
-        let timeout = Duration::from_millis(self.broker.config.limits.slow_ms);
+        let timeout = Duration::from_millis(self.broker.config.limits.client_timeout_ms);
         let handshake = tokio::time::timeout(timeout, tls.accept(stream));
         let Some(accepted) = self.broker.unless_stopping(handshake).await else { return End::Stopping };
         let stream = match accepted {

@@ -8,5 +8,5 @@ mod threads;
 
 pub(crate) use admission::{Admission, connection_limit};
 pub(crate) use listener::Stop;
-pub use listener::{Bound, ListenError};
+pub(crate) use listener::{Bound, ListenError};
 pub use threads::{keep_threads_off_shards, runtime};

@@ -26,7 +26,6 @@ pub fn runtime(client_threads: Option<u32>) -> io::Result<Runtime> {
 
 /// If the shards run on isolated cores, where the kernel moves no thread, spreads all other threads of the
 /// process over the remaining cores.
-#[doc(hidden)]
 pub fn keep_threads_off_shards(log: &Log) {
     if pin::is_any_isolated(log.cores())
         && let Err(error) = pin::spread_threads(log.cores(), NAME)

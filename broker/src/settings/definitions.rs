@@ -40,17 +40,6 @@ pub struct Setting {
     pub what: &'static str,
 }
 
-/// The most common settings. [`all_settings`] has all of them.
-pub const SETTINGS: [Setting; 17] = {
-    let mut settings = [const { DEFINITIONS[0].setting() }; 17];
-    let mut index = 1;
-    while index < settings.len() {
-        settings[index] = DEFINITIONS[index].setting();
-        index += 1;
-    }
-    settings
-};
-
 /// Every setting that a topic has.
 pub fn all_settings() -> impl Iterator<Item = Setting> {
     DEFINITIONS.iter().map(Definition::setting)
@@ -103,7 +92,7 @@ const fn define(
 
 const NEVER: &str = "9223372036854775807";
 
-/// The defaults are those of Kafka 3.9. The first 17 are [`SETTINGS`].
+/// The defaults are those of Kafka 3.9.
 #[rustfmt::skip]
 pub(crate) const DEFINITIONS: &[Definition] = &[
     define("cleanup.policy", ListOf(&["compact", "delete"]), "delete", "log.cleanup.policy",

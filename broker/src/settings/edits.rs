@@ -25,18 +25,6 @@ pub(crate) struct Edits {
 }
 
 impl Edits {
-    /// The edits that turn `before` into `after`.
-    pub(crate) fn between(before: &Settings, after: &Settings) -> Edits {
-        let own = |settings: &Settings, key| settings.has_own(key).then(|| settings.value(key).to_owned());
-        let changed = DEFINITIONS.iter().map(|it| it.name).filter(|key| own(before, key) != own(after, key));
-        let edits = changed.map(|key| Edit {
-            operation: if after.has_own(key) { Edit::SET } else { Edit::DELETE },
-            key: key.to_owned(),
-            value: own(after, key).unwrap_or_default(),
-        });
-        Edits { replaces: false, edits: edits.collect() }
-    }
-
     pub(crate) fn apply(&self, before: &Settings) -> Result<Settings, SettingsError> {
         let mut settings = if self.replaces { Settings::default() } else { before.clone() };
         let mut bytes = 0;

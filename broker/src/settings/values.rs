@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use thalweg::{CompactionTrigger, PartitionConfig, Retention};
+use thalweg::config::CompactionTrigger;
+use thalweg::{PartitionConfig, Retention};
 use thalweg_remote::modes::{PartitionOptions, StorageMode};
 use thalweg_remote::tier::KeyCompaction;
 
@@ -16,7 +17,7 @@ pub(crate) const TIERED: &str = "remote.storage.enable";
 
 /// Whose time a record carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum TimestampType {
+pub(crate) enum TimestampType {
     /// The producer's.
     #[default]
     CreateTime,
@@ -186,7 +187,7 @@ impl Settings {
 
     /// Whose time records carry.
     #[must_use]
-    pub fn timestamp_type(&self) -> TimestampType {
+    pub(crate) fn timestamp_type(&self) -> TimestampType {
         match self.value("message.timestamp.type") {
             "LogAppendTime" => TimestampType::LogAppendTime,
             _ => TimestampType::CreateTime,
@@ -195,7 +196,7 @@ impl Settings {
 
     /// How far a record's time may be behind and ahead of the broker's, ms.
     #[must_use]
-    pub fn timestamp_bounds_ms(&self) -> (i64, i64) {
+    pub(crate) fn timestamp_bounds_ms(&self) -> (i64, i64) {
         let bound = |name| match self.number(name) {
             i64::MAX => self.number("message.timestamp.difference.max.ms"),
             bound => bound,
@@ -218,7 +219,7 @@ impl Settings {
 
     /// The largest record batch, bytes.
     #[must_use]
-    pub fn batch_bytes_max(&self) -> u32 {
+    pub(crate) fn batch_bytes_max(&self) -> u32 {
         u32::try_from(self.number("max.message.bytes")).unwrap_or(u32::MAX)
     }
 
@@ -229,7 +230,7 @@ impl Settings {
 
     /// Whether only the last record of each key is kept.
     #[must_use]
-    pub fn compacts(&self) -> bool {
+    pub(crate) fn compacts(&self) -> bool {
         self.value("cleanup.policy").split(',').any(|policy| policy.trim() == "compact")
     }
 
@@ -330,7 +331,7 @@ impl Settings {
     ///
     /// # Errors
     /// [`SettingsError`] if deleted keys could come back from the object store one day.
-    pub fn check_after(&self, before: &Settings) -> Result<(), SettingsError> {
+    pub(crate) fn check_after(&self, before: &Settings) -> Result<(), SettingsError> {
         if self.is_tiered() || !self.compacts() || !before.is_tiered() {
             return Ok(());
         }
@@ -341,7 +342,7 @@ impl Settings {
 
     /// How much is kept in all, on disk and elsewhere.
     #[must_use]
-    pub fn retention(&self) -> Retention {
+    pub(crate) fn retention(&self) -> Retention {
         let bound = |name| u64::try_from(self.number(name)).ok();
         match self.deletes() {
             true => Retention { bytes_max: bound("retention.bytes"), age_max_ms: bound("retention.ms") },
@@ -367,7 +368,7 @@ impl Settings {
 
     /// What the engine does with the topic's partitions.
     #[must_use]
-    pub fn of_partition(&self) -> PartitionConfig {
+    pub(crate) fn of_partition(&self) -> PartitionConfig {
         let bound = |name| u64::try_from(self.number(name)).ok();
         // Unless they are set the engine cuts by what suits the device.
         let set = |name| self.is_given(name).then(|| bound(name)).flatten();

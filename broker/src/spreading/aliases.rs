@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use thalweg_cluster::image::{FEATURE_LEVEL_2, NodeId};
+use thalweg_cluster::image::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use uuid::Uuid;
 
@@ -86,11 +86,8 @@ impl Aliases {
         }
     }
 
-    /// The number of live brokers, if all can have aliases. A node at feature level 1 may list none.
+    /// The number of live brokers, if all can have aliases.
     pub(super) fn broker_count(&self, session: &Session) -> Option<usize> {
-        if self.topology.node().is_ok_and(|node| node.feature_level() < FEATURE_LEVEL_2) {
-            return None;
-        }
         let brokers = self.topology.brokers(&session.advertised);
         brokers.iter().all(|broker| alias_id(broker.id, 0).is_some()).then_some(brokers.len())
     }

@@ -12,9 +12,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use thalweg::Log;
-use thalweg_remote::modes::Positions;
+use thalweg_remote::internal::modes::Positions;
+use thalweg_remote::internal::tier::{StartCheck, Starts};
 use thalweg_remote::store::{ObjectStore, StoreError};
-use thalweg_remote::tier::{StartCheck, Starts, TierError};
+use thalweg_remote::tier::TierError;
 use tokio::time::{sleep, timeout};
 
 use crate::config::BrokerConfig;

@@ -1,4 +1,4 @@
-//! The file in which a node of a cluster remembers the store that it was last admitted with.
+//! The file `store.json`, in which a cluster's node records the object store that it last verified.
 
 use std::io;
 use std::path::Path;
@@ -11,16 +11,17 @@ use crate::tiering::has_manifest;
 use crate::tiering::ownership::STORE_URL;
 
 const FILE: &str = "store.json";
-/// The object that says that `tier begin` has prepared a store for a cluster.
+/// `tier begin` creates this object in a store that it has prepared for a cluster.
 pub(crate) const BEGUN: &str = "identity/begun";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LastStore {
-    /// Without secrets.
+    /// The store's URL, without secrets.
     pub url: Option<String>,
-    /// An object that the store has at any URL.
+    /// The name of the store's *mark*: an empty object with a random name, which identifies the store even if
+    /// its URL changes.
     pub mark: Option<String>,
-    /// After `tier begin`, the mark of the store that was given up, or an empty string.
+    /// Set by `tier begin`: the mark of the store that was given up. It is empty if that mark is unknown.
     pub replaces: Option<String>,
 }
 
@@ -34,7 +35,8 @@ impl LastStore {
     }
 }
 
-/// The URL of the store whose manifest the local copy has, if it has one.
+/// The URL of the store that the local copy of the remote manifest came from. `None` if the copy is empty, or
+/// records no URL.
 pub(crate) async fn copied_store(copy: &dyn ObjectStore) -> Result<Option<String>, StoreError> {
     if !has_manifest(copy).await? || copy.info(STORE_URL).await?.is_none() {
         return Ok(None);
@@ -42,7 +44,8 @@ pub(crate) async fn copied_store(copy: &dyn ObjectStore) -> Result<Option<String
     Ok(Some(String::from_utf8_lossy(&copy.get(STORE_URL).await?).into_owned()))
 }
 
-/// Deletes the newest version first, so that a crash leaves a copy that can be read.
+/// Empties the local copy of the remote manifest. It deletes the newest version first, so that a crash leaves
+/// a readable copy.
 pub(crate) async fn clear_copy(copy: &dyn ObjectStore) -> Result<(), StoreError> {
     for version in copy.list("catalog/", "", usize::MAX).await?.iter().rev() {
         copy.delete(&version.name).await?;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::{Log, Offset};
-use thalweg_remote::tier::catalog::Conflict;
+use thalweg_remote::internal::tier::TierExt;
+use thalweg_remote::internal::tier::catalog::Conflict;
 use thalweg_remote::tier::{Tier, TierError};
 use tokio::sync::Mutex;
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
-use thalweg_remote::tier::{OWNER_CHECK_INTERVAL, TierError};
+use thalweg_remote::internal::tier::{OWNER_CHECK_INTERVAL, TierExt};
+use thalweg_remote::tier::TierError;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::tiering::History;

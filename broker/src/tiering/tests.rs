@@ -9,7 +9,8 @@ use std::task::Poll;
 
 use thalweg::{Config, OwnedShard, ReadFrom};
 use thalweg_io::sim::{SimDisk, SimOptions};
-use thalweg_remote::store::{Hook, Hooked, Memory, Request, RetryConfig, StoreError, StoreFuture};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::store::{Memory, RetryConfig, StoreError, StoreFuture};
 use thalweg_remote::tier::TierConfig;
 use tokio::time::Instant;
 
@@ -126,7 +127,7 @@ async fn two_hours_without_the_store_slow_producers_down_and_lose_nothing() {
     world.until_done(tiering.tier.flush()).await.unwrap();
 
     store.away.store(true, Ordering::Relaxed);
-    let (kept, went) = (tiering.end(p.id()).unwrap(), Instant::now());
+    let (kept, went) = (tiering.tier.remote_range(p.id()).unwrap().end, Instant::now());
     let (mut warned_at, mut slowed_at) = (None, None);
     while went.elapsed() < AWAY {
         world.produce(&p, &tiering, next).await;

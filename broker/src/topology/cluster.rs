@@ -51,7 +51,7 @@ impl Topology for Node {
         Box::pin(Node::isolated(self))
     }
 
-    /// Below feature level 3, listeners are matched by their position.
+    /// Listeners are matched by their position until their node has declared their names.
     fn registered(&self, listener: &Listener) -> Vec<Endpoint> {
         let metadata = self.metadata();
         let (nodes, named) = (&metadata.image.nodes, NamedListener::of_node(&metadata, self.id()));

@@ -7,11 +7,9 @@ use serde::{Deserialize, Serialize};
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::Metadata;
 
-use crate::config::{ConfigError, ListenerConfig};
+use crate::config::ListenerConfig;
 use crate::metadata::terms;
 use crate::topology::Listener;
-
-const NAME_BYTES_MAX: usize = 64;
 
 /// A listener, as the metadata log has it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,27 +30,12 @@ pub(crate) fn security_protocol(listener: &ListenerConfig) -> &'static str {
     }
 }
 
-pub(crate) fn check_listener_names(names: &[Option<String>]) -> Result<(), ConfigError> {
-    for (index, name) in names.iter().enumerate().filter_map(|(at, name)| Some((at, name.as_ref()?))) {
-        let is_word = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
-        let rule = if !is_word || !(1..=NAME_BYTES_MAX).contains(&name.len()) {
-            format!("must have 1 to {NAME_BYTES_MAX} letters, digits, hyphens or underscores")
-        } else if names[..index].contains(&names[index]) {
-            "is the name of another listener".to_owned()
-        } else {
-            continue;
-        };
-        return Err(ConfigError::new(format!("listeners[{index}].name"), name.escape_debug(), rule));
-    }
-    Ok(())
-}
-
 impl NamedListener {
     pub(crate) fn new(name: Option<String>, protocol: &str, advertised: Listener) -> NamedListener {
         NamedListener { name, protocol: protocol.to_owned(), number: 0, advertised }
     }
 
-    /// None below feature level 3.
+    /// None for a node that has not joined since its cluster reached feature level 3.
     pub(crate) fn of_node(metadata: &Metadata, node: NodeId) -> Option<Vec<NamedListener>> {
         metadata.get(&format!("{}{node}", terms::LISTENERS))
     }

@@ -14,7 +14,7 @@ use thalweg_cluster::image::{Assignment, Image, NodeId, PartitionKey};
 use thalweg_cluster::node::Node;
 
 pub(crate) use self::cluster::Assign;
-pub(crate) use self::listeners::{NamedListener, check_listener_names, security_protocol};
+pub(crate) use self::listeners::{NamedListener, security_protocol};
 pub(crate) use self::operation::shown;
 pub use self::operation::{ClusterOperation, OPERATION_KEY, RESOURCE_TYPE};
 pub(crate) use self::peer_request::PeerRequest;

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
-use thalweg::Clock;
-use thalweg::record::is_ahead;
+use thalweg::detail::Clock;
+use thalweg::internal::record::is_ahead;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -309,7 +309,8 @@ impl Duty {
 /// Times out transactions, finishes those of a former coordinator, and forgets unused ids. It never returns.
 pub(crate) async fn sweep(transactions: Arc<Transactions>) {
     loop {
-        let (clock, retention_ms) = (&transactions.services.clock, transactions.config().id_retention_ms);
+        let (clock, retention_ms) =
+            (&transactions.services.clock, transactions.config().id_retention_or_default_ms());
         for partition in transactions.partitions().into_iter().flatten() {
             for some in partition.entries().chunks(1000) {
                 for entry in some {

@@ -7,7 +7,6 @@
 //! `record.rs` has the rules, `coordinator.rs` stores their results, and `markers.rs` carries them out.
 //! `producers/transactions.rs` is a partition's side, and `groups/pending.rs` a group's.
 
-mod config;
 pub(crate) mod coordinator;
 mod figures;
 mod idle;
@@ -19,7 +18,6 @@ pub(crate) mod record;
 mod table;
 mod usage;
 
-pub use config::TransactionsConfig;
 pub(crate) use coordinator::sweep;
 pub(crate) use figures::TransactionFigures;
 pub(crate) use participants::{Participant, Participants};

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use kafka_protocol::ResponseError;
 
 use crate::catalog::Catalog;
+use crate::config::TransactionsConfig;
 use crate::groups::{Groups, PENDING};
 use crate::metadata::{
     Change, CommitError, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View,
@@ -14,7 +15,6 @@ use crate::metadata::{
 use crate::mutex::lock;
 use crate::producers::{NewestConnection, Stamp};
 use crate::topology::{Topology, partition_of};
-use crate::transactions::TransactionsConfig;
 use crate::transactions::idle::Place;
 use crate::transactions::record::{Record, State};
 use crate::transactions::usage::{Usage, Weight};
@@ -38,7 +38,7 @@ pub(crate) fn ends_transaction(key: &[u8], value: Option<&[u8]>) -> bool {
 
 /// The parts of the broker that the coordinator uses.
 pub(crate) struct Services {
-    pub clock: thalweg::Clock,
+    pub clock: thalweg::detail::Clock,
     pub metadata: Journal,
     pub topology: Arc<dyn Topology>,
     pub topics: Catalog,

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 
-use crate::transactions::TransactionsConfig;
+use crate::config::TransactionsConfig;
 use crate::transactions::idle::IdleIds;
 use crate::transactions::record::{Record, State};
 

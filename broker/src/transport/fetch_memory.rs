@@ -17,7 +17,8 @@ use tokio::task::JoinSet;
 
 use crate::config::Shares;
 use crate::mutex::lock;
-use crate::transport::outgoing::{Held, Outgoing};
+use crate::transport::pool::{Held, Pool};
+use crate::transport::progress::STALL_TIMEOUT;
 
 /// What each fetch may hold without a reservation. It is enough for any index entry of small batches.
 pub(crate) const UNRESERVED_BYTES: usize = 128 << 10;
@@ -26,30 +27,46 @@ pub(crate) const UNRESERVED_BYTES: usize = 128 << 10;
 const ORDINARY_BYTES: usize = (1 << 20) + 4096;
 /// A batch above this size is large.
 pub(crate) const LARGE_BYTES: usize = 2 << 20;
-/// How long a claim waits for its connection's next fetch.
+/// How long a claim waits for its connection's next fetch, without a memory limit.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct FetchPools {
-    shared: Outgoing,
-    first: Outgoing,
-    large_first: Outgoing,
+    shared: Pool,
+    first: Pool,
+    large_first: Pool,
     /// [`ORDINARY_BYTES`], or 0 if the memory limit has no room for that.
     ordinary_bytes: usize,
+    claim_timeout: Duration,
 }
 
 impl FetchPools {
-    pub(crate) fn new(responses_bytes_max: u64) -> FetchPools {
+    pub(crate) fn new(responses_bytes_max: u64, shares: Shares) -> FetchPools {
         FetchPools {
-            shared: Outgoing::new(responses_bytes_max / 2),
+            shared: Pool::new(responses_bytes_max / 2),
             // However small the limit is, one batch is sent at a time.
-            first: Outgoing::new((responses_bytes_max / 4).max(1)),
-            large_first: Outgoing::new(responses_bytes_max.max(1)),
-            ordinary_bytes: if Shares::of_process().is_tight() { 0 } else { ORDINARY_BYTES },
+            first: Pool::new((responses_bytes_max / 4).max(1)),
+            large_first: Pool::new(responses_bytes_max.max(1)),
+            ordinary_bytes: if shares.is_tight() { 0 } else { ORDINARY_BYTES },
+            claim_timeout: if shares.is_limited() { STALL_TIMEOUT } else { CLAIM_TIMEOUT },
         }
     }
 
+    /// Whether a fetch waits for memory that this reservation keeps from it.
+    pub(crate) fn is_wanted(&self, held: &Held) -> bool {
+        match self.large_first.owns(held) {
+            true => self.large_first.is_wanted(),
+            false => (self.shared.owns(held) || self.first.owns(held)) && self.first.is_wanted(),
+        }
+    }
+
+    /// Waits for the memory of a lookup by time, in a topic with batches of up to this size. Its reader holds
+    /// two of them. It shares the pool of large batches, so that it delays no ordinary consumer.
+    pub(crate) async fn reserve_lookup(&self, batch_bytes: usize) -> Held {
+        self.large_first.wait(2 * batch_bytes.max(UNRESERVED_BYTES)).await
+    }
+
     pub(crate) fn reserved_bytes(&self) -> usize {
-        [&self.shared, &self.first, &self.large_first].into_iter().map(Outgoing::reserved_bytes).sum()
+        [&self.shared, &self.first, &self.large_first].into_iter().map(Pool::reserved_bytes).sum()
     }
 }
 
@@ -153,7 +170,7 @@ impl<'a> FetchMemory<'a> {
         if self.claim.is_some() {
             let (claim, mut expiry) = (Arc::new(Mutex::new(self.claim)), JoinSet::new());
             let expiring = claim.clone();
-            expiry.spawn(tokio::time::sleep(CLAIM_TIMEOUT).map(move |()| *lock(&expiring) = None));
+            expiry.spawn(tokio::time::sleep(self.pools.claim_timeout).map(move |()| *lock(&expiring) = None));
             *lock(self.saved) = Some(SavedClaim { claim, _expiry: expiry });
         }
         self.own.into_iter().chain([self.shared]).filter(|held| held.bytes() > 0).collect()

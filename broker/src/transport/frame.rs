@@ -4,15 +4,16 @@
 use std::cell::RefCell;
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use thalweg_io::AlignedBuf;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::transport::oversized;
+use crate::transport::pool::{Held, Pool};
+use crate::transport::progress::Progress;
 use crate::transport::queue::{OVERHEAD_BYTES, Turn};
 
 /// Without a memory permit, a connection may hold this much of a partial request, and as much for its first
@@ -45,7 +46,10 @@ fn likely_cause(len: i32) -> &'static str {
     match &len.to_be_bytes() {
         [0x16, 0x03, ..] => "the client uses TLS, and this listener does not",
         b"GET " | b"POST" | b"HEAD" | b"PUT " => "the client uses HTTP, and this is the Kafka port",
-        _ => "see limits.frame_bytes_max, or limits.unauthenticated_frame_bytes_max before authentication",
+        _ => {
+            "see limits.frame_bytes_max, or limits.unauthenticated_frame_bytes_max before authentication; \
+              a memory limit lowers the first"
+        }
     }
 }
 
@@ -54,7 +58,9 @@ pub(crate) struct Frame {
     /// Without the length in front.
     pub bytes: Bytes,
     /// Released when the response is ready.
-    pub permit: Option<OwnedSemaphorePermit>,
+    pub permit: Held,
+    /// The size of a Produce request whose records were [discarded](FrameReader::discard_records).
+    pub oversized: Option<u32>,
 }
 
 /// The result of [`FrameReader::next`].
@@ -64,6 +70,8 @@ pub(crate) enum ReadEvent {
     /// No request is complete yet, but [`FrameReader::partial_since`] may have changed, and with it the
     /// deadline.
     Partial,
+    /// The next request has this size, which is over the limit. No earlier one is in flight.
+    Oversized(u32),
     /// The client has closed the connection.
     End,
 }
@@ -85,11 +93,18 @@ impl LargeFrame {
     }
 
     /// Reads the rest of the request. Cancel safe.
-    async fn fill(&mut self, stream: &mut (impl AsyncRead + Unpin)) -> Result<(), FrameError> {
+    async fn fill(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        progress: &mut Progress,
+    ) -> Result<(), FrameError> {
         while self.filled < self.frame_len {
             match stream.read(&mut self.buffer[self.filled..self.frame_len]).await? {
                 0 => return Err(FrameError::Truncated),
-                read => self.filled += read,
+                read => {
+                    self.filled += read;
+                    progress.add(read);
+                }
             }
         }
         Ok(())
@@ -108,21 +123,26 @@ pub(crate) struct FrameReader {
     buffer: BytesMut,
     /// While there is one, `buffer` is empty.
     large: Option<LargeFrame>,
-    permit: Option<OwnedSemaphorePermit>,
-    memory: Arc<Semaphore>,
+    permit: Option<Held>,
+    memory: Pool,
+    /// A request over the limit is [reported](ReadEvent::Oversized) up to this size, and then is an error.
+    oversized_max: u32,
+    progress: Progress,
     /// Whether a request waits for a permit.
     awaits_permit: bool,
     partial_since: Option<Instant>,
 }
 
 impl FrameReader {
-    /// Takes permits for requests from `memory`, one permit a byte.
-    pub(crate) fn new(memory: Arc<Semaphore>) -> FrameReader {
+    /// Takes permits for requests from `memory`.
+    pub(crate) fn new(memory: Pool, oversized_max: u32) -> FrameReader {
         FrameReader {
             buffer: BytesMut::new(),
             large: None,
             permit: None,
             memory,
+            oversized_max,
+            progress: Progress::default(),
             awaits_permit: false,
             partial_since: None,
         }
@@ -131,6 +151,15 @@ impl FrameReader {
     /// Since when the reader has waited for the rest of a partial request. None while it waits for a permit.
     pub(crate) fn partial_since(&self) -> Option<Instant> {
         self.partial_since
+    }
+
+    /// The time from which the client counts as stalled in its partial request.
+    pub(crate) fn stalls_at(&self) -> Option<Instant> {
+        self.partial_since.map(|since| self.progress.stalls_at(since))
+    }
+
+    pub(crate) fn has_permit(&self) -> bool {
+        self.permit.is_some()
     }
 
     /// Restarts the timeout of a partial request, after a delay that the broker has caused.
@@ -148,7 +177,7 @@ impl FrameReader {
     ) -> Result<ReadEvent, FrameError> {
         loop {
             if let Some(large) = &mut self.large {
-                large.fill(stream).await?;
+                large.fill(stream, &mut self.progress).await?;
             }
             if let Some(large) = self.large.take() {
                 return Ok(ReadEvent::Complete(self.frame(Bytes::from_owner(large))));
@@ -156,8 +185,15 @@ impl FrameReader {
             let mut missing = 0;
             if let Some(len) = self.buffer.first_chunk::<4>() {
                 let len = i32::from_be_bytes(*len);
-                if len <= 0 || len.unsigned_abs() > limit {
+                if len <= 0 || len.unsigned_abs() > limit.max(self.oversized_max) {
                     return Err(FrameError::Length { len, limit });
+                } else if len.unsigned_abs() > limit && turn == Turn::First {
+                    return Ok(ReadEvent::Oversized(len.unsigned_abs()));
+                } else if len.unsigned_abs() > limit {
+                    // The client's timeout is suspended until the earlier requests end. If one of them
+                    // authenticates it, the limit rises.
+                    let was_timed = self.partial_since.take().is_some();
+                    return if was_timed { Ok(ReadEvent::Partial) } else { pending().await };
                 }
                 let frame_len = 4 + len as usize;
                 if self.needs_permit(frame_len, turn) && !self.try_acquire_permit(frame_len, turn) {
@@ -190,7 +226,30 @@ impl FrameReader {
             if read == 0 {
                 return if self.buffer.is_empty() { Ok(ReadEvent::End) } else { Err(FrameError::Truncated) };
             }
+            self.progress.add(read);
         }
+    }
+
+    /// Reads an [oversized](ReadEvent::Oversized) request without its records. It is not cancel safe.
+    pub(crate) async fn discard_records(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        len: u32,
+        limit: u32,
+    ) -> Result<Frame, FrameError> {
+        let start = self.buffer.split_to(self.buffer.len().min(4 + len as usize));
+        let mut request = AsyncReadExt::take(AsyncReadExt::chain(&start[4..], stream), len.into());
+        let read = oversized::without_records(&mut request).await;
+        let bytes = match read {
+            Ok(bytes) if request.limit() == 0 => bytes,
+            Ok(_) => return Err(FrameError::Truncated),
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                return Err(FrameError::Length { len: len.cast_signed(), limit });
+            }
+            Err(error) => return Err(error.into()),
+        };
+        self.end_request();
+        Ok(Frame { bytes, permit: self.permit.take().unwrap_or_default(), oversized: Some(len) })
     }
 
     /// Reads into the buffer, which may hold at most `SMALL_BYTES`.
@@ -216,7 +275,7 @@ impl FrameReader {
 
     fn try_acquire_permit(&mut self, frame_len: usize, turn: Turn) -> bool {
         if turn != Turn::Blocked && !self.awaits_permit {
-            self.permit = self.memory.clone().try_acquire_many_owned(permits(frame_len, turn)).ok();
+            self.permit = self.memory.try_reserve(permit_bytes(frame_len, turn));
         }
         self.permit.is_some()
     }
@@ -233,8 +292,7 @@ impl FrameReader {
             // response.
             return pending().await;
         }
-        // The semaphore is never closed.
-        self.permit = self.memory.clone().acquire_many_owned(permits(frame_len, turn)).await.ok();
+        self.permit = Some(self.memory.wait_for_request(permit_bytes(frame_len, turn)).await);
         self.awaits_permit = false;
         self.restart_timeout();
     }
@@ -242,6 +300,11 @@ impl FrameReader {
     /// Finishes a request. `bytes` includes its length prefix.
     fn frame(&mut self, mut bytes: Bytes) -> Frame {
         bytes.advance(4);
+        self.end_request();
+        Frame { bytes, permit: self.permit.take().unwrap_or_default(), oversized: None }
+    }
+
+    fn end_request(&mut self) {
         self.awaits_permit = false;
         if self.buffer.is_empty() {
             // The empty buffer would keep this request's allocation alive.
@@ -250,14 +313,12 @@ impl FrameReader {
         } else {
             self.partial_since = Some(Instant::now());
         }
-        Frame { bytes, permit: self.permit.take() }
     }
 }
 
-/// One permit for each byte of a request, plus its overhead if it is pipelined.
-fn permits(frame_len: usize, turn: Turn) -> u32 {
-    let overhead = if turn == Turn::Pipelined { OVERHEAD_BYTES } else { 0 };
-    u32::try_from(frame_len + overhead).unwrap_or(u32::MAX)
+/// A request's size, plus its overhead if it is pipelined.
+fn permit_bytes(frame_len: usize, turn: Turn) -> usize {
+    frame_len + if turn == Turn::Pipelined { OVERHEAD_BYTES } else { 0 }
 }
 
 #[cfg(test)]
@@ -268,7 +329,7 @@ mod tests {
     use super::*;
 
     fn reader() -> FrameReader {
-        FrameReader::new(Arc::new(Semaphore::new(2 << 20)))
+        FrameReader::new(Pool::new(2 << 20), 0)
     }
 
     /// The next request, in however many parts it comes.
@@ -281,6 +342,7 @@ mod tests {
             match reader.next(stream, limit, Turn::First).await? {
                 ReadEvent::Complete(frame) => return Ok(Some(frame.bytes)),
                 ReadEvent::Partial => {}
+                ReadEvent::Oversized(_) => unreachable!(),
                 ReadEvent::End => return Ok(None),
             }
         }
@@ -340,11 +402,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_small_request_that_is_alone_needs_no_permit() {
-        let memory = Arc::new(Semaphore::new(0));
-        let mut reader = FrameReader::new(memory.clone());
+        let memory = Pool::new(1 << 20);
+        let (mut others, mut reader) = (memory.take(1 << 20), FrameReader::new(memory.clone(), 0));
         let mut sent = &frame(b"small").repeat(3)[..];
         let mut next = |turn| match reader.next(&mut sent, 1 << 20, turn).now_or_never() {
-            Some(Ok(ReadEvent::Complete(frame))) => Ok(frame.permit.map_or(0, |permit| permit.num_permits())),
+            Some(Ok(ReadEvent::Complete(frame))) => Ok(frame.permit.bytes()),
             Some(Ok(ReadEvent::Partial)) => Err("in line"),
             None => Err("waits"),
             _ => panic!("not what was sent"),
@@ -357,15 +419,28 @@ mod tests {
         // The second request gets its permit once memory is free and it is not blocked.
         assert_eq!([next(Turn::Pipelined), next(Turn::Pipelined)], [Err("in line"), Err("waits")]);
         let cost = 9 + OVERHEAD_BYTES;
-        memory.add_permits(cost);
+        drop(others.split(cost));
         assert_eq!(next(Turn::Blocked), Err("waits"));
         while !matches!(beside.last(), Some(Ok(_))) {
             beside.push(next(Turn::Pipelined));
         }
-        assert_eq!((beside.last(), memory.available_permits()), (Some(&Ok(cost)), cost));
+        assert_eq!((beside.last(), memory.take(1 << 20).bytes()), (Some(&Ok(cost)), cost));
         // The third needs no permit once nothing is in flight before it.
         assert_eq!([next(Turn::Blocked), next(Turn::Blocked)], [Err("in line"), Err("waits")]);
         assert_eq!(next(Turn::First), Ok(0));
+    }
+
+    #[tokio::test]
+    async fn a_request_that_waits_over_the_limit_is_read_once_the_limit_rises() {
+        let (mut client, mut stream) = tokio::io::duplex(1000);
+        let (mut reader, sent) = (FrameReader::new(Pool::new(1000), 1000), frame(&[7; 100]));
+        client.write_all(&sent[..50]).await.unwrap();
+        for (limit, turn) in [(10, Turn::Blocked), (100, Turn::First)] {
+            assert!((0..3).any(|_| reader.next(&mut stream, limit, turn).now_or_never().is_none()));
+            assert_eq!(reader.partial_since().is_some(), turn == Turn::First);
+        }
+        client.write_all(&sent[50..]).await.unwrap();
+        assert_eq!(next_frame(&mut reader, &mut stream, 100).await.unwrap().unwrap(), sent[4..]);
     }
 
     #[tokio::test]

@@ -10,10 +10,10 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::config::LimitsConfig;
-use crate::transport::outgoing::Held;
+use crate::transport::client_memory::Reserved;
+use crate::transport::pool::Held;
 
 /// The memory that a pipelined request is charged on top of its size, for its future, its response and its
 /// ticket. Without this, tiny requests would take many times the memory that the limits allow.
@@ -25,10 +25,9 @@ const IDLE_SLOTS: usize = 16;
 /// Requests in flight that a connection may have while memory is short. Idempotent clients send 5.
 const FEW_REQUESTS: u32 = 16;
 
-/// How many requests a connection may have in flight while so much of the memory for all requests is free.
-/// Long queues get only half of it, or the producers of a stalled partition would keep all others out.
-pub(crate) fn requests_max(limits: &LimitsConfig, free_bytes: usize) -> usize {
-    let is_short = free_bytes < limits.requests_bytes_max.min(Semaphore::MAX_PERMITS as u64) as usize / 2;
+/// How many requests a connection may have in flight. Long queues get only half of the memory for all
+/// requests, or the producers of a stalled partition would keep all others out.
+pub(crate) fn requests_max(limits: &LimitsConfig, is_short: bool) -> usize {
     limits.produce_in_flight_max.min(if is_short { FEW_REQUESTS } else { u32::MAX }) as usize
 }
 
@@ -55,9 +54,8 @@ pub(crate) struct InFlight {
     pub kind: Kind,
     /// Bytes of the request, or of its batches if they grew when they were compressed again.
     pub bytes: usize,
-    /// The request's memory permit.
     #[expect(dead_code, reason = "held until the request ends")]
-    pub permit: Option<OwnedSemaphorePermit>,
+    pub reserved: Reserved,
 }
 
 /// A produce request with batches that are not submitted yet. A later request could overtake them,
@@ -204,7 +202,7 @@ mod tests {
     use super::*;
 
     fn started(kind: Kind, response: BoxFuture<'static, Response>) -> Started {
-        Started::InFlight(InFlight { response, kind, bytes: 10, permit: None })
+        Started::InFlight(InFlight { response, kind, bytes: 10, reserved: Reserved::default() })
     }
 
     fn produced(response: BoxFuture<'static, Response>) -> Started {
@@ -264,8 +262,11 @@ mod tests {
         };
         assert_eq!(admitted(usize::MAX, 1000 * (10 + OVERHEAD_BYTES)), 1000);
         assert_eq!([admitted(5, usize::MAX), admitted(usize::MAX, 0)], [5, 1]);
-        let limits = LimitsConfig::default();
-        let with_free = |bytes| admitted(requests_max(&limits, bytes), limits.connection_bytes_max as usize);
+        let (limits, pool) = (LimitsConfig::default(), crate::transport::pool::Pool::new(512 << 20));
+        let with_free = |bytes: usize| {
+            let _others = pool.take((512 << 20) - bytes);
+            admitted(requests_max(&limits, pool.is_short()), limits.connection_bytes_max as usize)
+        };
         assert!(with_free(300 << 20) > 15_000);
         assert_eq!(with_free(200 << 20), 16);
     }

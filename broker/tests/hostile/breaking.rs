@@ -12,7 +12,7 @@ use crate::hostile::world::World;
 #[tokio::test]
 async fn half_a_request_is_not_waited_for_for_ever() {
     let clock = Clock::stop();
-    let world = World::start(|config| config.limits.slow_ms = 200).await;
+    let world = World::start(|config| config.limits.client_timeout_ms = 200).await;
     let request = frame(&produce(b"whole"), PRODUCE);
     for part in [0, 1, 4, request.len() - 1] {
         let mut raw = Raw::connect(world.open).await;
@@ -33,7 +33,7 @@ async fn half_a_request_is_not_waited_for_for_ever() {
 #[tokio::test]
 async fn half_a_request_behind_one_that_waits_is_not_waited_for_either() {
     let clock = Clock::stop();
-    let world = World::start(|config| config.limits.slow_ms = 200).await;
+    let world = World::start(|config| config.limits.client_timeout_ms = 200).await;
     let mut raw = Raw::connect(world.open).await;
     raw.send(&frame(&fetch(0, 1 << 20).with_max_wait_ms(i32::MAX), FETCH)).await;
     raw.send(&frame(&produce(b"whole"), PRODUCE)[..20]).await;

@@ -168,7 +168,7 @@ async fn large_answers_that_nobody_takes_are_bounded() {
     let world = World::start(|config| {
         config.groups.initial_rebalance_delay_ms = 0;
         // A quarter of it is for answers without records: two of these.
-        config.limits.answers_bytes_max = 128 << 20;
+        config.limits.responses_bytes_max = 128 << 20;
     })
     .await;
     let mut client = Raw::connect(world.open).await;
@@ -197,8 +197,8 @@ async fn who_does_not_take_a_large_answer_holds_up_others_for_a_while_at_most() 
     let world = World::start(|config| {
         config.groups.initial_rebalance_delay_ms = 0;
         // One large answer at a time, however large.
-        config.limits.answers_bytes_max = 0;
-        config.limits.slow_ms = 200;
+        config.limits.responses_bytes_max = 0;
+        config.limits.client_timeout_ms = 200;
     })
     .await;
     let mut client = Raw::connect(world.open).await;

@@ -76,7 +76,7 @@ async fn a_fetch_so_large_that_it_may_not_wait_is_refused() {
 #[tokio::test]
 async fn who_has_not_logged_in_may_ask_nothing_and_not_stay() {
     let clock = Clock::stop();
-    let world = World::start(|config| config.limits.slow_ms = 1000).await;
+    let world = World::start(|config| config.limits.client_timeout_ms = 1000).await;
     let mut raw = Raw::connect(world.guarded).await;
     raw.send(&frame(&produce(b"smuggled"), PRODUCE)).await;
     assert_eq!(raw.ended().await, 0);

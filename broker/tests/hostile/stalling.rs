@@ -81,7 +81,7 @@ async fn fetched_records_that_nobody_takes_are_bounded_and_given_up() {
     }
     let clock = Clock::stop();
     let world = World::start(|config| {
-        config.limits.answers_bytes_max = 32 << 20;
+        config.limits.responses_bytes_max = 32 << 20;
         config.limits.idle_ms = 1000;
         config.engine.cache.bytes = 40 << 20;
     })

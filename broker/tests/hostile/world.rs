@@ -9,7 +9,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use tempfile::TempDir;
-use thalweg_broker::broker::Running;
+use thalweg_broker::broker::{Deployment, Running};
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -48,7 +48,7 @@ impl World {
         config.engine.threads.pin = false;
         config.engine.commit.strategy = thalweg::config::CommitSetting::Dsync;
         change(&mut config);
-        let running = Running::start(config).await.unwrap();
+        let running = Running::launch(config, Deployment::Single).await.unwrap();
         let [open, guarded] = [0, 1].map(|index: usize| running.listeners()[index].address);
         let (stop, stopped) = oneshot::channel();
         let serving = tokio::spawn(async {

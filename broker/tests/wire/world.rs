@@ -8,7 +8,7 @@ use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableT
 use kafka_protocol::messages::{CreateTopicsRequest, TopicName};
 use kafka_protocol::protocol::StrBytes;
 use tempfile::TempDir;
-use thalweg_broker::broker::{BrokerOptions, Running};
+use thalweg_broker::broker::{Deployment, Running};
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
 use thalweg_broker::topics::Settings;
 use tokio::sync::oneshot;
@@ -60,9 +60,9 @@ impl World {
     }
 
     pub(crate) async fn serve(config: BrokerConfig, defaults: Settings, dir: TempDir) -> World {
-        let mut options = BrokerOptions::new(config.clone());
-        (options.topic_defaults, options.backup_dir) = (defaults.clone(), Some(dir.path().join("backups")));
-        let running = Running::launch(options).await.unwrap();
+        let mut served = config.clone();
+        (served.topic_defaults, served.backup_dir) = (defaults.clone(), Some(dir.path().join("backups")));
+        let running = Running::launch(served, Deployment::Single).await.unwrap();
         let addresses = [0, 1].map(|index: usize| running.listeners()[index].address);
         let (stop, stopped) = oneshot::channel();
         let serving = tokio::spawn(async {

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use clap::{Command, ValueEnum};
 use thalweg_broker::client::{ClientError, Cluster, Login, Mechanism, Settings, Tls, To, Token};
 use thalweg_broker::security::Hash;
-use thalweg_remote::text_file;
+use thalweg_remote::internal::text_file;
 
 use crate::broker::bootstrap::Brokers;
 use crate::broker::client_file::ClientFile;
@@ -87,7 +87,7 @@ pub(crate) struct BrokerArgs {
     /// Connect with TLS, trusting the system CA certificates
     #[arg(long, global = true, env = "THALWEG_TLS", hide_env_values = true, value_parser = boolean::parse)]
     tls: bool,
-    /// Connect with TLS, trusting only the CA certificates in this PEM file
+    /// Connect with TLS, trusting only the CA certificates in this PEM file, or in this directory
     #[arg(long, global = true, value_name = "FILE", env = "THALWEG_CA", hide_env_values = true)]
     ca: Option<PathBuf>,
     /// Connect with TLS, and present the client certificate in this PEM file
@@ -196,8 +196,15 @@ impl BrokerArgs {
         if self.token_file.is_some() {
             return Ok(None);
         }
+        if let Some(lacking) = file.lacking_login.filter(|_| self.user.is_none() && self.sasl.is_none()) {
+            ensure!(!file.is_sasl && file.user.is_none(), "the client configuration asks for {lacking}");
+        }
         let Some(user) = self.user.as_ref().or(file.user.as_ref()) else {
-            ensure!(!file.is_sasl, "the client configuration asks for SASL: give --user or --token-file");
+            ensure!(
+                !file.is_sasl,
+                "the client configuration asks for SASL: give --user or --token-file; Kerberos, which kcat \
+                 uses by default, is not supported"
+            );
             return Ok(None);
         };
         let mechanism = match self.sasl.or(file.sasl).unwrap_or(Sasl::Scram512) {

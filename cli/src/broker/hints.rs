@@ -150,6 +150,9 @@ pub(super) fn refused(code: ResponseError) -> Option<&'static str> {
         ResponseError::CoordinatorNotAvailable | ResponseError::LeaderNotAvailable => {
             "`thalweg cluster status` shows the nodes that are down and the partitions that are offline"
         }
+        ResponseError::UnknownLeaderEpoch => {
+            "that broker may be cut off from its cluster: give the other nodes with --broker too"
+        }
         ResponseError::GroupIdNotFound => "`thalweg group list` shows the existing groups",
         ResponseError::TransactionalIdNotFound => "`thalweg txn list` shows the existing ids",
         ResponseError::NonEmptyGroup | ResponseError::UnknownMemberId => "stop the group's consumers first",

@@ -180,7 +180,7 @@ impl Leaders {
             };
             match found.await {
                 Ok(found) => return self.update(Leaders::of(&found), keys),
-                // The broker that was connected to first may be the one that has failed.
+                // The broker that was connected to first may have failed, or know only former leaders.
                 Err(error) if error.downcast_ref().is_some_and(is_transient) => {
                     _ = timeout(self.retry_for.saturating_sub(since.elapsed()), cluster.reconnect()).await;
                 }
@@ -197,7 +197,9 @@ impl Leaders {
         present.retain(|key, _| keys.contains(key));
         let mut are_same = true;
         for (key, known) in &mut self.partitions {
-            if present.get(key).is_some_and(|it| it.topic_id != known.topic_id) {
+            // Old brokers give no id.
+            let ids = present.get(key).map(|it| [it.topic_id, known.topic_id]);
+            if ids.is_some_and(|ids| ids[0] != ids[1] && !ids.contains(&0)) {
                 known.error = Some("the topic was deleted and created again".to_owned());
                 are_same = false;
             }
@@ -265,7 +267,7 @@ mod tests {
     fn a_retry_follows_a_new_leader_but_not_a_topic_that_was_created_again() {
         let (mut known, key) = (leaders(7, 1), ("t".to_owned(), 0));
         let keys = BTreeSet::from([key.clone()]);
-        assert!(known.update(leaders(7, 2), &keys));
+        assert!(known.update(leaders(0, 1), &keys) && known.update(leaders(7, 2), &keys));
         assert_eq!((known.partitions[&key].leader, known.error(&key)), (2, None));
         assert!(!known.update(leaders(8, 3), &keys));
         assert!(known.error(&key).is_some_and(|error| error.contains("created again")));

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use thalweg_remote::text_file;
+use thalweg_remote::internal::text_file;
 
 use crate::terminal::errors::WithHint;
 

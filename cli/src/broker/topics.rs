@@ -19,7 +19,7 @@ pub(crate) async fn topics(
     let request = MetadataRequest::default()
         .with_topics(names.map(|names| names.iter().map(topic).collect()))
         .with_allow_auto_topic_creation(false);
-    let mut found = cluster.call(To::Any, &request).await?.topics;
+    let mut found = cluster.metadata(To::Any, &request).await?.topics;
     for topic in &found {
         let name = topic.name.as_ref().map(|name| name.to_string()).unwrap_or_default();
         Checked(topic.error_code, None).or_say(|| format!("topic {name:?}"))?;

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::Value;
-use thalweg_remote::redact;
+use thalweg_remote::internal::redact;
 
 use crate::config::layers::leaves;
-use crate::config::{ConfigArgs, Effective, load, renamed};
+use crate::config::{ConfigArgs, Effective, load};
 use crate::global::Global;
-use crate::terminal::escape::{escaped, write_json};
+use crate::terminal::escape::{escaped, write_json_line};
 use crate::terminal::output::Out;
 
 /// The commands under `thalweg config`.
@@ -42,7 +42,6 @@ fn show(global: &Global, args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     let (mut out, config) = (Out::new()?, &without_secrets("", effective.tree()));
     if global.json {
         let mut sources = serde_json::Map::new();
-        // With both names of a setting, programs could no longer deserialize this.
         leaves(config, "", &mut |key, _| {
             sources.insert(key.to_owned(), effective.source(key).to_string().into());
         });
@@ -76,8 +75,8 @@ fn toml_value(value: &Value) -> String {
         return format!("[{}]", items.iter().map(toml_value).collect::<Vec<_>>().join(", "));
     }
     let mut json = Vec::new();
-    write_json(&mut json, value).expect("a value can be written to memory");
-    String::from_utf8_lossy(&json).into_owned()
+    write_json_line(&mut json, value).expect("a value can be written to memory");
+    String::from_utf8_lossy(json.trim_ascii_end()).into_owned()
 }
 
 /// Writes one table: its own values, then the tables in it. `key` is where it is in the tree, `header` its
@@ -89,7 +88,6 @@ fn section(effective: &Effective, table: &Value, key: &str, header: &str, text: 
     let (tables, values): (Vec<_>, Vec<_>) =
         fields.partition(|(_, value)| value.is_object() || value.get(0).is_some_and(Value::is_object));
     let lines = values.iter().map(|(name, value)| {
-        let (name, _) = renamed::names(key, name);
         let line = match value {
             Value::Null => format!("# {name} is unset"), // TOML has no null
             value => format!("{name} = {}", toml_value(value)),

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use anyhow::{Context, anyhow};
 use serde::Serialize;
 use serde_json::{Map, Value};
-use thalweg::inspect::{self, Dumped, DumpedPiece, DumpedReplica};
-use thalweg::superblock::SUPERBLOCK_NAME;
+use thalweg::internal::inspect::{self, Dumped, DumpedPiece, DumpedReplica};
+use thalweg::internal::superblock::SUPERBLOCK_NAME;
 
 use crate::commands::verify::explain;
 use crate::global::Global;
@@ -147,11 +147,9 @@ fn depth(piece: &DumpedPiece) -> usize {
         Dumped::Group { .. } | Dumped::Run { .. } | Dumped::Damage { .. } => 2,
         Dumped::Batch { .. } | Dumped::Entry { .. } | Dumped::Control { .. } => 3,
         Dumped::Record { .. } => 4,
-        Dumped::Superblock { .. }
-        | Dumped::Device { .. }
-        | Dumped::WalFile { .. }
-        | Dumped::Segment { .. }
-        | Dumped::Edit { .. } => 1,
+        Dumped::Superblock { .. } | Dumped::WalFile { .. } | Dumped::Segment { .. } | Dumped::Edit { .. } => {
+            1
+        }
     }
 }
 
@@ -198,7 +196,7 @@ fn plain(name: &str, value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use thalweg::inspect::{DumpedChange, DumpedControl, DumpedSettings};
+    use thalweg::internal::inspect::{DumpedChange, DumpedControl, DumpedSettings};
 
     use super::*;
 

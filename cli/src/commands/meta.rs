@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use serde::Serialize;
-use thalweg_remote::leases::{self, Entry, Listing};
+use thalweg_remote::internal::leases::{self, Entry, Listing};
 
 use crate::global::Global;
 use crate::open;

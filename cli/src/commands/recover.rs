@@ -71,6 +71,7 @@ pub(crate) fn run(global: &Global, args: &RecoverArgs) -> anyhow::Result<ExitCod
     if is_cluster {
         remark(format_args!("this is the data of a cluster: run `thalweg cluster init` next"));
     }
+    super::tier::record_store(&engine, &data_dir, &args.from.from)?;
     engine.close()?;
     let mut out = Out::new()?;
     if global.json {

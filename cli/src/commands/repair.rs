@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use bytesize::ByteSize;
 use serde::Serialize;
-use thalweg::inspect::{self, Lost, RepairReport, Repaired};
+use thalweg::internal::inspect::{self, Lost, RepairReport, Repaired};
 
 use crate::commands::verify::{DAMAGED_EXIT_CODE, explain};
 use crate::global::Global;

@@ -40,7 +40,7 @@ pub(crate) fn run(global: &Global, args: &RestoreArgs) -> anyhow::Result<ExitCod
     }
     let interrupt = Interrupt::install()?;
     let mut progress = Progress::start(args.progress, Unit::Bytes, Some(0));
-    let restored = thalweg::restore_with_progress(backup, &data_dir, &mut |at| {
+    let restored = thalweg::internal::restore_with_progress(backup, &data_dir, &mut |at| {
         progress.set_total(at.total_bytes);
         progress.show(at.done_bytes(), || format!("{} of {}", size(at.done_bytes()), size(at.total_bytes)));
         if interrupt.is_set() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }

@@ -8,11 +8,11 @@ use anyhow::ensure;
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
-use thalweg_broker::broker::{Deployment, Running};
+use thalweg::internal::memory::Memory;
+use thalweg_broker::broker::{Deployment, MemoryPlan, Running};
 use thalweg_broker::config::BrokerConfig;
-use thalweg_cluster::config::ClusterConfig;
 
-use crate::config::{ConfigArgs, Effective, load};
+use crate::config::{ConfigArgs, load};
 use crate::global::Global;
 use crate::terminal::output::{Out, remark, warn};
 use crate::values::address::{HostPort, KAFKA_PORT};
@@ -70,34 +70,29 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     let url = args.tiering_bucket.as_ref().map(|bucket| store_url(bucket, args.tiering_region.as_deref()));
     settings.set.extend(url.transpose()?.map(|url| format!("store.url={url}")));
     let effective = load(global, &settings)?;
-    let node = effective.node().filter(|_| !args.stateless);
-    let Effective { mut options, cluster, .. } = effective;
+    let deployment = if args.stateless { Deployment::Stateless } else { effective.deployment() };
+    let config = effective.config;
     if args.stateless {
-        check_stateless(&options.config, &cluster)?;
+        check_stateless(&config)?;
     }
     if args.check_config {
         remark(format_args!("the configuration is valid; `thalweg config show` prints it in full"));
-        warn_of_unreadable_files(&options.config, &cluster);
+        warn_of_unreadable_files(&config);
         return Ok(ExitCode::SUCCESS);
     }
-    let plan = |limit| options.clone().fit_memory(node.clone().as_mut(), limit).to_string();
-    let memory = thalweg_io::cgroup::memory_limit().map(plan);
-    if args.stateless {
-        options.deployment = Deployment::Stateless;
-    } else if let Some(cluster) = node {
-        options.deployment = Deployment::Cluster(Box::new(cluster));
-    }
+    let plan = |limit| MemoryPlan::new(&config, deployment, limit).to_string();
+    let memory = Memory::adopt_limit(&config.engine).map(plan);
     raise_open_files_limit();
-    thalweg_io::heap::limit_free_memory();
-    let runtime = thalweg_broker::server::runtime(options.config.client_threads)?;
+    thalweg_io::heap::limit_free_memory(Memory::limit().0);
+    let runtime = thalweg_broker::server::runtime(config.client_threads)?;
     runtime.block_on(async {
         // The handlers come first, so that a signal during recovery still gives a clean shutdown.
         let mut asked = Box::pin(stop()?);
         args.slow_disk_ms.map(slow_disk_at_signal).transpose()?;
         // These may wait for their cluster or their store indefinitely.
-        let may_interrupt = !matches!(options.deployment, Deployment::Single);
+        let may_interrupt = deployment != Deployment::Single;
         let running = tokio::select! {
-            running = Running::launch(options) => running?,
+            running = Running::launch(config, deployment) => running?,
             () = &mut asked, if may_interrupt => return Ok(()),
         };
         args.share.apply(running.engine())?;
@@ -113,9 +108,9 @@ pub(crate) fn run(global: &Global, args: &ServeArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-fn check_stateless(config: &BrokerConfig, cluster: &ClusterConfig) -> anyhow::Result<()> {
+fn check_stateless(config: &BrokerConfig) -> anyhow::Result<()> {
     ensure!(
-        !cluster.is_enabled(),
+        !config.cluster.is_enabled(),
         "--stateless is for a single broker: the nodes of a cluster keep its metadata on disk"
     );
     ensure!(config.store.url.is_some(), "--stateless needs an object store: set store.url");
@@ -123,11 +118,11 @@ fn check_stateless(config: &BrokerConfig, cluster: &ClusterConfig) -> anyhow::Re
 }
 
 /// Only a warning, because a configuration may be checked on another machine, or by another user.
-fn warn_of_unreadable_files(config: &BrokerConfig, cluster: &ClusterConfig) {
+fn warn_of_unreadable_files(config: &BrokerConfig) {
     let listeners = config.listeners.iter().filter_map(|listener| listener.tls.as_ref());
     let for_clients =
-        listeners.flat_map(|tls| [&tls.certificate, &tls.key].into_iter().chain(&tls.client_roots));
-    let for_nodes = cluster.tls.iter().flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]);
+        listeners.flat_map(|tls| [&tls.certificate, &tls.key].into_iter().chain(&tls.client_ca));
+    let for_nodes = config.cluster.tls.iter().flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]);
     let passwords = config.security.first_user.iter().map(|user| &user.password_file);
     for path in for_clients.chain(for_nodes).chain(passwords) {
         if let Err(error) = rustix::fs::access(path, rustix::fs::Access::READ_OK) {

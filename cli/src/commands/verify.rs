@@ -6,8 +6,8 @@ use std::process::ExitCode;
 use anyhow::anyhow;
 use bytesize::ByteSize;
 use serde::Serialize;
-use thalweg::LockError;
-use thalweg::inspect::{self, Damage, InspectError, VerifyReport};
+use thalweg::detail::LockError;
+use thalweg::internal::inspect::{self, Damage, InspectError, VerifyReport};
 
 use crate::global::Global;
 use crate::open;

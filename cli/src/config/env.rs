@@ -7,6 +7,7 @@ use anyhow::{Context, bail};
 use crate::config::kafka;
 use crate::config::keys::Keys;
 use crate::config::layers::{Layers, Source};
+use crate::config::layout;
 use crate::terminal::output::warn;
 
 const PREFIX: &str = "THALWEG_";
@@ -74,7 +75,7 @@ fn put(layers: &mut Layers, key: &str, name: &str, value: &OsString) -> anyhow::
 /// may belong to something else: Kubernetes defines `THALWEG_PORT` for a service of that name.
 pub(super) fn apply(layers: &mut Layers, variables: &[(OsString, OsString)]) -> anyhow::Result<()> {
     for (key, name, value) in prefixed(variables) {
-        if key.contains('.') || layers.keys.example(&key).is_some() {
+        if key.contains('.') || layers.keys.example(&key).is_some() || layers.keys.renamed(&key).is_some() {
             put(layers, &key, name, value)?;
         }
     }
@@ -91,9 +92,10 @@ pub(super) fn apply(layers: &mut Layers, variables: &[(OsString, OsString)]) -> 
 /// Applies the engine's variables to its settings. As in its own file, `ENGINE__` may be left out.
 pub(super) fn apply_to_engine(layers: &mut Layers, variables: &[(OsString, OsString)]) -> anyhow::Result<()> {
     let broker = Keys::broker();
-    for (key, name, value) in prefixed(variables).into_iter().filter(|(key, ..)| key.contains('.')) {
+    let is_read = |key: &str| key.contains('.') || layout::engine_key(key).is_some();
+    for (key, name, value) in prefixed(variables).into_iter().filter(|(key, ..)| is_read(key)) {
         let own = key.strip_prefix("engine.").unwrap_or(&key);
-        if layers.keys.example(own).is_some() {
+        if layers.keys.example(own).is_some() || layers.keys.renamed(own).is_some() {
             put(layers, own, name, value)?;
         } else if broker.example(&key).is_none() {
             warn(format_args!("{name} is not a setting and is ignored: {}", broker.hint(&key, true)));
@@ -116,7 +118,7 @@ fn mistyped(name: &str) -> Option<String> {
     let (rest, has_prefix) = (upper.strip_prefix(PREFIX)?, name.starts_with(PREFIX));
     let (keys, key) = (Keys::broker(), rest.to_lowercase().replace(DOT, "."));
     // The commands that load settings check those with two underscores.
-    let is_read = key.contains('.') || keys.example(&key).is_some();
+    let is_read = key.contains('.') || keys.example(&key).is_some() || keys.renamed(&key).is_some();
     if has_prefix && (is_read || OTHER_VARIABLES.contains(&&name[PREFIX.len()..])) {
         return None;
     }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use serde_json::Value;
-use thalweg_remote::text_file::{self, TextFile};
+use thalweg_remote::internal::text_file::{self, TextFile};
 use toml::de::{DeTable, DeValue};
 
 use crate::config::kafka;

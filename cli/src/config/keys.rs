@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use serde_json::Value;
-use thalweg_broker::config::{BrokerConfig, FirstUser, ListenerConfig, TlsConfig};
+use thalweg_broker::config::{BrokerConfig, FirstUser, TlsConfig};
+use thalweg_cluster::config::PeerTlsConfig;
 
-use crate::config::extra::Extra;
 use crate::config::kafka::{self, Equivalent};
-use crate::config::{env, renamed, topic_defaults};
+use crate::config::{env, layout, renamed, topic_defaults};
 
 /// A mistyped key is recognised if at most one letter in this many is wrong.
 const WRONG_LETTERS: usize = 3;
@@ -19,21 +19,22 @@ impl Keys {
     /// The broker's keys. Optional tables are filled in here, or their keys would be missing.
     pub(super) fn broker() -> Keys {
         let file = || PathBuf::from("file");
-        let tls = TlsConfig { certificate: file(), key: file(), client_roots: Some(file()) };
-        let advertised = Some("host:9092".to_owned());
-        let listener = ListenerConfig { advertised, tls: Some(tls), ..ListenerConfig::default() };
-        let mut config = BrokerConfig { listeners: vec![listener], ..BrokerConfig::default() };
+        let text = || Some("text".to_owned());
+        let mut config = BrokerConfig::default();
+        let (listener, cluster) = (&mut config.listeners[0], &mut config.cluster);
+        listener.tls = Some(TlsConfig { certificate: file(), key: file(), client_ca: Some(file()) });
+        (listener.advertised, listener.name) = (text(), text());
+        (cluster.name, cluster.rack, cluster.advertised_host) = (text(), text(), text());
+        cluster.tls = Some(PeerTlsConfig::default());
         config.security.first_user = Some(FirstUser { name: "name".to_owned(), password_file: file() });
-        let mut tree = serde_json::to_value(config).expect("settings are a tree");
+        let mut tree = layout::tree(&config);
         tree[topic_defaults::TABLE] = topic_defaults::unset();
-        Extra::example().put(&mut tree);
-        Keys(renamed::with_both_names("", &tree))
+        Keys(tree)
     }
 
     /// The engine's keys, without `engine.` before them.
     pub(super) fn engine() -> Keys {
-        let tree = serde_json::to_value(thalweg::Config::default()).expect("settings are a tree");
-        Keys(renamed::with_both_names("", &tree))
+        Keys(serde_json::to_value(thalweg::Config::default()).expect("settings are a tree"))
     }
 
     /// A value of the kind that belongs to a key: null where any may. None if there is no such key.
@@ -48,12 +49,20 @@ impl Keys {
         })
     }
 
+    /// The current key of a setting, if `key` is a former one.
+    pub(super) fn renamed(&self, key: &str) -> Option<String> {
+        renamed::current(key).filter(|current| self.example(current).is_some())
+    }
+
     /// What to set instead of a key that does not exist. With `as_variable`, it also names the variable.
     pub(super) fn hint(&self, wrong: &str, as_variable: bool) -> String {
         let name = |key: &str| match as_variable {
             true => format!("`{key}` ({})", env::variable(key)),
             false => format!("`{key}`"),
         };
+        if let Some(current) = self.renamed(wrong) {
+            return format!("it is now named {}", name(&current));
+        }
         match (kafka::equivalent(wrong), self.nearest(wrong)) {
             (Some(Equivalent::Setting(key)), _) => format!("that is Kafka's name; use {}", name(key)),
             (Some(Equivalent::Topic(key)), _) => {
@@ -100,7 +109,7 @@ fn nearest(keys: Vec<String>, wrong: &str, letters_per_mistake: usize) -> Option
         endings.map(plain).map(mistakes).zip(0..).min().unwrap_or((usize::MAX, 0))
     };
     let nearest = keys.into_iter().min_by_key(|key| distance(key))?;
-    (distance(&nearest).0 <= mistakes_max).then(|| renamed::current(&nearest))
+    (distance(&nearest).0 <= mistakes_max).then_some(nearest)
 }
 
 fn names(tree: &Value, path: &str, found: &mut Vec<String>) {
@@ -133,7 +142,7 @@ mod tests {
     #[test]
     fn keys_lead_through_lists_and_what_is_unset_by_default() {
         let keys = Keys::broker();
-        assert!(keys.example("listeners.3.tls.client_roots").is_some_and(Value::is_string));
+        assert!(keys.example("listeners.3.tls.client_ca").is_some_and(Value::is_string));
         assert_eq!(keys.example("listeners.first.tls"), None);
         assert_eq!(keys.example("engine.shards"), Some(&Value::Null));
         assert_eq!(keys.example("node_id.x"), None);

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::mem::discriminant;
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow, bail};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use thalweg::internal::auto;
 
 use crate::config::keys::Keys;
-use crate::config::{renamed, typed};
+use crate::config::{layout, typed};
 use crate::terminal::errors::{Hint, WithHint};
 
 /// Where a value is from.
@@ -47,47 +47,28 @@ pub(super) struct Layers {
     sources: BTreeMap<String, Source>,
     /// Where tables and lists stand whose values have sources of their own, or are defaults.
     places: BTreeMap<String, Source>,
-    /// The last source of each key as it was written, to detect both names of a setting in one source.
-    written: BTreeMap<String, Source>,
 }
 
 impl Layers {
     /// The defaults alone.
     pub(super) fn new(keys: Keys, defaults: Value) -> Layers {
-        Layers {
-            keys,
-            tree: defaults,
-            sources: BTreeMap::new(),
-            places: BTreeMap::new(),
-            written: BTreeMap::new(),
-        }
+        Layers { keys, tree: defaults, sources: BTreeMap::new(), places: BTreeMap::new() }
     }
 
-    /// The part of a broker's settings that is below `engine`.
-    pub(super) fn into_engine(mut self) -> Layers {
+    /// The part of a broker's settings that belongs to the engine.
+    pub(super) fn into_engine(self) -> Layers {
         let below = |all: BTreeMap<String, Source>| {
             let all = all.into_iter();
-            all.filter_map(|(key, source)| Some((key.strip_prefix("engine.")?.to_owned(), source))).collect()
+            all.filter_map(|(key, source)| Some((layout::engine_key(&key)?.to_owned(), source))).collect()
         };
         let (sources, places) = (below(self.sources), below(self.places));
-        Layers {
-            keys: Keys::engine(),
-            tree: self.tree["engine"].take(),
-            sources,
-            places,
-            written: below(self.written),
-        }
+        Layers { keys: Keys::engine(), tree: layout::fields(self.tree)["engine"].take(), sources, places }
     }
 
-    /// The settings with their types. An error names the source of the value that is wrong.
-    pub(super) fn deserialize<T: DeserializeOwned>(&self) -> anyhow::Result<T> {
-        self.deserialize_part(&self.tree)
-    }
-
-    /// As [`deserialize`](Self::deserialize), for settings that were removed from the tree.
-    pub(super) fn deserialize_part<T: DeserializeOwned>(&self, part: &Value) -> anyhow::Result<T> {
-        typed::deserialize(part).map_err(|(path, error)| {
-            let key = renamed::current(&dotted(&path));
+    /// The settings in `fields`, with their types. An error names the source of the value that is wrong.
+    pub(super) fn deserialize<T: DeserializeOwned>(&self, fields: &Value) -> anyhow::Result<T> {
+        typed::deserialize(fields).map_err(|(path, error)| {
+            let key = dotted(layout::key(&path));
             anyhow!("{}: {key}: {error}", self.place(&key))
         })
     }
@@ -99,13 +80,20 @@ impl Layers {
 
     /// Where a value is from: it was given itself, or all of what it is in.
     pub(super) fn source(&self, key: &str) -> &Source {
-        around(&renamed::former(key)).find_map(|key| self.sources.get(key)).unwrap_or(&Source::Default)
+        around(key).find_map(|key| self.sources.get(key)).unwrap_or(&Source::Default)
+    }
+
+    /// Whether a setting is omitted, or given as `auto`.
+    pub(super) fn is_auto(&self, key: &str) -> bool {
+        let value = self.tree.pointer(&format!("/{}", key.replace('.', "/")));
+        let is_word = |text: &str| text.trim().eq_ignore_ascii_case(auto::WORD);
+        *self.source(key) == Source::Default || value.is_none_or(|it| it.as_str().is_some_and(is_word))
     }
 
     /// Where to look for what is wrong with a value: there, or in the table that lacks it.
     pub(super) fn place(&self, key: &str) -> &Source {
         let place = |key: &str| self.sources.get(key).or_else(|| self.places.get(key));
-        around(&renamed::former(key)).find_map(place).unwrap_or(&Source::Default)
+        around(key).find_map(place).unwrap_or(&Source::Default)
     }
 
     /// Notes where a table stands.
@@ -130,14 +118,11 @@ impl Layers {
     }
 
     /// Lays a value over what is there.
-    pub(super) fn put(&mut self, key: &str, mut value: Value, source: Source) -> anyhow::Result<()> {
+    pub(super) fn put(&mut self, key: &str, value: Value, source: Source) -> anyhow::Result<()> {
         if key == "listeners" && value.is_string() {
             let hint = self.keys.hint(key, matches!(source, Source::Environment(_)));
             return Err(anyhow!("{source}: `listeners` is a list of tables, not {value}")).hint(hint);
         }
-        self.check_one_name(key, &source)?;
-        renamed::use_former_names(key, &mut value).with_context(|| source.to_string())?;
-        let key = &renamed::former(key);
         let added = self.element(key.split('.').next().unwrap_or_default());
         let mut place = &mut self.tree;
         for name in key.split('.') {
@@ -164,19 +149,6 @@ impl Layers {
         }
         *place = value;
         self.sources.insert(key.to_owned(), source);
-        Ok(())
-    }
-
-    /// A file and the environment have no order that could decide between the two names of a setting.
-    fn check_one_name(&mut self, key: &str, source: &Source) -> anyhow::Result<()> {
-        let other = [renamed::current(key), renamed::former(key)].into_iter().find(|name| name != key);
-        if let Some(earlier) = other.and_then(|other| self.written.get(&other))
-            && discriminant(earlier) == discriminant(source)
-            && !matches!(source, Source::Argument(_))
-        {
-            bail!("{earlier} and {source}: {}", renamed::conflict(key));
-        }
-        self.written.insert(key.to_owned(), source.clone());
         Ok(())
     }
 

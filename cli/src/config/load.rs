@@ -4,14 +4,14 @@ use std::ffi::OsString;
 
 use anyhow::{Context, anyhow};
 use serde_json::Value;
-use thalweg_broker::broker::BrokerOptions;
+use thalweg::internal::auto;
+use thalweg_broker::broker::Deployment;
 use thalweg_broker::config::BrokerConfig;
 
-use crate::config::extra::Extra;
 use crate::config::file::File;
 use crate::config::keys::Keys;
-use crate::config::layers::{Layers, Source, dotted, leaves};
-use crate::config::{env, placeholders, renamed, stored, topic_defaults};
+use crate::config::layers::{Layers, Source, dotted};
+use crate::config::{env, layout, placeholders, stored, topic_defaults};
 use crate::global::Global;
 use crate::values::address::{HostPort, KAFKA_PORT};
 
@@ -28,15 +28,13 @@ pub(crate) struct ConfigArgs {
 
 /// Settings that were checked, and where each is from.
 pub(crate) struct Effective {
-    /// Those of a single broker: `serve` chooses the deployment.
-    pub(crate) options: BrokerOptions,
-    pub(crate) cluster: thalweg_cluster::config::ClusterConfig,
+    pub(crate) config: BrokerConfig,
     layers: Layers,
 }
 
 impl std::fmt::Debug for Effective {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.options.config.fmt(f)
+        self.config.fmt(f)
     }
 }
 
@@ -46,10 +44,10 @@ impl Effective {
         self.layers.source(key)
     }
 
-    /// The settings of the broker's cluster, if it is a node of one.
-    pub(crate) fn node(&self) -> Option<thalweg_cluster::config::ClusterConfig> {
-        let is_node = thalweg_cluster::node::is_node(&self.options.config.engine.data_dir);
-        (is_node || self.cluster.is_enabled()).then(|| self.cluster.clone())
+    /// Whether the broker is a node of a cluster, or single.
+    pub(crate) fn deployment(&self) -> Deployment {
+        let is_node = thalweg_cluster::node::is_node(&self.config.engine.data_dir);
+        if is_node || self.config.cluster.is_enabled() { Deployment::Cluster } else { Deployment::Single }
     }
 
     /// All settings as a tree; null is unset.
@@ -68,7 +66,7 @@ fn load_from(
     args: &ConfigArgs,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> anyhow::Result<Effective> {
-    let mut layers = Layers::new(Keys::broker(), serde_json::to_value(BrokerConfig::default())?);
+    let mut layers = Layers::new(Keys::broker(), layout::tree(&BrokerConfig::default()));
     if let Some(path) = &global.config {
         File::read(path)?.apply(&mut layers)?;
     }
@@ -94,22 +92,22 @@ fn load_from(
 /// Gives the values their types, fills in what follows from them, and validates the whole.
 fn check(mut layers: Layers) -> anyhow::Result<Effective> {
     let (topic_defaults, shown_defaults) = topic_defaults::take(&mut layers)?;
-    let extra = Extra::take(&mut layers)?;
-    let mut config: BrokerConfig = layers.deserialize()?;
+    let mut config: BrokerConfig = layers.deserialize(&layout::fields(layers.tree.clone()))?;
+    config.topic_defaults = topic_defaults;
     advertise_host_names(&mut config, &mut layers);
     stored::adopt(&mut config.engine, &mut layers, "engine.");
-    layers.tree = serde_json::to_value(&config)?;
+    config.validate().map_err(|mut error| {
+        error.key = layout::key(&error.key).to_owned();
+        anyhow!("{}: {error}", layers.place(&dotted(&error.key)))
+    })?;
+    // A `Config` holds what `auto` means on this host, but the shown settings may be copied to another.
+    let pins_by_host = layers.is_auto("engine.threads.pin");
+    layers.tree = layout::tree(&config);
     layers.tree[topic_defaults::TABLE] = shown_defaults;
-    extra.put(&mut layers.tree);
-    let (mut options, cluster) = extra.into_options(config);
-    options.topic_defaults = topic_defaults;
-    leaves(&layers.tree, "", &mut |key, _| {
-        if !matches!(layers.source(key), Source::Default | Source::DataDir) {
-            options.given.push(renamed::current(key));
-        }
-    });
-    options.validate().map_err(|error| anyhow!("{}: {error}", layers.place(&dotted(&error.key))))?;
-    Ok(Effective { options, cluster, layers })
+    if pins_by_host {
+        layers.tree["engine"]["threads"]["pin"] = auto::WORD.into();
+    }
+    Ok(Effective { config, layers })
 }
 
 /// As in Kafka, a listener that is given by host name advertises that name: its certificate names it too.
@@ -163,15 +161,16 @@ mod tests {
 
     #[test]
     fn what_comes_later_wins_and_says_where_it_is_from() {
-        let mut given = given("node_id = 2\n[limits]\nidle_ms = 5\nslow_ms = 5\nfetch_bytes_max = 5\n");
-        given.variables = vec![("THALWEG_LIMITS__IDLE_MS", "6"), ("THALWEG_LIMITS__SLOW_MS", "6")];
-        given.set = vec!["limits.slow_ms=7"];
+        let mut given =
+            given("node_id = 2\n[limits]\nidle_ms = 5\nclient_timeout_ms = 5\nfetch_bytes_max = 5\n");
+        given.variables = vec![("THALWEG_LIMITS__IDLE_MS", "6"), ("THALWEG_LIMITS__CLIENT_TIMEOUT_MS", "6")];
+        given.set = vec!["limits.client_timeout_ms=7"];
         let effective = given.load().unwrap();
-        let limits = &effective.options.config.limits;
-        assert_eq!((limits.fetch_bytes_max, limits.idle_ms, limits.slow_ms), (5, 6, 7));
+        let limits = &effective.config.limits;
+        assert_eq!((limits.fetch_bytes_max, limits.idle_ms, limits.client_timeout_ms), (5, 6, 7));
         assert!(effective.source("limits.fetch_bytes_max").to_string().ends_with("broker.toml:5:1"));
         assert_eq!(effective.source("limits.idle_ms").to_string(), "THALWEG_LIMITS__IDLE_MS");
-        assert_eq!(*effective.source("limits.slow_ms"), Source::Argument("--set"));
+        assert_eq!(*effective.source("limits.client_timeout_ms"), Source::Argument("--set"));
         assert_eq!(*effective.source("limits.connections_max"), Source::Default);
     }
 
@@ -184,7 +183,8 @@ mod tests {
         given.variables = vec![("HOSTNAME", "log2-07.dc1"), ("THALWEG_CLUSTER__SEEDS", "a, b:1")];
         given.refused(&["broker.toml:5:1", "cluster.rack", "\"ZONE\" is not set"]);
         given.variables.push(("ZONE", "${east}"));
-        let Effective { options: BrokerOptions { config, .. }, cluster, .. } = given.load().unwrap();
+        let config = given.load().unwrap().config;
+        let cluster = &config.cluster;
         assert_eq!((config.node_id, config.listeners[0].advertised.as_deref()), (7, Some("log2-07.dc1:1")));
         assert_eq!(config.engine.data_dir.to_str(), Some("/data-7"));
         assert_eq!((cluster.rack.as_deref(), cluster.seeds.len()), (Some("${east}"), 2));
@@ -204,7 +204,7 @@ mod tests {
 
     #[test]
     fn a_placeholder_is_text_without_seeds() {
-        assert_eq!(given("cluster.rack = '${ZONE}'").load().unwrap().cluster.rack.unwrap(), "${ZONE}");
+        assert_eq!(given("cluster.rack = '${ZONE}'").load().unwrap().config.cluster.rack.unwrap(), "${ZONE}");
     }
 
     #[test]
@@ -212,6 +212,9 @@ mod tests {
         let home = std::env::home_dir().unwrap();
         for (key, text, want) in [
             ("engine.cache.bytes", "256 MiB", Value::from(256 << 20)),
+            ("engine.cache.bytes", "Auto", "auto".into()),
+            ("engine.threads.pin", "auto", "auto".into()),
+            ("engine.threads.pin", "on", true.into()),
             ("engine.shards", "02", 2.into()),
             ("engine.commit.strategy", "Write-Then-Sync", "write_then_sync".into()),
             ("engine.data_dir", "~/no-such-directory", home.join("no-such-directory").to_str().into()),
@@ -236,9 +239,8 @@ mod tests {
 
     #[test]
     fn a_listener_that_is_given_by_name_advertises_it() {
-        let listener = |text| {
-            given(&format!("[[listeners]]\n{text}")).load().unwrap().options.config.listeners.remove(0)
-        };
+        let listener =
+            |text| given(&format!("[[listeners]]\n{text}")).load().unwrap().config.listeners.remove(0);
         let named = listener("address = \"PLAINTEXT://localhost:1\"");
         assert_eq!(
             (named.address.to_string(), named.advertised),
@@ -252,7 +254,8 @@ mod tests {
     #[test]
     fn listeners_may_have_distinct_names() {
         let mut given = given("[[listeners]]\n[[listeners]]\nname = 'public'\n");
-        assert_eq!(given.load().unwrap().options.listener_names, [None, Some("public".to_owned())]);
+        let names = given.load().unwrap().config.listeners.into_iter().map(|it| it.name);
+        assert_eq!(Vec::from_iter(names), [None, Some("public".to_owned())]);
         given.set = vec!["listeners.0.name=public"];
         given.refused(&["broker.toml:3:1", "another listener"]);
     }
@@ -279,7 +282,7 @@ mod tests {
             ("min.cleanable.dirty.ratio", "0.1"),
         ];
         let wanted = Settings::new(wanted.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        assert_eq!(given.load().unwrap().options.topic_defaults, wanted.unwrap());
+        assert_eq!(given.load().unwrap().config.topic_defaults, wanted.unwrap());
         given.set = vec!["topic_defaults.compression_type=brotli"];
         given.refused(&["--set: topic_defaults.compression_type", "zstd"]);
         given.set = vec!["log.retention.hours=1"];
@@ -288,27 +291,27 @@ mod tests {
 
     #[test]
     fn the_cache_is_prefaulted_only_on_request() {
-        assert!(!given("").load().unwrap().options.prefault_cache);
+        assert!(!given("").load().unwrap().config.engine.prefault_cache);
         let mut given = given("prefault_cache = true\n");
-        assert!(given.load().unwrap().options.prefault_cache);
+        assert!(given.load().unwrap().config.engine.prefault_cache);
         given.set = vec!["prefault_cache=all"];
         given.refused(&["--set: prefault_cache"]);
     }
 
     #[test]
     fn the_log_is_prepared_only_on_request() {
-        assert!(!given("").load().unwrap().options.prepare_log);
-        assert!(given("prepare_log = true\n").load().unwrap().options.prepare_log);
+        assert!(!given("").load().unwrap().config.engine.prepare_log);
+        assert!(given("prepare_log = true\n").load().unwrap().config.engine.prepare_log);
     }
 
     #[test]
     fn the_io_policy_comes_from_every_source_and_is_validated() {
         use thalweg::IoPolicy;
-        assert_eq!(given("").load().unwrap().options.io_policy, IoPolicy::Balanced);
+        assert_eq!(given("").load().unwrap().config.engine.io_policy, IoPolicy::Balanced);
         let mut given = given("io_policy = \"latency\"\n");
-        assert_eq!(given.load().unwrap().options.io_policy, IoPolicy::Latency);
+        assert_eq!(given.load().unwrap().config.engine.io_policy, IoPolicy::Latency);
         given.variables = vec![("THALWEG_IO_POLICY", "Throughput")];
-        assert_eq!(given.load().unwrap().options.io_policy, IoPolicy::Throughput);
+        assert_eq!(given.load().unwrap().config.engine.io_policy, IoPolicy::Throughput);
         given.set = vec!["io_policy=fast"];
         given.refused(&["--set: io_policy", "latency, balanced, throughput"]);
     }
@@ -316,7 +319,7 @@ mod tests {
     #[test]
     fn the_bounds_of_transactions_are_read_and_validated() {
         let mut given = given("[transactions]\ntimeout_max_ms = \"1h\"\nbytes_max = \"1MiB\"\n");
-        let bounds = given.load().unwrap().options.transactions;
+        let bounds = given.load().unwrap().config.transactions;
         assert_eq!((bounds.timeout_max_ms, bounds.bytes_max), (3_600_000, 1 << 20));
         given.set = vec!["transactions.open_max=0"];
         given.refused(&["--set: transactions.open_max=0", "at least 1"]);
@@ -328,8 +331,8 @@ mod tests {
     fn a_part_of_the_tree_leaves_the_other_defaults_of_the_broker() {
         let effective = given("[engine.limits]\nqueue_requests_max = 100\n").load().unwrap();
         let defaults = BrokerConfig::default().engine.limits;
-        assert_eq!(effective.options.config.engine.limits.name_bytes_max, defaults.name_bytes_max);
-        assert_eq!(effective.options.config.engine.limits.queue_requests_max, 100);
+        assert_eq!(effective.config.engine.limits.name_bytes_max, defaults.name_bytes_max);
+        assert_eq!(effective.config.engine.limits.queue_requests_max, 100);
     }
 
     #[test]
@@ -339,7 +342,7 @@ mod tests {
         given.variables = vec![("THALWEG_LISTENERS__1__ADDRESS", "127.0.0.1:2")];
         given.set =
             vec!["listeners.2.address=127.0.0.1:3", "listeners.2.tls.certificate=c", "listeners.2.tls.key=k"];
-        let listeners = given.load().unwrap().options.config.listeners;
+        let listeners = given.load().unwrap().config.listeners;
         assert_eq!(listeners.iter().map(|each| each.address.port()).collect::<Vec<_>>(), [1, 2, 3]);
         assert!(listeners[1].authentication && listeners[2].tls.is_some());
         given.set = vec!["listeners.5.address=127.0.0.1:3"];
@@ -371,7 +374,7 @@ mod tests {
             .refused(&["broker.toml:2:7", "engine.group.bytes_max=4097"]);
         given("[[listeners]]\naddress = \"0.0.0.0:1\"\n").refused(&["broker.toml:2:1", "`advertised`"]);
         given("[[listeners]]\ntls = { key = \"a\" }\n").refused(&["broker.toml:2", "certificate"]);
-        given("[limits]\nidle_ms = 1.000\n").refused(&["broker.toml:2:1", "write 1 or 1000"]);
+        given("[limits]\nidle_ms = 1.000\n").refused(&["broker.toml:2:1", "is ambiguous"]);
         given("[limits]\nidle_ms = \"30M\"\n").refused(&["broker.toml:2:1", "30min for minutes"]);
         given("[limits]\nframe_bytes_max = \"8GiB\"\n").refused(&["broker.toml:2:1", "too large"]);
         given("[limits]\nidle_ms = 5min # five\n").refused(&["broker.toml:2:", "idle_ms = \"5min\""]);

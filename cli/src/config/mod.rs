@@ -3,14 +3,14 @@
 
 pub(crate) mod engine;
 mod env;
-mod extra;
 mod file;
 mod kafka;
 mod keys;
 pub(crate) mod layers;
+mod layout;
 mod load;
 mod placeholders;
-pub(crate) mod renamed;
+mod renamed;
 mod stored;
 mod topic_defaults;
 mod typed;

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use anyhow::{Context, anyhow, bail};
 use serde_json::Value;
 
-use crate::config::layers::Layers;
+use crate::config::layers::{Layers, Source};
 
 /// Other settings, such as user names and URLs, may contain `${` as ordinary text.
 const KEYS: [&str; 5] = ["node_id", "listeners", "admin", "cluster", "engine"];
@@ -15,7 +15,7 @@ type Variables = [(OsString, OsString)];
 
 pub(super) fn expand(layers: &mut Layers, variables: &Variables) -> anyhow::Result<()> {
     // Released configurations have no seeds, and keep their meaning.
-    if layers.tree["cluster"]["seeds"].is_null() {
+    if *layers.source("cluster.seeds") == Source::Default || layers.tree["cluster"]["seeds"].is_null() {
         return Ok(());
     }
     for key in KEYS {

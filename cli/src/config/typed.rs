@@ -4,13 +4,13 @@
 use serde::de::value::{MapDeserializer, SeqDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, Error as _, IntoDeserializer, Visitor};
 use serde_json::{Error, Value};
+use thalweg::internal::auto;
 
-use crate::config::renamed;
 use crate::values::address::{HostPort, KAFKA_PORT};
 use crate::values::{boolean, duration, number, path, size};
 
 /// Last words of the names of settings that are paths.
-const PATH_WORDS: [&str; 7] = ["dir", "file", "path", "certificate", "key", "roots", "ca"];
+const PATH_WORDS: [&str; 6] = ["dir", "file", "path", "certificate", "key", "ca"];
 
 /// Builds the settings. An error has the key of the value that is wrong.
 pub(super) fn deserialize<T: DeserializeOwned>(tree: &Value) -> Result<T, (String, Error)> {
@@ -155,15 +155,19 @@ impl<'de> Deserializer<'de> for Typed {
         visitor: V,
     ) -> Result<V::Value, Error> {
         if !self.value.is_object() {
-            let mut fields: Vec<_> = fields.iter().map(|name| renamed::names(&self.key, name).0).collect();
-            fields.dedup();
             return Err(Error::custom(format!("expected a table of settings ({})", fields.join(", "))));
         }
         self.deserialize_any(visitor)
     }
 
-    fn deserialize_newtype_struct<V: Visitor<'de>>(self, _: &str, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_newtype_struct(self)
+    fn deserialize_newtype_struct<V: Visitor<'de>>(self, name: &str, visitor: V) -> Result<V::Value, Error> {
+        let is_auto = self.value.as_str().is_some_and(|text| text.trim().eq_ignore_ascii_case(auto::WORD));
+        match name {
+            auto::NUMBER | auto::BOOLEAN if is_auto => visitor.visit_str(auto::WORD),
+            auto::NUMBER => self.deserialize_u64(visitor),
+            auto::BOOLEAN => self.deserialize_bool(visitor),
+            _ => visitor.visit_newtype_struct(self),
+        }
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -201,7 +205,7 @@ mod tests {
     fn a_name_gives_the_unit() {
         for (key, text, want) in [
             ("engine.cache.bytes", "1KiB", 1024),
-            ("store.requests.pause_ms_max", "2s", 2000),
+            ("store.requests.backoff_max_ms", "2s", 2000),
             ("engine.group.linger_us", "2ms", 2000),
             ("tier.read_bytes_per_core_s", "1MB/s", 1_000_000),
             ("engine.segment.live_percent_min", "50 %", 50),

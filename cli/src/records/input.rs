@@ -10,7 +10,7 @@ use std::time::Duration;
 use anyhow::Context;
 use bytes::{Buf, Bytes, BytesMut};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use thalweg::record::encoded_len_max;
+use thalweg::internal::record::encoded_len_max;
 use thalweg::{Batch, Header, Record};
 
 use crate::records::framing::{Cut, Framing, NO_NEWLINE_HEADER, PREFIX_BYTES};
@@ -424,7 +424,7 @@ impl Cutter {
         let others = self.overhead + encoded_len_max(&empty) as u64;
         let room = u64::from(self.shape.limit).saturating_sub(others);
         // A longer value has a longer length before it.
-        room.saturating_sub(thalweg::wire::uvarint_len(room + 1) as u64 - 1)
+        room.saturating_sub(thalweg::internal::wire::uvarint_len(room + 1) as u64 - 1)
     }
 
     fn malformed(&self, reason: String) -> InputError {

@@ -1,5 +1,6 @@
 //! Reads records as JSON Lines: from `log export`, `kcat -J`, `rpk topic consume` and scripts.
 
+mod arena;
 mod fields;
 
 use serde::Deserialize;
@@ -8,6 +9,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use thalweg::Record;
 
+use crate::records::jsonl::arena::Arena;
 use crate::records::jsonl::fields::Fields;
 use crate::terminal::output::warn;
 use crate::values::time;
@@ -44,10 +46,11 @@ impl Line<'_> {
             (given, _, None) => return Ok(given),
             _ => return Err("the record has both `ts` and a timestamp: remove one".to_owned()),
         };
-        let parsed = match (json.parse::<i64>(), serde_json::from_str::<String>(json)) {
+        let text = json.starts_with('"').then(|| serde_json::from_str::<String>(json));
+        let parsed = match (json.parse::<i64>(), text) {
             // The unit of kcat is known, and -1 is Kafka's value for a missing timestamp.
             (Ok(millis), _) if self.tstype.is_some() || millis == -1 => Ok(millis),
-            (_, Ok(text)) => time::timestamp_ms(&text),
+            (_, Some(Ok(text))) => time::timestamp_ms(&text),
             _ => time::timestamp_ms(json).map_err(|error| {
                 format!("{error} (as a JSON string); a field named timestamp_ms is always milliseconds")
             }),
@@ -66,6 +69,7 @@ pub(super) struct Parser {
     merges: bool,
     /// The partition that the last line named, if that was a number.
     pub(super) last_partition: Option<i64>,
+    arena: Arena,
 }
 
 impl Parser {
@@ -89,10 +93,11 @@ impl Parser {
         if line.value.is_some() && line.payload.is_some() {
             return Err("the record has both `value` and `payload`: remove one".to_owned());
         }
-        let headers = line.headers.map(|json| fields.headers(json, line.is_from_kcat())).transpose();
+        let (arena, value) = (&mut self.arena, line.value.or(line.payload));
+        let headers = line.headers.map(|json| fields.headers(json, line.is_from_kcat(), arena)).transpose();
         let record = Record {
-            key: fields.optional(line.key).map_err(|error| format!("key: {error}"))?,
-            value: fields.optional(line.value.or(line.payload)).map_err(|error| format!("value: {error}"))?,
+            key: fields.optional(line.key, arena).map_err(|error| format!("key: {error}"))?,
+            value: fields.optional(value, arena).map_err(|error| format!("value: {error}"))?,
             headers: headers.map_err(|error| format!("headers: {error}"))?.unwrap_or_default(),
             timestamp_ms: line.timestamp_ms()?,
         };
@@ -214,6 +219,21 @@ mod tests {
     fn an_object_is_stored_as_written() {
         let object = r#"{"z": 1.10, "id":123456789012345678901234567890,"a":["\u00e9"]}"#;
         assert_eq!(record(&format!("{{\"value\": {object} }}")).value.unwrap(), object);
+    }
+
+    #[test]
+    fn base64_is_recognized_however_its_name_is_written() {
+        assert_eq!(record(r#"{"value":{ "\u0062ase64" : "\/wA=" }}"#).value.unwrap(), &[0xff, 0][..]);
+        assert_eq!(record(r#"{"value":{"a":{"base64":"!"}}}"#).value.unwrap(), r#"{"a":{"base64":"!"}}"#);
+    }
+
+    #[test]
+    fn records_of_any_size_keep_their_bytes_while_later_lines_are_parsed() {
+        let mut parser = Parser::default();
+        let values = [0, 6, 40_000, 40_000, 70_000, 12].map(|len| format!("{len}\n").repeat(len / 6));
+        let lines = values.each_ref().map(|value| serde_json::json!({ "value": value }).to_string());
+        let records = lines.map(|line| parser.parse(line.as_bytes()).unwrap().unwrap());
+        assert_eq!(records, values.map(Record::new));
     }
 
     #[test]

@@ -4,13 +4,13 @@ use std::io::Write;
 use std::ops::{ControlFlow, Range};
 
 use clap::ValueEnum;
-use thalweg::{Offset, PartitionInfo, ReadFrom};
+use thalweg::{Offset, Partition, PartitionInfo, ReadFrom};
 use thalweg_broker::client::Isolation;
 
 use crate::records::entry::{Entry, JsonRecord};
 use crate::records::framing::Framing;
 use crate::records::loss::Loss;
-use crate::records::trimmed::require_on_disk;
+use crate::records::trimmed::reach;
 use crate::terminal::errors::WithHint;
 use crate::terminal::output::{Out, warn};
 use crate::values::number;
@@ -98,11 +98,11 @@ impl Place {
     }
 
     /// The offset it means in a partition, which must have it.
-    pub(crate) fn resolve(self, info: &PartitionInfo) -> anyhow::Result<Offset> {
-        let (name, log_start, end) = (&info.name, info.log_start, info.flushed);
-        require_on_disk(info, Offset(self.nearest(0..end.0))).hint(format!(
-            "read them through the broker or the writer; to go on without them, add `--from {log_start}`"
-        ))?;
+    pub(crate) fn resolve(self, partition: &Partition, info: &mut PartitionInfo) -> anyhow::Result<Offset> {
+        let (local_start, end) = (info.local_start, info.flushed);
+        reach(partition, info, Offset(self.nearest(0..end.0)))
+            .hint(format!("to go on without the records in the store, add `--from {local_start}`"))?;
+        let (name, log_start) = (&info.name, info.log_start);
         match self {
             Place::Offset(wanted) if wanted < log_start.0 => {
                 anyhow::bail!("{name:?}: offset {wanted} was trimmed, the log start offset is {log_start}")

@@ -3,7 +3,8 @@
 use std::fmt::Display;
 
 use anyhow::anyhow;
-use thalweg::{AttachError, FetchError, Offset, PartitionError, PartitionInfo};
+use thalweg::internal::PartitionExt;
+use thalweg::{AttachError, FetchError, Offset, Partition, PartitionError, PartitionInfo};
 
 use crate::terminal::errors::{Hint, WithHint};
 use crate::terminal::output::remark;
@@ -33,7 +34,7 @@ impl Trimmed {
     }
 }
 
-/// Names the flag if a reader has failed because of a trim.
+/// Names the flag if a reader has failed because of a trim, or for lack of the store.
 pub(crate) fn explain(error: anyhow::Error) -> anyhow::Error {
     let cause = match error.downcast_ref() {
         Some(AttachError::Fetch(PartitionError { source, .. })) => Some(source),
@@ -41,17 +42,28 @@ pub(crate) fn explain(error: anyhow::Error) -> anyhow::Error {
     };
     match cause {
         Some(FetchError::BelowLogStart { .. }) => error.context(Hint(HOW_TO_SKIP.into())),
+        Some(FetchError::NotOnDisk { .. }) => {
+            error.context(Hint("name the object store with --store".into()))
+        }
         _ => error,
     }
 }
 
-/// Fails if tiered storage may have records from `from` on that the disk lacks. No command runs it to read.
-pub(crate) fn require_on_disk(info: &PartitionInfo, from: Offset) -> anyhow::Result<()> {
-    let (name, start) = (&info.name, info.local_start);
-    anyhow::ensure!(
-        !info.config.tiered || from >= start,
-        "{name:?}: the records before offset {start} are not on this disk, and may be in tiered storage, \
-         which this command does not read"
-    );
+/// Tiered storage may have the records that a command needs, and it does not know the store.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{0:?}: the records before offset {1} are not on this disk, and may be in tiered storage; to read them, \
+     name the log's object store with --store"
+)]
+pub(crate) struct NotOnDisk(String, Offset);
+
+/// Extends `info` over tiered storage, if a read from `from` needs it.
+pub(crate) fn reach(partition: &Partition, info: &mut PartitionInfo, from: Offset) -> anyhow::Result<()> {
+    if from < info.local_start {
+        info.log_start = partition.first_offset(info).map_err(|error| match error {
+            FetchError::NotOnDisk { .. } => anyhow!(NotOnDisk(info.name.clone(), info.local_start)),
+            error => anyhow!(error).context(format!("cannot read {:?}", info.name)),
+        })?;
+    }
     Ok(())
 }

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::io::Write;
 
-use thalweg::RecoverError;
-use thalweg_remote::redact;
+use thalweg::detail::RecoverError;
+use thalweg_remote::internal::redact;
 
 use crate::terminal::escape::escaped;
 

@@ -25,25 +25,28 @@ pub(crate) fn escaped(text: &str) -> Cow<'_, str> {
     Cow::Owned(safe)
 }
 
-/// Writes compact JSON in which all control characters are `\u` escapes. A parser reads the same values.
-pub(crate) fn write_json(out: impl Write, value: &impl Serialize) -> io::Result<()> {
-    value.serialize(&mut serde_json::Serializer::with_formatter(out, Json)).map_err(io::Error::from)
+/// Replaces `json` with the value as compact JSON and a newline. All control characters in the value become
+/// escapes, from which a parser reads the same value.
+pub(crate) fn write_json_line(json: &mut Vec<u8>, value: &impl Serialize) -> io::Result<()> {
+    json.clear();
+    serde_json::to_writer(&mut *json, value)?;
+    escape_beyond_c0(json)?;
+    json.write_all(b"\n")
 }
 
-/// JSON itself only requires escapes for C0.
-struct Json;
-
-impl serde_json::ser::Formatter for Json {
-    fn write_string_fragment<W: ?Sized + Write>(&mut self, out: &mut W, mut text: &str) -> io::Result<()> {
-        // Most records are ASCII, which this test passes at the speed of memory.
-        if !text.is_ascii() || text.as_bytes().contains(&0x7f) {
-            while let Some((at, c)) = text.char_indices().find(|(_, c)| is_control(*c)) {
-                write!(out, "{}\\u{:04x}", &text[..at], u32::from(c))?;
-                text = &text[at + c.len_utf8()..];
-            }
-        }
-        out.write_all(text.as_bytes())
+/// JSON itself only requires escapes for C0. The other control characters can only occur inside strings.
+fn escape_beyond_c0(json: &mut Vec<u8>) -> io::Result<()> {
+    // In UTF-8, each of them starts with one of these bytes, which most text lacks.
+    if !json.iter().fold(false, |found, byte| found | matches!(byte, 0x7f | 0xc2 | 0xd8 | 0xe2)) {
+        return Ok(());
     }
+    let unescaped = json.split_off(0);
+    let mut text = str::from_utf8(&unescaped).map_err(io::Error::other)?;
+    while let Some((at, c)) = text.char_indices().find(|(_, c)| is_control(*c)) {
+        write!(json, "{}\\u{:04x}", &text[..at], u32::from(c))?;
+        text = &text[at + c.len_utf8()..];
+    }
+    json.write_all(text.as_bytes())
 }
 
 #[cfg(test)]
@@ -62,8 +65,17 @@ mod tests {
     #[test]
     fn json_has_no_control_characters_and_the_same_value() {
         let mut json = Vec::new();
-        write_json(&mut json, &HOSTILE).unwrap();
-        assert!(json.iter().all(u8::is_ascii_graphic), "{json:?}");
+        write_json_line(&mut json, &HOSTILE).unwrap();
+        assert!(json.strip_suffix(b"\n").unwrap().iter().all(u8::is_ascii_graphic), "{json:?}");
         assert_eq!(serde_json::from_slice::<String>(&json).unwrap(), HOSTILE);
+    }
+
+    #[test]
+    fn each_control_character_is_escaped_when_it_is_the_only_one() {
+        let mut json = Vec::new();
+        for c in ('\x7f'..='\u{ffff}').filter(|c| is_control(*c)) {
+            write_json_line(&mut json, &format!("é{c}€")).unwrap();
+            assert_eq!(json, format!("\"é\\u{:04x}€\"\n", u32::from(c)).as_bytes());
+        }
     }
 }

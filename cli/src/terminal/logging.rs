@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io::{self, IsTerminal};
 
-use thalweg_remote::redact;
+use thalweg_remote::internal::redact;
 use tracing::field::Field;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::LevelFilter;
@@ -47,7 +47,7 @@ fn directives(text: &str) -> String {
     }
     let is_word = text.chars().all(char::is_alphabetic);
     if !is_word || text == "thalweg" || text.parse::<LevelFilter>().is_ok() {
-        return with_moved_targets(text);
+        return text.to_owned();
     }
     if !text.eq_ignore_ascii_case("warning") {
         warn(format_args!(
@@ -55,15 +55,6 @@ fn directives(text: &str) -> String {
         ));
     }
     format!("warn,{text}")
-}
-
-/// Repeats each directive about `thalweg_cluster` for `thalweg_remote`, to which its modules have moved.
-fn with_moved_targets(text: &str) -> String {
-    let moved = text.split(',').filter(|each| each.trim().starts_with("thalweg_cluster")).map(|each| {
-        each.replace("thalweg_cluster::metadata", "thalweg_remote::leases")
-            .replace("thalweg_cluster", "thalweg_remote")
-    });
-    std::iter::once(text.to_owned()).chain(moved).collect::<Vec<_>>().join(",")
 }
 
 fn layer<W>(writer: W, colours: bool) -> impl Layer<tracing_subscriber::Registry>
@@ -108,12 +99,6 @@ mod tests {
         let (line, id) = (std::fs::read_to_string(file.path()).unwrap(), r"a\n\u{1b}[2J\u{9b}\u{202e}");
         let want = format!(" WARN connection{{client={id}}}: {id} left group={id} count=2\n");
         assert!(line.ends_with(&want), "{line}");
-    }
-
-    #[test]
-    fn former_targets_select_the_moved_modules() {
-        let old = "warn,thalweg_cluster::tier=info,thalweg_cluster::metadata=off";
-        assert_eq!(directives(old), format!("{old},thalweg_remote::tier=info,thalweg_remote::leases=off"));
     }
 
     #[test]

@@ -8,17 +8,20 @@ use std::fmt;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
 use std::sync::{Mutex, PoisonError};
 
 use anyhow::Context;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use bytesize::ByteSize;
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
 use serde::Serialize;
 use thalweg_bench::columns::{self, Align};
 
 use crate::global::Global;
-use crate::terminal::escape::{escaped, write_json};
+use crate::terminal::escape::{escaped, write_json_line};
 
 /// Bytes gathered before they are written.
 const OUT_BUFFER_BYTES: usize = 128 << 10;
@@ -50,9 +53,26 @@ pub(crate) fn is_reader_gone(error: &anyhow::Error) -> bool {
         .any(|error| error.get_ref().is_some_and(|inner| inner.is::<ReaderGone>()))
 }
 
+/// Ends the process with success once the pipe of standard output has no reader. A command that follows a
+/// quiet log would otherwise learn that only with its next record. The command must change nothing.
+pub(crate) fn exit_when_reader_is_gone() -> io::Result<()> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    if !stdout.metadata()?.file_type().is_fifo() {
+        return Ok(());
+    }
+    let watch = move || {
+        // The kernel reports an error without being asked for any event.
+        let mut fds = [PollFd::new(&stdout, PollFlags::empty())];
+        if retry_on_intr(|| poll(&mut fds, None)).is_ok() && fds[0].revents().contains(PollFlags::ERR) {
+            std::process::exit(0);
+        }
+    };
+    std::thread::Builder::new().name("stdout".into()).spawn(watch).map(drop)
+}
+
 /// Writes one line to standard error. A failure to write it is ignored.
 pub(crate) fn remark(text: fmt::Arguments<'_>) {
-    let _ = line(&mut io::stderr(), thalweg_remote::redact::text(&text.to_string()));
+    let _ = line(&mut io::stderr(), thalweg_remote::internal::redact::text(&text.to_string()));
 }
 
 /// Writes a warning to standard error, once: a command may parse the same value several times.
@@ -83,13 +103,17 @@ pub(crate) fn print_result(
 }
 
 /// Standard output, buffered by blocks rather than lines. Flush it when a person may be waiting.
-pub(crate) struct Out(BufWriter<File>);
+pub(crate) struct Out {
+    file: BufWriter<File>,
+    /// Reused for each line of JSON.
+    json: Vec<u8>,
+}
 
 impl Out {
     /// Standard output.
     pub(crate) fn new() -> io::Result<Out> {
         let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
-        Ok(Out(BufWriter::with_capacity(OUT_BUFFER_BYTES, stdout)))
+        Ok(Out { file: BufWriter::with_capacity(OUT_BUFFER_BYTES, stdout), json: Vec::new() })
     }
 
     /// Writes exactly one line: a line break in the text is escaped too.
@@ -110,8 +134,7 @@ impl Out {
 
     /// Writes a value as one line of JSON.
     pub(crate) fn json(&mut self, value: &impl Serialize) -> io::Result<()> {
-        write_json(&mut *self, value).map_err(mark)?;
-        self.write_all(b"\n")
+        write_json_line(&mut self.json, value).and_then(|()| self.file.write_all(&self.json)).map_err(mark)
     }
 }
 
@@ -129,11 +152,11 @@ fn mark(error: io::Error) -> io::Error {
 
 impl Write for Out {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).map_err(mark)
+        self.file.write(bytes).map_err(mark)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush().map_err(mark)
+        self.file.flush().map_err(mark)
     }
 }
 

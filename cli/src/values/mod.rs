@@ -1,8 +1,7 @@
 //! Values as people type them. Flags, configuration files, the environment and `--set` all use these parsers.
 //!
 //! A parser returns the value, or a sentence that says what is wrong and how to write it. The caller adds
-//! where the text came from. Text with two plausible readings is refused, unless an earlier release accepted
-//! it: then it keeps that reading and gets a warning.
+//! where the text came from. Text with two plausible readings is refused, or gets a warning.
 
 pub(crate) mod address;
 pub(crate) mod boolean;

@@ -1,27 +1,32 @@
 //! Sizes: `4096`, `64MiB`, `64 mb`, `1.5GiB`, `512Mi`.
 
-use bytesize::Unit;
+use bytesize::ByteSize;
 
 use crate::terminal::output::warn;
-use crate::values::number::{self, Decimal, TOO_LARGE};
+use crate::values::number::{self, TOO_LARGE};
 
 /// Parses a size in bytes. `MB` is 10^6 bytes and `MiB` 2^20, in any letter case.
 pub(crate) fn bytes(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    let (number, unit) = text.split_at(text.trim_end_matches(char::is_alphabetic).len());
     if number::is_bare(text) {
         return number::count(text);
+    } else if unit.eq_ignore_ascii_case("B") {
+        return number::count(number);
     }
-    let expected = || format!("expected a size, such as 4096, 64MiB or 1.5GB, not {:?}", text.trim());
-    let (number, name) = number::split_unit(text);
-    let unit = unit(name).filter(|_| !number.is_empty() && !number.starts_with('-')).ok_or_else(expected)?;
-    let factor = unit * 1u64;
-    let (bytes, _) = Decimal::parse(number, factor > 1)?.times(factor.into())?;
-    let bytes = u64::try_from(bytes).map_err(|_| TOO_LARGE)?;
-    if name.len() == 1 && factor > 1 {
+    number::refuse_comma(text)?;
+    let expected = |_| format!("expected a size, such as 4096, 64MiB or 1.5GB, not {text:?}");
+    let ByteSize(bytes) = text.replace('_', "").parse().map_err(expected)?;
+    // The library saturates.
+    if bytes == u64::MAX {
+        return Err(TOO_LARGE.to_owned());
+    }
+    if unit.len() == 1 {
         // Java, Docker and dd read `64M` as 64 MiB; Kubernetes and this command always read it as 64 MB.
-        let prefix = name.to_uppercase();
+        let size = text.to_uppercase();
         warn(format_args!(
-            "{number}{name} is ambiguous and is read as {bytes} bytes; write {number}{prefix}B for powers of \
-             1000 or {number}{prefix}iB for powers of 1024"
+            "{text} is ambiguous and is read as {bytes} bytes; write {size}B for powers of 1000 or {size}iB \
+             for powers of 1024"
         ));
     }
     Ok(bytes)
@@ -30,23 +35,7 @@ pub(crate) fn bytes(text: &str) -> Result<u64, String> {
 /// Parses bytes per second: a size, with or without `/s`.
 pub(crate) fn bytes_per_second(text: &str) -> Result<u64, String> {
     let text = text.trim();
-    bytes(["/s", "/S", "/sec", "/second"].iter().find_map(|per| text.strip_suffix(per)).unwrap_or(text))
-}
-
-fn unit(name: &str) -> Option<Unit> {
-    let name = name.to_ascii_lowercase();
-    let symbol = match name.strip_suffix("bytes").or_else(|| name.strip_suffix("byte")) {
-        None => name.as_str(),
-        Some("") => "b",
-        Some(prefix @ ("kilo" | "mega" | "giga" | "tera")) => {
-            return format!("{}b", &prefix[..1]).parse().ok();
-        }
-        Some(prefix @ ("kibi" | "mebi" | "gibi" | "tebi")) => {
-            return format!("{}i", &prefix[..1]).parse().ok();
-        }
-        Some(prefix) => prefix,
-    };
-    symbol.parse().ok()
+    bytes(text.strip_suffix("/s").unwrap_or(text))
 }
 
 #[cfg(test)]
@@ -60,7 +49,7 @@ mod tests {
         {
             assert_eq!(bytes(text), Ok(64 << 20), "{text}");
         }
-        for text in ["64MB", "64M", "64e6", "64 megabytes", "64_000 kB", "64,000,000 bytes", ".064GB"] {
+        for text in ["64MB", "64M", "64e6", "64 mb", "64_000 kB", "64,000,000 B", ".064GB"] {
             assert_eq!(bytes(text), Ok(64_000_000), "{text}");
         }
         assert_eq!(
@@ -73,8 +62,10 @@ mod tests {
     #[test]
     fn other_text_is_refused_with_the_cause() {
         for (text, cause) in [
-            ("1,5GiB", "write 1.5 or 15"),
-            ("1,500 MiB", "write 1.500 or 1500"),
+            ("1,5GiB", "comma"),
+            ("1,500 MiB", "comma"),
+            ("1.500 B", "point"),
+            ("64 megabytes", "expected a size"),
             ("64Mbit", "expected a size"),
             ("7d", "expected a size"),
             ("MiB", "expected a size"),

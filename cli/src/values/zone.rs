@@ -1,4 +1,4 @@
-//! The time zone in a printed time: `Z`, `+02`, `-0330`, `CEST`, `Europe/Berlin`.
+//! The abbreviations of time zones that `date` prints, such as `CEST`, which jiff does not parse.
 
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
@@ -14,31 +14,8 @@ const ABBREVIATIONS: [(&str, i32); 38] = [
     ("AKDT", -480), ("HST", -600),
 ];
 
-/// Parses `+02`, `+0200`, `+02:00` or `+02:00:00`.
-pub(super) fn numeric(text: &str) -> Option<Offset> {
-    let (sign, rest) =
-        text.strip_prefix('-').map(|rest| (-1, rest)).or(Some(1).zip(text.strip_prefix('+')))?;
-    let parts: Vec<&str> = match rest.len() {
-        4 if !rest.contains(':') => vec![rest.get(..2)?, rest.get(2..)?],
-        _ => rest.split(':').collect(),
-    };
-    let mut seconds = 0;
-    for (index, part) in parts.iter().enumerate() {
-        let (scale, end) = *[(3600, 24), (60, 60), (1, 60)].get(index)?;
-        seconds += scale * i32::from(part.parse::<u8>().ok().filter(|number| *number < end)?);
-    }
-    // `+2` may be a typo for `+02` or for `+12`.
-    Offset::from_seconds(sign * seconds).ok().filter(|_| rest.len() > 1)
-}
-
-/// The offset that a zone's name or abbreviation has at the wall-clock time `at`.
-pub(super) fn named(name: &str, at: DateTime, local: &TimeZone) -> Result<Offset, String> {
-    if name.contains('/') {
-        let zone = TimeZone::get(name).map_err(|_| format!("unknown time zone {name:?}"))?;
-        let found = zone.to_ambiguous_timestamp(at).unambiguous().map(|time| zone.to_offset(time));
-        return found
-            .map_err(|_| format!("{at} is skipped or repeated in {name}: give an offset, such as +02:00"));
-    }
+/// The offset that an abbreviation stands for at the wall-clock time `at`.
+pub(super) fn offset(name: &str, at: DateTime, local: &TimeZone) -> Result<Offset, String> {
     // `date` prints this machine's abbreviation, so that meaning comes first.
     let candidates = local.to_ambiguous_timestamp(at);
     for time in [candidates.earlier(), candidates.later()].into_iter().flatten() {

@@ -8,19 +8,34 @@ use crate::home::{Home, signal, wait_for, wait_until};
 fn a_run_leaves_its_reports_and_nothing_else_and_can_be_compared() {
     let home = Home::new();
     std::fs::create_dir(home.path("device")).unwrap();
-    let ran = home.run("bench tail --quick --rounds 1 --on device --report one");
+    let ran = home
+        .run("bench features --loads trim --interfaces rust --quick --records 100 --on device --report one");
     ran.succeeds();
-    for words in
-        ["A quick run", "from ack to a spinning reader", "range of trials", "report: one/report.html"]
-    {
+    for words in ["A quick run", "trim rust", "range of trials", "report: one/report.html"] {
         assert!(ran.text().contains(words), "{words:?} is not in {}", ran.text());
     }
     assert_eq!(std::fs::read_dir(home.path("device")).unwrap().count(), 0, "the folder is removed");
     let page = std::fs::read_to_string(home.path("one/report.html")).unwrap();
-    assert!(page.contains("<table") && page.contains("from ack to a spinning reader"));
+    assert!(page.contains("<table") && page.contains("trim rust"));
     home.run("bench compare one one/report.json").succeeds();
     let found = home.run("bench compare one one --json").json().remove(0);
     assert_eq!(found["regressions"], serde_json::json!([]), "{found}");
+}
+
+#[test]
+fn features_measures_the_chosen_rows_and_names_what_it_skips() {
+    let chosen = "--loads get.cached,last --interfaces rust,c,cli --records 100 --seconds 0.001";
+    let report = Home::new().run(&format!("bench features --quick {chosen} --json")).json().remove(0);
+    let costs = report["costs"].as_array().unwrap();
+    let cost = |id: &str, name: &str| costs.iter().find(|it| it["id"] == id && it["thalweg"]["name"] == name);
+    for (id, name) in [("get.cached", "rust"), ("get.cached", "c"), ("last", "cli")] {
+        let series = &cost(id, name).expect(id)["thalweg"];
+        assert!(series["small"][0].as_f64() > Some(0.0) && series["large"][0].as_f64() > Some(0.0), "{id}");
+    }
+    assert_eq!(cost("last", "cli").unwrap()["peer"]["name"], "tail");
+    assert_eq!(costs.len(), 5);
+    let is_skipped = report["skipped"].to_string().contains("SQLite, because this build lacks");
+    assert_eq!(cost("last", "rust").unwrap()["peer"].is_null(), is_skipped);
 }
 
 #[test]
@@ -28,6 +43,16 @@ fn append_counts_the_heap_allocations_of_a_record() {
     let report = Home::new().run("bench append --quick --rounds 1 --seconds 0.02 --json").json().remove(0);
     let row = report["rows"].as_array().unwrap().iter().find(|row| row["id"] == "append.64.heap").unwrap();
     assert!(row["value"].is_number() && row["rounds"].as_array().unwrap().len() == 1, "{row}");
+}
+
+#[test]
+fn small_compares_the_appender_with_a_bare_log() {
+    let report = Home::new().run("bench small --quick --duration 0.1 --json").json().remove(0);
+    let results = report["rows"].as_array().unwrap().iter().chain(report["figures"].as_array().unwrap());
+    let value = |id: &str| results.clone().find(|it| it["id"] == id).expect(id)["value"].as_f64().unwrap();
+    for id in ["flat.appender.of_bare", "flat.c.rate", "flat.batches.rate", "timed.appender.p9999"] {
+        assert!(value(&format!("small.{id}")) > 0.0, "{id}");
+    }
 }
 
 #[test]
@@ -99,19 +124,22 @@ fn invalid_arguments_are_refused() {
     let home = Home::new();
     home.run("bench threads --threads 2,65").fails(2, &["--threads=65", "1 to 64"]);
     home.run("bench threads --record-bytes 0").fails(2, &["--record-bytes=0", "1 to 524288"]);
-    home.run("bench tail --loads one").fails(2, &["--loads applies only"]);
-    home.run("bench tail --engines thalweg").fails(2, &["--engines applies only"]);
+    home.run("bench mixed --loads one").fails(2, &["--loads applies only"]);
+    home.run("bench mixed --engines thalweg").fails(2, &["--engines applies only"]);
+    home.run("bench mixed --records 1000").fails(2, &["apply only to `features`"]);
+    home.run("bench features --records 99").fails(2, &["--records=99", "100 to"]);
+    home.run("bench features --loads gets").fails(2, &["no load \"gets\"", "get.sealed"]);
     home.run("bench latency --engines sled").fails(2, &["no engine \"sled\"", "bare_log"]);
     home.run("bench append --on nowhere").fails(2, &["--on=nowhere", "no such directory"]);
     home.run("bench append --rounds 0").fails(2, &["--rounds=0", "--rounds must be at least 1"]);
     home.run("bench sustained --duration 0").fails(2, &["--duration=0", "0.1 to 3600"]);
-    home.run("bench tail --duration 5").fails(2, &["--duration applies only", "--seconds"]);
+    home.run("bench mixed --duration 5").fails(2, &["--duration applies only", "--seconds"]);
     home.run("bench side-by-side --seconds 3").fails(2, &["length of a trial", "--duration"]);
     home.run("bench cluster --rounds 0").fails(2, &["--rounds", "1 to 1000"]);
     home.run("bench modes --duration 0").fails(2, &["--duration=0", "0.4 to 3600"]);
     home.run("bench").fails(2, &["Usage"]);
-    home.run("bench everything").fails(2, &["everything", "possible values: append, read, tail"]);
-    home.run("bench tail --store memory:").fails(2, &["--store", "only to the `tier`"]);
+    home.run("bench everything").fails(2, &["everything", "possible values: append, partitions, mixed"]);
+    home.run("bench mixed --store memory:").fails(2, &["--store", "only to the `tier`"]);
     std::fs::create_dir(home.path("bucket")).unwrap();
     home.write("bucket/precious", "");
     let store = format!("file://{}", home.path("bucket").display());
@@ -119,7 +147,7 @@ fn invalid_arguments_are_refused() {
         .fails(2, &["precious", "a prefix that is empty"]);
     assert!(home.path("bucket/precious").exists());
     home.write("taken", "");
-    home.run("bench tail --report taken").fails(2, &["--report=taken", "give a directory"]);
+    home.run("bench mixed --report taken").fails(2, &["--report=taken", "give a directory"]);
     home.write("report.json", "{\"version\": 99}");
     home.run("bench compare report.json report.json").fails(2, &["report.json", "version", "99"]);
     home.run("bench compare here there").fails(2, &["here", "No such file"]);
@@ -139,16 +167,6 @@ fn a_run_that_is_interrupted_leaves_nothing() {
         assert_eq!(wait_for(&mut child), Some(code));
         assert_eq!(folders().count(), 0, "the folder is removed");
     }
-}
-
-#[test]
-fn the_child_that_fills_a_wal_exits_with_its_parent() {
-    let home = Home::new();
-    let ran = home
-        .feed("bench fill-wal wal", b"{\"config\":{\"wal\":{\"file_bytes\":4194304}},\"until\":\"File\"}\n");
-    assert_eq!(ran.succeeds(), "full\n");
-    home.run("verify --data-dir wal").quiet();
-    home.feed("bench fill-wal wal", b"").fails(2, &["expected a line of JSON"]);
 }
 
 #[test]

@@ -41,6 +41,11 @@ fn a_client_certificate_comes_from_flags_the_environment_or_a_file() {
         .home
         .write("kcat.conf", format!("bootstrap.servers={}\nsecurity.protocol=ssl\n{files}", broker.address));
     assert!(broker.home.run("topic list -F kcat.conf").quiet().contains("orders"));
+    std::fs::create_dir(broker.home.path("roots")).unwrap();
+    let in_directory = "topic list --ca roots --cert both.pem";
+    broker.run(in_directory).fails(1, &["roots: the directory has no readable certificate"]);
+    broker.home.write("roots/1a2b3c4d.0", broker.home.read("ca.pem"));
+    broker.run(in_directory).quiet();
     for (flags, cause) in [
         ("-F kcat.conf --cert stranger.pem --key stranger.key", "--cert"),
         ("--ca ca.pem --cert admin.pem", "admin.pem: contains no private key"),
@@ -70,6 +75,23 @@ fn a_login_in_a_file_gives_way_to_flags_and_variables() {
     let servers = format!("{},\\\r\n  {}", closed.address(), broker.address.replace(':', "\\:"));
     broker.home.write("client.properties", format!("\u{feff}bootstrap.servers {servers}\r\n{login}"));
     assert!(broker.home.run("user list -F client.properties").succeeds().contains("alice"));
+}
+
+#[test]
+fn a_feature_of_kcat_that_the_commands_lack_is_named_if_it_applies() {
+    let broker = Served::new("");
+    let run = |settings: &str| {
+        broker.home.write("kcat.conf", settings.replace(' ', "\n"));
+        broker.run("topic list -F kcat.conf")
+    };
+    run("sasl.mechanism=GSSAPI").succeeds();
+    run("sasl.mechanism=GSSAPI sasl.username=a security.protocol=plaintext").succeeds();
+    for (mechanism, feature) in
+        [("GSSAPI", "Kerberos"), ("OAUTHBEARER", "fetch or make a token"), ("", "Kerberos")]
+    {
+        run(&format!("security.protocol=sasl_plaintext sasl.mechanism={mechanism}")).fails(1, &[feature]);
+    }
+    assert!(run("ssl.crl.location=a.crl").stderr.contains("revocation lists are not supported"));
 }
 
 #[test]

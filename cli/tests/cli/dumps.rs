@@ -56,5 +56,6 @@ fn a_json_array_of_any_size_gets_the_command_that_converts_it() {
     for input in [format!("{array}"), format!("\u{feff}{array:#}"), longer_than_any_line] {
         home.feed(IMPORT, input.as_bytes()).fails(1, &["line 1", "JSON array", "jq -c '.[]'"]);
     }
+    home.feed(IMPORT, b"[1,2]\n[3,4]\n").fails(1, &["JSON array", "--format lines"]);
     assert!(!home.path("data").exists());
 }

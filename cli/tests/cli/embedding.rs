@@ -131,6 +131,51 @@ fn no_command_omits_records_that_may_be_in_tiered_storage() {
     }
 }
 
+/// A closed log whose partition `name` has the records "0" to "3". The store has all, and the disk the last.
+pub(crate) fn tiered_log(home: &Home, name: &str) -> String {
+    let url = format!("file://{}", home.path("bucket").display());
+    let engine = thalweg_remote::open(Config::small(home.path("data")), &url).unwrap();
+    let p = engine.create(name, PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+    for value in ["0", "1", "2", "3"] {
+        p.append_blocking(value).unwrap();
+    }
+    thalweg_remote::upload(&engine).unwrap();
+    p.trim_local(Offset(3)).wait().unwrap();
+    engine.close().unwrap();
+    url
+}
+
+#[test]
+fn reading_commands_read_the_store_with_or_without_the_data_directory() {
+    let home = Home::new();
+    home.write("config.toml", "");
+    let url = tiered_log(&home, "p");
+    let without_directory = |args: &str| {
+        let mut command = home.command(format!("log {args} --store {url}").split(' '));
+        Ran::from(command.env_remove("THALWEG_DATA_DIR").env_remove("THALWEG_CONFIG").output().unwrap())
+    };
+    for (args, want) in [
+        ("read p", "0\n1\n2\n3\n"),
+        ("read p --from -3", "1\n2\n3\n"),
+        ("read p --from-timestamp @1", "0\n1\n2\n3\n"),
+        ("tail p -n 3", "1\n2\n3\n"),
+        ("tail p -n 9 -f --max 4", "0\n1\n2\n3\n"),
+        ("export p - --to 2", "0\n1\n"),
+    ] {
+        assert_eq!(home.run(&format!("log {args}")).quiet(), want, "{args}");
+        assert_eq!(without_directory(args).quiet(), want, "{args}");
+    }
+    for args in ["list --json", "describe p --json"] {
+        assert_eq!(home.run(&format!("log {args}")).json()[0]["log_start"], 0);
+        assert_eq!(without_directory(args).json()[0]["flushed"], 4);
+    }
+    without_directory("read q").fails(1, &["no partition \"q\" in the store"]);
+    std::fs::rename(home.path("bucket"), home.path("moved")).unwrap();
+    home.run("log read p").fails(1, &["cannot open the store", "--from 3"]);
+    assert_eq!(home.run("log tail p -n 1").quiet(), "3\n");
+    assert_eq!(home.run("log read p --max 1 --store moved").quiet(), "0\n");
+}
+
 #[test]
 fn a_subscription_skips_trimmed_records_only_on_request() {
     let home = Home::new();

@@ -21,7 +21,11 @@ struct Rig {
 
 impl Rig {
     fn new(topic_flags: &str) -> Rig {
-        let rig = Rig { log: Home::new(), broker: Served::new("") };
+        Rig::with_broker(Served::new(""), topic_flags)
+    }
+
+    fn with_broker(broker: Served, topic_flags: &str) -> Rig {
+        let rig = Rig { log: Home::new(), broker };
         rig.broker.run(&format!("topic create events{topic_flags}")).quiet();
         rig.append(0..3);
         rig
@@ -70,6 +74,16 @@ fn stopped(forwarder: Child) -> Ran {
 }
 
 #[test]
+fn records_that_have_left_the_disk_are_forwarded_from_the_store() {
+    let rig = Rig { log: Home::new(), broker: Served::new("") };
+    rig.broker.run("topic create events").quiet();
+    rig.log.write("config.toml", "");
+    crate::embedding::tiered_log(&rig.log, "events");
+    rig.forward("events --once").succeeds();
+    assert_eq!(rig.topic(), "0\n1\n2\n3\n");
+}
+
+#[test]
 fn the_offset_header_says_where_to_go_on_without_a_position() {
     let rig = Rig::new("");
     rig.log.run("log append events -H a=1 3").quiet();
@@ -107,6 +121,30 @@ fn each_route_goes_on_from_its_position_and_shows_its_lag() {
     rig.forward("events=missing").fails(1, &["\"missing\""]);
     rig.forward("missing=events").fails(1, &["no partition \"missing\""]);
     rig.forward("app/audit=events").fails(1, &["another partition"]);
+}
+
+#[test]
+fn routes_with_their_names_in_the_id_share_a_partition() {
+    let rig = Rig::new("");
+    rig.log.feed("log append other --create", numbers(3..6).as_bytes()).quiet();
+    let routes = "events other=events --once";
+    rig.forward(routes).fails(1, &["two routes", "{name}"]);
+    rig.forward(&format!("{routes} --id f-{{name}} --from earliest")).succeeds();
+    rig.append(6..8);
+    rig.forward(&format!("{routes} --id f-{{name}}")).succeeds();
+    let topic = rig.topic();
+    let mut values = Vec::from_iter(topic.split_inclusive('\n'));
+    values.sort_unstable();
+    assert_eq!(values.concat(), numbers(0..8));
+}
+
+#[test]
+fn it_fits_the_brokers_transaction_timeout_or_names_the_setting() {
+    let limited = |ms| Rig::with_broker(Served::new(&format!("transactions.timeout_max_ms = {ms}")), "");
+    let rig = limited(59_999);
+    rig.forward("events --once").succeeds();
+    assert_eq!(rig.topic(), numbers(0..3));
+    limited(999).forward("events --once").fails(1, &["InvalidTransactionTimeout", "timeout_max_ms"]);
 }
 
 #[test]

@@ -116,17 +116,46 @@ fn a_command_whose_output_fails_says_whether_it_has_changed_something() {
     assert_eq!(column(&broker, "billing", "committed"), json!([7, 7, 7]));
 }
 
-#[test]
-fn the_command_the_metric_and_the_page_count_the_same_lag() {
+/// A broker with `orders`, and a function that gets a path from its admin port.
+fn monitored() -> (Served, impl Fn(&str) -> String) {
     let (home, admin) = (Home::new(), Port::reserve());
     let engine = String::from_utf8(home.read("config.toml")).unwrap().replace("16777216", "33554432");
     home.write("config.toml", format!("admin.address = \"{}\"\n[engine]\n{engine}", admin.address()));
     let broker = with_orders(Served::in_home(home));
-    let get = |path: &str| {
+    let get = move |path: &str| {
         let mut stream = TcpStream::connect(admin.address()).unwrap();
         write!(stream, "GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n").unwrap();
         std::io::read_to_string(stream).unwrap().split_once("\r\n\r\n").unwrap().1.to_owned()
     };
+    (broker, get)
+}
+
+#[test]
+fn a_forwarder_has_no_lag_and_the_disk_has_free_space() {
+    let ((broker, get), log) = (monitored(), Home::new());
+    log.run("log append events --create a").quiet();
+    let forward = format!("log forward events=orders:1 --once --from 0 --id any -b {}", broker.address);
+    log.run(&forward).succeeds();
+    fill(&broker, "orders", 1);
+    assert_eq!(column(&broker, "any-orders-1", "lag"), json!([null]));
+    assert!(broker.run("group describe any-orders-1").quiet().contains("forward --status"));
+    let overview = serde_json::from_str::<Value>(&get("/overview")).unwrap();
+    let group = &overview["groups"]["shown"][0];
+    assert_eq!([&group["lag"], &group["is_forwarder"]], [&json!(null), &json!(true)]);
+    assert!(!get("/metrics").contains("lag_records{"));
+
+    // A survey leaves out what takes too long.
+    let disk = rustix::fs::statvfs(broker.home.path("")).unwrap();
+    let size = format!("\nthalweg_disk_size_bytes {}\n", disk.f_blocks * disk.f_frsize);
+    wait_until("the metrics have the disk", || {
+        let metrics = get("/metrics");
+        metrics.contains(&size) && metrics.contains("\nthalweg_disk_free_bytes ")
+    });
+}
+
+#[test]
+fn the_command_the_metric_and_the_page_count_the_same_lag() {
+    let (broker, get) = monitored();
     let overview = |query: &str| serde_json::from_str::<Value>(&get(&format!("/overview?{query}"))).unwrap();
     broker.run("group reset-offsets billing -t orders:0,1 --to 10 --yes").quiet();
     trim(&broker, "orders", 1, 60);

@@ -23,6 +23,7 @@ mod formats;
 mod forward;
 mod groups;
 mod home;
+mod log_store;
 mod manual;
 mod meta;
 mod port;

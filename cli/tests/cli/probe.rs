@@ -1,28 +1,15 @@
-//! What is measured of a device, where that is kept, and when it is not believed.
+//! `thalweg probe`, and the setting `commit.strategy`.
 
 use std::fs;
 use std::process::Stdio;
 
-use serde_json::Value;
-
 use crate::home::Home;
-
-const STRATEGIES: [&str; 4] = ["dsync", "write_then_sync", "hybrid", "blocking"];
 
 /// A home whose engine has the strategy `auto`.
 fn automatic(wal_file_bytes: u64) -> Home {
     let home = Home::new();
     home.write("config.toml", format!("wal.file_bytes = {wal_file_bytes}\ncache.bytes = 16777216\n"));
     home
-}
-
-/// What `DEVICE` holds.
-fn profile(home: &Home) -> Value {
-    home.run("dump --json data/DEVICE").json().remove(0)
-}
-
-fn measured_ms(home: &Home) -> i64 {
-    profile(home)["measured_ms"].as_i64().unwrap()
 }
 
 fn names(home: &Home, dir: &str) -> Vec<String> {
@@ -50,24 +37,18 @@ fn a_new_directory_commits_with_dsync_and_is_not_measured() {
 }
 
 #[test]
-fn a_profile_that_is_damaged_or_of_another_device_is_ignored() {
-    let home = automatic(4 << 20);
-    home.run("log create a").quiet();
-    // The golden profile is of a device that nobody has, on which `hybrid` has won.
-    let good = fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/device_v1.bin")).unwrap();
-    let mut bad = good.clone();
-    bad[100] ^= 1;
-    let unreadable = "DEVICE can't be read";
-    for (bytes, words) in [(bad, unreadable), (Vec::new(), unreadable), (good, "a different device")] {
-        fs::write(home.path("data/DEVICE"), bytes).unwrap();
-        let said = events(&home, "log append a one");
-        assert!(said.contains(words) && said.contains("strategy=dsync"), "{said}");
+fn the_removed_strategies_are_refused_with_the_valid_ones() {
+    let home = Home::new();
+    for strategy in ["hybrid", "blocking"] {
+        home.write("config.toml", format!("commit.strategy = \"{strategy}\"\n"));
+        home.run("log create a")
+            .fails(1, &["commit.strategy", "one of auto, dsync, write_then_sync", strategy]);
     }
 }
 
 #[test]
 fn a_strategy_that_is_asked_for_by_name_is_taken_unmeasured() {
-    for strategy in STRATEGIES {
+    for strategy in ["dsync", "write_then_sync"] {
         let home = automatic(4 << 20);
         home.write("config.toml", format!("wal.file_bytes = 4194304\ncommit.strategy = \"{strategy}\"\n"));
         let said = events(&home, "log append a --create one");
@@ -79,17 +60,14 @@ fn a_strategy_that_is_asked_for_by_name_is_taken_unmeasured() {
 }
 
 #[test]
-fn a_probe_of_any_directory_shows_every_strategy_and_leaves_nothing() {
+fn a_probe_of_any_directory_shows_every_load_and_leaves_nothing() {
     let home = automatic(4 << 20);
     fs::create_dir(home.path("disk")).unwrap();
     let report = home.run("probe disk --seconds 1 --json").json().remove(0);
     assert_eq!(names(&home, "disk"), Vec::<String>::new());
-    assert_eq!(report["stored"], false);
     let figures = report["figures"].as_array().unwrap();
-    let of = |strategy: &str| figures.iter().filter(|each| each["strategy"] == strategy).count();
-    let fewest = if report["backend"] == "uring" { &STRATEGIES[..] } else { &STRATEGIES[..2] };
-    assert!(fewest.iter().all(|strategy| of(strategy) > 0), "{report}");
-    assert!(of(report["strategy"].as_str().unwrap()) >= 9, "{report}");
+    assert!(figures.len() >= 9 && figures.iter().all(|each| each["strategy"] == "dsync"), "{report}");
+    assert!(report["spread"].as_f64().unwrap() <= 0.1 || report["noisy"] == true, "{report}");
     let reading = &report["reading"];
     let rates = ["read_alone_bytes_per_s", "read_beside_bytes_per_s"].map(|name| &reading[name]);
     let times = ["commit_alone_p50_us", "commit_beside_p50_us"].map(|name| &reading[name]);
@@ -99,8 +77,8 @@ fn a_probe_of_any_directory_shows_every_strategy_and_leaves_nothing() {
         assert!(figure.as_f64().is_some_and(|figure| figure > 0.0), "{reading}");
     }
     let text = home.run("probe disk --seconds 1 --sizes");
-    assert!(text.quiet().contains("not a data directory yet"), "{}", text.text());
-    assert!(text.text().contains("\nSTRATEGY "), "{}", text.text());
+    assert!(text.quiet().contains("\ncommits  dsync: the default"), "{}", text.text());
+    assert!(text.text().contains("\nWAITS "), "{}", text.text());
     assert!(text.text().contains("\nreads    commit latency during reads"), "{}", text.text());
     assert!(
         text.text().contains("\n1024 ") && text.text().contains("newly allocated blocks / zero-filled"),
@@ -111,24 +89,11 @@ fn a_probe_of_any_directory_shows_every_strategy_and_leaves_nothing() {
 }
 
 #[test]
-fn a_data_directory_keeps_the_probe_unless_somebody_has_it_open() {
+fn a_probe_stores_nothing_in_a_data_directory_and_refuses_an_open_one() {
     let home = automatic(4 << 20);
     home.run("log create a").quiet();
-    assert!(home.run("probe --seconds 1").quiet().contains("in DEVICE; the strategy auto "));
-    let (first, chosen) = (measured_ms(&home), profile(&home));
-    let report = home.run("probe --seconds 1 --json").json().remove(0);
-    assert_eq!((&report["stored"], &report["before"]["measured_ms"]), (&true.into(), &first.into()));
-    // It is compared if commits were made in the same way this time.
-    let same = |now: &Value| now["strategy"] == chosen["strategy"] && now["polls"] == chosen["polls"];
-    let compared = profile(&home)["commits"].as_array().unwrap().iter().any(same);
-    assert_eq!(report["before"]["times"].as_f64().is_some_and(|times| times > 0.0), compared, "{report}");
-    let spread = report["spread"].as_f64().unwrap();
-    assert!(spread <= 0.1 || report["noisy"] == true, "{report}");
-    assert!(measured_ms(&home) > first);
-    assert_eq!(profile(&home)["strategy"], report["strategy"]);
-    let used = if report["clear"] == true { report["strategy"].as_str().unwrap() } else { "dsync" };
-    let said = events(&home, "log append a one");
-    assert!(said.contains(&format!("strategy={used}")), "{said}");
+    home.run("probe --seconds 1").quiet();
+    assert_eq!(names(&home, "data"), ["LOCK", "SUPERBLOCK", "shard-0"]);
     assert_eq!(home.run("verify").quiet().lines().last(), Some("no corruption found"));
     let mut owner = home.spawn("log append a", Stdio::piped());
     crate::home::wait_until("the log is open", || !home.run("verify").stderr.is_empty());

@@ -1,96 +1,60 @@
-//! Each renamed setting that the manual lists works under both names.
-
-use serde_json::Value;
-use thalweg_broker::config::BrokerConfig;
+//! A former key is refused with the current one. Commands on a directory take all of the engine's settings.
 
 use crate::home::{Home, Ran};
-use crate::settings::{pointer, renamed};
 
-/// A file that gives these keys the value 2000, which is valid for all of them.
-fn file(keys: &[&str]) -> String {
-    let lines: Vec<_> = keys.iter().map(|key| format!("{key} = 2000\n")).collect();
-    let listener = "[[listeners]]\ntls.certificate = 'c'\ntls.key = 'k'\n";
-    match keys[0].starts_with("listeners.") {
-        true => format!("{listener}{}", lines.concat().replace("listeners.0.", "").replace("2000", "'2000'")),
-        false => lines.concat(),
-    }
-}
+const RENAMED: [(&str, &str); 11] = [
+    ("engine.commit.stuck_ms", "engine.commit.io_timeout_ms"),
+    ("engine.segment.own_bytes_min", "engine.segment.dedicated_bytes_min"),
+    ("engine.wal.witness_after_us", "engine.wal.idle_marker_delay_us"),
+    ("limits.answers_bytes_max", "limits.responses_bytes_max"),
+    ("limits.slow_ms", "limits.client_timeout_ms"),
+    ("listeners.0.tls.client_roots", "listeners.0.tls.client_ca"),
+    ("store.requests.answer_ms", "store.requests.timeout_ms"),
+    ("store.requests.pause_ms", "store.requests.backoff_ms"),
+    ("store.requests.pause_ms_max", "store.requests.backoff_max_ms"),
+    ("store.requests.settle_ms", "store.requests.visibility_delay_ms"),
+    ("tier.linger_ms", "tier.gc_grace_ms"),
+];
 
-/// Runs a command with `variables` set to 3000.
-fn run(home: &Home, variables: &[&str], args: &str) -> Ran {
+fn run_with_variable(home: &Home, key: &str, args: &str) -> Ran {
     let mut command = home.command(args.split(' '));
-    command.env_remove("THALWEG_ENGINE__COMMIT__IO_TIMEOUT_MS");
-    for key in variables {
-        command.env(format!("THALWEG_{}", key.to_uppercase().replace('.', "__")), "3000");
-    }
+    command.env(format!("THALWEG_{}", key.to_uppercase().replace('.', "__")), "3000");
     command.output().unwrap().into()
 }
 
 #[test]
-fn a_later_source_overrides_an_earlier_one_under_either_name() {
+fn a_former_key_is_refused_with_the_current_one_in_every_source() {
     let home = Home::new();
-    for (current, former) in renamed() {
-        for (one, other) in [(&*current, &*former), (&*former, &*current)] {
-            let check = |variables: &[&str], set: &str, value: &str, source: &str| {
-                let shown = run(&home, variables, &format!("config show --json{set}")).json().remove(0);
-                let found = shown["config"].pointer(&pointer(&former)).unwrap();
-                assert_eq!(found.to_string().replace('"', ""), value);
-                assert!(shown["sources"][&former].as_str().unwrap().contains(source), "{former}");
-                assert!(shown["config"].pointer(&pointer(&current)).is_none(), "{current}");
-            };
-            home.write("config.toml", file(&[one]));
-            check(&[], "", "2000", "config.toml");
-            check(&[other], "", "3000", "THALWEG_");
-            check(&[other], &format!(" --set {other}=1 --set {one}=4000"), "4000", "--set");
-        }
-    }
-}
-
-#[test]
-fn both_names_in_one_source_are_an_error() {
-    let home = Home::new();
-    for (current, former) in renamed() {
-        home.write("config.toml", file(&[&current, &former]));
-        run(&home, &[], "config show").fails(1, &["config.toml:", &current, &former, "both"]);
+    for (former, current) in RENAMED {
+        let hint = format!("now named `{current}`");
+        home.write("config.toml", format!("{former} = 3000").replace("listeners.0.", "[[listeners]]\n"));
+        home.run("config show").fails(1, &["config.toml:", former, &hint]);
         home.write("config.toml", "");
-        run(&home, &[&current, &former], "config show").fails(1, &["THALWEG_", &current, &former, "both"]);
+        run_with_variable(&home, former, "config show").fails(1, &["THALWEG_", former, &hint]);
+        home.run(&format!("config show --set {former}=3000")).fails(1, &["--set", former, &hint]);
     }
-    home.run("config show --set tier={linger_ms=1,gc_grace_ms=2}").fails(1, &["--set", "both"]);
 }
 
 #[test]
-fn output_and_errors_use_the_current_name() {
+fn the_engine_s_own_file_and_variables_refuse_a_former_key() {
     let home = Home::new();
-    home.write("config.toml", "");
-    let shown = home.run("config show --set tier={gc_grace_ms=1} --set tier.linger_ms=2s");
-    assert!(shown.quiet().contains("\ngc_grace_ms = 2000 ") && !shown.text().contains("linger_ms"));
-    for (set, message) in [
-        ("tier.linger_ms=soon", "--set: tier.gc_grace_ms"),
-        ("tier.lingr_ms=1", "did you mean `tier.gc_grace_ms`"),
-        ("limits.slow_ms=0", "--set: limits.client_timeout_ms=0"),
-        ("store.requests.answer_ms=0", "--set: store.requests.timeout_ms=0"),
-    ] {
-        home.run(&format!("config show --set {set}")).fails(1, &[message]);
-    }
+    let hint = "now named `commit.io_timeout_ms`";
+    run_with_variable(&home, "commit.stuck_ms", "log create p").fails(1, &[hint]);
+    home.write("config.toml", "commit.stuck_ms = 3000");
+    home.run("log create p").fails(1, &["config.toml:1:8", hint]);
 }
 
 #[test]
-fn the_engine_s_own_file_and_variables_take_both_names() {
+fn a_log_command_opens_with_the_maintenance_and_preparing_of_the_configuration() {
     let home = Home::new();
-    home.write("config.toml", "commit = { io_timeout_ms = 1, strategy = 'dsync' }\nwal.file_bytes = '4MiB'");
-    run(&home, &[], "log create p").fails(1, &["config.toml:1:12", "commit.io_timeout_ms=1: must be"]);
-    let both = ["commit.stuck_ms", "engine.commit.io_timeout_ms"];
-    run(&home, &both, "log create p").fails(1, &["both are set"]);
-    home.run("log create p").quiet();
-}
-
-#[test]
-fn serde_reads_both_names_and_writes_the_former() {
-    for (current, former) in renamed() {
-        let read = |keys: &[&str]| toml::from_str::<BrokerConfig>(&file(keys));
-        let tree = |key: &str| -> Value { serde_json::to_value(read(&[key]).unwrap()).unwrap() };
-        assert_eq!(tree(&current), tree(&former));
-        assert!(tree(&current).pointer(&pointer(&former)).is_some(), "{former}");
-        assert!(read(&[&current, &former]).is_err(), "{current}");
-    }
+    run_with_variable(&home, "io_policy", "log create p").fails(1, &["THALWEG_IO_POLICY", "latency"]);
+    home.write("config.toml", "[maintenance]\ndisk_iops = 1");
+    home.run("log create p").fails(1, &["config.toml:2:1", "maintenance.disk_iops=1"]);
+    let files = |settings: &str| {
+        home.write("config.toml", format!("engine.wal.file_bytes = '2MiB'\n{settings}"));
+        home.run(&format!("log create p{}", settings.len())).quiet();
+        let files = std::fs::read_dir(home.path("data/shard-0")).unwrap();
+        files.filter(|file| file.as_ref().unwrap().metadata().unwrap().len() == 2 << 20).count()
+    };
+    assert!(files("") < files("maintenance.disk_iops = 3000\nprepare_log = true"));
 }

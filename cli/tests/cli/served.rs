@@ -106,6 +106,19 @@ fn a_topic_is_made_changed_and_deleted() {
 }
 
 #[test]
+fn a_stated_memory_limit_counts_as_that_of_a_cgroup() {
+    let (home, port) = (Home::new(), Port::reserve());
+    home.write("config.toml", "admin.enabled = false\nengine.memory_limit_bytes = '128MiB'");
+    let found = home.run("doctor --all --only memory-limit");
+    assert!(found.succeeds().contains("128 MiB"), "{}", found.text());
+    let mut broker = home.spawn(&format!("serve --json --listen {}", port.address()), Stdio::null());
+    let mut ready = String::new();
+    BufReader::new(broker.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+    broker.kill().and_then(|()| broker.wait()).unwrap();
+    assert!(ready.contains("under a limit of 128 MiB"), "{ready}");
+}
+
+#[test]
 fn a_group_goes_on_where_it_is_told() {
     let broker = Served::new("");
     broker.run("topic create orders --partitions 2").quiet();

@@ -67,7 +67,7 @@ fn a_failing_upload_is_logged_once_and_counted_each_time() {
     std::fs::create_dir(home.path("store")).unwrap();
     // A file where the folder for objects belongs.
     let obstacle = home.write("store/segment", "");
-    let broker = Observed::start(&home, "requests = { answer_ms = 2000, deadline_ms = 2000 }");
+    let broker = Observed::start(&home, "requests = { timeout_ms = 2000, deadline_ms = 2000 }");
     let log = || String::from_utf8(home.read("log")).unwrap();
     wait_until("two uploads fail", || broker.metric("thalweg_history_failures_total") >= 2.0);
     let log_so_far = log();

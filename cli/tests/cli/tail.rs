@@ -1,8 +1,10 @@
 //! Tail: the last records. And the lock of a writer.
 
+use std::io::{BufRead, BufReader};
 use std::process::{Child, Stdio};
 
 use crate::home::{Home, signal, wait_for, wait_until};
+use crate::served::Served;
 
 fn five() -> Home {
     let home = Home::new();
@@ -27,6 +29,18 @@ fn trimmed_records_are_not_the_last() {
     let home = five();
     home.run("log trim p --before 3").quiet();
     assert_eq!(home.run("log tail p -n 100").quiet(), "3\n4\n");
+}
+
+#[test]
+fn a_follower_of_a_quiet_log_ends_when_its_reader_has_gone() {
+    let (home, broker) = (five(), Served::new(""));
+    broker.run("topic create t").quiet();
+    broker.run("topic produce t a").quiet();
+    for command in ["log tail p -n 1 -f", &format!("topic consume t -f -b {}", broker.address)] {
+        let mut follower = home.spawn(command, Stdio::null());
+        BufReader::new(follower.stdout.take().unwrap()).lines().next().expect("a record").unwrap();
+        assert_eq!(wait_for(&mut follower), Some(0), "{command}");
+    }
 }
 
 /// A process that has the directory open, and waits for input.

@@ -2,13 +2,15 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use serde_json::{Value, json};
 use thalweg::{Config, Engine, PartitionConfig, Record};
 use thalweg_remote::store::{StoreOptions, open};
 use thalweg_remote::tier::{Tier, TierConfig};
 
-use crate::home::Home;
+use crate::home::{Home, signal, wait_for, wait_until};
+use crate::served::Served;
 
 /// An object that an upload has left which ended in the middle.
 const LEFT: &str = "store/segment/0000000100000fff.log";
@@ -18,7 +20,7 @@ fn with_store() -> Home {
     let home = Home::new();
     let mut config: Config = toml::from_str(std::str::from_utf8(&home.read("config.toml")).unwrap()).unwrap();
     config.threads.pin = false;
-    let engine = Engine::open(Config { data_dir: home.path("data"), ..config }).unwrap();
+    let engine = Engine::open(config.with_data_dir(home.path("data"))).unwrap();
     let folder = |name| open(&format!("file://{}", home.path(name).display()), &StoreOptions::default());
     let (store, copy) = (folder("store").unwrap(), folder("data/history").unwrap());
     // Nothing goes by itself.
@@ -163,6 +165,60 @@ fn a_new_store_begins_with_what_is_on_disk() {
     let of = |nth: usize| (&status["partitions"][nth]["start"], &status["partitions"][nth]["end"]);
     assert_eq!((of(0), of(1)), ((&json!(20), &json!(60)), (&json!(0), &json!(30))), "{status}");
     home.run(&format!("tier compact {from}")).quiet();
+}
+
+/// A stopped broker whose directory is a copy from before the record `b`. Both topics have had `a` and `b`.
+fn with_older_directory() -> Served {
+    let mut broker = Served::new("store.url = \"file:///proc/self/cwd/store\"\ntier.upload_age_max_ms = 100");
+    broker.run("topic create local").quiet();
+    broker.run("topic create tiered --set remote.storage.enable=true").quiet();
+    let produce_and_stop = |broker: &mut Served, value: &str, end: u64| {
+        for topic in ["local", "tiered"] {
+            broker.run(&format!("topic produce {topic} {value}")).succeeds();
+        }
+        wait_until("the upload", || {
+            let ran = broker.run(&format!("tier status {} --json", url(&broker.home)));
+            // The first upload creates the manifest.
+            if ran.stderr.contains("no tiered log was found") {
+                return false;
+            }
+            let status = ran.json().remove(0);
+            let mut partitions = status["partitions"].as_array().unwrap().iter();
+            partitions.any(|it| it["partition"].as_str().unwrap().contains("tiered") && it["end"] == end)
+        });
+        signal(&broker.process, "TERM");
+        assert_eq!(wait_for(&mut broker.process), Some(0));
+    };
+    produce_and_stop(&mut broker, "a", 1);
+    let (data, copy) = (broker.home.path("data"), broker.home.path("copy"));
+    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+    broker.restart();
+    produce_and_stop(&mut broker, "b", 2);
+    fs::remove_dir_all(&data).and_then(|()| fs::rename(copy, data)).unwrap();
+    broker
+}
+
+#[test]
+fn an_older_directory_stays_refused_without_consent() {
+    let broker = with_older_directory();
+    let asked = broker.run(&format!("tier accept {}", url(&broker.home)));
+    asked.fails(1, &["the directory is an older copy", "add --yes"]);
+    broker
+        .run(&format!("serve --listen {}", broker.address))
+        .fails(1, &["older copy", "thalweg tier accept"]);
+}
+
+#[test]
+fn an_accepted_directory_goes_on_with_what_the_store_has() {
+    let mut broker = with_older_directory();
+    let report = broker.run(&format!("tier accept {} --yes --json", url(&broker.home))).json().remove(0);
+    let ends = json!([{ "partition": "local/0", "offset": 1 }, { "partition": "tiered/0", "offset": 2 }]);
+    assert_eq!(report, json!({ "lost": [], "continued": ends }));
+    broker.restart();
+    for (topic, want) in [("local", "a\nc\n"), ("tiered", "a\nb\nc\n")] {
+        broker.run(&format!("topic produce {topic} c")).succeeds();
+        assert_eq!(broker.run(&format!("topic consume {topic}")).quiet(), want);
+    }
 }
 
 #[test]

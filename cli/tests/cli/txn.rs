@@ -1,7 +1,8 @@
 //! `thalweg txn`, and the bounds on transactions.
 
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
+use std::process::Stdio;
 
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest, TransactionalId};
 use kafka_protocol::records::Record;
@@ -25,6 +26,28 @@ fn begin(broker: &Served, id: &'static str) -> i16 {
     let (producer_id, producer_epoch) = (producer.producer_id.0, producer.producer_epoch);
     let record = Record { transactional: true, producer_id, producer_epoch, ..record(0) };
     produce(broker, ProduceRequest::default().with_transactional_id(id), ("orders", 1), &[record])
+}
+
+#[test]
+fn a_start_behind_an_open_transaction_is_kept_and_the_transaction_is_named() {
+    let broker = Served::new("");
+    broker.run("topic create orders --partitions 2").quiet();
+    assert_eq!(begin(&broker, "pay"), 0);
+    broker.run("topic produce orders -p 1 early").quiet();
+    broker.run("topic produce orders -p 1 --timestamp 2100-01-01T00:00:00Z late").succeeds();
+    let followers = ["--from 2", "--from-timestamp 2100-01-01T00:00:00Z"].map(|start| {
+        let ran = broker.run(&format!("topic consume orders {start}"));
+        assert!(ran.succeeds().is_empty() && ran.stderr.contains("open since offset 0"), "{ran:?}");
+        let follow = format!("topic consume orders -p 1 -f -n 1 {start} -b {}", broker.address);
+        let mut follower = broker.home.spawn(&follow, Stdio::null());
+        BufReader::new(follower.stderr.as_mut().unwrap()).read_line(&mut String::new()).unwrap();
+        follower
+    });
+    broker.run("topic consume orders -p 1 --from 4").fails(1, &["out of range", "0..3"]);
+    broker.run("txn abort pay --yes").succeeds();
+    for follower in followers {
+        assert_eq!(follower.wait_with_output().unwrap().stdout, b"late\n");
+    }
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::controller::load::{Load, Totals};
 use crate::controller::placement::{Successors, place};
 pub use crate::controller::plan::{PlanError, plan_moves};
 pub use crate::controller::request::{Refusal, Request};
-use crate::image::{Assignment, Change, FEATURE_LEVEL_2, Image, Node, NodeId, PartitionKey, Registration};
+use crate::image::{Assignment, Change, Image, Node, NodeId, PartitionKey, Registration};
 use crate::planted::{Planted, planted};
 
 type Decision = Result<Vec<Change>, Refusal>;
@@ -29,19 +29,13 @@ type Decision = Result<Vec<Change>, Refusal>;
 pub struct Controller {
     image: Image,
     totals: Totals,
-    feature_level: u32,
 }
 
 impl Controller {
     /// A controller that continues from `image`, which must include every committed change.
     #[must_use]
     pub fn new(image: Image) -> Controller {
-        Controller { totals: Totals::new(&image), image, feature_level: 1 }
-    }
-
-    /// Sets the cluster's [feature level](crate::node::Node::feature_level), which is 1 at first.
-    pub fn set_feature_level(&mut self, level: u32) {
-        self.feature_level = self.feature_level.max(level);
+        Controller { totals: Totals::new(&image), image }
     }
 
     /// The metadata after all decisions so far.
@@ -235,7 +229,7 @@ impl Controller {
         if assignment.is_external {
             assignment.isr = assignment.replicas.iter().copied().filter(is_alive).collect();
         }
-        if completion::verifier(&self.image, assignment, self.feature_level).is_none() {
+        if completion::verifier(&self.image, assignment).is_none() {
             self.complete_if_in_sync(assignment);
         }
         let can_lead = |node: &NodeId| assignment.isr.contains(node) && is_alive(node);
@@ -245,7 +239,7 @@ impl Controller {
     }
 
     fn complete_if_in_sync(&self, assignment: &mut Assignment) {
-        let is_ready = completion::is_ready(&self.image, assignment, self.feature_level);
+        let is_ready = completion::is_ready(&self.image, assignment);
         if let Some(target) = assignment.target.take_if(|_| is_ready) {
             assignment.isr.retain(|member| target.contains(member));
             // A removed node that is added again must delete its copy before it follows again. Otherwise the
@@ -364,8 +358,7 @@ impl Controller {
         original.retain(|node| !assignment.adding.contains(node));
         let in_sync: Vec<_> = assignment.isr.iter().copied().filter(|node| original.contains(node)).collect();
         let deletes_full_copy = !assignment.is_external && in_sync.len() < assignment.isr.len();
-        let has_verifiers = self.feature_level >= FEATURE_LEVEL_2;
-        if in_sync.len() < assignment.isr_len_min() || (has_verifiers && deletes_full_copy) {
+        if in_sync.len() < assignment.isr_len_min() || deletes_full_copy {
             // The added replicas are needed until the original ones are in sync again, and one is verified.
             return self.reassign(key, original);
         }

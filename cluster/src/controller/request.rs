@@ -44,7 +44,7 @@ pub enum Request {
     /// Deletes a topic's partitions.
     DeleteTopic(u128),
     /// Moves a partition to these nodes. Its present replicas stay until enough of those are in sync, and
-    /// from feature level 2 on until one of those is [verified](Self::CompleteReassignment).
+    /// until one of those is [verified](Self::CompleteReassignment).
     Reassign(PartitionKey, Vec<NodeId>),
     /// Makes a partition's first replica its leader.
     ElectPreferred(PartitionKey),
@@ -87,7 +87,7 @@ pub enum Request {
         replication_factor: usize,
     },
     /// As [`Register`](Self::Register), for a node that has checkpoints. If they are fewer than it has
-    /// reported, it leaves every ISR. This and the following need feature level 2.
+    /// reported, it leaves every ISR.
     Rejoin {
         /// The node.
         node: NodeId,

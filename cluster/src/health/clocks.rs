@@ -4,12 +4,12 @@
 //! host can move that, not even between two heartbeats. A node that the others outvote stores their time and
 //! expires nothing.
 //!
-//! A broker without peers, or below feature level 3, has only its monotonic clock to compare with. It
+//! A broker without peers has only its monotonic clock to compare with. It
 //! believes a jump once that has lasted, and its object store, if it has one, has told a time that fits.
 
 use std::time::Duration;
 
-use thalweg::Clock;
+use thalweg::detail::Clock;
 use tokio::time::Instant;
 
 use crate::planted::{Planted, planted};

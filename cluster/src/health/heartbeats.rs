@@ -1,6 +1,5 @@
 //! Sends heartbeats, and responds to those of other nodes.
 
-use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::error::NodeError;
 use crate::health::{Health, Liveness, TICK};
-use crate::image::{FEATURE_LEVEL_2, NodeId};
+use crate::image::NodeId;
 use crate::local::Local;
 use crate::messages::{Call, Heartbeat, REQUEST_BYTES_MAX, Reply};
 use crate::peer::transport::{Dialer, Greeting, Purpose};
@@ -28,12 +27,10 @@ impl Health {
         for count in 0.. {
             ticks.tick().await;
             while repeated.try_join_next().is_some() {}
-            let has_raft_heartbeats = self.local.feature_level() >= FEATURE_LEVEL_2;
-            for peer in self.peers.tick().into_iter().filter(|_| has_raft_heartbeats) {
+            for peer in self.peers.tick() {
                 repeated.spawn(self.clone().repeat_heartbeat(peer));
             }
-            // Below level 2 a peer may not know the purpose of the test.
-            let voters = if has_raft_heartbeats { self.local.quorum.voters() } else { BTreeSet::new() };
+            let voters = self.local.quorum.voters();
             for peer in self.peers.check_links(self.local.id, self.local.applied.end(), &voters) {
                 repeated.spawn(self.clone().test_raft_listener(peer));
             }
@@ -119,7 +116,6 @@ impl Health {
     /// A node id is not enough to judge a caller: its successor may be running beside it.
     pub(crate) fn respond(&self, caller: &Greeting, connected_at: Instant) -> Reply {
         let is_other = |incarnation: u64| caller.process.is_some_and(|it| it.incarnation != incarnation);
-        // Only a caller that names its process knows this response.
         if self.peers.incarnation_since(caller.from, connected_at).is_some_and(is_other) {
             return Reply::Replaced;
         }
@@ -170,12 +166,13 @@ async fn a_node_responds_to_a_repeated_heartbeat_while_its_client_thread_is_bloc
     port.set_reuseaddr(true).and_then(|()| port.bind(wal_address)).unwrap();
     let raft_address = port.local_addr().unwrap();
     let config = ClusterConfig { wal_address, raft_address, ..ClusterConfig::default() };
-    let running = RunningNode::open(1, config, &engine, dir.path(), Vec::new()).await.unwrap();
+    let startup = crate::node::Startup::new(|_| Err("there are no seeds".into()));
+    let running = RunningNode::open(1, config, &engine, dir.path(), Vec::new(), startup).await.unwrap();
 
     let dialer = running.node().local().dialer.clone();
-    let (peer, _threads) = thalweg_remote::threads::Threads::single("peer").unwrap();
+    let (peer, _threads) = thalweg_remote::internal::threads::Threads::single("peer").unwrap();
     let (reply, replied) = std::sync::mpsc::channel();
     peer.spawn(async move { reply.send(ask(&dialer, 1, &raft_address.to_string()).await).is_ok() });
-    assert!(matches!(replied.recv_timeout(Duration::from_secs(120)), Ok(Ok(Reply::Heartbeat(_)))));
+    assert!(matches!(replied.recv_timeout(Duration::from_secs(120)), Ok(Ok(Reply::Timed(..)))));
     running.stop().await;
 }

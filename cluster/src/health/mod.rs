@@ -37,6 +37,7 @@ use crate::health::link::PROBE_TICKS_MIN;
 use crate::health::peers::{HEARTBEAT_TICKS, Peers};
 use crate::health::triage::CONFIRM_AFTER_MIN;
 use crate::health::vitals::Checkup;
+use crate::ids::FEATURE_LEVEL;
 use crate::image::{Image, NodeId};
 use crate::local::Local;
 use crate::messages::Heartbeat;
@@ -45,7 +46,6 @@ use crate::peer::delivery::TIMEOUT_TICKS_MIN;
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 /// How long a write can wait on a failing link until a node is demoted, at the default failure timeout.
-#[doc(hidden)]
 pub const LINK_DEMOTION_TIME_MAX: Duration = {
     // The step before the write's own may end just short of a stall.
     let first_link = 2 * TIMEOUT_TICKS_MIN;
@@ -161,16 +161,8 @@ impl Health {
     /// The highest level that a member supports, if it is running.
     pub(crate) fn supported_feature_level(&self, member: NodeId) -> Option<u32> {
         if member == self.local.id {
-            return Some(self.local.config.supported_feature_level());
+            return Some(FEATURE_LEVEL);
         }
         self.peers.supported_feature_level(member)
-    }
-
-    /// The level that the quorum should have. An absent member may come back with an older version.
-    pub(crate) fn common_feature_level(&self) -> u32 {
-        let state = self.local.quorum.state();
-        let members = state.members.keys().chain(state.leaving.keys());
-        let common = members.map(|member| self.supported_feature_level(*member)).min().flatten();
-        common.unwrap_or(1).max(self.local.feature_level())
     }
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use thalweg::{AppendError, Log, ShardProgress};
+use thalweg::detail::ShardProgress;
+use thalweg::{AppendError, Log};
 
 use crate::health::clocks::{Reading, Timekeeper};
 use crate::messages::Problem;
@@ -100,7 +101,6 @@ impl Monitor {
 
     /// Sets whether the object store's clock contradicts the host's, or none if the store has not told. A
     /// jump is believed only with `Some(false)`, which also suits a broker without a store.
-    #[doc(hidden)]
     pub fn set_clock_contradicted(&self, verdict: Option<bool>) {
         let mut timekeeper = lock(&self.timekeeper);
         (timekeeper.is_contradicted, timekeeper.awaits_store) = (verdict == Some(true), verdict.is_none());

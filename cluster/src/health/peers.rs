@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use thalweg::{Clock, Offset};
+use thalweg::Offset;
+use thalweg::detail::Clock;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 use tokio::time::Instant;
 

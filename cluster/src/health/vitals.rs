@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use crate::health::monitor::median;
 use crate::health::triage::{Triage, View, broken_links, cut_off_from};
 use crate::health::{Health, Liveness, Monitor, TICK};
-use crate::image::{Demotion, FEATURE_LEVEL_2, FEATURE_LEVEL_3, NodeId};
+use crate::image::{Demotion, NodeId};
 use crate::messages::{Heartbeat, Problem, Reply, Vitals};
 
 /// A disk is slow if so many sampled commits take at least this long, and this many times its peers' median.
@@ -90,14 +90,7 @@ impl Health {
     /// The response to a heartbeat.
     pub(super) fn with_vitals(&self, heartbeat: Heartbeat) -> Reply {
         let vitals = self.checkup().view.get(&self.local.id).cloned();
-        match (self.local.feature_level(), vitals) {
-            (FEATURE_LEVEL_3.., vitals) => Reply::Timed(heartbeat, vitals, thalweg_io::wall_ms()),
-            (FEATURE_LEVEL_2, Some(mut vitals)) => {
-                vitals.problems.remove(&Problem::Clock);
-                Reply::Vitals(heartbeat, vitals)
-            }
-            _ => Reply::Heartbeat(heartbeat),
-        }
+        Reply::Timed(heartbeat, vitals, thalweg_io::wall_ms())
     }
 
     /// Called at each tick. A node that is cut off expires nothing: its settings may be outdated too.
@@ -105,7 +98,7 @@ impl Health {
         let (log, peers) = (&self.local.log, self.peers.clocks());
         if self.is_isolated() {
             log.clock().limit_expiry(0);
-        } else if !peers.is_empty() && self.local.feature_level() >= FEATURE_LEVEL_3 {
+        } else if !peers.is_empty() {
             self.monitor().compare_clocks(log, &peers);
         } else if self.local.applied.is_registered() {
             self.monitor().check_clock(log);

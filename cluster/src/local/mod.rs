@@ -2,13 +2,10 @@
 //! applied.
 
 mod applied;
-mod feature_level;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::AtomicU32;
 
-pub(crate) use feature_level::unsupported;
 use thalweg::Log;
 use tokio::sync::watch;
 
@@ -37,7 +34,6 @@ pub(crate) struct Local {
     pub quorum: Quorum,
     pub applied: Applied,
     pub hold: watch::Sender<Option<Hold>>,
-    feature_level: AtomicU32,
     failure: watch::Sender<Option<NodeError>>,
 }
 
@@ -60,7 +56,6 @@ impl Local {
             quorum,
             applied: Applied::default(),
             hold: watch::Sender::new(None),
-            feature_level: 1.into(),
             failure: watch::Sender::new(None),
         }
     }
@@ -74,6 +69,11 @@ impl Local {
 
     pub(crate) fn controller(&self) -> Option<NodeId> {
         self.quorum.state().controller()
+    }
+
+    /// It is 1 until Raft has told a new node otherwise.
+    pub(crate) fn feature_level(&self) -> u32 {
+        self.quorum.state().feature_level()
     }
 
     pub(crate) fn members(&self) -> BTreeMap<NodeId, Member> {

@@ -190,8 +190,7 @@ impl Membership {
     fn has_formed(&self, mut seeds: Vec<NodeId>) -> bool {
         let state = self.local.quorum.state();
         seeds.retain(|id| state.members.contains_key(id));
-        let has_quorum = self.local.quorum.voters().len() >= seeds.len().min(state.voters_wanted())
-            && self.local.feature_level() >= self.health.common_feature_level();
+        let has_quorum = self.local.quorum.voters().len() >= seeds.len().min(state.voters_wanted());
         let image = &self.local.applied.metadata().image;
         let mut internal = image.partitions.range(..PartitionKey::new(PartitionKey::INTERNAL_TOPICS, 0));
         has_quorum

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::calls::call_peer;
 use crate::error::NodeError;
 use crate::health::{Health, TICK};
-use crate::image::{FEATURE_LEVEL_2, NodeId};
+use crate::image::NodeId;
 use crate::messages::{Call, Reply};
 
 /// The longest that a running majority waits for a voter that may have a longer log.
@@ -24,8 +24,7 @@ pub(crate) async fn defer_to_longest_log(health: Arc<Health>) -> Result<(), Node
     let (quorum, mut majority_since) = (&health.local.quorum, None::<Instant>);
     loop {
         let (state, voters) = (quorum.state(), quorum.voters());
-        let can_ask = state.feature_level() >= FEATURE_LEVEL_2
-            && voters.iter().all(|id| state.members.contains_key(id));
+        let can_ask = voters.iter().all(|id| state.members.contains_key(id));
         let is_registered =
             state.image.incarnation(health.local.id) == Some(health.local.registration.incarnation);
         if !can_ask || is_registered || majority_since.is_some_and(|since| since.elapsed() >= DEFER_MAX) {

@@ -11,7 +11,7 @@ use std::path::Path;
 use crate::error::NodeError;
 use crate::health::{Health, Liveness};
 use crate::ids::ClusterId;
-use crate::image::{FEATURE_LEVEL_2, NodeId};
+use crate::image::NodeId;
 use crate::membership::identity::{is_marked, mark, unusable};
 use crate::peer::transport::{Greeting, Purpose, Rejection};
 
@@ -27,7 +27,7 @@ fn original_runs(id: NodeId) -> String {
 pub(super) async fn check_caller(health: &Health, greeting: &Greeting) -> Result<(), Rejection> {
     // The probe below has this purpose. If it were checked too, two nodes would wait for each other.
     let is_exempt = greeting.purpose == Purpose::Heartbeat;
-    let process = greeting.process.filter(|it| !is_exempt && it.feature_level_max >= FEATURE_LEVEL_2);
+    let process = greeting.process.filter(|_| !is_exempt);
     let (Some(caller), id) = (process, greeting.from) else { return Ok(()) };
     let was_alive = match health.liveness(id) {
         Liveness::Alive(last, _) if last.incarnation == caller.incarnation => return Ok(()),

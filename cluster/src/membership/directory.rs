@@ -13,7 +13,6 @@ use crate::membership::bootstrap::{Bootstrap, Bootstrapped};
 use crate::membership::founding::{delete_partitions, forget_quorum};
 use crate::membership::identity::{Identity, Stage, unusable};
 use crate::membership::refusal;
-use crate::peer::transport::Process;
 use crate::quorum::Quorum;
 
 /// Makes an empty directory the first node of a cluster of these seeds.
@@ -25,14 +24,10 @@ pub(crate) async fn become_member(
     data_dir: &Path,
     quorum: &Quorum,
     directory: u128,
-    process: Process,
 ) -> Result<(), NodeError> {
     if let Stage::Founder(seed) = identity.stage.clone() {
-        let is_alone = seed.members.len() == 1;
         quorum.found(identity.node, directory, seed).await?;
-        if is_alone {
-            quorum.raise_feature_level(process.feature_level_max).await?;
-        }
+        quorum.raise_feature_level().await?;
     }
     if identity.stage != Stage::Member {
         Identity { stage: Stage::Member, ..identity }.save(data_dir)?;
@@ -62,7 +57,7 @@ pub(crate) async fn prepare(
             }
             Bootstrapped::Founder(seeds) => {
                 tracing::info!(nodes = ?seeds.keys(), "all seeds are empty; founding a cluster");
-                let founded = thalweg_remote::threads::spawn_blocking(move || found(seeds)).await;
+                let founded = thalweg_remote::internal::threads::spawn_blocking(move || found(seeds)).await;
                 let founded = founded.unwrap_or_else(|error| Err(error.to_string()));
                 founded.map_err(|reason| unusable(data_dir, format!("cannot found a cluster: {reason}")))?;
             }

@@ -17,7 +17,7 @@ use crate::membership::set_aside::set_aside;
 use crate::messages::Seed;
 use crate::metadata_log::batches;
 use crate::quorum;
-use crate::records::{Metadata, REBUILT_KEY, Record, feature_level};
+use crate::records::{Metadata, REBUILT_KEY, Record};
 
 /// Metadata that was restored may be behind, so its epochs leap past any that were given out since.
 const EPOCH_LEAP: u32 = 10_000;
@@ -34,8 +34,7 @@ pub struct Founding {
     data_dir: PathBuf,
     identity: Identity,
     seeds: BTreeMap<NodeId, Member>,
-    external: BTreeSet<u128>,
-    external_partitions: BTreeSet<PartitionKey>,
+    external: BTreeSet<PartitionKey>,
 }
 
 impl Founding {
@@ -43,7 +42,12 @@ impl Founding {
     ///
     /// # Errors
     /// [`NodeError::Directory`] if it is a node already.
-    pub fn begin(log: &Log, data_dir: &Path, node: NodeId, cluster_id: &str) -> Result<Founding, NodeError> {
+    pub(crate) fn begin(
+        log: &Log,
+        data_dir: &Path,
+        node: NodeId,
+        cluster_id: &str,
+    ) -> Result<Founding, NodeError> {
         Founding::begin_with_seeds(log, data_dir, node, cluster_id, BTreeMap::new())
     }
 
@@ -70,23 +74,12 @@ impl Founding {
         let cluster = ClusterId { id: cluster_id.to_owned(), founder: log.identity(), generation: 0 };
         let identity = Identity { node, cluster, stage };
         identity.save(data_dir)?;
-        Ok(Founding {
-            data_dir: data_dir.to_owned(),
-            identity,
-            seeds,
-            external: BTreeSet::new(),
-            external_partitions: BTreeSet::new(),
-        })
+        Ok(Founding { data_dir: data_dir.to_owned(), identity, seeds, external: BTreeSet::new() })
     }
 
-    /// Makes the partitions of a topic [external](Assignment::is_external).
-    pub fn set_external(&mut self, topic: u128) {
-        self.external.insert(topic);
-    }
-
-    /// As [`set_external`](Self::set_external), for one partition.
-    pub fn set_external_partition(&mut self, key: PartitionKey) {
-        self.external_partitions.insert(key);
+    /// Makes a partition [external](Assignment::is_external).
+    pub fn set_external(&mut self, key: PartitionKey) {
+        self.external.insert(key);
     }
 
     /// Assigns all partitions to this node, and appends the broker's `records`. Each partition comes with its
@@ -108,14 +101,13 @@ impl Founding {
         for (key, min_isr, seen) in partitions {
             let restored = before.image.partitions.get(key).map_or(0, |it| it.epoch.0 + EPOCH_LEAP);
             let epoch = LeaderEpoch(seen.0.max(restored) + 1);
-            let is_external = self.external.contains(&key.topic) || self.external_partitions.contains(key);
+            let is_external = self.external.contains(key);
             image.partitions.insert(
                 *key,
                 Assignment { epoch, is_external, ..Assignment::new(vec![id], vec![id], *min_isr) },
             );
         }
-        // The first start raises the level as far as its settings allow.
-        let mut all = vec![Record::feature_level(feature_level(&before.values))];
+        let mut all = vec![Record::feature_level()];
         all.extend(before.image.changes_to(&image).iter().map(Record::of).chain(records));
         if !self.seeds.is_empty() {
             all.push(Record::json(FORMING_KEY.into(), Some(&Vec::from_iter(self.seeds.keys()))));
@@ -177,7 +169,6 @@ pub fn recover_quorum(
     let mut all = Vec::from_iter(metadata.records().chain(records(&metadata)));
     // The controller would fence them only after the failure timeout, and give them replicas until then.
     let (mut controller, own) = (Controller::new(metadata.image.clone()), identity.node);
-    controller.set_feature_level(feature_level(&metadata.values));
     for id in metadata.image.nodes.keys().filter(|id| **id != own) {
         controller.decide(Request::Fence(*id)).map_err(NodeError::metadata)?;
         all.push(Record::of(&Change::Node(*id, controller.image().nodes[id].clone())));

@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use crate::error::NodeError;
 use crate::image::NodeId;
-use crate::local::unsupported;
-use crate::membership::{Membership, copies, rebuild};
+use crate::membership::{Membership, copies, rebuild, upgrade};
 use crate::metadata_log::Event;
 use crate::peer::link::{Link, LinkEvent};
 use crate::peer::transport::{Greeting, Purpose, Rejection};
@@ -67,8 +66,8 @@ pub(crate) async fn check_greeting(
         rebuild::respond(node, &greeting)
     } else if node.local.quorum.state().retired.contains(&greeting.directory) {
         Err(Rejection::Removed)
-    } else if greeting.feature_level_max() < node.local.feature_level() {
-        reject(unsupported(greeting.from, greeting.feature_level_max(), node.local.feature_level()))
+    } else if let Err(outdated) = upgrade::check_caller(&node.local, &greeting) {
+        Err(outdated)
     } else if is_for_raft != matches!(greeting.purpose, Purpose::Raft | Purpose::Heartbeat) {
         reject(format!("the addresses of node {id} are swapped: check --wal and --raft"))
     } else {

@@ -12,6 +12,7 @@
 //! | `announcing` | New nodes and new addresses reach the member list. |
 //! | `links` | Connects to the members, and checks the greetings of callers. |
 //! | `copies` | Refuses a clone of a member that runs. |
+//! | `upgrade` | Raises an older cluster's feature level, and refuses older nodes. |
 //! | `campaigning` | Lets the voter with the longest Raft log win after a restart. |
 //! | `raft_leader` | Fences and demotes members, and changes the voters. |
 //! | `readiness` | Whether it is safe to stop another node. |
@@ -37,6 +38,7 @@ pub(crate) mod rebuild;
 pub(crate) mod refusal;
 pub(crate) mod rivals;
 pub(crate) mod set_aside;
+mod upgrade;
 
 use std::sync::Arc;
 

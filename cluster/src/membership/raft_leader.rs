@@ -11,7 +11,8 @@ use crate::calls;
 use crate::controller::demotion;
 use crate::error::NodeError;
 use crate::health::{Health, Liveness, TICK};
-use crate::image::{Demotion, FEATURE_LEVEL_2};
+use crate::image::Demotion;
+use crate::membership::upgrade;
 use crate::messages::{Command, Heartbeat};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +40,7 @@ async fn judge_members(health: &Health) -> Infallible {
         let state = health.local.quorum.state();
         let mut requests =
             health.fencing(&state.image, since, |beat| beat.is_fenced_in_quorum, |id| health.is_stalled(id));
-        for id in state.members.keys().filter(|_| state.feature_level() >= FEATURE_LEVEL_2) {
+        for id in state.members.keys() {
             let Some((incarnation, wanted)) = health.verdict(*id) else { continue };
             if wanted != state.image.demotion(*id) {
                 let problems = health.problems(*id);
@@ -82,9 +83,9 @@ pub(crate) async fn adjust_membership(health: Arc<Health>) -> Result<(), NodeErr
             let directories: BTreeMap<_, _> =
                 health.local.members().into_keys().filter_map(directory).collect();
             let _ = timeout(STEP_TIMEOUT, health.local.quorum.adjust_membership(&directories)).await;
-            let _ =
-                timeout(STEP_TIMEOUT, health.local.quorum.raise_feature_level(health.common_feature_level()))
-                    .await;
+            if upgrade::is_due(&health) {
+                let _ = timeout(STEP_TIMEOUT, health.local.quorum.raise_feature_level()).await;
+            }
         }
     }
 }

@@ -7,8 +7,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::error::NodeError;
+use crate::ids::FEATURE_LEVEL;
 use crate::image::Assignment;
-use crate::membership::Membership;
+use crate::membership::{Membership, upgrade};
 
 const REMIND_EVERY: Duration = Duration::from_secs(10);
 /// An ordinary start waits for less than this, and logs no warning.
@@ -107,6 +108,9 @@ impl Membership {
                 reach its Raft port; only if most voters have lost their data, run `thalweg cluster \
                 recover-quorum` on a node that has kept it"
                 .to_owned(),
+            (None, Some(_)) if self.local.feature_level() < FEATURE_LEVEL => {
+                format!("the cluster has not reached feature level {FEATURE_LEVEL}; {}", upgrade::REMEDY)
+            }
             (None, Some(_)) if self.local.controller().is_none() => NO_CONTROLLER.to_owned(),
             (None, Some(_)) => "it is not registered yet".to_owned(),
         };

@@ -13,7 +13,6 @@ const OTHER_WAYS: &str = "To replace the cluster's metadata with this copy, stop
 
 /// Refuses a rebuilt quorum that has never served, because the cluster still runs in this `place`. Its
 /// replicas are as the loss has left them, so it can rejoin as any other survivor does.
-#[doc(hidden)]
 #[must_use]
 pub fn withdraw_rebuild(data_dir: &Path, place: &str) -> NodeError {
     let withdraw = || {

@@ -1,5 +1,6 @@
 //! Keeps copies of the logs that a rebuilt quorum supersedes. The program on the node deletes them later.
 
+use thalweg::internal::PartitionExt;
 use thalweg::{FetchOptions, Log, Offset, Partition, PartitionConfig, ReplicaError};
 
 use crate::error::NodeError;

@@ -20,7 +20,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::controller::{Refusal, Request};
 use crate::error::ChangeError;
-use crate::image::FEATURE_LEVEL_2;
 use crate::messages::{Call, Outcome, Proposal, Reply, Submission};
 use crate::metadata_log::MetadataLog;
 use crate::records::Record;
@@ -132,18 +131,11 @@ impl Sessions {
 }
 
 impl MetadataLog {
-    pub(crate) fn can_execute(&self) -> bool {
-        self.local.feature_level() >= FEATURE_LEVEL_2
-    }
-
     pub(crate) async fn execute(
         self: &Arc<Self>,
         command: String,
         limit: Duration,
     ) -> Result<(Outcome, String), ChangeError> {
-        if !self.can_execute() {
-            return Err(ChangeError::Refused(format!("commands need feature level {FEATURE_LEVEL_2}")));
-        }
         let deadline = Instant::now() + limit;
         let (session, mut number) =
             timeout_at(deadline, self.sessions.take()).await.map_err(|_| ChangeError::Timeout)?;

@@ -16,6 +16,8 @@ use crate::replication::Leadership;
 
 /// More than the record of a partition with a few replicas takes.
 const ASSIGNMENT_BYTES: usize = 256;
+/// Bounds the metadata log's batches even if the engine takes far larger ones.
+const BATCH_BYTES_MAX: u32 = 12_000_000;
 
 pub(super) struct Deciding {
     pub commits: GroupCommit,
@@ -29,7 +31,7 @@ impl Deciding {
     /// `metadata` must include everything in the log.
     pub(super) fn new(leadership: Leadership, metadata: Metadata, batch_bytes_max: u32) -> Deciding {
         let Metadata { image, values, end } = metadata;
-        let batch_bytes_max = batch_bytes_max as usize * 9 / 10;
+        let batch_bytes_max = batch_bytes_max.min(BATCH_BYTES_MAX) as usize * 9 / 10;
         Deciding {
             commits: GroupCommit::new(leadership, end, batch_bytes_max),
             controller: Controller::new(image),
@@ -115,8 +117,6 @@ impl Deciding {
     /// The records in an order that is safe to split: a node's own record follows those of its partitions, so
     /// a registration that was cut short is decided again.
     fn records_of(&mut self, proposal: Proposal, outcome: &mut Outcome) -> Vec<Record> {
-        // The log's copy of the level, because nodes apply that before the decisions that depend on it.
-        self.controller.set_feature_level(records::feature_level(&self.values));
         let mut records = Vec::new();
         for (index, request) in proposal.requests.into_iter().enumerate() {
             match self.controller.decide(request) {

@@ -7,12 +7,13 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use thalweg::{FetchOptions, Offset, Ticket, WriteResult};
+use thalweg::detail::WriteResult;
+use thalweg::{FetchOptions, Offset, Ticket};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::error::NodeError;
-use crate::ids::{METADATA, METADATA_NAME};
+use crate::ids::{FEATURE_LEVEL, METADATA, METADATA_NAME};
 use crate::image::{Change, NodeId, PartitionKey};
 use crate::local::Local;
 use crate::messages::{Lane, Proposal, Reply, Submission};
@@ -20,7 +21,7 @@ use crate::metadata_log::deciding::Deciding;
 use crate::metadata_log::runner::Runner;
 use crate::metadata_log::shards::Shards;
 use crate::metadata_log::{Host, MetadataLog, duties};
-use crate::records::{self, BARRIER_KEY, NAME_KEY, Record, THROTTLE_KEY};
+use crate::records::{BARRIER_KEY, NAME_KEY, Record, THROTTLE_KEY};
 use crate::replication::{Frame, Leadership, Replicator, Standing, is_corrupt};
 
 /// Events that are taken before the replicators act and other tasks get a turn.
@@ -176,16 +177,15 @@ impl Driver {
         Ok(())
     }
 
-    fn learn_feature_level(&mut self, level: u32) -> Result<(), NodeError> {
-        self.local.learn_feature_level(level)?;
-        self.metadata.set_feature_level(level);
-        self.data.set_feature_level(level);
-        Ok(())
-    }
-
     fn follow_quorum(&mut self) -> Result<(), NodeError> {
         let state = self.local.quorum.state();
-        self.learn_feature_level(state.feature_level())?;
+        if state.feature_level() > FEATURE_LEVEL {
+            return Err(NodeError::Excluded(format!(
+                "the cluster is at feature level {}, but this release supports only level {FEATURE_LEVEL}; \
+                 upgrade the node",
+                state.feature_level()
+            )));
+        }
         let changes = self.metadata.image().changes_to(&state.image);
         for change in &changes {
             if let Change::Node(id, node) = change
@@ -201,8 +201,6 @@ impl Driver {
 
     fn apply(&mut self, records: &[Record], end: Offset) -> Result<(), NodeError> {
         let changes = self.local.applied.apply(records, end)?;
-        let level = records::feature_level(&self.local.applied.metadata().values);
-        self.learn_feature_level(level)?;
         let (mut partitions, mut elected) = (Vec::new(), Vec::new());
         for change in &changes {
             if let Change::Partition(key, assignment) = change {
@@ -267,7 +265,7 @@ impl Driver {
         {
             tracing::info!(epoch = leadership.epoch().0, "this node is now the controller");
             let (metadata, limit) =
-                (self.local.applied.metadata().clone(), self.local.level_1_batch_bytes_max());
+                (self.local.applied.metadata().clone(), self.local.log.limits().batch_bytes_max);
             self.controls_since = Instant::now();
             self.role = Role::Controller(Box::new(Deciding::new(leadership.clone(), metadata, limit)));
         }

@@ -94,7 +94,7 @@ impl MetadataLog {
                     .iter()
                     .all(|record| metadata.values.get(&record.key) == record.value.as_ref())
             };
-            if !outcome.is_conflict || (is_repeated && !proposal.is_exclusive && has_records()) {
+            if !outcome.is_conflict || (is_repeated && has_records()) {
                 self.settle(outcome.end).await;
                 return Ok((Outcome { is_conflict: false, ..outcome }, value));
             }

@@ -62,7 +62,6 @@ pub(super) struct Shards {
     led: HashMap<PartitionKey, LeaderEpoch>,
     handovers: mpsc::UnboundedReceiver<PartitionKey>,
     standing: Standing,
-    feature_level: u32,
 }
 
 impl Shards {
@@ -91,7 +90,6 @@ impl Shards {
             led: HashMap::new(),
             handovers,
             standing: Standing::Registering,
-            feature_level: 1,
         }
     }
 
@@ -130,13 +128,6 @@ impl Shards {
     pub(super) fn report_corrupt(&self, key: PartitionKey) {
         if let Some(shard) = self.owners.get(&key) {
             self.change(*shard, |it| it.report_corrupt(key));
-        }
-    }
-
-    pub(super) fn set_feature_level(&mut self, level: u32) {
-        if level > self.feature_level {
-            self.feature_level = level;
-            (0..self.inputs.len()).for_each(|shard| self.change(shard, |it| it.set_feature_level(level)));
         }
     }
 

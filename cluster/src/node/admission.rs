@@ -11,8 +11,8 @@ use crate::calls;
 use crate::controller::Request;
 use crate::error::ChangeError;
 use crate::health::Liveness;
-use crate::ids::METADATA;
-use crate::image::{FEATURE_LEVEL_2, NodeId};
+use crate::ids::{FEATURE_LEVEL, METADATA};
+use crate::image::NodeId;
 use crate::local::Hold;
 use crate::messages::{Command, Proposal};
 use crate::node::Node;
@@ -20,8 +20,6 @@ use crate::records::Metadata;
 
 const POLL_EVERY: Duration = Duration::from_millis(20);
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a seed of a new cluster waits for its own feature level, which another seed may not support.
-const LEVEL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps a node from registering until [`admit`](Self::admit) is called. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -47,14 +45,14 @@ impl Admission {
         &self.node
     }
 
-    /// Resolves when the node's metadata and feature level are no older than this call.
+    /// Resolves when the cluster has this release's feature level, and the node's metadata is no older than
+    /// this call.
     pub async fn caught_up(&self) {
         let local = self.node.local();
-        while !local.is_in_sync() || self.node.sync(COMMIT_TIMEOUT).await.is_err() {
-            sleep(POLL_EVERY).await;
-        }
-        let (level, deadline) = (local.config.supported_feature_level(), Instant::now() + LEVEL_TIMEOUT);
-        while self.forming_seeds().is_some() && local.feature_level() < level && Instant::now() < deadline {
+        while local.feature_level() < FEATURE_LEVEL
+            || !local.is_in_sync()
+            || self.node.sync(COMMIT_TIMEOUT).await.is_err()
+        {
             sleep(POLL_EVERY).await;
         }
     }
@@ -106,7 +104,7 @@ impl Admission {
     /// If this node is the controller, tries to hand that role to a node that serves.
     pub async fn step_down(&self) {
         let (local, state) = (self.node.local(), self.node.local().quorum.state());
-        let is_due = state.controller() == Some(local.id) && local.feature_level() >= FEATURE_LEVEL_2;
+        let is_due = state.controller() == Some(local.id);
         let Some(assignment) = state.metadata().filter(|_| is_due) else { return };
         let request = assignment.isr.iter().find_map(|&node| {
             let (image, incarnation) = (&local.applied.metadata().image, state.image.incarnation(node)?);

@@ -122,20 +122,6 @@ impl Node {
         self.local().members()
     }
 
-    /// The cluster's feature level, as far as this node knows: every member understands the records and
-    /// frames of this level. Another node may learn of a rise earlier, so check it to send, and never to
-    /// receive.
-    #[must_use]
-    pub fn feature_level(&self) -> u32 {
-        self.local().feature_level()
-    }
-
-    /// The largest batch that a leader may append, because every member can store it.
-    #[must_use]
-    pub fn batch_bytes_max(&self) -> u32 {
-        self.local().batch_bytes_max()
-    }
-
     /// This node's problems. The program adds those that only it can see.
     #[must_use]
     pub fn monitor(&self) -> &Arc<Monitor> {
@@ -226,12 +212,6 @@ impl Node {
         build: impl FnMut() -> Result<(Proposal, T), E>,
     ) -> Result<(Outcome, T), E> {
         self.0.metadata_log.change(limit, build).await
-    }
-
-    /// Whether the cluster's feature level allows [`execute`](Self::execute).
-    #[must_use]
-    pub fn can_execute(&self) -> bool {
-        self.0.metadata_log.can_execute()
     }
 
     /// Has the controller [validate](super::Host::validate) a command of less than 16 MiB and commit the

@@ -14,19 +14,17 @@ pub use running::{RunningNode, Startup};
 pub use status::{ClusterStatus, NodeState, NodeStatus};
 
 pub use crate::error::{ChangeError, NodeError};
-#[doc(hidden)]
 pub use crate::health::LINK_DEMOTION_TIME_MAX;
 pub use crate::health::Monitor;
-pub use crate::ids::{FEATURE_LEVEL_MAX, METADATA, METADATA_NAME, Member};
+pub use crate::ids::{METADATA, METADATA_NAME, Member};
 pub use crate::membership::announcing::NODES_MAX;
 pub use crate::membership::backups::{BackupLabel, is_node_backup, is_rebuilt};
 pub use crate::membership::founding::{
     Founding, mark_recovered, mark_repaired, recover_quorum, skip_lost_epochs,
 };
 pub use crate::membership::identity::{founder_of, is_node};
-#[doc(hidden)]
 pub use crate::membership::refusal::withdraw_rebuild;
 pub use crate::membership::set_aside::{SET_ASIDE_PREFIX, superseded_metadata};
-pub use crate::messages::{Outcome, Problem, Proposal};
+pub use crate::messages::{Problem, Proposal};
 pub use crate::metadata_log::Host;
 pub use crate::records::{Metadata, Record};

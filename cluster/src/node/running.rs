@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use thalweg::Log;
-use thalweg_remote::names::Names;
-use thalweg_remote::threads::Threads;
+use thalweg_remote::internal::names::Names;
+use thalweg_remote::internal::threads::Threads;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::config::ClusterConfig;
 use crate::error::NodeError;
-use crate::ids::Member;
+use crate::ids::{FEATURE_LEVEL, Member};
 use crate::image::{NodeId, Registration};
 use crate::local::Local;
 use crate::membership::announcing::{announce, announcement};
@@ -85,27 +85,12 @@ async fn run_on<T: Send + 'static>(
 }
 
 impl RunningNode {
-    /// Starts Raft and the listeners. An empty directory waits here until a cluster contacts it. `listeners`
-    /// are the hosts and ports that clients are to use.
+    /// Starts Raft and the listeners. An empty directory waits here until a cluster contacts it, or founds
+    /// one with `cluster.seeds`. `listeners` are the hosts and ports that clients are to use.
     ///
     /// # Errors
     /// [`NodeError`].
     pub async fn open(
-        id: NodeId,
-        config: ClusterConfig,
-        log: &Log,
-        data_dir: &Path,
-        listeners: Vec<(String, u16)>,
-    ) -> Result<RunningNode, NodeError> {
-        let startup = Startup::new(|_| Err("this program cannot found a cluster from seeds".into()));
-        RunningNode::open_with(id, config, log, data_dir, listeners, startup).await
-    }
-
-    /// As [`open`](Self::open), but with `cluster.seeds` an empty directory may also found the cluster.
-    ///
-    /// # Errors
-    /// [`NodeError`].
-    pub async fn open_with(
         id: NodeId,
         config: ClusterConfig,
         log: &Log,
@@ -151,12 +136,12 @@ impl RunningNode {
         copies::check_start(data_dir, &identity.cluster)?;
         rebuild::check_start(&identity, data_dir, &transport, &config).await?;
         let announcement = own.map(|own| Announcement { cluster: Some(identity.cluster.clone()), ..own });
-        let process = Process { incarnation, feature_level_max: config.supported_feature_level() };
+        let process = Process { incarnation, feature_level_max: FEATURE_LEVEL };
         let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
         let quorum =
             run_on(&control.0, Quorum::start(log.clone(), dialer.clone(), config.failure_timeout())).await?;
         let is_rebuilt = identity.rebuilt_seed().is_some();
-        become_member(identity, data_dir, &quorum, directory, process).await?;
+        become_member(identity, data_dir, &quorum, directory).await?;
         let registration =
             Registration { listeners, ..Registration::new(directory, incarnation, config.rack.clone()) };
         let (node, queued) =

@@ -123,10 +123,8 @@ async fn respond_to_all(node: &Node, stream: Box<dyn Stream>, greeting: &Greetin
     let ((input, mut output), (calls, mut called)) = (tokio::io::split(stream), mpsc::channel(1));
     let receiving = async {
         let mut input = BufReader::new(input);
-        // A removed or outdated node reconnects, and is then told why.
-        while !node.local().quorum.state().retired.contains(&greeting.directory)
-            && greeting.feature_level_max() >= node.feature_level()
-        {
+        // A removed node reconnects, and is then told why.
+        while !node.local().quorum.state().retired.contains(&greeting.directory) {
             let payload = within(IDLE_MAX, wire::receive(&mut input, REQUEST_BYTES_MAX)).await?;
             let (id, call) = wire::decode::<(u64, Call)>(&payload)?;
             if matches!(call, Call::Heartbeat) {
@@ -184,7 +182,7 @@ impl Node {
                 let (term, index) = self.local().quorum.last_entry();
                 Reply::LastRaftEntry { term, index }
             }
-            // Every release can decode this response. Those before 0.1.2 take it for a missing report.
+            // This response tells the caller that the node runs, but has not joined yet.
             Call::Report if !self.0.membership.has_joined() => {
                 Reply::Heartbeat(self.0.health.heartbeat(self.id()))
             }

@@ -121,7 +121,7 @@ pub struct ClusterStatus {
     pub offline: u64,
     /// Partitions that are being reassigned.
     pub moving: u64,
-    /// See [`Node::feature_level`].
+    /// The cluster's feature level. The oldest clusters do not report it.
     #[serde(default = "first_feature_level")]
     pub feature_level: u32,
 }
@@ -147,7 +147,7 @@ impl Node {
             controller: state.controller(),
             raft_leader: self.local().quorum.leader(),
             leaving: state.leaving.keys().copied().collect(),
-            feature_level: self.feature_level(),
+            feature_level: self.local().feature_level(),
             ..ClusterStatus::default()
         };
         let metadata = self.metadata();

@@ -16,6 +16,5 @@ pub(crate) mod tls;
 pub(crate) mod transport;
 pub(crate) mod wire;
 
-pub use certificates::{Authority, CertificateError, NodeCertificate};
-#[doc(hidden)]
+pub use certificates::Authority;
 pub use reloading::Reloading;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use thalweg_remote::pem;
+use thalweg_remote::internal::pem;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{
     Resumption, verify_server_cert_signed_by_trust_anchor, verify_server_name,

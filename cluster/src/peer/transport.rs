@@ -9,7 +9,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use thalweg_raft::openraft::Stream;
-use thalweg_remote::names::Names;
+use thalweg_remote::internal::names::Names;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 use crate::ids::ClusterId;
@@ -50,7 +50,7 @@ pub(crate) struct Greeting {
     pub directory: u128,
     pub to: NodeId,
     pub purpose: Purpose,
-    /// Release e0d8571 neither sends nor reads this.
+    /// None from a node of feature level 1, which is told why it is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<Process>,
     /// The cluster's name, as the caller knows it.

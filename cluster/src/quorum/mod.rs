@@ -19,6 +19,7 @@ use thalweg_raft::{GroupLog, RaftStore, Storage, StoreConfig};
 use tokio::sync::watch;
 
 use crate::error::NodeError;
+use crate::ids::FEATURE_LEVEL;
 use crate::image::NodeId;
 use crate::messages::{Command, Seed};
 use crate::peer::transport::Dialer;
@@ -53,7 +54,7 @@ fn failed(error: impl ToString) -> NodeError {
 impl Quorum {
     pub(crate) async fn start(engine: Log, dialer: Dialer, timeout: Duration) -> Result<Quorum, NodeError> {
         let (sender, state) = watch::channel(Arc::default());
-        let opening = thalweg_remote::threads::spawn_blocking(move || {
+        let opening = thalweg_remote::internal::threads::spawn_blocking(move || {
             // A node has its own rules for starting from a backup, in `membership/backups.rs`.
             let mut config = StoreConfig::default();
             config.accepts_restore = true;
@@ -80,7 +81,7 @@ impl Quorum {
         let addresses = Arc::new(Addresses::default());
         let network = Network::with_dialer(RaftDialer(AssertUnwindSafe((dialer, addresses.clone()))));
         // The greeting of each connection has the cluster's identity, which `check_greeting` compares.
-        let network = network.with_checked_peers();
+        let network = thalweg_raft::internal::with_checked_peers(network);
         let raft = openraft::start_with(id, config, storage, network).await.map_err(failed)?;
         addresses.metrics.get_or_init(|| raft.metrics());
         Ok(Quorum { raft, log, addresses, state })
@@ -94,12 +95,9 @@ impl Quorum {
         self.write(&Command::Found { node, directory, seed }).await.map_err(failed)?.map_err(failed)
     }
 
-    /// Commits a feature level, if it is higher than the present one. This node must lead.
-    pub(crate) async fn raise_feature_level(&self, level: u32) -> Result<(), NodeError> {
-        if level <= self.state().feature_level() {
-            return Ok(());
-        }
-        self.write(&Command::RaiseFeatureLevel(level)).await.map_err(failed)?.map_err(failed)
+    /// Commits this release's feature level. This node must lead.
+    pub(crate) async fn raise_feature_level(&self) -> Result<(), NodeError> {
+        self.write(&Command::RaiseFeatureLevel(FEATURE_LEVEL)).await.map_err(failed)?.map_err(failed)
     }
 
     /// Whether this node may start elections. At first it may not.

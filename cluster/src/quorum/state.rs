@@ -11,7 +11,7 @@ use tokio::sync::watch;
 
 use crate::controller::{Controller, Request};
 use crate::ids::{METADATA, Member};
-use crate::image::{Assignment, FEATURE_LEVEL_2, Image, Node, NodeId, Registration};
+use crate::image::{Assignment, Image, Node, NodeId, Registration};
 use crate::messages::Command;
 
 const EPOCHS_SKIPPED_MAX: u32 = 1024;
@@ -34,6 +34,11 @@ pub(crate) struct QuorumState {
 impl QuorumState {
     pub(crate) fn feature_level(&self) -> u32 {
         self.feature_level.unwrap_or(1)
+    }
+
+    /// Two rules came with feature level 2. Earlier entries of the log must keep their original effect.
+    pub(super) fn replays_level_1(&self) -> bool {
+        self.feature_level() < 2
     }
 
     pub(crate) fn metadata(&self) -> Option<&Assignment> {
@@ -85,10 +90,8 @@ impl QuorumState {
         changes.iter().for_each(|change| self.image.apply(change));
         // A restored voter and one that lags may have forgotten an epoch. If they gave it out again, the
         // third node would take their metadata log for its own. So each new epoch skips a random number.
-        let random = self
-            .controller()
-            .and_then(|id| self.image.incarnation(id))
-            .filter(|_| self.feature_level() >= FEATURE_LEVEL_2);
+        let random =
+            self.controller().and_then(|id| self.image.incarnation(id)).filter(|_| !self.replays_level_1());
         if let Some(assignment) =
             self.image.partitions.get_mut(&METADATA).filter(|it| Some(it.epoch) != epoch)
         {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::image::{FEATURE_LEVEL_2, NodeId};
+use crate::image::NodeId;
 use crate::quorum::VOTERS_MAX;
 use crate::quorum::state::QuorumState;
 
@@ -35,8 +35,7 @@ impl QuorumState {
     /// Up to five nodes vote, but only three if just that survives the loss of a rack.
     pub(crate) fn voters_wanted(&self) -> usize {
         let most = self.image.nodes.len().min(VOTERS_MAX);
-        // The state machine depends on this number, so all members must know the rule.
-        let is_reduced = self.feature_level() >= FEATURE_LEVEL_2 && !self.can_spread(most);
+        let is_reduced = !self.replays_level_1() && !self.can_spread(most);
         if is_reduced && self.can_spread(3) { 3 } else { most }
     }
 
@@ -60,9 +59,6 @@ impl QuorumState {
             None
         } else if voters.len() > wanted {
             Some(Step::Demote(surplus))
-        } else if self.feature_level() < FEATURE_LEVEL_2 {
-            // An older leader swaps no voters, so a learner that waited for that would never be ready.
-            None
         } else {
             candidate.filter(|node| load(node) + 1 < load(&surplus)).map(Step::Promote)
         }
@@ -78,7 +74,7 @@ mod tests {
     /// Adds a node for each letter, which is its rack. Returns the racks of the voters.
     fn voters_of(racks: &str) -> String {
         let (mut state, mut voters) = (QuorumState::default(), BTreeSet::from([0]));
-        state.apply(Command::RaiseFeatureLevel(FEATURE_LEVEL_2)).unwrap();
+        state.apply(Command::RaiseFeatureLevel(crate::ids::FEATURE_LEVEL)).unwrap();
         for (id, rack) in (0..).zip(racks.chars()) {
             let rack = (rack != '-').then(|| rack.to_string());
             state.image.nodes.insert(id, Node::new(Registration::new(0, 0, rack)));
@@ -96,18 +92,6 @@ mod tests {
     fn as_many_nodes_vote_as_the_racks_allow() {
         let racks = ["----", "-------", "aaaaaa", "aaaaabb", "aabc", "aaaabc", "aaabbcc"];
         assert_eq!(racks.map(voters_of), ["----", "-----", "aaaaa", "aaabb", "abc", "abc", "aabbc"]);
-    }
-
-    #[test]
-    fn no_swap_is_due_during_a_rolling_upgrade() {
-        let mut state = QuorumState::default();
-        for (id, rack) in (0..).zip("aaabbc".chars()) {
-            state.image.nodes.insert(id, Node::new(Registration::new(0, 0, Some(rack.to_string()))));
-        }
-        let (voters, fit) = (BTreeSet::from_iter(0..5), BTreeSet::from_iter(0..6));
-        assert_eq!(state.next_step(&voters, &fit, Some(0)), None);
-        state.apply(Command::RaiseFeatureLevel(FEATURE_LEVEL_2)).unwrap();
-        assert_eq!(state.next_step(&voters, &fit, Some(0)), Some(Step::Promote(5)));
     }
 
     #[test]

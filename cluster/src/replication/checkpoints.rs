@@ -216,7 +216,8 @@ async fn read(
     let mut next = info.log_start;
     *end = info.flushed;
     while next < *end {
-        let fetched = thalweg::retry_fetch(|| partition.fetch(next, FetchOptions::default())).await?;
+        let fetched =
+            thalweg::internal::retry_fetch(|| partition.fetch(next, FetchOptions::default())).await?;
         for record in fetched.batches.iter().flat_map(|batch| batch.records()) {
             let (key, checkpoint) = postcard::from_bytes(record?.value().unwrap_or_default())
                 .map_err(|error| error.to_string())?;

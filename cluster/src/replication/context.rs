@@ -7,10 +7,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use thalweg::{FetchError, Fetched, LeaderEpoch, Log, Offset, ReplicaError, WriteResult};
+use thalweg::detail::WriteResult;
+use thalweg::{FetchError, Fetched, LeaderEpoch, Log, Offset, ReplicaError};
 
 use crate::controller::Request;
-use crate::image::{Assignment, FEATURE_LEVEL_2, Image, NodeId, PartitionKey};
+use crate::image::{Assignment, Image, NodeId, PartitionKey};
 use crate::replication::frame::{Address, Frame, Outbox};
 use crate::replication::node_state::NodeState;
 use crate::replication::setup::Prepared;
@@ -138,7 +139,6 @@ pub(super) struct Context {
     pub node: Arc<NodeState>,
     /// The shard on which it creates replicas; none if it is the only replicator of these partitions.
     pub shard: Option<usize>,
-    pub feature_level: u32,
     pub config: ReplicationConfig,
     pub own: Address,
     pub image: Image,
@@ -164,7 +164,6 @@ impl Context {
             replicas,
             node,
             shard: None,
-            feature_level: 1,
             config,
             own,
             image: Image::default(),
@@ -191,11 +190,6 @@ impl Context {
         work: impl Future<Output = Completion> + Send + 'static,
     ) {
         self.pending.push(work.map(move |completion| (key, epoch, completion)).boxed());
-    }
-
-    /// Whether all nodes know checkpoints, and the messages by which replicas prove what they have.
-    pub(super) fn has_proofs(&self) -> bool {
-        self.feature_level >= FEATURE_LEVEL_2
     }
 
     pub(super) fn is_in_sync(&self, key: PartitionKey) -> bool {

@@ -6,7 +6,8 @@ use std::task::{Context, Poll};
 
 use futures_util::stream::{BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt};
-use thalweg::{FeedItem, Log};
+use thalweg::Log;
+use thalweg::internal::{FeedItem, LogExt};
 
 #[derive(Default)]
 pub(super) struct Feeds {

@@ -1,9 +1,7 @@
 //! A follower of one partition: it appends what the leader sends, and acknowledges what is flushed.
 
-use thalweg::{
-    AppendError, BatchView, LeaderEpoch, Offset, Replica, ReplicaError, ReplicaInfo, ReplicaWrite,
-    WriteResult,
-};
+use thalweg::detail::{ReplicaInfo, WriteResult};
+use thalweg::{AppendError, BatchView, LeaderEpoch, Offset, Replica, ReplicaError, ReplicaWrite};
 
 use crate::image::PartitionKey;
 use crate::planted::{Planted, planted};
@@ -170,10 +168,7 @@ impl Follower {
         if std::mem::take(&mut self.is_probed) {
             return Some(Need::Position);
         }
-        let may_delete = match context.has_proofs() {
-            true => self.is_leader_verified && !context.is_in_sync(self.key),
-            false => self.handshake > 0,
-        };
+        let may_delete = self.is_leader_verified && !context.is_in_sync(self.key);
         self.need.take_if(|need| may_delete || !matches!(need, Need::Rebuild(_)))
     }
 
@@ -186,9 +181,7 @@ impl Follower {
     pub(super) fn refuse(&self, context: &mut Context) {
         let leader = self.leader.map(|it| it.node);
         tracing::error!(partition = %self.key, leader, "not following a leader that lacks committed records");
-        if context.has_proofs() {
-            self.send(context, Body::Refuse);
-        }
+        self.send(context, Body::Refuse);
     }
 
     /// Drops what does not continue the log. The leader then gets no acknowledgement, and starts over.
@@ -263,11 +256,6 @@ impl Follower {
         self.copy.as_ref().map(|copy| &copy.replica)
     }
 
-    /// Has [`Replicas::restore`](super::Replicas::restore) called again.
-    pub(super) fn restore_again(&mut self) {
-        self.copy.iter_mut().for_each(|copy| copy.restore = Restore::Due);
-    }
-
     pub(super) fn restored(&mut self, generation: u64, end: Option<Offset>) {
         if let Some(copy) = self.copy.as_mut().filter(|_| generation == self.generation) {
             copy.restore = end.map_or(Restore::Failed, Restore::Done);
@@ -303,11 +291,7 @@ impl Follower {
 
     /// Acknowledges once for all that has happened since the last call, and passes on the high watermark.
     pub(super) fn advance(&mut self, context: &mut Context) {
-        if self.needs_rebuild()
-            && context.has_proofs()
-            && self.handshake > 0
-            && std::mem::take(&mut self.owes_ack)
-        {
+        if self.needs_rebuild() && self.handshake > 0 && std::mem::take(&mut self.owes_ack) {
             self.ask_to_rebuild(context);
         }
         let (Some(copy), Some(leader)) = (&mut self.copy, self.leader) else { return };

@@ -91,7 +91,7 @@ pub(super) enum Body {
         handshake: u64,
         flushed: Offset,
     },
-    /// A candidate asks what a replica holds. This and the following need feature level 2.
+    /// A candidate asks what a replica holds.
     Probe,
     Position(Position),
     /// The follower has committed records that the leader lacks, and keeps them.
@@ -100,7 +100,7 @@ pub(super) enum Body {
     Verify,
     /// The response to `Verify`: whether the leader could read its whole log.
     Verified(bool),
-    /// The leader keeps every tombstone from this offset until the follower is in sync (feature level 3).
+    /// The leader keeps every tombstone from this offset until the follower is in sync.
     TombstonesFrom(Offset),
 }
 

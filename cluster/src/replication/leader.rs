@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{BatchView, FetchError, FetchOptions, Fetched, LeaderEpoch, Offset, Replica, ReplicaInfo};
+use thalweg::detail::ReplicaInfo;
+use thalweg::{BatchView, FetchError, FetchOptions, Fetched, LeaderEpoch, Offset, Replica};
 use tokio::sync::watch;
 
 use crate::controller::Request;
@@ -282,7 +283,7 @@ impl Leader {
         let is_short = |stream: &Stream| stream.flushed.is_some_and(|end| end < self.source.high_watermark);
         let follower =
             assignment.isr.iter().copied().find(|node| self.streams.get(node).is_some_and(is_short));
-        self.is_refused.then_some(context.own.node).or(follower).filter(|_| context.has_proofs())
+        self.is_refused.then_some(context.own.node).or(follower)
     }
 
     /// The ISR with the followers that have caught up, and without those that lag, down to its minimum.

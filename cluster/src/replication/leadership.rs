@@ -1,6 +1,7 @@
 //! The handle through which producers write to a partition that this node leads.
 
-use thalweg::{Batch, LeaderEpoch, Offset, Partition, Replica, Ticket, WriteResult};
+use thalweg::detail::WriteResult;
+use thalweg::{Batch, LeaderEpoch, Offset, Partition, Replica, Ticket};
 use tokio::sync::watch;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

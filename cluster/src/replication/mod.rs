@@ -5,7 +5,7 @@
 //! partition costs nothing. Safety depends on no clock: time only decides when to retry or to drop a
 //! follower.
 //!
-//! From feature level 2 on, a replica must prove what it has, since its disk may have been restored:
+//! A replica must prove what it has, since its disk may have been restored:
 //!
 //! | File | Rule |
 //! |---|---|
@@ -42,8 +42,9 @@ use std::time::Duration;
 use thalweg::FetchError;
 
 pub use frame::Frame;
-pub use leadership::{Leadership, NotLeader};
-pub use replicator::{Output, Replicator, Standing};
+pub use leadership::Leadership;
+pub use replicator::Replicator;
+pub(crate) use replicator::{Output, Standing};
 pub use setup::Replicas;
 
 /// Whether a read has found the local replica corrupt, so that another may do better. All replicas share
@@ -73,7 +74,7 @@ pub struct ReplicationConfig {
     /// no limit.
     pub move_bytes_per_s: Option<u64>,
     /// A high watermark waits this long for a frame that goes to its follower anyway. Default: 1 ms.
-    pub commit_delay: Duration,
+    pub(crate) commit_delay: Duration,
     /// High watermarks that have changed are stored this often. Default: 500 ms.
     pub checkpoint_interval: Duration,
     /// The controller is told of new checkpoints this often. Default: 3 s.
@@ -81,7 +82,7 @@ pub struct ReplicationConfig {
     /// How long a replica that has to compare logs before it leads waits for absent ones. Default: 10 s.
     pub compare_timeout: Duration,
     /// The partition for the checkpoints. Each replicator of a log needs its own.
-    pub checkpoints_name: &'static str,
+    pub(crate) checkpoints_name: &'static str,
 }
 
 impl Default for ReplicationConfig {

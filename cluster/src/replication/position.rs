@@ -1,7 +1,8 @@
 //! Compares two replicas of a partition by their leader epochs and offsets, without reading any record.
 
 use serde::{Deserialize, Serialize};
-use thalweg::{LeaderEpoch, Offset, ReplicaInfo};
+use thalweg::detail::ReplicaInfo;
+use thalweg::{LeaderEpoch, Offset};
 
 use crate::replication::checkpoints::Checkpoint;
 

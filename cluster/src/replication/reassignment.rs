@@ -50,8 +50,7 @@ impl Scan {
         key: PartitionKey,
         replica: Option<&Replica>,
     ) -> bool {
-        let is_verifier =
-            |it: &&_| verifier(&context.image, it, context.feature_level) == Some(context.own.node);
+        let is_verifier = |it: &&_| verifier(&context.image, it) == Some(context.own.node);
         let assignment = context.image.partitions.get(&key).filter(is_verifier);
         let (Some(replica), Some(assignment)) = (replica, assignment.cloned()) else {
             self.stop();

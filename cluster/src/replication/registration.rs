@@ -30,7 +30,6 @@ impl Registrar {
         let is_sent = self.sent.is_some_and(|(at, of)| of == replaces && !context.is_overdue(at));
         let Some(checkpoint) = context.node.checkpoints().end().filter(|_| !is_sent) else { return };
         let registration = self.registration.clone();
-        // A node has checkpoints only from feature level 2 on.
         context.requests.push(match checkpoint {
             0 => Request::Register { node, registration, replaces },
             _ => Request::Rejoin { node, registration, replaces, checkpoint },

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use thalweg::{FeedItem, Log, PartitionConfig, PartitionId};
+use thalweg::internal::FeedItem;
+use thalweg::{Log, PartitionConfig, PartitionId};
 
 use crate::controller::Request;
 use crate::image::{Change, Image, NodeId, PartitionKey, Registration};
@@ -92,7 +93,7 @@ impl Replicator {
     }
 
     /// As [`new`](Self::new), for an owner that also prepares replicas when they are opened.
-    pub fn with_replicas(
+    pub(crate) fn with_replicas(
         config: ReplicationConfig,
         node: NodeId,
         registration: Registration,
@@ -158,22 +159,6 @@ impl Replicator {
         total
     }
 
-    /// Sets the cluster's [feature level](crate::node::Node::feature_level), which is 1 at first. Call it
-    /// before you apply the changes that follow a rise.
-    pub fn set_feature_level(&mut self, level: u32) {
-        if level <= self.context.feature_level {
-            return;
-        }
-        self.context.feature_level = level;
-        // Leaders may now have state for their followers that they could not send before.
-        for (key, slot) in &mut self.slots {
-            if let Role::Follower(follower) = &mut slot.role {
-                follower.restore_again();
-                self.touched.insert(*key);
-            }
-        }
-    }
-
     /// Whether this node's replica is known not to be an outdated copy, such as one from a restored disk.
     pub(crate) fn is_proven(&self, key: PartitionKey) -> bool {
         self.slots.get(&key).is_some_and(|slot| slot.proof == Proof::Complete)
@@ -198,11 +183,11 @@ impl Replicator {
 
     /// Before the registration, new checkpoints would hide from the controller that some are missing.
     fn stores_checkpoints(&self) -> bool {
-        self.standing == Standing::Registered && self.context.has_proofs()
+        self.standing == Standing::Registered
     }
 
     /// Changes [`ReplicationConfig::move_bytes_per_s`].
-    pub fn set_move_rate(&mut self, bytes_per_s: Option<u64>) {
+    pub(crate) fn set_move_rate(&mut self, bytes_per_s: Option<u64>) {
         self.context.config.move_bytes_per_s = bytes_per_s;
         *self.context.node.throttled_until() = Duration::ZERO;
     }
@@ -281,7 +266,7 @@ impl Replicator {
     pub fn receive(&mut self, frame: Frame) {
         if frame.to == self.context.own {
             let messages = frame.messages.into_iter();
-            thalweg::burst(|| messages.for_each(|message| self.take_message(frame.from, message)));
+            thalweg::internal::burst(|| messages.for_each(|message| self.take_message(frame.from, message)));
         }
     }
 

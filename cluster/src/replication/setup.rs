@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use thalweg::detail::{Priority, ReplicaInfo};
 use thalweg::{
-    AppendError, BatchView, ControlError, LeaderEpoch, Log, Offset, PartitionConfig, Priority, Replica,
-    ReplicaError, ReplicaInfo,
+    AppendError, BatchView, ControlError, LeaderEpoch, Log, Offset, PartitionConfig, Replica, ReplicaError,
 };
 
 use crate::image::{NodeId, PartitionKey};
@@ -50,7 +50,7 @@ pub trait Replicas: Send + Sync + 'static {
     }
 
     /// Lets a follower get from its leader the state that it can't derive from its own batches. It is called
-    /// when the replica is ready to follow, after it has skipped offsets, and when the feature level rises.
+    /// when the replica is ready to follow, and after it has skipped offsets.
     /// The follower acknowledges nothing until this resolves to true; after false it is called again.
     fn restore(
         &self,
@@ -64,13 +64,11 @@ pub trait Replicas: Send + Sync + 'static {
 
     /// Whether a batch ends a transaction. A follower with a full disk then catches up to it. It is asked
     /// only while the disk is full.
-    #[doc(hidden)]
     fn ends_transaction(&self, _key: PartitionKey, _batch: &BatchView) -> bool {
         false
     }
 
     /// The priority with which such a follower catches up.
-    #[doc(hidden)]
     fn catch_up_priority(&self, _key: PartitionKey) -> Priority {
         Priority::Bulk
     }

@@ -8,7 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use thalweg::{BatchView, LeaderEpoch, Offset, Priority};
+use thalweg::detail::Priority;
+use thalweg::{BatchView, LeaderEpoch, Offset};
 
 use crate::image::PartitionKey;
 use crate::replication::context::Context;

@@ -121,7 +121,7 @@ impl Slot {
         let is_in_doubt = self.proof != Proof::Complete && !planted(Planted::RestoredReplicaTrusted);
         if assignment.leader != Some(context.own.node) {
             Role::Follower(Follower::new(self.key, assignment.epoch))
-        } else if context.has_proofs() && (is_in_doubt || is_unclean) {
+        } else if is_in_doubt || is_unclean {
             Role::Candidate(Candidate::new(self.key))
         } else {
             Role::Elected
@@ -143,9 +143,7 @@ impl Slot {
                 if let Some(offsets) = body.compacted_offsets() {
                     self.tombstones.may_lack_before(offsets.end);
                 }
-                // At feature level 1 not even a clean restart is proven, and no leader verifies its copy.
-                let is_checked = context.has_proofs() || context.is_moving(self.key, context.own.node);
-                follower.receive(context, from, body, self.proof == Proof::Missing && is_checked);
+                follower.receive(context, from, body, self.proof == Proof::Missing);
             }
             _ => {}
         }
@@ -319,11 +317,8 @@ impl Slot {
             Role::Candidate(candidate) if candidate.own.is_none() => local().position().boxed(),
             Role::Elected => {
                 let unclean_epoch = context.image.partitions[&key].unclean_epoch;
-                let binding = context
-                    .node
-                    .checkpoints()
-                    .get(key)
-                    .filter(|it| context.has_proofs() && Some(it.epoch) >= unclean_epoch);
+                let binding =
+                    context.node.checkpoints().get(key).filter(|it| Some(it.epoch) >= unclean_epoch);
                 local().lead(binding.map(|it| it.high_watermark).unwrap_or_default()).boxed()
             }
             Role::Follower(follower) => {

@@ -12,9 +12,10 @@
 //! The offset is not stored, so after a restart it begins at the log end. An offset that is too high, or a
 //! lost message, only costs a copy.
 
-use thalweg::{Offset, ReplicaInfo};
+use thalweg::Offset;
+use thalweg::detail::ReplicaInfo;
 
-use crate::image::{FEATURE_LEVEL_3, NodeId, PartitionKey};
+use crate::image::{NodeId, PartitionKey};
 use crate::replication::context::Context;
 
 #[derive(Default)]
@@ -48,7 +49,7 @@ impl Tombstones {
     /// The offset from which a leader can promise to keep every tombstone until `follower` has caught up.
     pub(super) fn kept_for(&self, context: &Context, key: PartitionKey, follower: NodeId) -> Option<Offset> {
         let is_in_sync = context.image.partitions.get(&key)?.isr.contains(&follower);
-        if context.feature_level < FEATURE_LEVEL_3 || is_in_sync {
+        if is_in_sync {
             return None;
         }
         let (_, config) = context.replicas.locate(key);

@@ -40,6 +40,11 @@ fn alter(controller: &Controller, isr: &[(NodeId, u64)]) -> Request {
     }
 }
 
+/// What a replica that stays sends once it has read its whole log.
+fn verified(controller: &Controller, key: PartitionKey) -> Request {
+    Request::CompleteReassignment { key, version: controller.image().partitions[&key].version }
+}
+
 #[test]
 fn replicas_span_the_racks_and_load_is_even() {
     let controller = cluster(6, 60);
@@ -86,7 +91,8 @@ fn a_reassignment_removes_the_old_replicas_once_the_new_ones_are_in_sync() {
     assert_eq!(c.decide(Request::Reassign(key(), vec![1, 1])), Err(Refusal::InvalidReplicas(vec![1, 1])));
     assert_eq!(c.decide(Request::Reassign(key(), vec![1, 7])), Err(Refusal::UnknownNode(7)));
     assert_eq!(after(c, Request::Reassign(key(), vec![3, 1, 2])), (Some(0), 1, vec![0, 1, 2]));
-    let (leader, _, isr) = after(c, alter(c, &[(0, 1), (1, 1), (2, 1), (3, 1)]));
+    assert_eq!(after(c, alter(c, &[(0, 1), (1, 1), (2, 1), (3, 1)])).2, [0, 1, 2, 3]);
+    let (leader, _, isr) = after(c, verified(c, key()));
     assert_eq!((leader, isr), (Some(3), vec![1, 2, 3]));
     assert_eq!(c.image().partitions[&key()].replicas, [3, 1, 2]);
 }
@@ -95,7 +101,8 @@ fn a_reassignment_removes_the_old_replicas_once_the_new_ones_are_in_sync() {
 fn a_reassignment_starts_an_epoch_only_if_it_removes_a_replica() {
     let c = &mut cluster(3, 1);
     assert_eq!(after(c, Request::Reassign(key(), vec![2, 1, 0])), (Some(0), 1, vec![0, 1, 2]));
-    assert_eq!(after(c, Request::Reassign(key(), vec![1, 0])), (Some(0), 2, vec![0, 1]));
+    after(c, Request::Reassign(key(), vec![1, 0]));
+    assert_eq!(after(c, verified(c, key())), (Some(0), 2, vec![0, 1]));
 }
 
 #[test]
@@ -118,6 +125,7 @@ fn a_topic_needs_enough_live_nodes_and_a_new_id() {
 fn adding_replicas_does_not_raise_the_minimum_and_can_be_cancelled() {
     let c = &mut cluster(3, 1);
     after(c, Request::Reassign(key(), vec![0]));
+    after(c, verified(c, key()));
     after(c, Request::Reassign(key(), vec![0, 1, 2]));
     assert_eq!(c.image().partitions[&key()].isr_len_min(), 1);
     after(c, Request::CancelReassignment(key()));
@@ -141,6 +149,7 @@ fn rebalance(controller: &mut Controller) -> usize {
         let assignment = &controller.image().partitions[&key];
         let isr = assignment.replicas.iter().map(|node| (*node, 1)).collect();
         controller.decide(Request::AlterIsr { key, version: assignment.version, isr }).unwrap();
+        controller.decide(verified(controller, key)).unwrap();
     }
     moves.len()
 }
@@ -175,6 +184,7 @@ fn a_successor_completes_a_reassignment_but_an_unclean_candidate_does_not() {
     }
     let (unclean, version) = (&mut c.clone(), c.image().partitions[&key()].version);
     c.decide(Request::HandOver { key: key(), version, node: 0, incarnation: 1, is_unclean: false }).unwrap();
+    after(c, verified(c, key()));
     assert_eq!(c.image().partitions[&key()].replicas, [0]);
 
     for request in [Request::Fence(1), Request::Fence(2), Request::ElectUnclean(key()), Request::Unfence(2)] {

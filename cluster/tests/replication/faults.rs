@@ -88,8 +88,6 @@ impl Faults {
             });
             chosen.extend([(Fault::Snapshot, 0.03), (Fault::Restore, 0.02)]);
             world.hosts[0].compare_timeout = Duration::from_secs(60);
-        } else if random.chance(0.3) {
-            world.upgraded_at = random.below(400);
         }
         let has_wipes = chosen.iter().any(|(fault, _)| matches!(fault, Fault::Wipe));
         Faults { random, chosen, is_degraded: false, has_wipes }

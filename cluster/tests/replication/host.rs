@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use thalweg::{BatchView, Config, FetchOptions, OwnedShard, PartitionConfig, Replica, ReplicaInfo};
+use thalweg::detail::ReplicaInfo;
+use thalweg::{BatchView, Config, FetchOptions, OwnedShard, PartitionConfig, Replica};
 use thalweg_cluster::image::{NodeId, PartitionKey, Registration};
 use thalweg_cluster::replication::{ReplicationConfig, Replicator};
 use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};

@@ -44,6 +44,8 @@ impl Cluster {
         for (key, it) in self.0.image().partitions.clone() {
             let isr = it.replicas.iter().map(|node| (*node, 1)).collect();
             self.0.decide(Request::AlterIsr { key, version: it.version, isr }).unwrap();
+            let version = self.0.image().partitions[&key].version;
+            self.0.decide(Request::CompleteReassignment { key, version }).unwrap();
             let _ = self.0.decide(Request::ElectPreferred(key));
         }
     }

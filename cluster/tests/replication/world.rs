@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use thalweg::Record;
 use thalweg_cluster::controller::{Controller, Request};
-use thalweg_cluster::image::{Assignment, Change, FEATURE_LEVEL_3, NodeId, PartitionKey};
+use thalweg_cluster::image::{Assignment, Change, NodeId, PartitionKey};
 use thalweg_cluster::replication::Frame;
 use thalweg_io::sim::SimRandom;
 
@@ -39,8 +39,6 @@ pub(crate) struct World {
     pub metadata: Vec<Vec<Change>>,
     pub history: History,
     pub now: u64,
-    /// The tick from which the cluster is at feature level 2.
-    pub upgraded_at: u64,
     pub frame_noise: Noise,
     pub request_noise: Noise,
     /// Senders and receivers between which nothing passes.
@@ -61,7 +59,6 @@ impl World {
             metadata: Vec::new(),
             history: History::default(),
             now: 0,
-            upgraded_at: u64::MAX,
             frame_noise: Noise::default(),
             request_noise: Noise::default(),
             blocked: BTreeSet::new(),
@@ -72,7 +69,6 @@ impl World {
         };
         world.hosts.iter_mut().for_each(|host| host.start(&mut world.random));
         (0..3).for_each(|_| world.tick());
-        world.upgraded_at = 0;
         world
     }
 
@@ -90,13 +86,8 @@ impl World {
         world
     }
 
-    fn feature_level(&self) -> u32 {
-        if self.now >= self.upgraded_at { FEATURE_LEVEL_3 } else { 1 }
-    }
-
     /// Returns whether the controller took the request.
     pub(crate) fn decide(&mut self, request: Request) -> bool {
-        self.controller.set_feature_level(self.feature_level());
         let Ok(changes) = self.controller.decide(request) else { return false };
         self.metadata.extend(Some(changes).filter(|changes| !changes.is_empty()));
         true
@@ -155,9 +146,8 @@ impl World {
     }
 
     fn run_host(&mut self, index: usize) {
-        let (level, host) = (self.feature_level(), &mut self.hosts[index]);
+        let host = &mut self.hosts[index];
         let Some(process) = host.running.as_mut().filter(|_| host.paused_until <= self.now) else { return };
-        process.replicator.set_feature_level(level);
         let count = if host.uninformed_until > self.now { 0 } else { 1 + self.random.below(30) as usize };
         for changes in self.metadata[process.applied..].iter().take(count) {
             process.replicator.apply(changes);

@@ -8,16 +8,18 @@ use smallvec::SmallVec;
 use crate::api::log::{AtomicAppendResult, Log};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
-use crate::append::admit::check_batch_shape;
+use crate::append::admit::{all_keyed, check_batch_shape};
 use crate::append::oversized::request_bytes_max;
 use crate::ids::{Offset, PartitionId, ShardId};
-use crate::mailbox::Request;
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::atomic::{AtomicAppend, AtomicPart};
 use crate::mailbox::burst::burst_blocking;
+use crate::mailbox::content::Content;
+use crate::mailbox::gate::{Passage, UploadGate};
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::request::{ATOMIC_OVERHEAD, AppendReply, AppendRequest, Part};
 use crate::mailbox::slot::Slot;
+use crate::mailbox::{Mailbox, Request, Waiting};
 use crate::record::Batch;
 
 /// One shard's batches of an atomic append.
@@ -27,6 +29,9 @@ struct ShardParts {
     indexes: Vec<usize>,
     parts: SmallVec<[Part; 1]>,
 }
+
+/// The parts of an atomic append that found their queues full.
+type Sent = Result<Vec<Arc<Waiting>>, AppendError>;
 
 impl Log {
     /// Appends to several partitions atomically: all batches are stored or none, even after a crash.
@@ -61,14 +66,60 @@ impl Log {
             let error = AppendError::NoSuchPartition(foreign.id);
             return Ticket::refused(Refusal::losing(&error, destinations.iter()), error);
         }
-        let by_shard = self.split_by_shard(&partitions, batches);
+        let Some(mailbox) = partitions.first().map(|first| first.link.mailbox.clone()) else {
+            return Ticket::ready(Ok(Vec::new()));
+        };
+        let slot = Arc::new(Slot::new());
+        let sent = match mailbox.active_gate() {
+            Some(gate) => self.send_through(gate, partitions, batches, &destinations, slot.clone()),
+            None => self.check_and_send(&partitions, batches, &destinations, slot.clone()),
+        };
+        match sent {
+            Ok(waiting) => Ticket::sent_in_parts(&mailbox, slot, waiting),
+            Err(error) => Ticket::refused(Refusal::by_caller(&error, &destinations), error),
+        }
+    }
+
+    /// An append that waits for uploads is checked and numbered when it is released.
+    fn send_through(
+        &self,
+        gate: &UploadGate,
+        partitions: Vec<Partition>,
+        batches: Vec<(Option<Offset>, Batch)>,
+        destinations: &[Destination],
+        slot: Arc<Slot<AtomicAppendResult>>,
+    ) -> Sent {
+        destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
+        partitions[0].link.mailbox.check_held(partitions.iter().map(Partition::id))?;
+        let bytes = batches.iter().map(|(_, batch)| batch.encoded_len_max()).sum();
+        let passage = Passage { partitions: partitions.iter().map(Partition::id).collect(), bytes };
+        let (log, destinations) = (self.clone(), destinations.to_vec());
+        let release = move || {
+            if let Err(error) = log.check_and_send(&partitions, batches, &destinations, slot.clone()) {
+                slot.track(Refusal::by_shard(&error, &destinations));
+                slot.fill(Err(error));
+            }
+        };
+        gate.pass(passage, Box::new(release));
+        Ok(Vec::new())
+    }
+
+    fn check_and_send(
+        &self,
+        partitions: &[Partition],
+        batches: Vec<(Option<Offset>, Batch)>,
+        destinations: &[Destination],
+        slot: Arc<Slot<AtomicAppendResult>>,
+    ) -> Sent {
+        let by_shard = self.split_by_shard(partitions, batches)?;
         // It also keeps `Log::resume` from lifting only some of the fences that this append meets.
         let _one_order = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
-        let sent = by_shard.and_then(|by_shard| {
-            destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
-            self.send_atomic(&destinations, by_shard)
-        });
-        sent.unwrap_or_else(|error| Ticket::refused(Refusal::by_caller(&error, &destinations), error))
+        destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
+        for to in partitions {
+            to.link.mailbox.appenders.check(to.id)?;
+            to.link.mailbox.active_gate().map_or(Ok(()), |gate| gate.check(to.id))?;
+        }
+        self.send_atomic(destinations, by_shard, slot)
     }
 
     /// As [`append_atomic_if`](Self::append_atomic_if), and waits for the result. On one shard it is as fast
@@ -107,7 +158,7 @@ impl Log {
                 return Err(AppendError::BatchTooLarge { partition: partition.id, size: total, limit });
             }
             let mailbox = &partition.link.mailbox;
-            let part = Part { partition: partition.id, batch, expected, bytes_max };
+            let part = Part { partition: partition.id, batch: Content::Batch(batch), expected, bytes_max };
             match by_shard.iter_mut().find(|known| known.shard == mailbox.shard()) {
                 Some(known) => {
                     known.indexes.push(index);
@@ -154,11 +205,8 @@ impl Log {
         &self,
         destinations: &[Destination],
         by_shard: Vec<ShardParts>,
-    ) -> Result<Ticket<AtomicAppendResult>, AppendError> {
-        if by_shard.is_empty() {
-            return Ok(Ticket::ready(Ok(Vec::new())));
-        }
-        let slot = Arc::new(Slot::new());
+        slot: Arc<Slot<AtomicAppendResult>>,
+    ) -> Sent {
         let link = |shard: ShardId| &self.inner.links[shard.0 as usize];
         let mailboxes: Vec<_> = by_shard.iter().map(|each| link(each.shard).mailbox.clone()).collect();
         // Check all shards first: once one part is sent, all parts must be.
@@ -172,9 +220,12 @@ impl Log {
             return Err(error);
         }
         let transaction = if spans { self.inner.next_atomic.fetch_add(1, Ordering::Relaxed) } else { 0 };
-        let needs_votes = spans && by_shard.iter().flat_map(|it| &it.parts).any(|it| it.expected.is_some());
-        let atomic =
-            AtomicAppend::new(transaction, mailboxes, destinations.to_vec(), needs_votes, slot.clone());
+        let may_refuse = |(each, mailbox): (&ShardParts, &Arc<Mailbox>)| {
+            let may_need_keys = mailbox.may_need_keys.load(Ordering::Relaxed);
+            each.parts.iter().any(|part| part.expected.is_some() || may_need_keys && !all_keyed(part, false))
+        };
+        let needs_votes = spans && by_shard.iter().zip(&mailboxes).any(may_refuse);
+        let atomic = AtomicAppend::new(transaction, mailboxes, destinations.to_vec(), needs_votes, slot);
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();
@@ -186,6 +237,6 @@ impl Log {
                 Err((request, error)) => request.refuse(error),
             }
         }
-        Ok(Ticket::sent_in_parts(&atomic.mailboxes[0], slot, waiting))
+        Ok(waiting)
     }
 }

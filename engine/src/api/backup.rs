@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use thalweg_io::{signals, small_file, staging};
 
 use crate::api::log::Log;
+use crate::api::log_ext::LogExt;
 use crate::api::ticket::Ticket;
 use crate::backup::{ALWAYS_BYTES_MAX, BackupError, BackupProgress, Job, MARKER_NAME, Marker, Status};
 use crate::config::Config;
@@ -26,7 +27,7 @@ const LAST_BACKUP_NAME: &str = "LAST-BACKUP";
 
 /// What backups need of a log that has locked its data directory.
 pub(super) struct BackupSource {
-    root: PathBuf,
+    pub root: PathBuf,
     limits: Limits,
     running: Mutex<()>,
     /// Held while the marker is changed.
@@ -100,6 +101,18 @@ impl BackupSource {
 }
 
 /// A backup in progress: a future that can also be waited for. Dropping it cancels the backup.
+///
+/// ```
+/// # use thalweg::*;
+/// # let dir = tempfile::tempdir()?;
+/// # let data = dir.path().join("data");
+/// # let engine = Engine::open(Config::small(&data))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let backup = engine.backup(dir.path().join("backup"));
+/// orders.append_blocking("appends continue meanwhile")?;
+/// backup.wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[must_use = "dropping a backup cancels it"]
 pub struct Backup {
     result: Ticket<BackupResult>,
@@ -133,105 +146,11 @@ impl Log {
         self.restored_directory().is_some()
     }
 
-    /// The data directory, if it comes from a backup.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn restored_directory(&self) -> Option<&Path> {
-        Some(self.inner.backups.get()?.root.as_path()).filter(|root| small_file::exists(root, MARKER_NAME))
-    }
-
-    /// Whether the directory was restored, and the component `name` has not
-    /// [dealt with that](Self::set_restore_handled) yet.
-    ///
-    /// # Errors
-    /// An I/O error.
-    #[doc(hidden)]
-    pub fn has_unhandled_restore(&self, name: &str) -> io::Result<bool> {
-        let marker = self.inner.backups.get().map_or(Ok(None), |source| source.marker())?;
-        Ok(marker.is_some_and(|it| !it.handled_by.contains(&name.escape_debug().to_string())))
-    }
-
-    /// When the backup that the directory was restored from started, ms since the Unix epoch; 0 if unknown.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn restored_from_ms(&self) -> Option<i64> {
-        Some(self.inner.backups.get()?.marker().ok()??.started_ms)
-    }
-
-    /// Whether the directory was restored from a backup of release 0.1.2, whose marker records nothing.
-    ///
-    /// # Errors
-    /// An I/O error.
-    #[doc(hidden)]
-    pub fn is_from_undated_backup(&self) -> io::Result<bool> {
-        let marker = self.inner.backups.get().map_or(Ok(None), |source| source.marker())?;
-        Ok(marker.is_some_and(|it| it.started_ms == 0))
-    }
-
-    /// Records durably that the component `name` has dealt with the restore. A later restore does not inherit
-    /// this record.
-    ///
-    /// # Errors
-    /// An I/O error.
-    #[doc(hidden)]
-    pub fn set_restore_handled(&self, name: &str) -> io::Result<()> {
-        let Some(source) = self.inner.backups.get() else { return Ok(()) };
-        source.update_marker(|marker| marker.handled_by.push(name.escape_debug().to_string())).map(drop)
-    }
-
-    /// As [`backup`](Self::backup), on simulated disks. The caller polls both reactors.
-    #[cfg(feature = "planted")]
-    #[doc(hidden)]
-    pub async fn simulate_backup(
-        self,
-        source_and_parent: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
-        name: &str,
-    ) -> BackupResult {
-        self.simulate(source_and_parent, name, ALWAYS_BYTES_MAX).await
-    }
-
-    /// The same for a log that is too large to be read whole by each backup.
-    #[cfg(feature = "planted")]
-    #[doc(hidden)]
-    pub async fn simulate_large_backup(
-        self,
-        source_and_parent: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
-        name: &str,
-    ) -> BackupResult {
-        self.simulate(source_and_parent, name, 0).await
-    }
-
-    #[cfg(feature = "planted")]
-    async fn simulate(
-        self,
-        source_and_parent: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
-        name: &str,
-        recheck_bytes_max: u64,
-    ) -> BackupResult {
-        let [data, parent] =
-            source_and_parent.map(|reactor| crate::backup::Tree { reactor, root: "".into() });
-        let scheduler = crate::scheduler::Scheduler::offline(parent.reactor.erased());
-        let job = Job { recheck_bytes_max, ..self.backup_job(Arc::default()) };
-        job.run(&data, &parent, name.as_ref(), &scheduler, "simulated").await?;
-        Ok(job.status.progress())
-    }
-
-    /// As [`restore`](crate::restore), from one simulated disk to another. The caller polls both reactors.
-    #[cfg(feature = "planted")]
-    #[doc(hidden)]
-    pub async fn simulate_restore(
-        backup_and_target: [thalweg_io::Reactor<thalweg_io::sim::SimBackend>; 2],
-    ) -> Result<BackupProgress, crate::backup::RestoreError> {
-        let [backup, target] =
-            backup_and_target.map(|reactor| crate::backup::Tree { reactor, root: "".into() });
-        crate::backup::restore_trees(&backup, &target, &mut |_| std::ops::ControlFlow::Continue(())).await
-    }
-
     fn show_last_backup(&self, started_ms: u64) {
         self.links().iter().for_each(|link| link.mailbox.last_backup_ms.store(started_ms, Ordering::Relaxed));
     }
 
-    fn backup_job(&self, status: Arc<Status>) -> Job {
+    pub(super) fn backup_job(&self, status: Arc<Status>) -> Job {
         let mailboxes = self.links().iter().map(|link| link.mailbox.clone()).collect();
         let (identity, own) = (self.identity(), Marker::default());
         Job { mailboxes, identity, own, repaired_ms: None, recheck_bytes_max: ALWAYS_BYTES_MAX, status }
@@ -302,5 +221,61 @@ impl Drop for Backup {
 impl std::fmt::Debug for Backup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Backup").field("progress", &self.progress()).finish_non_exhaustive()
+    }
+}
+
+/// What the components on a [`Log`] need to know about a restore of its directory.
+pub trait RestoreExt {
+    /// The data directory, if it comes from a backup.
+    #[must_use]
+    fn restored_directory(&self) -> Option<&Path>;
+
+    /// Whether the directory was restored, and the component `name` has not
+    /// [dealt with that](Self::set_restore_handled) yet.
+    ///
+    /// # Errors
+    /// An I/O error.
+    fn has_unhandled_restore(&self, name: &str) -> io::Result<bool>;
+
+    /// When the backup that the directory was restored from started, ms since the Unix epoch; 0 if unknown.
+    #[must_use]
+    fn restored_from_ms(&self) -> Option<i64>;
+
+    /// Whether the directory was restored from a backup of release 0.1.2, whose marker records nothing.
+    ///
+    /// # Errors
+    /// An I/O error.
+    fn is_from_undated_backup(&self) -> io::Result<bool>;
+
+    /// Records durably that the component `name` has dealt with the restore. A later restore does not inherit
+    /// this record.
+    ///
+    /// # Errors
+    /// An I/O error.
+    fn set_restore_handled(&self, name: &str) -> io::Result<()>;
+}
+
+impl RestoreExt for Log {
+    fn restored_directory(&self) -> Option<&Path> {
+        Some(self.inner.backups.get()?.root.as_path()).filter(|root| small_file::exists(root, MARKER_NAME))
+    }
+
+    fn has_unhandled_restore(&self, name: &str) -> io::Result<bool> {
+        let marker = self.inner.backups.get().map_or(Ok(None), |source| source.marker())?;
+        Ok(marker.is_some_and(|it| !it.handled_by.contains(&name.escape_debug().to_string())))
+    }
+
+    fn restored_from_ms(&self) -> Option<i64> {
+        Some(self.inner.backups.get()?.marker().ok()??.started_ms)
+    }
+
+    fn is_from_undated_backup(&self) -> io::Result<bool> {
+        let marker = self.inner.backups.get().map_or(Ok(None), |source| source.marker())?;
+        Ok(marker.is_some_and(|it| it.started_ms == 0))
+    }
+
+    fn set_restore_handled(&self, name: &str) -> io::Result<()> {
+        let Some(source) = self.inner.backups.get() else { return Ok(()) };
+        source.update_marker(|marker| marker.handled_by.push(name.escape_debug().to_string())).map(drop)
     }
 }

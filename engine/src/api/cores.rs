@@ -1,30 +1,19 @@
 //! The cores of a log's shards, and how other threads keep out of their way.
 
-use thalweg_io::{pin, priority};
+use thalweg_io::{interrupts, pin, priority};
 
 use crate::api::log::Log;
 use crate::config::Config;
-use crate::config::memory::given;
 
-/// Which cores an engine's shards are pinned to.
-#[derive(Clone, Copy)]
-pub(super) enum Placement<'a> {
-    /// The least used ones, if `threads.pin` is set, and either was given or helps on this host.
-    Auto,
-    /// The least used ones.
-    Pinned,
-    /// These, in turn.
-    Given(&'a [usize]),
-}
-
-impl Placement<'_> {
-    pub(super) fn claim(self, config: &Config, shards: usize) -> pin::Claim {
-        let is_wanted = || given().iter().any(|key| key == "threads.pin") || pin::helps();
-        match self {
-            Placement::Given(cores) => pin::Claim::in_order(cores, shards),
-            Placement::Auto if !(config.threads.pin && is_wanted()) => pin::Claim::in_order(&[], 0),
-            Placement::Auto | Placement::Pinned => pin::Claim::least_used(&pin::preferred_cores(), shards),
+/// Claims a core for each shard: the `given` ones in turn, or with `threads.pin` the least used ones.
+pub(super) fn claim_cores(config: &Config, given: Option<&[usize]>, shards: usize) -> pin::Claim {
+    match given {
+        Some(cores) => pin::Claim::in_order(cores, shards),
+        None if config.threads.pin => {
+            let interrupted = interrupts::cores_for_directory(&config.data_dir);
+            pin::Claim::least_used(&pin::preferred_cores(&interrupted), shards)
         }
+        None => pin::Claim::in_order(&[], 0),
     }
 }
 
@@ -53,17 +42,7 @@ impl Log {
         self.leave_shard_cores();
     }
 
-    /// As [`deprioritize_current_thread`](Self::deprioritize_current_thread), for work that a client may wait
-    /// for. The thread [yields to commits](priority::yield_to_commits), and keeps its share of the CPU.
-    #[doc(hidden)]
-    pub fn yield_to_shards(&self) {
-        if let Err(error) = priority::yield_to_commits() {
-            tracing::debug!(%error, "could not lengthen the time slice of a background thread");
-        }
-        self.leave_shard_cores();
-    }
-
-    fn leave_shard_cores(&self) {
+    pub(super) fn leave_shard_cores(&self) {
         let others = self.other_cores();
         if !self.cores().is_empty()
             && !others.is_empty()
@@ -74,25 +53,9 @@ impl Log {
     }
 
     /// The calling thread's cores that have no shard.
-    fn other_cores(&self) -> Vec<usize> {
+    pub(super) fn other_cores(&self) -> Vec<usize> {
         let mut others = pin::allowed_cores().unwrap_or_default();
         others.retain(|core| !self.cores().contains(core));
         others
-    }
-
-    /// The former name of [`deprioritize_current_thread`](Self::deprioritize_current_thread).
-    #[doc(hidden)]
-    #[deprecated(note = "use `deprioritize_current_thread`")]
-    pub fn step_back(&self) {
-        self.deprioritize_current_thread();
-    }
-
-    /// How many of the calling thread's cores are left when each shard has one; at least 1.
-    ///
-    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn spare_cores(&self) -> usize {
-        self.other_cores().len().saturating_sub(self.shards().saturating_sub(self.cores().len())).max(1)
     }
 }

@@ -9,19 +9,23 @@ use std::time::Duration;
 use thalweg_io::boot::{self, BackendKind, Chosen};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::sim::Process;
-use thalweg_io::{BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, pin, signals};
+use thalweg_io::spin::SpinWait;
+use thalweg_io::{BlockingBackend, DirLock, OpenMode, Reactor, pin, signals};
 
-use crate::api::cores::Placement;
+use crate::api::archive::{attach_archive, default_archive};
+use crate::api::cores::claim_cores;
 use crate::api::in_memory;
 use crate::api::log::Log;
 use crate::api::memory::Allotment;
 use crate::api::partition::ShardLink;
+use crate::api::tiering::OwnedTier;
+use crate::append::progress::ProgressPage;
+use crate::config::commit_choice::CommitChoice;
+use crate::config::memory::resolved;
 use crate::config::{Config, ConfigError};
 use crate::ids::{GroupNumber, ShardId};
-use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::append::AppendError;
-use crate::mailbox::slot::SlotPool;
-use crate::probe::{CommitChoice, settle};
+use crate::mailbox::slot::{SlotPool, block_on};
 use crate::recovery::open::{
     AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_atomic, superblock,
 };
@@ -57,6 +61,7 @@ pub struct Engine {
     reports: Vec<RecoveryReport>,
     chosen: Chosen,
     commit: CommitChoice,
+    tier: ProcessLocal<Option<Box<dyn OwnedTier>>>,
     // Declared last, so that the lock and the cores are released after the threads have ended.
     _held: Option<(Arc<DirLock>, pin::Claim, Allotment)>,
 }
@@ -72,29 +77,20 @@ impl Engine {
     /// Opens a data directory, and creates it if it does not exist. This locks the directory, starts a thread
     /// for each shard, and runs recovery.
     ///
+    /// It opens no object store. For `tiered` partitions, call `thalweg_remote::open` instead.
+    ///
     /// # Errors
     /// [`OpenError`]. If acknowledged records are corrupt, the error says where.
     pub fn open(config: Config) -> Result<Engine, OpenError> {
-        Engine::open_placed(config, Placement::Auto)
-    }
-
-    /// As [`open`](Self::open), but pins the shards in a container too.
-    #[doc(hidden)]
-    pub fn open_pinned(config: Config) -> Result<Engine, OpenError> {
-        Engine::open_placed(config, Placement::Pinned)
-    }
-
-    fn open_placed(config: Config, placement: Placement<'_>) -> Result<Engine, OpenError> {
         #[cfg(feature = "planted")]
         if let Some(process) = Process::current() {
             let (log, reports) = super::simulated::open(&process, process.disk().clone(), config)?;
             return Ok(Engine::without_device(log, Vec::new(), reports));
         }
-        Engine::open_as(config, OpenMode::ReadWrite, placement)
+        Engine::open_as(config, OpenMode::ReadWrite, None)
     }
 
-    /// As [`open`](Self::open), but pins the shards to `cores` in turn, whatever `threads.pin` says. `open`
-    /// takes the cores that the fewest shards use, and none in a container.
+    /// As [`open`](Self::open), but pins the shards to `cores` in turn, whatever `threads.pin` says.
     ///
     /// # Errors
     /// As [`open`](Self::open); [`OpenError::Config`] if there is no core, or one that the process cannot
@@ -106,7 +102,7 @@ impl Engine {
             let rule = "must be one or more cores that this process may use".to_owned();
             return Err(ConfigError { key: "cores", value: format!("{cores:?}"), rule }.into());
         }
-        Engine::open_as(config, OpenMode::ReadWrite, Placement::Given(cores))
+        Engine::open_as(config, OpenMode::ReadWrite, Some(cores))
     }
 
     /// Opens an existing data directory for reading, and writes nothing to it: it may be a read-only copy, or
@@ -119,7 +115,7 @@ impl Engine {
     /// # Errors
     /// As [`open`](Self::open); [`OpenError::Io`] if there is no data directory.
     pub fn open_read_only(config: Config) -> Result<Engine, OpenError> {
-        Engine::open_as(config, OpenMode::Read, Placement::Auto)
+        Engine::open_as(config, OpenMode::Read, None)
     }
 
     /// Opens an empty log of one shard in memory, and touches no file. **Nothing in it survives the
@@ -137,7 +133,7 @@ impl Engine {
             log.inner.in_memory.get_or_init(|| ());
             return Ok(Engine::without_device(log, Vec::new(), reports));
         }
-        let config = Arc::new(config);
+        let config = Arc::new(resolved(&config));
         let ((report, reported), own) = (mpsc::channel(), config.clone());
         let builder = std::thread::Builder::new().name("thalweg-memory".to_owned());
         let spawned = signals::blocked(|| builder.spawn(move || in_memory::run(&own, &report)));
@@ -145,17 +141,22 @@ impl Engine {
         let opened = reported.recv().map_err(|_| OpenError::Thread { shard: ShardId(0) })??;
         let log = make_log(&config, std::slice::from_ref(&opened), next_atomic(&[]))?;
         log.inner.in_memory.get_or_init(|| ());
+        block_on(log.warm_up(config.prefault_cache || config.prepare_log, false));
         Ok(Engine::without_device(log, vec![thread], vec![opened.report]))
     }
 
-    fn without_device(log: Log, threads: Vec<JoinHandle<()>>, reports: Vec<RecoveryReport>) -> Engine {
+    pub(super) fn without_device(
+        log: Log,
+        threads: Vec<JoinHandle<()>>,
+        reports: Vec<RecoveryReport>,
+    ) -> Engine {
         let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
-        let (strategy, why) = (CommitStrategy::Blocking, "the log is in memory".to_owned());
-        let commit = CommitChoice { strategy, polls: false, why, profile: None };
-        Engine { log, threads: ProcessLocal::new(threads), reports, chosen, commit, _held: None }
+        let commit = CommitChoice::unused("the log is in memory", false);
+        let (threads, tier) = (ProcessLocal::new(threads), ProcessLocal::new(None));
+        Engine { log, threads, reports, chosen, commit, tier, _held: None }
     }
 
-    fn open_as(mut config: Config, mode: OpenMode, placement: Placement<'_>) -> Result<Engine, OpenError> {
+    fn open_as(mut config: Config, mode: OpenMode, cores: Option<&[usize]>) -> Result<Engine, OpenError> {
         config.validate()?;
         let root = config.data_dir.clone();
         let io = |source| OpenError::Io { path: root.clone(), source };
@@ -167,7 +168,7 @@ impl Engine {
             boot::device_of(&root).map_err(io)?; // reports a missing directory, not its lock file
             DirLock::acquire_shared(&root, LOCK_TIMEOUT)?
         });
-        let memory = Allotment::take(&mut config);
+        let memory = if writes { Allotment::take(&mut config) } else { Allotment::take_to_read(&mut config) };
         let chosen = boot::choose(config.threads.backend.into())?;
         if let Some(reason) = &chosen.reason {
             tracing::warn!(reason, "io_uring is unavailable; shards fall back to blocking I/O");
@@ -180,15 +181,18 @@ impl Engine {
                 false => reactor.block_on(existing_superblock(&reactor, &config))?,
             }
         };
-        let claim = placement.claim(&config, superblock.shards.into());
+        let claim = claim_cores(&config, cores, superblock.shards.into());
         let core = |shard: u16| claim.cores().get(usize::from(shard)).copied();
-        let commit =
-            if writes { settle(&config, chosen.kind, superblock.shards) } else { CommitChoice::read_only() };
+        let commit = match writes {
+            true => CommitChoice::new(&config, superblock.shards),
+            false => CommitChoice::unused("the log is open read-only", true),
+        };
         if !commit.polls {
             config.threads.poll_us = 0;
         }
         let config = fixed_config(&config, &superblock)?;
         let device = Device::of_host(boot::device_of(&root).map_err(io)?);
+        let page = if writes { ProgressPage::create(superblock.shards) } else { ProgressPage::default() };
         let mut starting = Vec::new();
         for shard in 0..superblock.shards {
             let (read_to, read) = mpsc::channel();
@@ -202,6 +206,7 @@ impl Engine {
                 kind: chosen.kind,
                 strategy: commit.strategy,
                 lock: lock.clone(),
+                page: page.clone(),
                 core: core(shard),
                 device: device.clone(),
                 channels: Channels { read: read_to, decide: decide_from, opened: opened_to },
@@ -210,9 +215,13 @@ impl Engine {
             let thread = signals::blocked(|| builder.spawn(move || run(start))).map_err(io)?;
             starting.push(Starting { thread, read, decide, opened });
         }
-        let engine = Engine::finish_open(&config, starting, chosen, commit, (lock, claim, memory))?;
+        let engine = Engine::finish_open(&config, starting, chosen, commit, (lock.clone(), claim, memory))?;
         if writes {
+            page.announce(&lock);
             engine.owns_directory(&config);
+            block_on(engine.warm_up(config.prefault_cache, config.prepare_log));
+        } else if let Some(open) = default_archive() {
+            attach_archive(&engine, &root, open);
         }
         Ok(engine)
     }
@@ -231,11 +240,9 @@ impl Engine {
         match made {
             Ok(log) => {
                 log.runs_on(held.1.cores().to_vec());
-                held.2.apply(&log);
-                log.use_profile(&commit);
                 let reports = opened.into_iter().map(|opened| opened.report).collect();
-                let threads = ProcessLocal::new(threads.collect());
-                Ok(Engine { log, threads, reports, chosen, commit, _held: Some(held) })
+                let (threads, tier) = (ProcessLocal::new(threads.collect()), ProcessLocal::new(None));
+                Ok(Engine { log, threads, reports, chosen, commit, tier, _held: Some(held) })
             }
             Err(error) => {
                 // Close the shards that did open, because they hold the directory's lock.
@@ -265,7 +272,7 @@ impl Engine {
         &self.chosen
     }
 
-    /// The commit strategy in use, why it was chosen, and the device's stored measurements.
+    /// The commit strategy in use, and why it was chosen.
     #[must_use]
     pub fn commit(&self) -> &CommitChoice {
         &self.commit
@@ -274,16 +281,34 @@ impl Engine {
     /// Completes the queued requests, proves them durable, and stops the shards' threads. Dropping the engine
     /// does the same, but reports no error.
     ///
+    /// A log that was opened with an object store first uploads its records. It gives up after 10 s without
+    /// progress, and a drop after a second in all.
+    ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: appends that it had accepted may not be stored.
     /// [`AppendError::EarlierAppendLost`] if a refusal is unread, or was lost without a `resume`: see
     /// [`Partition::flush`](crate::Partition::flush). [`AppendError::BackgroundFailed`] if a background job
-    /// is failing.
-    pub fn close(self) -> Result<(), AppendError> {
+    /// is failing. [`AppendError::NotUploaded`] if the object store lacks records, which stay on disk.
+    pub fn close(mut self) -> Result<(), AppendError> {
         let log = self.log.clone();
+        let uploaded = self.take_tier().map_or(Ok(()), OwnedTier::close);
         drop(self);
-        log.how_it_ended()
+        log.how_it_ended().and(uploaded.map_err(AppendError::NotUploaded))
     }
+
+    /// Also lets the appends go on that wait for uploads, so that they are stored.
+    fn take_tier(&mut self) -> Option<Box<dyn OwnedTier>> {
+        let gate = self.log.links()[0].mailbox.gate.get().filter(|_| !self.tier.is_inherited())?;
+        gate.end(self.log.links().iter().map(|link| &link.mailbox));
+        self.tier.take()
+    }
+}
+
+/// Makes the engine end `tier` before its shards, and lets [`hold_appends`](super::log_ext::LogExt) work.
+pub fn own_tier(engine: &mut Engine, tier: Box<dyn OwnedTier>) {
+    let gate = Arc::default();
+    engine.log.links().iter().for_each(|link| _ = link.mailbox.gate.set(Arc::clone(&gate)));
+    *engine.tier = Some(tier);
 }
 
 impl Deref for Engine {
@@ -299,6 +324,7 @@ impl Drop for Engine {
         if self.threads.is_inherited() {
             return;
         }
+        drop(self.take_tier());
         self.log.stop_taking();
         if let Some(process) = Process::current() {
             process.join_shards(self.log.identity());
@@ -342,16 +368,17 @@ const WRITE_SLOTS_KEPT_MAX: usize = 256;
 /// Builds the log's handle from its open shards.
 pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_atomic: u64) -> Result<Log, OpenError> {
     let limits = Arc::new(config.limits.clone());
+    // Not on the shard's thread, which is pinned and would count one core.
+    for opened in opened.iter().filter(|_| config.threads.poll_us > 0) {
+        opened.mailbox.lookup_spin.get_or_init(|| SpinWait::new(config.threads.poll_us));
+    }
     let links = opened.iter().map(|opened| ShardLink {
         mailbox: opened.mailbox.clone(),
         pool: Arc::new(SlotPool::new(SLOTS_KEPT_MAX, config.threads.poll_us)),
         write_pool: Arc::new(SlotPool::new(WRITE_SLOTS_KEPT_MAX, config.threads.poll_us)),
         limits: limits.clone(),
         fetch_bytes_max: config.read.fetch_bytes_max,
-        ahead: AheadBudget::new(
-            config.read.ahead_bytes_max,
-            config.read.fetch_bytes_max.max(config.limits.batch_bytes_max),
-        ),
+        ahead: opened.ahead.clone(),
     });
     let (identity, file_bytes) = opened.first().map_or((0, 0), |it| (it.directory, it.wal_file_bytes));
     let log =
@@ -374,7 +401,6 @@ mod tests {
         let mut config = Config::new(dir.path());
         config.wal.file_bytes = 4 << 20;
         config.cache.bytes = 8 << 20;
-        config.commit.strategy = crate::config::CommitSetting::Dsync;
         let engine = Engine::open(config).unwrap();
         let cores = pin::allowed_cores().unwrap();
         let log = engine.log().clone();

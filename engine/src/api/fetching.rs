@@ -1,5 +1,6 @@
 //! A single fetch, for a server whose clients track their own offsets.
 
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -9,7 +10,8 @@ use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
-use crate::mailbox::slot::{Slot, block_on};
+use crate::mailbox::remote::{RemoteFrom, RemoteHints};
+use crate::mailbox::slot::{Slot, block_on, is_blocking_with};
 use crate::record::BatchView;
 use crate::segment::Attempts;
 
@@ -24,7 +26,6 @@ const RETRIES_MAX: u32 = 30;
 ///
 /// # Errors
 /// The last [`FetchError`].
-#[doc(hidden)]
 pub async fn retry_fetch(mut fetch: impl FnMut() -> Fetching) -> Result<Fetched, FetchError> {
     let mut retries = 0;
     loop {
@@ -36,6 +37,15 @@ pub async fn retry_fetch(mut fetch: impl FnMut() -> Fetching) -> Result<Fetched,
 }
 
 /// The options of a fetch.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let options = FetchOptions { bytes_max: 64 << 10, wait: false, ..FetchOptions::default() };
+/// assert!(orders.fetch(Offset(0), options).wait()?.batches.is_empty());
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchOptions {
     /// The most bytes to return, headers included, which is also the size of a disk read. The first batch is
@@ -46,7 +56,7 @@ pub struct FetchOptions {
     pub wait: bool,
     /// Which records are visible.
     pub level: ReadLevel,
-    /// Whether the records are read for upload to the [`RemoteLog`](crate::RemoteLog) of a `tiered`
+    /// Whether the records are read for upload to the object store of a `tiered`
     /// partition. They are then read from disk faster than they arrive, even if that slows appends. A
     /// compacted partition returns them as stored, with its gap batches, and not as cached before compaction.
     pub for_history: bool,
@@ -59,6 +69,16 @@ impl Default for FetchOptions {
 }
 
 /// The result of a fetch.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking("buy 5")?;
+/// let fetched = orders.fetch(Offset(0), FetchOptions::default()).wait()?;
+/// assert_eq!((fetched.batches.len(), fetched.next), (1, Offset(1)));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, Default)]
 pub struct Fetched {
     /// Whole batches, in offset order. The first may begin before the offset asked for:
@@ -91,10 +111,41 @@ pub(crate) enum FetchKind {
     Strict,
     /// It continues a read that has begun.
     Continuing,
+    /// It continues a read that ends there. It may return later records.
+    ContinuingTo(RemoteFrom),
+    /// It asks only where the partition starts, and what tiered storage has of it.
+    Probe,
+    /// It wants only the records before `until`, and the caller's thread may serve it.
+    Lookup {
+        until: Offset,
+        continues: bool,
+    },
+}
+
+impl FetchKind {
+    fn until(self) -> Offset {
+        if let FetchKind::Lookup { until, .. } = self { until } else { Offset(u64::MAX) }
+    }
+
+    fn hints(self) -> RemoteHints {
+        let end =
+            if let FetchKind::ContinuingTo(end) = self { end } else { RemoteFrom::Offset(self.until()) };
+        RemoteHints { is_probe: self == FetchKind::Probe, ..RemoteHints::ending_at(Some(end)) }
+    }
 }
 
 /// A fetch in flight: a future that needs no runtime, and can be waited for. Resolves once; dropping it
 /// cancels the request.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let fetching = orders.fetch(Offset(0), FetchOptions { wait: true, ..FetchOptions::default() });
+/// orders.append_blocking("buy 5")?;
+/// assert_eq!(fetching.wait()?.batches.len(), 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[must_use = "await or wait for the fetch to get its batches"]
 pub struct Fetching {
     partition: PartitionId,
@@ -129,6 +180,18 @@ impl Fetching {
         block_on(self)
     }
 
+    /// Awaits the fetch. A caller that blocks on one lookup after another spins first, as in
+    /// [`Ticket::wait`], because its wake-up would take about as long as a read from a fast disk.
+    pub(super) async fn spinning(self) -> Result<Fetched, FetchError> {
+        let is_blocking = poll_fn(|context| Poll::Ready(is_blocking_with(context.waker()))).await;
+        if !is_blocking || self.ticket.is_ready() || self.link.mailbox.is_driven_here() {
+            return self.await;
+        }
+        let mailbox = self.link.mailbox.clone();
+        let _waiter = mailbox.lookup_spin.get().map(|spin| spin.spin(|| self.ticket.is_ready()));
+        self.await
+    }
+
     /// Builds the result from a response. Returns `None` if it has sent another request instead.
     fn take(&mut self, found: Found) -> Option<Fetched> {
         let Found { log_start, end, next, .. } = found;
@@ -143,7 +206,7 @@ impl Fetching {
             // A gap may straddle the high watermark. The caller may be waiting to get past it.
             (next, self.options.wait, self.has_passed_gaps) = (next.min(end), false, true);
         }
-        if batches.is_empty() && (self.options.wait || next < end) {
+        if batches.is_empty() && (self.options.wait || next < end.min(self.kind.until())) {
             self.ask(next, false);
             return None;
         }
@@ -176,14 +239,21 @@ pub(super) fn send(
     let request = FetchRequest {
         partition,
         from,
+        until: kind.until(),
         bytes_max,
+        batches_max: u32::MAX,
+        is_lookup: matches!(kind, FetchKind::Lookup { .. }),
         level,
         past_watermark: kind == FetchKind::PastWatermark,
         is_strict: kind == FetchKind::Strict,
         wait,
         check,
-        continues: kind == FetchKind::Continuing,
+        continues: matches!(
+            kind,
+            FetchKind::Continuing | FetchKind::ContinuingTo(_) | FetchKind::Lookup { continues: true, .. }
+        ),
         searched_to: Offset(0),
+        remote: kind.hints(),
         for_history,
         promise: None,
         attempts: Attempts::default(),

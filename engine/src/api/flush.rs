@@ -6,6 +6,7 @@ use crate::api::fetching::FetchOptions;
 use crate::api::log::Log;
 use crate::api::lookup::Lookup;
 use crate::api::partition::Partition;
+use crate::api::partition_ext::PartitionExt;
 use crate::ids::Offset;
 use crate::mailbox::fetch::FetchError;
 
@@ -68,8 +69,12 @@ impl Partition {
     }
 
     /// Waits until each earlier append is durable or refused. Returns the offset after them.
-    async fn earlier_appends(&self) -> Result<Offset, FetchError> {
+    pub(super) async fn earlier_appends(&self) -> Result<Offset, FetchError> {
         self.link.mailbox.check_process()?;
+        if let Some(appender) = self.link.mailbox.appenders.writing(self.id) {
+            let end = appender.end();
+            appender.wait_for(self.link.mailbox.driver.get().copied(), || appender.has_stored(end)).await?;
+        }
         let mut unflushed = self.latest().await?;
         while !unflushed.is_empty() {
             let options = FetchOptions { bytes_max: 1, wait: true, ..FetchOptions::default() };

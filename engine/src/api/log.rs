@@ -9,31 +9,36 @@ use thalweg_io::Clock;
 use thalweg_io::fork::ProcessLocal;
 
 use crate::api::backup::BackupSource;
-use crate::api::feed::Feed;
 use crate::api::partition::{Partition, ShardLink};
 use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
-use crate::config::memory::{Fit, Memory};
-use crate::config::{Config, LimitsConfig, PartitionConfig};
-use crate::config::{ConfigError, MaintenanceConfig, Stated};
-use crate::ids::{FileNumber, PartitionId};
+use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, PartitionConfig, Stated};
+use crate::ids::PartitionId;
 use crate::mailbox::append::{AppendError, Appended};
+use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::directory::{Directory, Naming, check_name};
-use crate::mailbox::priority::Priority;
 use crate::mailbox::progress::ShardProgress;
-use crate::mailbox::query::{CheckedSegment, PartitionInfo, QueryRequest};
-use crate::mailbox::remote::UploadBacklog;
+use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::request::ControlError;
 use crate::mailbox::slot::Driver;
 use crate::mailbox::write::ReplicaError;
 use crate::metrics::ShardStats;
-use crate::probe::CommitChoice;
-use crate::record::{OpaqueFormat, Record};
+use crate::record::OpaqueFormat;
 use crate::scheduler::IoPolicy;
 use crate::wal::control::Control;
 
 /// Partitions by name. Cheap to clone, shared freely between threads and tasks.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// let log = engine.log().clone();
+/// let orders = log.open_or_create("orders", PartitionConfig::default())?;
+/// assert_eq!(log.partition("orders")?.id(), orders.id());
+/// log.delete("orders")?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Log {
     pub(super) inner: Arc<ProcessLocal<Inner>>,
@@ -48,23 +53,25 @@ pub(super) struct Inner {
     pub limits: Arc<LimitsConfig>,
     format: Option<OpaqueFormat>,
     /// Ensures that atomic appends reach every mailbox in the same order, which recovery relies on.
-    pub atomic_order: Mutex<()>,
+    pub atomic_order: Arc<Mutex<()>>,
     pub next_atomic: AtomicU64,
     pub backups: OnceLock<Arc<BackupSource>>,
     /// Held by [`Log::open_or_create`] while it creates.
     creating: Mutex<()>,
-    extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
+    pub extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
     sharing: OnceLock<Sharing>,
     /// The cores that shards are pinned to.
     pub cores: OnceLock<Vec<usize>>,
-    /// What its default settings are fitted to, under a memory limit.
-    pub memory: OnceLock<Memory>,
     /// Set if its files are in memory.
     pub in_memory: OnceLock<()>,
 }
 
 /// The result of an atomic append: the offsets of each batch, in the order given.
 pub type AtomicAppendResult = Result<Vec<Appended>, AppendError>;
+
+fn check_settings(config: &PartitionConfig) -> Result<(), ControlError> {
+    if config.lacks_tiered() { Err(ControlError::NotTiered) } else { Ok(()) }
+}
 
 impl Log {
     pub(crate) fn new(
@@ -76,6 +83,8 @@ impl Log {
         format: Option<OpaqueFormat>,
     ) -> Log {
         let directory = Arc::new(Directory::new(links.len()));
+        let atomic_order = Arc::new(Mutex::new(()));
+        links.iter().for_each(|link| _ = link.mailbox.appenders.atomic_order.set(atomic_order.clone()));
         let inner = Inner {
             links,
             identity,
@@ -83,14 +92,13 @@ impl Log {
             wal_file_bytes,
             limits,
             format,
-            atomic_order: Mutex::new(()),
+            atomic_order,
             next_atomic: AtomicU64::new(next_atomic),
             backups: OnceLock::new(),
             creating: Mutex::new(()),
             extensions: Mutex::default(),
             sharing: OnceLock::new(),
             cores: OnceLock::new(),
-            memory: OnceLock::new(),
             in_memory: OnceLock::new(),
         };
         Log { inner: Arc::new(ProcessLocal::new(inner)) }
@@ -111,33 +119,29 @@ impl Log {
         self.inner.sharing.get()
     }
 
-    /// Chooses how the log trades commit latency against reads from disk, maintenance and uploads. It applies
-    /// at once and is not stored.
+    /// Changes [`Config::io_policy`] at once, until the log is closed.
     pub fn set_io_policy(&self, policy: IoPolicy) {
         self.inner.links.iter().for_each(|link| link.mailbox.io_policy.set(policy));
     }
 
-    /// Sets how soon removed records leave the disk, how often it is scrubbed, and how much index stays in
-    /// memory. It applies within `segment.check_interval_ms`, and is not stored.
+    /// The maintenance settings in effect.
+    #[must_use]
+    pub fn maintenance(&self) -> MaintenanceConfig {
+        self.inner.links[0].mailbox.maintenance()
+    }
+
+    /// Changes [`Config::maintenance`] within `segment.check_interval_ms`, until the log is closed. An `auto`
+    /// size keeps its present value.
     ///
     /// # Errors
     /// [`ConfigError`] naming the invalid setting.
     pub fn configure_maintenance(&self, mut config: MaintenanceConfig) -> Result<(), ConfigError> {
         config.validate()?;
-        if let Some(memory) = self.inner.memory.get() {
-            config.fit(&mut Fit::new(*memory), self.shards() as u64);
+        if config.index_bytes_max == AUTO {
+            config.index_bytes_max = self.maintenance().index_bytes_max;
         }
         self.inner.links.iter().for_each(|link| link.mailbox.set_maintenance(config));
         Ok(())
-    }
-
-    /// Reserves the last free disk space for the most important writes. While space is short, the shards call
-    /// `classify` with the name of a write's partition and its records; an opaque or copied batch has none.
-    /// The marker of a transaction gets a higher priority than `classify` gives it.
-    /// Only the first call has an effect, and it is not stored.
-    #[doc(hidden)]
-    pub fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority) {
-        self.inner.links.iter().for_each(|link| _ = link.mailbox.classify.set(classify));
     }
 
     /// How each shard's writes are doing. It does not wait for the shards, so it works on a hung disk.
@@ -154,13 +158,6 @@ impl Log {
     pub fn prefault_cache(&self) -> Vec<Ticket<Option<()>>> {
         let prefault = |link: &ShardLink| Ticket::query(&link.mailbox, QueryRequest::Prefault);
         self.inner.links.iter().map(prefault).collect()
-    }
-
-    /// Initializes the shards' forecasts from the device's measured latency, if there is one.
-    pub(super) fn use_profile(&self, commit: &CommitChoice) {
-        if let Some(profiled) = commit.measured() {
-            self.links().iter().for_each(|link| link.mailbox.forecast.set_profiled(profiled.p50_ns.into()));
-        }
     }
 
     /// Fails in a forked child. Call it before taking any lock.
@@ -202,42 +199,21 @@ impl Log {
         self.inner.identity
     }
 
-    /// Whether a derived state [is announced](crate::OpaqueFormat::with_derived_state) for partitions of this
-    /// name.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_derived_state(&self, name: &str) -> bool {
-        let prefix = self.inner.format.as_ref().and_then(|format| format.derived_prefix);
-        prefix.is_some_and(|prefix| name.starts_with(prefix))
-    }
-
     /// The clock by which records expire. It follows the host's clock, except that it doubts a jump for a
-    /// while. [`OpaqueFormat::with_clock`] replaces it.
+    /// while.
     #[must_use]
     pub fn clock(&self) -> Clock {
         let configured = || self.format().map(|format| format.clock.clone()).unwrap_or_default();
         self.clock_guard().map_or_else(configured, |guard| guard.clock().clone())
     }
 
-    pub(super) fn format(&self) -> Option<&OpaqueFormat> {
-        self.inner.format.as_ref()
+    /// That of the first shard, unless the log was given a clock.
+    pub(super) fn clock_guard(&self) -> Option<&ClockGuard> {
+        self.links().first()?.mailbox.clock_guard.get()
     }
 
-    /// This open log's one value of type `T`, in which another crate records what it has opened on the log.
-    /// The value must not own the log, or neither is ever freed.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn extension<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
-        if self.inner.is_inherited() {
-            return Arc::default();
-        }
-        let mut all = self.inner.extensions.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = all.iter().find_map(|value| value.clone().downcast().ok());
-        found.unwrap_or_else(|| {
-            let value = Arc::new(T::default());
-            all.push(value.clone());
-            value
-        })
+    pub(super) fn format(&self) -> Option<&OpaqueFormat> {
+        self.inner.format.as_ref()
     }
 
     /// The number of shards.
@@ -259,14 +235,16 @@ impl Log {
     /// The partition of that name, which is created with `config` if it does not exist.
     ///
     /// An existing partition keeps its settings, unless `config` keeps more. A limit of `retention`,
-    /// `tombstone_age_ms` or `compact_lag_ms` is raised if it also differs from that of the last call, so a
-    /// restart does not undo an operator's change. A lower limit is logged as a warning, and only
-    /// [`Partition::configure`] applies it. A default `config` changes nothing.
+    /// `store_retention`, `tombstone_age_ms` or `compact_lag_ms` is raised, and `tiered` is turned on, if it
+    /// also differs from that of the last call, so a restart does not undo an operator's change. A lower
+    /// limit is logged as a warning, and only [`Partition::configure`] applies it. A default `config` changes
+    /// nothing.
     ///
     /// # Errors
     /// As [`create`](Self::create). On the thread of an [`OwnedShard`](crate::OwnedShard), a limit is raised
     /// in the next turns, and a failure of that is not reported.
     pub fn open_or_create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
+        check_settings(&config)?;
         let stated = Stated::of(&config);
         let partition = self.partition(name).or_else(|_| {
             self.check_may_wait()?;
@@ -315,13 +293,6 @@ impl Log {
         OpeningReplica::new(async { Ok(creating.map_err(ReplicaError::Invalid)?.await?) })
     }
 
-    /// Follows the writes to a shard's replicas, with a queue of at most `bytes_max`. None if there is no
-    /// such shard.
-    #[must_use]
-    pub fn feed(&self, shard: usize, bytes_max: u64) -> Option<Feed> {
-        self.inner.links.get(shard).map(|link| Feed::new(link, bytes_max))
-    }
-
     /// The log's limits on batches, names and queues.
     #[must_use]
     pub fn limits(&self) -> &LimitsConfig {
@@ -335,6 +306,7 @@ impl Log {
         serves: impl Fn(usize) -> bool,
     ) -> Creating {
         let reserved = check_name(name, self.inner.limits.name_bytes_max)
+            .and_then(|()| check_settings(&config))
             .and_then(|()| Ok(self.check_process()?))
             .and_then(|()| self.inner.directory.reserve(name, serves));
         let started = reserved.map(|(naming, shard)| {
@@ -393,26 +365,6 @@ impl Log {
     pub fn stats(&self, shard: usize) -> Ticket<Option<ShardStats>> {
         let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
         Ticket::query(&link.mailbox, QueryRequest::Stats)
-    }
-
-    /// The records of a shard's tiered partitions that are not uploaded yet; none if the shard has ended.
-    ///
-    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
-    #[doc(hidden)]
-    pub fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>> {
-        let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
-        Ticket::query(&link.mailbox, QueryRequest::UploadBacklog)
-    }
-
-    /// Scrubs the shard's first sealed segment whose file is `from` or later: reads all of it at background
-    /// priority, and starts its repair if it is corrupt. None if there is no such segment, a passing fault
-    /// prevents the check, or the shard has ended.
-    ///
-    /// This is for the tiering crate, `thalweg-remote`. Most programs do not need it.
-    #[doc(hidden)]
-    pub fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>> {
-        let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
-        Ticket::query(&link.mailbox, |slot| QueryRequest::Check(from, slot))
     }
 
     /// What `close` returns: a halted shard first, then a lost append or a failing background job.

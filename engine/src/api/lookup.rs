@@ -1,19 +1,30 @@
 //! Small reads of a partition: its state, one record, and the last few records.
 
-use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use crate::api::fetching::{FetchKind, FetchOptions, send};
+use crate::api::archive::{cover, probe};
+use crate::api::fetching::{FetchKind, FetchOptions, Fetching, send};
 use crate::api::partition::Partition;
+use crate::api::reader::records::copy_records;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
 use crate::mailbox::query::PartitionInfo;
 use crate::mailbox::slot::block_on;
-use crate::record::{BatchView, Record, RecordView};
+use crate::record::Record;
 
 /// An error with the name of its partition. The engine's own errors have only the id.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// engine.delete("orders")?;
+/// let error = orders.info().wait().unwrap_err();
+/// assert_eq!(&*error.partition, "orders");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{partition:?}: {source}")]
 #[non_exhaustive]
@@ -27,6 +38,15 @@ pub struct PartitionError<E: std::error::Error + 'static> {
 type Answer<T> = Result<T, PartitionError<FetchError>>;
 
 /// A read that starts when it is awaited or waited for. It needs no runtime.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking("buy 5")?;
+/// assert_eq!(orders.last(10).wait()?.len(), 1); // or `.await`
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[must_use = "await or wait for it to get the result"]
 pub struct Lookup<T>(pub(super) Pin<Box<dyn Future<Output = Answer<T>> + Send>>);
 
@@ -61,15 +81,18 @@ impl Partition {
         PartitionError { partition: self.name.clone(), source: error }
     }
 
-    /// The partition's offsets, size and settings. Unlike [`describe`](Self::describe), it says why it fails.
+    /// The partition's offsets, size and settings. Unlike [`describe`](Self::describe), it says why it fails,
+    /// and in a read-only log it asks tiered storage for its part.
     ///
     /// # Errors
-    /// [`FetchError::NoSuchPartition`] if it was deleted, and [`FetchError::Ended`] if its shard has ended.
+    /// [`FetchError::NoSuchPartition`] if it was deleted, [`FetchError::Ended`] if its shard has ended, and
+    /// [`FetchError::History`] if the store fails.
     pub fn info(&self) -> Lookup<PartitionInfo> {
         let this = self.clone();
         Lookup::new(self.clone(), async move {
-            if let Some(info) = this.describe().await {
-                return Ok(info);
+            if let Some(mut info) = this.describe().await {
+                let probed = probe(&this.link, &info).await;
+                return cover(&mut info, probed).map(|()| info);
             }
             // A query's response has no cause, but a fetch fails for the same one.
             this.latest().await?;
@@ -86,12 +109,16 @@ impl Partition {
         let this = self.clone();
         Lookup::new(self.clone(), async move {
             let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
-            let batches = match this.fetch(offset, options).await {
+            let until = offset.plus(1);
+            let kind = FetchKind::Lookup { until, continues: false };
+            let mut batches = match Fetching::new(this.id, this.link, offset, options, kind).spinning().await
+            {
                 Err(FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. }) => return Ok(None),
                 fetched => fetched?.batches,
             };
-            let first = batches.iter().flat_map(records).next().transpose()?;
-            Ok(first.filter(|record| record.offset == offset).map(|record| record.to_owned()))
+            let Some(batch) = batches.pop() else { return Ok(None) };
+            let first = copy_records(&batch.ending_before(until)).next().transpose()?;
+            Ok(first.map(|(_, record)| record))
         })
     }
 
@@ -100,48 +127,20 @@ impl Partition {
     /// # Errors
     /// As [`get`](Self::get).
     pub fn last(&self, count: usize) -> Lookup<Vec<(Offset, Record)>> {
-        let this = self.clone();
+        let mut backward = self.read_backward(ReadFrom::Latest).expecting(count);
         Lookup::new(self.clone(), async move {
-            let (mut span, mut first, mut missing) = (count as u64, Offset(0), None);
-            loop {
-                let end = this.latest().await?.start;
-                let from = (end - span).max(first);
-                match this.last_within(from..end, count).await {
-                    Ok(last) if last.len() == count => return Ok(last),
-                    Ok(last) if from == first => return missing.map_or(Ok(last), Err),
-                    // Compaction leaves offsets without records.
-                    Ok(_) => span = span.saturating_mul(4),
-                    Err(FetchError::BelowLogStart { log_start, .. }) => (first, missing) = (log_start, None),
-                    // The disk may still have enough.
-                    Err(error @ FetchError::NotOnDisk { local_start, .. }) => {
-                        (first, missing) = (local_start, Some(error));
-                    }
-                    Err(error) => return Err(error),
+            let mut last = Vec::new();
+            // Even for no records, a partition that cannot be read is an error.
+            while let Some(record) = backward.next_record().await.transpose()? {
+                last.push(record);
+                if last.len() >= count {
+                    break;
                 }
             }
+            last.truncate(count);
+            last.reverse();
+            Ok(last)
         })
-    }
-
-    /// The last `count` records among these offsets.
-    async fn last_within(
-        &self,
-        offsets: std::ops::Range<Offset>,
-        count: usize,
-    ) -> Result<Vec<(Offset, Record)>, FetchError> {
-        let (mut reader, mut last) = (self.read(ReadFrom::Offset(offsets.start)).to_end(), VecDeque::new());
-        while let Some(batch) = reader.next_batch().await.transpose()? {
-            // The range may begin inside an opaque batch, which counts all the same.
-            let batch = if batch.is_opaque() { batch.starting_at(Offset(0)) } else { batch };
-            for record in records(&batch) {
-                let record = record?;
-                last.extend((record.offset < offsets.end).then(|| (record.offset, record.to_owned())));
-                last.drain(..last.len().saturating_sub(count));
-            }
-            if batch.end_offset() >= offsets.end {
-                break;
-            }
-        }
-        Ok(last.into())
     }
 
     /// The offsets from the durable end to the end of all earlier appends.
@@ -151,10 +150,4 @@ impl Partition {
                 .await?;
         Ok(found.next..found.end)
     }
-}
-
-fn records(batch: &BatchView) -> impl Iterator<Item = Result<RecordView<'_>, FetchError>> {
-    let (partition, offset) = (batch.header().partition, batch.base_offset());
-    let malformed = move |reason| FetchError::Malformed { partition, offset, reason };
-    batch.records().map(move |record| record.map_err(|error| malformed(error.to_string())))
 }

@@ -1,117 +1,186 @@
 //! Shares the process's memory limit among the program and its logs.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use thalweg_io::small_file;
 
-use crate::api::log::Log;
-use crate::config::memory::{Fit, MIB, Memory, Stored};
-use crate::config::{CacheConfig, Config, MaintenanceConfig};
+use crate::config::memory::{Fit, MIB, Memory, engine_bytes, reader_bytes};
+use crate::config::{AUTO, Config};
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 
-/// The sum of the bounds of the open logs that have the default cache.
-static TAKEN: AtomicU64 = AtomicU64::new(0);
+/// The memory that the open logs have reserved. It is per process because the limit is.
+static RESERVED: AtomicU64 = AtomicU64::new(0);
 
-/// What a data directory has fixed. None for a new one, and for an unreadable one, which opening it reports.
+/// Gives `config` the shard count and the WAL file length of its directory, unless it sets them. A directory
+/// that is new or unreadable changes nothing; opening reports an unreadable one.
+pub fn adopt_directory(config: &mut Config) {
+    let bytes = small_file::read(&config.data_dir, SUPERBLOCK_NAME).unwrap_or_default();
+    if let Ok(superblock) = Superblock::decode(&bytes) {
+        config.adopt_stored(superblock.shards, superblock.wal_file_bytes);
+    }
+}
+
+/// A log's settings without `auto`, under a memory limit.
+#[derive(Debug)]
+pub struct FittedLog {
+    /// The settings.
+    pub config: Config,
+    /// The sum of their memory bounds.
+    pub bounds_bytes: u64,
+    /// Those that got less than their usual values, as `key=value`.
+    lowered: Vec<String>,
+}
+
+/// Chooses the `auto` sizes of valid settings so that the log takes half of the memory that other logs have
+/// not reserved. The other half is for the program.
 #[must_use]
-pub fn read_stored(data_dir: &Path) -> Option<Stored> {
-    let found = Superblock::decode(&small_file::read(data_dir, SUPERBLOCK_NAME).ok()?).ok()?;
-    Some(Stored { shards: found.shards, wal_file_bytes: found.wal_file_bytes })
+pub fn fit_log(config: &Config, limit: Memory, reserved_bytes: u64) -> FittedLog {
+    fit(config, limit, reserved_bytes, engine_bytes)
 }
 
-/// Fits the defaults of a valid `config` to half of what other logs have not `taken` of `limit`, because the
-/// rest is the program's. Returns the fit, and the sum of the log's bounds.
-pub fn fit_log(config: &mut Config, limit: Memory, taken: u64) -> (Fit<'static>, u64) {
-    let stored = read_stored(&config.data_dir);
-    let fitted = |memory| {
-        let (mut config, mut maintenance, mut fit) =
-            (config.clone(), MaintenanceConfig::default(), Fit::new(memory));
-        config.fit(&mut fit, stored);
-        maintenance.fit(&mut fit, config.shards_of(stored));
-        (config.memory_bytes(&maintenance, stored, limit), config, fit)
+/// Adds up the bounds of a log.
+type Bounds = fn(&Config, Memory) -> u64;
+
+fn fit(config: &Config, limit: Memory, reserved_bytes: u64, bounds: Bounds) -> FittedLog {
+    let mut config = config.clone();
+    adopt_directory(&mut config);
+    let with_budget = |budget| {
+        let (mut config, mut fit) = (config.clone(), Fit::new(budget));
+        fit.engine(&mut config);
+        FittedLog { bounds_bytes: bounds(&config, limit), config, lowered: fit.lowered }
     };
-    let (bytes, lowered, fit) = fitted(Memory::largest(limit.0.saturating_sub(taken) / 2, |it| fitted(it).0));
-    *config = lowered;
-    (fit, bytes)
+    let available = limit.0.saturating_sub(reserved_bytes) / 2;
+    with_budget(Memory::largest_budget(available, |budget| with_budget(budget).bounds_bytes))
 }
 
-/// An open log's part of the memory limit. Dropping it leaves that part to later logs.
+/// A log's or an appender's part of the memory limit. Dropping it frees that part for later ones.
 #[derive(Default)]
 pub(super) struct Allotment {
-    memory: Option<Memory>,
-    taken: u64,
+    bytes: u64,
 }
 
 impl Allotment {
-    /// Lowers the defaults in `config`, if the process has a limit that they exceed.
+    /// Chooses the `auto` sizes in `config`, if the process has a memory limit.
     pub(super) fn take(config: &mut Config) -> Allotment {
-        let Some(limit) = Memory::for_defaults().filter(|_| config.validate().is_ok()) else {
-            return Allotment::default();
-        };
-        // A program may have thousands of small logs, whose bounds are never reached together.
-        let counts = config.cache == CacheConfig::default();
-        let mut taken = TAKEN.load(Ordering::Relaxed);
-        let (fitted, fit, bytes) = loop {
-            let mut fitted = config.clone();
-            let (fit, bytes) = fit_log(&mut fitted, limit, taken);
-            let sum = taken + if counts { bytes.min(limit.0) } else { 0 };
-            match TAKEN.compare_exchange(taken, sum, Ordering::Relaxed, Ordering::Relaxed) {
-                Ok(_) => break (fitted, fit, bytes),
-                Err(now) => taken = now,
-            }
-        };
-        *config = fitted;
-        let (limit_mib, bounds_mib, lowered) = (limit.0 / MIB, bytes.div_ceil(MIB), fit.lowered.join(" "));
-        if taken.saturating_add(bytes) > limit.0 {
-            tracing::warn!(
-                limit_mib,
-                bounds_mib,
-                other_logs_mib = taken / MIB,
-                "the log may exceed the memory limit and be killed: raise the limit, or lower cache.bytes"
-            );
-        } else if !lowered.is_empty() {
-            tracing::info!(
-                limit_mib,
-                bounds_mib,
-                lowered,
-                "lowered default settings to fit the memory limit"
-            );
-        }
-        Allotment { memory: Some(fit.memory), taken: if counts { bytes.min(limit.0) } else { 0 } }
+        Allotment::take_for(config, engine_bytes)
     }
 
-    /// Fits the settings that the log takes once it is open.
-    pub(super) fn apply(&self, log: &Log) {
-        if let Some(memory) = self.memory {
-            log.inner.memory.get_or_init(|| memory);
-            log.configure_maintenance(MaintenanceConfig::default()).expect("the defaults are valid");
+    /// The same for a log that is opened read-only.
+    pub(super) fn take_to_read(config: &mut Config) -> Allotment {
+        Allotment::take_for(config, reader_bytes)
+    }
+
+    fn take_for(config: &mut Config, bounds: Bounds) -> Allotment {
+        let limit = config.validate().ok().and_then(|()| Memory::adopt_limit(config));
+        let Some(limit) = limit.map(Memory) else { return Allotment::default() };
+        let mut others = RESERVED.load(Ordering::Relaxed);
+        let (fitted, bytes) = loop {
+            let fitted = fit(config, limit, others, bounds);
+            // A log with an explicit cache reserves nothing: a program may have thousands of small ones,
+            // which never reach their bounds together.
+            let bytes = if config.cache.bytes == AUTO { fitted.bounds_bytes.min(limit.0) } else { 0 };
+            match RESERVED.compare_exchange(others, others + bytes, Ordering::Relaxed, Ordering::Relaxed) {
+                Ok(_) => break (fitted, bytes),
+                Err(now) => others = now,
+            }
+        };
+        // A broker has chosen all sizes itself, and has reported them.
+        if fitted.config != *config {
+            report(&fitted, limit, others);
+        }
+        *config = fitted.config;
+        Allotment { bytes }
+    }
+
+    /// Reserves an appender's buffer, and returns its size. The error is the memory that is left.
+    pub(super) fn take_buffer(wanted: Option<u64>) -> Result<(Allotment, u64), u64> {
+        let (limit, mut bytes) = (Memory::limit(), 0);
+        let reserve = |reserved: u64| {
+            bytes = fit_buffer(wanted, Memory(limit.0.saturating_sub(reserved)))?;
+            Some(reserved + bytes)
+        };
+        match RESERVED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve) {
+            Ok(_) => Ok((Allotment { bytes }, bytes)),
+            Err(reserved) => Err(limit.0.saturating_sub(reserved)),
         }
     }
+}
+
+/// The size of an appender's buffer, a power of two. None if it exceeds the `available` memory, because all
+/// of it is resident from the start. The usual size holds a record of the default `limits.batch_bytes_max`.
+fn fit_buffer(wanted: Option<u64>, available: Memory) -> Option<u64> {
+    let auto = || 1 << available.share(32, 64 << 10, 4 * MIB).ilog2();
+    Some(wanted.map_or_else(auto, u64::next_power_of_two)).filter(|bytes| *bytes <= available.0)
 }
 
 impl Drop for Allotment {
     fn drop(&mut self) {
-        TAKEN.fetch_sub(self.taken, Ordering::Relaxed);
+        RESERVED.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+fn report(fitted: &FittedLog, limit: Memory, other_logs_bytes: u64) {
+    let (limit_mib, bounds_mib) = (limit.0 / MIB, fitted.bounds_bytes.div_ceil(MIB));
+    if other_logs_bytes.saturating_add(fitted.bounds_bytes) > limit.0 {
+        tracing::warn!(
+            limit_mib,
+            bounds_mib,
+            other_logs_mib = other_logs_bytes / MIB,
+            "the log may exceed the memory limit and be killed: raise the limit, or lower cache.bytes"
+        );
+    } else if !fitted.lowered.is_empty() {
+        let lowered = fitted.lowered.join(" ");
+        tracing::info!(limit_mib, bounds_mib, lowered, "lowered default settings to fit the memory limit");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::memory::resolved;
 
     #[test]
     fn a_log_takes_half_of_what_other_logs_have_left() {
         for (limit, taken, shards) in [(128, 0, 1), (256, 0, 1), (256, 128, 1), (256, 0, 4), (1024, 0, 2)] {
-            let mut config = Config { shards: Some(shards), ..Config::new("/nonexistent") };
-            let (_, bytes) = fit_log(&mut config, Memory(limit * MIB), taken * MIB);
-            let room = (limit - taken) * MIB / 2;
+            let config = Config::new("/nonexistent").with_shards(shards);
+            let fitted = fit_log(&config, Memory(limit * MIB), taken * MIB);
+            let (room, bytes) = ((limit - taken) * MIB / 2, fitted.bounds_bytes);
             assert!((room * 3 / 4..=room).contains(&bytes), "{} of {limit} MiB", bytes / MIB);
-            config.validate().unwrap();
+            fitted.config.validate().unwrap();
         }
+        let config = Config::new("/nonexistent");
+        assert_eq!(fit_log(&config, Memory(2048 * MIB), 0).config, resolved(&config));
+    }
+
+    #[test]
+    fn a_reader_does_not_count_as_a_writer() {
         let mut config = Config::new("/nonexistent");
-        fit_log(&mut config, Memory(2048 * MIB), 0);
-        assert_eq!(config, Config::new("/nonexistent"));
+        config.wal.file_bytes = 32 * MIB;
+        let bounds = |bounds| fit(&config, Memory(64 * MIB), 0, bounds).bounds_bytes;
+        assert!(bounds(reader_bytes) < 64 * MIB && bounds(engine_bytes) > 64 * MIB);
+    }
+
+    #[test]
+    fn appenders_never_exceed_the_memory_that_is_left() {
+        assert_eq!(fit_buffer(None, Memory::UNLIMITED), Some(4 * MIB));
+        assert_eq!([33, 65].map(|it| fit_buffer(Some(it * MIB), Memory(64 * MIB))), [Some(64 * MIB), None]);
+        let (mut left, mut count) = (64 * MIB, 0);
+        while let Some(bytes) = fit_buffer(None, Memory(left)) {
+            (left, count) = (left - bytes, count + 1);
+            assert!(count > 24 || left > 32 * MIB, "two dozen leave the program most of its half");
+        }
+        assert!(count > 150, "{count}");
+    }
+
+    #[test]
+    fn a_cache_that_is_set_wins_for_that_log_alone() {
+        let cache = |bytes| {
+            let mut config = Config::new("/nonexistent");
+            config.cache.bytes = bytes;
+            fit_log(&config, Memory(256 * MIB), 0).config.cache.bytes
+        };
+        assert_eq!(cache(128 * MIB), 128 * MIB);
+        assert!(cache(AUTO) < 64 * MIB);
     }
 
     #[test]
@@ -120,12 +189,9 @@ mod tests {
         let mut made = Config::small(dir.path());
         made.wal.file_bytes = 24 * MIB;
         crate::Engine::open(made).unwrap().close().unwrap();
-        let [old, new] = [dir.path(), "/nonexistent".as_ref()].map(|dir| {
-            let mut config = Config::new(dir);
-            fit_log(&mut config, Memory(160 * MIB), 0);
-            config
-        });
-        assert!(old.wal == Config::default().wal && new.wal.file_bytes < 24 * MIB);
+        let [old, new] = [dir.path(), "/nonexistent".as_ref()]
+            .map(|dir| fit_log(&Config::new(dir), Memory(160 * MIB), 0).config);
+        assert!(old.wal.file_bytes == 24 * MIB && new.wal.file_bytes < 24 * MIB);
         assert!(old.cache.bytes < new.cache.bytes);
     }
 }

@@ -1,33 +1,37 @@
 //! The handles that programs hold. They send requests to a shard's mailbox and wait for the responses.
 
-mod age;
+pub(crate) mod age;
+pub(crate) mod appender;
+pub(crate) mod archive;
 mod atomic;
 pub(crate) mod backup;
 mod cores;
 pub(crate) mod deadline;
 mod debug;
-mod derived;
 pub(crate) mod engine;
+pub(crate) mod erase;
 pub(crate) mod feed;
 pub(crate) mod fetching;
 mod flush;
 mod in_memory;
 pub(crate) mod log;
+pub(crate) mod log_ext;
 pub(crate) mod lookup;
 mod many;
 pub(crate) mod memory;
 pub(crate) mod owned;
 pub(crate) mod partition;
+pub(crate) mod partition_ext;
 mod prepare;
 pub(crate) mod prepared;
 pub(crate) mod reader;
-mod remote;
 pub(crate) mod replica;
 pub(crate) mod shared;
 #[cfg(feature = "planted")]
-mod simulated;
+pub(crate) mod simulated;
 #[cfg(test)]
 mod tests;
 pub(crate) mod ticket;
+pub(crate) mod tiering;
 mod together;
 pub(crate) mod write;

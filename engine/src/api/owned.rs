@@ -16,11 +16,12 @@ use crate::api::engine::make_log;
 use crate::api::log::Log;
 use crate::api::memory::Allotment;
 use crate::api::together::Together;
+use crate::append::progress::ProgressPage;
+use crate::config::commit_choice::CommitChoice;
 use crate::config::{BackendSetting, Config};
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::block_on;
-use crate::probe::{CommitChoice, settle};
 use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_atomic, superblock};
 use crate::recovery::recover::{Recovering, RecoveryReport, ShardPlace};
 use crate::scheduler::Device;
@@ -134,7 +135,7 @@ impl OwnedShard {
         let lock = DirLock::acquire(&root, Duration::from_secs(5))?;
         let memory = Allotment::take(&mut config);
         let chosen = boot::choose(config.threads.backend.into())?;
-        let commit = settle(&config, chosen.kind, 1);
+        let commit = CommitChoice::new(&config, 1);
         let strategy = commit.strategy;
         if !commit.polls {
             config.threads.poll_us = 0;
@@ -162,9 +163,8 @@ impl OwnedShard {
                 Reactor::new(backend).erased()
             }
         };
-        let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?.within(memory);
-        opened.log.use_profile(&commit);
-        opened.commit = Some(commit);
+        let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?;
+        (opened.commit, opened.memory) = (Some(commit), memory);
         Ok(opened)
     }
 
@@ -189,7 +189,10 @@ impl OwnedShard {
         lock: Option<DirLock>,
         device: Arc<Device>,
     ) -> Result<OwnedShard, OpenError> {
-        reactor.block_on(OwnedShard::open_async(&reactor, config, lock, device))
+        let (prefaults, prepares) = (config.prefault_cache, config.prepare_log);
+        let mut opened = reactor.block_on(OwnedShard::open_async(&reactor, config, lock, device))?;
+        opened.block_on(opened.log.clone().warm_up(prefaults, prepares));
+        Ok(opened)
     }
 
     /// Opens a shard inside the caller's executor, whose thread must not block: glommio's or tokio-uring's.
@@ -206,19 +209,17 @@ impl OwnedShard {
         let reactor = Reactor::new(backend).erased();
         let device = boot::device_of(&root).map_err(io)?;
         let device = Device::of_host(device);
+        let (prefaults, prepares) = (config.prefault_cache, config.prepare_log);
         let opened = reactor.drive(OwnedShard::open_async(&reactor, config, Some(lock), device)).await;
         if opened.is_err() {
             // A caller that fixes the cause can open the directory at once.
             reactor.shutdown();
             settled(reactor).await;
         }
-        opened.map(|opened| opened.within(memory))
-    }
-
-    fn within(mut self, memory: Allotment) -> OwnedShard {
-        self.memory = memory;
-        self.memory.apply(&self.log);
-        self
+        let mut opened = opened?;
+        opened.memory = memory;
+        opened.drive(opened.log.clone().warm_up(prefaults, prepares)).await;
+        Ok(opened)
     }
 
     fn open_async(
@@ -260,7 +261,10 @@ impl OwnedShard {
             opened.push(of_shard);
         }
         let log = make_log(&config, &opened, next_atomic(&atomics))?;
-        if lock.is_some() {
+        if let Some(lock) = &lock {
+            let page = ProgressPage::create(superblock.shards);
+            shards.iter_mut().for_each(|shard| shard.publish_progress_to(&page));
+            page.announce(lock);
             log.owns_directory(&config);
         }
         let shard: Box<dyn Turn> = match shards.len() {
@@ -290,8 +294,8 @@ impl OwnedShard {
         &self.reports
     }
 
-    /// The commit strategy in use, why it was chosen, and the device's measurements. `None` on a backend that
-    /// the caller supplied, which has its own strategy.
+    /// The commit strategy in use, and why it was chosen. `None` on a backend that the caller supplied, which
+    /// has its own strategy.
     #[must_use]
     pub fn commit(&self) -> Option<&CommitChoice> {
         self.commit.as_ref()

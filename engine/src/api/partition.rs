@@ -1,6 +1,5 @@
 //! The handle of a partition: append to it, read from it.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use smallvec::smallvec;
@@ -15,12 +14,12 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::append::{Ack, AppendError, Appended};
 use crate::mailbox::burst::{burst_blocking, burst_here};
+use crate::mailbox::content::Content;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
 use crate::mailbox::owners::{Caller, HandleId};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::refusal::{Destination, Refusal};
-use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{
     AppendReply, AppendRequest, AppendSlot, ControlError, ControlReply, ControlRequest, Part, TrimKind,
 };
@@ -32,6 +31,15 @@ use crate::record::Batch;
 use crate::wal::control::Control;
 
 /// The result of an append.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let results: Vec<AppendResult> = ["a", "b"].map(|value| orders.append(value)).map(Ticket::wait).into();
+/// assert!(results.iter().all(Result::is_ok));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub type AppendResult = Result<Appended, AppendError>;
 
 /// Slots that a shard's callers share.
@@ -49,10 +57,22 @@ pub(crate) struct ShardLink {
 }
 
 /// Why [`try_submit`](crate::PreparedAppend::try_submit) did not take a batch.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// match orders.prepare("buy 5").try_submit() {
+///     Ok(ticket) => println!("durable at {}", ticket.wait()?.base_offset),
+///     Err(TryAppendError::WouldBlock(batch)) => println!("retry {batch:?} later"),
+///     Err(TryAppendError::Append(error)) => return Err(error.into()),
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TryAppendError {
-    /// The shard's queue is full; the batch is given back.
-    #[error("the shard's queue is full")]
+    /// The shard's queue is full, or a tiered partition's upload backlog is. The batch is given back.
+    #[error("the shard's queue or the upload backlog is full")]
     WouldBlock(Box<Batch>),
     /// The append would be refused even if the queue had space.
     #[error(transparent)]
@@ -60,6 +80,15 @@ pub enum TryAppendError {
 }
 
 /// How to append.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let options = AppendOptions { expected_offset: Some(Offset(0)), ..AppendOptions::default() };
+/// orders.prepare("buy 5").with_options(options).wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendOptions {
     /// When to acknowledge.
@@ -70,6 +99,16 @@ pub struct AppendOptions {
 
 /// A partition of an open engine. Cheap to clone, and threads may share it. Give each async task that
 /// [flushes](Self::flush) a clone of its own.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// let orders = engine.open_or_create("orders", PartitionConfig::default())?;
+/// let offset = orders.append("buy 5").wait()?.base_offset;
+/// assert!(orders.get(offset).wait()?.is_some());
+/// orders.trim(offset.plus(1)).wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone)]
 pub struct Partition {
     pub(crate) id: PartitionId,
@@ -81,14 +120,6 @@ pub struct Partition {
 impl Partition {
     pub(crate) fn new(id: PartitionId, name: Arc<str>, link: ShardLink) -> Partition {
         Partition { id, name, link, handle: HandleId::default() }
-    }
-
-    /// A copy that counts as `handle` for [`flush`](Self::flush). A binding that knows its caller's task
-    /// keeps one id for each.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn as_handle(&self, handle: &HandleId) -> Partition {
-        Partition { id: self.id, name: self.name.clone(), link: self.link.clone(), handle: handle.same() }
     }
 
     /// The partition's id.
@@ -137,23 +168,19 @@ impl Partition {
         burst_blocking(|| self.append(batch)).wait()
     }
 
-    /// Appends if the batch gets exactly `expected`: optimistic concurrency between writers.
-    #[doc(hidden)]
-    pub fn append_if(&self, expected: Offset, batch: impl Into<Batch>) -> Ticket<AppendResult> {
-        let options = AppendOptions { expected_offset: Some(expected), ..AppendOptions::default() };
-        self.append_with(batch, options)
-    }
-
-    /// Appends with explicit options.
-    #[doc(hidden)]
-    pub fn append_with(&self, batch: impl Into<Batch>, options: AppendOptions) -> Ticket<AppendResult> {
-        match self
-            .request(batch.into(), options)
-            .and_then(|made| self.link.mailbox.check_backlog().map(|()| made))
+    pub(crate) fn append_with(
+        &self,
+        batch: impl Into<Batch>,
+        options: AppendOptions,
+    ) -> Ticket<AppendResult> {
+        let mailbox = &self.link.mailbox;
+        let made =
+            self.request(batch.into(), options, |batch, bytes_max| Content::new(batch, bytes_max, mailbox));
+        match made.and_then(|made| mailbox.check_backlog().and(mailbox.check_held([self.id])).map(|()| made))
         {
             Ok((request, slot)) => {
                 let pool = Some(self.link.pool.clone());
-                let send = || Ticket::send(&self.link.mailbox, slot, pool, Request::Append(request));
+                let send = || Ticket::send(mailbox, slot, pool, Request::Append(request));
                 if options.ack == Ack::Accepted { burst_here(false, send) } else { send() }
             }
             Err(error) => Ticket::refused(self.refusal(&error), error),
@@ -161,33 +188,42 @@ impl Partition {
     }
 
     /// As [`append_with`](Self::append_with), or gives the batch back at once if the queue is full.
-    ///
-    /// # Errors
-    /// [`TryAppendError`].
-    #[doc(hidden)]
-    pub fn try_append(
+    pub(crate) fn try_append(
         &self,
         batch: impl Into<Batch>,
         options: AppendOptions,
     ) -> Result<Ticket<AppendResult>, TryAppendError> {
-        let (request, slot) =
-            self.request(batch.into(), options).inspect_err(|error| self.refusal(error).received())?;
+        // The batch is not encoded, so that it can be given back.
+        let made = self.request(batch.into(), options, |batch, _| Content::Batch(batch));
+        let (request, slot) = made.inspect_err(|error| self.refusal(error).received())?;
         let sent = slot.clone();
-        match self.link.mailbox.try_send(Request::Append(request)) {
+        let queued = match self.waits_for_uploads() {
+            true => Err(Refused::Full(Request::Append(request))),
+            false => self.link.mailbox.try_send(Request::Append(request)),
+        };
+        match queued {
             Ok(()) => Ok(Ticket::sent(&self.link.mailbox, sent, self.link.pool.clone())),
             Err(Refused::Ended(_, error)) => Err(error.into()),
             Err(Refused::Full(Request::Append(mut request))) => {
-                let part = request.parts.pop().expect("a request has its batch");
-                Err(TryAppendError::WouldBlock(Box::new(part.batch)))
+                let Some(Part { batch: Content::Batch(batch), .. }) = request.parts.pop() else {
+                    unreachable!("a request has its batch")
+                };
+                Err(TryAppendError::WouldBlock(Box::new(batch)))
             }
             Err(Refused::Full(_)) => unreachable!("an append was sent"),
         }
+    }
+
+    /// Whether an append would wait, because the upload backlog is at its limit.
+    pub(super) fn waits_for_uploads(&self) -> bool {
+        self.link.mailbox.active_gate().is_some_and(|gate| gate.holds(self.id))
     }
 
     fn request(
         &self,
         batch: Batch,
         options: AppendOptions,
+        content: impl FnOnce(Batch, u64) -> Content,
     ) -> Result<(AppendRequest, AppendSlot), AppendError> {
         self.link.mailbox.check_process()?;
         let losses = self.link.mailbox.losses();
@@ -195,7 +231,12 @@ impl Partition {
         losses.check_new(&self.id)?;
         let bytes_max = check_batch_shape(&self.link.limits, self.id, &batch)?;
         let slot = self.link.pool.take();
-        let part = Part { partition: self.id, batch, expected: options.expected_offset, bytes_max };
+        let part = Part {
+            partition: self.id,
+            batch: content(batch, bytes_max),
+            expected: options.expected_offset,
+            bytes_max,
+        };
         let request = AppendRequest {
             parts: smallvec![part],
             ack: options.ack,
@@ -207,7 +248,7 @@ impl Partition {
         Ok((request, slot))
     }
 
-    fn refusal(&self, error: &AppendError) -> Refusal {
+    pub(super) fn refusal(&self, error: &AppendError) -> Refusal {
         let has_records = *error != AppendError::EmptyBatch(self.id);
         Refusal::by_caller(error, has_records.then(|| self.destination(self.handle.caller())).as_slice())
     }
@@ -236,16 +277,6 @@ impl Partition {
     /// The future may resolve to a [`FetchError`](crate::FetchError).
     pub fn fetch(&self, from: Offset, options: FetchOptions) -> Fetching {
         Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Plain)
-    }
-
-    /// As [`fetch`](Self::fetch), but `bytes_max` also limits the first batch, so that a server can reserve
-    /// memory before it reads. With a limit of 0 it only reports the size, which it takes from an index.
-    ///
-    /// # Errors
-    /// Also [`FetchError::TooLarge`](crate::FetchError::TooLarge), with the limit that a retry needs.
-    #[doc(hidden)]
-    pub fn fetch_within(&self, from: Offset, options: FetchOptions) -> Fetching {
-        Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Strict)
     }
 
     /// Advances the log start offset, which permanently removes the records below it. The ticket resolves
@@ -285,29 +316,6 @@ impl Partition {
         self.link.send_control(control, TrimKind::Begin, None)
     }
 
-    /// Registers that `remote` durably holds `range` of the partition. Retention may then drop those
-    /// records from disk if the partition is `tiered`, and fetches that begin there go to `remote`. Call
-    /// it after every open, and whenever the range changes. Resolves to the first offset on disk; none if
-    /// the partition was deleted or the engine is closed.
-    #[doc(hidden)]
-    pub fn set_remote_range(
-        &self,
-        range: Range<Offset>,
-        remote: Arc<dyn RemoteLog>,
-    ) -> Ticket<Option<Offset>> {
-        let slot = Arc::new(Slot::new());
-        let remote_range = RemoteRange { range, by: remote };
-        let request = Request::Query(QueryRequest::RemoteRange(self.id, remote_range, slot.clone()));
-        Ticket::send(&self.link.mailbox, slot, None, request)
-    }
-
-    /// The former name of [`set_remote_range`](Self::set_remote_range).
-    #[doc(hidden)]
-    #[deprecated(note = "use `set_remote_range`")]
-    pub fn kept_elsewhere(&self, range: Range<Offset>, remote: Arc<dyn RemoteLog>) -> Ticket<Option<Offset>> {
-        self.set_remote_range(range, remote)
-    }
-
     /// Replaces all of the partition's settings. To change only some, start from those of
     /// [`info`](Self::info).
     ///
@@ -324,7 +332,8 @@ impl Partition {
     }
 
     /// A snapshot of the partition's state; none if it was deleted or the engine is closed.
-    /// [`info`](Self::info) returns an error that says which.
+    /// [`info`](Self::info) returns an error that says which. In a view or a read-only engine, only `info`
+    /// knows of the records in tiered storage.
     pub fn describe(&self) -> Ticket<Option<PartitionInfo>> {
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::Describe(self.id, slot))
     }
@@ -333,13 +342,6 @@ impl Partition {
     /// none if the partition was deleted or the engine is closed.
     pub fn watermarks(&self) -> Ticket<Option<Watermarks>> {
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::Watermarks(self.id, slot))
-    }
-
-    /// The former name of [`watermarks`](Self::watermarks).
-    #[doc(hidden)]
-    #[deprecated(note = "use `watermarks`")]
-    pub fn extent(&self) -> Ticket<Option<Watermarks>> {
-        self.watermarks()
     }
 }
 

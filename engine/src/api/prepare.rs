@@ -11,7 +11,8 @@ use crate::mailbox::slot::Slot;
 
 impl Log {
     /// Makes the first appends as fast as later ones. A log otherwise starts small, and grows beside its
-    /// first seconds of load. Call it after each opening, and wait for the ticket or await it.
+    /// first seconds of load.
+    /// [`Config::prepare_log`](crate::Config::prepare_log) does this at each opening.
     ///
     /// Each shard [faults in its cache](Self::prefault_cache), keeps the threads that its commits need
     /// without io_uring, and writes the WAL files that a steady load uses: up to eight with the default
@@ -39,5 +40,18 @@ impl Log {
             }
         }
         Ticket::sent_in_parts(&links[0].mailbox, slot, waiting)
+    }
+
+    /// Applies `prefault_cache` and `prepare_log`. A failure only warns: a log must open on a full disk too,
+    /// so that its owner can delete partitions.
+    pub(super) async fn warm_up(&self, prefaults: bool, prepares: bool) {
+        if prefaults {
+            for ticket in self.prefault_cache() {
+                ticket.await;
+            }
+        }
+        if prepares && let Err(error) = self.prepare().await {
+            tracing::warn!(%error, "prepare_log failed, so the first appends may be slower");
+        }
     }
 }

@@ -11,6 +11,15 @@ use crate::mailbox::burst::burst_blocking;
 use crate::record::Batch;
 
 /// An append that has not been sent yet. See [`Partition::prepare`].
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let ticket = orders.prepare("buy 5").at(Offset(0)).ack(Ack::Accepted).submit();
+/// assert_eq!(ticket.wait()?.base_offset, Offset(0));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug)]
 #[must_use = "nothing is appended before `submit` or `wait`"]
 pub struct PreparedAppend<'a> {
@@ -51,6 +60,11 @@ impl PreparedAppend<'_> {
         self
     }
 
+    /// Sets [`at`](Self::at) and [`ack`](Self::ack) together, for code that passes a caller's options on.
+    pub fn with_options(self, options: AppendOptions) -> Self {
+        PreparedAppend { options, ..self }
+    }
+
     /// Refuses the append, with the batch in the error, unless it is likely to be durable within `deadline`.
     ///
     /// The estimate comes from `group.linger_us`, the shard's queue, and the device's latency and bandwidth.
@@ -65,7 +79,7 @@ impl PreparedAppend<'_> {
     /// # Errors
     /// [`DeadlineError`].
     pub fn within(self, deadline: Duration) -> Result<Self, DeadlineError> {
-        let (batch, _) = self.partition.check_deadline(deadline, self.batch)?;
+        let batch = self.partition.check_deadline(deadline, self.batch)?;
         Ok(PreparedAppend { batch, ..self })
     }
 

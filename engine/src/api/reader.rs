@@ -1,21 +1,29 @@
 //! Reads a partition in order from any starting point, and follows new appends.
 
+mod backward;
+pub(super) mod records;
+pub(super) mod until;
+
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use futures_core::Stream;
+pub use backward::Backward;
+pub use records::{Records, Streaming};
 
 use crate::api::partition::ShardLink;
+use crate::api::reader::until::Until;
 use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::ahead::{AHEAD_FETCH_BYTES, AHEAD_FETCHES_MAX, Ahead, Promise};
+use crate::mailbox::appender::AppenderStatus;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
+use crate::mailbox::remote::RemoteHints;
 use crate::mailbox::slot::{Slot, block_on};
-use crate::record::{BatchView, Record};
+use crate::record::BatchView;
 use crate::segment::Attempts;
 
 /// Reads a partition batch by batch, in offset order, without a gap or a duplicate, and waits at
@@ -25,16 +33,28 @@ use crate::segment::Attempts;
 /// first may begin before the requested start: [`BatchView::records`] skips those records, but the batch's
 /// own offsets include them.
 ///
-/// One fetch is in flight while the caller processes the previous one. A reader that catches up from disk has
-/// several larger ones (`read.ahead_bytes_max`).
+/// The first fetch is small. Later, one fetch is in flight while the caller processes the previous one. A
+/// reader that catches up from disk has several larger ones (`read.ahead_bytes_max`).
 ///
 /// A reader omits no record. It fails with [`FetchError::BelowLogStart`] if records were trimmed before it
 /// read them, unless it is told to [`skip_trimmed`](Reader::skip_trimmed) ones, and with
 /// [`FetchError::NotOnDisk`] if it may need tiered storage that is not running.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking([Record::new("buy 5"), Record::new("sell 2")])?;
+/// for batch in orders.read(ReadFrom::Earliest).to_end() {
+///     assert_eq!(batch?.end_offset(), Offset(2));
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Reader {
     partition: PartitionId,
     link: ShardLink,
     from: ReadFrom,
+    until: Until,
     level: ReadLevel,
     /// Stop at the end instead of waiting.
     to_end: bool,
@@ -43,11 +63,14 @@ pub struct Reader {
     is_placed_by_log: bool,
     /// Whether it is reading the first record on disk, to learn if `seeking` needs tiered storage.
     is_probing: bool,
-    has_sent: bool,
+    /// The number of fetches that it has sent, up to 255.
+    fetches: u8,
     /// The timestamp that the reader is still searching for. Earlier batches are skipped.
     seeking: Option<i64>,
     /// The first offset to return. The first batch may begin earlier.
     start: Offset,
+    /// The appender that gave `start` to a reader from `Latest`, and may yet stop before it.
+    appender: Option<Arc<AppenderStatus>>,
     buffered: VecDeque<BatchView>,
     /// Pieces read from disk that are not verified yet.
     unchecked: VecDeque<Unchecked>,
@@ -63,11 +86,12 @@ pub struct Reader {
     ahead: Option<Ahead>,
     skipped: u64,
     at_end: bool,
-    failed: bool,
+    /// Whether it has failed, or has passed `until`.
+    has_ended: bool,
 }
 
 // `docs/internals/memory.md` states this size.
-const _: () = assert!(size_of::<Reader>() <= 224);
+const _: () = assert!(size_of::<Reader>() <= 248);
 
 /// A fetch in flight.
 struct Sent {
@@ -78,6 +102,10 @@ struct Sent {
 
 /// The number of consecutive disk fetches after which a reader starts to read ahead.
 const STREAK_MIN: u8 = 2;
+/// The most bytes of a reader's first fetch. A smaller read from disk would hardly be faster.
+const FIRST_FETCH_BYTES: u32 = 64 << 10;
+/// A read starts small, because its caller may want only one record. Each step is this many times larger.
+const GROWTH: u32 = 8;
 
 impl Reader {
     pub(crate) fn new(partition: PartitionId, link: ShardLink, from: ReadFrom, level: ReadLevel) -> Reader {
@@ -87,14 +115,16 @@ impl Reader {
             partition,
             link,
             from,
+            until: Until::Never,
             level,
             to_end: false,
             skips_trimmed: false,
             is_placed_by_log: matches!(from, ReadFrom::Earliest | ReadFrom::Timestamp(_)),
             is_probing: false,
-            has_sent: false,
+            fetches: 0,
             seeking,
             start,
+            appender: None,
             buffered: VecDeque::new(),
             unchecked: VecDeque::new(),
             checked_to: start,
@@ -104,19 +134,58 @@ impl Reader {
             ahead: None,
             skipped: 0,
             at_end: false,
-            failed: false,
+            has_ended: false,
         };
         if from == ReadFrom::Latest {
-            // Send now, not at the first poll, so that the reader sees records appended in between.
-            reader.send(from);
+            reader.start_at_latest();
         }
         reader
+    }
+
+    /// Fixes the start now, not at the first poll, so that the reader sees records appended in between.
+    fn start_at_latest(&mut self) {
+        let mailbox = &self.link.mailbox;
+        let appender = mailbox.check_process().ok().and_then(|()| mailbox.appenders.writing(self.partition));
+        let Some(appender) = appender.filter(|appender| !appender.is_stopped()) else {
+            return self.send(ReadFrom::Latest);
+        };
+        // An appender's records do not pass through the mailbox, so a request has no place among them.
+        (self.from, self.start) = (ReadFrom::Offset(appender.durable_end()), appender.end());
+        self.appender = Some(appender);
+    }
+
+    /// Moves the start back if the records before it were refused, because others then take their offsets.
+    fn follow_appender(&mut self) {
+        if let Some(end) = self.appender.as_ref().and_then(|appender| appender.missing_from()) {
+            self.start = self.start.min(end);
+        }
     }
 
     /// Makes the reader stop when it reaches the end of the log, instead of waiting.
     #[must_use]
     pub fn to_end(mut self) -> Reader {
         self.to_end = true;
+        self
+    }
+
+    /// Ends the read before an offset, or before the first record from the reader's start on that has that
+    /// timestamp or a later one. The reader waits for the log to get there, unless it also stops
+    /// [at the end](Self::to_end), which is what `Latest` means here. The last batch may extend further, but
+    /// its [`records`](BatchView::records) do not. In a compacted partition, the reader may miss a key whose
+    /// newer record lies past that end.
+    ///
+    /// ```
+    /// # use thalweg::*;
+    /// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+    /// # let orders = engine.create("orders", Default::default())?;
+    /// orders.append_blocking([Record::new("buy 5"), Record::new("sell 2")])?;
+    /// assert_eq!(orders.read(ReadFrom::Earliest).until(ReadFrom::Offset(Offset(1))).records().count(), 1);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn until(mut self, end: ReadFrom) -> Reader {
+        self.until = Until::new(end);
+        self.to_end |= end == ReadFrom::Latest;
         self
     }
 
@@ -144,10 +213,10 @@ impl Reader {
     /// Records one by one, copied out of their batches.
     #[must_use]
     pub fn records(self) -> Records {
-        Records { reader: self, batch: VecDeque::new() }
+        Records::new(self)
     }
 
-    /// The batches as a [`Stream`].
+    /// The batches as a [`Stream`](futures_core::Stream).
     #[must_use]
     pub fn stream(self) -> Streaming<Reader> {
         Streaming(self)
@@ -184,19 +253,29 @@ impl Reader {
     fn send(&mut self, from: ReadFrom) {
         let slot = Arc::new(Slot::new());
         let least = self.link.fetch_bytes_max;
-        let bytes_max = if self.ahead.is_some() { least.max(AHEAD_FETCH_BYTES) } else { least };
+        let bytes_max = match (self.fetches, &self.ahead) {
+            (0, _) => least.min(FIRST_FETCH_BYTES),
+            (_, None) => least,
+            (_, Some(_)) => least.max(AHEAD_FETCH_BYTES),
+        };
+        self.fetches = self.fetches.saturating_add(1);
+        let wait = !self.to_end && !self.is_probing;
         let promise = (self.streak > 0).then(|| Arc::new(Promise::new()));
         let request = FetchRequest {
             partition: self.partition,
             from,
+            until: self.end(),
             bytes_max,
+            batches_max: GROWTH.saturating_pow(self.fetches.into()),
+            is_lookup: from != ReadFrom::Latest && (!wait || !matches!(from, ReadFrom::Offset(_))),
             is_strict: false,
             level: self.level,
             past_watermark: false,
-            wait: !self.to_end && !self.is_probing,
+            wait,
             check: self.careful || self.seeking.is_some() || !matches!(from, ReadFrom::Offset(_)),
-            continues: std::mem::replace(&mut self.has_sent, true),
+            continues: self.fetches > 1,
             searched_to: self.start,
+            remote: RemoteHints::ending_at(self.until.place()),
             for_history: false,
             promise: promise.clone(),
             attempts: Attempts::default(),
@@ -204,6 +283,23 @@ impl Reader {
         };
         let ticket = Ticket::send(&self.link.mailbox, slot, None, Request::Fetch(request));
         self.pending.push_back(Sent { from, promise, ticket });
+    }
+
+    /// The offset before which the read ends, as far as that is known. A probe has to look beyond it.
+    fn end(&self) -> Offset {
+        if self.is_probing { Offset(u64::MAX) } else { self.until.offset() }
+    }
+
+    fn needs_fetch(&self) -> bool {
+        let position = if let ReadFrom::Offset(from) = self.from { from.max(self.start) } else { self.start };
+        position < self.end() || matches!(self.until, Until::Never | Until::Timestamp(_))
+    }
+
+    fn stop(&mut self) {
+        (self.has_ended, self.ahead) = (true, None);
+        self.pending.clear();
+        self.unchecked.clear();
+        self.buffered.clear();
     }
 
     /// Sends further fetches after those in flight, as long as their start offsets are predicted.
@@ -216,7 +312,8 @@ impl Reader {
         }
         while self.ahead.is_some() && self.pending.len() < AHEAD_FETCHES_MAX {
             let last = self.pending.back().and_then(|sent| sent.promise.as_ref());
-            let Some(next) = last.and_then(|promise| promise.get()) else { return };
+            let next = last.and_then(|promise| promise.get());
+            let Some(next) = next.filter(|next| *next < self.end()) else { return };
             self.send(ReadFrom::Offset(next));
         }
     }
@@ -225,12 +322,19 @@ impl Reader {
         loop {
             if let Some(batch) = self.buffered.pop_front() {
                 self.read_ahead();
+                self.follow_appender();
                 // Skip appends that preceded a reader from `Latest`, and a replica's gap batches.
                 if batch.end_offset() <= self.start || batch.is_gap() {
                     continue;
                 }
+                self.appender = None;
                 // A batch that straddles a high watermark is fetched again when that rises.
                 let start = std::mem::replace(&mut self.start, batch.end_offset());
+                let batch = self.until.clip(batch, start);
+                if self.start >= self.end() {
+                    self.stop();
+                }
+                let Some(batch) = batch else { return Poll::Ready(None) };
                 let is_placed_by_log = std::mem::take(&mut self.is_placed_by_log);
                 return Poll::Ready(Some(Ok(batch.for_reader(start, is_placed_by_log))));
             }
@@ -238,7 +342,10 @@ impl Reader {
                 self.check(&unchecked);
                 continue;
             }
-            if self.failed || (self.at_end && self.to_end && self.pending.is_empty()) {
+            if self.has_ended
+                || !self.needs_fetch()
+                || (self.at_end && self.to_end && self.pending.is_empty())
+            {
                 return Poll::Ready(None);
             }
             if self.pending.is_empty() {
@@ -249,14 +356,14 @@ impl Reader {
             let Poll::Ready(answer) = Pin::new(&mut first.ticket).poll(context) else { return Poll::Pending };
             self.pending.pop_front();
             if let Err(error) = self.receive(answer) {
-                self.failed = true;
-                self.pending.clear();
+                self.stop();
                 return Poll::Ready(Some(Err(error)));
             }
         }
     }
 
     fn receive(&mut self, answer: Result<Found, FetchError>) -> Result<(), FetchError> {
+        self.follow_appender();
         match answer {
             Ok(found) if self.from == ReadFrom::Latest => {
                 (self.from, self.start) = (ReadFrom::Offset(found.next), found.end);
@@ -266,8 +373,9 @@ impl Reader {
             Err(FetchError::BelowLogStart { log_start, wanted, .. })
                 if self.skips_trimmed || log_start <= self.start =>
             {
-                self.skipped += log_start.0.saturating_sub(wanted.max(self.start).0);
+                self.skipped += log_start.min(self.end()).0.saturating_sub(wanted.max(self.start).0);
                 self.is_placed_by_log |= log_start > self.start;
+                self.appender.take_if(|_| log_start >= self.start);
                 (self.from, self.start) = (ReadFrom::Offset(log_start), log_start.max(self.start));
                 self.checked_to = log_start;
                 self.pending.clear();
@@ -311,9 +419,10 @@ impl Reader {
         }
         if let Some(wanted) = self.seeking {
             // The latest record of a batch may be one that was trimmed.
-            let first = batches.iter().position(|batch| first_at(batch, wanted, self.start).is_some());
-            batches.drain(..first.unwrap_or(batches.len()));
-            if let Some(offset) = batches.first().and_then(|batch| first_at(batch, wanted, self.start)) {
+            let first =
+                batches.iter().enumerate().find_map(|(at, it)| Some((at, it.first_at(wanted, self.start)?)));
+            batches.drain(..first.map_or(batches.len(), |(at, _)| at));
+            if let Some((_, offset)) = first {
                 (self.start, self.seeking) = (offset, None);
             }
         }
@@ -334,8 +443,8 @@ impl Reader {
         }
         self.buffered.extend(batches);
         self.unchecked.extend(fetched.unchecked);
-        if !self.at_end && self.pending.is_empty() && !(self.buffered.is_empty() && self.unchecked.is_empty())
-        {
+        let has_batches = !(self.buffered.is_empty() && self.unchecked.is_empty());
+        if has_batches && self.fetches > 1 && self.pending.is_empty() && self.needs_fetch() {
             self.send(self.from);
         }
     }
@@ -358,17 +467,6 @@ impl Reader {
     }
 }
 
-/// Offset of the first record of `batch`, at or after `start`, with this timestamp or a later one.
-fn first_at(batch: &BatchView, wanted: i64, start: Offset) -> Option<Offset> {
-    // An opaque batch appears as one record, and `start` may lie inside it.
-    let is_behind = |offset| offset >= start || (batch.is_opaque() && batch.end_offset() > start);
-    let mut records = batch.records().flatten();
-    // Only the caller can tell what times an opaque batch without a timestamp holds.
-    let reaches = |timestamp_ms| timestamp_ms >= wanted || (batch.is_opaque() && timestamp_ms < 0);
-    let found = records.find(|record| is_behind(record.offset) && reaches(record.timestamp_ms));
-    found.map(|record| record.offset.max(start))
-}
-
 impl std::fmt::Debug for Reader {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Reader({}, from {:?})", self.partition, self.from)
@@ -380,90 +478,5 @@ impl Iterator for Reader {
 
     fn next(&mut self) -> Option<Self::Item> {
         block_on(poll_fn(|context| self.poll_batch(context)))
-    }
-}
-
-/// Records one by one, copied out of their batches. An [`Iterator`] for blocking programs;
-/// [`stream`](Records::stream) for async ones.
-#[derive(Debug)]
-pub struct Records {
-    reader: Reader,
-    batch: VecDeque<(Offset, Record)>,
-}
-
-impl Records {
-    /// The records as a [`Stream`].
-    #[must_use]
-    pub fn stream(self) -> Streaming<Records> {
-        Streaming(self)
-    }
-
-    /// The number of offsets that were trimmed before this reader reached them.
-    #[must_use]
-    pub fn skipped(&self) -> u64 {
-        self.reader.skipped()
-    }
-
-    fn unpack(&mut self, batch: &BatchView) -> Result<(), FetchError> {
-        for record in batch.records() {
-            let record = record.map_err(|error| FetchError::Malformed {
-                partition: self.reader.partition,
-                offset: batch.base_offset(),
-                reason: error.to_string(),
-            })?;
-            self.batch.push_back((record.offset, record.to_owned()));
-        }
-        Ok(())
-    }
-
-    fn poll_record(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<(Offset, Record), FetchError>>> {
-        loop {
-            if let Some(record) = self.batch.pop_front() {
-                return Poll::Ready(Some(Ok(record)));
-            }
-            let Poll::Ready(batch) = self.reader.poll_batch(context) else { return Poll::Pending };
-            let Some(batch) = batch else { return Poll::Ready(None) };
-            if let Err(error) = batch.and_then(|batch| self.unpack(&batch)) {
-                return Poll::Ready(Some(Err(error)));
-            }
-        }
-    }
-}
-
-impl Iterator for Records {
-    type Item = Result<(Offset, Record), FetchError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        block_on(poll_fn(|context| self.poll_record(context)))
-    }
-}
-
-/// A [`Reader`] or its [`Records`] as a [`Stream`]. It is a separate type so that `next` is unambiguous.
-#[derive(Debug)]
-pub struct Streaming<T>(T);
-
-impl<T> Streaming<T> {
-    /// Returns the wrapped reader.
-    pub fn into_inner(self) -> T {
-        self.0
-    }
-}
-
-impl Stream for Streaming<Reader> {
-    type Item = Result<BatchView, FetchError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_batch(context)
-    }
-}
-
-impl Stream for Streaming<Records> {
-    type Item = Result<(Offset, Record), FetchError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_record(context)
     }
 }

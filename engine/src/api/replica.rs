@@ -18,7 +18,7 @@ use crate::mailbox::write::{ReplicaError, ReplicaInfo, WriteResult};
 /// Its owner moves a **high watermark**. Ordinary readers, retention, compaction and uploads stop there, and
 /// a truncation can't go below it, so no record that a reader saw is truncated. The high watermark is not
 /// stored: after opening, it falls back as far as the log start, until the owner raises it again.
-/// [`Partition::set_remote_range`] raises it to what is uploaded.
+/// Tiered storage raises it to what is uploaded.
 ///
 /// Each write names a **leader epoch**, and fences writes from earlier ones. A program without leaders uses
 /// epoch 0 throughout.

@@ -5,7 +5,9 @@ mod atomics;
 mod closing;
 mod following;
 mod hanging;
+mod merging;
 mod polling;
+mod prefixes;
 mod presets;
 mod reading;
 mod resuming;
@@ -34,7 +36,7 @@ fn config() -> Config {
     config.limits.queue_bytes_max = 8 << 20;
     config.cache.bytes = 1 << 20;
     config.segment.check_interval_ms = 20;
-    config
+    crate::config::memory::resolved(&config)
 }
 
 /// The number of commit groups in each WAL file.

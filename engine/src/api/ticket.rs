@@ -23,6 +23,18 @@ use crate::mailbox::{Mailbox, Request, Waiting};
 /// partition, as [`Partition::flush`](crate::Partition::flush) describes. This starts with the drop: appends
 /// made while the ticket is still held may be stored. Appends with dropped tickets may hold 1 GiB for each
 /// shard while they wait ([`AppendError::Backlog`]).
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// // Appends that are in flight together share a sync.
+/// let tickets: Vec<_> = (0..10).map(|n| orders.append(format!("order {n}"))).collect();
+/// for ticket in tickets {
+///     ticket.wait()?; // or `.await`
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[must_use = "await or wait for the ticket to learn whether the request succeeded"]
 pub struct Ticket<T> {
     slot: Option<Arc<Slot<T>>>,
@@ -89,11 +101,7 @@ impl<T> Ticket<T> {
     where
         T: Response,
     {
-        let waiting = mailbox.send(request).unwrap_or_else(|(request, error)| {
-            request.refuse(error);
-            None
-        });
-        Ticket::new(slot, pool, Vec::from_iter(waiting), responder(mailbox))
+        Ticket::new(slot, pool, Vec::from_iter(mailbox.send_in_order(request)), responder(mailbox))
     }
 
     /// Sends the query that `build` makes from the slot for its response.
@@ -139,26 +147,17 @@ impl<T> Ticket<T> {
         self.slot.as_ref().is_some_and(|slot| slot.is_ready() || self.inherited().is_some())
     }
 
-    /// Resolves when [`wait`](Self::wait) would not block, and leaves the result unread. The bindings read it
-    /// only when they hand it to the program, so that a refusal which never gets there counts as a loss.
-    #[doc(hidden)]
-    pub async fn finished(self) -> Self {
-        std::future::poll_fn(|context| match &self.slot {
-            Some(slot) if self.inherited().is_none() => slot.poll_ready(context),
-            _ => Poll::Ready(()),
-        })
-        .await;
-        self
-    }
-
     /// Blocks until the result is there. A caller that waits for one append after another spins first, if
     /// commits end within `threads.poll_us` and the machine has a core for it; otherwise it sleeps.
     ///
     /// On the thread that drives an [`OwnedShard`](crate::OwnedShard), a result that is not there yet is
     /// [`AppendError::WouldWaitForItself`], or none where the result is an `Option`.
-    pub fn wait(self) -> T {
-        if self.is_ready() {
-            return block_on(self);
+    pub fn wait(mut self) -> T {
+        let context = &mut Context::from_waker(std::task::Waker::noop());
+        if self.is_ready()
+            && let Poll::Ready(value) = Pin::new(&mut self).poll(context)
+        {
+            return value;
         }
         burst::flush();
         let pool = self.pool.clone().filter(|_| self.may_spin);
@@ -229,3 +228,14 @@ impl<T> Drop for Ticket<T> {
 }
 
 impl<T> Unpin for Ticket<T> {}
+
+/// Resolves when [`Ticket::wait`] would not block, and leaves the result unread. The bindings read it only
+/// when they hand it to the program, so that a refusal which never gets there counts as a loss.
+pub async fn finished<T>(ticket: Ticket<T>) -> Ticket<T> {
+    std::future::poll_fn(|context| match &ticket.slot {
+        Some(slot) if ticket.inherited().is_none() => slot.poll_ready(context),
+        _ => Poll::Ready(()),
+    })
+    .await;
+    ticket
+}

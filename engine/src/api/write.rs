@@ -10,6 +10,7 @@ use crate::api::ticket::Ticket;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::append::AppendError;
+use crate::mailbox::content::Content;
 use crate::mailbox::priority::Priority;
 use crate::mailbox::request::{ControlError, Part};
 use crate::mailbox::write::{Framing, Removal, ReplicaError, ReplicaOps, WriteRequest, WriteResult};
@@ -21,6 +22,15 @@ use crate::wal::replica::REPLICA_CONTROL_BYTES;
 ///
 /// Each append stays a batch of its own. A write without changes only fences earlier epochs, and resolves
 /// when the writes before it are durable.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// let replica = engine.create_replica("orders", PartitionConfig::default(), None).wait()?;
+/// let write = replica.write(LeaderEpoch(1)).append("a").append("b").set_high_watermark(Offset(1));
+/// assert_eq!(write.submit().wait()?, [Offset(0)..Offset(2)]);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[must_use = "a write does nothing until it is submitted"]
 pub struct ReplicaWrite {
     link: ShardLink,
@@ -41,8 +51,8 @@ impl ReplicaWrite {
         ReplicaWrite { link: partition.link.clone(), ops }
     }
 
-    /// Refuses the write unless the replica is at this [version](crate::ReplicaInfo::version). Each accepted
-    /// write adds one, so in a pipeline of writes none is stored after one that was refused.
+    /// Refuses the write unless the replica is at this [version](crate::detail::ReplicaInfo::version). Each
+    /// accepted write adds one, so in a pipeline of writes none is stored after one that was refused.
     pub fn if_version(mut self, version: u64) -> ReplicaWrite {
         self.ops.version = Some(version);
         self
@@ -146,7 +156,9 @@ impl ReplicaWrite {
 
     fn push(mut self, expected: Option<Offset>, batch: Batch, framing: Framing) -> ReplicaWrite {
         let (partition, bytes_max) = (self.ops.partition, batch.encoded_len_max());
-        self.ops.batches.push((Part { partition, batch, expected, bytes_max }, framing));
+        self.ops
+            .batches
+            .push((Part { partition, batch: Content::Batch(batch), expected, bytes_max }, framing));
         self
     }
 }
@@ -184,6 +196,7 @@ pub(super) fn send_write(
     replicas: Vec<ReplicaOps>,
 ) -> Ticket<WriteResult> {
     let checked = link.mailbox.check_process().and_then(|()| link.mailbox.check_backlog());
+    let checked = checked.and(link.mailbox.check_held(replicas.iter().map(|it| it.partition)));
     let checked = checked.map_err(ReplicaError::from);
     let budget = match checked.and_then(|()| check_shape(&replicas, link.limits.batch_bytes_max)) {
         Ok(budget) => budget,

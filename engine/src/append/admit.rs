@@ -3,7 +3,8 @@
 use crate::config::LimitsConfig;
 use crate::ids::PartitionId;
 use crate::mailbox::append::AppendError;
-use crate::mailbox::request::{AppendRequest, Part};
+use crate::mailbox::content::Content;
+use crate::mailbox::request::{AppendReply, AppendRequest, Part};
 use crate::planted::{Planted, planted};
 use crate::record::Batch;
 use crate::state::partitions::Partitions;
@@ -35,22 +36,27 @@ pub(crate) fn admit(
         let Some(partition) = partitions.get_open(part.partition) else {
             return Err(AppendError::NoSuchPartition(part.partition));
         };
+        if partition.has_appender && !matches!(request.reply, AppendReply::Appender(_)) {
+            return Err(AppendError::HasAppender(part.partition));
+        }
         if partition.config.compact && !all_keyed(part, keyed_opaque) {
             return Err(AppendError::KeyRequired(part.partition));
         }
         let Some(expected) = part.expected else { continue };
         let before = request.parts[..index].iter().filter(|earlier| earlier.partition == part.partition);
         let actual = partition.log_end.plus(before.map(|earlier| u64::from(earlier.batch.count())).sum());
-        if actual != expected && !planted(Planted::ExpectationIgnored) {
+        let leaves_gap = planted(Planted::AppenderLeavesGap) && partition.has_appender;
+        if actual != expected && !planted(Planted::ExpectationIgnored) && !leaves_gap {
             return Err(AppendError::UnexpectedOffset { partition: part.partition, expected, actual });
         }
     }
     Ok(())
 }
 
-pub(super) fn all_keyed(part: &Part, keyed_opaque: bool) -> bool {
+pub(crate) fn all_keyed(part: &Part, keyed_opaque: bool) -> bool {
     match &part.batch {
-        Batch::Opaque { .. } => keyed_opaque,
+        Content::Entries(entries) => entries.are_all_keyed,
+        Content::Batch(Batch::Opaque { .. }) => keyed_opaque,
         batch => batch.records().iter().all(|record| record.key.is_some()),
     }
 }

@@ -38,6 +38,7 @@ pub(crate) fn take_append(
                 Ack::Accepted => slot.fill(Ok(at)),
             }
         }
+        AppendReply::Appender(status) => formed.appenders.push((status, places[0].end_offset())),
         AppendReply::Atomic(part) => {
             if part.atomic.spans_shards() && !planted(Planted::JointPartUnmarked) {
                 let atomic = &part.atomic;

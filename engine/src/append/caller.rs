@@ -7,13 +7,12 @@ use crate::append::formed::Formed;
 use crate::append::handover::{Commit, Handover, Role, Step};
 use crate::append::persist::{GroupWrite, Stamp, Submission};
 use crate::append::pipeline::Pipeline;
-use crate::append::publish::make_visible;
 use crate::mailbox::callers::CallerCommit;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::request::Arrival;
 use crate::mailbox::{Mailbox, Request};
 use crate::metrics::PublishedGroup;
-use crate::read::fetch::serve_from_memory;
+use crate::read::fetch::{serve_cached, serve_from_memory};
 use crate::state::State;
 
 /// The disk and the clocks that a caller uses.
@@ -21,6 +20,8 @@ use crate::state::State;
 pub(super) enum Host {
     /// The active WAL file.
     Real(SharedFile),
+    /// There is no file to write to, so callers may only read.
+    NoFile,
     /// The time stands still during a loan, and the simulator makes the write.
     #[cfg(feature = "planted")]
     Simulated { now: Nanos, wall_ms: i64 },
@@ -29,7 +30,7 @@ pub(super) enum Host {
 impl Host {
     fn now(&self) -> Nanos {
         match self {
-            Host::Real(_) => thalweg_io::monotonic(),
+            Host::Real(_) | Host::NoFile => thalweg_io::monotonic(),
             #[cfg(feature = "planted")]
             Host::Simulated { now, .. } => *now,
         }
@@ -37,7 +38,7 @@ impl Host {
 
     fn wall_ms(&self) -> i64 {
         match self {
-            Host::Real(_) => thalweg_io::wall_ms(),
+            Host::Real(_) | Host::NoFile => thalweg_io::wall_ms(),
             #[cfg(feature = "planted")]
             Host::Simulated { wall_ms, .. } => *wall_ms,
         }
@@ -70,7 +71,7 @@ fn is_plain(state: &State) -> bool {
         Arrival::Append(_) => !queued.arrival.is_atomic(),
         Arrival::Write(request) => request.only_appends(),
         Arrival::Latest(_) => true,
-        Arrival::Control(_) => false,
+        Arrival::Control(_) | Arrival::Appender(_) => false,
     })
 }
 
@@ -85,6 +86,7 @@ impl Loan {
                 Request::Append(request) => Arrival::Append(request),
                 Request::Control(request) => Arrival::Control(request),
                 Request::Write(request) => Arrival::Write(request),
+                Request::Appender(request) => Arrival::Appender(request),
                 Request::Fetch(request) => Arrival::Latest(request),
                 Request::Query(_) => unreachable!("queries have a lane of their own"),
             };
@@ -105,10 +107,25 @@ impl Loan {
         // In the loan from the start, so that the shard can fail the group if a derived state panics.
         let formed = self.in_flight.insert(pipeline.form(state, now, is_plain)?);
         pipeline.mailbox.forecast.set_busy(true, now);
+        pipeline.mailbox.appenders.doorbell.0.disarm();
         let write = pipeline.lay_out(state, formed, self.stamp, self.host.wall_ms());
         formed.formed_at = self.host.now();
         self.submitted.push(Submission::of(formed));
         Some((self.host.clone(), write))
+    }
+
+    /// Serves a fetch, or returns it if the shard has to serve it.
+    fn fetch(&mut self, request: FetchRequest) -> Option<FetchRequest> {
+        let (config, state) = (&self.pipeline.config.read, &mut *self.state);
+        if state.view.as_ref().is_some_and(|view| view.is_stale_for(&request, self.host.now())) {
+            return Some(request);
+        }
+        // A view polls for the fetches that wait, so its thread has to see them.
+        if request.is_lookup || matches!(self.host, Host::NoFile) {
+            return serve_cached(config, state, request);
+        }
+        serve_from_memory(config, state, request);
+        None
     }
 
     fn is_writing(&self) -> bool {
@@ -117,7 +134,7 @@ impl Loan {
 
     /// Whether the shard would sleep past the time for an idle marker.
     fn is_marker_late(&self) -> bool {
-        let after_us = self.pipeline.config.wal.witness_after_us.into();
+        let after_us = self.pipeline.config.wal.idle_marker_delay_us.into();
         let last = self.published.last().filter(|_| self.in_flight.is_none());
         last.is_some_and(|last| last.durable.plus_us(after_us) < self.wakes_at)
     }
@@ -128,7 +145,7 @@ impl Commit for Loan {
 
     fn begin(&mut self, role: Role) -> Step<(Host, GroupWrite)> {
         let had_gatherer = std::mem::take(&mut self.has_gatherer);
-        if role == Role::EndGathering && !had_gatherer {
+        if (role == Role::EndGathering && !had_gatherer) || matches!(self.host, Host::NoFile) {
             return Step::Done;
         }
         let now = self.host.now();
@@ -154,7 +171,7 @@ impl Commit for Loan {
         let durable = self.host.now();
         self.pipeline.mark_durable(&mut self.state, &formed, durable);
         formed.announce();
-        make_visible(&mut self.state, &mut formed);
+        self.pipeline.show(&mut self.state, &mut formed);
         self.pipeline.acknowledge(&mut self.state, &mut formed);
         self.pipeline.wake_callers();
         let now = self.host.now();
@@ -170,6 +187,7 @@ impl Commit for Loan {
             || has_group
             || !self.state.deferred_fetches.is_empty()
             || self.is_marker_late()
+            || (!self.is_writing() && self.pipeline.watch_appenders(&self.state))
     }
 }
 
@@ -180,6 +198,7 @@ impl CallerCommit for Handover<Loan> {
                 priority::ask_for_way();
                 file.write_durably(write.position, &write.bytes)
             }
+            Host::NoFile => unreachable!("no group begins without a file"),
             #[cfg(feature = "planted")]
             Host::Simulated { .. } => unreachable!("a simulated loan ends within its turn"),
         };
@@ -189,11 +208,7 @@ impl CallerCommit for Handover<Loan> {
 
     fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest> {
         let mut request = Some(request);
-        let serve = |loan: &mut Loan| {
-            if let Some(request) = request.take() {
-                serve_from_memory(&loan.pipeline.config.read, &mut loan.state, request);
-            }
-        };
+        let serve = |loan: &mut Loan| request = request.take().and_then(|request| loan.fetch(request));
         self.visit(serve, || mailbox.wake());
         request
     }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use thalweg_io::{Nanos, SharedFile};
 
@@ -17,7 +18,6 @@ use crate::append::watchdog::Watchdog;
 use crate::ids::WalSequence;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::atomic::AtomicAppend;
-use crate::manifest::ManifestError;
 use crate::state::Core;
 
 /// Whether recovery could prove that the last commit group was durable.
@@ -76,8 +76,6 @@ pub(crate) struct Committer {
     pub(super) precheck: Option<Precheck>,
     /// The active file's new length, while it is extended for the first queued request.
     pub(super) extending: Awaited<std::io::Result<u64>>,
-    /// The manifest's edit that the next group to publish waits for.
-    pub(super) proving: Awaited<Result<(), ManifestError>>,
     /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
     pub(super) voted: Option<Arc<AtomicAppend>>,
     /// Whether the directory is known to have at least [`Config::format_version`](crate::Config).
@@ -95,6 +93,7 @@ impl Committer {
     pub(crate) fn new(core: Rc<Core>, proof: Proof, is_upgraded: bool) -> Committer {
         let handover = Arc::new(Handover::<Loan>::default());
         core.mailbox.callers.commit.get_or_init(|| handover.clone());
+        core.mailbox.may_need_keys.store(core.state().partitions.has_compacted(), Ordering::Relaxed);
         Committer {
             in_flight: VecDeque::new(),
             durable: VecDeque::new(),
@@ -106,10 +105,9 @@ impl Committer {
             overlap: Overlap::default(),
             starts_at: None,
             admission: Admission::Accepting,
-            watchdog: Watchdog::new(core.config.commit.stuck_ms),
+            watchdog: Watchdog::new(core.config.commit.io_timeout_ms),
             precheck: None,
             extending: None,
-            proving: None,
             voted: None,
             is_upgraded,
             pipeline: Pipeline::new(core.config.clone(), core.mailbox.clone(), core.shards),

@@ -21,7 +21,7 @@ impl Pipeline {
         state.wal.durable = formed.number;
         self.mailbox.progress.committed(now.since(formed.formed_at), formed.bytes);
         let queued = state.arrivals.len() + self.mailbox.arrival_count();
-        self.spacing.commit_ended(queued > 0 || self.open.is_some());
+        self.spacing.commit_ended(queued > 0 || self.open.is_some() || state.appenders.have_records());
         self.gathering.release(formed.callers(), queued, now.since(formed.formed_at), now);
         if let Some(active) = &mut state.wal.active
             && formed.bytes >= state.wal.large_bytes
@@ -104,7 +104,7 @@ impl Committer {
                     Watched::Operation(_) => "background work that appends wait for".to_owned(),
                 };
                 let formed = self.in_flight.pop_front().map(|flight| flight.formed).unwrap_or_default();
-                let ms = self.core.config.commit.stuck_ms;
+                let ms = self.core.config.commit.io_timeout_ms;
                 self.stop(formed, &format!("{what}: I/O timed out after {ms} ms (commit.io_timeout_ms)"));
                 return true;
             }
@@ -118,8 +118,7 @@ impl Committer {
             return Some(Watched::Group(oldest.formed.number));
         }
         let is_held_up = self.next_group == NextGroup::Blocked || self.extending.is_some();
-        let are_waiting = (is_held_up && !self.core.state().arrivals.is_empty())
-            || (self.is_proving() && !self.durable.is_empty());
+        let are_waiting = is_held_up && !self.core.state().arrivals.is_empty();
         are_waiting.then(|| self.core.reactor.oldest_in_flight()).flatten().map(Watched::Operation)
     }
 

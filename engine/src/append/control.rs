@@ -2,6 +2,7 @@
 
 use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
+use crate::config::codec::needs_version_3;
 use crate::config::{PartitionConfig, Stated};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
@@ -24,8 +25,9 @@ fn fit_to_format(control: &mut Control, version: u8) -> Result<(), ControlError>
         && version < HISTORY_VERSION
     {
         config.stated = Stated::default();
-        if config.expire_by_timestamp {
-            let reason = "a cluster's node keeps its format; leave expire_by_timestamp off";
+        if needs_version_3(config) {
+            let reason =
+                "a cluster's node keeps its format; leave expire_by_timestamp and store_retention off";
             return Err(ControlError::Upgrade(reason.to_owned()));
         }
     }
@@ -33,11 +35,25 @@ fn fit_to_format(control: &mut Control, version: u8) -> Result<(), ControlError>
 }
 
 /// Checks a partition's new settings, and carries over what its program has stated.
-fn admit_settings(state: &State, id: PartitionId, config: &mut PartitionConfig) -> Result<(), ControlError> {
+fn admit_settings(
+    pipeline: &Pipeline,
+    state: &State,
+    id: PartitionId,
+    config: &mut PartitionConfig,
+) -> Result<(), ControlError> {
     let known = state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id))?;
     let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;
     if known.config.tiered && !config.tiered && loses_tombstones {
         return Err(ControlError::StaysTiered(id));
+    }
+    // Readers in other processes ask the store only for tiered partitions. A broker serves its own.
+    let owns_store = pipeline.mailbox.gate.get().is_some();
+    if known.config.tiered && !config.tiered && owns_store && state.has_remote_prefix(id, known) {
+        return Err(ControlError::OnlyInStore { partition: id, local_start: known.log_start });
+    }
+    // A partition that was tiered may still have records in the store, which its limits apply to.
+    if config.lacks_tiered() && !known.config.tiered && !known.config.lacks_tiered() {
+        return Err(ControlError::NotTiered);
     }
     if config.stated.is_nothing() {
         config.stated = known.config.stated;
@@ -62,6 +78,14 @@ fn reaches_store(state: &State, id: PartitionId, log_start: Offset, trim: TrimKi
         && log_start <= partition.high_watermark()
 }
 
+/// Refuses to move the end of a partition whose appender has given out offsets already.
+fn spare_appender(state: &State, control: &Control, trim: TrimKind) -> Result<(), ControlError> {
+    let (Control::Trim { partition, .. }, TrimKind::Begin) = (control, trim) else { return Ok(()) };
+    let is_taken =
+        state.partitions.get(*partition).is_some_and(|it| it.has_appender && it.log_end == Offset(0));
+    if is_taken { Err(AppendError::HasAppender(*partition).into()) } else { Ok(()) }
+}
+
 /// Passes a trim to tiered storage, which sends it back as a local one.
 fn trim_store_first(
     pipeline: &Pipeline,
@@ -84,7 +108,8 @@ pub(super) fn take_control(
     formed: &mut Formed,
 ) {
     let ControlRequest { mut control, trim, mut reply } = request;
-    if let Err(error) = fit_to_format(&mut control, pipeline.config.format_version) {
+    let fitted = fit_to_format(&mut control, pipeline.config.format_version);
+    if let Err(error) = fitted.and_then(|()| spare_appender(state, &control, trim)) {
         return refuse(reply, error);
     }
     match &mut control {
@@ -97,6 +122,7 @@ pub(super) fn take_control(
                 return refuse(reply, ControlError::NoIdsLeft);
             };
             *partition = id;
+            state.wal.active.iter_mut().for_each(|file| file.created.push(id));
             state.partitions.insert(*partition, name.as_str().into(), *config, Offset(0));
         }
         Control::Delete { partition } => {
@@ -137,7 +163,7 @@ pub(super) fn take_control(
             }
         }
         Control::Configure { partition, config } => {
-            if let Err(error) = admit_settings(state, *partition, config) {
+            if let Err(error) = admit_settings(pipeline, state, *partition, config) {
                 return refuse(reply, error);
             }
         }

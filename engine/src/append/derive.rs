@@ -2,16 +2,14 @@
 
 use crate::append::group::Assigned;
 use crate::mailbox::write::Framing;
-use crate::record::Batch;
 use crate::state::derived::DerivedStates;
 
 pub(super) fn show_to_derived(states: &DerivedStates, assigned: &[Assigned]) {
     for Assigned { part, at, framing, .. } in assigned {
         let Some(state) = states.get(part.partition) else { continue };
-        let body = match (&part.batch, framing) {
-            (_, Framing::Copied(header)) if header.record_count == 0 => continue,
-            (Batch::Opaque { bytes, .. }, _) => &bytes[..],
-            _ => &[],
+        let body = match framing {
+            Framing::Copied(header) if header.record_count == 0 => continue,
+            _ => part.batch.opaque().unwrap_or_default(),
         };
         let offsets = at.base_offset..at.end_offset();
         match framing {

@@ -105,6 +105,10 @@ impl Pipeline {
                     return Taken::Answered { budget: request.budget };
                 }
             },
+            Arrival::Appender(request) => {
+                self.serve_appender(state, request);
+                return Taken::Answered { budget: 0 };
+            }
             Arrival::Latest(request) => {
                 resolve_latest(state, &request);
                 return Taken::Answered { budget: 0 };

@@ -1,11 +1,13 @@
 //! A commit group, from when it is formed until it is published.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use thalweg_io::{Nanos, Pending};
 
 use crate::ids::{GroupNumber, Offset, PartitionId};
 use crate::mailbox::append::{AppendError, Appended};
+use crate::mailbox::appender::AppenderStatus;
 use crate::mailbox::atomic::AtomicPart;
 use crate::mailbox::request::{AppendSlot, ControlReply};
 use crate::mailbox::write::WriteSlot;
@@ -22,8 +24,6 @@ pub(crate) struct Formed {
     pub number: GroupNumber,
     /// Whether its write includes the WAL file's header, so that no later write may overtake it.
     pub opens_file: bool,
-    /// Whether the group ends beyond the usual length of a WAL file.
-    pub ends_in_extension: bool,
     /// Whether its blocks are only reserved, so that its write changes file system metadata.
     pub is_unwritten: bool,
     /// Whether the group is small, and started while another group was in flight.
@@ -31,6 +31,8 @@ pub(crate) struct Formed {
     pub placed: Vec<Placed>,
     pub controls: Vec<(Control, Option<ControlReply>)>,
     pub acks: Vec<(AppendSlot, Appended)>,
+    /// For each batch of an appender, its end.
+    pub appenders: Vec<(Arc<AppenderStatus>, Offset)>,
     pub atomics: Vec<(AtomicPart, AppendedParts)>,
     pub writes: Vec<(WriteSlot, Vec<Range<Offset>>)>,
     pub replica_controls: Vec<ReplicaControl>,
@@ -87,6 +89,7 @@ impl Formed {
     /// Fails every request in the group.
     pub(crate) fn fail(self, error: &AppendError) {
         self.acks.into_iter().for_each(|(slot, _)| slot.fill(Err(error.clone())));
+        self.appenders.into_iter().for_each(|(status, _)| status.fail(error.clone()));
         self.atomics.into_iter().for_each(|(part, _)| part.fail(error.clone()));
         self.writes.into_iter().for_each(|(slot, _)| slot.fill(Err(error.clone().into())));
         for reply in self.controls.into_iter().filter_map(|(_, reply)| reply) {
@@ -99,12 +102,14 @@ impl Formed {
         self.placed.clear();
         self.controls.clear();
         self.acks.clear();
+        self.appenders.clear();
         self.atomics.clear();
         self.writes.clear();
         Formed {
             placed: self.placed,
             controls: self.controls,
             acks: self.acks,
+            appenders: self.appenders,
             atomics: self.atomics,
             writes: self.writes,
             ..Formed::default()

@@ -1,17 +1,25 @@
 //! Step 3: copy the records into the tail cache, in the form they have on disk.
 //!
-//! Each record is copied once, from the caller's memory into the chunk the kernel will write from.
-//! Appends to one partition that share a group become one batch, so a stream of small records costs one
-//! header per group, not one per record. Appends to a replica keep their own batches.
+//! A large record is copied once, from the caller's memory into the chunk that the kernel writes from. The
+//! caller has already encoded small ones (`record/entries.rs`).
+//!
+//! Appends to one partition that share a group are merged into batches of up to 16 KiB, so a stream of small
+//! records does not cost one header per record. Replicas and appenders keep their own batches.
 
 use crate::ids::{GroupNumber, ShardId, WalPosition, WalSequence};
 use crate::mailbox::append::Appended;
+use crate::mailbox::content::Content;
 use crate::mailbox::request::Part;
 use crate::mailbox::write::Framing;
 use crate::record::{
-    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, opaque_base_ms, records_base_ms, write_record,
+    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BorrowedRecord, Encode, opaque_base_ms,
+    records_base_ms, write_encoded,
 };
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
+
+/// The most bytes in a batch that holds several appends. A read of one record reads and verifies its whole
+/// batch.
+pub(super) const MERGED_BYTES_MAX: u32 = 16 << 10;
 
 /// A part with its offsets, waiting to be laid into the group.
 pub(crate) struct Assigned {
@@ -24,11 +32,22 @@ pub(crate) struct Assigned {
 
 impl Assigned {
     fn can_share(&self) -> bool {
-        matches!(self.framing, Framing::Shared) && !matches!(self.part.batch, Batch::Opaque { .. })
+        matches!(self.framing, Framing::Shared) && self.part.batch.can_share()
     }
 }
 
-/// Writes one opaque part, or consecutive parts with records, as a batch at the front of `out`.
+/// How many of a partition's parts go into the next batch. An append is never split.
+fn parts_of_next_batch(parts: &[Assigned]) -> usize {
+    let mut bytes = 0;
+    let fits = |each: &&Assigned| {
+        // Each part's size includes a batch header, which it does not need here.
+        bytes += each.part.bytes_max.saturating_sub(BATCH_HEADER_BYTES as u64);
+        each.can_share() && bytes <= MERGED_BYTES_MAX.into()
+    };
+    parts.iter().take_while(fits).count().max(1)
+}
+
+/// Writes one part, or consecutive parts that can share, as a batch at the front of `out`.
 pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, arrival_ms: i64) -> BatchHeader {
     let (first, body) = (&parts[0], &mut out[BATCH_HEADER_BYTES..]);
     let arrival_ms = if let Framing::Shown(_, shown_ms) = first.framing { shown_ms } else { arrival_ms };
@@ -44,7 +63,7 @@ pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, arriv
         max_timestamp_ms: 0,
         kind: BatchKind::Records,
     };
-    if let Batch::Opaque { bytes, count, max_timestamp_ms } = &first.part.batch {
+    if let Content::Batch(Batch::Opaque { bytes, count, max_timestamp_ms }) = &first.part.batch {
         body[..bytes.len()].copy_from_slice(bytes);
         (header.kind, header.len) = (BatchKind::Opaque, header.len + bytes.len() as u32);
         (header.offset_span, header.record_count) = (*count, *count);
@@ -60,25 +79,47 @@ pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, arriv
     BatchHeader { crc: header.seal(&mut out[..header.len as usize]), ..header }
 }
 
-fn write_records(
-    body: &mut [u8],
-    parts: &[Assigned],
-    now_ms: i64,
-    arrival_ms: i64,
-    header: &mut BatchHeader,
-) {
-    let first = parts[0].part.batch.records().first();
-    let first_ms = first.and_then(|record| record.timestamp_ms).unwrap_or(now_ms);
-    let base_ms = records_base_ms(first_ms, arrival_ms);
-    let (mut max_ms, mut count, mut at) = (first_ms, 0, 0);
-    for record in parts.iter().flat_map(|part| part.part.batch.records()) {
-        let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
-        max_ms = max_ms.max(timestamp_ms);
-        at += write_record(&mut body[at..], record, count, timestamp_ms.wrapping_sub(base_ms));
-        count += 1;
+fn write_records(out: &mut [u8], parts: &[Assigned], now_ms: i64, arrival_ms: i64, header: &mut BatchHeader) {
+    let base_ms = records_base_ms(now_ms, arrival_ms);
+    let mut body = Body { out, len: 0, count: 0, arrival_ms, base_ms, max_ms: now_ms };
+    for Assigned { part, .. } in parts {
+        match &part.batch {
+            Content::Batch(batch) => {
+                batch.records().iter().for_each(|record| body.push(&BorrowedRecord::from(record), now_ms));
+            }
+            Content::Entries(entries) => {
+                let default_ms = entries.default_ms.unwrap_or(now_ms);
+                entries.iter().for_each(|entry| body.push(&entry, default_ms));
+            }
+        }
     }
-    (header.len, header.offset_span, header.record_count) = (header.len + at as u32, count, count);
-    (header.base_timestamp_ms, header.max_timestamp_ms) = (base_ms, max_ms);
+    header.len += body.len as u32;
+    (header.offset_span, header.record_count) = (body.count, body.count);
+    (header.base_timestamp_ms, header.max_timestamp_ms) = (body.base_ms, body.max_ms);
+}
+
+/// The body of a batch of records, while it is written.
+struct Body<'a> {
+    out: &'a mut [u8],
+    len: usize,
+    count: u32,
+    arrival_ms: i64,
+    base_ms: i64,
+    max_ms: i64,
+}
+
+impl Body<'_> {
+    #[inline]
+    fn push(&mut self, record: &impl Encode, default_ms: i64) {
+        let timestamp_ms = record.timestamp_ms().unwrap_or(default_ms);
+        if self.count == 0 {
+            (self.base_ms, self.max_ms) = (records_base_ms(timestamp_ms, self.arrival_ms), timestamp_ms);
+        }
+        self.max_ms = self.max_ms.max(timestamp_ms);
+        let delta_ms = timestamp_ms.wrapping_sub(self.base_ms);
+        self.len += write_encoded(&mut self.out[self.len..], record, self.count, delta_ms);
+        self.count += 1;
+    }
 }
 
 /// The values that the group's header and layout need besides the batches.
@@ -124,12 +165,11 @@ impl<'a> GroupBuilder<'a> {
         self.finish_batch(batch.len(), crc);
     }
 
-    /// Adds the parts of one partition, in order. Consecutive parts that can share a batch do so, and every
-    /// other part becomes its own batch. The parts' offsets must be contiguous.
+    /// Adds the parts of one partition, in order. Their offsets must be contiguous.
     pub(crate) fn add_partition(&mut self, parts: &[Assigned], placed: &mut Vec<Placed>) {
         let mut from = 0;
         while from < parts.len() {
-            let count = parts[from..].iter().take_while(|part| part.can_share()).count().max(1);
+            let count = parts_of_next_batch(&parts[from..]);
             let header = write_batch(
                 &mut self.out[self.at..],
                 &parts[from..from + count],

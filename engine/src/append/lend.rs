@@ -35,15 +35,19 @@ impl Committer {
             && !self.core.mailbox.is_closing()
     }
 
-    /// Sleeps as the reactor does, and lets callers commit meanwhile if the backend can share its files.
+    /// Sleeps as the reactor does, and lets callers read meanwhile, and commit if there is a file to share.
     pub(crate) fn park_lending(&mut self, deadline: Option<Nanos>) {
-        let Some(file) = self.share_file() else { return self.core.reactor.park(deadline) };
+        let Some(file) = self.share_file() else {
+            self.lend_for_reads();
+            self.core.reactor.park(deadline);
+            return self.reclaim();
+        };
         let now = self.core.reactor.now();
         // A caller does not wake the shard before its write, which may hang.
         let mut wakes_at = self.watchdog.next_check(now).min(deadline.unwrap_or(Nanos(u64::MAX)));
         if self.waits_for_caller() {
             // Otherwise the caller would wake the shard for the idle marker, after each of its commits.
-            wakes_at = wakes_at.min(now.plus_us(self.core.config.wal.witness_after_us.into()));
+            wakes_at = wakes_at.min(now.plus_us(self.core.config.wal.idle_marker_delay_us.into()));
         }
         self.core.mailbox.callers.note_shard_priority();
         self.lend(Host::Real(file), wakes_at);
@@ -51,8 +55,17 @@ impl Committer {
         self.reclaim();
     }
 
+    /// Lets callers fetch from memory until [`reclaim`](Self::reclaim).
+    pub(crate) fn lend_for_reads(&mut self) {
+        self.core.mailbox.callers.note_shard_priority();
+        self.lend(Host::NoFile, Nanos(u64::MAX));
+    }
+
     /// The active WAL file, for callers.
     fn share_file(&mut self) -> Option<SharedFile> {
+        if self.core.is_read_only {
+            return None;
+        }
         let (sequence, id) = self.core.state().wal.active.as_ref().map(|file| (file.sequence, file.id))?;
         if self.shared_file.as_ref().is_none_or(|(shared, _)| *shared != sequence) {
             let file = self.core.reactor.with_backend(|backend| backend.share(id));
@@ -86,7 +99,7 @@ impl Committer {
         });
     }
 
-    fn reclaim(&mut self) {
+    pub(crate) fn reclaim(&mut self) {
         let reclaimed = self.handover.reclaim();
         let has_panicked = reclaimed.is_err();
         let (Ok(loan) | Err(loan)) = reclaimed;

@@ -20,7 +20,7 @@ impl Committer {
     /// durable, so that recovery can tell corruption of that group from a torn write.
     pub(crate) fn mark_if_idle(&mut self) -> bool {
         let idle = self.core.reactor.now().since(self.last_durable);
-        let due = idle >= u64::from(self.core.config.wal.witness_after_us) * 1000;
+        let due = idle >= u64::from(self.core.config.wal.idle_marker_delay_us) * 1000;
         if !self.needs_marker() || !due || !self.in_flight.is_empty() {
             return false;
         }

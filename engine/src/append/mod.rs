@@ -25,6 +25,7 @@
 //! - A seal in progress is clipped when it finishes, and a merge in progress starts over.
 
 pub(crate) mod admit;
+mod appenders;
 mod assign;
 mod caller;
 mod capacity;
@@ -51,6 +52,7 @@ mod persist;
 mod pipeline;
 mod planted;
 mod precheck;
+pub(crate) mod progress;
 mod publish;
 mod reject;
 mod replica;

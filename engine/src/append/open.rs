@@ -26,7 +26,8 @@ fn may_join(state: &State) -> bool {
         return false;
     };
     let is_replica = |id| state.partitions.get(id).is_some_and(|it| it.replica.is_some());
-    matches!(request.reply, AppendReply::One(_)) && !request.parts.iter().any(|it| is_replica(it.partition))
+    !matches!(request.reply, AppendReply::Atomic(_))
+        && !request.parts.iter().any(|it| is_replica(it.partition))
 }
 
 /// Copies a batch for the readers that do not wait for the sync, if there are any.
@@ -118,6 +119,8 @@ impl Committer {
         let Some(formed) = self.pipeline.open.take_if(|_| may_write) else { return false };
         self.pipeline.gathering.cancel();
         self.write_group(Formed { started_at: self.core.reactor.now(), ..formed });
+        // Otherwise a stream of open groups would never give the appenders a turn.
+        self.take_appended();
         true
     }
 

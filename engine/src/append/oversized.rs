@@ -16,7 +16,7 @@ use crate::mailbox::priority::Priority;
 use crate::mailbox::slot::Slot;
 use crate::maintain::prepare::zero_fill;
 use crate::maintain::space::{headroom_bytes, reserve_bytes};
-use crate::manifest::{Change, ManifestError, is_full};
+use crate::manifest::is_full;
 use crate::planted::{Planted, planted};
 use crate::state::{Core, State};
 
@@ -101,28 +101,5 @@ impl Committer {
             }
         }
         Some(true)
-    }
-
-    /// Records in the manifest that the next group to publish is durable, if that group ends in an extension.
-    /// Releases up to e0d8571 read only the usual length of a file: without this proof, they would drop the
-    /// group as a torn write.
-    pub(super) fn prove_extension(&mut self) -> Poll<Result<(), ManifestError>> {
-        let Some(formed) = self.durable.front().filter(|formed| formed.ends_in_extension) else {
-            return Poll::Ready(Ok(()));
-        };
-        if let Some(polled) = poll(&mut self.proving) {
-            return polled;
-        }
-        let (core, group) = (self.core.clone(), formed.number);
-        let reply = self.proving.insert(Arc::new(Slot::new())).clone();
-        self.core.reactor.spawn(async move {
-            reply.fill(core.commit_manifest(vec![Change::Durable(group)]).await);
-        });
-        Poll::Pending
-    }
-
-    /// Whether the next group to publish waits for the manifest.
-    pub(crate) fn is_proving(&self) -> bool {
-        self.proving.is_some()
     }
 }

@@ -122,8 +122,8 @@ impl Pipeline {
         active.position += formed.bytes;
         assert!(active.position <= stride(wal.file_bytes), "the positions of two files never overlap");
         formed.is_unwritten = active.position > active.filled_to;
-        formed.ends_in_extension = active.position > wal.file_bytes;
-        active.seal_within(formed.ends_in_extension.then_some(0), now_ms);
+        let ends_in_extension = active.position > wal.file_bytes;
+        active.seal_within(ends_in_extension.then_some(0), now_ms);
         let spanning = formed.atomics.iter().filter(|(part, _)| part.atomic.spans_shards());
         active.last_atomic =
             spanning.map(|(part, _)| part.atomic.transaction).fold(active.last_atomic, u64::max);
@@ -166,6 +166,9 @@ impl Committer {
         }
         if planted(Planted::AckBeforeSync) {
             formed.acks.drain(..).for_each(|(slot, at)| slot.fill(Ok(at)));
+        }
+        if planted(Planted::AppenderDurableBeforeSync) {
+            formed.appenders.iter().for_each(|(status, end)| status.set_durable_end(*end));
         }
         if formed.opens_file {
             self.unshare_file();

@@ -7,6 +7,7 @@ use crate::append::conflict::Conflict;
 use crate::append::formed::Formed;
 use crate::append::gather::Gathering;
 use crate::append::group::Assigned;
+use crate::append::progress::Progress;
 use crate::append::spacing::Spacing;
 use crate::config::Config;
 use crate::mailbox::Mailbox;
@@ -28,6 +29,7 @@ pub(super) struct Pipeline {
     pub formed_pool: Vec<Formed>,
     pub gathering: Gathering,
     pub spacing: Spacing,
+    pub progress: Option<Progress>,
 }
 
 impl Pipeline {
@@ -35,6 +37,7 @@ impl Pipeline {
         Pipeline {
             gathering: Gathering::new(config.threads.poll_us),
             spacing: Spacing::default(),
+            progress: None,
             config,
             mailbox,
             shards,

@@ -131,6 +131,9 @@ impl Committer {
     fn start_boundary_check(&self, partition: PartitionId, offset: Offset) -> Precheck {
         let slot = Arc::new(Slot::new());
         let request = FetchRequest {
+            until: Offset(u64::MAX),
+            batches_max: u32::MAX,
+            is_lookup: false,
             partition,
             from: ReadFrom::Offset(offset),
             bytes_max: 1,
@@ -140,6 +143,7 @@ impl Committer {
             wait: false,
             check: true,
             continues: false,
+            remote: Default::default(),
             searched_to: Offset(0),
             for_history: false,
             promise: None,

@@ -1,7 +1,8 @@
 //! Step 6: make a durable commit group visible to readers, and acknowledge it to its callers.
 
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::sync::atomic::Ordering;
+use std::task::Waker;
 
 use thalweg_io::{Backend, Nanos};
 
@@ -10,6 +11,7 @@ use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
 use crate::append::share::publish_shared;
 use crate::ids::{Offset, PartitionId};
+use crate::mailbox::append::AppendError;
 use crate::manifest::Change;
 use crate::metrics::PublishedGroup;
 use crate::planted::{Planted, planted};
@@ -58,6 +60,8 @@ impl Pipeline {
             }
             self.wakers.extend(slot.fill_quietly(Ok(at)));
         }
+        formed.appenders.iter().for_each(|(status, end)| status.set_durable_end(*end));
+        formed.appenders.drain(..).for_each(|(status, _)| status.notify());
         for (slot, offsets) in formed.writes.drain(..) {
             self.wakers.extend(slot.fill_quietly(Ok(offsets)));
         }
@@ -68,8 +72,10 @@ impl Pipeline {
         self.mailbox.release(budget);
     }
 
+    /// Wakes the callers, and then the readers in other processes.
     pub(super) fn wake_callers(&mut self) {
         self.wakers.drain(..).for_each(Waker::wake);
+        self.wake_followers();
     }
 
     /// Recycles an acknowledged group, and returns its measurements for the metrics.
@@ -110,12 +116,8 @@ impl Committer {
             if !decided && !planted(Planted::JointPublishedUndecided) {
                 break;
             }
-            let Poll::Ready(proven) = self.prove_extension() else { break };
             let Some(formed) = self.durable.pop_front() else { break };
-            match proven {
-                Ok(()) => self.publish(formed),
-                Err(error) => self.stop(formed, &format!("could not record an extended WAL file: {error}")),
-            }
+            self.publish(formed);
             busy = true;
         }
         busy
@@ -133,9 +135,14 @@ impl Committer {
 
     fn publish(&mut self, mut formed: Formed) {
         let core = self.core.clone();
-        make_visible(&mut core.state_mut(), &mut formed);
+        self.pipeline.show(&mut core.state_mut(), &mut formed);
         self.publish_truncations(&formed);
         for index in 0..formed.controls.len() {
+            if let Control::Create { config, .. } | Control::Configure { config, .. } =
+                &formed.controls[index].0
+            {
+                core.mailbox.may_need_keys.fetch_or(config.compact, Ordering::Relaxed);
+            }
             self.publish_control(index, &mut formed);
         }
         self.pipeline.acknowledge(&mut core.state_mut(), &mut formed);
@@ -183,6 +190,10 @@ impl Committer {
                 state.compaction.remove(&partition);
                 state.triggers.remove(&partition);
                 state.derived.delete(partition);
+                state
+                    .appenders
+                    .status(partition)
+                    .inspect(|it| it.fail(AppendError::NoSuchPartition(partition)));
                 self.core.mailbox.losses().forget(&partition);
                 state.remove_partition(partition);
                 if !planted(Planted::DeletionNotInManifest) {

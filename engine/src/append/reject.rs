@@ -24,7 +24,13 @@ impl Pipeline {
         if matches!(&request.reply, AppendReply::Atomic(part) if part.atomic.spans_shards()) {
             return Ok(());
         }
-        request.check_losses(self.mailbox.losses())?;
+        // An appender has its own guard against gaps, and others' losses do not concern it.
+        if !matches!(request.reply, AppendReply::Appender(_)) {
+            request.check_losses(self.mailbox.losses())?;
+        }
+        if let Some(gate) = self.mailbox.active_gate() {
+            request.parts.iter().try_for_each(|part| gate.check(part.partition))?;
+        }
         admit(&state.partitions, request, self.config.opaque.is_some())
     }
 }
@@ -51,14 +57,15 @@ impl Committer {
         true
     }
 
-    /// Rejects a request and returns its budget. A reader needs no space, so it gets a normal response.
+    /// Rejects a request and returns its budget. One that needs no space gets a normal response.
     fn reject(&self, arrival: Arrival, error: &AppendError) -> u64 {
         let mailbox = &self.core.mailbox;
         mailbox.progress.step();
-        let Arrival::Latest(request) = arrival else {
-            return arrival.reject(error.clone(), mailbox);
-        };
-        resolve_latest(&self.core.state(), &request);
+        match arrival {
+            Arrival::Latest(request) => resolve_latest(&self.core.state(), &request),
+            Arrival::Appender(request) => self.pipeline.serve_appender(&mut self.core.state_mut(), request),
+            arrival => return arrival.reject(error.clone(), mailbox),
+        }
         0
     }
 
@@ -84,11 +91,14 @@ impl Committer {
         // first. A part of an atomic append may already be durable on another shard, so it waits.
         let (mut controls, mut atomics, mut refused) = (VecDeque::new(), VecDeque::new(), Vec::new());
         while let Some(queued) = state.arrivals.pop_front() {
-            let waits_in = |kept: &VecDeque<Queued>, id| kept.iter().any(|it| it.arrival.appends_to(id));
+            let follows = queued.arrival.follows();
+            let waits_in = |kept: &VecDeque<Queued>| {
+                follows.is_some_and(|id| kept.iter().any(|it| it.arrival.appends_to(id)))
+            };
             match &queued.arrival {
                 // A flush must not pass an append that stays in the queue.
-                Arrival::Latest(it) if waits_in(&atomics, it.partition) => atomics.push_back(queued),
-                Arrival::Latest(it) if waits_in(&controls, it.partition) => controls.push_back(queued),
+                _ if waits_in(&atomics) => atomics.push_back(queued),
+                _ if waits_in(&controls) => controls.push_back(queued),
                 Arrival::Control(_) if !was_control => controls.push_back(queued),
                 arrival if arrival.is_atomic() => atomics.push_back(queued),
                 _ if priority(&state, &queued) > refused_up_to => controls.push_back(queued),
@@ -102,7 +112,7 @@ impl Committer {
         // at any time. If a background job keeps failing, it waits at most `commit.io_timeout_ms`.
         let gives_up = |part: &Queued| {
             let overdue =
-                core.reactor.now().since(part.since) / 1_000_000 >= core.config.commit.stuck_ms.into();
+                core.reactor.now().since(part.since) / 1_000_000 >= core.config.commit.io_timeout_ms.into();
             let hopeless =
                 matches!(error, AppendError::WalFull { .. }) && (overdue || state.failures.is_denied());
             hopeless || core.mailbox.is_closing()

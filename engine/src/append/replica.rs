@@ -22,7 +22,11 @@ pub(super) fn admit_write(
     keyed_opaque: bool,
 ) -> Result<(), ReplicaError> {
     let find = |id: PartitionId| state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id));
-    request.replicate.map(find).transpose()?;
+    if let Some(id) = request.replicate
+        && find(id)?.has_appender
+    {
+        return Err(AppendError::HasAppender(id).into());
+    }
     request.replicas.iter().try_for_each(|ops| {
         let known = find(ops.partition)?;
         admit_ops(known, ops, keyed_opaque)?;

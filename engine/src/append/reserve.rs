@@ -5,7 +5,7 @@ use crate::config::CONTROL_RESERVE;
 use crate::ids::PartitionId;
 use crate::mailbox::priority::Priority;
 use crate::mailbox::request::{Arrival, Part};
-use crate::record::{Batch, MarkerEffect, Record};
+use crate::record::{MarkerEffect, Record};
 use crate::state::State;
 use crate::state::failures::Job;
 
@@ -29,12 +29,9 @@ impl Pipeline {
     fn classify(&self, state: &State, arrival: &Arrival) -> Priority {
         let Some(classify) = self.mailbox.classify.get() else { return Priority::Normal };
         let of = |id, records: &[Record]| Some(classify(&state.partitions.get(id)?.name, records));
-        let of_part = |part: &Part| match &part.batch {
-            Batch::One(record) => of(part.partition, std::slice::from_ref(record)),
-            Batch::Many(records) => of(part.partition, records),
-            Batch::Opaque { bytes, .. } => {
-                of(part.partition, &[]).max(marker_priority(state, part.partition, bytes))
-            }
+        let of_part = |part: &Part| {
+            let as_marker = part.batch.opaque().and_then(|body| marker_priority(state, part.partition, body));
+            of(part.partition, part.batch.records()).max(as_marker)
         };
         let highest = match arrival {
             Arrival::Append(request) => request.parts.iter().filter_map(of_part).max(),
@@ -45,7 +42,7 @@ impl Pipeline {
                 });
                 each.max()
             }
-            Arrival::Control(_) | Arrival::Latest(_) => None,
+            Arrival::Control(_) | Arrival::Latest(_) | Arrival::Appender(_) => None,
         };
         highest.unwrap_or(Priority::Normal)
     }

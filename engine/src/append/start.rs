@@ -35,6 +35,7 @@ impl Committer {
         if core.state().halted.is_some() {
             return false;
         }
+        let has_looked = self.look_at_appenders();
         if self.admit_early() | self.write_open() {
             return true;
         } else if self.has_open_group() {
@@ -42,7 +43,8 @@ impl Committer {
         }
         let (waiting, oldest) = {
             let state = core.state();
-            (state.arrival_bytes, state.arrivals.front().map(|queued| queued.since))
+            let oldest = state.arrivals.front().map(|queued| queued.since);
+            (state.arrival_bytes + state.appenders.backlog(), oldest)
         };
         if let Some(has_ended) = self.await_extension() {
             return has_ended;
@@ -80,7 +82,10 @@ impl Committer {
             self.next_group = NextGroup::Blocked;
             return busy;
         }
-        self.reserve_and_form(waiting, now)
+        if !has_looked {
+            self.take_appended();
+        }
+        self.reserve_and_form(now)
     }
 
     /// Whether another write of `bytes` may start now.
@@ -93,7 +98,7 @@ impl Committer {
     }
 
     /// Whether the writes in flight allow another write of `bytes` to start now.
-    fn in_flight_allows(&mut self, bytes: u64) -> bool {
+    pub(super) fn in_flight_allows(&mut self, bytes: u64) -> bool {
         let Some(InFlight { formed: last, .. }) = self.in_flight.back() else { return true };
         let (core, in_flight_max) = (&self.core, self.core.config.group.in_flight_max);
         // A file's first group carries its header, so no other write may be in flight with it.
@@ -132,7 +137,7 @@ impl Committer {
     }
 
     /// Forms and sends the next group if the WAL and the tail cache have room for it.
-    fn reserve_and_form(&mut self, waiting: u64, now: Nanos) -> bool {
+    fn reserve_and_form(&mut self, now: Nanos) -> bool {
         let core = self.core.clone();
         let (first, reserve, is_atomic) = {
             let state = core.state();
@@ -147,6 +152,7 @@ impl Committer {
             }
             return self.in_flight.is_empty();
         }
+        let waiting = core.state().arrival_bytes;
         let room = self.reserve_capacity(first, waiting, reserve);
         self.next_group =
             if matches!(room, Capacity::Reserved) { NextGroup::Ready } else { NextGroup::Blocked };

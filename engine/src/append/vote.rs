@@ -1,4 +1,4 @@
-//! Expected offsets in an atomic append across shards.
+//! Checks that only a shard can make, of expected offsets and of keys, in an atomic append across shards.
 //!
 //! Once one shard has written its part, no other may refuse. So the shards vote first: each checks its part
 //! when that reaches the head of its queue, and processes no later request until all have voted. Atomic

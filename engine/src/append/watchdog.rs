@@ -38,8 +38,8 @@ pub(crate) enum IoStatus {
 }
 
 impl Watchdog {
-    pub(crate) fn new(stuck_ms: u32) -> Watchdog {
-        let timeout_ns = u64::from(stuck_ms) * 1_000_000;
+    pub(crate) fn new(io_timeout_ms: u32) -> Watchdog {
+        let timeout_ns = u64::from(io_timeout_ms) * 1_000_000;
         Watchdog { timeout_ns, watched: None, checked: Nanos(0), waited_ns: 0 }
     }
 

@@ -8,6 +8,16 @@ use thalweg_io::lock::LockError;
 use crate::mailbox::append::AppendError;
 
 /// Why a backup did not complete. The target still has a complete backup if it had one.
+///
+/// ```
+/// # use thalweg::*;
+/// # let dir = tempfile::tempdir()?;
+/// # let data = dir.path().join("data");
+/// # let engine = Engine::open(Config::small(&data))?;
+/// let into_itself = engine.backup(data.join("backup")).wait();
+/// assert!(matches!(into_itself, Err(BackupError::Target { .. })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BackupError {

@@ -6,6 +6,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use serde::{Deserialize, Serialize};
 
 /// How far a backup has got. Once it is complete, the other fields add up to `total_bytes`.
+///
+/// ```
+/// # use thalweg::*;
+/// # let dir = tempfile::tempdir()?;
+/// # let data = dir.path().join("data");
+/// # let engine = Engine::open(Config::small(&data))?;
+/// let progress = engine.backup(dir.path().join("backup")).wait()?;
+/// assert_eq!(progress.done_bytes(), progress.total_bytes);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupProgress {

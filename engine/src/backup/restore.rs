@@ -28,6 +28,19 @@ use crate::scheduler::Scheduler;
 use crate::superblock::SUPERBLOCK_NAME;
 
 /// Why a restore did not complete. A failed restore changes neither the backup nor any existing data.
+///
+/// ```
+/// # use thalweg::*;
+/// # let dir = tempfile::tempdir()?;
+/// # let data = dir.path().join("data");
+/// # let engine = Engine::open(Config::small(&data))?;
+/// # let backup = dir.path().join("backup");
+/// engine.backup(&backup).wait()?;
+/// engine.close()?;
+/// let over_a_log = restore(&backup, &data);
+/// assert!(matches!(over_a_log, Err(RestoreError::Refused { .. })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {

@@ -3,6 +3,9 @@
 use crate::config::{PartitionConfig, Retention, Stated};
 use crate::wire::{Fields, Malformed};
 
+/// How many of the stated settings come before those of tiered storage.
+const STATED_LOCAL: usize = 4;
+
 /// Reads a partition's name.
 ///
 /// # Errors
@@ -18,7 +21,12 @@ pub fn read_name(fields: &mut Fields<'_>) -> Result<String, Malformed> {
 
 /// The second byte of flags. It is stored only if it is not 0.
 fn more_flags(config: &PartitionConfig) -> u8 {
-    u8::from(config.expire_by_timestamp) | u8::from(!config.stated.is_nothing()) << 1
+    let (stated, nothing) = (config.stated.0, Stated::default().0);
+    u8::from(config.expire_by_timestamp)
+        | u8::from(stated[..STATED_LOCAL] != nothing[..STATED_LOCAL]) << 1
+        | u8::from(config.store_retention.bytes_max.is_some()) << 2
+        | u8::from(config.store_retention.age_max_ms.is_some()) << 3
+        | u8::from(stated[STATED_LOCAL..] != nothing[STATED_LOCAL..]) << 4
 }
 
 /// Whether the stored form of these settings needs format version 3.
@@ -28,7 +36,7 @@ pub(crate) fn needs_version_3(config: &PartitionConfig) -> bool {
 
 /// The most bytes that version 3 adds to these settings.
 pub(crate) fn more_bytes_max(config: &PartitionConfig) -> usize {
-    if needs_version_3(config) { 1 + size_of::<Stated>() } else { 0 }
+    if needs_version_3(config) { 1 + size_of::<Stated>() + 2 * size_of::<u64>() } else { 0 }
 }
 
 /// Appends a partition's settings.
@@ -38,7 +46,9 @@ pub(crate) fn more_bytes_max(config: &PartitionConfig) -> usize {
 ///                      64 tiered, 128 more)
 ///             [bytes_max:u64] [age_max_ms:u64] tombstone_age_ms:u64
 ///             [compact_lag_ms:u64] [segment_age_max_ms:u64] [segment_bytes_max:u64]
-///             [more:u8 (1 expire by timestamp, 2 stated)] [stated:4*u64]
+///             [more:u8 (1 expire by timestamp, 2 stated, 4 store bytes, 8 store age,
+///                       16 stated for the store)]
+///             [stated:4*u64] [store_bytes_max:u64] [store_age_max_ms:u64] [stated_store:3*u64]
 /// ```
 /// A bracketed field is present only if its flag is set. Booleans are stored only as flags. A
 /// build rejects flags that it does not know.
@@ -53,10 +63,12 @@ pub fn push_settings(out: &mut Vec<u8>, config: &PartitionConfig) {
     out.push(flags | u8::from(config.tiered) << 6 | u8::from(needs_version_3(config)) << 7);
     let fields = before.into_iter().flatten().chain([config.tombstone_age_ms]);
     fields.chain(behind.into_iter().flatten()).for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
-    out.extend(Some(more_flags(config)).filter(|more| *more != 0));
-    if !config.stated.is_nothing() {
-        out.extend(config.stated.0.into_iter().flat_map(u64::to_le_bytes));
-    }
+    let (more, (local, store)) = (more_flags(config), config.stated.0.split_at(STATED_LOCAL));
+    out.extend(Some(more).filter(|more| *more != 0));
+    let Retention { bytes_max, age_max_ms } = &config.store_retention;
+    let groups = [(2, local), (4, bytes_max.as_slice()), (8, age_max_ms.as_slice()), (16, store)];
+    let fields = groups.into_iter().filter(|(flag, _)| more & flag != 0).flat_map(|(_, fields)| fields);
+    out.extend(fields.flat_map(|field| field.to_le_bytes()));
 }
 
 /// Reads what [`push_settings`] wrote.
@@ -85,9 +97,15 @@ pub fn read_settings(fields: &mut Fields<'_>) -> Result<PartitionConfig, Malform
     }
     let more = fields.u8("settings flags")?;
     config.expire_by_timestamp = more & 1 != 0;
-    if more & 2 != 0 {
-        let mut limit = || fields.u64("settings stated");
-        config.stated = Stated([limit()?, limit()?, limit()?, limit()?]);
+    let mut given = |flag: u8, field| (more & flag != 0).then(|| fields.u64(field)).transpose();
+    let (local, store) = config.stated.0.split_at_mut(STATED_LOCAL);
+    for limit in local {
+        *limit = given(2, "settings stated")?.unwrap_or(*limit);
+    }
+    config.store_retention.bytes_max = given(4, "settings store_bytes_max")?;
+    config.store_retention.age_max_ms = given(8, "settings store_age_max_ms")?;
+    for limit in store {
+        *limit = given(16, "settings stated_store")?.unwrap_or(*limit);
     }
     if more == 0 || more != more_flags(&config) {
         return Err(Malformed::Impossible { field: "settings flags", value: u64::from(more) << 8 | 128 });

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::config::ConfigError;
+use crate::config::{AUTO, ConfigError, auto};
 
 const DAY_MS: u64 = 86_400_000;
 /// The shortest period. A smaller value is probably in the wrong unit.
@@ -11,12 +11,12 @@ const PERIOD_MS_MIN: u64 = 100;
 const DISK_IOPS_MIN: u64 = 50;
 const DISK_BYTES_PER_S_MIN: u64 = 1 << 20;
 
-/// Settings for background maintenance. They are not stored: call
-/// [`configure_maintenance`](crate::Log::configure_maintenance) after each opening.
+/// Settings for background maintenance. [`Log::configure_maintenance`](crate::Log::configure_maintenance)
+/// changes them while the log runs.
 ///
 /// ```
-/// let mut config = thalweg::MaintenanceConfig::default();
-/// config.purge_within_ms = 3_600_000;
+/// let mut config = thalweg::Config::new("./data");
+/// config.maintenance.purge_within_ms = 3_600_000;
 /// assert!(config.validate().is_ok());
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,11 +26,13 @@ pub struct MaintenanceConfig {
     /// The bytes of deleted, trimmed and expired records leave the log's files within this time. A shorter
     /// time rewrites shared segments and replaces the WAL files more often.
     pub purge_within_ms: u64,
-    /// The scrub reads and checks every segment once in this period, and also a broker's objects in its
-    /// object store. 0 turns it off.
+    /// The scrub reads and checks every segment once in this period, and also the log's objects in an object
+    /// store. 0 turns it off.
     pub scrub_period_ms: u64,
     /// The memory that a shard uses to locate records in segments. Beyond it, older locations move to index
-    /// files. A shard with many active partitions takes up to 2 KiB for each.
+    /// files. A shard with many active partitions takes up to 2 KiB for each. `auto` is 16 MiB, or less under
+    /// a memory limit.
+    #[serde(with = "auto")]
     pub index_bytes_max: u64,
     /// The operations per second that the disk sustains, as its provider states them. With 0, the engine
     /// learns the limit when commits first suffer from it.
@@ -44,7 +46,7 @@ impl Default for MaintenanceConfig {
         MaintenanceConfig {
             purge_within_ms: DAY_MS,
             scrub_period_ms: 30 * DAY_MS,
-            index_bytes_max: 16 << 20,
+            index_bytes_max: AUTO,
             disk_iops: 0,
             disk_bytes_per_s: 0,
         }

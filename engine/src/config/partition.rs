@@ -5,6 +5,16 @@ use serde::{Deserialize, Serialize};
 use crate::config::Stated;
 
 /// How long a partition's records are kept. If both limits are set, the stricter one applies.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// let mut config = PartitionConfig::default();
+/// config.retention.age_max_ms = Some(7 * 24 * 3_600_000);
+/// config.retention.bytes_max = Some(10 << 30);
+/// engine.create("clicks", config)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retention {
@@ -18,11 +28,23 @@ pub struct Retention {
 }
 
 /// A partition's settings.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// let mut config = PartitionConfig::default();
+/// config.compact = true; // keeps the last record of each key
+/// engine.create("prices", config)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct PartitionConfig {
-    /// How long records are kept. Default: forever. It also applies to a compacted partition.
+    /// How long records are kept on disk. Default: forever. It also applies to a compacted partition.
     pub retention: Retention,
+    /// How long a `tiered` partition keeps its records in all. What exceeds it leaves the object store and
+    /// the disk. Default: forever.
+    pub store_retention: Retention,
     /// Count a record's age from its timestamp alone, so that old events can expire as soon as they arrive.
     /// If the timestamp is negative or in the future, it counts from the record's sealing. Default: false.
     pub expire_by_timestamp: bool,
@@ -41,17 +63,29 @@ pub struct PartitionConfig {
     /// The approximate size of a run, the unit that retention deletes. Each such run gets its own file, so it
     /// is never split below `segment.dedicated_bytes_min`. By default, runs are as sealed or merged.
     pub segment_bytes_max: Option<u64>,
-    /// Whether retention keeps records on disk until the partition's [`RemoteLog`](crate::RemoteLog) has
-    /// them. With compaction, everything compacted so far leaves the disk the first time, because it may lack
-    /// tombstones for remote records. For the same reason, a compacted partition stays tiered unless
-    /// `tombstone_age_ms` is [`u64::MAX`]. It keeps its tombstones while some records exist only remotely or
-    /// a retention is set, and rejects a local trim until tiered storage has started. Never turn this back on
-    /// for a compacted partition: trims and retention may have removed tombstones since. Default: false.
+    /// Upload the records to the log's object store, which `thalweg_remote::open` gives it. `retention` then
+    /// only frees the disk, and readers get older records from the store. A record stays on disk until it is
+    /// uploaded: without a store, retention deletes nothing, and logs a warning. While it is off, `retention`
+    /// deletes records that were never uploaded, and the store's records before that gap are lost too.
+    ///
+    /// With compaction, everything compacted so far leaves the disk the first time that retention applies,
+    /// because it may lack tombstones for remote records. For the same reason, a compacted partition stays
+    /// tiered unless `tombstone_age_ms` is [`u64::MAX`]. It keeps its tombstones while some records exist
+    /// only remotely or a retention is set, and rejects a local trim until tiered storage has started. Never
+    /// turn this back on for a compacted partition: trims and retention may have removed tombstones since.
+    /// A log with a store refuses to turn it off while some records are only there. Default: false.
     pub tiered: bool,
-    /// The log maintains this, and never shows it.
-    #[doc(hidden)]
+    /// The limits of the last [`open_or_create`](crate::Log::open_or_create). The log maintains this field,
+    /// so leave it at its default.
     #[serde(skip)]
     pub stated: Stated,
+}
+
+impl PartitionConfig {
+    /// Whether it limits what an object store keeps, but uploads nothing.
+    pub(crate) fn lacks_tiered(&self) -> bool {
+        !self.tiered && self.store_retention != Retention::default()
+    }
 }
 
 /// The default of [`PartitionConfig::tombstone_age_ms`].
@@ -61,6 +95,7 @@ impl Default for PartitionConfig {
     fn default() -> PartitionConfig {
         PartitionConfig {
             retention: Retention::default(),
+            store_retention: Retention::default(),
             expire_by_timestamp: false,
             compact: false,
             tombstone_age_ms: TOMBSTONE_AGE_MS_DEFAULT,

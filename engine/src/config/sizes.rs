@@ -1,6 +1,6 @@
 //! The sizes that sealing and rewriting aim for. They follow from the settings, so a small log stays small.
 
-use crate::config::memory::Memory;
+use crate::config::memory::{Memory, shard_count};
 use crate::config::{Config, SegmentConfig};
 
 /// A smaller pack would be mostly index and padding.
@@ -32,7 +32,7 @@ impl Sizes {
         let cached = (config.cache.bytes / wal_file_bytes).saturating_sub(1);
         let followed = wal_files_max.saturating_sub(1) as u64 / 2;
         let seal_files = u64::from(config.segment.seal_files_max).min(cached).min(followed).max(1);
-        let small_bytes = config.segment.own_bytes_min.min(wal_file_bytes / 4);
+        let small_bytes = config.segment.dedicated_bytes_min.min(wal_file_bytes / 4);
         Sizes {
             config: config.segment.clone(),
             wal_file_bytes,
@@ -40,7 +40,7 @@ impl Sizes {
             segment_bytes_max: seal_files * wal_file_bytes,
             small_bytes,
             pack_bytes: (small_bytes / 16).max(PACK_BYTES_MIN),
-            keys_max: Memory::limit().keys_max(config.shards_of(None)),
+            keys_max: Memory::limit().keys_max(shard_count(config)),
         }
     }
 }

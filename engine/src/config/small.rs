@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::config::{BackendSetting, CommitSetting, Config};
+use crate::config::{BackendSetting, Config};
 
 impl Config {
     /// Settings for tests and for many small logs, in `data_dir`: a few MiB of memory and disk, and batches
@@ -13,9 +13,7 @@ impl Config {
         let mut config = Config::new(data_dir);
         (config.threads.pin, config.threads.poll_us) = (false, 0);
         config.threads.backend = BackendSetting::Blocking;
-        config.commit.strategy = CommitSetting::Dsync;
-        (config.wal.file_bytes, config.cache.bytes) = (1 << 20, 2 << 20);
-        (config.group.bytes_max, config.limits.batch_bytes_max) = (256 << 10, 256 << 10);
+        (config.small, config.cache.bytes, config.limits.batch_bytes_max) = (true, 2 << 20, 256 << 10);
         (config.limits.queue_requests_max, config.limits.queue_bytes_max) = (1024, 4 << 20);
         config
     }

@@ -3,31 +3,49 @@
 //! It only ever keeps more, and only by a limit that the program has changed since it last stated one. So a
 //! restart of the same program does not undo an operator's `configure`.
 
-use crate::config::PartitionConfig;
 use crate::config::partition::TOMBSTONE_AGE_MS_DEFAULT;
+use crate::config::{PartitionConfig, Retention};
 
-const NAMES: [&str; 4] =
-    ["retention.bytes_max", "retention.age_max_ms", "tombstone_age_ms", "compact_lag_ms"];
+const NAMES: [&str; 7] = [
+    "retention.bytes_max",
+    "retention.age_max_ms",
+    "tombstone_age_ms",
+    "compact_lag_ms",
+    "store_retention.bytes_max",
+    "store_retention.age_max_ms",
+    "tiered",
+];
 const NO_LIMIT: u64 = u64::MAX;
 
 /// The settings for which a higher value keeps more, as a program has stated them. The default states
 /// nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Stated(pub [u64; 4]);
+pub struct Stated(pub(crate) [u64; 7]);
+
+/// What these settings state.
+#[must_use]
+pub fn stated_of(config: &PartitionConfig) -> Stated {
+    Stated::of(config)
+}
+
+/// The limits that a partition's settings remember, in their stored order.
+#[must_use]
+pub fn stated_limits(config: &PartitionConfig) -> [u64; 7] {
+    config.stated.0
+}
 
 impl Default for Stated {
     fn default() -> Stated {
-        Stated([NO_LIMIT, NO_LIMIT, TOMBSTONE_AGE_MS_DEFAULT, 0])
+        Stated([NO_LIMIT, NO_LIMIT, TOMBSTONE_AGE_MS_DEFAULT, 0, NO_LIMIT, NO_LIMIT, 0])
     }
 }
 
 impl Stated {
-    /// What these settings state.
-    #[must_use]
-    pub fn of(config: &PartitionConfig) -> Stated {
-        let [bytes, age] =
-            [config.retention.bytes_max, config.retention.age_max_ms].map(|it| it.unwrap_or(NO_LIMIT));
-        Stated([bytes, age, config.tombstone_age_ms, config.compact_lag_ms])
+    pub(crate) fn of(config: &PartitionConfig) -> Stated {
+        let limits = |it: Retention| [it.bytes_max, it.age_max_ms].map(|it| it.unwrap_or(NO_LIMIT));
+        let [[bytes, age], [all_bytes, all_age]] = [config.retention, config.store_retention].map(limits);
+        let PartitionConfig { tombstone_age_ms, compact_lag_ms, tiered, .. } = *config;
+        Stated([bytes, age, tombstone_age_ms, compact_lag_ms, all_bytes, all_age, tiered.into()])
     }
 
     pub(crate) fn is_nothing(self) -> bool {
@@ -43,7 +61,15 @@ impl Stated {
         config.retention.age_max_ms = raised(1).or(config.retention.age_max_ms);
         config.tombstone_age_ms = raised(2).unwrap_or(config.tombstone_age_ms);
         config.compact_lag_ms = raised(3).unwrap_or(config.compact_lag_ms);
-        PartitionConfig { stated: self, ..config }
+        // Until it is tiered, a partition keeps in all what it keeps on disk.
+        let starts_tiering = raised(6).is_some();
+        let in_all = |at: usize, on_disk: usize| {
+            let keeps_as_much = starts_tiering && is_new(at) && self.0[at] >= present[on_disk];
+            raised(at).or(Some(self.0[at]).filter(|_| keeps_as_much && present[at] == NO_LIMIT))
+        };
+        config.store_retention.bytes_max = in_all(4, 0).or(config.store_retention.bytes_max);
+        config.store_retention.age_max_ms = in_all(5, 1).or(config.store_retention.age_max_ms);
+        PartitionConfig { tiered: config.tiered || starts_tiering, stated: self, ..config }
     }
 
     /// The names and values of the stated settings that keep less than `config` does.
@@ -60,7 +86,6 @@ impl Stated {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Retention;
 
     fn keeping(bytes_max: Option<u64>, age_max_ms: Option<u64>) -> PartitionConfig {
         PartitionConfig { retention: Retention { bytes_max, age_max_ms }, ..PartitionConfig::default() }
@@ -87,6 +112,25 @@ mod tests {
         let patient = PartitionConfig { tombstone_age_ms: u64::MAX, compact_lag_ms: 7, ..nothing };
         check(nothing, nothing, patient, patient);
         check(patient, patient, age(5), patient);
+    }
+
+    #[test]
+    fn tiering_starts_and_keeps_at_least_as_much_as_before() {
+        let (local, nothing) = (keeping(None, Some(5)), PartitionConfig::default());
+        let tiered = |bytes_max, age_max_ms| PartitionConfig {
+            tiered: true,
+            store_retention: Retention { bytes_max, age_max_ms },
+            ..local
+        };
+        let (days, forever) = (|age| tiered(None, Some(age)), tiered(None, None));
+        check(local, local, days(30), days(30));
+        check(local, local, days(3), forever);
+        check(local, local, tiered(Some(9), None), forever);
+        check(local, days(30), days(30), local);
+        check(days(30), days(30), days(60), days(60));
+        check(days(30), days(30), days(7), days(30));
+        check(days(30), days(30), forever, days(30));
+        check(forever, nothing, local, forever);
     }
 
     #[test]

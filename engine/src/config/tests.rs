@@ -25,7 +25,25 @@ fn an_impossible_setting_is_named() {
     refused("segment.check_interval_ms", |c| c.segment.check_interval_ms = u64::MAX);
     refused("group.linger_us", |c| c.group.linger_us = 1_000_001);
     refused("threads.poll_us", |c| c.threads.poll_us = u32::MAX);
+    refused("maintenance.disk_iops", |c| c.maintenance.disk_iops = 1);
     refused("data_dir", |c| c.data_dir = PathBuf::new());
+}
+
+#[test]
+fn two_logs_of_one_process_open_with_their_own_settings() {
+    let open = |purge_within_ms, pin| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config::small(dir.path());
+        (config.maintenance.purge_within_ms, config.threads.pin) = (purge_within_ms, pin);
+        config.prepare_log = pin;
+        (crate::Engine::open(config).unwrap(), dir)
+    };
+    let logs = [open(1000, true), open(2000, false)];
+    let found = logs.each_ref().map(|(log, _)| (log.maintenance().purge_within_ms, log.cores().len()));
+    assert_eq!(found, [(1000, 1), (2000, 0)]);
+    let (log, _) = &logs[0];
+    log.configure_maintenance(MaintenanceConfig::default()).unwrap();
+    assert_eq!(log.maintenance().index_bytes_max, 16 << 20);
 }
 
 #[test]

@@ -24,6 +24,10 @@ pub struct DumpedSettings {
     pub tiered: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub expire_by_timestamp: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_bytes_max: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub store_age_max_ms: Option<u64>,
 }
 
 impl From<&PartitionConfig> for DumpedSettings {
@@ -38,6 +42,8 @@ impl From<&PartitionConfig> for DumpedSettings {
             segment_bytes_max: config.segment_bytes_max,
             tiered: config.tiered,
             expire_by_timestamp: config.expire_by_timestamp,
+            store_bytes_max: config.store_retention.bytes_max,
+            store_age_max_ms: config.store_retention.age_max_ms,
         }
     }
 }

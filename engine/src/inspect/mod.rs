@@ -31,10 +31,10 @@ use crate::ids::FileNumber;
 use crate::manifest::{Manifest, ManifestError};
 use crate::recovery::recover::{ShardPlace, wal_identity};
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
-use crate::wal::scan::{Scan, scan};
+use crate::wal::scan::{Scan, WalFiles, scan};
 
 pub use changes::{DumpedChange, DumpedControl, DumpedSettings};
-pub use dump::{Dumped, DumpedCommit, dump, dump_file, dump_pieces};
+pub use dump::{Dumped, dump, dump_file, dump_pieces};
 pub use piece::{DumpedPiece, DumpedReplica};
 pub use repair::{Lost, RepairReport, Repaired, repair, repair_on, repaired_ms};
 pub(crate) use segments::{Depth, Examiner};
@@ -149,7 +149,7 @@ pub(crate) async fn read_wal(
     let (files, gone): (Vec<_>, Vec<_>) = manifest.wal_files.iter().partition(|file| there.contains(file));
     let identity = wal_identity(place, manifest);
     let outside = manifest.durable_group();
-    let files = files.into_iter();
-    let scan = scan(reactor, &place.dir, files, strays, &identity, outside, OpenMode::Read).await?;
+    let files = WalFiles { dir: &place.dir, listed: &files, strays, mode: OpenMode::Read };
+    let scan = scan(reactor, files, &identity, outside, &mut |_, _, _| {}).await?;
     Ok((scan, gone))
 }

@@ -84,7 +84,6 @@ impl RepairReport {
 ///
 /// # Errors
 /// An I/O error.
-#[doc(hidden)]
 pub fn repaired_ms(data_dir: &Path) -> io::Result<Option<i64>> {
     match small_file::read(data_dir, REPAIRED_NAME) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),

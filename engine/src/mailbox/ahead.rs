@@ -11,6 +11,8 @@ pub(crate) const AHEAD_FETCH_BYTES: u32 = 1 << 20;
 pub(crate) const AHEAD_FETCHES_MAX: usize = 4;
 /// The fetches that a reader holds in total: those in flight, and the one that it is processing.
 const AHEAD_HELD: u64 = AHEAD_FETCHES_MAX as u64 + 1;
+/// The smallest share of the budget.
+pub(crate) const AHEAD_BYTES_MIN: usize = AHEAD_HELD as usize * AHEAD_FETCH_BYTES as usize;
 
 /// Bytes that a shard's readers may still use to read ahead.
 #[derive(Debug)]

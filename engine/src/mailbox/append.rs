@@ -5,6 +5,15 @@ use std::sync::Arc;
 use crate::ids::{Offset, PartitionId, ShardId};
 
 /// When an append is acknowledged.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.prepare("buy 5").ack(Ack::Accepted).wait()?; // a crash may still lose it
+/// orders.flush().wait()?; // now it is durable
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Ack {
     /// When a completed sync covers every byte of it: it survives a power cut.
@@ -19,6 +28,15 @@ pub enum Ack {
 }
 
 /// The offsets that an append was given.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let appended = orders.append_blocking([Record::new("buy 5"), Record::new("sell 2")])?;
+/// assert_eq!(appended.base_offset..appended.end_offset(), Offset(0)..Offset(2));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {
     /// Offset of the first record.
@@ -36,6 +54,19 @@ impl Appended {
 }
 
 /// Why an append was not acknowledged.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// match orders.prepare("buy 5").at(Offset(7)).wait() {
+///     Ok(appended) => println!("durable at {}", appended.base_offset),
+///     Err(AppendError::UnexpectedOffset { actual, .. }) => println!("the partition ends at {actual}"),
+///     Err(error) if error.is_retryable() => println!("not stored; retry with backoff"),
+///     Err(error) => return Err(error.into()),
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
@@ -45,7 +76,8 @@ pub enum AppendError {
     /// The batch is larger than `limits.batch_bytes_max`.
     #[error(
         "partition {partition}: a batch of up to {size} B is over the limit of {limit} B \
-         (limits.batch_bytes_max, or wal.file_bytes for an atomic append across shards)"
+         (limits.batch_bytes_max, half of an appender's buffer, or wal.file_bytes for an atomic append \
+         across shards)"
     )]
     BatchTooLarge {
         /// The partition.
@@ -124,6 +156,53 @@ pub enum AppendError {
         /// The limit, bytes.
         limit: u64,
     },
+    /// Too many appends are waiting for uploads to the object store.
+    #[error(
+        "the upload backlog is at its limit, and the appends that wait for it hold more than {limit} B; \
+         check the object store, and wait for a ticket now and then"
+    )]
+    UploadBacklog {
+        /// The limit, bytes.
+        limit: u64,
+    },
+    /// A tiered partition's upload backlog is at its limit, and uploads will not resume while the log is
+    /// open. Nothing was written.
+    #[error("the upload backlog is at its limit, and uploads have stopped: {0}")]
+    UploadsStopped(Arc<str>),
+    /// Returned by `close`: the object store is not up to date. Every acknowledged record is stored, and the
+    /// next opening with the store uploads the rest.
+    #[error("acknowledged records are safe on disk, but the object store is not up to date: {0}")]
+    NotUploaded(Arc<str>),
+    /// An [`Appender`](crate::appender::Appender) is the partition's only writer.
+    #[error("partition {0} has an appender, which is its only writer until it is closed")]
+    HasAppender(PartitionId),
+    /// The appender's buffer has no room for the record until a commit has completed.
+    #[error("partition {0}: the appender's buffer is full")]
+    BufferFull(PartitionId),
+    /// The shard has refused an appender's record, and stores none after it.
+    #[error(
+        "partition {partition}: the appender's records from offset {missing_from} on are not stored \
+         ({cause}); to go on, open a new appender and append them again"
+    )]
+    AppenderStopped {
+        /// The partition.
+        partition: PartitionId,
+        /// The offset of the first record that is not stored.
+        missing_from: Offset,
+        /// Why that record was refused.
+        cause: Arc<AppendError>,
+    },
+    /// The appender was closed before it appended the record that a caller waits for.
+    #[error("partition {0}: the appender was closed before it reached this offset")]
+    AppenderClosed(PartitionId),
+    /// An appender cannot be opened or used in this way.
+    #[error("partition {partition}: cannot use an appender: {reason}")]
+    AppenderRefused {
+        /// The partition.
+        partition: PartitionId,
+        /// What is wrong.
+        reason: Arc<str>,
+    },
     /// The log was opened with [`Engine::open_read_only`](crate::Engine::open_read_only).
     #[error("the log is open read-only")]
     ReadOnly,
@@ -140,11 +219,14 @@ pub enum AppendError {
     /// stays queued, as if its ticket had been dropped.
     #[error(
         "this thread drives the shard, so waiting would deadlock: use OwnedShard::block_on or \
-         OwnedShard::drive; the request stays queued"
+         OwnedShard::drive; a request that was sent stays queued"
     )]
     WouldWaitForItself,
     /// The handle was inherited through `fork`. The log and its requests go on in the parent.
-    #[error("the log belongs to the parent process: a forked child must open or attach its own")]
+    #[error(
+        "the log belongs to the parent process: a forked child can only open it for reading. A server must \
+         open its log after the fork, in one worker with threads, or in a directory for each worker"
+    )]
     Forked,
 }
 
@@ -154,7 +236,11 @@ impl AppendError {
     pub fn is_retryable(&self) -> bool {
         matches!(
             self,
-            AppendError::OutOfSpace { .. } | AppendError::WalFull { .. } | AppendError::Backlog { .. }
+            AppendError::OutOfSpace { .. }
+                | AppendError::WalFull { .. }
+                | AppendError::Backlog { .. }
+                | AppendError::UploadBacklog { .. }
+                | AppendError::BufferFull(_)
         )
     }
 

@@ -34,7 +34,7 @@ thread_local! {
 /// # let dir = tempfile::tempdir().unwrap();
 /// # let engine = thalweg::Engine::open(thalweg::Config::small(dir.path()))?;
 /// # let [orders, fills] = ["orders", "fills"].map(|name| engine.create(name, Default::default()).unwrap());
-/// let (order, fill) = thalweg::burst(|| (orders.append("buy 5"), fills.append("bought 5")));
+/// let (order, fill) = thalweg::internal::burst(|| (orders.append("buy 5"), fills.append("bought 5")));
 /// order.wait()?;
 /// fill.wait()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

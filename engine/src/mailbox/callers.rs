@@ -1,6 +1,6 @@
 //! What a caller may do on its own thread while the shard sleeps.
 
-use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use thalweg_io::priority;
@@ -22,6 +22,8 @@ pub(crate) struct Callers {
     /// Whether a caller has tried to commit since the shard last checked.
     hint: AtomicBool,
     shard_rank: AtomicI32,
+    /// Counts lookups, and wraps around.
+    lookups: AtomicU8,
 }
 
 impl Callers {
@@ -30,6 +32,7 @@ impl Callers {
             commit: OnceLock::new(),
             hint: AtomicBool::new(false),
             shard_rank: AtomicI32::new(i32::MIN),
+            lookups: AtomicU8::new(0),
         }
     }
 
@@ -47,11 +50,15 @@ impl Callers {
         steps.commit_here(mailbox, may_write);
     }
 
-    /// Serves a fetch that is probably near the end of its partition. Returns any fetch that it leaves.
+    /// Serves a lookup, or a fetch that is probably near the end. Returns any fetch that it leaves.
     pub(super) fn fetch_here(&self, mailbox: &Mailbox, request: FetchRequest) -> Option<FetchRequest> {
         let is_catching_up = request.for_history || request.promise.is_some();
-        // A task that polls with fetches that do not wait must still yield to its executor.
-        if !request.wait || is_catching_up || !matches!(request.from, ReadFrom::Offset(_)) {
+        let may_serve = match request.is_lookup {
+            // One in 256 goes to the shard, so that a task that polls with lookups yields to its executor.
+            true => self.lookups.fetch_add(1, Ordering::Relaxed) != u8::MAX,
+            false => request.wait && matches!(request.from, ReadFrom::Offset(_)),
+        };
+        if is_catching_up || !may_serve {
             return Some(request);
         }
         let Some(steps) = self.steps(mailbox) else { return Some(request) };

@@ -1,4 +1,4 @@
-//! The bounded queue through which a shard hands its commit groups to a [`Feed`](crate::Feed).
+//! The bounded queue through which a shard hands its commit groups to a [`Feed`](crate::internal::Feed).
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,7 +12,7 @@ use crate::record::BatchView;
 /// The bytes charged for a queued item, and for each batch and truncation in it, on top of the batch data.
 const OVERHEAD_BYTES: u64 = 128;
 
-/// What a [`Feed`](crate::Feed) delivers.
+/// What a [`Feed`](crate::internal::Feed) delivers.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum FeedItem {

@@ -7,14 +7,23 @@ use thalweg_io::View;
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::mailbox::ahead::Promise;
 use crate::mailbox::append::AppendError;
-use crate::mailbox::remote::RemoteFrom;
+use crate::mailbox::remote::{RemoteFrom, RemoteHints};
 use crate::mailbox::slot::Slot;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
 use crate::record::{BATCH_HEADER_BYTES, BatchView};
 use crate::scheduler::Class;
 use crate::segment::{Attempts, ENTRY_BYTES_MIN, ReadFault};
 
-/// Where to start reading.
+/// A place in a partition, where a read starts or ends.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking([Record::new("buy 5"), Record::new("sell 2")])?;
+/// assert_eq!(orders.read(ReadFrom::Offset(Offset(1))).to_end().records().count(), 1);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadFrom {
     /// At the oldest record that is kept when the reader first reads.
@@ -29,6 +38,15 @@ pub enum ReadFrom {
 
 /// Which records a reader sees. On a [`Replica`](crate::Replica), ordinary readers see the records below the
 /// high watermark at either level.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// // This reader may get records that a crash takes back.
+/// let reader = orders.read_with(ReadFrom::Latest, ReadLevel::Accepted);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadLevel {
     /// Records that survive a power cut.
@@ -39,6 +57,17 @@ pub enum ReadLevel {
 }
 
 /// Why a fetch failed. See [`is_corrupt`](Self::is_corrupt) and [`is_retryable`](Self::is_retryable).
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking("buy 5")?;
+/// orders.trim(Offset(1)).wait()?;
+/// let trimmed = orders.fetch(Offset(0), FetchOptions::default()).wait();
+/// assert!(matches!(trimmed, Err(FetchError::BelowLogStart { log_start: Offset(1), .. })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FetchError {
@@ -58,12 +87,12 @@ pub enum FetchError {
         /// The log start offset.
         log_start: Offset,
     },
-    /// The read may need records that have left the disk, and tiered storage does not run for this reader.
+    /// The read may need records that have left the disk, and this reader has no access to the store.
     /// Only tiered storage knows which of them it still has.
     #[error(
         "partition {partition}: the records before offset {local_start} are not on this disk, and may be in \
-         tiered storage; read them where that runs (in the broker, or in the writer while it has a `Tier`), \
-         or go on without them from offset {local_start}"
+         tiered storage; read them through the broker, open the log with its store (in Rust, \
+         `thalweg_remote::open_view`), or go on without them from offset {local_start}"
     )]
     #[non_exhaustive]
     NotOnDisk {
@@ -137,7 +166,7 @@ pub enum FetchError {
     /// The shard has stopped, or the engine is closed.
     #[error(transparent)]
     Ended(#[from] AppendError),
-    /// [`Partition::fetch_within`](crate::Partition::fetch_within) has read no batch, because the first needs
+    /// A fetch with a strict limit, which only the broker makes, has read no batch, because the first needs
     /// more than `bytes_max`.
     #[error("partition {partition}: reading the next batch takes {bytes} B, more than the fetch allows")]
     #[non_exhaustive]
@@ -246,7 +275,7 @@ pub(crate) struct Unchecked {
 }
 
 impl Unchecked {
-    /// Verifies all the bytes, and returns the batches within `bounds`.
+    /// Verifies the bytes, and returns the batches within `bounds`.
     ///
     /// # Errors
     /// [`Flaw`] if the bytes are corrupt or do not match the index.
@@ -273,12 +302,20 @@ pub(crate) struct Found {
     pub log_start: Offset,
     /// The end of the visible records. For [`ReadFrom::Latest`], the first offset that the reader returns.
     pub end: Offset,
+    /// For a probe: the partition's end and bytes in tiered storage, if an archive was asked.
+    pub stored: Option<(Offset, u64)>,
 }
 
 pub(crate) struct FetchRequest {
     pub partition: PartitionId,
     pub from: ReadFrom,
+    /// The reader wants no record from this offset on.
+    pub until: Offset,
     pub bytes_max: u32,
+    /// The most batches to take from the tail cache, where a fetch costs by the batch and not by the byte.
+    pub batches_max: u32,
+    /// Whether the caller's thread may serve it from memory although it does not wait.
+    pub is_lookup: bool,
     /// Whether `bytes_max` also limits the first batch.
     pub is_strict: bool,
     pub level: ReadLevel,
@@ -293,6 +330,7 @@ pub(crate) struct FetchRequest {
     pub continues: bool,
     /// Tiered storage has no record of the wanted time before this offset.
     pub searched_to: Offset,
+    pub remote: RemoteHints,
     /// Whether the records are read for upload to tiered storage.
     pub for_history: bool,
     /// Receives the predicted start of the next fetch, before this fetch has read its bytes.
@@ -322,7 +360,7 @@ impl FetchRequest {
     /// first offset anywhere, up to `log_start`, the first on disk.
     pub(crate) fn in_tiered_range(&self, start: Offset, log_start: Offset) -> Option<RemoteFrom> {
         let from = match self.from {
-            ReadFrom::Earliest => RemoteFrom::Offset(start),
+            ReadFrom::Earliest if self.searched_to < log_start => RemoteFrom::Offset(start),
             ReadFrom::Offset(wanted) if wanted < log_start => RemoteFrom::Offset(wanted),
             ReadFrom::Timestamp(wanted) if self.searched_to < log_start => RemoteFrom::Timestamp(wanted),
             _ => return None,

@@ -37,10 +37,9 @@ struct Estimate {
 }
 
 impl Estimate {
-    fn assume(&self, nanos: u64, samples: u64) {
+    fn assume(&self, nanos: u64) {
         self.average.store(nanos, Relaxed);
         self.best.store(nanos, Relaxed);
-        self.samples.store(samples, Relaxed);
     }
 
     /// Decays the average towards `best`. But `best` may also come from a busy disk, and a shard that refuses
@@ -126,14 +125,8 @@ impl Forecast {
 
     /// Sets rough estimates from recovery, which the first commits replace.
     pub(crate) fn guess(&self, latency_ns: u64, bytes_per_s: u64) {
-        self.latency.assume(latency_ns, 0);
-        self.per_mib.assume(MIB * 1_000_000_000 / bytes_per_s.max(MIB), 0);
-    }
-
-    /// Starts from the latency in the device's profile.
-    pub(crate) fn set_profiled(&self, latency_ns: u64) {
-        self.latency.assume(latency_ns, SAMPLES_MAX);
-        self.fastest.record(0, latency_ns);
+        self.latency.assume(latency_ns);
+        self.per_mib.assume(MIB * 1_000_000_000 / bytes_per_s.max(MIB));
     }
 
     /// Called after each turn of the shard.
@@ -235,12 +228,13 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     /// A forecast for a device that takes 10 ms per commit, plus 20 ms per MiB.
-    fn profiled(linger_ms: u32) -> Forecast {
-        let mut config = Config::default();
+    fn measured(linger_ms: u32) -> Forecast {
+        let mut config = crate::config::memory::resolved(&Config::default());
         config.group.linger_us = linger_ms * 1000;
         let forecast = Forecast::new(&config);
-        forecast.guess(0, 50 * MIB);
-        forecast.set_profiled(10 * MS);
+        forecast.guess(10 * MS, 50 * MIB);
+        forecast.latency.samples.store(SAMPLES_MAX, Relaxed);
+        forecast.fastest.record(0, 10 * MS);
         forecast
     }
 
@@ -271,13 +265,13 @@ mod tests {
     #[test]
     fn the_first_append_is_judged_by_its_bytes_and_those_ahead_however_long_the_log_was_idle() {
         for (queued, bytes, want) in [(0, 1, 10), (0, MIB, 30), (1, 1, 20), (10 * MIB, 1, 910)] {
-            assert_eq!([1, HOUR_MS].map(|now| expect_ms(&profiled(0), queued, bytes, now)), [want; 2]);
+            assert_eq!([1, HOUR_MS].map(|now| expect_ms(&measured(0), queued, bytes, now)), [want; 2]);
         }
     }
 
     #[test]
     fn the_linger_counts_once_and_is_not_taken_for_a_slow_device() {
-        let forecast = profiled(300);
+        let forecast = measured(300);
         assert_eq!([1, MIB].map(|bytes| expect_ms(&forecast, 0, bytes, 1)), [310, 30]);
         commit(&forecast, 4096, [1, 301, 311]);
         assert_eq!(expect_ms(&forecast, 100, 1, 311), 310);
@@ -289,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_stall_raises_the_forecast_and_time_lowers_it_to_that_of_the_idle_device() {
-        let forecast = profiled(0);
+        let forecast = measured(0);
         forecast.set_busy(true, Nanos(MS));
         assert_eq!([11, 91].map(|now| expect_ms(&forecast, 1, 1, now)), [20, 180]);
         commit(&forecast, 4096, [1, 1, 91]);
@@ -298,14 +292,14 @@ mod tests {
 
     #[test]
     fn large_commits_teach_the_bandwidth_and_do_not_count_against_small_appends() {
-        let forecast = profiled(0);
+        let forecast = measured(0);
         (1..100).for_each(|n| commit(&forecast, MIB, [n * 110, n * 110, (n + 1) * 110]));
         assert_eq!([1, MIB].map(|bytes| expect_ms(&forecast, 0, bytes, 11_000)), [10, 110]);
     }
 
     #[test]
     fn refusals_never_lower_the_forecast_below_the_fastest_commit_of_that_size() {
-        let forecast = profiled(0);
+        let forecast = measured(0);
         (1..5).for_each(|n| commit(&forecast, MIB + 4096, [n * 100, n * 100, n * 100 + 30 + n]));
         forecast.refused(MIB, Nanos(1000 * MS));
         assert_eq!([MIB - 1024, MIB].map(|bytes| expect_ms(&forecast, 0, bytes, HOUR_MS)), [31; 2]);
@@ -316,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_shard_that_only_refuses_tries_the_device_again() {
-        let forecast = profiled(0);
+        let forecast = measured(0);
         forecast.refused(1, Nanos(MS));
         assert_eq!([1000, 120_000].map(|now| expect_ms(&forecast, 0, 1, now)), [10, 1]);
         commit(&forecast, 4096, [120_000, 120_000, 120_010]);

@@ -69,7 +69,9 @@ impl RetentionHold {
         match self {
             Self::FutureTimestamp => "a record's time is in the future; check the clocks, or trim past it",
             Self::OpenTransaction => "a transaction is open; end it, or wait for its timeout",
-            Self::Upload => "the records are not uploaded yet; check the object store",
+            Self::Upload => {
+                "the records are not uploaded yet; check that the log has its store, and can reach it"
+            }
             Self::Clock => "the host's clock is not trusted; synchronize it, or wait until it is trusted",
             Self::Replication => "the records are not committed; check the other replicas",
             Self::Snapshot => "no snapshot of the producers covers the records; check for earlier errors",

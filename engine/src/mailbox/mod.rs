@@ -3,15 +3,23 @@
 
 pub(crate) mod ahead;
 pub(crate) mod append;
+pub(crate) mod appender;
 pub(crate) mod atomic;
 pub(crate) mod backup;
 pub(crate) mod burst;
 pub(crate) mod callers;
 pub(crate) mod clock;
+pub(crate) mod content;
 pub(crate) mod directory;
+mod doorbell;
+#[cfg(test)]
+#[path = "doorbell/tests.rs"]
+mod doorbell_model;
+pub(crate) mod erase;
 pub(crate) mod feed;
 pub(crate) mod fetch;
 pub(crate) mod forecast;
+pub(crate) mod gate;
 pub(crate) mod hold;
 pub(crate) mod loss;
 pub(crate) mod owners;
@@ -27,4 +35,8 @@ pub(crate) mod slot;
 pub(crate) mod watermarks;
 pub(crate) mod write;
 
-pub(crate) use queue::{Mailbox, Refused, Request, Waiting};
+// `doorbell` takes these from here, so that its model can compile it with shuttle's.
+use std::sync::atomic::{AtomicBool, fence};
+
+pub(crate) use queue::{Mailbox, Refused, Waiting};
+pub(crate) use request::Request;

@@ -2,7 +2,7 @@
 
 use crate::record::Record;
 
-/// How much of a disk a write may use. See [`Log::reserve_space`](crate::Log::reserve_space).
+/// How much of a disk a write may use. A broker keeps the last free space for its most important writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Priority {

@@ -23,7 +23,8 @@ pub struct ShardProgress {
     pub commit_bytes: u64,
     /// Why appends are refused, or will be once the WAL is full.
     pub shortage: Option<AppendError>,
-    /// Whether even an [essential](crate::Priority::Essential) write was refused during this shortage.
+    /// Whether even an [essential](crate::detail::Priority::Essential) write was refused during this
+    /// shortage.
     pub is_exhausted: bool,
 }
 

@@ -9,9 +9,11 @@ use crate::config::{PartitionConfig, Stated};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::backup::{Pins, ShardImage};
+use crate::mailbox::erase::{EraseCall, EraseError, ErasedPart};
 use crate::mailbox::feed::FeedSender;
+use crate::mailbox::fetch::{FetchError, Found};
 use crate::mailbox::prepare::PrepareReply;
-use crate::mailbox::remote::{RemoteLog, RemoteRange, UploadBacklog};
+use crate::mailbox::remote::{RemoteLog, RemoteRange, StoreListing, UploadBacklog};
 use crate::mailbox::request::ControlSlot;
 use crate::mailbox::slot::Slot;
 use crate::mailbox::watermarks::Watermarks;
@@ -29,6 +31,14 @@ pub(crate) enum QueryRequest {
     RemoteRange(PartitionId, RemoteRange, Arc<Slot<Option<Offset>>>),
     /// Registers the tiered storage of the partitions that have no remote range.
     RemoteLog(Arc<dyn RemoteLog>, Arc<Slot<Option<()>>>),
+    /// Gives a read-only shard its archive.
+    Archive(Arc<dyn RemoteLog>, Arc<Slot<Option<()>>>),
+    /// Replaces the partitions of a shard that has no files.
+    Listing(Box<StoreListing>, Arc<Slot<Option<()>>>),
+    /// Stores that tiered storage is about to drop tombstones before this offset.
+    TombstonesDropped(PartitionId, Offset, Arc<Slot<Option<Result<(), String>>>>),
+    /// Passes on a response of an archive, once the view has been refreshed.
+    Answer(PartitionId, Box<Found>, Arc<Slot<Result<Found, FetchError>>>),
     Trigger(PartitionId, CompactionTrigger, Arc<Slot<Option<()>>>),
     /// Queues the change of settings that a program's statement calls for, if there is one.
     Restate(PartitionId, Stated, ControlSlot),
@@ -48,6 +58,7 @@ pub(crate) enum QueryRequest {
     /// Faults the tail cache in.
     Prefault(Arc<Slot<Option<()>>>),
     Prepare(Arc<PrepareReply>),
+    Erase(Arc<EraseCall>, Arc<Slot<Option<Result<ErasedPart, EraseError>>>>),
     Share(Box<thalweg_io::shared::RingWriter>),
 }
 
@@ -69,6 +80,8 @@ impl QueryRequest {
             self,
             QueryRequest::RemoteRange(..)
                 | QueryRequest::RemoteLog(..)
+                | QueryRequest::Archive(..)
+                | QueryRequest::Listing(..)
                 | QueryRequest::Trigger(..)
                 | QueryRequest::Restate(..)
                 | QueryRequest::Derived(_, Some(_), _)
@@ -86,6 +99,9 @@ impl QueryRequest {
             QueryRequest::Stats(slot) => slot.fill(None),
             QueryRequest::RemoteRange(_, _, slot) => slot.fill(None),
             QueryRequest::RemoteLog(_, slot) | QueryRequest::Trigger(_, _, slot) => slot.fill(None),
+            QueryRequest::Archive(_, slot) | QueryRequest::Listing(_, slot) => slot.fill(None),
+            QueryRequest::TombstonesDropped(_, _, slot) => slot.fill(None),
+            QueryRequest::Answer(_, _, slot) => slot.fill(Err(FetchError::Ended(error))),
             QueryRequest::Restate(_, _, slot) => slot.fill(Err(error.into())),
             QueryRequest::Derived(_, _, slot) => slot.fill(None),
             QueryRequest::UploadBacklog(slot) => slot.fill(None),
@@ -96,12 +112,23 @@ impl QueryRequest {
             QueryRequest::HighWatermark(_, _, slot) => slot.fill(None),
             QueryRequest::Feed(_, slot) | QueryRequest::Prefault(slot) => slot.fill(None),
             QueryRequest::Prepare(reply) => reply.respond(Err(error.into())),
+            QueryRequest::Erase(_, slot) => slot.fill(Some(Err(error.into()))),
             QueryRequest::Share(_) => {}
         }
     }
 }
 
 /// A snapshot of a partition's settings, offsets and size.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking("buy 5")?;
+/// let info = orders.info().wait()?;
+/// assert_eq!(info.log_start..info.flushed, Offset(0)..Offset(1));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct PartitionInfo {
     /// Its id.
@@ -110,8 +137,8 @@ pub struct PartitionInfo {
     pub name: String,
     /// Its settings.
     pub config: PartitionConfig,
-    /// First offset kept. Where tiered storage does not run, this is `local_start`, and the store may have
-    /// earlier records.
+    /// First offset kept, on disk or in tiered storage. In a log that was opened without its store, this is
+    /// `local_start`, and the store may have earlier records.
     pub log_start: Offset,
     /// First offset kept on disk: a tiered partition has older records in remote storage.
     pub local_start: Offset,
@@ -119,15 +146,19 @@ pub struct PartitionInfo {
     pub flushed: Offset,
     /// The next offset to be assigned.
     pub log_end: Offset,
-    /// Bytes of its batches, in the WAL and in segments.
+    /// Bytes of its batches on disk, in the WAL and in segments.
     pub bytes: u64,
+    /// Offset after the last uploaded record. None if nothing is uploaded, or the log has no store here.
+    pub store_end: Option<Offset>,
+    /// Bytes of its batches in the object store. Some of those may also be on disk.
+    pub store_bytes: u64,
     /// Segments that hold a part of it.
     pub segments: u64,
     /// The newest segment that a merge produced, not counting segments in index files. It changes whenever
     /// compaction has removed records.
     pub merged: Option<FileNumber>,
-    /// The offset after the last tombstone that compaction has dropped for its age, or 0. A reader that was
-    /// before it at that time has missed a deletion.
+    /// The offset after the last tombstone that compaction has dropped, on disk or in the store, or 0. A
+    /// reader that was before it at that time may have missed a deletion.
     pub tombstones_end: Offset,
 }
 

@@ -7,45 +7,25 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use crossbeam_queue::ArrayQueue;
 use thalweg_io::Wake;
 use thalweg_io::fork::Origin;
+use thalweg_io::spin::SpinWait;
 
 use crate::config::MaintenanceConfig;
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
+use crate::mailbox::appender::OpenAppenders;
 use crate::mailbox::burst;
 use crate::mailbox::callers::Callers;
 use crate::mailbox::clock::ClockGuard;
-use crate::mailbox::fetch::{FetchRequest, ReadFrom};
+use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::forecast::Forecast;
+use crate::mailbox::gate::UploadGate;
 use crate::mailbox::priority::Classify;
 use crate::mailbox::progress::Progress;
-use crate::mailbox::query::QueryRequest;
 use crate::mailbox::refusal::ShardLosses;
-use crate::mailbox::request::{AppendRequest, Arrival, ControlRequest};
+use crate::mailbox::request::{AppendRequest, Request};
 use crate::mailbox::slot::Driver;
 use crate::mailbox::write::WriteRequest;
 use crate::scheduler::SharedPolicy;
-
-/// A request from a caller to a shard.
-pub(crate) enum Request {
-    Append(AppendRequest),
-    Control(ControlRequest),
-    Write(WriteRequest),
-    Fetch(FetchRequest),
-    Query(QueryRequest),
-}
-
-impl Request {
-    /// Fails the request with `error`.
-    pub(crate) fn refuse(self, error: AppendError) {
-        match self {
-            Request::Append(request) => drop(Arrival::Append(request).refuse(error)),
-            Request::Control(request) => drop(Arrival::Control(request).refuse(error)),
-            Request::Write(request) => drop(Arrival::Write(request).refuse(error)),
-            Request::Fetch(request) => request.refuse(&error),
-            Request::Query(request) => request.refuse(error),
-        }
-    }
-}
 
 /// Why a request was not queued.
 pub(crate) enum Refused {
@@ -81,7 +61,7 @@ impl Waiting {
                 self.charged.fetch_add(bytes, Ordering::Relaxed);
                 self.abandoned_bytes.fetch_add(bytes, Ordering::Relaxed);
             }
-            None | Some(Request::Control(_)) => {}
+            None | Some(Request::Control(_) | Request::Appender(_)) => {}
             Some(Request::Query(query)) if query.has_effect() => {}
             Some(Request::Fetch(_) | Request::Query(_)) => *request = None,
         }
@@ -133,11 +113,18 @@ pub(crate) struct Mailbox {
     /// Set if the owner reserves space.
     pub classify: OnceLock<Classify>,
     pub clock_guard: OnceLock<ClockGuard>,
+    /// Set if the engine owns its tiered storage.
+    pub gate: OnceLock<Arc<UploadGate>>,
     /// A forked child must touch no lock or queue here: another thread may have been using it.
     pub origin: Origin,
     /// The thread that drives an owned shard.
     pub driver: OnceLock<Driver>,
     pub callers: Callers,
+    /// For the callers that block on a lookup. Unset if the shard does not poll either.
+    pub lookup_spin: OnceLock<SpinWait>,
+    pub appenders: OpenAppenders,
+    /// Whether the shard has had a compacted partition, which refuses records without keys.
+    pub may_need_keys: AtomicBool,
     /// The number of open bursts that have requests here and may add more.
     open_bursts: AtomicUsize,
     shard: ShardId,
@@ -175,9 +162,13 @@ impl Mailbox {
             last_backup_ms: AtomicU64::new(0),
             classify: OnceLock::new(),
             clock_guard: OnceLock::new(),
+            gate: OnceLock::new(),
             origin: Origin::current(),
             driver: OnceLock::new(),
             callers: Callers::new(),
+            may_need_keys: AtomicBool::new(false),
+            lookup_spin: OnceLock::new(),
+            appenders: OpenAppenders::default(),
             open_bursts: AtomicUsize::new(0),
             shard,
             arrivals: Lane::new(requests_max),
@@ -297,7 +288,9 @@ impl Mailbox {
 
     fn lane(&self, request: &Request) -> &Lane {
         match request {
-            Request::Append(_) | Request::Control(_) | Request::Write(_) => &self.arrivals,
+            Request::Append(_) | Request::Control(_) | Request::Write(_) | Request::Appender(_) => {
+                &self.arrivals
+            }
             // Its position among the appends determines where the reader starts.
             Request::Fetch(fetch) if fetch.from == ReadFrom::Latest => &self.arrivals,
             Request::Fetch(_) | Request::Query(_) => &self.reads,
@@ -483,6 +476,7 @@ impl Mailbox {
 mod tests {
     use super::*;
     use crate::ids::FileNumber;
+    use crate::mailbox::query::QueryRequest;
     use crate::mailbox::slot::Slot;
 
     #[test]

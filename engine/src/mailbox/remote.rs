@@ -6,8 +6,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
+use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::{Mailbox, Request};
@@ -21,10 +23,18 @@ pub trait RemoteLog: Send + Sync + 'static {
     /// thread and must not block.
     fn fetch(&self, fetch: RemoteFetch);
 
+    /// Tells a log that only reads the store to look for changes before its next fetch.
+    fn expire(&self) {}
+
     /// Starts to remove records for [`Partition::trim`](crate::Partition::trim). As [`fetch`](Self::fetch),
     /// it must not block. By default the trim is refused.
     fn trim(&self, trim: RemoteTrim) {
         trim.fail("this remote log cannot remove records");
+    }
+
+    /// The bytes that it has of a partition. This is called by whoever sets the partition's remote range.
+    fn stored_bytes(&self, _partition: PartitionId) -> u64 {
+        0
     }
 }
 
@@ -37,6 +47,23 @@ pub enum RemoteFrom {
     Timestamp(i64),
 }
 
+/// What only tiered storage needs to know of a fetch.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RemoteHints {
+    /// Where the read ends, so that nothing beyond is read ahead.
+    pub end: Option<RemoteFrom>,
+    /// Above 0 if the store has records up to there that the view lacked. The view is then refreshed.
+    pub stored_end: Offset,
+    /// Whether it asks only where the partition starts, and what the store has of it.
+    pub is_probe: bool,
+}
+
+impl RemoteHints {
+    pub(crate) fn ending_at(end: Option<RemoteFrom>) -> RemoteHints {
+        RemoteHints { end, ..RemoteHints::default() }
+    }
+}
+
 /// A fetch of records in tiered storage. Dropping it tells the reader that tiered storage has stopped.
 pub struct RemoteFetch {
     request: FetchRequest,
@@ -46,6 +73,9 @@ pub struct RemoteFetch {
     local_start: Offset,
     end: Offset,
     rate_min: Option<u64>,
+    /// The name of a partition of a read-only log.
+    viewed: Option<Arc<str>>,
+    needs_refresh: bool,
 }
 
 impl RemoteFetch {
@@ -61,6 +91,15 @@ impl RemoteFetch {
         self.from
     }
 
+    /// A place in the last batch that the reader needs, if it has an end.
+    #[must_use]
+    pub fn last(&self) -> Option<RemoteFrom> {
+        self.request.remote.end.map(|end| match end {
+            RemoteFrom::Offset(end) => RemoteFrom::Offset(end - 1),
+            time @ RemoteFrom::Timestamp(_) => time,
+        })
+    }
+
     /// The approximate size of the response, bytes. It must hold at least one batch, whatever its length.
     #[must_use]
     pub fn bytes_max(&self) -> u32 {
@@ -68,7 +107,7 @@ impl RemoteFetch {
     }
 
     /// Checks the index entry at which the fetch begins, before its batches are read. A log that omits this
-    /// does not keep the limit of [`Partition::fetch_within`](crate::Partition::fetch_within).
+    /// does not keep the limit of [`fetch_within`](crate::internal::PartitionExt::fetch_within).
     ///
     /// # Errors
     /// [`FetchError::TooLarge`], for [`fail_with`](Self::fail_with).
@@ -120,9 +159,21 @@ impl RemoteFetch {
     }
 
     /// Responds with whole batches in offset order; `next` is the offset at which to continue.
-    pub fn answer(self, batches: Vec<BatchView>, next: Offset) {
+    pub fn answer(mut self, mut batches: Vec<BatchView>, next: Offset) {
+        batches.retain(|batch| !self.is_left_to_disk(batch.base_offset()));
+        let next = if self.is_left_to_disk(next) { self.local_start } else { next };
+        if batches.is_empty() && self.is_left_to_disk(next) && matches!(self.from, RemoteFrom::Timestamp(_)) {
+            return self.pass_on();
+        }
         let found = Found { batches, next, log_start: self.start, end: self.end, ..Found::default() };
-        self.request.slot.fill(Ok(found));
+        if !self.needs_refresh {
+            return self.request.slot.fill(Ok(found));
+        }
+        let slot = std::mem::replace(&mut self.request.slot, Arc::new(Slot::new()));
+        let answer = QueryRequest::Answer(self.partition(), Box::new(found), slot);
+        if let Err((request, error)) = self.mailbox.send(Request::Query(answer)) {
+            request.refuse(error);
+        }
     }
 
     /// Fails the fetch, and tells the reader why.
@@ -149,8 +200,12 @@ impl RemoteFetch {
 
     /// Returns the fetch to the shard to search the disk, because no remote record matches its timestamp.
     pub fn pass_on(mut self) {
+        self.request.searched_to = self.local_start;
+        self.send_back();
+    }
+
+    fn send_back(mut self) {
         let request = FetchRequest {
-            searched_to: self.local_start,
             promise: self.request.promise.take(),
             slot: std::mem::replace(&mut self.request.slot, Arc::new(Slot::new())),
             ..self.request
@@ -158,6 +213,65 @@ impl RemoteFetch {
         if let Err((request, error)) = self.mailbox.send(Request::Fetch(request)) {
             request.refuse(error);
         }
+    }
+}
+
+/// For a log that only reads the store, beside a writer that may be ahead of it.
+impl RemoteFetch {
+    /// Whether the disk has to serve this offset. The store may have records that a read-only log must not
+    /// show: those after the end of its view, and those of the original if it is an older copy.
+    #[must_use]
+    pub fn is_left_to_disk(&self, offset: Offset) -> bool {
+        self.viewed.is_some() && offset >= self.local_start
+    }
+
+    /// The partition's name. None unless the log is read-only.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.viewed.as_deref()
+    }
+
+    /// The offsets that the disk has.
+    #[must_use]
+    pub fn on_disk(&self) -> Range<Offset> {
+        self.local_start..self.end
+    }
+
+    /// Whether it continues a read that has begun.
+    #[must_use]
+    pub fn continues(&self) -> bool {
+        self.request.continues
+    }
+
+    /// Whether it wants no records, and is answered with [`describe`](Self::describe).
+    #[must_use]
+    pub fn is_probe(&self) -> bool {
+        self.request.remote.is_probe
+    }
+
+    /// Responds to a probe with the offsets and bytes that the store has, if it has the partition.
+    pub fn describe(self, stored: Option<(Range<Offset>, u64)>) {
+        let log_start = stored.as_ref().map_or(self.local_start, |it| it.0.start.min(self.local_start));
+        let stored = stored.map(|(range, bytes)| (range.end, bytes));
+        self.request.slot.fill(Ok(Found { log_start, stored, ..Found::default() }));
+    }
+
+    /// Has the log refreshed between the read and its response, so that the reader learns of the tombstones
+    /// that compaction has dropped from these records, and of the records that have replaced some.
+    pub fn refresh_before_answer(&mut self) {
+        self.needs_refresh = true;
+    }
+
+    /// Has the log look for the records before `stored_end`, and then repeat the fetch. Returns the fetch if
+    /// the log has done that already, and still lacks them.
+    #[must_use]
+    pub fn repeat_after_refresh(mut self, stored_end: Offset) -> Option<RemoteFetch> {
+        if self.request.remote.stored_end > self.end {
+            return Some(self);
+        }
+        self.request.remote.stored_end = stored_end;
+        self.send_back();
+        None
     }
 }
 
@@ -230,6 +344,7 @@ impl Drop for RemoteTrim {
 /// A partition's offsets in tiered storage, and the log that serves them.
 pub(crate) struct RemoteRange {
     pub range: Range<Offset>,
+    pub bytes: u64,
     pub by: Arc<dyn RemoteLog>,
 }
 
@@ -241,6 +356,7 @@ impl RemoteRange {
     }
 
     /// Turns `request` into a remote fetch if it begins before `log_start`. Otherwise returns it.
+    #[allow(clippy::result_large_err, reason = "the request moves either way")]
     pub(crate) fn take(
         &self,
         request: FetchRequest,
@@ -248,9 +364,13 @@ impl RemoteRange {
         log_start: Offset,
         end: Offset,
         rate_min: Option<u64>,
+        viewed: Option<Arc<str>>,
     ) -> Result<RemoteFetch, FetchRequest> {
         let start = self.first(log_start);
-        match request.in_tiered_range(start, log_start) {
+        match request
+            .in_tiered_range(start, log_start)
+            .or(request.remote.is_probe.then_some(RemoteFrom::Offset(start)))
+        {
             Some(from) => Ok(RemoteFetch {
                 request,
                 mailbox: mailbox.clone(),
@@ -259,11 +379,31 @@ impl RemoteRange {
                 local_start: log_start,
                 end,
                 rate_min,
+                viewed,
+                needs_refresh: false,
             }),
             None => Err(request),
         }
     }
 }
+
+/// A partition whose records are all in tiered storage.
+#[derive(Clone, Debug)]
+pub struct StoredPartition {
+    /// Its id, which no other partition ever gets.
+    pub id: PartitionId,
+    /// Its name.
+    pub name: Arc<str>,
+    /// Its settings.
+    pub config: PartitionConfig,
+    /// Its offsets.
+    pub range: Range<Offset>,
+    /// The bytes of its batches.
+    pub bytes: u64,
+}
+
+/// All partitions of a store and the log that serves them, or why they are unknown.
+pub(crate) type StoreListing = Result<(Vec<StoredPartition>, Arc<dyn RemoteLog>), String>;
 
 /// Records that a tiered partition has on disk only.
 #[derive(Clone, Debug, PartialEq, Eq)]

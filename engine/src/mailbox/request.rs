@@ -1,4 +1,4 @@
-//! The requests that go into a commit group, and their responses.
+//! The requests to a shard. Those that go into a commit group are defined here, with their responses.
 
 use std::sync::Arc;
 
@@ -8,21 +8,47 @@ use thalweg_io::Nanos;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::{Ack, AppendError, Appended};
+use crate::mailbox::appender::{AppenderRequest, AppenderStatus};
 use crate::mailbox::atomic::AtomicPart;
+use crate::mailbox::content::Content;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::owners::Caller;
+use crate::mailbox::query::QueryRequest;
 use crate::mailbox::refusal::{Destination, ErrorReply, Refusal, ShardLosses};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::write::WriteRequest;
-use crate::record::Batch;
 use crate::wal::control::Control;
+
+/// A request from a caller to a shard.
+pub(crate) enum Request {
+    Append(AppendRequest),
+    Control(ControlRequest),
+    Write(WriteRequest),
+    Appender(AppenderRequest),
+    Fetch(FetchRequest),
+    Query(QueryRequest),
+}
+
+impl Request {
+    /// Fails the request with `error`.
+    pub(crate) fn refuse(self, error: AppendError) {
+        match self {
+            Request::Append(request) => drop(Arrival::Append(request).refuse(error)),
+            Request::Control(request) => drop(Arrival::Control(request).refuse(error)),
+            Request::Write(request) => drop(Arrival::Write(request).refuse(error)),
+            Request::Appender(request) => request.refuse(error),
+            Request::Fetch(request) => request.refuse(&error),
+            Request::Query(request) => request.refuse(error),
+        }
+    }
+}
 
 /// One batch for one partition.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub partition: PartitionId,
-    pub batch: Batch,
+    pub batch: Content,
     /// The offset that the batch must get, for a conditional append.
     pub expected: Option<Offset>,
     /// The most bytes it can take in a group.
@@ -38,6 +64,8 @@ pub(crate) enum AppendReply {
     One(AppendSlot),
     /// A part of an atomic append.
     Atomic(AtomicPart),
+    /// A batch from an appender's buffer.
+    Appender(Arc<AppenderStatus>),
 }
 
 /// Batches that are stored together or not at all.
@@ -74,6 +102,10 @@ impl AppendRequest {
                 Some(ErrorReply::to(slot))
             }
             AppendReply::Atomic(part) => part.fail_quietly(error),
+            AppendReply::Appender(status) => {
+                status.refuse(self.parts[0].expected.expect("an appender gives out its offsets"), error);
+                None
+            }
         }
     }
 
@@ -82,6 +114,7 @@ impl AppendRequest {
         match self.reply {
             AppendReply::One(slot) => slot.fill(Err(error)),
             AppendReply::Atomic(part) => part.fail(error),
+            AppendReply::Appender(status) => status.fail(error),
         }
     }
 }
@@ -139,6 +172,15 @@ pub(crate) struct ControlRequest {
 }
 
 /// Why a change to the partition table failed.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let again = engine.create("orders", PartitionConfig::default());
+/// assert!(matches!(again, Err(ControlError::NameTaken(_))));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ControlError {
@@ -187,7 +229,7 @@ pub enum ControlError {
     /// A trim of a `tiered` partition while tiered storage does not run. Nothing was removed from the disk.
     #[error(
         "partition {0} is tiered, and its records cannot be removed from the store, because tiered storage \
-         is not running; trim it through the broker, or while the writer has a `Tier`"
+         is not running; open the log with its store, or trim through the broker"
     )]
     NoTieredStorage(PartitionId),
     /// Tiered storage has not confirmed a trim, so nothing was removed from the disk. It may be repeated.
@@ -213,6 +255,20 @@ pub enum ControlError {
          (tombstone_age_ms: u64::MAX)"
     )]
     StaysTiered(PartitionId),
+    /// A partition would no longer be `tiered`, although some of its records are only in the store.
+    #[error(
+        "partition {partition} stays `tiered` while its records before offset {local_start} are only in the \
+         store, because readers would miss them. Trim it to that offset first"
+    )]
+    OnlyInStore {
+        /// The partition.
+        partition: PartitionId,
+        /// Its first offset on disk.
+        local_start: Offset,
+    },
+    /// The settings have a `store_retention`, but are not `tiered`.
+    #[error("store_retention needs `tiered`: without it, no record reaches the object store")]
+    NotTiered,
     /// The shard has as many partitions as `limits.partitions_max` allows.
     #[error("the shard already has {0} partitions; delete some or raise limits.partitions_max")]
     TooMany(u32),
@@ -235,13 +291,14 @@ pub(crate) enum Arrival {
     Append(AppendRequest),
     Control(ControlRequest),
     Write(WriteRequest),
+    Appender(AppenderRequest),
     /// A reader from [`ReadFrom::Latest`](crate::ReadFrom::Latest) that asks where it starts. It keeps its
     /// place among the appends, and writes nothing.
     Latest(FetchRequest),
 }
 
-/// The bytes that an `Arrival::Latest` counts against the limit on waiting arrivals.
-const LATEST_BYTES: u64 = 128;
+/// The bytes that an arrival which writes nothing counts against the limit on waiting arrivals.
+const UNWRITTEN_BYTES: u64 = 128;
 /// What a shard may write for an atomic append besides its batches, bytes.
 pub(crate) const ATOMIC_OVERHEAD: u64 = 4096;
 
@@ -262,7 +319,7 @@ impl Arrival {
             }
             Arrival::Control(request) => request.control.encoded_len_max() as u64,
             Arrival::Write(request) => request.budget,
-            Arrival::Latest(_) => LATEST_BYTES,
+            Arrival::Latest(_) | Arrival::Appender(_) => UNWRITTEN_BYTES,
         }
     }
 
@@ -283,6 +340,10 @@ impl Arrival {
             Arrival::Write(request) => {
                 request.slot.fill(Err(error.into()));
                 request.budget
+            }
+            Arrival::Appender(request) => {
+                request.refuse(error);
+                0
             }
             Arrival::Latest(request) => {
                 request.refuse(&error);
@@ -308,9 +369,18 @@ impl Arrival {
     /// reader needs no space.
     pub(crate) fn has_reserve(&self) -> bool {
         match self {
-            Arrival::Control(_) | Arrival::Latest(_) => true,
+            Arrival::Control(_) | Arrival::Latest(_) | Arrival::Appender(_) => true,
             Arrival::Write(request) => request.replicas.iter().all(|ops| ops.batches.is_empty()),
             Arrival::Append(_) => self.is_atomic(),
+        }
+    }
+
+    /// The partition whose earlier appends it must not pass, if it writes nothing itself.
+    pub(crate) fn follows(&self) -> Option<PartitionId> {
+        match self {
+            Arrival::Latest(request) => Some(request.partition),
+            Arrival::Appender(request) => Some(request.partition()),
+            _ => None,
         }
     }
 

@@ -150,8 +150,13 @@ impl Driver {
 
     /// Whether the driving thread is polling with `waker` inside [`block_on`], where it would deadlock.
     pub(crate) fn would_sleep(self, waker: &Waker) -> bool {
-        BLOCKING_WITH.get() == Some(waker.data()) && self.is_here()
+        is_blocking_with(waker) && self.is_here()
     }
+}
+
+/// Whether this thread is polling with `waker` inside [`block_on`], and so has nothing else to do.
+pub(crate) fn is_blocking_with(waker: &Waker) -> bool {
+    BLOCKING_WITH.get() == Some(waker.data())
 }
 
 thread_local! {
@@ -163,6 +168,11 @@ thread_local! {
 /// Runs a future on this thread, which sleeps while there is nothing to do. No runtime is needed. It also
 /// works in an exit handler and in the destructor of a thread-local value.
 pub fn block_on<F: Future>(future: F) -> F::Output {
+    block_with(&PARKER.try_with(Arc::clone).unwrap_or_default(), future)
+}
+
+/// As [`block_on`], on the caller's own parker.
+pub(crate) fn block_with<F: Future>(parker: &Arc<Parker>, future: F) -> F::Output {
     /// Restores the previous waker, even after a panic.
     struct Restore(Option<*const ()>);
     impl Drop for Restore {
@@ -170,7 +180,6 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
             BLOCKING_WITH.set(self.0);
         }
     }
-    let parker = PARKER.try_with(Arc::clone).unwrap_or_default();
     // Read in every call: a thread-local value that a pthread key's destructor uses first is leaked.
     let process = Process::current();
     let waker = Waker::from(parker.clone());

@@ -81,13 +81,6 @@ impl Watermarks {
         self.0.is_unreadable.store(true, Ordering::Relaxed);
     }
 
-    /// What holds back the partition's retention on disk, if that has lasted.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn retention_hold(&self) -> Option<RetentionHold> {
-        RetentionHold::ALL.get(usize::from(self.0.hold.load(Ordering::Relaxed))).copied()
-    }
-
     pub(crate) fn show_retention_hold(&self, hold: Option<RetentionHold>) {
         let index = hold.map_or(u8::MAX, |hold| hold as u8);
         // Other threads read the offsets in this cache line, and the hold seldom changes.
@@ -108,4 +101,10 @@ impl Watermarks {
         self.0.high_watermark.store(high_watermark.0, Ordering::Release);
         self.0.log_start.store(log_start.0, Ordering::Release);
     }
+}
+
+/// What holds back the partition's retention on disk, if that has lasted.
+#[must_use]
+pub fn retention_hold(watermarks: &Watermarks) -> Option<RetentionHold> {
+    RetentionHold::ALL.get(usize::from(watermarks.0.hold.load(Ordering::Relaxed))).copied()
 }

@@ -18,6 +18,16 @@ use crate::wal::replica::REPLICA_CONTROL_BYTES;
 pub type WriteResult = Result<Vec<Range<Offset>>, ReplicaError>;
 
 /// Why an operation on a [`Replica`](crate::Replica) failed. A refused write changes nothing.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// let replica = engine.create_replica("orders", PartitionConfig::default(), None).wait()?;
+/// replica.write(LeaderEpoch(2)).append("from the new leader").submit().wait()?;
+/// let stale = replica.write(LeaderEpoch(1)).append("from the old one").submit().wait();
+/// assert!(matches!(stale, Err(ReplicaError::Fenced { .. })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReplicaError {

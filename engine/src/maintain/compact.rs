@@ -13,6 +13,7 @@ use rustc_hash::FxHashSet;
 
 use crate::ids::Offset;
 use crate::maintain::keys::Keys;
+use crate::maintain::marks::Marks;
 use crate::maintain::transactions::Transactions;
 use crate::planted::{Planted, planted};
 use crate::record::{
@@ -21,17 +22,19 @@ use crate::record::{
 };
 use crate::segment::ReadError;
 
-/// The last offset of every key.
+/// Knows which records are superseded: by the last offsets of the keys that were scanned last, and by the
+/// marks that earlier keys have left.
 #[derive(Default)]
 pub(super) struct KeyMap {
     last: Keys,
     /// The keys of the batches from this offset on were not scanned.
     end: Option<Offset>,
+    superseded: Marks,
 }
 
 impl KeyMap {
     pub(super) fn new(keys_max: usize) -> KeyMap {
-        KeyMap { last: Keys::new(keys_max), end: None }
+        KeyMap { last: Keys::new(keys_max), end: None, superseded: Marks::default() }
     }
 
     /// Records the keys of a batch. Batches must come in offset order. A batch that its format can't decode
@@ -49,39 +52,28 @@ impl KeyMap {
             self.end = Some(batch.base_offset());
             return Ok(());
         }
-        match (batch.header().kind, format) {
-            (BatchKind::Records, _) => {
-                for record in batch.records() {
-                    let record = record.map_err(|error| ReadError::new(batch.base_offset().0, error))?;
-                    if let Some(key) = record.key() {
-                        self.note_key(key, record.offset);
-                    }
-                }
-            }
-            (BatchKind::Opaque, Some(format)) => self.note_opaque(batch, format),
-            _ => {}
-        }
-        Ok(())
+        for_each_key(batch, format, |key, offset| self.note_key(key, offset))
     }
 
-    /// Records the keys of an opaque batch, but only if the whole batch can be decoded.
-    fn note_opaque(&mut self, batch: &BatchView, format: &dyn OpaqueRecords) {
-        let mut bytes = Vec::new();
-        let mut keys = Vec::new();
-        let visited = format.visit(&opaque(batch), &mut |record| {
-            if let Some(key) = record.key {
-                bytes.extend_from_slice(key);
-                keys.push((bytes.len(), record.offset_delta));
+    /// Marks the records of a batch that the present keys supersede. Returns the memory of all marks.
+    pub(super) fn mark(
+        &mut self,
+        batch: &BatchView,
+        format: Option<&dyn OpaqueRecords>,
+    ) -> Result<usize, ReadError> {
+        for_each_key(batch, format, |key, offset| {
+            if !self.is_last(key, offset) {
+                self.superseded.insert(offset);
             }
-        });
-        if visited.is_err() || keys.iter().any(|(_, delta)| *delta >= batch.header().offset_span) {
-            return;
-        }
-        let mut start = 0;
-        for (end, delta) in keys {
-            self.note_key(&bytes[start..end], batch.base_offset().plus(u64::from(delta)));
-            start = end;
-        }
+        })?;
+        Ok(self.superseded.bytes())
+    }
+
+    /// Makes room for the keys from [`end`](Self::end) on, and returns that offset. All batches before it
+    /// must have been [marked](Self::mark).
+    pub(super) fn forget_keys(&mut self) -> Option<Offset> {
+        self.last.clear();
+        self.end.take()
     }
 
     fn note_key(&mut self, key: &[u8], offset: Offset) {
@@ -102,11 +94,47 @@ impl KeyMap {
     }
 
     fn is_last(&self, key: &[u8], offset: Offset) -> bool {
-        if planted(Planted::CompactionKeepsFirst) {
+        if self.superseded.contains(offset) {
+            return false;
+        } else if planted(Planted::CompactionKeepsFirst) {
             return self.last.get(key).is_none_or(|first| first >= offset);
         }
         self.last.get(key).is_none_or(|last| last <= offset)
     }
+}
+
+/// Visits the keys of a batch with their offsets. An opaque batch has none unless all of it can be decoded.
+fn for_each_key(
+    batch: &BatchView,
+    format: Option<&dyn OpaqueRecords>,
+    mut visit: impl FnMut(&[u8], Offset),
+) -> Result<(), ReadError> {
+    match (batch.header().kind, format) {
+        (BatchKind::Records, _) => {
+            for record in batch.records() {
+                let record = record.map_err(|error| ReadError::new(batch.base_offset().0, error))?;
+                if let Some(key) = record.key() {
+                    visit(key, record.offset);
+                }
+            }
+        }
+        (BatchKind::Opaque, Some(format)) => {
+            let (mut bytes, mut keys) = (Vec::new(), Vec::new());
+            let visited = format.visit(&opaque(batch), &mut |record| {
+                if let Some(key) = record.key {
+                    keys.push((bytes.len()..bytes.len() + key.len(), record.offset_delta));
+                    bytes.extend_from_slice(key);
+                }
+            });
+            if visited.is_ok() && keys.iter().all(|(_, delta)| *delta < batch.header().offset_span) {
+                for (key, delta) in keys {
+                    visit(&bytes[key], batch.base_offset().plus(u64::from(delta)));
+                }
+            }
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 fn opaque(batch: &BatchView) -> OpaqueBatch<'_> {
@@ -146,6 +174,11 @@ pub(super) struct Rule {
     pub unread_from: Cell<Offset>,
     /// The offset after the last tombstone that was dropped without being superseded.
     pub tombstones_end: Cell<Offset>,
+    /// Tombstones before this offset are removed whatever their age. A gap replaces the log's last batch,
+    /// unless that is opaque.
+    pub erases_to: Offset,
+    /// The first tombstone that was kept.
+    pub first_tombstone: Cell<Offset>,
     pub age: AgeRule,
     /// The latest time that it may be now, ms. It decides which stored times are usable.
     pub now_ms: i64,
@@ -185,17 +218,27 @@ impl Rule {
     }
 
     /// Whether to keep a record. Superseded values and old tombstones are removed.
-    fn keeps(&self, key: Option<&[u8]>, offset: Offset, since_ms: Option<i64>, tombstone: bool) -> bool {
-        if offset.plus(1) == self.log_end {
-            return true;
-        }
+    fn keeps(
+        &self,
+        key: Option<&[u8]>,
+        offset: Offset,
+        since_ms: Option<i64>,
+        tombstone: bool,
+        kind: BatchKind,
+    ) -> bool {
         let is_needed = tombstone && offset >= self.unread_from.get().min(self.seen_to);
         let Some(key) = key else { return true };
         let old = self.is_old(since_ms) && !is_needed;
-        let of_age = old || planted(Planted::TombstonesDroppedAtOnce);
-        let (is_last, is_dropped) = (self.keys.is_last(key, offset), tombstone && of_age);
+        let ends_log = offset.plus(1) == self.log_end;
+        let of_age = (old || planted(Planted::TombstonesDroppedAtOnce)) && !ends_log;
+        let must_stay = ends_log && kind == BatchKind::Opaque;
+        let is_erased = offset < self.unread_from.get().min(self.erases_to) && !must_stay;
+        let is_last = ends_log || self.keys.is_last(key, offset);
+        let is_dropped = tombstone && (of_age || is_erased);
         if is_last && is_dropped {
             self.tombstones_end.set(self.tombstones_end.get().max(offset.plus(1)));
+        } else if is_last && tombstone {
+            self.first_tombstone.set(self.first_tombstone.get().min(offset));
         }
         is_last && !is_dropped
     }
@@ -244,7 +287,7 @@ fn compact_opaque(batch: &BatchView, rule: &Rule, format: &dyn OpaqueRecords) ->
         let since_ms = rule.since_ms(header, timestamp_ms);
         if delta >= header.offset_span {
             beyond = Some(offset);
-        } else if rule.keeps(record.key, offset, since_ms, record.tombstone) {
+        } else if rule.keeps(record.key, offset, since_ms, record.tombstone, BatchKind::Opaque) {
             kept += 1;
             max_timestamp_ms = max_timestamp_ms.max(Some(timestamp_ms));
         } else {
@@ -285,7 +328,7 @@ fn compact_records(batch: &BatchView, rule: &Rule) -> Result<Keep, ReadError> {
         let (raw, behind) = rest.split_at(record.encoded_len());
         rest = behind;
         let since_ms = rule.since_ms(header, record.timestamp_ms);
-        if rule.keeps(record.key(), record.offset, since_ms, record.value().is_none()) {
+        if rule.keeps(record.key(), record.offset, since_ms, record.value().is_none(), BatchKind::Records) {
             bytes.extend_from_slice(raw);
             kept += 1;
             max_timestamp_ms = max_timestamp_ms.max(record.timestamp_ms);
@@ -294,12 +337,10 @@ fn compact_records(batch: &BatchView, rule: &Rule) -> Result<Keep, ReadError> {
     if kept == header.record_count {
         return Ok(Keep::Whole);
     }
-    if kept == 0 {
+    if kept == 0 && batch.end_offset() < rule.log_end {
         return Ok(Keep::Nothing);
     }
-    let mut header = BatchHeader { len: bytes.len() as u32, record_count: kept, max_timestamp_ms, ..*header };
-    header.crc = header.seal(&mut bytes);
-    Ok(Keep::Part(header, bytes))
+    Ok(Keep::Part(header.reseal(kept, max_timestamp_ms, &mut bytes), bytes))
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::maintain::input::{Windows, for_each_batch};
 use crate::maintain::layout::Stretch;
 use crate::maintain::scan::KeyScan;
 use crate::planted::{Planted, planted};
-use crate::record::{AgeRule, BatchKind, BatchView, OpaqueFormat};
+use crate::record::{AgeRule, BatchKind, BatchView, OpaqueFormat, cut_before};
 use crate::segment::SegmentWriter;
 use crate::state::grace::CompactionState;
 use crate::state::{Core, StateCell};
@@ -28,32 +28,28 @@ pub(super) async fn compaction_of(
         return Ok(None);
     }
     let keys_max = core.state().segments.sizes.keys_max;
-    let (mut scan, mut without_format) = (KeyScan::new(core.config.opaque.clone(), keys_max), false);
     // Records before `compacted_to` have already removed the records that they supersede.
-    for run in stretch.runs.iter().filter(|run| run.end_offset > stretch.compacted_to) {
-        for_each_batch(core, stretch.partition, run, stretch.log_start, windows, async |batch: BatchView| {
-            let flow = scan.note(&batch)?;
-            yield_after(&core.reactor, &batch).await;
-            without_format = batch.header().kind == BatchKind::Opaque && core.config.opaque.is_none();
-            Ok(if without_format { ControlFlow::Break(()) } else { flow })
-        })
-        .await?;
+    let first_new = stretch.runs.iter().find(|run| run.end_offset > stretch.compacted_to);
+    let new_from = first_new.map_or(Offset(u64::MAX), |run| run.base_offset);
+    let mut scan = KeyScan::new(core.config.opaque.clone(), keys_max, new_from);
+    while let Some(from) = scan.next_pass() {
+        let (start, mut flow) = (from.max(stretch.log_start), ControlFlow::Continue(()));
+        let mut without_format = false;
+        for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
+            for_each_batch(core, stretch.partition, run, start, windows, async |batch: BatchView| {
+                without_format = batch.header().kind == BatchKind::Opaque && core.config.opaque.is_none();
+                flow = if without_format { ControlFlow::Break(()) } else { scan.note(&batch)? };
+                yield_after(&core.reactor, &batch).await;
+                Ok(flow)
+            })
+            .await?;
+            if flow.is_break() {
+                break;
+            }
+        }
         if without_format {
             disable_compaction(core, stretch);
             return Ok(None);
-        }
-    }
-    let from = scan.first_transaction().unwrap_or(Offset(u64::MAX));
-    for run in stretch.runs.iter().filter(|run| run.end_offset > from) {
-        let start = from.max(stretch.log_start);
-        for_each_batch(core, stretch.partition, run, start, windows, async |batch: BatchView| {
-            let flow = scan.note_committed(&batch)?;
-            yield_after(&core.reactor, &batch).await;
-            Ok(flow)
-        })
-        .await?;
-        if scan.keys.end().is_some() {
-            break;
         }
     }
     Ok(Some(into_rule(core, stretch, scan)))
@@ -77,6 +73,7 @@ fn into_rule(core: &Core, stretch: &Stretch, scan: KeyScan) -> Rule {
     let before_ms = core.expiry_ms().saturating_sub_unsigned(tombstone_age_ms);
     let mut filter = scan.into_filter(stretch.log_end, seen_to, before_ms);
     filter.set_age_rule(stretch.age);
+    filter.erase_tombstones_before(stretch.erases_to);
     let has_waited = core.state().compaction.get(&stretch.partition).is_some_and(|it| it.has_waited);
     filter.ignore_unusable_times(core.now_ms(), has_waited);
     filter.rule
@@ -155,6 +152,9 @@ async fn copy_batch(
     if planted(Planted::MergeLosesBatch) && batch.base_offset().0 % 16 == 9 {
         return Ok(());
     }
+    // The replicas of a partition trim at different times, and must keep the same batches.
+    let cut = if stretch.is_replica { None } else { cut_before(batch, stretch.log_start) };
+    let batch = cut.as_ref().unwrap_or(batch);
     let Some(rule) = compaction else {
         return Ok(writer.add(batch.header(), batch.bytes()).await?);
     };

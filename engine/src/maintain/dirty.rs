@@ -7,6 +7,7 @@ use crate::config::memory::KEYS_MAX;
 use crate::config::trigger::Backlog;
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::ages::Ages;
+use crate::maintain::layout::erasable_to;
 use crate::maintain::policy::{Job, Reason};
 use crate::maintain::regroup::{has_room_to_copy, is_minor_in_promoted};
 use crate::maintain::space::Space;
@@ -32,6 +33,7 @@ pub(super) fn ripe_runs<'a>(
     if !compact || state.compaction.get(&id).is_some_and(|grace| grace.is_disabled) {
         return &[];
     }
+    let compact_lag_ms = if state.erasure.targets.contains_key(&id) { 0 } else { compact_lag_ms };
     let (retention_limit, expiry_ms) = (state.retention_limit(id, partition), state.clock.expiry_at(now_ms));
     let ages = Ages::new(state, partition, now_ms);
     let is_ripe = |run: &&RunRef| {
@@ -72,9 +74,9 @@ fn bytes(runs: &[RunRef]) -> u64 {
     runs.iter().map(|run| run.bytes).sum()
 }
 
-/// The runs for one compaction: all clean ones, and dirty ones up to `new_bytes_max`, but at least one. Their
-/// keys fit in memory, so no run is copied without being compacted. Under a memory limit the scan may stop
-/// sooner, but only if the keys are distinct. Fewer runs would rewrite the clean ones far more often.
+/// The runs for one compaction: all clean ones, and dirty ones up to `new_bytes_max`, but at least one. One
+/// scan takes all their keys, so no run is copied without being compacted. Under a memory limit it needs
+/// several passes for that. Fewer runs would rewrite the clean ones far more often.
 fn taken_at_once(runs: &[RunRef], compacted_to: Offset, new_bytes_max: u64) -> &[RunRef] {
     let (old, new) = runs.split_at(runs.partition_point(|run| run.end_offset <= compacted_to));
     let Some(first) = new.first() else { return runs };
@@ -112,6 +114,34 @@ pub(super) fn due_compaction<'a>(
     trigger.is_due(backlog, partition.config.segment_age_max_ms).then_some((runs, backlog))
 }
 
+/// The offset before which a partition is known to have neither superseded values nor tombstones.
+pub(super) fn erased_to(state: &State, id: PartitionId) -> Offset {
+    state.compaction.get(&id).map_or(Offset(0), |it| it.erased_to)
+}
+
+/// As [`due_compaction`], during an erasure. A tombstone may need a second compaction.
+fn due_erasure<'a>(
+    state: &State,
+    id: PartitionId,
+    partition: &'a Partition,
+    now_ms: i64,
+) -> Option<(&'a [RunRef], Backlog)> {
+    let (target, runs) = (state.erasure.targets.get(&id)?, ripe_runs(state, id, partition, now_ms));
+    let runs = &runs[..runs.partition_point(|run| run.base_offset < target.end)];
+    let (from, end) = (dirty_from(state, id, partition), target.end.min(runs.last()?.end_offset));
+    let tombstones_to = erasable_to(state, id, partition).min(end).min(partition.compacted_to);
+    let is_due = from < end || erased_to(state, id).max(target.tried_to) < tombstones_to;
+    is_due.then(|| (runs, backlog(state, runs, from, now_ms)))
+}
+
+/// The segment, if a compaction may take it. An erasure does not wait for the retry of a failed rewrite.
+fn available(state: &State, file: FileNumber, now_ms: i64) -> Option<&SegmentState> {
+    state
+        .segments
+        .get(file)
+        .filter(|it| it.is_available(now_ms) || state.erasure.is_running && it.is_settled())
+}
+
 /// The segments of some partitions that are due.
 #[derive(Default)]
 pub(super) struct Compaction {
@@ -121,6 +151,9 @@ pub(super) struct Compaction {
     due_bytes: u64,
     /// See [`patience_ms`].
     patience_ms: u64,
+    /// Whether any partition is due, and whether one was left out for lack of space.
+    pub is_due: bool,
+    pub lacks_space: bool,
 }
 
 impl Compaction {
@@ -140,23 +173,27 @@ impl Compaction {
         if self.input_bytes >= NEW_BYTES_MAX {
             return;
         }
-        let Some((runs, backlog)) = due_compaction(state, id, partition, now_ms, self.patience_ms) else {
-            return;
+        let due = match state.erasure.is_running {
+            true => due_erasure(state, id, partition, now_ms),
+            false => due_compaction(state, id, partition, now_ms, self.patience_ms),
         };
+        let Some((runs, backlog)) = due else { return };
+        self.is_due = true;
         // Copying other partitions uses credit, which appends earn. A partition with a deadline needs none.
         let has_deadline = partition.config.segment_age_max_ms.is_some()
             || state.triggers.get(&id).is_some_and(|trigger| trigger.dirty_age_max_ms.is_some());
-        let may_copy = state.segments.compaction_credit >= 0 || has_deadline;
+        let may_copy = state.segments.compaction_credit >= 0 || has_deadline || state.erasure.is_running;
         // Clean runs are rewritten each time, so take as many dirty bytes, if there is space for both.
         for new_bytes_max in [NEW_BYTES_MAX.max(backlog.clean_bytes), NEW_BYTES_MAX] {
             let runs = taken_at_once(runs, dirty_from(state, id, partition), new_bytes_max);
             let new = runs.iter().filter(|run| !self.inputs.contains(&run.file));
-            let available = |run: &RunRef| state.segments.get(run.file).filter(|it| it.is_available(now_ms));
+            let available = |run: &RunRef| available(state, run.file, now_ms);
             let Some(segments) = new.map(available).collect::<Option<Vec<_>>>() else { continue };
             let input_bytes = self.input_bytes + segments.iter().map(|it| it.live_bytes).sum::<u64>();
             let due_bytes = self.due_bytes + bytes(runs);
             // Beyond this limit, other partitions are moved out first, a few segments at a time.
             let written = input_bytes.min(due_bytes + NEW_BYTES_MAX);
+            self.lacks_space |= !space.has_room_for(written);
             if space.has_room_for(written) && (may_copy || input_bytes <= due_bytes) {
                 self.inputs.extend(segments.iter().map(|segment| segment.meta.file));
                 (self.input_bytes, self.due_bytes) = (input_bytes, due_bytes);
@@ -168,8 +205,8 @@ impl Compaction {
     /// The next step towards this compaction, unless its segments have changed since they were collected.
     pub(super) fn job(&self, state: &State, now_ms: i64) -> Option<Job> {
         let sizes = &state.segments.sizes;
-        let available = |file: &FileNumber| state.segments.get(*file).filter(|it| it.is_available(now_ms));
-        let inputs = self.inputs.iter().map(available).collect::<Option<Vec<_>>>()?;
+        let inputs =
+            self.inputs.iter().map(|file| available(state, *file, now_ms)).collect::<Option<Vec<_>>>()?;
         let first = |count: usize, wanted: &dyn Fn(&SegmentState) -> bool| {
             let files = inputs.iter().filter(|it| wanted(it)).take(count).map(|it| it.meta.file);
             Some(Vec::from_iter(files)).filter(|files| !files.is_empty())

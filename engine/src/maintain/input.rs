@@ -37,13 +37,14 @@ impl<'a> Windows<'a> {
     }
 }
 
-/// The last reads of an input's index and batches. The next partition follows in both, and can reuse them.
+/// The buffers of one input file. The next partition's index entries and batches are adjacent to this one's,
+/// so the last read often holds them already.
 #[derive(Default)]
 struct InputWindows {
     index: Window,
     batches: Window,
     is_opened: bool,
-    /// The live batches of a scattered segment.
+    /// All live batches, if the segment is scattered: each partition has many small pieces in it.
     live: Option<Pieces>,
 }
 
@@ -67,7 +68,7 @@ impl InputWindows {
         Pieces::read(reader, blocks.extents(reader.gap_bytes_max())).await
     }
 
-    /// The bytes of the first of `entries`.
+    /// The bytes of `entries[0]`. The other entries say how far a read from the disk may read ahead.
     async fn bytes(&mut self, reader: &SegmentReader<'_>, entries: &[IndexEntry]) -> Result<View, ReadFault> {
         let entry = &entries[0];
         let held = self.live.as_ref().and_then(|it| it.slice(entry.position as usize, entry.bytes as usize));
@@ -92,7 +93,7 @@ pub(super) async fn for_each_batch(
     mut visit: impl AsyncFnMut(BatchView) -> Result<ControlFlow<()>, MaintainError>,
 ) -> Result<(), MaintainError> {
     let failed = |partition, source| MaintainError::Segment { file: run.file, partition, source };
-    let blame = |source| failed(Some(partition), source);
+    let in_partition = |source| failed(Some(partition), source);
     let open = core.files.open(core.path(run.file), run.file).await.map_err(|it| failed(None, it))?;
     let reader = SegmentReader::new(&core.scheduler, Class::Maintenance, open.id(), open.len());
     if inputs.len() >= core.config.segment.merge_fan_in as usize && !inputs.contains_key(&run.file) {
@@ -100,25 +101,25 @@ pub(super) async fn for_each_batch(
     }
     let windows = inputs.entry(run.file).or_default();
     if !replace(&mut windows.is_opened, true) && core.state().segments.is_scattered(run.file) {
-        // After a failure each partition reads its own batches, because the bad sector may hold none.
+        // If this read fails, each partition reads its own batches: a bad sector may lie between them.
         windows.live = windows.read_live(&reader, open.trailer(), stretches).await.ok();
     }
     let entries = reader.run_entries(&mut windows.index, WINDOW_BYTES, open.trailer(), &run.index()).await;
-    let entries = entries.map_err(blame)?;
+    let entries = entries.map_err(in_partition)?;
     let end = if planted(Planted::MergeIgnoresClip) { Offset(u64::MAX) } else { run.end_offset };
     let bounds = Bounds { partition, from, end };
     for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| holds_any(entry, from, end)) {
         let bytes = windows.bytes(&reader, &entries[at..]).await;
-        let piece = Piece { bytes: bytes.map_err(blame)?, position: entry.position };
+        let piece = Piece { bytes: bytes.map_err(in_partition)?, position: entry.position };
         let mut batches = Vec::new();
         cut_expected(&piece, &entry.expected(), &bounds, &mut batches)
-            .map_err(|flaw| blame(ReadFault::from(flaw)))?;
+            .map_err(|flaw| in_partition(ReadFault::from(flaw)))?;
         for batch in batches {
             if core.is_stopping() {
                 return Err(MaintainError::Closing);
             }
             let visited = visit(batch).await.map_err(|error| match error {
-                MaintainError::Read(source) => blame(source),
+                MaintainError::Read(source) => in_partition(source),
                 error => error,
             });
             if visited?.is_break() {

@@ -58,6 +58,12 @@ impl Keys {
         self.len += usize::from(known.is_none());
     }
 
+    /// Forgets all keys, and keeps the tables for the next ones.
+    pub(super) fn clear(&mut self) {
+        self.tables.iter_mut().for_each(FxHashMap::clear);
+        (self.first, self.len) = (None, 0);
+    }
+
     pub(super) fn get(&self, key: &[u8]) -> Option<Offset> {
         let (table, hash) = self.place(key);
         Some(self.first?.plus((*self.tables[table].get(&hash)?).into()))

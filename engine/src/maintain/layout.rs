@@ -37,8 +37,11 @@ pub(super) struct Stretch {
     pub compacted_to: Offset,
     /// Old tombstones before this offset may be removed.
     pub tombstones_to: Offset,
+    /// See [`erasable_to`].
+    pub erases_to: Offset,
     /// Where the partition ends for its readers.
     pub log_end: Offset,
+    pub is_replica: bool,
 }
 
 impl Stretch {
@@ -66,7 +69,7 @@ impl Stretch {
     /// The length of the runs that its copy is cut into.
     pub(super) fn piece_bytes(&self, sizes: &Sizes) -> u64 {
         let bytes = self.bytes();
-        let wanted = piece_bytes(bytes, self.config.segment_bytes_max, sizes.config.own_bytes_min);
+        let wanted = piece_bytes(bytes, self.config.segment_bytes_max, sizes.config.dedicated_bytes_min);
         let pieces = bytes.div_ceil(sizes.segment_bytes_max);
         if pieces > 1 { wanted.min(bytes.div_ceil(pieces)) } else { wanted }
     }
@@ -84,6 +87,16 @@ fn tombstones_to(state: &State, id: PartitionId, partition: &Partition) -> Offse
     let leaves_disk = partition.config.retention != Retention::default();
     let stay = leaves_disk || state.has_remote_prefix(id, partition);
     if stay { Offset(0) } else { kept.range.end.min(most) }
+}
+
+/// The offset before which an erasure removes tombstones, whatever their age.
+pub(super) fn erasable_to(state: &State, id: PartitionId, partition: &Partition) -> Offset {
+    match state.erasure.targets.get(&id).filter(|target| target.drops_tombstones) {
+        // The erasure has compacted the store this far.
+        Some(target) if target.is_stored => target.end,
+        Some(target) => target.end.min(tombstones_to(state, id, partition)),
+        None => Offset(0),
+    }
 }
 
 /// Splits the runs of a partition that expires by age and has a `segment_age_max_ms`. Its first run is purged
@@ -131,7 +144,9 @@ fn add_stretches(
             age: state.age_rule(partition),
             compacted_to: partition.compacted_to,
             tombstones_to: tombstones_to(state, id, partition),
+            erases_to: erasable_to(state, id, partition),
             log_end: if partition.replica.is_some() { partition.high_watermark() } else { partition.log_end },
+            is_replica: partition.replica.is_some(),
         });
     }
 }
@@ -158,7 +173,7 @@ pub(super) fn rounds<'a>(stretches: &'a [Stretch], sizes: &Sizes) -> Vec<Vec<&'a
     for stretch in stretches {
         let bytes = stretch.bytes();
         let bytes_max = if stretch.lifetime.is_keyed() { sizes.pack_bytes } else { sizes.segment_bytes_max };
-        if bytes >= sizes.config.own_bytes_min.min(bytes_max) {
+        if bytes >= sizes.config.dedicated_bytes_min.min(bytes_max) {
             own.push(vec![stretch]);
             continue;
         }
@@ -209,14 +224,16 @@ mod tests {
             compact: matches!(partition, 6 | 7),
             compacted_to: Offset((partition == 6).into()),
             tombstones_to: Offset(u64::MAX),
+            erases_to: Offset(0),
             log_end: Offset(99),
+            is_replica: false,
         }
     }
 
     #[track_caller]
     fn check(stretches: &[(u32, u64)], want: &[&[(u32, u64)]]) {
         let mut sizes = Sizes { segment_bytes_max: 150, pack_bytes: 20, ..Sizes::default() };
-        sizes.config.own_bytes_min = 100;
+        sizes.config.dedicated_bytes_min = 100;
         let stretches = Vec::from_iter(stretches.iter().map(stretch));
         let each = |stretch: &&Stretch| (stretch.partition.0, stretch.bytes());
         let found =

@@ -26,10 +26,19 @@ struct Merged {
     /// When the newest of the inputs was made, ms: no record is younger.
     created_ms: i64,
     built: Vec<Built>,
-    /// The offset up to which each partition is compacted in the new segments.
-    compacted: Vec<(PartitionId, Offset)>,
+    compacted: Vec<Compacted>,
     /// The offset after the last tombstone that each partition has lost.
     tombstones: Vec<(PartitionId, Offset)>,
+}
+
+/// How far a partition is compacted in the new segments.
+struct Compacted {
+    id: PartitionId,
+    end: Offset,
+    /// No tombstone lies before this offset.
+    erased_to: Offset,
+    /// See [`Target::tried_to`](crate::state::erasure::Target::tried_to).
+    tried_to: Offset,
 }
 
 /// Copies the live records of `inputs` to new segments, and replaces the inputs with those.
@@ -108,10 +117,13 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
         adopt(&core.reactor, &core.state, &built, &replaced).await;
         remove_merged(core, inputs).await;
     }
-    for (id, end) in compacted {
-        if let Some(partition) = core.state_mut().partitions.get_mut(id) {
+    for Compacted { id, end, erased_to, tried_to } in compacted {
+        let state = &mut *core.state_mut();
+        if let Some(partition) = state.partitions.get_mut(id) {
             partition.compacted_to = partition.compacted_to.max(end);
         }
+        state.compaction.entry(id).and_modify(|it| it.erased_to = it.erased_to.max(erased_to));
+        state.erasure.targets.entry(id).and_modify(|it| it.tried_to = it.tried_to.max(tried_to));
     }
     let mut metrics = core.metrics.borrow_mut();
     metrics.segments_merged += inputs.len() as u64;
@@ -120,7 +132,11 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
 }
 
 /// Records the dropped tombstones before any reader can find them gone. Returns the manifest's changes.
-fn note_dropped(core: &Core, tombstones: &[(PartitionId, Offset)], has_version_3: bool) -> Vec<Change> {
+pub(crate) fn note_dropped(
+    core: &Core,
+    tombstones: &[(PartitionId, Offset)],
+    has_version_3: bool,
+) -> Vec<Change> {
     let (partitions, mut changes) = (&mut core.state_mut().partitions, Vec::new());
     for &(id, end) in tombstones.iter().filter(|_| has_version_3) {
         if let Some(partition) = partitions.get_mut(id).filter(|it| it.replica.is_none()) {
@@ -215,7 +231,11 @@ async fn write_round(
             merged.built.push(finish_segment(core, writer).await?);
         }
         if let Some((rule, last)) = compaction.zip(stretch.runs.last()) {
-            merged.compacted.push((stretch.partition, rule.end(last.end_offset)));
+            let end = rule.end(last.end_offset);
+            let clean_to = end.max(stretch.compacted_to).min(last.end_offset);
+            let erased_to = rule.first_tombstone.get().min(rule.unread_from.get()).min(clean_to);
+            let tried_to = rule.erases_to.min(clean_to);
+            merged.compacted.push(Compacted { id: stretch.partition, end, erased_to, tried_to });
             let dropped = Some(rule.tombstones_end.get()).filter(|end| *end > Offset(0));
             merged.tombstones.extend(dropped.map(|end| (stretch.partition, end)));
         }

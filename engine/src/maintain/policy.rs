@@ -28,6 +28,7 @@ use crate::planted::{Planted, planted};
 use crate::state::SegmentState;
 use crate::state::lifetime::Lifetime;
 use crate::state::segments::{Queue, Segments};
+use crate::state::summary::MINOR_ONE_IN;
 
 /// The most segments of one queue that a decision looks at.
 const CANDIDATES_MAX: usize = 256;
@@ -40,6 +41,9 @@ const COPIES_ONE_IN: u64 = 4;
 const QUIET_CHECKS: u64 = 3;
 /// but no longer than this many.
 const TRIMMING_CHECKS_MAX: u64 = 60;
+/// On a busy device, sparse segments wait in the same way, up to the size of this many WAL files. More would
+/// come close to the backlog that slows appends.
+const WAITING_FILES_MAX: u64 = 6;
 /// A size tier reaches from its largest segment down to this part of it.
 const TIER_ONE_IN: u64 = 4;
 /// Below this size, all segments take the same space.
@@ -81,6 +85,8 @@ pub(super) struct Survey<'a> {
     pub segments: &'a Segments,
     pub space: Space,
     pub now_ms: i64,
+    /// Whether commits leave the device too little room for copies.
+    pub is_busy: bool,
     /// These two depend on partitions and readers, so their modules propose them.
     pub compaction: Option<Job>,
     pub regrouping: Vec<FileNumber>,
@@ -150,7 +156,24 @@ impl<'a> Survey<'a> {
         if self.segments.is_partly_trimmed {
             return None;
         }
-        self.rewrite(Queue::Wasteful, Reason::Reclaim, |segment| segment.is_sparse(&self.segments.sizes))
+        let sizes = &self.segments.sizes;
+        let may_wait =
+            self.is_busy && self.segments.totals().sparse_bytes <= WAITING_FILES_MAX * sizes.wal_file_bytes;
+        self.rewrite(Queue::Wasteful, Reason::Reclaim, |segment| {
+            // A small remainder is cheap to copy, and the WAL needs the file.
+            let is_cheap = segment.live_bytes <= segment.meta.batch_bytes / MINOR_ONE_IN;
+            segment.is_sparse(sizes) && (!may_wait || is_cheap || self.is_quiet(segment))
+        })
+    }
+
+    /// Whether a segment is no longer being trimmed, or has waited long enough to become empty.
+    fn is_quiet(&self, segment: &SegmentState) -> bool {
+        let has_passed = |since_ms: i64, checks: u64| {
+            self.now_ms.abs_diff(since_ms) >= checks * self.segments.sizes.config.check_interval_ms
+        };
+        segment.removed.is_none_or(|removed| {
+            has_passed(removed.last_ms, QUIET_CHECKS) || has_passed(removed.first_ms, TRIMMING_CHECKS_MAX)
+        })
     }
 
     fn over_budget(&self) -> Option<Job> {
@@ -162,15 +185,7 @@ impl<'a> Survey<'a> {
         if is_within || sizes.config.live_percent_min == 0 || planted(Planted::WasteIgnored) {
             return None;
         }
-        let has_passed = |since_ms: i64, checks: u64| {
-            self.now_ms.abs_diff(since_ms) >= checks * sizes.config.check_interval_ms
-        };
-        self.rewrite(Queue::Wasteful, Reason::Reclaim, |segment| {
-            let is_quiet = segment.removed.is_none_or(|removed| {
-                has_passed(removed.last_ms, QUIET_CHECKS) || has_passed(removed.first_ms, TRIMMING_CHECKS_MAX)
-            });
-            segment.is_wasteful() && is_quiet
-        })
+        self.rewrite(Queue::Wasteful, Reason::Reclaim, |it| it.is_wasteful() && self.is_quiet(it))
     }
 
     /// Purges a segment whose removed records have waited for `quarters` quarters of their purge deadline.

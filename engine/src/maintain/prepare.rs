@@ -111,7 +111,7 @@ const RECYCLED_SPARES_MAX: usize = 3;
 const DEAD_WAIT_MS: u64 = 10_000;
 
 /// A shard that appends more per second needs throughput, which writing each byte twice would halve.
-const PREWRITTEN_BYTES_PER_S_MAX: u64 = 200_000_000;
+const PREWRITTEN_BYTES_PER_S_MAX: u64 = 100_000_000;
 
 /// A commit of batches of this size is large on any device.
 const LARGE_BATCH_BYTES: u64 = 128 << 10;
@@ -154,7 +154,8 @@ fn may_fill(core: &Core) -> bool {
     let is_wanted = core.scheduler.backpressure.lacks_spare() || core.state().roll_wanted;
     // Only a commit rolls early, so on an idle shard a preparation would wait for that in vain.
     let yields = !core.state().preparation.is_running() && should_roll_early(core);
-    should_prewrite(core) && !is_wanted && !yields
+    let is_replacing = core.state().erasure.is_running && !core.state().wal.retiring.is_empty();
+    should_prewrite(core) && !is_wanted && !yields && !is_replacing
 }
 
 /// The next step for the spare files, if the ring needs one.
@@ -186,6 +187,7 @@ pub(super) fn takes_dead(core: &Core) -> bool {
     state.wal.files() < core.wal_files_max
         && state.wal.spares.len() < RECYCLED_SPARES_MAX
         && !state.borrows_reserve
+        && !state.erasure.is_running
 }
 
 /// Whether a dead promoted segment should wait for a place in the ring, while `ahead` others already do.
@@ -193,6 +195,7 @@ pub(super) fn takes_dead(core: &Core) -> bool {
 pub(super) fn awaits_recycling(core: &Core, dead: &SegmentState, ahead: usize) -> bool {
     let now_ms = core.reactor.wall_ms();
     ahead < RECYCLED_SPARES_MAX
+        && !core.state().erasure.is_running
         && core.scheduler.commit_bytes() > 0
         && dead.removed.is_some_and(|removed| now_ms.abs_diff(removed.last_ms) < DEAD_WAIT_MS)
         && core.state().segments.purge_time_ms(dead, 1).is_some_and(|due_ms| now_ms < due_ms)

@@ -17,9 +17,10 @@ fn period_ms(core: &Core) -> u64 {
 }
 
 /// Removes the leftovers that have been in quarantine for a period. Their names have the time, so a log that
-/// is only ever open briefly removes them too.
+/// is only ever open briefly removes them too. An erasure removes all of them.
 pub(super) async fn purge_quarantine(core: &Core) {
-    let (now_ms, period_ms) = (core.reactor.wall_ms(), period_ms(core));
+    let (now_ms, period_ms) =
+        (core.reactor.wall_ms(), if core.state().erasure.is_running { 0 } else { period_ms(core) });
     // The clock may have been set back.
     let is_due = |file: &mut Leftover| now_ms.abs_diff(file.since_ms) >= period_ms;
     let due: Vec<_> = core.state_mut().quarantined.extract_if(.., is_due).collect();
@@ -49,11 +50,15 @@ impl TailPurge {
         if now.since(self.marked_at) / 1_000_000 < period_ms(core) {
             return;
         }
-        let mark = self.mark;
-        let erase = |ring: &mut RingWriter| ring.erase_before(mark, ERASE_STEP_BYTES);
-        while !core.is_stopping() && !core.state_mut().shared.as_mut().is_none_or(erase) {
-            core.reactor.yield_now().await;
-        }
+        erase_tail(core, self.mark).await;
         (self.mark, self.marked_at) = (core.state().shared.as_ref().map_or(0, RingWriter::committed), now);
+    }
+}
+
+/// Erases the shared tail before `mark`, a position that is committed.
+pub(super) async fn erase_tail(core: &Core, mark: u64) {
+    let erase = |ring: &mut RingWriter| ring.erase_before(mark, ERASE_STEP_BYTES);
+    while !core.is_stopping() && !core.state_mut().shared.as_mut().is_none_or(erase) {
+        core.reactor.yield_now().await;
     }
 }

@@ -4,11 +4,12 @@ use std::rc::Rc;
 
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::maintain::dirty::Compaction;
+use crate::maintain::erase::erase_next;
 use crate::maintain::links::Links;
 use crate::maintain::merge::merge_segments;
 use crate::maintain::policy::{self, Reason, Survey, next_job};
 use crate::maintain::punch::punch_segment;
-use crate::maintain::regroup::propose_regrouping;
+use crate::maintain::regroup::{has_room_to_copy, propose_regrouping};
 use crate::maintain::retain::request_trims;
 use crate::maintain::scrub::{is_run_corrupt, scrub_segment};
 use crate::maintain::space::Space;
@@ -25,6 +26,9 @@ pub(super) async fn keep_rewriting(core: Rc<Core>) {
     let (mut last_compaction_ms, mut retry_until_ms) = (core.reactor.wall_ms(), i64::MIN);
     let mut links = Links::default();
     while !core.is_stopping() {
+        if erase_next(&core).await {
+            continue;
+        }
         links.refresh_if_due(&core).await;
         let Some(job) = choose(&core, last_compaction_ms).await else {
             if core.reactor.wall_ms() >= retry_until_ms {
@@ -85,7 +89,8 @@ async fn choose(core: &Core, last_compaction_ms: i64) -> Option<policy::Job> {
     let (state, now_ms) = (core.state(), core.reactor.wall_ms());
     let regrouping = propose_regrouping(core, &state, now_ms);
     let compaction = compaction.job(&state, now_ms);
-    next_job(&Survey { segments: &state.segments, space, now_ms, compaction, regrouping })
+    let is_busy = !has_room_to_copy(core, &state);
+    next_job(&Survey { segments: &state.segments, space, now_ms, is_busy, compaction, regrouping })
 }
 
 /// Backs off from the segment that is at fault, or else from all `inputs`. Returns the time of the last

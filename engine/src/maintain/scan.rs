@@ -1,65 +1,103 @@
-//! The two passes of a compaction over a partition's batches. Tiered storage compacts objects with them too.
+//! The passes of a compaction over a partition's batches. Tiered storage compacts objects with them too.
+//!
+//! A scan finds the last offset of each new key, and a filter then rewrites the partition. Under a memory
+//! limit, the keys may not all fit. The scan then marks the records that the keys so far supersede, forgets
+//! those keys, and continues. So the partition is read more often, but it is still written only once.
 
 use std::ops::ControlFlow;
 
+use crate::config::memory::{KEYS_MAX, marks_bytes_max};
 use crate::ids::Offset;
 use crate::maintain::compact::{Keep, KeyMap, Rule, compact_batch, transaction_of};
 use crate::maintain::transactions::Transactions;
 use crate::record::{AgeRule, BatchView, OpaqueFormat};
 use crate::segment::ReadError;
 
-/// Finds the last offset of each key among the batches that are not compacted yet.
+#[derive(Clone, Copy)]
+enum Pass {
+    /// None has begun. The new records start at this offset.
+    Before(Offset),
+    /// Takes the keys before the first transaction, and then the outcomes of all transactions.
+    Keys,
+    /// Takes the keys of the batches that were not aborted, up to a transaction that has no marker.
+    Committed,
+    /// Marks what the present keys supersede.
+    Marks,
+    /// The marks have filled their memory, so the scan ends with the present keys.
+    Full,
+}
+
+/// Finds the records that the batches which are not compacted yet supersede.
 pub struct KeyScan {
     format: Option<OpaqueFormat>,
     pub(super) keys: KeyMap,
     pub(super) transactions: Transactions,
     first_transaction: Option<Offset>,
+    pass: Pass,
+    /// How many more times the keys may be forgotten. A scan takes about as many as without a memory limit.
+    refills_left: usize,
+    marks_bytes_max: usize,
 }
 
 impl KeyScan {
-    pub(crate) fn new(format: Option<OpaqueFormat>, keys_max: usize) -> KeyScan {
-        let (keys, transactions) = (KeyMap::new(keys_max), Transactions::default());
-        KeyScan { format, keys, transactions, first_transaction: None }
+    /// A scan of the keys from offset `new_from` on.
+    pub(crate) fn new(format: Option<OpaqueFormat>, keys_max: usize, new_from: Offset) -> KeyScan {
+        KeyScan {
+            format,
+            keys: KeyMap::new(keys_max),
+            transactions: Transactions::default(),
+            first_transaction: None,
+            pass: Pass::Before(new_from),
+            refills_left: (KEYS_MAX - 1) / keys_max,
+            marks_bytes_max: marks_bytes_max(keys_max),
+        }
     }
 
-    /// Takes the next batch, and breaks when no more keys fit in memory.
+    /// Begins the next pass, unless the scan is complete. All batches from the returned offset on, also
+    /// those that are compacted already, must then go to [`note`](Self::note) in order, until it breaks.
+    pub fn next_pass(&mut self) -> Option<Offset> {
+        let from;
+        (self.pass, from) = match (self.pass, self.first_transaction) {
+            (Pass::Before(from), _) => (Pass::Keys, from),
+            (Pass::Keys, Some(first)) => (Pass::Committed, first),
+            (Pass::Keys | Pass::Committed, _) => {
+                self.keys.end().filter(|end| self.transactions.first_open() != Some(*end))?;
+                self.refills_left = self.refills_left.checked_sub(1)?;
+                (Pass::Marks, Offset(0))
+            }
+            (Pass::Marks, None) => (Pass::Keys, self.keys.forget_keys()?),
+            (Pass::Marks, Some(_)) => (Pass::Committed, self.keys.forget_keys()?),
+            (Pass::Full, _) => return None,
+        };
+        Some(from)
+    }
+
+    /// Takes the next batch, and breaks when the pass needs no more.
     ///
     /// # Errors
     /// [`ReadError`] if its records are corrupt.
     pub fn note(&mut self, batch: &BatchView) -> Result<ControlFlow<()>, ReadError> {
-        let format = self.format.as_ref().map(OpaqueFormat::records);
-        if let Some(part) = transaction_of(batch, format) {
-            self.transactions.note(part, batch.base_offset());
-            self.first_transaction.get_or_insert(batch.base_offset());
-        } else if self.first_transaction.is_none() {
-            self.keys.note(batch, format)?;
-        }
-        Ok(self.flow())
-    }
-
-    /// The batches from here on must also go to [`note_committed`](Self::note_committed), now that the
-    /// outcomes of their transactions are known.
-    #[must_use]
-    pub fn first_transaction(&self) -> Option<Offset> {
-        self.first_transaction
-    }
-
-    /// As [`note`](Self::note). It also breaks at a transaction that has no marker.
-    ///
-    /// # Errors
-    /// As `note`.
-    pub fn note_committed(&mut self, batch: &BatchView) -> Result<ControlFlow<()>, ReadError> {
         let (format, offset) = (self.format.as_ref().map(OpaqueFormat::records), batch.base_offset());
-        if self.transactions.first_open() == Some(offset) {
-            self.keys.stop_at(offset);
-        } else if !transaction_of(batch, format).is_some_and(|it| self.transactions.is_aborted(it, offset)) {
-            self.keys.note(batch, format)?;
+        match (self.pass, transaction_of(batch, format)) {
+            (Pass::Keys, Some(part)) => {
+                self.transactions.note(part, offset);
+                self.first_transaction.get_or_insert(offset);
+            }
+            (Pass::Keys, None) if self.first_transaction.is_some() => {}
+            (Pass::Committed, _) if self.transactions.first_open() == Some(offset) => {
+                self.keys.stop_at(offset);
+            }
+            (Pass::Committed, Some(part)) if self.transactions.is_aborted(part, offset) => {}
+            (Pass::Keys | Pass::Committed, _) => self.keys.note(batch, format)?,
+            (Pass::Marks, _) if Some(offset) < self.keys.end() => {
+                if self.keys.mark(batch, format)? <= self.marks_bytes_max {
+                    return Ok(ControlFlow::Continue(()));
+                }
+                self.pass = Pass::Full;
+            }
+            (Pass::Before(_) | Pass::Marks | Pass::Full, _) => {}
         }
-        Ok(self.flow())
-    }
-
-    fn flow(&self) -> ControlFlow<()> {
-        if self.keys.end().is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        Ok(if self.keys.end().is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
     }
 
     /// Ends a scan of the batches before `end`, whose last record stays. Tombstones go if they lie before
@@ -75,6 +113,8 @@ impl KeyScan {
             seen_to,
             unread_from: Offset(u64::MAX).into(),
             tombstones_end: Offset(0).into(),
+            erases_to: Offset(0),
+            first_tombstone: Offset(u64::MAX).into(),
             age: AgeRule::default(),
             now_ms: i64::MAX,
             trusts_seen_to: false,
@@ -97,9 +137,20 @@ impl KeyFilter {
         self.rule.end(self.rule.log_end)
     }
 
+    /// The offset after the last tombstone that it has dropped, or 0.
+    #[must_use]
+    pub fn tombstones_end(&self) -> Offset {
+        self.rule.tombstones_end.get()
+    }
+
     /// Sets what the age of tombstones counts from.
     pub fn set_age_rule(&mut self, rule: AgeRule) {
         self.rule.age = rule;
+    }
+
+    /// Removes the tombstones before `end` whatever their age, even if one is the last record.
+    pub fn erase_tombstones_before(&mut self, end: Offset) {
+        self.rule.erases_to = end;
     }
 
     /// Ignores the stored times that are unusable at `now_ms`. A tombstone without a usable time is removed
@@ -125,3 +176,6 @@ impl KeyFilter {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -121,7 +121,10 @@ pub(super) async fn seal_due(
         // Without the index, a repair could not tell truncated batches from live ones, and no purge would
         // find those that were trimmed.
         let is_whole = |file: &&WalFile| !file.has_truncated && file.batch_bytes == job.batch_bytes();
+        // Nor would it find the name of a deleted partition that has no run in the file.
+        let has_run = |id: &PartitionId| job.partitions.binary_search_by_key(id, |(id, _)| *id).is_ok();
         let file = state.wal.full.front().filter(|_| job.files.len() == 1).filter(is_whole);
+        let file = file.filter(|file| file.created.iter().all(has_run));
         !job.is_cut() && file.is_some_and(|file| is_promotable(core, &state, file, job.partitions.len()))
     };
     let built = if promoted {
@@ -206,7 +209,7 @@ fn files_due(core: &Core, alone: bool) -> usize {
     let wal = &state.wal;
     let stands_alone = |file: &WalFile| {
         let (partitions, bytes) = (file.touched.len(), file.batch_bytes);
-        let has_long_runs = bytes / partitions.max(1) as u64 >= core.config.segment.own_bytes_min;
+        let has_long_runs = bytes / partitions.max(1) as u64 >= core.config.segment.dedicated_bytes_min;
         has_long_runs || is_promotable(core, &state, file, partitions)
     };
     let most = state.segments.sizes.seal_files;
@@ -291,7 +294,7 @@ fn take_entries(
     if entries.last().is_some_and(|last| last.end_offset() > partition.flushed) {
         return None;
     }
-    let least = config.segment.own_bytes_min;
+    let least = config.segment.dedicated_bytes_min;
     let bytes = entries.iter().map(|entry| u64::from(entry.len)).sum();
     let piece = piece_bytes(bytes, partition.config.segment_bytes_max, least);
     while !entries.is_empty() {
@@ -376,7 +379,7 @@ async fn build_segments(
     job: &Job,
     memory: &SealMemory,
 ) -> Result<Vec<Built>, MaintainError> {
-    let own_min = core.config.segment.own_bytes_min;
+    let own_min = core.config.segment.dedicated_bytes_min;
     let size = |entries: &[TailEntry]| entries.iter().map(|entry| u64::from(entry.len)).sum::<u64>();
     // A segment holds one run of a partition.
     let mut last = None;

@@ -1,8 +1,9 @@
 //! Chooses the *survivors* of a WAL file that is promoted: small partitions that may outlive the rest.
 //!
-//! When the rest has expired, a rewrite must find their batches. If those lie in most commit groups, it reads
-//! the whole file. So promotion copies them from the tail cache to the end of the same file, and the index
-//! points there. The originals are in the same segment, so its purge removes them too.
+//! When the other partitions have expired, a rewrite copies the survivors' batches out of the segment. If
+//! those are spread over most commit groups, it must read the whole file. So promotion appends a contiguous
+//! copy of them to the file, and indexes that copy. The originals stay in the same file, and are deleted
+//! with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,14 +18,15 @@ pub(super) struct Part {
     pub bytes: u64,
 }
 
-/// The smallest partitions whose lifetime differs from that of most bytes, up to a minor part of the file.
+/// The partitions that will expire at another time than the bulk of the file. It takes the smallest first,
+/// until they fill a sixteenth of the file.
 pub(super) fn survivors(mut parts: Vec<Part>) -> BTreeSet<PartitionId> {
     let mut by_lifetime = BTreeMap::<_, u64>::new();
     parts.iter().for_each(|part| *by_lifetime.entry(part.lifetime).or_default() += part.bytes);
     let usual = by_lifetime.iter().max_by_key(|(_, bytes)| **bytes).map(|(lifetime, _)| *lifetime);
     let Some(usual) = usual.filter(|it| *it != Lifetime::Permanent) else { return BTreeSet::new() };
     let bytes: u64 = by_lifetime.values().sum();
-    // Under the same limit on size, a quiet partition keeps its records for longer.
+    // With the same limit on size, a partition that gets little data keeps it longer, so it survives too.
     let is_by_size = matches!(usual, Lifetime::Retained { size_bits: 1.., .. });
     let quiet_bytes = if is_by_size { bytes / parts.len() as u64 / MINOR_ONE_IN } else { 0 };
     parts.retain(|part| part.lifetime != usual || part.bytes < quiet_bytes);

@@ -1,35 +1,17 @@
-//! Measures which commit mode is fastest on a device.
+//! Measures a device for `thalweg probe` and `thalweg doctor`. It stores nothing, and the engine ignores it.
 //!
-//! The fastest of the four strategies depends on the device, kernel and load, and a polling thread can starve
-//! the kernel threads that complete its commits. The probe therefore alternates between the modes on a file
-//! in the data directory, and waits for completions as a shard does. [`choose()`] picks a mode, and the
-//! result is stored in the directory as its [`DeviceProfile`]. A log uses `dsync` unless that profile has a
-//! clear winner.
+//! A [`Sampler`] commits to a scratch file as a shard would: with the same backend, strategy and pinning. It
+//! takes single samples, to compare two setups, or runs a whole probe, which gives a [`ProbeReport`].
 
-mod choose;
-mod doubt;
-mod measure;
-mod profile;
 mod reads;
 mod report;
 mod rounds;
 mod sampler;
-mod settle;
-mod slice;
+mod scratch;
 pub mod stats;
-mod switch;
 
-pub use choose::{Choice, DECIDING, Figures, Load, Way, choose, floor, starved};
-pub use doubt::{Doubt, doubt};
-pub use profile::{DEVICE_NAME, DeviceProfile, PROFILE_BYTES, Profiled};
 pub use reads::READ_BYTES;
-pub use report::{ProbeError, ProbeReport, probe};
+pub use report::{Doubt, Measurement, ProbeReport};
 pub use rounds::Budget;
-pub use sampler::{Mixed, Sample, Sampler, Setup};
-pub use settle::CommitChoice;
-pub use slice::{Blocks, PROBE_NAME};
-pub use thalweg_io::boot::BackendKind;
-pub use thalweg_io::{CommitStrategy, Device, WriteCache};
-
-pub(crate) use measure::keep_workers_off;
-pub(crate) use settle::settle;
+pub use sampler::{Mixed, ProbeError, Sample, Sampler, Setup};
+pub use scratch::{Blocks, Load, PROBE_NAME};

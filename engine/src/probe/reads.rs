@@ -11,7 +11,7 @@ pub const READ_BYTES: u32 = 64 << 10;
 /// Reads in flight at once.
 const IN_FLIGHT: u8 = 4;
 /// The interval between checks for whether the last reads have completed, µs.
-const LOOK_AGAIN_US: u64 = 100;
+const CHECK_INTERVAL_US: u64 = 100;
 
 /// Random reads of a file. They make progress whenever the reactor runs its tasks.
 pub(super) struct Reads {
@@ -20,7 +20,7 @@ pub(super) struct Reads {
 }
 
 struct Shared {
-    ends: Cell<bool>,
+    is_stopping: Cell<bool>,
     /// The bytes read so far, or the first error.
     read: RefCell<io::Result<u64>>,
 }
@@ -28,9 +28,9 @@ struct Shared {
 impl Reads {
     /// Begins to read `file`, whose length is a multiple of [`READ_BYTES`].
     pub(super) fn start(reactor: &Reactor, file: FileId, file_bytes: u64) -> Reads {
-        let shared = Rc::new(Shared { ends: Cell::new(false), read: RefCell::new(Ok(0)) });
+        let shared = Rc::new(Shared { is_stopping: Cell::new(false), read: RefCell::new(Ok(0)) });
         for _ in 0..IN_FLIGHT {
-            reactor.spawn(read_on(reactor.clone(), file, file_bytes, shared.clone()));
+            reactor.spawn(read_until_stopped(reactor.clone(), file, file_bytes, shared.clone()));
         }
         Reads { reactor: reactor.clone(), shared }
     }
@@ -39,18 +39,18 @@ impl Reads {
     ///
     /// # Errors
     /// The first read error.
-    pub(super) fn end(self) -> io::Result<u64> {
-        self.shared.ends.set(true);
+    pub(super) fn stop(self) -> io::Result<u64> {
+        self.shared.is_stopping.set(true);
         while self.reactor.has_tasks() {
-            self.reactor.block_on(self.reactor.sleep_us(LOOK_AGAIN_US));
+            self.reactor.block_on(self.reactor.sleep_us(CHECK_INTERVAL_US));
         }
         self.shared.read.replace(Ok(0))
     }
 }
 
-async fn read_on(reactor: Reactor, file: FileId, file_bytes: u64, shared: Rc<Shared>) {
+async fn read_until_stopped(reactor: Reactor, file: FileId, file_bytes: u64, shared: Rc<Shared>) {
     let mut buf = AlignedBuf::zeroed(READ_BYTES as usize);
-    while !shared.ends.get() {
+    while !shared.is_stopping.get() {
         let position = reactor.random() % (file_bytes / u64::from(READ_BYTES)) * u64::from(READ_BYTES);
         let (back, result) = reactor.read(file, position, buf).await;
         buf = back;

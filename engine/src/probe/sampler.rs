@@ -1,46 +1,77 @@
-//! Measures commits in a setup that the caller chooses, to compare settings of the engine or the host.
+//! Measures commits in a directory, on a thread that is set up like a shard's.
 
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use thalweg_io::DirLock;
-use thalweg_io::boot::{self, BackendKind};
+use thalweg_io::boot::{self, BackendKind, Chosen, Unavailable};
+use thalweg_io::lock::LockError;
+use thalweg_io::{
+    BlockingBackend, CommitStrategy, Device, DirLock, Reactor, UringBackend, pin, signals, strategy_in,
+};
 
-use crate::config::Config;
-use crate::probe::choose::{DECIDING, Load, Way};
-use crate::probe::measure::{FILE_BYTES, as_a_shard};
-use crate::probe::report::{ProbeError, first_core, hold};
-use crate::probe::rounds::nanos;
-use crate::probe::settle::settle;
-use crate::probe::slice::{Bench, Blocks, GROUP_BYTES_MAX, PROBE_NAME, Slice, percentile};
-use crate::probe::switch::Switch;
+use crate::config::commit_choice::CommitChoice;
+use crate::config::{Config, ConfigError};
+use crate::probe::report::ProbeReport;
+use crate::probe::rounds::{self, Budget};
+use crate::probe::scratch::{Blocks, GROUP_BYTES_MAX, Load, PROBE_NAME, ScratchFile, Trial, percentile};
+use crate::shard::thread::keep_workers_off;
+use crate::superblock;
 
+/// The file size for commits alone: large enough that groups in flight never touch the same blocks.
+const FILE_BYTES: u64 = 4 << 20;
 /// The file size for fresh blocks. At 40 µs per commit, the file is full after a second.
 const FRESH_FILE_BYTES: u64 = 96 << 20;
 /// The file size for concurrent commits and reads: large enough that they seldom touch the same blocks.
 const READ_FILE_BYTES: u64 = 64 << 20;
 /// The minimum number of commits in a sample, however slow the device is.
 const COMMITS_MIN: usize = 9;
+/// How long to wait for the lock. The last writes of a killed process may still be in flight.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a directory's device could not be measured.
+#[derive(Debug, thiserror::Error)]
+pub enum ProbeError {
+    /// The configuration is invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// An engine has the directory open.
+    #[error(transparent)]
+    Lock(#[from] LockError),
+    /// The requested backend is not available on this host.
+    #[error(transparent)]
+    Backend(#[from] Unavailable),
+    /// An I/O operation failed.
+    #[error("{path}: {source}")]
+    Io {
+        /// The file or directory.
+        path: PathBuf,
+        /// The operating system's error.
+        source: io::Error,
+    },
+}
 
 /// The parameters of a commit measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Setup {
     /// The I/O backend.
     pub backend: BackendKind,
-    /// How a write becomes durable, and how the thread waits for that.
-    pub way: Way,
-    /// The core that the thread is pinned to, if any. The io_uring workers then run on the other cores.
+    /// How a write becomes durable.
+    pub strategy: CommitStrategy,
+    /// Whether the thread polls for a completion before it sleeps.
+    pub polls: bool,
+    /// The core that the thread is pinned to, if any. The backend's workers then run on the other cores.
     pub core: Option<usize>,
     /// The state of the blocks that commits write to.
     pub blocks: Blocks,
-    /// Size and number of the groups.
+    /// The size and number of the groups.
     pub load: Load,
 }
 
 /// The latency and throughput of commits in one setup.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Sample {
-    /// Commits measured.
+    /// The number of commits measured.
     pub commits: u64,
     /// Median latency from submission to completion, ns.
     pub p50_ns: u64,
@@ -48,6 +79,13 @@ pub struct Sample {
     pub p99_ns: u64,
     /// The rate, with as many groups in flight as the setup has.
     pub commits_per_s: f64,
+}
+
+impl From<Trial> for Sample {
+    fn from(Trial { latencies_ns, commits_per_s }: Trial) -> Sample {
+        let [p50_ns, p99_ns] = [500, 990].map(|per_mille| percentile(&latencies_ns, per_mille));
+        Sample { commits: latencies_ns.len() as u64, p50_ns, p99_ns, commits_per_s }
+    }
 }
 
 /// One round of commits and reads: each alone, and both at once.
@@ -65,26 +103,43 @@ pub struct Mixed {
 
 /// Measures commits in a directory. A data directory stays locked until the sampler is dropped.
 pub struct Sampler<'a> {
-    config: &'a Config,
+    /// The directory's device.
+    pub device: Device,
+    /// The backend that an engine would use, and why it is not io_uring if it is not.
+    pub backend: Chosen,
+    /// How an engine would commit, and why.
+    pub commit: CommitChoice,
+    root: &'a Path,
     usual: Setup,
     _lock: Option<DirLock>,
 }
 
 impl<'a> Sampler<'a> {
-    /// Opens `config.data_dir`, which must exist and need not be a data directory, and finds out how an
-    /// engine would commit there.
+    /// Opens `config.data_dir`, which must exist but need not be a data directory.
     ///
     /// # Errors
     /// [`ProbeError`].
     pub fn open(config: &'a Config) -> Result<Sampler<'a>, ProbeError> {
         config.validate()?;
-        let (_, lock) = hold(&config.data_dir)?;
-        let backend = boot::choose(config.threads.backend.into())?.kind;
-        let core = first_core(config);
-        let choice = settle(config, backend, config.shards.unwrap_or(1));
-        let way = Way { strategy: choice.strategy, polls: choice.polls && config.threads.poll_us > 0 };
-        let usual = Setup { backend, way, core, blocks: Blocks::Written, load: DECIDING };
-        Ok(Sampler { config, usual, _lock: lock })
+        let root = config.data_dir.as_path();
+        let failed = |source| ProbeError::Io { path: root.to_owned(), source };
+        let device = Device::of(root).map_err(failed)?;
+        let reactor = Reactor::new(BlockingBackend::without_threads(root).map_err(failed)?).erased();
+        // A corrupt superblock also marks a data directory.
+        let is_data_dir = !matches!(reactor.block_on(superblock::read(&reactor)), Ok(None));
+        let lock = is_data_dir.then(|| DirLock::acquire(root, LOCK_TIMEOUT)).transpose()?;
+        let backend = boot::choose(config.threads.backend.into())?;
+        let commit = CommitChoice::new(config, config.shards.unwrap_or(1));
+        let first_core = pin::allowed_cores().unwrap_or_default().first().copied();
+        let usual = Setup {
+            backend: backend.kind,
+            strategy: commit.strategy,
+            polls: commit.polls && config.threads.poll_us > 0,
+            core: first_core.filter(|_| config.threads.pin),
+            blocks: Blocks::Written,
+            load: Load::SMALLEST,
+        };
+        Ok(Sampler { device, backend, commit, root, usual, _lock: lock })
     }
 
     /// The setup that an engine would use with this configuration.
@@ -93,126 +148,133 @@ impl<'a> Sampler<'a> {
         self.usual
     }
 
+    /// Measures the usual setup under several loads. `progress` receives the fraction done, 0 to 1.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn probe(
+        &self,
+        budget: Budget,
+        progress: &mut (dyn FnMut(f64) + Send),
+    ) -> Result<ProbeReport, ProbeError> {
+        let (polls, is_hard_disk) = (self.usual.polls, self.device.is_uncached_hard_disk());
+        self.with_file(&self.usual, FILE_BYTES, |file| {
+            rounds::run(file, polls, is_hard_disk, budget, progress)
+        })
+    }
+
     /// Commits for `time`. The thread, memory and file are created for each call, so that a setting's effect
     /// on them is measured too. The time to create them is not counted.
     ///
     /// # Errors
-    /// An I/O error, the kernel does not support the strategy, or the load's groups are larger than 1 MiB.
-    /// The probe file is removed.
+    /// An I/O error, the strategy is not usable on this file system, or the groups are larger than 1 MiB.
     pub fn measure(&self, setup: &Setup, time: Duration) -> Result<Sample, ProbeError> {
         if setup.load.bytes > GROUP_BYTES_MAX {
             let why = format!("a group of {} B is over the limit of {GROUP_BYTES_MAX} B", setup.load.bytes);
             return Err(self.failed(io::Error::new(io::ErrorKind::InvalidInput, why)));
         }
-        let root = &self.config.data_dir;
-        let slice = as_a_shard(setup.core, |others| {
-            commit(Switch::open(setup.backend, root, setup.way.strategy, others)?, setup, time)
-        });
-        slice.map(|slice| Sample::of(&slice)).map_err(|source| self.failed(source))
+        let file_bytes = match setup.blocks {
+            Blocks::Written => FILE_BYTES,
+            Blocks::Fresh => FRESH_FILE_BYTES,
+        };
+        self.with_file(setup, file_bytes, |file| file.commit_for(time, COMMITS_MIN, setup.load, setup.polls))
+            .map(Sample::from)
     }
 
     /// Runs rounds of three phases, each for `time`: commits in the usual setup, commits with concurrent
-    /// reads of [`READ_BYTES`](crate::probe::READ_BYTES), and reads alone. After each round, `enough`
-    /// receives all rounds so far, and returns true to stop.
+    /// reads, and reads alone. After each round, `enough` receives all rounds so far, and returns true to
+    /// stop.
     ///
     /// # Errors
-    /// An I/O error. The probe file is removed.
+    /// An I/O error.
     pub fn mix(
         &self,
         time: Duration,
         enough: &mut (dyn FnMut(&[Mixed]) -> bool + Send),
     ) -> Result<Vec<Mixed>, ProbeError> {
-        let (root, way) = (&self.config.data_dir, self.usual.way);
-        let rounds = as_a_shard(self.usual.core, |others| {
-            mix(Switch::open(self.usual.backend, root, way.strategy, others)?, way, time, enough)
-        });
-        rounds.map_err(|source| self.failed(source))
+        let Setup { load, polls, .. } = self.usual;
+        let no_commits = Load { in_flight: 0, ..load };
+        self.with_file(&self.usual, READ_FILE_BYTES, |file| {
+            let mut rounds = Vec::new();
+            loop {
+                let alone = file.commit_for(time, COMMITS_MIN, load, polls)?.into();
+                let (beside, read_beside_per_s) = file.commit_and_read_for(time, COMMITS_MIN, load, polls)?;
+                let (_, read_alone_per_s) = file.commit_and_read_for(time, 0, no_commits, polls)?;
+                rounds.push(Mixed { alone, beside: beside.into(), read_alone_per_s, read_beside_per_s });
+                if enough(&rounds) {
+                    return Ok(rounds);
+                }
+            }
+        })
+    }
+
+    /// Runs `work` on a new thread, with a new backend and scratch file, all as `setup` describes them.
+    fn with_file<T: Send>(
+        &self,
+        setup: &Setup,
+        file_bytes: u64,
+        work: impl FnOnce(&mut ScratchFile) -> io::Result<T> + Send,
+    ) -> Result<T, ProbeError> {
+        let root = self.root;
+        let run = || work(&mut ScratchFile::create(start_backend(root, setup)?, file_bytes, setup.blocks)?);
+        let joined = std::thread::scope(|scope| signals::blocked(|| scope.spawn(run)).join());
+        let result = joined.unwrap_or_else(|_| Err(io::Error::other("the measuring thread panicked")));
+        result.map_err(|source| self.failed(source))
     }
 
     fn failed(&self, source: io::Error) -> ProbeError {
-        ProbeError::Io { path: self.config.data_dir.join(PROBE_NAME), source }
+        ProbeError::Io { path: self.root.join(PROBE_NAME), source }
     }
 }
 
-impl Sample {
-    fn of(slice: &Slice) -> Sample {
-        let at = |per_mille| percentile(&slice.taken_ns, per_mille);
-        Sample {
-            commits: slice.taken_ns.len() as u64,
-            p50_ns: at(500),
-            p99_ns: at(990),
-            commits_per_s: slice.commits_per_s,
+/// Pins this thread if `setup` has a core, and opens a backend whose workers use the other cores.
+fn start_backend(root: &Path, setup: &Setup) -> io::Result<Reactor> {
+    let Setup { strategy, .. } = *setup;
+    if strategy_in(root, strategy)? != strategy {
+        return Err(io::Error::other(format!("the strategy {strategy} is not usable on this file system")));
+    }
+    let mut other_cores = Vec::new();
+    if let Some(core) = setup.core {
+        // Read the affinity first: a pinned thread sees only its own core.
+        other_cores.extend(pin::allowed_cores().unwrap_or_default().into_iter().filter(|it| *it != core));
+        if let Err(error) = pin::pin_to(core) {
+            tracing::debug!(core, %error, "could not pin the probe's thread");
         }
     }
-}
-
-fn commit(switch: Switch, setup: &Setup, time: Duration) -> io::Result<Slice> {
-    let file_bytes = match setup.blocks {
-        Blocks::Written => FILE_BYTES,
-        Blocks::Fresh => FRESH_FILE_BYTES,
-    };
-    let mut bench = Bench::make(switch, file_bytes, setup.blocks)?;
-    let slice = bench.run(setup.way, setup.load, nanos(time), COMMITS_MIN);
-    bench.remove();
-    slice?.ok_or_else(|| refused(setup.way))
-}
-
-fn refused(way: Way) -> io::Error {
-    io::Error::other(format!("the strategy {} is not usable on this file system", way.strategy))
-}
-
-fn mix(
-    switch: Switch,
-    way: Way,
-    time: Duration,
-    enough: &mut dyn FnMut(&[Mixed]) -> bool,
-) -> io::Result<Vec<Mixed>> {
-    let mut bench = Bench::make(switch, READ_FILE_BYTES, Blocks::Written)?;
-    let mut rounds = Vec::new();
-    let ended = loop {
-        match mix_once(&mut bench, way, nanos(time)) {
-            Ok(mixed) => rounds.push(mixed),
-            Err(error) => break Err(error),
+    Ok(match setup.backend {
+        BackendKind::Uring => {
+            let mut backend = UringBackend::open(root, strategy)?;
+            keep_workers_off(&mut backend, &other_cores);
+            Reactor::new(backend).erased()
         }
-        if enough(&rounds) {
-            break Ok(rounds);
+        BackendKind::Blocking => {
+            let mut backend = BlockingBackend::open(root, strategy)?;
+            if setup.core.is_some() {
+                backend.set_worker_cores(&other_cores);
+            }
+            Reactor::new(backend).erased()
         }
-    };
-    bench.remove();
-    ended
-}
-
-/// Runs one round. The concurrent phase runs between the two phases that it is compared with.
-fn mix_once(bench: &mut Bench, way: Way, nanos: u64) -> io::Result<Mixed> {
-    let alone = bench.run(way, DECIDING, nanos, COMMITS_MIN)?.ok_or_else(|| refused(way))?;
-    let (beside, read_beside_per_s) = bench.run_beside_reads(way, DECIDING, nanos, COMMITS_MIN)?;
-    let beside = beside.ok_or_else(|| refused(way))?;
-    let (_, read_alone_per_s) = bench.run_beside_reads(way, Load { in_flight: 0, ..DECIDING }, nanos, 0)?;
-    let [alone, beside] = [alone, beside].map(|slice| Sample::of(&slice));
-    Ok(Mixed { alone, beside, read_alone_per_s, read_beside_per_s })
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use thalweg_io::CommitStrategy;
-
     use super::*;
+    use crate::config::BackendSetting;
 
     #[test]
     fn every_setup_commits_and_leaves_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let mut config = Config { data_dir: dir.path().to_owned(), ..Config::default() };
-        config.commit.strategy = crate::config::CommitSetting::Dsync;
+        let config = Config::new(dir.path());
         let sampler = Sampler::open(&config).unwrap();
         let usual = sampler.usual();
-        let asleep = Way { polls: false, ..usual.way };
-        let forced = |strategy| Setup { way: Way { strategy, ..usual.way }, ..usual };
         for setup in [
             usual,
             Setup { blocks: Blocks::Fresh, ..usual },
-            Setup { way: asleep, core: None, ..usual },
+            Setup { polls: false, core: None, ..usual },
             Setup { backend: BackendKind::Blocking, ..usual },
-            forced(CommitStrategy::WriteThenSync),
+            Setup { strategy: CommitStrategy::WriteThenSync, ..usual },
+            Setup { load: Load { bytes: GROUP_BYTES_MAX, in_flight: 4 }, ..usual },
         ] {
             let sample = sampler.measure(&setup, Duration::ZERO).unwrap();
             assert!(sample.commits > 0 && sample.p50_ns > 0 && sample.p50_ns <= sample.p99_ns, "{setup:?}");
@@ -224,11 +286,21 @@ mod tests {
     }
 
     #[test]
-    fn commits_and_reads_go_on_beside_each_other() {
+    fn a_probe_that_runs_out_of_time_still_measures_every_load() {
         let dir = tempfile::tempdir().unwrap();
-        for backend in [crate::config::BackendSetting::Auto, crate::config::BackendSetting::Blocking] {
-            let mut config = Config { data_dir: dir.path().to_owned(), ..Config::default() };
-            config.commit.strategy = crate::config::CommitSetting::Dsync;
+        let config = Config::new(dir.path());
+        let sampler = Sampler::open(&config).unwrap();
+        let budget = Budget { total: Duration::ZERO, total_max: Duration::ZERO };
+        let report = sampler.probe(budget, &mut |_| {}).unwrap();
+        let measured = report.measurements().filter(|each| each.commits > 0);
+        assert_eq!(measured.count(), 9 + usize::from(sampler.usual().polls), "{report:?}");
+    }
+
+    #[test]
+    fn commits_and_reads_run_concurrently() {
+        let dir = tempfile::tempdir().unwrap();
+        for backend in [BackendSetting::Auto, BackendSetting::Blocking] {
+            let mut config = Config::new(dir.path());
             config.threads.backend = backend;
             let mixed = Sampler::open(&config).unwrap().mix(Duration::ZERO, &mut |rounds| rounds.len() == 2);
             let mixed = mixed.unwrap();
@@ -239,18 +311,5 @@ mod tests {
             }
             assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
         }
-    }
-
-    #[test]
-    fn fresh_blocks_are_used_once() {
-        let dir = tempfile::tempdir().unwrap();
-        let switch = Switch::open(BackendKind::Blocking, dir.path(), CommitStrategy::Dsync, &[]).unwrap();
-        let mut bench = Bench::make(switch, 12 << 12, Blocks::Fresh).unwrap();
-        let way = Way { strategy: CommitStrategy::Dsync, polls: false };
-        let count =
-            |bench: &mut Bench| bench.run(way, DECIDING, u64::MAX, 1).unwrap().unwrap().taken_ns.len();
-        // Two of the twelve are the warm-up.
-        assert_eq!((count(&mut bench), count(&mut bench)), (10, 0));
-        bench.remove();
     }
 }

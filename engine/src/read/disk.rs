@@ -10,11 +10,13 @@ use crate::manifest::SegmentKind;
 use crate::planted::{Planted, planted};
 use crate::read::extents::{Extent, Place, extents};
 use crate::read::locate::{Target, may_reach};
+use crate::read::sharing::Source;
 use crate::record::BatchView;
 use crate::record::cut::{Bounds, Expected, Piece};
 use crate::segment::files::OpenSegment;
 use crate::segment::{IndexEntry, ReadFault, SegmentReader, load_trailer};
 use crate::state::Core;
+use crate::state::blocks::Contents;
 use crate::state::partitions::TailEntry;
 use crate::state::runs::RunRef;
 use crate::wal::file_header::FileHeader;
@@ -72,9 +74,10 @@ pub(super) async fn read_wal(
     };
     let _lease = core.leases.take(id);
     let reader = SegmentReader::new(&core.scheduler, request.class(), id, len);
+    let contents = Contents::Wal(first.position.split(core.state().wal.stride()).0);
+    let files = [Source { file, reader, contents, sorted_end: 0 }];
     let nothing = Read::empty(bounds.from, file);
-    let read =
-        read_places(core, request, entries.iter().map(place), &[(file, reader)], bounds, nothing).await;
+    let read = read_places(core, request, entries.iter().map(place), &files, bounds, nothing).await;
     if is_view {
         let _ = core.reactor.run(Op::Close { file: id }).await;
     }
@@ -103,7 +106,8 @@ pub(super) async fn read_runs(
         if core.is_read_only {
             check_not_recycled(core, run.file, &segment).await.map_err(failure)?;
         }
-        Ok(((*run, index.map_err(failure)?, segment), (run.file, reader)))
+        let source = Source::of_segment(run.file, reader, segment.trailer());
+        Ok(((*run, index.map_err(failure)?, segment), source))
     };
     let (opened, files): (Vec<_>, Vec<_>) =
         until_failure(join_all(runs.iter().map(open)).await)?.into_iter().unzip();
@@ -154,12 +158,18 @@ async fn read_places(
     core: &Core,
     request: &FetchRequest,
     places: impl Iterator<Item = Place>,
-    files: &[(FileNumber, SegmentReader<'_>)],
+    files: &[Source<'_>],
     bounds: &Bounds,
     mut read: Read,
 ) -> Result<Read, Failure> {
     let extent_max = core.scheduler.request_bytes(request.class()) as u64;
-    let extents = extents(places, extent_max, request.bytes_max.into());
+    let source = |file| {
+        let found = files.iter().find(|source| source.file == file);
+        found.expect("the caller has opened the file of every place")
+    };
+    let find = |place: &Place| source(place.file).find(core, request, place);
+    let places = places.take_while(|place| place.expected.base < request.until);
+    let extents = extents(places, find, extent_max, request.bytes_max.into());
     if let Some(first) = extents.first().map(|extent| &extent.places[0])
         && let Err(error) = request.check_size(first.len, first.expected.batches)
     {
@@ -168,13 +178,14 @@ async fn read_places(
     if let Some(last) = extents.last().and_then(|extent| extent.places.last()) {
         request.promise(last.next.min(bounds.end));
     }
-    let read_extent = async |&Extent { file, start, end, .. }: &Extent| {
-        let Some((_, reader)) = files.iter().find(|(number, _)| *number == file) else {
-            unreachable!("the caller has opened the file of every place")
-        };
-        reader.load(start, (end - start) as usize).await.map_err(|fault| (file, fault))
+    let read_extent = async |extent: &Extent| {
+        source(extent.file).read(core, request, extent).await.map_err(|fault| (extent.file, fault))
     };
-    let views = until_failure(join_all(extents.iter().map(read_extent)).await)?;
+    let unread = extents.iter().filter(|extent| extent.shared.is_none());
+    let mut results = join_all(unread.map(read_extent)).await.into_iter();
+    let results =
+        extents.iter().filter_map(|extent| extent.shared.clone().map(Ok).or_else(|| results.next()));
+    let views = until_failure(results.collect())?;
     for (extent, view) in extents.into_iter().zip(views) {
         for Place { position, len, expected, next, .. } in extent.places {
             let at = (position - extent.start) as usize;
@@ -207,7 +218,9 @@ pub(super) async fn check_pieces(
         if let Some(Target::Timestamp(wanted, _)) = target
             && batches.is_empty()
         {
-            found.retain(|batch| may_reach(batch.header().max_timestamp_ms, wanted));
+            // Older batches that follow the first match belong to the read.
+            let first = found.iter().position(|batch| may_reach(batch.header().max_timestamp_ms, wanted));
+            found.drain(..first.unwrap_or(found.len()));
         }
         batches.append(&mut found);
         reactor.yield_now().await;

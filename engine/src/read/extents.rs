@@ -1,6 +1,6 @@
 //! Groups the pieces that a fetch wants into device requests: a pure function.
 
-use thalweg_io::BLOCK;
+use thalweg_io::{BLOCK, View};
 
 use crate::ids::{FileNumber, Offset};
 use crate::record::cut::Expected;
@@ -28,13 +28,30 @@ pub(super) struct Extent {
     pub start: u64,
     pub end: u64,
     pub places: Vec<Place>,
+    /// Its bytes, if they are in memory. It is then exactly one place, and needs no request.
+    pub shared: Option<View>,
 }
 
 /// Takes places in order while their blocks come to at most `total_max` bytes, in extents of at most
 /// `extent_max` bytes. The first place of the fetch, and of each extent, is taken whatever its size.
-pub(super) fn extents(places: impl Iterator<Item = Place>, extent_max: u64, total_max: u64) -> Vec<Extent> {
-    let (mut extents, mut total) = (Vec::<Extent>::new(), 0);
+/// `find` returns the bytes of a place that is in memory.
+pub(super) fn extents(
+    places: impl Iterator<Item = Place>,
+    find: impl Fn(&Place) -> Option<View>,
+    extent_max: u64,
+    total_max: u64,
+) -> Vec<Extent> {
+    let (mut extents, mut total, mut requests) = (Vec::<Extent>::new(), 0, 0);
     for place in places {
+        if let shared @ Some(_) = find(&place) {
+            let (file, start, len) = (place.file, place.position, u64::from(place.len));
+            total += len;
+            if !extents.is_empty() && total > total_max {
+                break;
+            }
+            extents.push(Extent { file, start, end: start + len, places: vec![place], shared });
+            continue;
+        }
         let start = place.position / BLOCK as u64 * BLOCK as u64;
         // Positions come from the disk and may be corrupt, so saturate here and let the read fail.
         let end = start
@@ -42,7 +59,7 @@ pub(super) fn extents(places: impl Iterator<Item = Place>, extent_max: u64, tota
         let joins = |last: &&mut Extent| {
             let is_near =
                 start >= last.start && end >= last.end && start.saturating_sub(last.end) <= GAP_BYTES_MAX;
-            last.file == place.file && is_near && end - last.start <= extent_max
+            last.file == place.file && last.shared.is_none() && is_near && end - last.start <= extent_max
         };
         if let Some(last) = extents.last_mut().filter(joins) {
             total += end - last.end;
@@ -53,10 +70,11 @@ pub(super) fn extents(places: impl Iterator<Item = Place>, extent_max: u64, tota
             last.places.push(place);
         } else {
             total += end - start;
-            if !extents.is_empty() && (total > total_max || extents.len() == EXTENTS_MAX) {
+            if !extents.is_empty() && (total > total_max || requests == EXTENTS_MAX) {
                 break;
             }
-            extents.push(Extent { file: place.file, start, end, places: vec![place] });
+            requests += 1;
+            extents.push(Extent { file: place.file, start, end, places: vec![place], shared: None });
         }
     }
     extents
@@ -68,6 +86,9 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
+    /// The file whose places are in memory.
+    const SHARED: u64 = 9;
+
     /// Places are file, position and length; `want` has the number of them in each extent.
     #[track_caller]
     fn check(places: &[(u64, u64, u32)], extent_max: u64, total_max: u64, want: &[usize]) {
@@ -75,7 +96,8 @@ mod tests {
             let expected = Expected { base: Offset(0), end: Offset(1), batches: 1 };
             Place { file: FileNumber(file), position, len, expected, next: Offset(1) }
         };
-        let found = extents(places.iter().map(place), extent_max, total_max);
+        let find = |place: &Place| (place.file.0 == SHARED).then(|| View::copy_of(&[]));
+        let found = extents(places.iter().map(place), find, extent_max, total_max);
         assert_eq!(found.iter().map(|extent| extent.places.len()).collect::<Vec<_>>(), want);
     }
 
@@ -94,5 +116,13 @@ mod tests {
         check(&[(1, 4000, 200), (1, 8100, 100)], MIB, 8192, &[1]);
         let scattered: Vec<_> = (0..100).map(|nth| (1, nth * MIB, 100)).collect();
         check(&scattered, MIB, MIB, &[1; EXTENTS_MAX]);
+    }
+
+    #[test]
+    fn places_in_memory_count_as_bytes_but_not_as_requests() {
+        let mixed: Vec<_> = (0..100).map(|nth| ([1, SHARED][nth as usize % 2], nth * MIB, 100)).collect();
+        check(&mixed, MIB, MIB, &[1; 2 * EXTENTS_MAX]);
+        check(&[(SHARED, 0, 100); 5], MIB, 350, &[1; 3]);
+        check(&[(SHARED, 0, 100); 5], MIB, 1, &[1]);
     }
 }

@@ -99,6 +99,21 @@ pub(crate) fn serve_from_memory(config: &ReadConfig, state: &mut State, request:
     }
 }
 
+/// Serves a fetch on any thread, if memory has its whole response. Otherwise returns it.
+pub(crate) fn serve_cached(
+    config: &ReadConfig,
+    state: &mut State,
+    request: FetchRequest,
+) -> Option<FetchRequest> {
+    if may_be_remote(state, &request) || lacks_watermark(state, &request) {
+        return Some(request);
+    }
+    note_early_reader(state, &request);
+    let Lookup::Done(answer) = lookup(config, state, &request) else { return Some(request) };
+    request.slot.fill(answer);
+    None
+}
+
 fn note_early_reader(state: &mut State, request: &FetchRequest) {
     if request.level == ReadLevel::Accepted
         && let Some(partition) = state.partitions.get_mut(request.partition)
@@ -120,7 +135,7 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
     let Some(partition) = state.partitions.get(id) else {
         return Lookup::Done(Err(FetchError::NoSuchPartition(id)));
     };
-    let end = visible_end(partition, request);
+    let (log_start, end) = (partition.log_start, visible_end(partition, request));
     let located = match (locate(id, partition, request.from, end), state.view_shortfall(id)) {
         (Ok(Located::End) | Err(FetchError::BeyondEnd { .. }), Some(error)) | (Err(error), _) => {
             return Lookup::Done(Err(error));
@@ -132,8 +147,9 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
         ReadFrom::Earliest | ReadFrom::Timestamp(_) => partition.log_start,
         ReadFrom::Latest => end,
     };
-    let bounds = Bounds { partition: id, from, end };
+    let bounds = Bounds { partition: id, from, end: end.min(request.until) };
     let visible_runs = &partition.runs[..partition.runs.partition_point(|run| run.base_offset < end)];
+    let empty = |next| Lookup::Done(Ok(Found { next, log_start, end, ..Found::default() }));
     match located {
         Located::Run { index, target } if index < visible_runs.len() => {
             Lookup::Disk(plan_runs(config, request, &visible_runs[index..], target), bounds)
@@ -143,13 +159,13 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
             let found = lend_open(state, request, from);
             found.map_or(Lookup::Wait, |it| {
                 let fits = request.check_size(it.batches[0].header().len, 1);
-                Lookup::Done(fits.map(|()| Found { log_start: partition.log_start, end, ..it }))
+                Lookup::Done(fits.map(|()| Found { log_start, end, ..it }))
             })
         }
-        Located::End | Located::Run { .. } if request.wait => Lookup::Wait,
-        Located::End | Located::Run { .. } => {
-            let log_start = partition.log_start;
-            Lookup::Done(Ok(Found { next: end.max(from), log_start, end, ..Found::default() }))
+        Located::End | Located::Run { .. } if request.wait && end < request.until => Lookup::Wait,
+        Located::End | Located::Run { .. } => empty(end.max(from)),
+        Located::Tail { index } if partition.tail[index].base_offset >= request.until => {
+            empty(request.until.max(from))
         }
         Located::Tail { index } => {
             let first = partition.tail[index];
@@ -159,9 +175,10 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
             // The cache still holds records that compaction has removed. If it evicted them in the middle of
             // an upload, the upload could contain a value without its tombstone.
             let as_stored = request.for_history && partition.is_compacted() && partition.is_sealed(&first);
-            let entries = partition.tail.range(index..).take_while(|entry| entry.base_offset < end);
+            let is_wanted = |entry: &&TailEntry| entry.base_offset < bounds.end || **entry == first;
+            let entries = partition.tail.range(index..).take_while(is_wanted);
             if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
-                return Lookup::Done(Ok(Found { log_start: partition.log_start, end, ..found }));
+                return Lookup::Done(Ok(Found { log_start, end, ..found }));
             }
             if as_stored || state.wal.locate(first.position).is_none() {
                 // Sealed and no longer cached: the segment has it.
@@ -172,11 +189,10 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
                 }
             }
             // Accepted, evicted from the cache, and not on the disk yet: wait until it is.
-            let flushed = partition.flushed;
-            if first.end_offset() > flushed {
+            if first.end_offset() > partition.flushed {
                 return Lookup::Wait;
             }
-            let entries = entries.take_while(|entry| entry.end_offset() <= flushed);
+            let entries = entries.take_while(|entry| entry.end_offset() <= partition.flushed);
             Lookup::Disk(plan_wal(entries, request.bytes_max, state.wal.stride()), bounds)
         }
     }
@@ -200,6 +216,10 @@ fn fetch_from_disk(core: &Rc<Core>, request: FetchRequest, plan: Plan, bounds: B
             Outcome::Done(answer) => {
                 if answer.is_ok() {
                     report_success(&task_core, &request.attempts);
+                }
+                // The read and the pause before the next lookup may each be short enough to poll through.
+                if request.is_lookup && request.promise.is_none() {
+                    task_core.polling.borrow_mut().worked(task_core.reactor.now());
                 }
                 request.slot.fill(answer);
             }
@@ -253,6 +273,8 @@ async fn read_plan(core: &Rc<Core>, request: &FetchRequest, mut plan: Plan, boun
             },
             Err(failure) => failure,
         };
+        // The shared blocks may hold the bytes that failed.
+        core.blocks.clear();
         // Records that have left the disk meanwhile may be in tiered storage, which `lookup` ignores.
         if core.state().partitions.get(request.partition).is_some_and(|it| it.log_start > bounds.from) {
             return Outcome::Moved;
@@ -306,7 +328,7 @@ fn build_response(
         // The reader drops earlier records, and must keep those that have only left the disk meanwhile.
         _ => state.first_offset(request.partition, partition),
     };
-    Some(Found { batches, lent: Vec::new(), unchecked, next, log_start, end })
+    Some(Found { batches, lent: Vec::new(), unchecked, next, log_start, end, stored: None })
 }
 
 impl Plan {
@@ -346,6 +368,7 @@ fn lend<'a>(
     let mut fits = byte_limit(request);
     let fitting = entries.clone().take_while(|entry| fits(entry.len));
     let count_max = if request.for_history { LENT_TO_UPLOAD_MAX } else { LENT_MAX };
+    let count_max = count_max.min(request.batches_max as usize);
     let lent = cache.lend(fitting.take(count_max).map(|entry| (entry.position, entry.len as usize)));
     if request.for_history && !request.check {
         let lent: Vec<_> = lent.collect();
@@ -398,7 +421,7 @@ fn take_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], targe
     let offsets_from = |from: Offset| first.end_offset.0.saturating_sub(from.0).max(1) as f64;
     let mut bytes = (first.bytes as f64 * offsets_from(from) / offsets_from(first.base_offset)) as u64;
     for run in runs.iter().take(count_max).skip(1) {
-        if bytes >= u64::from(request.bytes_max) || run.is_page() {
+        if bytes >= u64::from(request.bytes_max) || run.is_page() || run.base_offset >= request.until {
             break;
         }
         bytes = bytes.saturating_add(run.bytes);

@@ -111,16 +111,23 @@ pub(super) fn may_reach(max_timestamp_ms: i64, wanted: i64) -> bool {
 
 fn locate_timestamp(partition: &Partition, wanted: i64, end: Offset) -> Located {
     let start = partition.log_start;
+    let mut from = partition.sealed_end();
     if let Some(index) = Target::Timestamp(wanted, start).first_run(&partition.runs) {
-        if partition.runs[index].base_offset.max(start) >= end {
+        from = partition.runs[index].base_offset.max(start);
+        if from >= end {
             return Located::End;
         }
-        return Located::Run { index, target: Target::Timestamp(wanted, start) };
+        // The tail keeps sealed batches while they are cached.
+        if partition.tail.front().is_none_or(|entry| entry.base_offset > from) {
+            return Located::Run { index, target: Target::Timestamp(wanted, start) };
+        }
     }
-    let tail = partition.tail.iter().position(|entry| {
-        !partition.is_sealed(entry) && may_reach(entry.max_timestamp_ms, wanted) && entry.base_offset < end
-    });
-    tail.map_or(Located::End, |index| Located::Tail { index })
+    let tail = &partition.tail;
+    let first = tail.partition_point(|entry| entry.end_offset() <= from);
+    let first = first.max(partition.tail_times.skip(tail, wanted));
+    let mut visible = tail.range(first..).take_while(|entry| entry.base_offset < end);
+    let found = visible.position(|entry| may_reach(entry.max_timestamp_ms, wanted));
+    found.map_or(Located::End, |at| Located::Tail { index: first + at })
 }
 
 #[cfg(test)]
@@ -145,6 +152,7 @@ mod tests {
             len: 100,
         };
         partition.tail = [entry(25, 5, 200), entry(30, 5, 150), entry(35, 5, 400)].into();
+        partition.tail.iter().for_each(|entry| partition.tail_times.add(entry.max_timestamp_ms));
         (partition.flushed, partition.log_end) = (Offset(35), Offset(40));
         partition
     }

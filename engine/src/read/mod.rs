@@ -17,4 +17,5 @@ pub(crate) mod fetch;
 pub(crate) mod locate;
 mod remote;
 mod retry;
+mod sharing;
 pub(crate) mod wait;

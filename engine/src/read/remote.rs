@@ -1,7 +1,8 @@
 //! Forwards a fetch to tiered storage when its first records have left the disk.
 
 use crate::ids::Offset;
-use crate::mailbox::fetch::{FetchError, FetchRequest, ReadFrom};
+use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
+use crate::mailbox::remote::RemoteRange;
 use crate::read::locate::visible_end;
 use crate::state::{Core, State};
 
@@ -9,8 +10,20 @@ use crate::state::{Core, State};
 pub(super) fn may_be_remote(state: &State, request: &FetchRequest) -> bool {
     let starts_on_disk =
         |from| state.partitions.get(request.partition).is_some_and(|it| from >= it.log_start);
-    state.remote_ranges.contains_key(&request.partition)
+    (state.remote_ranges.contains_key(&request.partition) || archived(state, request).is_some())
         && !matches!(request.from, ReadFrom::Offset(from) if starts_on_disk(from))
+}
+
+/// What the archive of a read-only log may have for a fetch. Only the archive knows where it starts.
+fn archived(state: &State, request: &FetchRequest) -> Option<RemoteRange> {
+    let archive = state.archive.as_ref().filter(|_| state.view_refusal(request.partition).is_none())?;
+    let partition = state.partitions.get(request.partition)?;
+    let is_probed = request.remote.is_probe && partition.config.tiered && state.remote_log.is_none();
+    (is_probed || missing_tier(state, request).is_some()).then(|| RemoteRange {
+        range: Offset(0)..partition.log_start,
+        bytes: 0,
+        by: archive.clone(),
+    })
 }
 
 /// The error for a fetch that may need records of a tiered storage that does not run here.
@@ -27,9 +40,17 @@ pub(super) fn missing_tier(state: &State, request: &FetchRequest) -> Option<Fetc
 /// Forwards a fetch to tiered storage if it begins there. Returns the fetch if the shard has to serve it.
 pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRequest> {
     let state = core.state();
-    let (Some(kept), Some(partition)) =
-        (state.remote_ranges.get(&request.partition), state.partitions.get(request.partition))
-    else {
+    let archived = archived(&state, &request);
+    if request.remote.is_probe
+        && archived.is_none()
+        && let Some(partition) = state.partitions.get(request.partition)
+    {
+        let found = Found { log_start: state.first_offset(request.partition, partition), ..Found::default() };
+        request.slot.fill(missing_tier(&state, &request).map_or(Ok(found), Err));
+        return None;
+    }
+    let kept = archived.as_ref().or(state.remote_ranges.get(&request.partition));
+    let (Some(kept), Some(partition)) = (kept, state.partitions.get(request.partition)) else {
         return Some(request);
     };
     let (log_start, first) = (partition.log_start, kept.first(partition.log_start));
@@ -41,7 +62,8 @@ pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRe
         return None;
     }
     let end = visible_end(partition, &request);
-    match kept.take(request, &core.mailbox, log_start, end, core.scheduler.read_rate_min()) {
+    let viewed = core.is_read_only.then(|| partition.name.clone());
+    match kept.take(request, &core.mailbox, log_start, end, core.scheduler.read_rate_min(), viewed) {
         Ok(fetch) => {
             let by = kept.by.clone();
             drop(state);

@@ -116,6 +116,16 @@ impl BatchHeader {
         crc
     }
 
+    /// As [`seal`](Self::seal), for a `batch` that has only `record_count` of this one's records. Returns its
+    /// header. A batch without records is a gap, which has no time.
+    pub(crate) fn reseal(self, record_count: u32, max_timestamp_ms: i64, batch: &mut [u8]) -> BatchHeader {
+        let mut header = BatchHeader { len: batch.len() as u32, record_count, max_timestamp_ms, ..self };
+        if record_count == 0 {
+            (header.base_timestamp_ms, header.max_timestamp_ms) = (-1, -1);
+        }
+        BatchHeader { crc: header.seal(batch), ..header }
+    }
+
     /// Reads the header at the front of `bytes`, without checking the body.
     ///
     /// # Errors

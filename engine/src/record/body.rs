@@ -10,8 +10,10 @@
 //! optional := 0 | (len + 1):uvarint bytes
 //! ```
 
-use crate::record::given::{Header, Record};
-use crate::wire::{Fields, Malformed, Writer, optional_len, uvarint_len, zigzag};
+use crate::record::batch::BATCH_HEADER_BYTES;
+use crate::record::borrowed::{BorrowedRecord, Encode};
+use crate::record::given::Record;
+use crate::wire::{Fields, Malformed, Writer, push_uvarint, uvarint_len, zigzag};
 
 /// A record inside a batch, borrowed from its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,28 +26,41 @@ pub struct RecordRef<'a> {
     pub key: Option<&'a [u8]>,
     /// The value. `None` marks the key as deleted.
     pub value: Option<&'a [u8]>,
-    headers: Fields<'a>,
-    header_count: u64,
+    /// The encoded headers, which have been checked.
+    pub(super) headers: &'a [u8],
     /// The record's bytes in the body, its length included.
     pub bytes: &'a [u8],
 }
 
-impl PartialEq for Fields<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.position() == other.position() && self.remaining() == other.remaining()
-    }
-}
-impl Eq for Fields<'_> {}
-
 impl<'a> RecordRef<'a> {
     /// The headers, in the order given. A name may occur more than once.
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
-        let mut fields = self.headers.clone();
-        (0..self.header_count).map_while(move |_| {
-            let name = fields.prefixed("header name").ok()?;
-            Some((name, fields.optional("header value").ok()?))
-        })
+        decode_headers(self.headers)
     }
+
+    /// Appends the record to a body whose base offset is later by `shift`. None if it lies before that.
+    pub(super) fn push_shifted(&self, body: &mut Vec<u8>, shift: u32) -> Option<()> {
+        let offset_delta = u64::from(self.offset_delta.checked_sub(shift)?);
+        let mut fields = Fields::new(self.bytes);
+        fields.uvarint("record len").and(fields.uvarint("record offset_delta")).expect("it was decoded");
+        let rest = &self.bytes[fields.position()..];
+        push_uvarint(body, (uvarint_len(offset_delta) + rest.len()) as u64);
+        push_uvarint(body, offset_delta);
+        body.extend_from_slice(rest);
+        Some(())
+    }
+}
+
+/// Reads what [`RecordRef`] has in `headers`.
+#[inline]
+pub(super) fn decode_headers(encoded: &[u8]) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    let mut fields = Fields::new(encoded);
+    std::iter::from_fn(move || {
+        if fields.remaining() == 0 {
+            return None;
+        }
+        Some((fields.prefixed("header name").ok()?, fields.optional("header value").ok()?))
+    })
 }
 
 /// The records of a body, in offset order.
@@ -64,6 +79,27 @@ impl<'a> RecordRefs<'a> {
         RecordRefs { body, left: count, span, next_delta: 0 }
     }
 
+    /// Skips the leading records for whose offset delta and timestamp delta `is_skipped` holds. It steps over
+    /// them by their length, and stops at a malformed one, which the iterator then reports.
+    pub(crate) fn skip_leading(&mut self, is_skipped: impl Fn(u64, i64) -> bool) {
+        while self.left > 0
+            && let Ok((len, offset_delta, timestamp_delta_ms)) = self.peek()
+            && (self.next_delta..self.span.into()).contains(&offset_delta)
+            && is_skipped(offset_delta, timestamp_delta_ms)
+        {
+            (self.body, self.left, self.next_delta) = (&self.body[len..], self.left - 1, offset_delta + 1);
+        }
+    }
+
+    /// The next record's encoded length, offset delta and timestamp delta.
+    fn peek(&self) -> Result<(usize, u64, i64), Malformed> {
+        let mut outer = Fields::new(self.body);
+        let mut fields = Fields::new(outer.prefixed("record")?);
+        let offset_delta = fields.uvarint("record offset_delta")?;
+        Ok((outer.position(), offset_delta, fields.ivarint("record timestamp_delta")?))
+    }
+
+    #[inline(always)]
     fn read(&mut self) -> Result<RecordRef<'a>, Malformed> {
         let mut outer = Fields::new(self.body);
         let inside = outer.prefixed("record")?;
@@ -77,7 +113,7 @@ impl<'a> RecordRefs<'a> {
         let key = fields.optional("record key")?;
         let value = fields.optional("record value")?;
         let header_count = fields.uvarint("record header count")?;
-        let headers = fields.clone();
+        let headers = &inside[fields.position()..];
         for _ in 0..header_count {
             fields.prefixed("header name")?;
             fields.optional("header value")?;
@@ -87,21 +123,14 @@ impl<'a> RecordRefs<'a> {
         }
         self.next_delta = offset_delta + 1;
         self.body = &self.body[bytes.len()..];
-        Ok(RecordRef {
-            offset_delta: offset_delta as u32,
-            timestamp_delta_ms,
-            key,
-            value,
-            headers,
-            header_count,
-            bytes,
-        })
+        Ok(RecordRef { offset_delta: offset_delta as u32, timestamp_delta_ms, key, value, headers, bytes })
     }
 }
 
 impl<'a> Iterator for RecordRefs<'a> {
     type Item = Result<RecordRef<'a>, Malformed>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.left == 0 {
             if !self.body.is_empty() {
@@ -112,55 +141,49 @@ impl<'a> Iterator for RecordRefs<'a> {
             return None;
         }
         self.left -= 1;
-        let record = self.read();
-        if record.is_err() {
-            (self.left, self.body) = (0, &[]);
-        }
-        Some(record)
+        Some(self.read().inspect_err(|_| (self.left, self.body) = (0, &[])))
     }
 }
 
-fn headers_len(headers: &[Header]) -> usize {
-    let each = |header: &Header| {
-        uvarint_len(header.name.len() as u64) + header.name.len() + optional_len(header.value.as_deref())
-    };
-    uvarint_len(headers.len() as u64) + headers.iter().map(each).sum::<usize>()
-}
-
-fn fields_len(record: &Record) -> usize {
-    optional_len(record.key.as_deref()) + optional_len(record.value.as_deref()) + headers_len(&record.headers)
-}
+/// The length (5), the offset delta (5) and the timestamp delta (10) of a record at their longest.
+pub(super) const RECORD_OVERHEAD: usize = 20;
+/// A batch's header, and its padding to the next multiple of 8.
+pub(super) const BATCH_OVERHEAD: usize = BATCH_HEADER_BYTES + 8;
 
 /// The most bytes `record` can take in a body, whatever its offset and timestamp.
 #[must_use]
 pub fn encoded_len_max(record: &Record) -> usize {
-    // Length (5), offset delta (5) and timestamp delta (10) at their longest.
-    20 + fields_len(record)
+    RECORD_OVERHEAD + BorrowedRecord::from(record).fields_len()
 }
 
 /// Writes `record` at the front of `out`, and returns its encoded length. `out` must hold [`encoded_len_max`]
 /// bytes.
 pub fn write_record(out: &mut [u8], record: &Record, offset_delta: u32, timestamp_delta_ms: i64) -> usize {
+    write_encoded(out, &BorrowedRecord::from(record), offset_delta, timestamp_delta_ms)
+}
+
+/// As [`write_record`], for a record in any form.
+#[inline]
+pub(crate) fn write_encoded(
+    out: &mut [u8],
+    record: &impl Encode,
+    offset_delta: u32,
+    timestamp_delta_ms: i64,
+) -> usize {
     let timestamp = zigzag(timestamp_delta_ms);
-    let len = uvarint_len(u64::from(offset_delta)) + uvarint_len(timestamp) + fields_len(record);
+    let len = uvarint_len(u64::from(offset_delta)) + uvarint_len(timestamp) + record.fields_len();
     let mut out = Writer::new(out);
     out.uvarint(len as u64);
     out.uvarint(u64::from(offset_delta));
     out.uvarint(timestamp);
-    out.optional(record.key.as_deref());
-    out.optional(record.value.as_deref());
-    out.uvarint(record.headers.len() as u64);
-    for header in &record.headers {
-        out.uvarint(header.name.len() as u64);
-        out.put(&header.name);
-        out.optional(header.value.as_deref());
-    }
+    record.write_fields(&mut out);
     out.position()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::record::Header;
     use proptest::prelude::*;
 
     fn records() -> impl Strategy<Value = Vec<(Record, i64)>> {
@@ -213,7 +236,10 @@ mod tests {
 
         #[test]
         fn any_bytes_are_read_without_panic(body in proptest::collection::vec(any::<u8>(), 0..200)) {
-            let _ = RecordRefs::new(&body, 50, 50).count();
+            let mut records = RecordRefs::new(&body, 50, 50);
+            let _ = records.clone().count();
+            records.skip_leading(|_, _| true);
+            let _ = records.count();
         }
     }
 }

@@ -82,6 +82,10 @@ pub(crate) fn cut_expected(
     bounds: &Bounds,
     out: &mut Vec<BatchView>,
 ) -> Result<(), Flaw> {
+    if let Some(batch) = find_point(piece, expected, bounds) {
+        out.push(batch);
+        return Ok(());
+    }
     let all = Bounds { partition: bounds.partition, from: Offset(0), end: Offset(u64::MAX) };
     let mut found = Vec::new();
     cut_piece(piece, &all, &mut found)?;
@@ -97,6 +101,23 @@ pub(crate) fn cut_expected(
     }
     out.extend(found.into_iter().filter(|batch| wanted(batch.header(), bounds)));
     Ok(())
+}
+
+/// The intact batch that holds the only offset in `bounds`, without verifying its neighbours. If there is
+/// none, only the whole piece can tell compaction from corruption.
+fn find_point(piece: &Piece, expected: &Expected, bounds: &Bounds) -> Option<BatchView> {
+    if expected.batches == 1 || bounds.end != bounds.from.plus(1) {
+        return None;
+    }
+    let mut at = 0;
+    let mut header = BatchHeader::read(&piece.bytes).ok().filter(|it| it.base_offset == expected.base)?;
+    while header.end_offset() <= bounds.from {
+        at += header.stride();
+        header = BatchHeader::read(piece.bytes.get(at..)?).ok()?;
+    }
+    check_batch(&piece.bytes[at..]).ok()?;
+    let is_found = header.partition == bounds.partition && header.base_offset <= bounds.from;
+    is_found.then(|| BatchView::checked(header, piece.bytes.slice(at..at + header.len as usize)))
 }
 
 fn wanted(header: &BatchHeader, bounds: &Bounds) -> bool {

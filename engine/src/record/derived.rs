@@ -45,7 +45,6 @@ pub trait DerivedState: Send + Sync {
     fn appended(&self, offsets: Range<Offset>, body: &[u8]);
 
     /// As [`appended`](Self::appended), for the copy of a batch that may have arrived long ago.
-    #[doc(hidden)]
     fn copied(&self, offsets: Range<Offset>, body: &[u8], _original: &BatchHeader) {
         self.appended(offsets, body);
     }
@@ -74,7 +73,6 @@ pub trait DerivedState: Send + Sync {
 
     /// What a batch that is about to be appended would do, if it is a transaction's marker. The shard asks on
     /// its own thread while space is short, so this must not block.
-    #[doc(hidden)]
     fn marker_effect(&self, _body: &[u8]) -> Option<MarkerEffect> {
         None
     }

@@ -2,10 +2,15 @@
 
 use bytes::Bytes;
 
-use crate::record::batch::BATCH_HEADER_BYTES;
-use crate::record::body::encoded_len_max;
+use crate::record::body::{BATCH_OVERHEAD, encoded_len_max};
 
 /// A name and an optional value attached to a record. Names may repeat.
+///
+/// ```
+/// # use thalweg::*;
+/// let record = Record::new("buy 5").with_header("trace", "7f3a");
+/// assert_eq!(record.headers, [Header { name: "trace".into(), value: Some("7f3a".into()) }]);
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The name.
@@ -90,6 +95,12 @@ record_from!(
 );
 
 /// The contents of one append. A batch gets consecutive offsets, and is stored atomically.
+///
+/// ```
+/// # use thalweg::*;
+/// assert_eq!(Batch::from("buy 5").count(), 1);
+/// assert_eq!(Batch::from([Record::new("buy 5"), Record::new("sell 2")]).count(), 2);
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Batch {
     /// A single record, which needs no `Vec`.
@@ -127,8 +138,7 @@ impl Batch {
             Batch::Many(records) => records.iter().map(encoded_len_max).sum(),
             Batch::Opaque { bytes, .. } => bytes.len(),
         };
-        // The header, and padding to the next multiple of 8.
-        (BATCH_HEADER_BYTES + body + 8) as u64
+        (BATCH_OVERHEAD + body) as u64
     }
 
     /// The records, unless the batch is opaque.

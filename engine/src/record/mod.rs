@@ -3,20 +3,22 @@
 mod age;
 mod batch;
 mod body;
+mod borrowed;
 pub(crate) mod cut;
 mod derived;
+pub(crate) mod entries;
 mod given;
 mod opaque;
 mod view;
 
-#[doc(hidden)]
 pub use age::{AgeRule, RunTimes, is_ahead};
 pub(crate) use age::{opaque_base_ms, records_base_ms};
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
+pub(crate) use body::write_encoded;
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
-#[doc(hidden)]
-pub use derived::MarkerEffect;
-pub use derived::{DerivedState, StateSnapshot};
+pub use borrowed::BorrowedRecord;
+pub(crate) use borrowed::Encode;
+pub use derived::{DerivedState, MarkerEffect, StateSnapshot};
 pub use given::{Batch, Header, Record};
 pub use opaque::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
-pub use view::{BatchView, RecordView};
+pub use view::{BatchView, RecordView, cut_before};

@@ -104,8 +104,8 @@ impl OpaqueFormat {
         }
     }
 
-    /// Announces a [`DerivedState`](crate::DerivedState) for each partition whose name starts with `prefix`.
-    /// Retention and compaction skip such a partition until it has one.
+    /// Announces a [`DerivedState`](crate::internal::DerivedState) for each partition whose name starts with
+    /// `prefix`. Retention and compaction skip such a partition until it has one.
     #[must_use]
     pub fn with_derived_state(self, prefix: &'static str) -> OpaqueFormat {
         OpaqueFormat { derived_prefix: Some(prefix), ..self }
@@ -118,15 +118,14 @@ impl OpaqueFormat {
     }
 
     /// Makes partitions with a derived state follow [`AgeRule::Topic`](crate::record::AgeRule::Topic).
-    #[doc(hidden)]
     #[must_use]
     pub fn with_age_from_arrival(self) -> OpaqueFormat {
         OpaqueFormat { counts_arrival: true, ..self }
     }
 
-    /// Tells tiered storage how to find [the oldest open transaction](crate::DerivedState::first_open) in a
-    /// snapshot. The log that applies retention there may have no replica of the partition.
-    #[doc(hidden)]
+    /// Tells tiered storage how to find [the oldest open
+    /// transaction](crate::internal::DerivedState::first_open) in a snapshot. The log that applies retention
+    /// there may have no replica of the partition.
     #[must_use]
     pub fn with_open_transactions(self, first_open_in: fn(&StateSnapshot) -> Option<Offset>) -> OpaqueFormat {
         OpaqueFormat { first_open_in: Some(first_open_in), ..self }

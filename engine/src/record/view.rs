@@ -1,30 +1,44 @@
 //! Zero-copy views of batches and records, which reads return.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use thalweg_io::{AlignedBuf, View};
 
 use crate::ids::Offset;
 use crate::record::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
-use crate::record::body::{RecordRef, RecordRefs};
+use crate::record::body::{RecordRefs, decode_headers};
 use crate::wire::Malformed;
 
 /// A checked batch, in the tail cache or in a buffer read from disk. Cloning copies no bytes.
 ///
 /// A view into the tail cache keeps its chunk from being reused: hold it while you read it, and copy what you
 /// want to keep.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking([Record::new("buy 5"), Record::new("sell 2")])?;
+/// let batch = orders.read(ReadFrom::Earliest).next().unwrap()?;
+/// assert_eq!((batch.base_offset(), batch.records().count()), (Offset(0), 2));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct BatchView {
     header: BatchHeader,
     bytes: View,
     /// `records` skips the records below this offset.
     start: Offset,
+    /// `records` ends before this offset.
+    end: Offset,
 }
 
 impl BatchView {
     /// Wraps bytes whose checksum has already been verified.
     pub(crate) fn checked(header: BatchHeader, bytes: View) -> BatchView {
         debug_assert_eq!(bytes.len(), header.len as usize);
-        BatchView { header, bytes, start: Offset(0) }
+        BatchView { header, bytes, start: Offset(0), end: Offset(u64::MAX) }
     }
 
     /// Wraps a batch in the tail cache, which was checked when written. `None` if its header is corrupt.
@@ -48,6 +62,45 @@ impl BatchView {
     pub(crate) fn starting_at(mut self, start: Offset) -> BatchView {
         self.start = start;
         self
+    }
+
+    /// Shows only the records before `end`.
+    pub(crate) fn ending_before(mut self, end: Offset) -> BatchView {
+        self.end = end;
+        self
+    }
+
+    /// The offsets whose records are shown.
+    pub(crate) fn shown(&self) -> Range<Offset> {
+        self.start.max(self.base_offset())..self.end.min(self.end_offset())
+    }
+
+    /// Offset of the first record, at or after `start`, with this timestamp or a later one.
+    pub(crate) fn first_at(&self, wanted_ms: i64, start: Offset) -> Option<Offset> {
+        let BatchHeader { base_offset, base_timestamp_ms, max_timestamp_ms, .. } = self.header;
+        if self.is_opaque() {
+            // It appears as one record, and `start` may lie inside it. Without a timestamp, only the caller
+            // can tell what times it holds.
+            let reaches = max_timestamp_ms >= wanted_ms || max_timestamp_ms < 0;
+            return (reaches && self.end_offset() > start).then(|| base_offset.max(start));
+        }
+        if max_timestamp_ms < wanted_ms {
+            return None;
+        }
+        let mut records = self.record_refs();
+        records.skip_leading(|offset_delta, timestamp_delta_ms| {
+            base_offset.plus(offset_delta) < start
+                || base_timestamp_ms.wrapping_add(timestamp_delta_ms) < wanted_ms
+        });
+        Some(base_offset.plus(records.next()?.ok()?.offset_delta.into()))
+    }
+
+    fn record_refs(&self) -> RecordRefs<'_> {
+        let BatchHeader { kind, record_count, offset_span, .. } = self.header;
+        match kind == BatchKind::Records && record_count > 0 {
+            true => RecordRefs::new(self.body(), record_count, offset_span),
+            false => RecordRefs::new(&[], 0, 0),
+        }
     }
 
     /// As [`starting_at`](Self::starting_at). If the log and not the program has chosen `start`, an opaque
@@ -120,37 +173,63 @@ impl BatchView {
         matches!(self.bytes, View::Cache(_))
     }
 
-    /// The records, borrowed, from where the reader started. An opaque batch is one record at its first
-    /// offset, whose value is the whole body. A reader that starts at a later offset has passed it.
+    /// The records, borrowed, from where the reader starts to where it ends. An opaque batch is one record at
+    /// its first offset, whose value is the whole body. A reader that starts at a later offset has passed it.
     pub fn records(&self) -> impl Iterator<Item = Result<RecordView<'_>, Malformed>> {
-        let opaque = (self.header.kind == BatchKind::Opaque).then(|| {
-            Ok(RecordView {
-                offset: self.header.base_offset,
-                timestamp_ms: self.header.max_timestamp_ms,
-                span: self.header.offset_span,
-                record: None,
-                body: self.body(),
-            })
-        });
-        let (count, span) = match self.header.kind {
-            BatchKind::Records => (self.header.record_count, self.header.offset_span),
-            BatchKind::Opaque | BatchKind::Control => (0, 0),
+        let mut refs = self.record_refs();
+        if self.start > self.base_offset() {
+            refs.skip_leading(|offset_delta, _| self.base_offset().plus(offset_delta) < self.start);
+        }
+        let has_opaque = self.is_opaque() && (self.start..self.end).contains(&self.base_offset());
+        RecordViews { batch: self, refs, has_opaque }
+    }
+}
+
+/// The records that a batch shows. It is inlined into the caller's loop, because passing each record through
+/// memory takes longer than decoding it.
+struct RecordViews<'a> {
+    batch: &'a BatchView,
+    refs: RecordRefs<'a>,
+    /// Whether the one record of an opaque batch is still to come.
+    has_opaque: bool,
+}
+
+impl<'a> Iterator for RecordViews<'a> {
+    type Item = Result<RecordView<'a>, Malformed>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Self::Item> {
+        let header = &self.batch.header;
+        if std::mem::take(&mut self.has_opaque) {
+            let body = self.batch.body();
+            return Some(Ok(RecordView {
+                offset: header.base_offset,
+                timestamp_ms: header.max_timestamp_ms,
+                span: header.offset_span,
+                key: None,
+                value: Some(body),
+                headers: &[],
+                encoded_len: body.len(),
+            }));
+        }
+        let record = match self.refs.next()? {
+            Ok(record) => record,
+            Err(error) => return Some(Err(error)),
         };
-        let body = if count > 0 { self.body() } else { &[] };
-        let records = RecordRefs::new(body, count, span).map(|record| {
-            let record = record?;
-            Ok(RecordView {
-                offset: self.header.base_offset.plus(u64::from(record.offset_delta)),
-                timestamp_ms: self.header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms),
-                body: record.value.unwrap_or_default(),
-                span: 1,
-                record: Some(record),
-            })
-        });
-        let shown = |record: &Result<RecordView<'_>, _>| {
-            record.as_ref().map_or(true, |record| record.offset >= self.start)
-        };
-        opaque.into_iter().chain(records).filter(shown)
+        let offset = header.base_offset.plus(u64::from(record.offset_delta));
+        if offset >= self.batch.end {
+            self.refs = RecordRefs::new(&[], 0, 0);
+            return None;
+        }
+        Some(Ok(RecordView {
+            offset,
+            timestamp_ms: header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms),
+            span: 1,
+            key: record.key,
+            value: record.value,
+            headers: record.headers,
+            encoded_len: record.bytes.len(),
+        }))
     }
 }
 
@@ -164,6 +243,18 @@ impl AsRef<[u8]> for Body {
 }
 
 /// A record in a batch, borrowed.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// orders.append_blocking("buy 5")?;
+/// let batch = orders.read(ReadFrom::Earliest).next().unwrap()?;
+/// for record in batch.records() {
+///     assert_eq!(record?.value(), Some(&b"buy 5"[..]));
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordView<'a> {
     /// The record's offset in its partition.
@@ -172,8 +263,10 @@ pub struct RecordView<'a> {
     pub timestamp_ms: i64,
     /// The number of offsets that it takes.
     span: u32,
-    record: Option<RecordRef<'a>>,
-    body: &'a [u8],
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+    headers: &'a [u8],
+    encoded_len: usize,
 }
 
 impl<'a> RecordView<'a> {
@@ -184,28 +277,28 @@ impl<'a> RecordView<'a> {
     }
 
     /// The key, if it has one.
+    #[inline]
     #[must_use]
     pub fn key(&self) -> Option<&'a [u8]> {
-        self.record.as_ref().and_then(|record| record.key)
+        self.key
     }
 
     /// The value; none for a tombstone.
+    #[inline]
     #[must_use]
     pub fn value(&self) -> Option<&'a [u8]> {
-        match &self.record {
-            Some(record) => record.value,
-            None => Some(self.body),
-        }
+        self.value
     }
 
     /// Bytes of the record in its batch's body.
     pub(crate) fn encoded_len(&self) -> usize {
-        self.record.as_ref().map_or(self.body.len(), |record| record.bytes.len())
+        self.encoded_len
     }
 
     /// The headers, in order.
+    #[inline]
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
-        self.record.as_ref().map(RecordRef::headers).into_iter().flatten()
+        decode_headers(self.headers)
     }
 
     /// A copy that can be kept, or appended elsewhere.
@@ -224,4 +317,25 @@ impl<'a> RecordView<'a> {
             timestamp_ms: Some(self.timestamp_ms),
         }
     }
+}
+
+/// A copy of `batch` that begins at `start`, and lacks the bytes of the earlier records. None unless `start`
+/// lies inside the batch. Also none for an opaque or malformed batch, which cannot be split.
+#[must_use]
+pub fn cut_before(batch: &BatchView, start: Offset) -> Option<BatchView> {
+    let header = batch.header;
+    if header.kind != BatchKind::Records || start <= header.base_offset || start >= header.end_offset() {
+        return None;
+    }
+    let shift = (start.0 - header.base_offset.0) as u32;
+    let (mut bytes, mut count, mut max_ms) = (vec![0; BATCH_HEADER_BYTES], 0, i64::MIN);
+    for record in batch.record_refs() {
+        let record = record.ok()?;
+        if record.push_shifted(&mut bytes, shift).is_some() {
+            count += 1;
+            max_ms = max_ms.max(header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms));
+        }
+    }
+    let header = BatchHeader { base_offset: start, offset_span: header.offset_span - shift, ..header };
+    Some(BatchView::checked(header.reseal(count, max_ms, &mut bytes), View::copy_of(&bytes)))
 }

@@ -2,9 +2,12 @@
 //!
 //! A cursor keeps no file open. It reads the new groups, and the places that [`Changes`] selects.
 
+mod checks;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use thalweg_io::{BLOCK, Nanos, Reactor};
 
 use crate::files::names::file_path;
@@ -12,7 +15,9 @@ use crate::ids::{FileNumber, GroupNumber, WalSequence};
 use crate::manifest::{StoredManifest, load_live, manifest_name, refresh};
 use crate::recovery::changes::{Changes, Place, Verdict};
 use crate::recovery::host::Host;
-use crate::recovery::live_files::{READ_BYTES_MAX, check_files, next_read_bytes, read_at, read_header, sync};
+use crate::recovery::live_files::{
+    check_files, join, next_read_bytes, published_bytes, read_at, read_header,
+};
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace, atomics_in, wal_identity};
 use crate::recovery::replay::check_witnessed;
@@ -24,10 +29,6 @@ use crate::wal::scan::{FoundGroup, Witnessed, read_group};
 const STEP_BYTES: usize = 4 << 20;
 /// Groups that wait for another shard keep at most this many bytes in memory.
 const PENDING_BYTES_MAX: usize = 16 << 20;
-/// How far a short check of the end reads.
-const NEAR_END_BYTES: usize = 32 << 10;
-/// How long the writer has to prove a group durable, before the cursor syncs the file itself.
-const PROOF_WAIT_MS: u64 = 200;
 
 /// Why a cursor cannot go on.
 #[derive(Debug)]
@@ -47,8 +48,8 @@ impl From<RecoverError> for Interrupted {
 pub(crate) struct ReadGroup {
     pub found: FoundGroup,
     pub file: FileNumber,
-    /// The group's bytes, including its header. Empty if the pending groups had reached their memory limit.
-    pub bytes: Vec<u8>,
+    /// The group's bytes, including its header. Empty if the cursor keeps no more bytes.
+    pub bytes: Bytes,
     read_at: Nanos,
 }
 
@@ -80,6 +81,8 @@ pub(super) struct Cursor {
     /// The groups that were read and not released.
     pending: VecDeque<ReadGroup>,
     pending_bytes: usize,
+    /// Whether the groups that it reads keep their bytes, for the cache.
+    pub keeps_bytes: bool,
     /// The last atomic append among the groups that were released or skipped.
     resolved: u64,
     /// The newest file at the last [`mark`](Self::mark).
@@ -114,6 +117,7 @@ impl Cursor {
             durable: GroupNumber(0),
             pending: VecDeque::new(),
             pending_bytes: 0,
+            keeps_bytes: true,
             resolved: 0,
             newest_at_mark: WalSequence(0),
             end_at_mark: None,
@@ -211,8 +215,33 @@ impl Cursor {
         groups
     }
 
+    /// Reads up to the group that the writer has `published`, usually with one read and no other call.
+    /// Returns whether it has stopped before that.
+    pub(super) async fn step_to(
+        &mut self,
+        reactor: &Reactor,
+        host: &dyn Host,
+        published: GroupNumber,
+    ) -> Result<bool, Interrupted> {
+        self.durable = self.durable.max(published);
+        if self.next > published {
+            return Ok(false);
+        }
+        let known = self.pending.len();
+        let has_more = self.read_groups(reactor, Some(published)).await?;
+        self.note_growth(known);
+        let must_look = self.next <= published || self.is_manifest_stale();
+        Ok(has_more || must_look && self.look_ahead(reactor, host).await?)
+    }
+
     /// Reads some more groups. Returns whether it has stopped before the end of the WAL.
-    pub(super) async fn step(&mut self, reactor: &Reactor, host: &dyn Host) -> Result<bool, Interrupted> {
+    pub(super) async fn step(
+        &mut self,
+        reactor: &Reactor,
+        host: &dyn Host,
+        published: Option<GroupNumber>,
+    ) -> Result<bool, Interrupted> {
+        self.durable = self.durable.max(published.unwrap_or_default());
         let has_more = self.read_new_groups(reactor, host).await?
             || !self.is_file_growing() && self.look_ahead(reactor, host).await?;
         if !has_more || self.file.is_some_and(|file| file.header.sequence > self.newest_at_mark) {
@@ -222,69 +251,6 @@ impl Cursor {
             self.sync_if_unproven(reactor).await?;
         }
         Ok(has_more)
-    }
-
-    /// Fails if recovery may have cut a pending part of a cross-shard append. Such groups stay intact on the
-    /// disk: only the header of a later file shows the cut. It does not change which groups count as durable.
-    pub(super) async fn check_not_cut(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
-        if self.parts().is_empty() {
-            return Ok(());
-        }
-        // A newer manifest may list that later file, or have sealed it before its header was read.
-        for _ in 0..2 {
-            let known = self.loaded.last_crc;
-            self.read_headers(reactor, None).await?;
-            self.enter_next_file()?;
-            self.refresh_manifest(reactor).await?;
-            if self.loaded.last_crc == known {
-                break;
-            }
-        }
-        if self.is_sealed() { Err(Interrupted::Displaced) } else { Ok(()) }
-    }
-
-    /// Fails if a later group proves that the WAL ends at a corrupt group. If `is_thorough`, searches all
-    /// unused parts of the WAL files, as recovery does. Otherwise searches only near the end.
-    pub(super) async fn check_end(
-        &mut self,
-        reactor: &Reactor,
-        is_thorough: bool,
-    ) -> Result<(), Interrupted> {
-        // A clean close or a published group number already tells how far the WAL is durable.
-        if self.loaded.is_closed || self.published.is_some() {
-            return Ok(());
-        }
-        let (next, place) = (self.next, &self.place);
-        let sequence = self.file.map_or(self.loaded.manifest.floor, |file| file.header.sequence);
-        let is_proof = |(block, position): (&[u8], u64)| {
-            GroupHeader::read(block).is_ok_and(|it| {
-                (it.directory, it.shard, it.position)
-                    == (place.superblock.directory as u64, place.shard, position)
-                    && it.sequence >= sequence
-                    && it.durable >= next
-            })
-        };
-        let mut is_proven = false;
-        if let Some(CurrentFile { number, position, .. }) = self.file.filter(|_| !is_thorough) {
-            let header = GroupHeader::read(&read_at(reactor, place, number, position, BLOCK).await?).ok();
-            let len = header.filter(|it| it.number == next).map_or(0, |it| it.len as usize);
-            let at = position + len.next_multiple_of(BLOCK) as u64;
-            let bytes = read_at(reactor, place, number, at, NEAR_END_BYTES).await?;
-            is_proven = bytes.chunks(BLOCK).zip((at..).step_by(BLOCK)).any(is_proof);
-        }
-        for &number in self.loaded.manifest.wal_files.iter().filter(|_| is_thorough) {
-            let mut at = self.file.filter(|file| file.number == number).map_or(0, |file| file.position);
-            while at < place.superblock.wal_file_bytes && !is_proven {
-                let bytes = read_at(reactor, place, number, at, READ_BYTES_MAX).await?;
-                is_proven = bytes.chunks(BLOCK).zip((at..).step_by(BLOCK)).any(is_proof);
-                at += READ_BYTES_MAX as u64;
-            }
-        }
-        if is_proven {
-            self.locate(reactor, None).await?;
-            self.read_proven(reactor).await?;
-        }
-        Ok(())
     }
 
     fn is_sealed(&self) -> bool {
@@ -300,7 +266,7 @@ impl Cursor {
     /// Whether the writer keeps appending to the current file, so that a poll need not look anywhere else.
     fn is_file_growing(&self) -> bool {
         let is_at_end = self.end_at_mark.is_some() && self.limit.is_none();
-        is_at_end && !self.growth.contains(&0) && !self.is_manifest_stale()
+        is_at_end && self.next > self.durable && !self.growth.contains(&0) && !self.is_manifest_stale()
     }
 
     /// As [`read_groups`](Self::read_groups), if the file may have new ones.
@@ -311,63 +277,88 @@ impl Cursor {
                 self.changes.check(Place::End, host.change_time(&file_path(&self.place.dir, file.number)));
             // A slow write lands long after it sets the timestamp, and no later write follows the last proof.
             let awaits_proof = self.first_unproven().is_some();
-            if verdict != Verdict::Unchanged || awaits_proof || self.end_at_mark.is_none() {
-                has_more = self.read_groups(reactor).await?;
+            let is_behind = self.end_at_mark.is_none() || self.next <= self.durable;
+            if verdict != Verdict::Unchanged || awaits_proof || is_behind {
+                has_more = self.read_groups(reactor, None).await?;
             }
             let records = self.pending.range(known..).map(|it| it.found.header).rfind(|it| !it.is_marker());
             if let Some(header) = records.filter(|_| verdict != Verdict::Changed) {
                 self.changes.note_unannounced(header.written_ms);
             }
         }
-        let lengths = self.pending.range(known..).map(|it| it.found.end - it.found.header.position);
-        self.growth = [lengths.sum::<u64>() as usize, self.growth[0]];
+        self.note_growth(known);
         Ok(has_more)
     }
 
-    /// Continues reading the current file. Returns whether it stopped only because of `STEP_BYTES`.
-    async fn read_groups(&mut self, reactor: &Reactor) -> Result<bool, RecoverError> {
+    /// Makes the next step look beyond the current file, whose writer has ended.
+    pub(super) fn forget_growth(&mut self) {
+        self.growth = [0; 2];
+    }
+
+    /// Notes how much a step has added to the `known` pending groups.
+    fn note_growth(&mut self, known: usize) {
+        let lengths = self.pending.range(known..).map(|it| it.found.end - it.found.header.position);
+        self.growth = [lengths.sum::<u64>() as usize, self.growth[0]];
+    }
+
+    /// Continues reading the current file, until it has the group `last`. Returns whether it stopped only
+    /// because of `STEP_BYTES`.
+    async fn read_groups(
+        &mut self,
+        reactor: &Reactor,
+        last: Option<GroupNumber>,
+    ) -> Result<bool, RecoverError> {
         let Some(mut file) = self.file else { return Ok(false) };
         self.durable = self.durable.max(GroupNumber(file.header.first_group.0.saturating_sub(1)));
-        let identity = wal_identity(&self.place, &self.loaded.manifest);
         let (start, expected) = (file.position, self.growth[0].min(self.growth[1]));
-        // The start of a group that the last read has covered in part, and the length of that group.
-        let (mut bytes, mut padded) = (Vec::new(), 0);
+        // The start of a group that the last read has covered in part, and how much of it is missing.
+        let (mut partial, mut missing) = (Bytes::new(), 0);
         while file.position < start + STEP_BYTES as u64 {
-            let from = file.position + bytes.len() as u64;
-            let len = next_read_bytes((from - start) as usize, expected).max(padded + BLOCK - bytes.len());
-            let mut more = read_at(reactor, &self.place, file.number, from, len).await?;
-            let is_short = more.len() < len;
-            bytes.append(&mut more);
-            let mut rest = &bytes[..];
-            while !rest.is_empty() {
-                let header = GroupHeader::read(rest).ok();
-                let header = header.filter(|it| it.number == self.next && self.limit != Some(self.next));
-                let Some(header) = header else { return Ok(false) };
-                padded = (header.len as usize).next_multiple_of(BLOCK);
-                if padded > rest.len() {
-                    break;
-                }
-                let at = file.position as usize;
-                let Ok(found) = read_group(&identity, self.next, 0, &file.header, file.previous(), rest, at)
-                else {
+            let from = file.position + partial.len() as u64;
+            let len = match last {
+                Some(last) => published_bytes(last.0 - self.next.0 + 1, file.last).max(missing),
+                None => next_read_bytes((from - start) as usize, expected).max(missing + BLOCK),
+            };
+            let mut bytes = read_at(reactor, &self.place, file.number, from, len).await?;
+            let is_short = bytes.len() < len;
+            let completed = join(&partial, &bytes.split_to(missing.min(bytes.len())));
+            for mut piece in [completed, bytes] {
+                let Some(lacks) = self.take_groups(&mut file, &mut piece, reactor.now()) else {
                     return Ok(false);
                 };
-                (file.position, file.last) = (found.end, Some(header));
-                (self.file, self.next) = (Some(file), self.next.next());
-                self.durable = self.durable.max(header.durable);
-                let keeps_bytes = self.pending_bytes < PENDING_BYTES_MAX;
-                let bytes = if keeps_bytes { rest[..padded].to_vec() } else { Vec::new() };
-                self.pending_bytes += bytes.len();
-                self.pending.push_back(ReadGroup { found, file: file.number, bytes, read_at: reactor.now() });
-                (rest, padded) = (&rest[padded..], 0);
+                // A copy frees the read's buffer for the next read.
+                (partial, missing) = (join(&piece, &[]), lacks);
             }
-            if is_short {
+            if is_short || last.is_some_and(|last| self.next > last) {
                 return Ok(false);
             }
-            bytes = rest.to_vec();
         }
         self.changes.forget_end();
         Ok(true)
+    }
+
+    /// Takes the whole groups off the front of `bytes`. Returns how many bytes the remaining one lacks, or
+    /// none if the file's groups have ended.
+    fn take_groups(&mut self, file: &mut CurrentFile, bytes: &mut Bytes, now: Nanos) -> Option<usize> {
+        let identity = wal_identity(&self.place, &self.loaded.manifest);
+        while !bytes.is_empty() {
+            let header = GroupHeader::read(bytes).ok();
+            let header = header.filter(|it| it.number == self.next && self.limit != Some(self.next))?;
+            let (padded, at) = ((header.len as usize).next_multiple_of(BLOCK), file.position as usize);
+            if padded > bytes.len() {
+                return Some(padded - bytes.len());
+            }
+            let found = read_group(&identity, self.next, 0, &file.header, file.previous(), bytes, at).ok()?;
+            (file.position, file.last) = (found.end, Some(header));
+            (self.file, self.next) = (Some(*file), self.next.next());
+            self.durable = self.durable.max(header.durable);
+            let group = bytes.split_to(padded);
+            let is_kept = self.keeps_bytes && self.pending_bytes < PENDING_BYTES_MAX;
+            let kept = if is_kept { group } else { Bytes::new() };
+            self.pending_bytes += kept.len();
+            self.pending.push_back(ReadGroup { found, file: file.number, bytes: kept, read_at: now });
+        }
+        Some(0)
     }
 
     /// Finds out whether the WAL goes on, after the last intact group of the current file.
@@ -396,7 +387,7 @@ impl Cursor {
     /// Reads the next group, which is known to be durable.
     async fn read_proven(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
         let next = self.next;
-        self.read_groups(reactor).await?;
+        self.read_groups(reactor, None).await?;
         if self.next > next || self.locate(reactor, None).await? {
             return Ok(());
         }
@@ -442,28 +433,6 @@ impl Cursor {
         self.limit = first_from(after(header)).map(|(_, header)| header.first_group);
         self.changes.forget_end();
         Ok(true)
-    }
-
-    /// Fails if the last group that was read is no longer there, as after a write that failed.
-    async fn check_last(&self, reactor: &Reactor) -> Result<(), Interrupted> {
-        let Some(CurrentFile { number, last: Some(last), .. }) = self.file else { return Ok(()) };
-        let block = read_at(reactor, &self.place, number, last.position, BLOCK).await?;
-        if GroupHeader::read(&block).ok() == Some(last) { Ok(()) } else { Err(Interrupted::Displaced) }
-    }
-
-    /// A killed writer leaves no proof for its last groups, which it may have acknowledged. Recovery keeps
-    /// them if they are intact, so a sync makes them safe to read.
-    ///
-    /// A read can also see a write that is still in flight, which a sync does not cover. So each group first
-    /// waits for its write to end. Its timestamp cannot shorten that: the writer may have paused after it.
-    async fn sync_if_unproven(&mut self, reactor: &Reactor) -> Result<(), Interrupted> {
-        let has_waited = |group: &&ReadGroup| reactor.now().since(group.read_at) >= PROOF_WAIT_MS * 1_000_000;
-        let Some(file) = self.first_unproven().filter(has_waited).and(self.file) else { return Ok(()) };
-        let last = self.pending.iter().take_while(has_waited).last().map(|it| it.found.header.number);
-        sync(reactor, &self.place, file.number).await?;
-        self.check_last(reactor).await?;
-        self.durable = self.durable.max(last.unwrap_or_default());
-        Ok(())
     }
 
     pub(super) async fn refresh_manifest(&mut self, reactor: &Reactor) -> Result<(), RecoverError> {

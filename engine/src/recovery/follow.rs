@@ -1,4 +1,4 @@
-//! Finds the groups of a log that every recovery will keep, without help from a writer.
+//! Finds the groups of a log that every recovery will keep, with or without help from a writer.
 //!
 //! Such a *stable* group is durable, and so are all parts of the cross-shard appends up to it. The decision
 //! is recovery's own, [`decide_atomics`], made on the durable groups alone. So one poll releases all parts of
@@ -12,7 +12,7 @@ use thalweg_io::{Nanos, Reactor};
 use crate::ids::ShardId;
 use crate::recovery::changes::Changes;
 use crate::recovery::cursor::{Cursor, Interrupted, ReadGroup};
-use crate::recovery::host::Host;
+use crate::recovery::host::{Host, Published};
 use crate::recovery::open::{AtomicsOfShard, OpenError, decide_atomics};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::superblock::Superblock;
@@ -36,6 +36,15 @@ impl Setback {
     }
 }
 
+/// How much a poll looks at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Only the groups that the writer has published.
+    News,
+    /// Every place that may have changed.
+    All,
+}
+
 /// What one poll has found.
 pub(super) struct Polled {
     /// The next stable groups of each shard.
@@ -55,6 +64,8 @@ pub(super) struct Follower {
     audit_at: Nanos,
     /// The index of the shard that was audited last.
     audited: usize,
+    /// The writer whose progress page the last poll has seen.
+    writer: Option<u64>,
 }
 
 impl Follower {
@@ -66,6 +77,7 @@ impl Follower {
             cursors,
             audit_at: Nanos(0),
             audited: 0,
+            writer: None,
         }
     }
 
@@ -93,16 +105,43 @@ impl Follower {
         }
     }
 
+    /// Returns whether the writer is a new one. Its recovery may have dropped the pending groups, and reused
+    /// their numbers, so the cursors that have any start over.
+    pub(super) fn meet(&mut self, published: Option<&Published>) -> bool {
+        let writer = published.map(|it| it.writer);
+        if std::mem::replace(&mut self.writer, writer) == writer {
+            return false;
+        }
+        for cursor in self.cursors.iter_mut().flatten() {
+            cursor.forget_growth();
+            if writer.is_some() && cursor.pending().next().is_some() {
+                cursor.rewind();
+            }
+        }
+        writer.is_some()
+    }
+
+    /// [`Scope::News`] relies on an update under the same writer, which has read past its recovery's cuts.
     pub(super) async fn poll(
         &mut self,
         reactor: &Reactor,
         host: &dyn Host,
         is_excluded: &[bool],
+        (published, scope): (Option<&Published>, Scope),
     ) -> Result<Polled, Setback> {
+        if self.meet(published) {
+            return Err(Setback::Overtaken(ShardId(0)));
+        }
         self.audit_if_due(reactor.now());
+        let last_of = |shard: ShardId| published.map(|it| it.groups[usize::from(shard.0)]);
+        let goal_of = |shard| last_of(shard).filter(|_| scope == Scope::News && !is_excluded.contains(&true));
         let (mut has_more, mut has_more_evidence) = (false, false);
         for (cursor, is_excluded) in self.each(is_excluded) {
-            let stepped = cursor.step(reactor, host).await.map_err(|why| set_back(cursor, why));
+            let stepped = match goal_of(cursor.place.shard) {
+                Some(goal) => cursor.step_to(reactor, host, goal).await,
+                None => cursor.step(reactor, host, last_of(cursor.place.shard)).await,
+            };
+            let stepped = stepped.map_err(|why| set_back(cursor, why));
             match is_excluded {
                 true => has_more_evidence |= stepped.unwrap_or(false),
                 false => has_more |= stepped?,
@@ -118,10 +157,12 @@ impl Follower {
         };
         let mut atomics = Vec::from_iter(self.cursors.iter().zip(0..).map(evidence));
         let cuts = decide_atomics(&atomics);
-        // Recovery cuts an intact group only at a part or after one, so the groups before need no check.
-        let releases_part = atomics
-            .iter()
-            .any(|it| it.found.iter().any(|part| cuts.get(&it.shard).is_none_or(|cut| part.group < *cut)));
+        // Recovery cuts an intact group only at a part or after one, and never one that was published.
+        let may_be_cut = |shard, group| {
+            cuts.get(&shard).is_none_or(|cut| group < *cut) && goal_of(shard).is_none_or(|goal| group > goal)
+        };
+        let releases_part =
+            atomics.iter().any(|it| it.found.iter().any(|part| may_be_cut(it.shard, part.group)));
         for (cursor, is_excluded) in self.each(is_excluded).filter(|_| releases_part) {
             let checked = cursor.check_not_cut(reactor).await.map_err(|why| set_back(cursor, why));
             if !is_excluded {

@@ -23,9 +23,9 @@ use crate::ids::{Offset, PartitionId, ShardId};
 use crate::manifest::{HistoryPoint, Manifest};
 use crate::read::wait::wake_from_memory;
 use crate::recovery::changes::Changes;
-use crate::recovery::follow::{Follower, Setback};
-use crate::recovery::host::Host;
-use crate::recovery::live_shard::{LiveShard, Removals, Sealed};
+use crate::recovery::follow::{Follower, Scope, Setback};
+use crate::recovery::host::{Host, Published};
+use crate::recovery::live_shard::{LiveShard, Removals, Sealed, changed_partitions};
 use crate::recovery::open::{OpenError, existing_superblock};
 use crate::recovery::recover::{RecoverError, ShardPlace};
 use crate::recovery::replay::empty_state;
@@ -33,8 +33,6 @@ use crate::recovery::shard_failure::{ShardFailure, fetch_error};
 use crate::state::State;
 use crate::state::view::{Outage, ViewState};
 use crate::superblock::Superblock;
-use crate::wal::control::Control;
-use crate::wal::scan::FoundGroup;
 
 /// The most attempts at one update.
 const ATTEMPTS_MAX: u32 = 200;
@@ -101,9 +99,23 @@ impl LiveLog {
         ))
     }
 
+    /// Keeps the first pass over the WALs out of the cache, unless that pass is over.
+    pub(crate) fn skip_caching_first_pass(&mut self) {
+        self.shards.iter_mut().for_each(|shard| shard.skips_cache = self.follower.is_none());
+    }
+
     /// The partitions that have, or had, this name.
     pub(crate) fn ids_of(&self, name: &str) -> impl Iterator<Item = PartitionId> {
         self.shards.iter().filter_map(move |shard| shard.names.get(name).copied())
+    }
+
+    /// The partitions that were created, deleted, appended to, trimmed or compacted since the last call.
+    pub(crate) fn take_changed(&mut self) -> Vec<PartitionId> {
+        let mut ids =
+            Vec::from_iter(self.shards.iter_mut().flat_map(|it| std::mem::take(&mut it.unreported)));
+        ids.sort_unstable();
+        ids.dedup();
+        ids
     }
 
     /// How many files a shard's WAL has.
@@ -136,8 +148,9 @@ impl LiveLog {
         reactor: &Reactor,
         host: &dyn Host,
         states: &mut [&mut State],
+        scope: Scope,
     ) -> Result<Activity, UpdateError> {
-        match self.try_poll(reactor, host, states).await {
+        match self.try_poll(reactor, host, states, scope).await {
             Ok(Some(activity)) => Ok(activity),
             Err(Setback::Replaced) => Err(UpdateError::Replaced),
             // The update reports an error that persists.
@@ -151,33 +164,42 @@ impl LiveLog {
         reactor: &Reactor,
         host: &dyn Host,
         states: &mut [&mut State],
+        scope: Scope,
     ) -> Result<Option<Activity>, Setback> {
         let is_retry_due = || reactor.now() >= self.updated_at.plus_us(READMIT_EVERY_US);
         let may_poll = self.is_consistent && !(self.failures().next().is_some() && is_retry_due());
         let Some(follower) = self.follower.as_mut().filter(|_| may_poll) else { return Ok(None) };
-        let (activity, _) = read_on(reactor, host, follower, &mut self.shards, states).await?;
+        let published = host.published();
+        let news = (published.as_ref(), scope);
+        let (activity, _) = read_on(reactor, host, follower, &mut self.shards, states, news).await?;
         let mut shards = self.shards.iter().zip(&follower.cursors).filter(|(it, _)| it.failure.is_none());
         let can_follow =
             shards.all(|(shard, cursor)| cursor.as_ref().is_some_and(|it| shard.can_follow(&it.loaded)));
-        if !can_follow || host.is_replaced() {
+        // The running writer's groups continue the view's, whatever the path leads to now.
+        let is_news = scope == Scope::News && published.is_some();
+        if !can_follow || !is_news && host.is_replaced() {
             return Ok(None);
         }
         for (shard, state) in self.shards.iter_mut().zip(&mut *states).filter(|(it, _)| it.failure.is_none())
         {
-            self.revision += u64::from(shard.apply(&self.config.read, state, Removals::AfterReaders)?);
+            self.revision += u64::from(shard.apply(state, Removals::AfterReaders)?);
         }
-        self.show_outages(states);
+        self.wake_readers(states);
         Ok(Some(activity))
     }
 
-    /// Tells the readers of each shard what they lack because of excluded shards.
-    fn show_outages(&mut self, states: &mut [&mut State]) {
+    /// Serves the waiting fetches, and tells them what they lack because of excluded shards. All shards have
+    /// changed by now, so a reader that is woken for one part of an atomic append finds the others.
+    fn wake_readers(&mut self, states: &mut [&mut State]) {
         for (index, state) in states.iter_mut().enumerate() {
             let outage = self.outage(index);
-            let Some(view) = state.view.as_mut().filter(|view| view.outage != outage) else { continue };
-            view.outage = outage;
-            self.revision += 1;
-            for id in Vec::from_iter(state.waiting.keys().copied()) {
+            let changed = &mut self.shards[index].changed;
+            if let Some(view) = state.view.as_mut().filter(|view| view.outage != outage) {
+                view.outage = outage;
+                self.revision += 1;
+                changed.extend(state.waiting.keys());
+            }
+            for id in std::mem::take(changed) {
                 wake_from_memory(&self.config.read, state, id);
             }
         }
@@ -220,7 +242,7 @@ impl LiveLog {
         for error in self.failures().map(|it| it.open_error().to_string()).filter(|it| !known.contains(it)) {
             tracing::warn!(error, "a shard cannot be read; reading the other shards without it");
         }
-        self.show_outages(states);
+        self.wake_readers(states);
         (self.is_consistent, self.updated_at) = (true, reactor.now());
         Ok(())
     }
@@ -290,11 +312,11 @@ impl LiveLog {
         {
             match sealed.as_ref().zip(built) {
                 Some((sealed, built)) => {
-                    shard.install(&self.config.read, state, sealed, built);
+                    shard.install(state, sealed, built);
                     self.revision += 1;
                 }
                 None if shard.failure.is_some() => {}
-                None => self.revision += u64::from(shard.apply(&self.config.read, state, Removals::Now)?),
+                None => self.revision += u64::from(shard.apply(state, Removals::Now)?),
             }
         }
         Ok(())
@@ -339,21 +361,25 @@ async fn catch_up(
     shards: &mut [LiveShard],
     states: &mut [&mut State],
 ) -> Result<(), Setback> {
-    let (published, is_excluded) = (host.published(), exclusions(shards));
+    let (mut published, is_excluded) = (host.published(), exclusions(shards));
+    follower.meet(published.as_ref());
     for (index, cursor) in follower.cursors.iter_mut().enumerate() {
         let Some(cursor) = cursor.as_mut().filter(|_| !is_excluded[index]) else { continue };
-        let published = published.as_ref().map(|all| all[index]);
+        let published = published.as_ref().map(|it| it.groups[index]);
         cursor.mark(reactor, published).await.map_err(Setback::of(cursor.place.shard))?;
     }
     loop {
-        let (activity, has_more_evidence) = read_on(reactor, host, follower, shards, states).await?;
+        let news = (published.as_ref(), Scope::All);
+        let (activity, has_more_evidence) = read_on(reactor, host, follower, shards, states, news).await?;
         if !has_more_evidence && follower.has_caught_up(&is_excluded) {
             break;
         } else if host.is_replaced() {
             return Err(Setback::Replaced);
-        } else if activity != Activity::Behind {
+        } else if activity != Activity::Behind && !host.has_news() {
             reactor.sleep_us(PROOF_PAUSE_US).await;
         }
+        // One shard may have published its part of an atomic append before the others.
+        published = published.and_then(|_| host.published());
     }
     follower.check_ends(reactor, &is_excluded).await?;
     let mut included = shards.iter().zip(&follower.cursors).filter(|(shard, _)| shard.failure.is_none());
@@ -372,8 +398,12 @@ async fn read_on(
     follower: &mut Follower,
     shards: &mut [LiveShard],
     states: &mut [&mut State],
+    news: (Option<&Published>, Scope),
 ) -> Result<(Activity, bool), Setback> {
-    let polled = follower.poll(reactor, host, &exclusions(shards)).await?;
+    for (cursor, shard) in follower.cursors.iter_mut().zip(&*shards) {
+        cursor.iter_mut().for_each(|cursor| cursor.keeps_bytes = !shard.skips_cache);
+    }
+    let polled = follower.poll(reactor, host, &exclusions(shards), news).await?;
     let has_grown = polled.groups.iter().any(|groups| !groups.is_empty());
     for (((shard, state), groups), cursor) in
         shards.iter_mut().zip(states).zip(polled.groups).zip(&follower.cursors)
@@ -391,18 +421,6 @@ async fn read_on(
         (false, false) => Activity::Idle,
     };
     Ok((activity, polled.has_more_evidence))
-}
-
-/// The partitions that a group appends to, or changes otherwise.
-fn changed_partitions(group: &FoundGroup) -> impl Iterator<Item = PartitionId> {
-    let controlled = group.controls.iter().filter_map(|control| match *control {
-        Control::Create { partition, .. }
-        | Control::Delete { partition }
-        | Control::Trim { partition, .. }
-        | Control::Configure { partition, .. } => Some(partition),
-        Control::Joint { .. } => None,
-    });
-    group.placed.iter().map(|placed| placed.partition).chain(controlled)
 }
 
 fn overtaken(place: ShardPlace) -> OpenError {

@@ -2,7 +2,8 @@
 
 use std::io;
 
-use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
+use bytes::Bytes;
+use thalweg_io::{AlignedBuf, BLOCK, FileId, Op, OpenMode, Reactor};
 
 use crate::files::names::file_path;
 use crate::files::reread::read;
@@ -10,10 +11,13 @@ use crate::ids::FileNumber;
 use crate::manifest::Manifest;
 use crate::recovery::recover::{RecoverError, ShardPlace, wal_identity};
 use crate::wal::file_header::FileHeader;
+use crate::wal::group::GroupHeader;
 use crate::wal::life::footer_position;
 
 /// The largest read, unless one group is larger.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
+/// The same beside a writer that is committing, whose next write may queue behind the read.
+const PUBLISHED_BYTES_MAX: u64 = 256 << 10;
 
 /// How much a step reads next, when it has read `done` bytes and `expected` to find so many. Each read costs
 /// the device an operation, and the bytes after the end are wasted. So the first read covers what is expected
@@ -26,6 +30,24 @@ pub(super) fn next_read_bytes(done: usize, expected: usize) -> usize {
     (len / BLOCK * BLOCK).min(READ_BYTES_MAX)
 }
 
+/// How much to read for `count` groups that the writer has published, if they are as long as the one before.
+pub(super) fn published_bytes(count: u64, before: Option<GroupHeader>) -> usize {
+    let each = before.map_or(1, |header| u64::from(header.len)).next_multiple_of(BLOCK as u64);
+    count.saturating_mul(each).min(PUBLISHED_BYTES_MAX) as usize
+}
+
+/// Whole blocks in one buffer. Unlike a large `Vec`, it reuses memory that is resident.
+pub(super) fn join(first: &[u8], second: &[u8]) -> Bytes {
+    if first.is_empty() && second.is_empty() {
+        return Bytes::new();
+    }
+    let mut joined = AlignedBuf::to_fill(first.len() + second.len());
+    let (start, end) = joined.split_at_mut(first.len());
+    start.copy_from_slice(first);
+    end.copy_from_slice(second);
+    Bytes::from_owner(joined)
+}
+
 /// Reads whole blocks. Returns fewer at the end of the file, and none if the writer has removed it.
 pub(super) async fn read_at(
     reactor: &Reactor,
@@ -33,10 +55,14 @@ pub(super) async fn read_at(
     number: FileNumber,
     position: u64,
     len: usize,
-) -> Result<Vec<u8>, RecoverError> {
+) -> Result<Bytes, RecoverError> {
     let read = async |file, file_len: u64| {
         let left = file_len.saturating_sub(position) as usize / BLOCK * BLOCK;
-        read(reactor, file, position, len.min(left)).await
+        if len.min(left) == 0 {
+            return Ok(Bytes::new());
+        }
+        let (buffer, got) = reactor.read(file, position, AlignedBuf::to_fill(len.min(left))).await;
+        Ok(Bytes::from_owner(buffer).slice(..got? / BLOCK * BLOCK))
     };
     Ok(with_file(reactor, place, number, read).await?.unwrap_or_default())
 }

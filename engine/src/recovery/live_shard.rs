@@ -9,11 +9,9 @@ use std::sync::Arc;
 use rustc_hash::{FxHashMap, FxHashSet};
 use thalweg_io::{FileId, Reactor};
 
-use crate::config::ReadConfig;
 use crate::config::sizes::Sizes;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
 use crate::manifest::{HistoryPoint, Manifest, StoredManifest};
-use crate::read::wait::wake_from_memory;
 use crate::recovery::cursor::ReadGroup;
 use crate::recovery::follow::Setback;
 use crate::recovery::indexes::{Footers, FoundRuns};
@@ -22,6 +20,8 @@ use crate::recovery::replay::{check_coverage, replay_control, replay_group, seal
 use crate::recovery::shard_failure::ShardFailure;
 use crate::recovery::truncations::Truncations;
 use crate::state::State;
+use crate::state::cache::TailCache;
+use crate::state::partitions::Partition;
 use crate::wal::control::Control;
 use crate::wal::file_header::FileHeader;
 use crate::wal::group::GroupHeader;
@@ -68,8 +68,14 @@ pub(super) struct LiveShard {
     /// The trims and deletions of applied groups that were postponed, each with its write time, ms.
     postponed: Vec<(Control, i64)>,
     footers: Footers,
+    /// Whether the groups that are read before the next new state stay out of the cache.
+    pub skips_cache: bool,
     /// The partitions' ids by name. May include deleted partitions.
     pub names: FxHashMap<Arc<str>, PartitionId>,
+    /// The partitions whose waiting fetches are served once all shards have changed.
+    pub changed: Vec<PartitionId>,
+    /// The partitions that have changed, for the readers of many partitions.
+    pub unreported: Vec<PartitionId>,
     /// Why the shard is excluded from the view, if it is. Its state then stays as it was.
     pub failure: Option<ShardFailure>,
 }
@@ -88,7 +94,10 @@ impl LiveShard {
             base: None,
             postponed: Vec::new(),
             footers: Footers::new(),
+            skips_cache: false,
             names: FxHashMap::default(),
+            changed: Vec::new(),
+            unreported: Vec::new(),
             failure: None,
         }
     }
@@ -180,9 +189,8 @@ impl LiveShard {
         if position <= std::mem::replace(&mut self.last_position, position) {
             return Err(Setback::Replaced);
         }
-        if !bytes.is_empty() && state.cache.reserve(position, bytes.len()) {
-            state.cache.spare()[..bytes.len()].copy_from_slice(&bytes);
-            state.cache.publish(bytes.len());
+        if !bytes.is_empty() {
+            cache_group(&mut state.cache, position, &bytes, header.len as usize);
         }
         // A truncation may need runs that the state has only in index files.
         if !found.replica_controls.is_empty() {
@@ -263,40 +271,42 @@ impl LiveShard {
     }
 
     /// Replaces `state` with the result of [`build`](Self::build).
-    pub(super) fn install(&mut self, config: &ReadConfig, state: &mut State, sealed: &Sealed, new: State) {
+    pub(super) fn install(&mut self, state: &mut State, sealed: &Sealed, new: State) {
         let mut old = std::mem::replace(state, new);
         std::mem::swap(&mut state.cache, &mut old.cache);
         (state.view, state.waiting, state.waiting_count) = (old.view, old.waiting, old.waiting_count);
         assert!(old.disk_fetches == 0 && old.disk_queue.is_empty(), "no read is in flight during an update");
-        state.deferred_fetches = old.deferred_fetches;
+        (state.deferred_fetches, state.archive) = (old.deferred_fetches, old.archive);
         self.postponed.clear();
+        self.skips_cache = false;
         self.names.clear();
         for (id, partition) in state.partitions.iter_mut() {
             self.names.insert(partition.name.clone(), id);
             old.partitions.get(id).into_iter().for_each(|earlier| partition.succeed(earlier));
+            let facts = |it: &Partition| (it.log_start, it.flushed, it.tombstones_end, it.is_compacted());
+            if old.partitions.get(id).map(facts) != Some(facts(partition)) {
+                self.unreported.push(id);
+            }
         }
+        let deleted = old.partitions.iter().filter(|(id, _)| state.partitions.get(*id).is_none());
+        self.unreported.extend(deleted.map(|(id, _)| id));
         let manifest = &sealed.loaded.manifest;
         self.groups.retain(|group| group.header.number >= manifest.floor_group);
         self.files.retain(|sequence, _| *sequence >= manifest.floor);
         self.applied = self.groups.len();
         self.base = Some(Base { last_crc: sealed.loaded.last_crc, floor_group: manifest.floor_group });
-        for id in Vec::from_iter(state.waiting.keys().copied()) {
-            wake_from_memory(config, state, id);
-        }
+        self.changed.extend(state.waiting.keys());
     }
 
     /// Shows the new groups to readers. Returns whether a partition was deleted or configured.
-    pub(super) fn apply(
-        &mut self,
-        config: &ReadConfig,
-        state: &mut State,
-        removals: Removals,
-    ) -> Result<bool, Setback> {
+    pub(super) fn apply(&mut self, state: &mut State, removals: Removals) -> Result<bool, Setback> {
         let due = std::mem::take(&mut self.postponed);
         for (control, written_ms) in &due {
             replay_control(state, control, self.place.superblock.shards, *written_ms);
         }
         let mut groups = self.groups[self.applied..].to_vec();
+        self.unreported.extend(due.iter().filter_map(|(control, _)| controlled_partition(control)));
+        self.unreported.extend(groups.iter().flat_map(changed_partitions));
         if removals == Removals::AfterReaders {
             self.postponed = take_removals_of_new_records(&mut groups);
         }
@@ -322,7 +332,7 @@ impl LiveShard {
         changed.dedup();
         for id in changed {
             state.partitions.get(id).into_iter().for_each(|partition| partition.show());
-            wake_from_memory(config, state, id);
+            self.changed.push(id);
         }
         (self.base, self.applied) = (base, self.groups.len());
         Ok(has_changed_catalog)
@@ -353,6 +363,32 @@ impl LiveShard {
         state.catalog.clear();
         state.replica_changes.clear();
         Ok(())
+    }
+}
+
+/// The partitions that a group appends to, or changes otherwise.
+pub(super) fn changed_partitions(group: &FoundGroup) -> impl Iterator<Item = PartitionId> {
+    let controlled = group.controls.iter().filter_map(controlled_partition);
+    group.placed.iter().map(|placed| placed.partition).chain(controlled)
+}
+
+fn controlled_partition(control: &Control) -> Option<PartitionId> {
+    match *control {
+        Control::Create { partition, .. }
+        | Control::Delete { partition }
+        | Control::Trim { partition, .. }
+        | Control::Configure { partition, .. } => Some(partition),
+        Control::Joint { .. } => None,
+    }
+}
+
+/// Leaves out the padding after `len`, so that following small commits seldom takes a page fault.
+fn cache_group(cache: &mut TailCache, position: WalPosition, padded: &[u8], len: usize) {
+    if len <= cache.chunk_bytes() {
+        cache.add_recovered(position, &padded[..len]);
+    } else if cache.reserve(position, padded.len()) {
+        cache.spare()[..padded.len()].copy_from_slice(padded);
+        cache.publish(padded.len());
     }
 }
 

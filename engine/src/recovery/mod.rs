@@ -2,7 +2,8 @@
 //!
 //! 1. Opening takes the directory lock and reads the superblock.
 //! 2. Each shard reads its manifest, its index files or segment footers, and its WAL. After a clean close,
-//!    the manifest says where the WAL ends, and the shard skips the unused rest.
+//!    the manifest says where the WAL ends, and the shard skips the unused rest. The newest groups stay in
+//!    the tail cache.
 //! 3. `wal::decide` tells a torn write from corruption. Corruption fails the open, and changes no file.
 //! 4. `decide_atomics` compares the shards, to find the cross-shard appends that lack a part.
 //! 5. Each shard replays the groups that remain, and checks that every offset is covered. It keeps the bytes

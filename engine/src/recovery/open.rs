@@ -8,7 +8,8 @@ use std::sync::Arc;
 use thalweg_io::lock::LockError;
 use thalweg_io::{Op, OpenMode, Reactor};
 
-use crate::config::{Config, ConfigError};
+use crate::config::memory::resolved;
+use crate::config::{AUTO, Config, ConfigError};
 use crate::files::names::file_number;
 use crate::ids::{GroupNumber, ShardId};
 use crate::manifest::{generation_of, is_full};
@@ -19,6 +20,16 @@ use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace};
 use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
 
 /// Why an engine did not open. Nothing was changed, unless the reason is an I/O error.
+///
+/// ```
+/// # use thalweg::*;
+/// # let dir = tempfile::tempdir()?;
+/// # let data = dir.path().join("data");
+/// # let engine = Engine::open(Config::small(&data))?;
+/// let second = Engine::open(Config::small(&data));
+/// assert!(matches!(second, Err(OpenError::Lock(_))));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
@@ -133,7 +144,7 @@ pub(crate) fn check_fixed(config: &Config, found: &Superblock) -> Result<(), Ope
         return Err(OpenError::Shards { path: root.clone(), wanted, found: found.shards });
     }
     let (wanted, made) = (config.wal.file_bytes, found.wal_file_bytes);
-    if !config.accepts_file_bytes(made) {
+    if wanted != AUTO && wanted != made {
         return Err(OpenError::WalFileBytes { path: root.clone(), wanted, found: made });
     }
     Ok(())
@@ -177,7 +188,7 @@ pub(crate) async fn superblock(reactor: &Reactor, config: &Config) -> Result<Sup
             // Only the marker file and empty folders remain, so the next attempt starts over.
             remove_files(reactor, config).await.map_err(io)?;
             let shards = u64::from(config.shards.unwrap_or(1));
-            let needed = shards * WAL_FILES_FIRST * config.wal.file_bytes;
+            let needed = shards * WAL_FILES_FIRST * config.file_bytes();
             Err(OpenError::NoSpace { path: root.clone(), needed, source })
         }
         Err(source) => Err(io(source)),
@@ -213,7 +224,7 @@ async fn make(reactor: &Reactor, config: &Config) -> io::Result<Superblock> {
     let mut made = Superblock {
         shards: config.shards.unwrap_or(1),
         directory: u128::from(reactor.random()) << 64 | u128::from(reactor.random()),
-        wal_file_bytes: config.wal.file_bytes,
+        wal_file_bytes: config.file_bytes(),
         replay_speed: u64::MAX,
         created_ms: reactor.wall_ms(),
     };
@@ -296,12 +307,12 @@ pub(crate) fn next_atomic(shards: &[AtomicsOfShard]) -> u64 {
     found.chain(shards.iter().map(|shard| shard.resolved)).max().unwrap_or(0) + 1
 }
 
-/// The configuration, with the values that were fixed when the directory was created.
+/// The settings without `auto`, and with the values that were fixed when the directory was created.
 pub(crate) fn fixed_config(config: &Config, superblock: &Superblock) -> Result<Arc<Config>, ConfigError> {
     let mut config = config.clone();
     config.adopt_stored(superblock.shards, superblock.wal_file_bytes);
     config.validate_stored()?;
-    Ok(Arc::new(config))
+    Ok(Arc::new(resolved(&config)))
 }
 
 #[cfg(test)]
@@ -310,7 +321,6 @@ mod tests {
 
     use super::*;
     use crate::OwnedShard;
-    use crate::config::WalConfig;
 
     fn config(file_bytes: u64) -> Config {
         let mut config = Config::new("x");
@@ -357,9 +367,12 @@ mod tests {
     fn the_length_of_wal_files_is_that_of_the_directory() {
         let disk = SimDisk::new(1);
         drop(OwnedShard::open_on(disk.backend(), config(4 << 20), None).unwrap());
-        let error = OwnedShard::open_on(disk.backend(), config(8 << 20), None).err().unwrap();
-        assert!(matches!(error, OpenError::WalFileBytes { found, .. } if found == 4 << 20), "{error}");
-        for allowed in [4 << 20, WalConfig::default().file_bytes] {
+        for refused in [8 << 20, 32 << 20] {
+            let error = OwnedShard::open_on(disk.backend(), config(refused), None).err().unwrap();
+            assert!(matches!(error, OpenError::WalFileBytes { found, .. } if found == 4 << 20), "{error}");
+        }
+        drop(OwnedShard::open_on(disk.backend(), Config::small("x"), None).unwrap());
+        for allowed in [4 << 20, AUTO] {
             drop(OwnedShard::open_on(disk.backend(), config(allowed), None).unwrap());
         }
     }

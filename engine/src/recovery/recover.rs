@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use thalweg_io::{Op, OpenMode, Reactor, Region};
+use thalweg_io::{Backend, Op, OpenMode, Reactor, Region};
 
 use crate::config::Config;
 use crate::config::sizes::Sizes;
 use crate::files::names::file_path;
-use crate::ids::{GroupNumber, ShardId};
+use crate::ids::{GroupNumber, ShardId, WalPosition};
 use crate::mailbox::Mailbox;
+use crate::mailbox::ahead::AheadBudget;
 use crate::maintain::prepare::prepare_spare;
 use crate::maintain::record_prepare_failure;
 use crate::manifest::{Manifest, ManifestError, ManifestFile, StoredManifest, load_stored};
@@ -23,6 +24,8 @@ use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::replay::{Found, check_coverage, check_revision};
 use crate::scheduler::{Device, Limits, Scheduler};
 use crate::segment::files::SegmentFiles;
+use crate::state::blocks::SharedBlocks;
+use crate::state::cache::TailCache;
 use crate::state::core::ManifestPair;
 use crate::state::polling::Polling;
 use crate::state::{Core, State, StateCell};
@@ -31,7 +34,7 @@ use crate::wal::control::Control;
 use crate::wal::decide::{Decision, decide, dropped};
 use crate::wal::lease::Leases;
 use crate::wal::life::{WalIdentity, strays};
-use crate::wal::scan::{FoundGroup, Scan, scan, scan_closed};
+use crate::wal::scan::{FoundGroup, Scan, WalFiles, scan, scan_closed};
 
 /// Bounds on the files a ring may grow to.
 const WAL_FILES_RANGE: (u64, u64) = (3, 64);
@@ -116,24 +119,39 @@ pub(crate) fn wal_identity(place: &ShardPlace, manifest: &Manifest) -> WalIdenti
     }
 }
 
-/// Reads the WAL. After a clean close it skips the unused parts, where only a crash leaves anything.
+/// Reads the WAL, and caches its newest groups in `region`. After a clean close it skips the unused parts,
+/// where only a crash leaves anything.
 async fn scan_wal(
     reactor: &Reactor,
     place: &ShardPlace,
     loaded: &StoredManifest,
     mode: OpenMode,
-) -> io::Result<Scan> {
+    region: Arc<Region>,
+) -> io::Result<(Scan, TailCache)> {
     let (dir, manifest) = (&place.dir, &loaded.manifest);
     let (identity, durable) = (wal_identity(place, manifest), manifest.durable_group());
-    let files = || manifest.wal_files.iter().copied();
+    let listed = Vec::from_iter(manifest.wal_files.iter().copied());
     let strays = strays(reactor, dir, |file| manifest.knows(file)).await?;
-    if loaded.is_closed
-        && strays.is_empty()
-        && let Some(scan) = scan_closed(reactor, dir, files(), &identity, durable, mode).await?
-    {
-        return Ok(scan);
+    let files = WalFiles { dir, listed: &listed, strays: &strays, mode };
+    if loaded.is_closed && strays.is_empty() {
+        let mut cache = TailCache::new(region.clone());
+        let scanned = scan_closed(reactor, files, &identity, durable, &mut fill(&mut cache)).await?;
+        if let Some(scan) = scanned {
+            return Ok((scan, cache));
+        }
     }
-    scan(reactor, dir, files(), &strays, &identity, durable, mode).await
+    let mut cache = TailCache::new(region);
+    let scan = scan(reactor, files, &identity, durable, &mut fill(&mut cache)).await?;
+    Ok((scan, cache))
+}
+
+/// Caches the groups from the first with records on, so that a WAL without records takes no memory.
+fn fill(cache: &mut TailCache) -> impl FnMut(&FoundGroup, WalPosition, &[u8]) {
+    |group, position, bytes| {
+        if !group.placed.is_empty() || cache.end().is_some() {
+            cache.add_recovered(position, bytes);
+        }
+    }
 }
 
 /// One shard's part of an atomic append, found in its WAL.
@@ -204,6 +222,8 @@ pub(crate) struct Recovering {
     mode: OpenMode,
     decision: Decision,
     runs: FoundRuns,
+    /// Readers reach its bytes only through the partitions' tails, which omit what the replay drops.
+    cache: TailCache,
 }
 
 impl Recovering {
@@ -226,8 +246,13 @@ impl Recovering {
         let directory = place.superblock.directory;
         let loaded = load_stored(reactor, &place.dir, place.shard, directory, mode).await?;
         let mut runs = FoundRuns::read(reactor, &place, &loaded, &mut Footers::new()).await?;
-        let scan = scan_wal(reactor, &place, &loaded, mode).await;
-        let scan = scan.map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
+        let chunk_bytes = config.chunk_bytes();
+        let region = Region::new(chunk_bytes as usize, (config.cache.bytes / chunk_bytes) as usize)
+            .map_err(|source| RecoverError::Io { path: config.data_dir.clone(), source })?;
+        let scanned = scan_wal(reactor, &place, &loaded, mode, region).await;
+        let (scan, mut cache) =
+            scanned.map_err(|source| RecoverError::Io { path: place.dir.clone(), source })?;
+        cache.end_recovery();
         let decision = decide(&scan.tail);
         if let Decision::Refuse(reason) = &decision {
             return Err(RecoverError::Damaged {
@@ -239,7 +264,7 @@ impl Recovering {
         check_revision(&place, &loaded, &scan)?;
         runs.discard_truncated(reactor, &place, &loaded, &scan.groups).await?;
         let reactor = reactor.clone();
-        Ok(Recovering { place, reactor, config, loaded, scan, mode, decision, runs })
+        Ok(Recovering { place, reactor, config, loaded, scan, mode, decision, runs, cache })
     }
 
     /// The shard.
@@ -266,7 +291,6 @@ impl Recovering {
         cut: Option<GroupNumber>,
         device: Arc<Device>,
         mailbox: Arc<Mailbox>,
-        region: Arc<Region>,
     ) -> Result<Recovered, RecoverError> {
         if let Some(cut) = cut {
             self.scan.groups.retain(|group| group.header.number < cut);
@@ -274,14 +298,16 @@ impl Recovering {
         }
         let dir = self.place.dir.clone();
         let io = |source| RecoverError::Io { path: dir.clone(), source };
-        let (mut state, groups) = match self.replay(region.clone()) {
+        let (mut state, groups) = match self.replay() {
             // An index file lacks the runs that were trimmed, and a repair may have undone the trim.
             Err(_) if !self.runs.indexes.is_empty() => {
                 self.runs.discard(&self.reactor, &self.place, &self.loaded, |_| true).await?;
-                self.replay(region)?
+                self.replay()?
             }
             replayed => replayed?,
         };
+        std::mem::swap(&mut state.cache, &mut self.cache);
+        self.reactor.with_backend(|backend| backend.register_on_use(state.cache.region()));
         let report = RecoveryReport {
             shard: self.place.shard.0,
             groups,
@@ -351,12 +377,12 @@ impl Recovering {
         dropped(&self.decision, &self.scan.tail)
     }
 
-    fn replay(&self, region: Arc<Region>) -> Result<(State, u64), RecoverError> {
+    fn replay(&self) -> Result<(State, u64), RecoverError> {
         let Recovering { place, loaded, scan, runs, config, .. } = self;
         let sizes = &Sizes::new(config, place.superblock.wal_file_bytes, place.wal_files_max(config));
         let cut = self.decision == Decision::Cut { fresh_file: true };
         let found = Found { place, loaded, scan, runs, sizes, cut };
-        let (state, groups) = found.replay(region)?;
+        let (state, groups) = found.replay(self.cache.region().clone())?;
         check_coverage(place, &state)?;
         Ok((state, groups))
     }
@@ -397,6 +423,8 @@ pub(crate) fn new_core(
     }
     let files_max = config.read.open_files_max as usize;
     let revision = pair.manifest.revision;
+    let fetch_bytes = config.read.fetch_bytes_max.max(config.limits.batch_bytes_max);
+    let ahead = AheadBudget::new(config.read.ahead_bytes_max, fetch_bytes);
     Core {
         shard: place.shard,
         shards: place.superblock.shards,
@@ -411,6 +439,8 @@ pub(crate) fn new_core(
         sealing: async_lock::Mutex::new(()),
         leases: Leases::default(),
         files: SegmentFiles::new(reactor.clone(), files_max),
+        blocks: SharedBlocks::new(reactor.clone(), ahead.clone()),
+        ahead,
         metrics: Metrics::default().into(),
         maintain: event_listener::Event::new(),
         revision: Cell::new(revision),

@@ -20,6 +20,7 @@ use crate::state::State;
 use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
+use crate::state::erasure::Erasure;
 use crate::state::failures::Failures;
 use crate::state::partitions::Partitions;
 use crate::state::preparation::Preparation;
@@ -196,7 +197,7 @@ impl Found<'_> {
 }
 
 /// The state of a shard without partitions and files.
-pub(super) fn empty_state(
+pub(crate) fn empty_state(
     place: &ShardPlace,
     manifest: &Manifest,
     sizes: &Sizes,
@@ -226,6 +227,7 @@ pub(super) fn empty_state(
         arrivals: VecDeque::new(),
         arrival_bytes: 0,
         may_have_accepted: false,
+        appenders: Default::default(),
         open_batches: Vec::new(),
         waiting: FxHashMap::default(),
         waiting_count: 0,
@@ -237,6 +239,7 @@ pub(super) fn empty_state(
         scattered: Scattered::default(),
         remote_ranges: FxHashMap::default(),
         remote_log: None,
+        archive: None,
         compaction: FxHashMap::default(),
         triggers: FxHashMap::default(),
         clock: Default::default(),
@@ -253,6 +256,7 @@ pub(super) fn empty_state(
         lingering: Vec::new(),
         left_over: Vec::new(),
         quarantined: Vec::new(),
+        erasure: Erasure::default(),
         backup: BackupState::default(),
         halted: None,
         out_of_space: false,
@@ -291,6 +295,10 @@ pub(super) fn sealed_state(
     state
 }
 
+fn created_partition(control: &Control) -> Option<PartitionId> {
+    if let Control::Create { partition, .. } = control { Some(*partition) } else { None }
+}
+
 /// Applies a group of the WAL file `number`, which must be in the state's ring.
 pub(super) fn replay_group(
     place: &ShardPlace,
@@ -318,6 +326,7 @@ pub(super) fn replay_group(
         return Err(damaged("the group's file is not in the ring".into()));
     };
     file.last_atomic = file.last_atomic.max(last_atomic);
+    file.created.extend(group.controls.iter().filter_map(created_partition));
     for placed in &group.placed {
         file.batch_bytes += u64::from(placed.len);
         file.batches += 1;

@@ -33,6 +33,13 @@ impl Class {
 /// How a log trades commit latency against the speed of reads from disk, maintenance and uploads.
 ///
 /// Under every policy these run faster than records arrive, as long as the device has room.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// engine.set_io_policy(IoPolicy::Latency);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]

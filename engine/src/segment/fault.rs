@@ -133,6 +133,10 @@ impl Attempts {
         }
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.since.is_some()
+    }
+
     /// Whether an earlier attempt has got wrong bytes.
     pub(crate) fn has_misread(&self) -> bool {
         self.data_faults > 0

@@ -27,10 +27,17 @@ pub(crate) struct OpenSegment {
     len: u64,
     trailer: Trailer,
     used: Cell<u64>,
-    /// The index of the run that was read last, by its first entry.
-    index: RefCell<Option<(u32, Rc<[IndexEntry]>)>>,
-    /// The blocks that held that index, if it is short. They hold neighbouring partitions' entries too.
+    indexes: RefCell<Indexes>,
+    /// The blocks of the last index read, if it is short. They hold neighbouring partitions' entries too.
     index_blocks: Cell<Window>,
+}
+
+/// The indexes of the runs that were read from a segment.
+#[derive(Default)]
+struct Indexes {
+    by_first_entry: FxHashMap<u32, Rc<[IndexEntry]>>,
+    /// Their entries, and two more for the overhead of each index.
+    entries: usize,
 }
 
 impl OpenSegment {
@@ -115,15 +122,15 @@ impl SegmentFiles {
         Ok((open, footer))
     }
 
-    /// The index entries of a run. They are cached until another run of the segment is read.
+    /// The index entries of a run. They are cached with the open file.
     pub(crate) async fn index(
         &self,
         opened: &OpenSegment,
         reader: &SegmentReader<'_>,
         run: &RunIndex,
     ) -> Result<Rc<[IndexEntry]>, ReadFault> {
-        if let Some((first, entries)) = &*opened.index.borrow()
-            && (*first, entries.len()) == (run.first_entry, run.entry_count as usize)
+        if let Some(entries) = opened.indexes.borrow().by_first_entry.get(&run.first_entry)
+            && entries.len() == run.entry_count as usize
         {
             return Ok(entries.clone());
         }
@@ -133,11 +140,13 @@ impl SegmentFiles {
             opened.index_blocks.set(blocks);
         }
         let entries: Rc<[IndexEntry]> = entries.into();
-        let held = |file: &OpenSegment| file.index.borrow().as_ref().map_or(0, |(_, held)| held.len());
-        if self.open.borrow().values().map(|file| held(file)).sum::<usize>() > INDEX_ENTRIES_MAX {
-            self.open.borrow().values().for_each(|file| drop(file.index.take()));
+        let open = self.open.borrow();
+        if open.values().map(|file| file.indexes.borrow().entries).sum::<usize>() > INDEX_ENTRIES_MAX {
+            open.values().for_each(|file| drop(file.indexes.take()));
         }
-        opened.index.replace(Some((run.first_entry, entries.clone())));
+        let mut indexes = opened.indexes.borrow_mut();
+        indexes.entries += entries.len() + 2;
+        indexes.by_first_entry.insert(run.first_entry, entries.clone());
         Ok(entries)
     }
 
@@ -150,14 +159,13 @@ impl SegmentFiles {
                 return Err(error);
             }
         };
-        let (used, index) = (Cell::new(self.clock.get()), RefCell::default());
         Ok(OpenSegment {
             reactor: self.reactor.clone(),
             id,
             len,
             trailer,
-            used,
-            index,
+            used: Cell::new(self.clock.get()),
+            indexes: RefCell::default(),
             index_blocks: Cell::default(),
         })
     }

@@ -151,7 +151,6 @@ impl Run {
     }
 
     /// When its last batch arrived, if that was after all its timestamps.
-    #[doc(hidden)]
     #[must_use]
     pub fn arrival_ms(&self) -> Option<i64> {
         Some(self.min_timestamp_ms).filter(|it| *it > self.max_timestamp_ms && self.max_timestamp_ms >= 0)

@@ -4,6 +4,7 @@ use std::io;
 use std::rc::Rc;
 
 use crate::append::committer::{Committer, Proof};
+use crate::append::progress::ProgressPage;
 use crate::maintain::clock::ClockFile;
 use crate::maintain::start_maintenance;
 use crate::planted::{Planted, planted};
@@ -15,6 +16,11 @@ impl Shard {
     pub(crate) fn read_only(core: Rc<Core>) -> Shard {
         let committer = Committer::new(core.clone(), Proof::Recorded, false);
         Shard { core, committer, lifecycle: Lifecycle::ReadOnly }
+    }
+
+    /// Call it before the first turn.
+    pub(crate) fn publish_progress_to(&mut self, page: &ProgressPage) {
+        self.committer.publish_progress_to(page);
     }
 
     /// Records in the WAL what recovery truncated, and starts the background tasks.

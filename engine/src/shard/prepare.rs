@@ -76,7 +76,7 @@ async fn prepare_memory(core: &Core) {
 
 /// Waits until the ring is complete, or cannot become so.
 async fn await_ring(core: &Core) -> Result<(), PrepareError> {
-    let timeout_ms = core.config.commit.stuck_ms;
+    let timeout_ms = core.config.commit.io_timeout_ms;
     let mut watchdog = Watchdog::new(timeout_ms);
     // Appends may use files up as fast as they are written. After a whole ring, they meet no first-use cost.
     let last_sequence = core.state().wal.next_sequence.0 + ring_files(core) as u64;

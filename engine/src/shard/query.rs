@@ -15,8 +15,11 @@ use crate::metrics::{DiskStats, ShardStats};
 use crate::read::wait::wake_readers;
 use crate::scheduler::{Class, Resource};
 use crate::shard::backup::{pin_files, send_image};
+use crate::shard::erase::start_erasing;
 use crate::shard::prepare::{prefault_cache, start_preparing};
-use crate::shard::remote::{list_upload_backlog, set_remote_range};
+use crate::shard::remote::{
+    list_upload_backlog, pass_answer, record_dropped, set_remote_range, show_listing,
+};
 use crate::state::partitions::Partition;
 use crate::state::segments::Queue;
 use crate::state::{Core, StateCell};
@@ -30,6 +33,7 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
             slot.fill(Some(()));
         }
         QueryRequest::Prepare(reply) => start_preparing(core, reply),
+        QueryRequest::Erase(call, slot) => start_erasing(core, call, ReplyGuard(slot)),
         QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state, id)),
         QueryRequest::Watermarks(id, slot) => slot.fill(watermarks(&core.state, id)),
         QueryRequest::Stats(slot) => slot.fill(Some(stats(core))),
@@ -38,6 +42,16 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
             core.state_mut().remote_log = Some(remote);
             slot.fill(Some(()));
         }
+        QueryRequest::Archive(archive, slot) => {
+            core.state_mut().archive = Some(archive);
+            slot.fill(Some(()));
+        }
+        QueryRequest::Listing(listing, slot) => {
+            show_listing(core, *listing);
+            slot.fill(Some(()));
+        }
+        QueryRequest::TombstonesDropped(id, end, slot) => record_dropped(core, id, end, ReplyGuard(slot)),
+        QueryRequest::Answer(id, found, slot) => pass_answer(core, id, *found, &slot),
         QueryRequest::Trigger(id, trigger, slot) => slot.fill(set_trigger(&core.state, id, trigger)),
         QueryRequest::Restate(id, stated, slot) => restate(core, id, stated, slot),
         QueryRequest::Derived(id, given, slot) => {
@@ -87,7 +101,7 @@ fn restate(core: &Core, id: PartitionId, stated: Stated, slot: ControlSlot) {
     let Some(partition) = state.partitions.get_open(id) else {
         return slot.fill(Err(AppendError::NoSuchPartition(id).into()));
     };
-    for (setting, value) in stated.shorter_than(&partition.config) {
+    for (setting, value) in stated.shorter_than(&stated.apply(*partition.config)) {
         tracing::warn!(
             partition = &*partition.name,
             setting,
@@ -116,6 +130,7 @@ fn watermarks(state: &StateCell, id: PartitionId) -> Option<Watermarks> {
 pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionInfo> {
     let state = state.borrow();
     let partition = state.partitions.get(id)?;
+    let stored = state.remote_ranges.get(&id);
     Some(PartitionInfo {
         id,
         name: partition.name.to_string(),
@@ -125,6 +140,8 @@ pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionIn
         flushed: partition.flushed,
         log_end: partition.log_end,
         bytes: partition.bytes(),
+        store_end: stored.map(|it| it.range.end).filter(|end| *end > Offset(0)),
+        store_bytes: stored.map_or(0, |it| it.bytes),
         segments: partition.runs.count(),
         merged: partition.runs.merged(),
         tombstones_end: partition.tombstones_end,

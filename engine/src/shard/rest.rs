@@ -13,10 +13,14 @@ impl Shard {
         mailbox.has_reads() || (mailbox.has_arrivals() && self.takes_arrivals())
     }
 
-    /// Whether another thread has left work for the shard.
+    /// Whether another thread has left work for the shard. If not, any later work wakes it.
     pub(crate) fn has_more(&self) -> bool {
         let committer = &self.committer;
-        self.has_mail() || self.can_publish() || committer.has_vote_result() || committer.has_caller_result()
+        self.has_mail()
+            || self.can_publish()
+            || committer.has_vote_result()
+            || committer.has_caller_result()
+            || committer.watch_appenders()
     }
 
     /// Tells the polling heuristic that the shard has found work.
@@ -62,8 +66,9 @@ impl Shard {
         let linger = linger.filter(|_| self.committer.next_group == NextGroup::Ready);
         let has_group = !self.committer.in_flight.is_empty() || self.committer.has_open_group();
         let idle = self.committer.needs_marker() && !has_group && state.arrivals.is_empty();
-        let marker = idle
-            .then(|| self.committer.last_durable.plus_us(u64::from(self.core.config.wal.witness_after_us)));
+        let marker = idle.then(|| {
+            self.committer.last_durable.plus_us(u64::from(self.core.config.wal.idle_marker_delay_us))
+        });
         linger.into_iter().chain(self.committer.starts_at).chain(marker).chain(device).min()
     }
 
@@ -82,12 +87,12 @@ impl Shard {
         wake.finish();
     }
 
-    /// As [`park_unless`](Self::park_unless), and lets waiting callers commit while the shard sleeps.
+    /// As [`park_unless`](Self::park_unless), and lets callers read and commit while the shard sleeps.
     pub(crate) fn lend_unless(&mut self, woken: impl FnOnce() -> bool) {
         // Callers cannot commit while the shard polls. While it writes, they can only admit appends.
         let (committer, mailbox) = (&self.committer, &self.core.mailbox);
         let is_useful = !committer.is_writing() || committer.admits_early();
-        if self.lifecycle != Lifecycle::Writable || !is_useful || !committer.can_lend() {
+        if self.lifecycle == Lifecycle::CloseRecorded || !is_useful || !committer.can_lend() {
             return self.park_unless(woken);
         }
         let has_callers = committer.waits_for_caller() || mailbox.callers.take_hint();
@@ -101,6 +106,13 @@ impl Shard {
             self.committer.park_lending(deadline);
         }
         wake.finish();
+    }
+
+    /// Runs `sleep`, and lets callers fetch from the memory of these read-only shards meanwhile.
+    pub(crate) fn lend_all(shards: &mut [Shard], sleep: impl FnOnce()) {
+        shards.iter_mut().for_each(|shard| shard.committer.lend_for_reads());
+        sleep();
+        shards.iter_mut().for_each(|shard| shard.committer.reclaim());
     }
 
     /// As [`park_unless`](Self::park_unless), inside the caller's executor. If there is more work, it only
@@ -117,6 +129,6 @@ impl Shard {
     /// Whether the oldest durable group can be published, because its atomic appends are settled.
     fn can_publish(&self) -> bool {
         let settled = |formed: &Formed| formed.atomics.iter().all(|(part, _)| part.atomic.is_settled());
-        self.committer.durable.front().is_some_and(settled) && !self.committer.is_proving()
+        self.committer.durable.front().is_some_and(settled)
     }
 }

@@ -7,15 +7,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 
 use thalweg_io::boot::BackendKind;
-use thalweg_io::{
-    Backend, BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, Region, UringBackend, pin,
-};
+use thalweg_io::{Backend, BlockingBackend, CommitStrategy, DirLock, OpenMode, Reactor, UringBackend, pin};
 
+use crate::append::progress::ProgressPage;
 use crate::config::{BackendSetting, Config};
 use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::mailbox::Mailbox;
+use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::forecast::Forecast;
-use crate::probe::keep_workers_off;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
 use crate::scheduler::Device;
@@ -25,6 +24,7 @@ use crate::superblock::Superblock;
 /// What a shard reports once it is open.
 pub(crate) struct Opened {
     pub mailbox: Arc<Mailbox>,
+    pub ahead: Arc<AheadBudget>,
     pub report: RecoveryReport,
     /// Identity of the data directory.
     pub directory: u128,
@@ -51,6 +51,7 @@ pub(crate) struct ThreadStart {
     pub kind: BackendKind,
     pub strategy: CommitStrategy,
     pub lock: Arc<DirLock>,
+    pub page: ProgressPage,
     pub core: Option<usize>,
     pub device: Arc<Device>,
     pub channels: Channels,
@@ -100,6 +101,15 @@ pub(crate) fn run(start: ThreadStart) {
     }
 }
 
+/// Moves the io_uring workers to the cores in `others`, so that they do not wait for the shard's thread.
+pub(crate) fn keep_workers_off(backend: &mut UringBackend, others: &[usize]) {
+    if !others.is_empty()
+        && let Err(error) = backend.set_worker_cores(others)
+    {
+        tracing::debug!(%error, "could not move the io_uring workers off the shard's core");
+    }
+}
+
 /// Opens an io_uring that holds the directory's lock. A killed process's write may still reach the disk, and
 /// the ring keeps the lock until that write has completed.
 pub(crate) fn open_ring(root: &Path, strategy: CommitStrategy, lock: &DirLock) -> io::Result<UringBackend> {
@@ -133,7 +143,8 @@ fn run_on(reactor: Reactor, start: ThreadStart) {
     let opened = reactor.block_on(finish_open(&reactor, recovering, cut, start.device, &start.config));
     drop(reactor);
     match opened {
-        Ok((shard, opened)) => {
+        Ok((mut shard, opened)) => {
+            shard.publish_progress_to(&start.page);
             if start.channels.opened.send(Ok(opened)).is_ok() {
                 live(shard);
             }
@@ -142,7 +153,7 @@ fn run_on(reactor: Reactor, start: ThreadStart) {
     }
 }
 
-/// Creates the tail cache and the mailbox, finishes recovery, and starts the shard.
+/// Creates the mailbox, finishes recovery, and starts the shard.
 pub(crate) async fn finish_open(
     reactor: &Reactor,
     recovering: Recovering,
@@ -150,24 +161,22 @@ pub(crate) async fn finish_open(
     device: Arc<Device>,
     config: &Config,
 ) -> Result<(Shard, Opened), RecoverError> {
-    let chunk_bytes = config.chunk_bytes();
-    let chunks = (config.cache.bytes / chunk_bytes) as usize;
-    let region = Region::new(chunk_bytes as usize, chunks)
-        .map_err(|source| RecoverError::Io { path: config.data_dir.clone(), source })?;
-    reactor.with_backend(|backend| backend.register_on_use(&region));
     let limits = &config.limits;
     let shard = recovering.shard();
     let mut mailbox = Mailbox::new(shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake());
     mailbox.forecast = Forecast::new(config);
+    mailbox.io_policy.set(config.io_policy);
+    mailbox.set_maintenance(config.maintenance);
     let mailbox = Arc::new(mailbox);
-    let recovered = recovering.finish(cut, device, mailbox.clone(), region).await?;
+    let recovered = recovering.finish(cut, device, mailbox.clone()).await?;
     let (shard, report) = Shard::start(recovered).await?;
     let partitions = {
         let state = shard.core.state();
         state.partitions.iter().map(|(id, partition)| (partition.name.clone(), id)).collect()
     };
     let (directory, wal_file_bytes) = (shard.core.directory, shard.core.state().wal.file_bytes);
-    Ok((shard, Opened { mailbox, report, directory, wal_file_bytes, partitions }))
+    let ahead = shard.core.ahead.clone();
+    Ok((shard, Opened { mailbox, ahead, report, directory, wal_file_bytes, partitions }))
 }
 
 /// Runs the shard's loop until the engine is closed.

@@ -12,7 +12,7 @@ use crate::mailbox::request::Arrival;
 use crate::mailbox::{Mailbox, Request};
 use crate::maintain::watch::check_before_close;
 use crate::planted::{Planted, planted};
-use crate::read::fetch::serve_fetch;
+use crate::read::fetch::{serve_cached, serve_fetch};
 use crate::read::wait::resolve_latest;
 use crate::shard::query::serve_query;
 use crate::state::Core;
@@ -115,18 +115,24 @@ impl Shard {
     }
 
     /// Serves or queues a request. Returns whether it is latency-sensitive, so that the shard should keep
-    /// polling for the next one. Uploads and reads from tiered storage are not.
+    /// polling for the next one. Uploads and reads from tiered storage are not. Nor are lookups in memory,
+    /// which callers serve themselves once the shard sleeps.
     pub(crate) fn take(&mut self, request: Request, now: Nanos) -> bool {
         match request {
             Request::Append(request) => self.arrive(Arrival::Append(request), now),
             Request::Control(request) => self.arrive(Arrival::Control(request), now),
             Request::Write(request) => self.arrive(Arrival::Write(request), now),
+            Request::Appender(request) => self.arrive(Arrival::Appender(request), now),
             Request::Fetch(request) if request.from == ReadFrom::Latest => {
                 let is_next = self.core.state().arrivals.is_empty();
                 match is_next {
                     true => resolve_latest(&self.core.state(), &request),
                     false => self.arrive(Arrival::Latest(request), now),
                 }
+            }
+            Request::Fetch(request) if request.is_lookup => {
+                let left = serve_cached(&self.core.config.read, &mut self.core.state_mut(), request);
+                return left.is_some_and(|request| serve_fetch(&self.core, request));
             }
             Request::Fetch(request) => {
                 let for_history = request.for_history;
@@ -161,6 +167,7 @@ impl Shard {
         if self.core.state().halted.is_some() {
             return true;
         }
+        self.core.state_mut().close_appenders(self.core.reactor.now(), |_| Some(AppendError::Closed));
         // Queued requests may still need a WAL file, which maintenance prepares.
         if !self.is_quiet() && !planted(Planted::ClosedWhileWriting) {
             if planted(Planted::MaintenanceStoppedEarly) {
@@ -230,6 +237,7 @@ impl Drop for Shard {
         state.feeds.clear();
         state.shared = None;
         let ended = state.halt_error().unwrap_or_else(|| error.clone());
+        state.appenders.fail(&ended);
         state.preparation.end(&Err(ended.into()));
         drop(state);
         if arrivals.iter().any(|queued| matches!(queued.arrival, Arrival::Append(_) | Arrival::Write(_)))

@@ -5,12 +5,15 @@
 //! views may pin at most half of the chunks: the writer always finds one, however slow the readers are.
 //!
 //! A group that no chunk can hold gets a buffer of its own, which is evicted in order like a chunk.
+//!
+//! Recovery fills the cache with the groups that it reads. It leaves out their padding, which is most of a
+//! WAL of small commits.
 
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg_io::{ChunkView, ChunkWriter, Region, View};
+use thalweg_io::{BLOCK, ChunkView, ChunkWriter, Region, View};
 
 use crate::ids::WalPosition;
 use crate::planted::{Planted, planted};
@@ -18,18 +21,51 @@ use crate::planted::{Planted, planted};
 const HUGE_PAGE_BYTES: usize = 2 << 20;
 /// Pages are faulted in ahead of the writer: as many as it has written, but at most this much.
 const AHEAD_BYTES_MAX: usize = 8 << 20;
+/// Recovered groups start at multiples of this, so that their batches are aligned as in the WAL.
+const GROUP_ALIGNMENT: usize = 8;
+/// The first recovered groups go to a buffer of this fraction of the cache. A chunk would make a whole huge
+/// page resident, however small the log is.
+const FIRST_BUFFER_ONE_IN: usize = 128;
+
+/// Maps WAL positions to the bytes of a chunk.
+struct Layout {
+    /// The position of the chunk's first byte.
+    start: WalPosition,
+    /// Where bytes of the WAL were left out: the next position that the chunk holds, and its byte there.
+    jumps: Vec<(WalPosition, usize)>,
+}
+
+impl Layout {
+    fn new(start: WalPosition) -> Layout {
+        Layout { start, jumps: Vec::new() }
+    }
+
+    /// The position after the chunk's first `held` bytes.
+    fn end(&self, held: usize) -> WalPosition {
+        let (position, at) = self.jumps.last().copied().unwrap_or((self.start, 0));
+        WalPosition(position.0 + (held - at) as u64)
+    }
+
+    /// Where `len` bytes at `position` are, if they are among the chunk's first `held` bytes.
+    fn find(&self, position: WalPosition, len: usize, held: usize) -> Option<Range<usize>> {
+        let (before, after) = self.jumps.split_at(self.jumps.partition_point(|(to, _)| *to <= position));
+        let (start, from) = before.last().copied().unwrap_or((self.start, 0));
+        let at = from + usize::try_from(position.0.checked_sub(start.0)?).ok()?;
+        (at + len <= after.first().map_or(held, |(_, next)| *next)).then_some(at..at + len)
+    }
+}
 
 /// A chunk that is full, or was left when its WAL file ended.
 struct RetiredChunk {
-    start: WalPosition,
+    layout: Layout,
     bytes: ChunkView,
 }
 
 /// The chunk being filled.
 struct Current {
-    start: WalPosition,
+    layout: Layout,
     writer: ChunkWriter,
-    /// False for the buffer of a large group.
+    /// False for the buffer of a large group, or of the first recovered groups.
     is_chunk: bool,
 }
 
@@ -64,12 +100,47 @@ impl TailCache {
         }
         loop {
             if let Some(writer) = self.region.take() {
-                self.current = Some(Current { start: position, writer, is_chunk: true });
+                self.current = Some(Current { layout: Layout::new(position), writer, is_chunk: true });
                 return true;
             }
             let Some(oldest) = self.kept.pop_front() else { return false };
             oldest.bytes.release();
         }
+    }
+
+    /// Adds a group that recovery has read, after those before it. A group that no chunk can hold stays on
+    /// the disk. Call [`end_recovery`](Self::end_recovery) before the first `reserve`.
+    pub(crate) fn add_recovered(&mut self, position: WalPosition, group: &[u8]) {
+        let len = group.len().next_multiple_of(GROUP_ALIGNMENT);
+        if let Some(Current { layout, writer, .. }) = &mut self.current
+            && writer.remaining() >= len
+        {
+            layout.jumps.push((position, writer.published()));
+        } else if !self.reserve_recovered(position, len) {
+            return;
+        }
+        self.spare()[..group.len()].copy_from_slice(group);
+        self.publish(len);
+    }
+
+    fn reserve_recovered(&mut self, position: WalPosition, len: usize) -> bool {
+        let first_bytes = self.region.chunks() * self.chunk_bytes() / FIRST_BUFFER_ONE_IN;
+        if self.start().is_none() && len <= first_bytes {
+            return self.reserve_buffer(position, first_bytes.next_multiple_of(BLOCK));
+        }
+        len <= self.chunk_bytes() && self.reserve(position, len)
+    }
+
+    /// Lets the writer continue in the last chunk, instead of making another resident. Its next group starts
+    /// at a block, in the WAL and in memory.
+    pub(crate) fn end_recovery(&mut self) {
+        let Some(Current { layout, writer, is_chunk: true }) = &mut self.current else {
+            return self.retire();
+        };
+        let held = writer.published();
+        let next = WalPosition(layout.end(held).0.next_multiple_of(BLOCK as u64));
+        writer.publish(held.next_multiple_of(BLOCK) - held);
+        layout.jumps.push((next, writer.published()));
     }
 
     /// Large groups' buffers together take at most as much memory as the chunks, unless there is only one.
@@ -80,7 +151,7 @@ impl TailCache {
             self.kept.pop_front();
         }
         let writer = Region::new(len, 1).ok().and_then(|buffer| buffer.take());
-        self.current = writer.map(|writer| Current { start, writer, is_chunk: false });
+        self.current = writer.map(|writer| Current { layout: Layout::new(start), writer, is_chunk: false });
         self.current.is_some()
     }
 
@@ -123,10 +194,10 @@ impl TailCache {
     }
 
     fn retire(&mut self) {
-        if let Some(Current { start, writer, .. }) = self.current.take()
+        if let Some(Current { layout, writer, .. }) = self.current.take()
             && writer.published() > 0
         {
-            self.kept.push_back(RetiredChunk { start, bytes: writer.view() });
+            self.kept.push_back(RetiredChunk { layout, bytes: writer.view() });
         }
     }
 
@@ -143,29 +214,25 @@ impl TailCache {
         self.current.as_mut().map(|current| current.writer.publish(len))
     }
 
-    /// The first position that is still cached. All later positions are cached too.
+    /// The first position that is still cached.
     pub(crate) fn start(&self) -> Option<WalPosition> {
-        self.kept.front().map(|kept| kept.start).or(self.current.as_ref().map(|current| current.start))
+        self.kept.front().map(|it| it.layout.start).or(self.current.as_ref().map(|it| it.layout.start))
     }
 
     /// The position of the next byte to be published. None before `reserve`.
     pub(crate) fn end(&self) -> Option<WalPosition> {
-        self.current.as_ref().map(|it| WalPosition(it.start.0 + it.writer.published() as u64))
+        self.current.as_ref().map(|it| it.layout.end(it.writer.published()))
     }
 
     fn find(&self, position: WalPosition, len: usize) -> Option<ChunkView> {
-        let part = |start: WalPosition, view: &dyn Fn() -> ChunkView, held: usize| {
-            let at = usize::try_from(position.0.checked_sub(start.0)?).ok()?;
-            (at + len <= held).then(|| view().slice(at..at + len))
-        };
-        if let Some(current) = &self.current
-            && position >= current.start
+        if let Some(Current { layout, writer, .. }) = &self.current
+            && position >= layout.start
         {
-            return part(current.start, &|| current.writer.view(), current.writer.published());
+            return layout.find(position, len, writer.published()).map(|range| writer.view().slice(range));
         }
-        let index = self.kept.partition_point(|kept| kept.start <= position).checked_sub(1)?;
-        let kept = &self.kept[index];
-        part(kept.start, &|| kept.bytes.clone(), kept.bytes.len())
+        let index = self.kept.partition_point(|kept| kept.layout.start <= position).checked_sub(1)?;
+        let RetiredChunk { layout, bytes } = &self.kept[index];
+        layout.find(position, len, bytes.len()).map(|range| bytes.slice(range))
     }
 
     /// A view of `len` bytes at `position`, for the shard's own use within a turn or a write.
@@ -208,8 +275,6 @@ impl TailCache {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const BLOCK: usize = 4096;
 
     fn cache(chunks: usize) -> TailCache {
         TailCache::new(Region::new(BLOCK, chunks).unwrap())
@@ -289,6 +354,33 @@ mod tests {
         }
         (16..21).for_each(|block| write(&mut cache, block * BLOCK as u64, 2));
         assert_eq!(cache.bytes_in_buffers(), 0);
+    }
+
+    #[test]
+    fn recovered_groups_are_packed_and_the_writer_continues_after_them() {
+        let mut cache = TailCache::new(Region::new(4 * BLOCK, 2).unwrap());
+        let at = |block: u64| block * BLOCK as u64;
+        (0..50).for_each(|block| cache.add_recovered(WalPosition(at(block)), &[block as u8; 100]));
+        cache.add_recovered(WalPosition(at(50)), &[50; 5 * BLOCK]);
+        cache.add_recovered(WalPosition(at(55)), &[55; 100]);
+        cache.end_recovery();
+        write(&mut cache, at(56), 56);
+        assert_eq!(cache.region().free_chunks(), 1);
+        for block in (0..50).chain([55, 56]) {
+            assert_eq!(*lend(&cache, at(block) + 8, 92).unwrap(), [block as u8; 92]);
+        }
+        assert!(lend(&cache, at(7) + 8, 100).is_none() && lend(&cache, at(50), 8).is_none());
+        assert_eq!(lend(&cache, at(56), BLOCK).unwrap().as_ptr().addr() % BLOCK, 0);
+    }
+
+    #[test]
+    fn a_few_recovered_groups_take_no_chunk() {
+        let mut cache = cache(4);
+        cache.add_recovered(WalPosition(0), &[1; 100]);
+        cache.end_recovery();
+        assert_eq!(cache.region().free_chunks(), 4);
+        write(&mut cache, BLOCK as u64, 2);
+        assert_eq!([0, BLOCK as u64].map(|position| lend(&cache, position, 100).unwrap()[99]), [1, 2]);
     }
 
     #[test]

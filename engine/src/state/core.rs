@@ -13,12 +13,14 @@ use crate::config::Config;
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, ShardId};
 use crate::mailbox::Mailbox;
+use crate::mailbox::ahead::AheadBudget;
 use crate::mailbox::append::AppendError;
 use crate::manifest::{Change, Manifest, ManifestError, ManifestFile};
 use crate::metrics::Metrics;
 use crate::planted::{Planted, planted};
 use crate::scheduler::Scheduler;
 use crate::segment::files::SegmentFiles;
+use crate::state::blocks::SharedBlocks;
 use crate::state::polling::Polling;
 use crate::state::{State, StateCell};
 use crate::wal::lease::Leases;
@@ -52,6 +54,9 @@ pub(crate) struct Core {
     /// The WAL files that reads in flight have pinned.
     pub leases: Leases,
     pub files: SegmentFiles,
+    pub blocks: Rc<SharedBlocks>,
+    /// The memory for read-ahead, which readers and `blocks` share.
+    pub ahead: Arc<AheadBudget>,
     pub metrics: RefCell<Metrics>,
     /// Notified when maintenance has work to do.
     pub maintain: Event,
@@ -217,6 +222,7 @@ impl Core {
         let waiting = std::mem::take(&mut state.waiting);
         state.waiting_count = 0;
         state.feeds.clear();
+        state.appenders.fail(&error);
         drop(state);
         let budget = arrivals.into_iter().map(|queued| queued.arrival.refuse(error.clone())).sum();
         waiting.into_values().flatten().for_each(|fetch| fetch.refuse(&error));

@@ -11,6 +11,8 @@ pub(crate) struct CompactionState {
     pub is_disabled: bool,
     /// A transaction has no marker before this offset, so the next compaction needs later records.
     pub searched_to: Offset,
+    /// No tombstone lies before this offset.
+    pub erased_to: Offset,
     /// Tombstones before this offset have existed long enough for readers to see them.
     seen_to: Offset,
     /// The next value of `seen_to`, and when its grace period started.
@@ -25,6 +27,7 @@ impl CompactionState {
         CompactionState {
             is_disabled: false,
             searched_to: Offset(0),
+            erased_to: Offset(0),
             seen_to: compacted_to,
             next: (log_end, now),
             has_waited: false,

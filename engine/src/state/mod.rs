@@ -1,10 +1,13 @@
 //! A shard's state in memory, which appends, reads and background tasks share on the shard's thread.
 
+pub(crate) mod appenders;
 pub(crate) mod backup;
+pub(crate) mod blocks;
 pub(crate) mod cache;
 mod cell;
 pub(crate) mod core;
 pub(crate) mod derived;
+pub(crate) mod erasure;
 pub(crate) mod failures;
 pub(crate) mod grace;
 pub(crate) mod lifetime;
@@ -20,6 +23,7 @@ pub(crate) mod scattered;
 pub(crate) mod segments;
 mod shard;
 pub(crate) mod summary;
+mod tail_times;
 pub(crate) mod view;
 mod waiting;
 

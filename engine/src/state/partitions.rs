@@ -14,6 +14,7 @@ use crate::mailbox::hold::RetentionHold;
 use crate::mailbox::watermarks::Watermarks;
 use crate::state::replica::ReplicaState;
 use crate::state::runs::{RunRef, Runs};
+use crate::state::tail_times::TailTimes;
 use crate::wal::group::Placed;
 
 /// A batch that is still in the WAL.
@@ -52,6 +53,7 @@ pub(crate) struct Partition {
     pub log_end: Offset,
     /// Batches in the WAL, or sealed and still in the tail cache; in offset order.
     pub tail: VecDeque<TailEntry>,
+    pub tail_times: TailTimes,
     /// The last recorded arrival among the batches that have entered the tail, ms, or 0.
     pub arrival_ms: i64,
     pub runs: Runs,
@@ -69,6 +71,8 @@ pub(crate) struct Partition {
     pub is_in_open_group: bool,
     /// Whether a reader that does not wait for the sync has fetched from it since the log was opened.
     pub has_early_readers: bool,
+    /// Whether an appender is its only writer.
+    pub has_appender: bool,
     pub replica: Option<Box<ReplicaState>>,
 }
 
@@ -81,6 +85,7 @@ impl Partition {
             flushed: log_start,
             log_end: log_start,
             tail: VecDeque::new(),
+            tail_times: TailTimes::default(),
             arrival_ms: 0,
             runs: Runs::default(),
             touched: WalSequence(0),
@@ -90,11 +95,16 @@ impl Partition {
             deleting: false,
             is_in_open_group: false,
             has_early_readers: false,
+            has_appender: false,
             replica: None,
         }
     }
 
     pub(crate) fn push_tail(&mut self, placed: &Placed) {
+        if self.tail.is_empty() {
+            self.tail_times = TailTimes::default();
+        }
+        self.tail_times.add(placed.max_timestamp_ms);
         self.tail.push_back(TailEntry::from(placed));
         // The last one, not the largest, so that a time from a wrong clock does not stay.
         self.arrival_ms = placed.arrival_ms.unwrap_or(self.arrival_ms);

@@ -12,15 +12,18 @@ use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
 use crate::ids::{FileNumber, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
+use crate::mailbox::appender::AppenderRequest;
 use crate::mailbox::feed::FeedSender;
 use crate::mailbox::fetch::FetchRequest;
 use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::{Arrival, Queued};
 use crate::manifest::{Change, ReplicaChange};
 use crate::record::{AgeRule, BatchView};
+use crate::state::appenders::Appenders;
 use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
+use crate::state::erasure::Erasure;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
 use crate::state::partitions::{Partition, Partitions};
@@ -45,12 +48,14 @@ pub(crate) struct State {
     pub wal: WalRing,
     pub cache: TailCache,
     pub preparation: Preparation,
+    pub erasure: Erasure,
     /// The requests that wait for a commit group, in order of arrival.
     pub arrivals: VecDeque<Queued>,
     /// An upper bound on the bytes that `arrivals` take in a group.
     pub arrival_bytes: u64,
     /// Whether `arrivals` may hold an append that waits only for its offset.
     pub may_have_accepted: bool,
+    pub appenders: Appenders,
     /// Copies of the open group's batches, for the partitions that have early readers.
     pub open_batches: Vec<BatchView>,
     /// Fetches waiting at the end of their partitions.
@@ -68,6 +73,8 @@ pub(crate) struct State {
     pub remote_ranges: FxHashMap<PartitionId, RemoteRange>,
     /// The tiered storage that has started. It has no records of a partition without a remote range.
     pub remote_log: Option<Arc<dyn RemoteLog>>,
+    /// In a read-only log, reads the store for the tiered partitions that have no remote range.
+    pub archive: Option<Arc<dyn RemoteLog>>,
     /// Compaction's state, by partition.
     pub compaction: FxHashMap<PartitionId, CompactionState>,
     /// When to compact, for the partitions that were given a trigger.
@@ -122,6 +129,9 @@ impl State {
 
     /// Queues a request for the next commit group.
     pub(crate) fn queue(&mut self, arrival: Arrival, now: Nanos) {
+        if let Arrival::Appender(AppenderRequest::Close(closed)) = arrival {
+            self.close_appenders(now, |id| (id == closed).then_some(AppendError::AppenderClosed(id)));
+        }
         self.arrival_bytes += arrival.bytes_max();
         self.may_have_accepted |= arrival.is_accepted_append();
         self.arrivals.push_back(Queued { arrival, since: now });
@@ -189,6 +199,7 @@ impl State {
     /// Changes a partition's settings.
     pub(crate) fn configure(&mut self, id: PartitionId, config: PartitionConfig, now_ms: i64) {
         self.partitions.configure(id, config);
+        self.appenders.status(id).inspect(|appender| appender.set_needs_keys(config.compact));
         // Apply the age limit to all files: finding those that hold the partition is not worth the cost.
         let files = self.wal.full.iter_mut().chain(&mut self.wal.active);
         files.for_each(|file| file.seal_within(config.segment_age_max_ms, now_ms));

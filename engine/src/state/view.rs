@@ -3,7 +3,7 @@
 use rustc_hash::FxHashSet;
 use thalweg_io::Nanos;
 
-use crate::ids::PartitionId;
+use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::fetch::{FetchError, FetchRequest};
 use crate::mailbox::query::QueryRequest;
@@ -24,17 +24,21 @@ pub(crate) struct ViewState {
 }
 
 impl ViewState {
+    /// Whether a fetch has to wait for a refresh.
+    pub(crate) fn is_stale_for(&self, fetch: &FetchRequest, now: Nanos) -> bool {
+        // A long read would otherwise share the disk with refreshes, and chase the writer.
+        !fetch.continues && now >= self.stale_at || fetch.remote.stored_end > Offset(0)
+    }
+
     /// Keeps a request that must not be served from a stale view, and returns any other.
     pub(crate) fn hold_if_stale(&mut self, request: Request, now: Nanos) -> Option<Request> {
-        let is_lookup = match &request {
-            // A long read would otherwise share the disk with refreshes, and chase the writer.
-            Request::Fetch(fetch) => !fetch.continues,
-            Request::Query(query) => {
-                matches!(query, QueryRequest::Describe(..) | QueryRequest::Watermarks(..))
-            }
+        let is_stale = match &request {
+            Request::Fetch(fetch) => self.is_stale_for(fetch, now),
+            Request::Query(QueryRequest::Describe(..) | QueryRequest::Watermarks(..)) => now >= self.stale_at,
+            Request::Query(QueryRequest::Answer(..)) => true,
             _ => false,
         };
-        if is_lookup && now >= self.stale_at {
+        if is_stale {
             self.held.push(request);
             return None;
         }

@@ -245,7 +245,11 @@ mod tests {
         config.expire_by_timestamp = true;
         assert_eq!(len(&config), 50);
         config.stated = crate::config::Stated::of(&config);
-        assert_eq!(len(&config), 82);
+        assert_eq!(len(&config), 106);
+        config.store_retention = Retention { bytes_max: Some(10), age_max_ms: Some(11) };
+        assert_eq!(len(&config), 122);
+        config.stated = crate::config::Stated::of(&PartitionConfig { tiered: true, ..Default::default() });
+        assert_eq!(len(&config), 90);
         assert!(read_settings(&mut Fields::new(&[128; 99])).is_err(), "a flag nobody knows yet");
     }
 }

@@ -60,6 +60,8 @@ pub(crate) struct WalFile {
     pub filled_to: u64,
     /// The partitions that have batches in the file, each listed once.
     pub touched: Vec<PartitionId>,
+    /// The partitions whose creation, and so whose name, is in the file.
+    pub created: Vec<PartitionId>,
     /// The highest number of any atomic append that has a part in the file.
     pub last_atomic: u64,
     /// Wall clock of the first group, ms.
@@ -94,6 +96,7 @@ impl WalFile {
             len,
             filled_to: u64::MAX,
             touched: Vec::new(),
+            created: Vec::new(),
             last_atomic: 0,
             since_ms: header.started_ms,
             seal_at_ms: if len > header.file_bytes { i64::MIN } else { i64::MAX },
@@ -209,6 +212,7 @@ impl WalRing {
             len: self.file_bytes,
             filled_to: spare.filled_to,
             touched: Vec::new(),
+            created: Vec::new(),
             last_atomic: 0,
             since_ms: now_ms,
             seal_at_ms: i64::MAX,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use thalweg_io::{BLOCK, Backend, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, Op, OpenMode, Reactor};
 
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, WalPosition, WalSequence};
@@ -82,24 +82,35 @@ impl Scan {
     }
 }
 
-/// Opens the files of the ring and reads their groups. `strays` are files that the manifest does not list.
-/// Any live WAL files among them are read too, because they may prove that a group was durable.
+/// The files to scan.
+#[derive(Clone, Copy)]
+pub(crate) struct WalFiles<'a> {
+    pub dir: &'a Path,
+    /// The files of the ring.
+    pub listed: &'a [FileNumber],
+    /// Files that the manifest does not list. Any live WAL files among them are read too, because they may
+    /// prove that a group was durable.
+    pub strays: &'a [FileNumber],
+    pub mode: OpenMode,
+}
+
+/// Receives each intact group in order, with its position and its verified bytes, without the padding.
+pub(crate) type Visit<'a> = &'a mut dyn FnMut(&FoundGroup, WalPosition, &[u8]);
+
+/// Opens the files of the ring and reads their groups.
 ///
 /// # Errors
 /// If a file can't be opened or synced. The error includes the file's path. Also if a read fails for a
 /// reason that says nothing about the file, such as a lack of memory.
-pub async fn scan<B: Backend>(
-    reactor: &Reactor<B>,
-    dir: &Path,
-    files: impl Iterator<Item = FileNumber>,
-    strays: &[FileNumber],
+pub(crate) async fn scan(
+    reactor: &Reactor,
+    files: WalFiles<'_>,
     identity: &WalIdentity,
     outside_durable: GroupNumber,
-    mode: OpenMode,
+    visit: Visit<'_>,
 ) -> io::Result<Scan> {
-    let reactor = &reactor.erased();
-    let found = find_files(reactor, dir, files, strays, identity, mode, Reach::Everything).await?;
-    walk_files(reactor, found, identity, outside_durable, Reach::Everything).await
+    let found = find_files(reactor, files, identity, Reach::Everything).await?;
+    walk_files(reactor, found, identity, outside_durable, Reach::Everything, visit).await
 }
 
 /// How many bytes after the last group a scan reads to verify the mark of a clean close. The mark can be
@@ -110,14 +121,13 @@ const AFTER_CLOSE_BYTES: usize = 256 << 10;
 /// files. None if the groups do not end at `last`, in which case a full scan is needed.
 pub(crate) async fn scan_closed(
     reactor: &Reactor,
-    dir: &Path,
-    files: impl Iterator<Item = FileNumber>,
+    files: WalFiles<'_>,
     identity: &WalIdentity,
     last: GroupNumber,
-    mode: OpenMode,
+    visit: Visit<'_>,
 ) -> io::Result<Option<Scan>> {
-    let found = find_files(reactor, dir, files, &[], identity, mode, Reach::Groups).await?;
-    let scan = walk_files(reactor, found, identity, last, Reach::Groups).await?;
+    let found = find_files(reactor, files, identity, Reach::Groups).await?;
+    let scan = walk_files(reactor, found, identity, last, Reach::Groups, visit).await?;
     if scan.tail.missing == last.next() && scan.tail.later_durable.is_none() {
         return Ok(Some(scan));
     }
@@ -133,10 +143,12 @@ async fn walk_files(
     identity: &WalIdentity,
     outside_durable: GroupNumber,
     reach: Reach,
+    visit: Visit<'_>,
 ) -> io::Result<Scan> {
     let mut walk = Walk {
         identity,
         reach,
+        visit,
         groups: Vec::new(),
         expected: identity.floor_group,
         previous: None,
@@ -196,15 +208,12 @@ async fn close_all(reactor: &Reactor, files: &[FoundFile]) {
 /// Opens the files of the ring. Returns the live ones in order of use, followed by the spares.
 async fn find_files(
     reactor: &Reactor,
-    dir: &Path,
-    files: impl Iterator<Item = FileNumber>,
-    strays: &[FileNumber],
+    WalFiles { dir, listed, strays, mode }: WalFiles<'_>,
     identity: &WalIdentity,
-    mode: OpenMode,
     reach: Reach,
 ) -> io::Result<Vec<FoundFile>> {
     let mut found = Vec::new();
-    for number in files.chain(strays.iter().copied()) {
+    for &number in listed.iter().chain(strays) {
         let path = file_path(dir, number);
         let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let opened = reactor.open(&path, mode).await;
@@ -241,6 +250,7 @@ async fn find_files(
 struct Walk<'a> {
     identity: &'a WalIdentity,
     reach: Reach,
+    visit: Visit<'a>,
     groups: Vec<FoundGroup>,
     expected: GroupNumber,
     /// Checksum of the last group's header; none before the first group.
@@ -304,6 +314,9 @@ impl Walk<'_> {
             let rest = bytes.from(at, claimed as usize).await;
             match read_group(self.identity, self.expected, index, header, previous, rest, at) {
                 Ok(group) => {
+                    let stride = stride(self.identity.file_bytes);
+                    let position = WalPosition::new(header.sequence, at as u64, stride);
+                    (self.visit)(&group, position, &rest[..rest.len().min(group.header.len as usize)]);
                     at = group.end as usize;
                     previous = group.header.crc;
                     self.witness(&group.header, file.number);

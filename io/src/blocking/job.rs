@@ -88,12 +88,10 @@ fn write(
 ) -> io::Result<Option<Errno>> {
     match (durability, strategy) {
         (Durability::Volatile, _) => pwrite::write(fd, position, bytes).map(|()| None),
-        (Durability::Durable, CommitStrategy::WriteThenSync | CommitStrategy::Hybrid) => {
+        (Durability::Durable, CommitStrategy::WriteThenSync) => {
             pwrite::write_then_sync(fd, position, bytes).map(|()| None)
         }
-        (Durability::Durable, CommitStrategy::Dsync | CommitStrategy::Blocking) => {
-            pwrite::write_dsync(fd, position, bytes)
-        }
+        (Durability::Durable, CommitStrategy::Dsync) => pwrite::write_dsync(fd, position, bytes),
     }
 }
 

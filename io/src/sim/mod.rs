@@ -43,7 +43,6 @@ mod pages;
 mod process;
 mod random;
 mod state;
-#[doc(hidden)]
 pub mod system;
 mod trace;
 
@@ -56,7 +55,6 @@ pub use disk::SimDisk;
 pub use fault::{Effect, FaultRule, OpKind};
 pub use options::SimOptions;
 pub use pages::SECTOR;
-#[doc(hidden)]
 pub use process::{Process, Step};
 pub use random::SimRandom;
 pub use trace::Event;

@@ -88,6 +88,14 @@ impl Process {
         &self.disk
     }
 
+    pub(crate) fn read_file(&self, name: &str) -> Option<Vec<u8>> {
+        self.disk.contents(name)
+    }
+
+    pub(crate) fn replace_file(&self, name: &str, bytes: &[u8]) {
+        self.disk.put(name, bytes);
+    }
+
     /// A disk that stands in for files in memory.
     #[must_use]
     pub fn memory() -> SimDisk {

@@ -106,7 +106,6 @@ pub unsafe fn epoll_wait(epoll: c_int, events: *mut c_void, events_max: c_int, t
 }
 
 /// Makes this binary call the functions of [`sim::system`](crate::sim::system) in place of the C library's.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! simulate_system {
     () => {

@@ -45,8 +45,6 @@ pub struct UringBackend {
     /// Operations to retry, each with the earliest time for its retry.
     pub(super) later: Vec<(Nanos, usize)>,
     pub(super) done: Vec<Completion>,
-    /// Writes that have completed and wait for a sync on this thread.
-    pub(super) written: Vec<(FileId, usize)>,
     pub(super) answers: Vec<(usize, i32)>,
     pub(super) files: RealFiles,
     pub(super) strategy: CommitStrategy,
@@ -83,7 +81,6 @@ impl UringBackend {
             queue: VecDeque::new(),
             later: Vec::new(),
             done: Vec::new(),
-            written: Vec::new(),
             answers: Vec::new(),
             files: RealFiles::open_root(root)?,
             strategy,
@@ -99,11 +96,6 @@ impl UringBackend {
     #[must_use]
     pub fn strategy(&self) -> CommitStrategy {
         self.files.sync_support.strategy(self.strategy)
-    }
-
-    /// Sets the commit strategy for the durable writes that are submitted from now on.
-    pub fn set_strategy(&mut self, strategy: CommitStrategy) {
-        self.strategy = strategy;
     }
 
     /// Keeps the kernel's worker threads of this ring on `cores`, away from threads that spin.
@@ -171,12 +163,10 @@ impl UringBackend {
             match self.judge(key, result) {
                 Fate::Again => self.queue.push_back(key),
                 Fate::Later => self.later.push((self.now().plus_us(RETRY_PAUSE_US), key)),
-                Fate::Written(file) => self.written.push((file, key)),
                 Fate::Done(result) => self.finish(key, result),
             }
         }
         self.answers = answers;
-        self.sync_written();
     }
 
     pub(super) fn finish(&mut self, key: usize, result: io::Result<Reply>) {
@@ -343,7 +333,7 @@ impl Backend for UringBackend {
     }
 
     fn writes_aside(&self) -> bool {
-        matches!(self.strategy, CommitStrategy::Dsync | CommitStrategy::WriteThenSync)
+        true
     }
 
     fn may_overlap_commits(&self) -> bool {

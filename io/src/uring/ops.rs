@@ -27,10 +27,6 @@ pub(super) enum Commit {
     Dsync,
     /// By a sync in the ring after the write.
     ThenSync,
-    /// By a blocking sync on this thread after the write.
-    ThenSyncHere,
-    /// By a blocking `RWF_DSYNC` write on this thread.
-    Here,
     /// Like `ThenSync`, because the kernel refused `RWF_DSYNC` with this error.
     Refused(Errno),
     /// The write is complete, and the sync is in flight. Holds the error from `Refused`, if any.
@@ -125,8 +121,6 @@ fn prepare(op: Op, strategy: CommitStrategy, supported: &Supported) -> (Option<B
                 (Durability::Volatile, _) => Commit::Volatile,
                 (Durability::Durable, CommitStrategy::Dsync) => Commit::Dsync,
                 (Durability::Durable, CommitStrategy::WriteThenSync) => Commit::ThenSync,
-                (Durability::Durable, CommitStrategy::Hybrid) => Commit::ThenSyncHere,
-                (Durability::Durable, CommitStrategy::Blocking) => Commit::Here,
             };
             let transfer = Transfer::new(position, buf.as_slice());
             let work = transfer.map(|transfer| Work::Write { file, transfer, commit });

@@ -4,12 +4,11 @@ use std::io;
 use std::mem;
 
 use io_uring::squeue;
-use rustix::io::{Errno, retry_on_intr};
+use rustix::io::Errno;
 
 use super::backend::UringBackend;
 use super::ops::{self, Commit, InFlight, Work};
-use crate::backend::{FileId, Reply};
-use crate::pwrite;
+use crate::backend::{CommitStrategy, Reply};
 use crate::real_files;
 
 /// What an operation does next.
@@ -18,12 +17,10 @@ pub(super) enum Step {
     Done(io::Result<Reply>),
 }
 
-/// How an operation continues after a completion: requeued now or after a backoff, synced, or finished.
+/// How an operation continues after a completion: requeued now or after a backoff, or finished.
 pub(super) enum Fate {
     Again,
     Later,
-    /// The write is complete, and needs a sync on this thread, which the file's other writes share.
-    Written(FileId),
     Done(io::Result<Reply>),
 }
 
@@ -45,13 +42,6 @@ impl UringBackend {
             Work::Write { file, commit: Commit::Syncing(_), .. } => ops::sync(target(*file)?),
             Work::Write { file, transfer, .. } if transfer.complete() => {
                 target(*file)?; // nothing to write, but the file must be open
-                return Ok(Step::Done(Ok(Reply::Done)));
-            }
-            Work::Write { file, transfer, commit: Commit::Here } => {
-                let bytes = buffer.as_ref().ok_or(Errno::INVAL)?.as_slice();
-                if let Some(refused) = pwrite::write_dsync(files.get(*file)?, transfer.position(), bytes)? {
-                    self.give_up_dsync(refused);
-                }
                 return Ok(Step::Done(Ok(Reply::Done)));
             }
             Work::Write { file, transfer, commit } => {
@@ -133,7 +123,7 @@ impl UringBackend {
     }
 
     fn judge_write(&mut self, key: usize, result: Result<u32, Errno>) -> Fate {
-        let Work::Write { file, transfer, commit } = &mut self.ops[key].work else {
+        let Work::Write { transfer, commit, .. } = &mut self.ops[key].work else {
             return Fate::Done(Err(Errno::INVAL.into()));
         };
         let bytes = match (result, *commit) {
@@ -161,36 +151,16 @@ impl UringBackend {
         *commit = match *commit {
             Commit::ThenSync => Commit::Syncing(None),
             Commit::Refused(errno) => Commit::Syncing(Some(errno)),
-            Commit::ThenSyncHere => return Fate::Written(*file),
-            Commit::Volatile | Commit::Dsync | Commit::Here | Commit::Syncing(_) => {
+            Commit::Volatile | Commit::Dsync | Commit::Syncing(_) => {
                 return Fate::Done(Ok(Reply::Done));
             }
         };
         Fate::Again
     }
 
-    /// Makes the writes in `written` durable with one blocking sync per file, and completes them. They were
-    /// all reaped before the sync, so it covers them.
-    pub(super) fn sync_written(&mut self) {
-        while let Some((file, _)) = self.written.first() {
-            let file = *file;
-            let synced = match self.files.get(file) {
-                Ok(fd) => retry_on_intr(|| rustix::fs::fdatasync(fd)),
-                Err(_) => Err(Errno::BADF),
-            };
-            let (covered, others) = self.written.drain(..).partition(|(each, _)| *each == file);
-            self.written = others;
-            let covered: Vec<_> = covered;
-            for (_, key) in covered {
-                self.finish(key, synced.map(|()| Reply::Done).map_err(io::Error::from));
-            }
-        }
-    }
-
-    /// Falls back from `RWF_DSYNC` to the closest strategy that does not use it.
+    /// Falls back from `RWF_DSYNC` to a write and a sync.
     fn give_up_dsync(&mut self, refused: Errno) {
-        let fallback = self.strategy.with_explicit_sync();
-        if mem::replace(&mut self.strategy, fallback) != fallback {
+        if mem::replace(&mut self.strategy, CommitStrategy::WriteThenSync) == CommitStrategy::Dsync {
             real_files::say_dsync_is_refused(refused);
         }
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use thalweg::{
-    AppendError, FetchOptions, LeaderEpoch, Offset, PartitionId, Replica, ReplicaInfo, retry_fetch,
-};
+use thalweg::detail::ReplicaInfo;
+use thalweg::internal::retry_fetch;
+use thalweg::{AppendError, FetchOptions, LeaderEpoch, Offset, PartitionId, Replica};
 
 use crate::encoding::{decode, encode};
 use crate::log::records::{FRAMING_BYTES, Kind, entry_record, fields, read_entry};

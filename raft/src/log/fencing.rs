@@ -1,7 +1,8 @@
 //! Finds out whether a store has lost a write, and keeps a replaced store from writing.
 
 use futures_util::future::try_join_all;
-use thalweg::{AppendError, LeaderEpoch, Partition, Replica, ReplicaError, Ticket, WriteResult};
+use thalweg::detail::WriteResult;
+use thalweg::{AppendError, LeaderEpoch, Partition, Replica, ReplicaError, Ticket};
 
 use crate::Result;
 use crate::wait::{block_on, wait};

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use thalweg::{Offset, Priority};
+use thalweg::Offset;
+use thalweg::detail::Priority;
 
 use crate::log::disk::Disk;
 use crate::log::saving::Saving;
@@ -115,7 +116,7 @@ impl GroupLog {
     /// [`Error::InvalidIndex`] for a gap, a committed entry that would be replaced, or a commit index beyond
     /// the log; [`Error::Compacted`], [`Error::TooLarge`], [`Error::Engine`].
     pub fn save(&self, state: Option<HardState>, entries: &[Entry]) -> Result<()> {
-        thalweg::burst_blocking(|| self.start_save(state, entries))?.wait()
+        thalweg::internal::burst_blocking(|| self.start_save(state, entries))?.wait()
     }
 
     /// As [`save`](Self::save), without waiting. Saves that are in flight together share syncs.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
-use thalweg::{Ticket, WriteResult};
+use thalweg::Ticket;
+use thalweg::detail::WriteResult;
 
 use crate::Result;
 use crate::wait::wait;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::{Buf, Bytes};
-use thalweg::{Offset, PartitionId, Priority, Ticket, WriteResult};
+use thalweg::detail::{Priority, WriteResult};
+use thalweg::{Offset, PartitionId, Ticket};
 
 use crate::log::disk::{BATCH_EPOCH, Disk, for_each_record};
 use crate::log::records::Pointer;

@@ -6,7 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use thalweg::{LeaderEpoch, Offset, PartitionId, Record, Replica, ReplicaWrite, Ticket, WriteResult};
+use thalweg::detail::WriteResult;
+use thalweg::{LeaderEpoch, Offset, PartitionId, Record, Replica, ReplicaWrite, Ticket};
 
 use crate::Result;
 use crate::encoding::decode;

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
 
-use thalweg::{AppendError, Log, OpeningReplica, PartitionConfig};
+use thalweg::detail::OpeningReplica;
+use thalweg::internal::{LogExt, RestoreExt};
+use thalweg::{AppendError, Log, PartitionConfig};
 
 use crate::encoding::{FRAME_BYTES_MAX, decode};
 use crate::log::disk::{Disk, WRITE_OVERHEAD_BYTES};
@@ -278,8 +280,7 @@ impl RaftStore {
     }
 
     /// [Saves](GroupLog::save) to several groups of this store, each at most once. The groups of one shard
-    /// share one sync, as far as they fit in the engine's `limits.batch_bytes_max`. A thread that will wait
-    /// for the result saves two wake-ups if it calls this within [`thalweg::burst_blocking`].
+    /// share one sync, as far as they fit in the engine's `limits.batch_bytes_max`.
     ///
     /// # Errors
     /// As [`GroupLog::save`]. If one save breaks a rule, none is made.

@@ -54,7 +54,7 @@ pub trait Dialer: Send + Sync + RefUnwindSafe + 'static {
 pub struct Network {
     dialer: Option<Arc<dyn Dialer>>,
     pub(super) transfers: Transfers,
-    pub(super) checks_peers: bool,
+    pub(crate) checks_peers: bool,
     /// Set when a node starts on it.
     pub(super) member: Option<Member>,
 }
@@ -64,14 +64,6 @@ impl Network {
     /// [`Server`](super::Server).
     pub fn with_dialer(dialer: impl Dialer) -> Network {
         Network { dialer: Some(Arc::new(dialer)), ..Network::default() }
-    }
-
-    /// For a dialer that itself makes sure that its peers belong to this group. The group then has no
-    /// identity, and stores and sends only what every release reads.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_checked_peers(self) -> Network {
-        Network { checks_peers: true, ..self }
     }
 }
 

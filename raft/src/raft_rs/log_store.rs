@@ -47,7 +47,8 @@ impl LogStore {
             self.apply_snapshot(ready.snapshot())?;
         }
         if ready.must_sync() {
-            return thalweg::burst_blocking(|| self.start_save(ready.hs(), ready.entries()))?.wait();
+            return thalweg::internal::burst_blocking(|| self.start_save(ready.hs(), ready.entries()))?
+                .wait();
         }
         ready.hs().map_or(Ok(()), |state| self.log.set_commit(state.commit))
     }

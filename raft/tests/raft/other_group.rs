@@ -75,7 +75,11 @@ impl Wires {
 
     async fn start(&self, id: u64, address: &str, log: GroupLog, release: Release) -> Node {
         let (machine, network) = (MemoryMachine::default(), Network::with_dialer(self.clone()));
-        let network = if release == Release::Earlier { network.with_checked_peers() } else { network };
+        let network = if release == Release::Earlier {
+            thalweg_raft::internal::with_checked_peers(network)
+        } else {
+            network
+        };
         let config = Config { allow_log_reversion: Some(true), ..Config::default() };
         let storage = Storage::open(log.clone(), machine.clone()).unwrap();
         let raft = start_with(id, config, storage, network).await.unwrap();

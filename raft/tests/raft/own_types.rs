@@ -84,7 +84,7 @@ async fn the_vote_the_log_ids_and_the_commit_index_survive_restarts() {
     assert_eq!(log.read_vote().await.unwrap(), Some(vote));
     log.blocking_append(vec![entry(3, 21)]).await.unwrap();
     // Reads from the disk need no tokio runtime.
-    let read = std::thread::spawn(move || thalweg::block_on(log.try_get_log_entries(..)));
+    let read = std::thread::spawn(move || thalweg::internal::block_on(log.try_get_log_entries(..)));
     assert_eq!(read.join().unwrap().unwrap(), [entry(3, 21)]);
 }
 

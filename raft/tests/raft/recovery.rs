@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::rc::Rc;
 
-use thalweg::{Config, LeaderEpoch, Record};
+use thalweg::{LeaderEpoch, Record};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 use thalweg_raft::{Applied, Entry, Error, GroupLog, HardState, RaftStore, Result};
 
@@ -178,7 +178,7 @@ fn compaction_and_removal_free_the_disk_and_idle_groups_keep_their_state() {
         let segments = disk.files().into_iter().filter(|(_, len)| *len != config("").wal.file_bytes);
         segments.filter(|(path, _)| path.extension().is_some()).map(|(_, len)| len).sum::<u64>()
     };
-    let engine = Simulated::open(&disk, Config { shards: Some(1), ..config("simulated") });
+    let engine = Simulated::open(&disk, config("simulated").with_shards(1));
     engine.run(|log| {
         let store = RaftStore::open(log).unwrap();
         let [idle, busy, removed] = [1, 2, 3].map(|id| store.group(id).unwrap());
@@ -234,7 +234,7 @@ fn no_commit_index_is_stored_after_entries_that_were_refused() {
 #[test]
 fn a_store_on_a_full_disk_opens_again_and_can_remove_a_group() {
     let disk = SimDisk::new(1);
-    let engine = Simulated::open(&disk, Config { shards: Some(1), ..config("simulated") });
+    let engine = Simulated::open(&disk, config("simulated").with_shards(1));
     disk.set_capacity(8 << 20);
     engine.run(|log| {
         let old = RaftStore::open(log).unwrap().groups([1, 2]).unwrap();

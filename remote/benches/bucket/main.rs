@@ -5,6 +5,8 @@
 #![forbid(unsafe_code)]
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
+#[path = "../../tests/tier/format_1.rs"]
+mod format_1;
 mod store;
 
 use std::collections::BTreeMap;
@@ -15,9 +17,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{BoxFuture, try_join_all};
 use thalweg::{Config, Engine, Offset, Partition, PartitionConfig, PartitionId, ReadFrom, Record, Retention};
+use thalweg_remote::internal::tier::edit::TieredPartition;
+use thalweg_remote::internal::tier::{Ownership, Roles, TierExt, open_tier, read_catalog_root};
 use thalweg_remote::store::{Memory, ObjectStore};
-use thalweg_remote::tier::edit::{Change, Edit, TieredPartition};
-use thalweg_remote::tier::{Ownership, Roles, Tier, TierConfig, read_catalog_root};
+use thalweg_remote::tier::{Tier, TierConfig};
 
 use crate::store::{Bucket, PARTITIONS, RUN_BYTES, RUN_MS, RUN_RECORDS, old_object};
 
@@ -61,17 +64,14 @@ fn tiered() -> PartitionConfig {
 async fn write_format_1(bucket: &Bucket, runs: u64) {
     let entry = |number: u32| {
         let (id, name, retention) = (PartitionId(number), name(number.into()), Retention::default());
-        Change::Partition(TieredPartition { number, id, name, config: tiered(), retention, start: Offset(0) })
+        TieredPartition { number, id, name, config: tiered(), retention, start: Offset(0) }
     };
-    let added = |(object, run)| Change::Added { object, runs: vec![run], replaces: Vec::new() };
-    let objects = (0..runs).step_by(64).map(|run| run * PARTITIONS..runs.min(run + 64) * PARTITIONS);
-    let objects = objects.map(|indexes| indexes.map(old_object).map(added).collect());
-    let mut previous = 0;
-    for (number, changes) in
-        (1..).zip([(0..PARTITIONS as u32).map(entry).collect()].into_iter().chain(objects))
-    {
+    let (mut partitions, mut previous) = (Vec::from_iter((0..PARTITIONS as u32).map(entry)), 0);
+    let steps = (0..runs).step_by(64).map(|run| run * PARTITIONS..runs.min(run + 64) * PARTITIONS);
+    for (number, indexes) in (1..).zip(std::iter::once(0..0).chain(steps)) {
+        let objects = Vec::from_iter(indexes.map(old_object).map(|(object, run)| (object, vec![run])));
         let (bytes, crc) =
-            Edit { number, snapshot: 1, previous, epoch: 1, owner: OWNER, attempt: 0, changes }.encode();
+            format_1::encode((number, previous), OWNER, &std::mem::take(&mut partitions), &objects);
         bucket.create(&format!("catalog/{number:020}"), bytes.into()).await.unwrap();
         previous = crc;
     }
@@ -93,11 +93,11 @@ async fn tier(engine: &Engine, bucket: &Arc<Bucket>) -> Tier {
         upload_bytes_min,
         upload_age_max_ms,
         check_interval_ms,
-        linger_ms: 0,
+        gc_grace_ms: 0,
         ..Default::default()
     };
     let (copy, ownership) = (Arc::new(Memory::default()), Ownership::Shared(OWNER, Arc::new(LeadsAll)));
-    Tier::open(engine, bucket.clone(), copy, config, ownership).await.unwrap()
+    open_tier(engine, bucket.clone(), Some(copy), config, ownership, None).await.unwrap()
 }
 
 async fn upload(tier: &Tier, partitions: &[Partition], rounds: usize) {

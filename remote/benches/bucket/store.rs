@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use thalweg::manifest::SegmentKind;
-use thalweg::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
-use thalweg::segment::{ENTRY_BYTES, Run, SegmentIdentity, SegmentImage};
-use thalweg::{BatchView, FileNumber, LeaderEpoch, Offset, PartitionId, ShardId};
+use thalweg::detail::{FileNumber, ShardId};
+use thalweg::internal::manifest::SegmentKind;
+use thalweg::internal::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
+use thalweg::internal::segment::{ENTRY_BYTES, Run, SegmentIdentity, SegmentImage};
+use thalweg::{BatchView, LeaderEpoch, Offset, PartitionId};
+use thalweg_remote::internal::tier::edit::{ObjectMeta, TieredRun};
 use thalweg_remote::store::{Created, Multipart, ObjectInfo, ObjectStore, StoreFuture, StoreOptions, open};
-use thalweg_remote::tier::edit::{ObjectMeta, TieredRun};
 
 pub(crate) const PARTITIONS: u64 = 5000;
 /// The shortest runs that rewriting leaves at the default settings.

@@ -12,6 +12,8 @@ pub const ROOT: &str = "/thalweg/";
 pub const STORAGE: &str = "/thalweg/storage/";
 /// The prefix of the cursors of subscriptions.
 pub const SUBSCRIPTIONS: &str = "/thalweg/subscriptions/";
+/// The prefix of the keys that say which partition a cursor in the log belongs to.
+pub(crate) const SUBSCRIBED: &str = "/thalweg/subscribed/";
 /// The prefix of the embedded store's leases, which it keeps as ordinary entries.
 pub const LEASES: &str = "/thalweg/leases/";
 /// The prefix of the marks by which a client of etcd recognizes its own writes.
@@ -67,18 +69,12 @@ pub fn writer(name: &str) -> String {
 /// How far a subscription has come in a partition.
 #[must_use]
 pub fn progress(subscription: &str, partition: &str) -> String {
-    format!("{}{partition}", subscription_prefix(subscription))
+    format!("{SUBSCRIPTIONS}{}/{partition}", escaped(subscription))
 }
 
 /// The id of the partition that a cursor in the log belongs to.
 pub(crate) fn subscribed(subscription: &str, partition: &str) -> String {
-    format!("{ROOT}subscribed/{}/{partition}", escaped(subscription))
-}
-
-/// The prefix of a subscription's cursors.
-#[must_use]
-pub fn subscription_prefix(subscription: &str) -> String {
-    format!("{SUBSCRIPTIONS}{}/", escaped(subscription))
+    format!("{SUBSCRIBED}{}/{partition}", escaped(subscription))
 }
 
 /// A name as one part of a key: `%` and `/` as in a URL.

@@ -197,12 +197,6 @@ pub struct Ownership {
 }
 
 impl Ownership {
-    /// The resource.
-    #[must_use]
-    pub fn thing(&self) -> &Resource {
-        &self.thing
-    }
-
     /// Its epoch, above those of all owners before.
     #[must_use]
     pub fn epoch(&self) -> Epoch {

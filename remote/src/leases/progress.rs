@@ -37,20 +37,6 @@ pub async fn get(
     found.as_ref().map(parse).transpose()
 }
 
-/// How far a subscription has come in all its partitions, by their names.
-///
-/// # Errors
-/// [`MetadataError`].
-pub async fn list(
-    metadata: &dyn Metadata,
-    subscription: &str,
-) -> Result<Vec<(String, Progress)>, MetadataError> {
-    let prefix = keys::subscription_prefix(subscription);
-    let listing = metadata.list(&prefix).await?;
-    let each = listing.entries.iter().map(|entry| Ok((entry.key[prefix.len()..].to_owned(), parse(entry)?)));
-    each.collect()
-}
-
 /// Moves a subscription forward, and says where it is then: at `to`, or further on if it was there already.
 ///
 /// # Errors

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::keys::RACES;
 use super::{Condition, LeaseId, Metadata, MetadataError, Put};
-use crate::store::RaceReport;
+use crate::store::race::RaceReport;
 
 /// What is raced for goes with a lease, should this process end in the middle.
 const LEASE: Duration = Duration::from_secs(300);

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use thalweg::internal::PartitionExt;
 use thalweg::{FetchOptions, Fetching, Offset, Partition, ReadFrom, Reader};
 
 use super::WalBackend;
@@ -14,7 +15,7 @@ use crate::wal::{BufferStrategy, WalError, WalPartition, WriteThrough};
 /// Keeps committed records for the long term, and reads them.
 ///
 /// The provided methods are right for records that the engine's partition reaches: on its disk, or through
-/// its [`RemoteLog`](thalweg::RemoteLog). A backend can override them to read from another copy.
+/// its [`RemoteLog`](thalweg::internal::RemoteLog). A backend can override them to read from another copy.
 pub trait SegmentBackend: Send + Sync + 'static {
     /// The offsets of the committed records that it keeps.
     fn offsets<'a>(&'a self, partition: &'a Partition) -> BoxFuture<'a, Result<Range<Offset>, WalError>> {
@@ -29,7 +30,7 @@ pub trait SegmentBackend: Send + Sync + 'static {
         partition.fetch(from, options)
     }
 
-    /// As [`fetch`](Self::fetch), with the strict limit of [`Partition::fetch_within`].
+    /// As [`fetch`](Self::fetch), with the strict limit of [`PartitionExt::fetch_within`].
     /// Override both or neither.
     fn fetch_within(&self, partition: &Partition, from: Offset, options: FetchOptions) -> Fetching {
         partition.fetch_within(from, options)
@@ -78,7 +79,7 @@ impl SegmentBackend for Tier {
     }
 }
 
-/// The parts of an open partition, which [`Storage::open`](super::Storage::open) chooses by its mode.
+/// The parts of an open partition, which depend on its mode.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Components {

@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join_all};
+use thalweg::internal::{DerivedState, PartitionExt, StateSnapshot};
 use thalweg::{
-    Batch, BatchView, DerivedState, FetchError, FetchOptions, LeaderEpoch, Offset, Partition, Replica,
-    ReplicaWrite, StateSnapshot,
+    Batch, BatchView, FetchError, FetchOptions, LeaderEpoch, Offset, Partition, Replica, ReplicaWrite,
 };
 
 use crate::mutex::lock;
-use crate::tier::{Tier, TierError};
+use crate::tier::{Tier, TierError, TierExt};
 use crate::wal::WalError;
 
 /// A copy waits for its upload when the engine has so much of it.

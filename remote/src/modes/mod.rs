@@ -6,8 +6,8 @@
 //! | hybrid | the disk, then the object WAL | the disk and the object store | [`Batching`] |
 //! | diskless | the object WAL | the object store | [`BatchingWithRing`] |
 //!
-//! Programs use [`ObjectLog`]. [`Storage`] is the factory below it, which the broker uses directly. A
-//! [`ComponentFactory`] puts a program's own components in place, and [`conformance`] tests them.
+//! Programs use [`ObjectLog`]. A [`ComponentFactory`] puts a program's own components in place, and
+//! [`conformance`] tests them.
 //!
 //! Hybrid partitions share the engine and the remote manifest of tiered local ones. Diskless partitions have
 //! an engine in memory, and so their own tiered storage and manifest. Each object WAL has its own request
@@ -16,30 +16,30 @@
 
 mod components;
 pub mod conformance;
-mod copy;
+pub(crate) mod copy;
 mod mode;
 mod object_clock;
 mod object_cursors;
-mod object_log;
+pub(crate) mod object_log;
 mod object_partition;
 mod outcomes;
 mod pending;
-mod positions;
+pub(crate) mod positions;
 mod registry;
-mod storage;
-mod table;
+pub(crate) mod storage;
+pub(crate) mod table;
 mod wal_backend;
 
 pub use components::{ComponentFactory, Components, LocalSegments, SegmentBackend};
-pub use copy::PartitionCopy;
+pub(crate) use copy::PartitionCopy;
 pub use mode::{PartitionOptions, StorageMode};
 pub use object_log::{ObjectLog, ObjectLogConfig};
 pub use object_partition::ObjectPartition;
 pub use pending::Pending;
-#[doc(hidden)]
-pub use positions::Positions;
-pub use storage::{ModeStats, Storage, StorageConfig};
-pub use table::Table;
+pub(crate) use positions::Positions;
+pub use storage::ModeStats;
+pub(crate) use storage::{Storage, StorageConfig};
+pub(crate) use table::Table;
 pub use wal_backend::{Admission, Durability, WalBackend, WriteGuarantee, Written};
 
 pub use crate::wal::{

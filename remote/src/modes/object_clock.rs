@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use thalweg::internal::AgeExt;
+
 use super::{Storage, Table};
 
 pub(super) const CLOCK: &str = "clock";

@@ -1,6 +1,6 @@
 //! A log in an object store, for programs that embed it.
 
-mod directory;
+pub(crate) mod directory;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use thalweg::{Config, Engine, HandleId, Retention};
+use thalweg::internal::HandleId;
+use thalweg::{Config, Engine, Retention};
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
 
@@ -148,7 +149,7 @@ impl ObjectLog {
     pub fn open(store: Arc<dyn ObjectStore>, config: ObjectLogConfig) -> Result<ObjectLog, WalError> {
         let ObjectLogConfig { data_dir, engine, requests, tier, limits, timeout, components } = config;
         let disk =
-            data_dir.clone().map(|data_dir| Engine::open(Config { data_dir, ..engine.clone() })).transpose();
+            data_dir.clone().map(|data_dir| Engine::open(engine.clone().with_data_dir(data_dir))).transpose();
         let disk = disk.map_err(|error| WalError::Invalid(error.to_string()))?;
         if disk.as_ref().is_some_and(|engine| engine.is_from_backup()) {
             let reason = "data_dir comes from a backup, and would fence the original; open it with `Engine`";

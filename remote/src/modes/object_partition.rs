@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use thalweg::{Batch, HandleId, Offset, ReadFrom, Reader};
+use thalweg::internal::HandleId;
+use thalweg::{Batch, Offset, ReadFrom, Reader};
 
 use super::object_cursors::ObjectCursors;
 use super::object_log::within;

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use thalweg::{AppendError, Caller, Cause, Losses, RefusedBy, ReplicaError, Unread};
+use thalweg::internal::{Caller, Cause, Losses, RefusedBy, Unread};
+use thalweg::{AppendError, ReplicaError};
 use tokio::sync::watch;
 
 use crate::wal::WalError;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use thalweg::config::memory::{MIB, Memory};
+use thalweg::internal::memory::{MIB, Memory, resolved};
 use thalweg::{Config, Engine, LeaderEpoch, Log, Offset, PartitionConfig};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
@@ -19,7 +19,7 @@ use super::{PartitionCopy, PartitionOptions, StorageMode};
 use crate::reservation::Reservation;
 use crate::store::{ObjectStore, RetryConfig, RetryingStore, StoreStats};
 use crate::threads::Threads;
-use crate::tier::{ManifestStatus, Roles, Tier, TierConfig, TierStatus, numbers_after};
+use crate::tier::{ManifestStatus, Roles, Tier, TierConfig, TierExt, TierStatus, numbers_after};
 use crate::wal::{CLAIMS, Wal, WalError, WalLimits, WalPartition, WalStats};
 use crate::wal::{RING_BYTES_DEFAULT, ring_bytes_within};
 
@@ -49,9 +49,8 @@ pub struct StorageConfig {
     /// That log's tiered storage in the first folder, if the caller runs it.
     pub disk_tier: Option<Arc<Tier>>,
     /// Where each mode's last commit is recorded, for a caller that checks the store against it.
-    #[doc(hidden)]
     pub data_dir: Option<PathBuf>,
-    /// The engine in memory takes its limits and batch format from here.
+    /// The engine in memory takes its limits, maintenance and batch format from here.
     pub engine: Config,
     /// The log of diskless partitions, if the caller has [opened it](Storage::open_memory_engine).
     pub memory: Option<Log>,
@@ -142,7 +141,10 @@ fn invalid(error: impl ToString) -> WalError {
 
 /// The settings of the engine for diskless partitions.
 fn memory_config(like: &Config, limit: Memory) -> Config {
-    let mut config = Config { limits: like.limits.clone(), opaque: like.opaque.clone(), ..Config::default() };
+    let mut config = Config::default();
+    (config.limits, config.opaque) = (like.limits.clone(), like.opaque.clone());
+    (config.maintenance, config.prefault_cache) = (like.maintenance, like.prefault_cache);
+    (config.maintenance.disk_iops, config.maintenance.disk_bytes_per_s) = (0, 0);
     // Its files are as fast as its cache, and the ring drops its segments in order.
     (config.group.in_flight_max, config.segment.seal_files_max) = (1, 1);
     (config.segment.run_bytes_min, config.segment.live_percent_min) = (0, 0);
@@ -160,13 +162,14 @@ fn index(mode: StorageMode) -> usize {
 impl Storage {
     /// Starts nothing yet, and sends no request.
     #[must_use]
-    pub fn new(config: StorageConfig) -> Storage {
+    pub fn new(mut config: StorageConfig) -> Storage {
+        config.engine = resolved(&config.engine);
         let (modes, warming) = (Default::default(), Arc::new(Semaphore::new(WARMING_MAX)));
         let inner = Arc::new(Inner { config, modes, warming, memory: OnceCell::new() });
         Storage { inner, threads: OnceLock::new() }
     }
 
-    /// Opens an engine for diskless partitions, with the limits and the batch format of `like`.
+    /// Opens an engine for diskless partitions, with the limits, maintenance and batch format of `like`.
     ///
     /// # Errors
     /// [`thalweg::OpenError`].
@@ -175,7 +178,6 @@ impl Storage {
     }
 
     /// The sum of the default bounds of both object WALs and of the engine in memory, under a memory limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn memory_bytes(limit: Memory) -> u64 {
         let (wal, mut like) = (WalLimits::default().within(limit), Config::default());

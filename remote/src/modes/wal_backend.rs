@@ -6,9 +6,11 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use thalweg::detail::WriteResult;
+use thalweg::internal::PartitionExt;
 use thalweg::{
     AppendOptions, AppendResult, Batch, FetchError, FetchOptions, LeaderEpoch, Offset, Partition, Replica,
-    ReplicaError, Ticket, WriteResult,
+    ReplicaError, Ticket,
 };
 use tokio::sync::Mutex;
 
@@ -110,7 +112,7 @@ pub trait WalBackend: Send + Sync + 'static {
     /// Begins to write a batch. Batches get their offsets in the order of the calls. With an expected offset,
     /// a batch that would get another is refused.
     fn write(&self, batch: Batch, options: AppendOptions) -> Written {
-        self.partition().append_with(batch, options).into()
+        self.partition().prepare(batch).with_options(options).submit().into()
     }
 
     /// What a write has achieved when it resolves.

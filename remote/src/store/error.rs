@@ -1,8 +1,5 @@
 //! Errors of an object store.
 
-/// The error codes with which S3 and Azure refuse to read an archived object.
-pub(super) const ARCHIVED_CODES: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
-
 /// The kinds of failure that callers treat differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Failure {
@@ -12,6 +9,8 @@ pub enum Failure {
     Short,
     /// Access is denied: wrong credentials, a missing permission or bucket, or an invalid name.
     Refused,
+    /// The object is in an archive class, from which it must be restored before it can be read.
+    Archived,
     /// The store asks for fewer requests.
     Throttled,
     /// A timeout, or no connection.
@@ -30,6 +29,7 @@ impl Failure {
             Self::NotFound => "not_found",
             Self::Short => "short",
             Self::Refused => "refused",
+            Self::Archived => "archived",
             Self::Throttled => "throttled",
             Self::Unreachable => "unreachable",
             Self::Damaged => "damaged",
@@ -65,31 +65,17 @@ impl StoreError {
         matches!(self.failure, Failure::Throttled | Failure::Unreachable | Failure::Damaged | Failure::Other)
     }
 
-    /// The former name of [`is_retryable`](Self::is_retryable).
-    #[must_use]
-    #[deprecated(note = "use `is_retryable`")]
-    pub fn is_passing(&self) -> bool {
-        self.is_retryable()
-    }
-
     /// Whether the object is missing, truncated or corrupt. The corruption may have happened in transit.
     #[must_use]
     pub fn is_loss(&self) -> bool {
         matches!(self.failure, Failure::NotFound | Failure::Short | Failure::Damaged)
     }
 
-    /// Whether the object is in an archive class, from which it must be restored before it can be read.
-    #[must_use]
-    pub fn is_archived(&self) -> bool {
-        // `Failure` cannot gain a variant.
-        self.failure == Failure::Refused && ARCHIVED_CODES.iter().any(|code| self.reason.contains(code))
-    }
-
-    /// Whether the object is [lost](Self::is_loss) or [archived](Self::is_archived), which says nothing about
+    /// Whether the object is [lost](Self::is_loss) or [archived](Failure::Archived), which says nothing about
     /// the other objects.
     #[must_use]
     pub fn is_unreadable(&self) -> bool {
-        self.is_loss() || self.is_archived()
+        self.is_loss() || self.failure == Failure::Archived
     }
 }
 

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::journal::Journal;
 use self::journaled::Journaled;
 use self::place::FileStore;
 use super::multipart::staged;
@@ -44,6 +45,9 @@ trait Objects: Send + Sync {
     fn info(&self, name: &str) -> io::Result<Option<ObjectInfo>>;
     fn list(&self, prefix: &str, after: &str, max: usize) -> io::Result<Vec<ObjectInfo>>;
     fn delete(&self, name: &str) -> io::Result<()>;
+    fn erase_deleted(&self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 impl Folder {
@@ -62,6 +66,11 @@ impl Folder {
         Self::with(root, Arc::new(FileStore::open(root)?))
     }
 
+    /// Opens an existing store, and changes nothing in it.
+    pub(super) fn open_read_only(root: &Path) -> io::Result<Self> {
+        Self::with(root, Arc::new(FileStore::open_read_only(root)?))
+    }
+
     /// Opens a store on a log's own disk, where each sync may delay a commit. A small object becomes a record
     /// in a journal, which takes one sync instead of three. This store also finds the files that
     /// [`open`](Self::open) has written, but `open` does not find the journal's objects.
@@ -70,6 +79,16 @@ impl Folder {
     /// Any error of the file system.
     pub fn open_journaled(root: &Path) -> io::Result<Self> {
         Self::with(root, Arc::new(Journaled::open(root)?))
+    }
+
+    /// The names below `prefix` in a journaled store, unsorted. It changes nothing, and delays no writer.
+    pub(crate) fn names_in_journaled(root: &Path, prefix: &str) -> io::Result<Vec<String>> {
+        let files = match FileStore::open_read_only(root) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            files => files?.list(prefix, "", usize::MAX)?,
+        };
+        let small = Journal::names(root)?.filter(|name| name.starts_with(prefix));
+        Ok(small.chain(files.into_iter().map(|it| it.name)).collect())
     }
 
     fn with(root: &Path, place: Arc<dyn Objects>) -> io::Result<Self> {
@@ -128,6 +147,10 @@ impl ObjectStore for Folder {
 
     fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
         Box::pin(async { Ok(true) })
+    }
+
+    fn erase_deleted(&self) -> StoreFuture<'_, ()> {
+        self.blocking(Operation::Delete, "journal", 0, |place, _| place.erase_deleted())
     }
 
     fn get<'a>(&'a self, name: &'a str) -> StoreFuture<'a, Bytes> {

@@ -3,26 +3,27 @@
 //! Objects are immutable. Only [`create`](ObjectStore::create) must be atomic: of several concurrent writers
 //! of one name exactly one succeeds, and readers never see a partial object.
 
-mod conditional;
+pub(crate) mod conditional;
 pub(crate) mod confirmed;
 mod deleter;
 mod error;
 mod fs;
-mod hooked;
+pub(crate) mod hooked;
 mod listing;
 mod memory;
 mod multipart;
 mod name;
 #[cfg(not(feature = "remote"))]
-mod no_http;
-mod prefixed;
-mod race;
+pub(crate) mod no_http;
+pub(crate) mod prefixed;
+pub(crate) mod race;
 #[cfg(feature = "remote")]
-mod remote;
+pub(crate) mod remote;
 mod retrying;
-mod simulated;
+#[cfg(feature = "sim")]
+pub(crate) mod simulated;
 mod trial;
-mod url;
+pub(crate) mod url;
 
 use std::future::Future;
 use std::ops::Range;
@@ -30,34 +31,24 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 
-pub use self::conditional::{PutOutcome, put_if_absent};
+pub(crate) use self::conditional::{PutOutcome, put_if_absent};
 pub(crate) use self::deleter::{Deleter, Deletion, delete_all, delete_each};
 pub use self::error::{Failure, Operation, StoreError};
 pub use self::fs::Folder;
-#[doc(hidden)]
-pub use self::hooked::{Hook, Hooked, Request};
+#[cfg(test)]
+pub(crate) use self::hooked::{Hook, Hooked, Request};
 pub use self::listing::Page;
 pub(crate) use self::listing::{CONCURRENT_REQUESTS, for_each_listed, for_each_page};
 pub use self::memory::Memory;
 pub(crate) use self::multipart::parts_of;
 pub use self::multipart::{Multipart, PART_BYTES, UPLOADS};
 pub use self::name::{NAME_BYTES_MAX, OBJECT_BYTES_MAX};
-#[cfg(not(feature = "remote"))]
-#[doc(hidden)]
-pub use self::no_http::Download;
-#[doc(hidden)]
-pub use self::prefixed::Prefixed;
-pub use self::race::{RaceReport, race};
-#[cfg(feature = "remote")]
-#[doc(hidden)]
-pub use self::remote::Download;
+pub(crate) use self::prefixed::Prefixed;
 #[cfg(feature = "etcd")]
 pub(crate) use self::retrying::StatsRecorder;
 pub use self::retrying::{OperationStats, RetryConfig, RetryConfigError, RetryingStore, StoreStats};
-#[doc(hidden)]
-pub use self::simulated::SimulatedStores;
 pub(crate) use self::trial::{not_conditional, require_conditional_create};
-pub use self::url::{Keys, OpenError, StoreOptions, folder_of, open, open_with_environment};
+pub use self::url::{Keys, OpenError, StoreOptions, open};
 use crate::stretches::checksum;
 
 /// The pending result of a request to an object store.
@@ -79,8 +70,7 @@ pub struct ObjectInfo {
 pub enum Created {
     /// The object was created.
     Yes,
-    /// The object already exists. Another writer created it, or an earlier attempt whose response was lost;
-    /// [`put_if_absent`] finds out which.
+    /// The object already exists. Another writer created it, or an earlier attempt whose response was lost.
     Exists,
 }
 
@@ -103,7 +93,7 @@ pub trait ObjectStore: Send + Sync + 'static {
 
     /// Whether [`create`](Self::create) succeeds only once for a name. Fencing relies on it, and some
     /// S3-compatible stores overwrite the object instead. The default implementation races a few writers
-    /// below `trial/`. [`race`](race()) is the longer test.
+    /// below `trial/`.
     ///
     /// # Errors
     /// [`StoreError`].
@@ -112,8 +102,12 @@ pub trait ObjectStore: Send + Sync + 'static {
     }
 
     /// Fails within seconds if the store is down. Only a store with longer timeouts implements it.
-    #[doc(hidden)]
     fn probe(&self) -> StoreFuture<'_, ()> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Removes the bytes that deleted objects have left in a journal. Only a store with one implements it.
+    fn erase_deleted(&self) -> StoreFuture<'_, ()> {
         Box::pin(async { Ok(()) })
     }
 

@@ -48,6 +48,10 @@ impl ObjectStore for Prefixed {
         Box::pin(async move { self.store.multipart(&self.full(name), step).await })
     }
 
+    fn erase_deleted(&self) -> StoreFuture<'_, ()> {
+        self.store.erase_deleted()
+    }
+
     fn enforces_conditional_create(&self) -> StoreFuture<'_, bool> {
         self.store.enforces_conditional_create()
     }

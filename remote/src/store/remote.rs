@@ -159,6 +159,7 @@ fn classify(error: &opendal::Error) -> Failure {
     match (error.kind(), Cause::of(error)) {
         (_, Some(Cause::Broken | Cause::Unsigned | Cause::Expired)) => Failure::Unreachable,
         (_, Some(Cause::Damaged)) => Failure::Damaged,
+        (_, Some(Cause::Archived)) => Failure::Archived,
         (ErrorKind::NotFound, _) => Failure::NotFound,
         (ErrorKind::RateLimited, _) => Failure::Throttled,
         (ErrorKind::PermissionDenied | ErrorKind::ConfigInvalid | ErrorKind::Unsupported, _) => {

@@ -103,13 +103,6 @@ impl RetryingStore {
         bytes
     }
 
-    /// The former name of [`stats`](Self::stats).
-    #[must_use]
-    #[deprecated(note = "use `stats`")]
-    pub fn figures(&self) -> StoreStats {
-        self.stats()
-    }
-
     /// Retries until success, a permanent failure or the deadline. `send` is told whether the attempt is the
     /// first.
     async fn retry<'a, T>(
@@ -143,7 +136,7 @@ impl RetryingStore {
                 return Err(StoreError { reason, ..error });
             }
             // The caller gets the error only at the deadline, which may be minutes away.
-            if began.elapsed() >= Duration::from_millis(self.config.answer_ms) && self.warnings.allows() {
+            if began.elapsed() >= Duration::from_millis(self.config.timeout_ms) && self.warnings.allows() {
                 tracing::warn!(
                     %error,
                     attempts = failures,
@@ -188,7 +181,8 @@ impl RetryingStore {
         let now = Instant::now();
         let mut recently_created = self.recently_created.lock().expect("no holder of this lock panics");
         recently_created.retain(|_, end| *end > now);
-        recently_created.insert(name.to_owned(), now + Duration::from_millis(self.config.settle_ms));
+        recently_created
+            .insert(name.to_owned(), now + Duration::from_millis(self.config.visibility_delay_ms));
     }
 
     fn forget(&self, name: &str) {
@@ -247,6 +241,10 @@ impl ObjectStore for RetryingStore {
         let request = Request { operation: Operation::Create, name: "trial/", bytes };
         let total = self.config.total_timeout(0).max(self.config.attempt_timeout(request.bytes(0)));
         Box::pin(self.retry_within(total, request, |_| self.store.enforces_conditional_create()))
+    }
+
+    fn erase_deleted(&self) -> StoreFuture<'_, ()> {
+        self.store.erase_deleted()
     }
 
     fn probe(&self) -> StoreFuture<'_, ()> {

@@ -89,9 +89,10 @@ pub(super) const KEYS: &str =
 /// | `azblob://container/prefix` | `account`, or `endpoint`; one with `http://` needs the account's key |
 ///
 /// # Errors
-/// [`OpenError`] says what to change. A remote store is not asked yet: see [`race`](super::race()).
+/// [`OpenError`] says what to change. It sends no request to a remote store yet.
 pub fn open(url: &str, options: &StoreOptions) -> Result<Arc<dyn ObjectStore>, OpenError> {
-    if let Some(stores) = thalweg_io::sim::Process::service::<super::SimulatedStores>() {
+    #[cfg(feature = "sim")]
+    if let Some(stores) = thalweg_io::sim::Process::service::<super::simulated::SimulatedStores>() {
         return Ok(stores.remote.clone());
     }
     // A service may have a home directory and no variable for it.
@@ -119,7 +120,7 @@ pub fn open_with_environment(
         return Err(OpenError::Scheme(String::new()));
     };
     match scheme {
-        "file" => open_folder(rest),
+        "file" => open_folder(rest, Folder::open),
         "s3" => open_remote("s3", rest, options, variables),
         "gs" => open_remote("gs", rest, options, variables),
         "azblob" => open_remote("azblob", rest, options, variables),
@@ -131,7 +132,18 @@ pub fn open_with_environment(
     }
 }
 
-fn open_folder(path: &str) -> Result<Arc<dyn ObjectStore>, OpenError> {
+/// As [`open`], for a reader: a directory must exist, and nothing in it is changed.
+pub(crate) fn open_read_only(url: &str) -> Result<Arc<dyn ObjectStore>, OpenError> {
+    match url.strip_prefix("file://") {
+        Some(path) => open_folder(path, Folder::open_read_only),
+        None => open(url, &StoreOptions::default()),
+    }
+}
+
+fn open_folder(
+    path: &str,
+    open: fn(&Path) -> std::io::Result<Folder>,
+) -> Result<Arc<dyn ObjectStore>, OpenError> {
     let place = |reason: &str| Err(OpenError::Place { scheme: "file", reason: reason.to_owned() });
     if !path.starts_with('/') {
         return place("the path must be absolute: file:///path, with three slashes");
@@ -140,7 +152,7 @@ fn open_folder(path: &str) -> Result<Arc<dyn ObjectStore>, OpenError> {
         return place("parameters are not supported; write ? and # in a path as %3F and %23");
     }
     let path = decode("file", path)?;
-    match Folder::open(Path::new(&path)) {
+    match open(Path::new(&path)) {
         Ok(folder) => Ok(Arc::new(folder)),
         Err(source) => Err(OpenError::Folder { path, source }),
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use thalweg::{Log, Offset, Partition, PartitionId};
 use tokio::runtime::Handle;
 
+use super::erase::include_cursors_in_erasure;
 use super::{LogError, Operation, Subscription};
 use crate::leases::progress::{self, Progress};
 use crate::leases::{Condition, Embedded, Metadata, MetadataError, OpenError, Put, keys};
@@ -37,18 +38,13 @@ pub struct Cursors {
 
 impl Cursors {
     /// Keeps the cursors in the log itself. All calls on one engine share them. The first one blocks
-    /// while it reads them.
+    /// while it reads them. From then on, [`Log::erase`] removes the cursors of deleted partitions.
     ///
     /// # Errors
     /// [`OpenError`].
     pub fn in_log(log: &Log) -> Result<Cursors, OpenError> {
+        include_cursors_in_erasure(log);
         Ok(Cursors { metadata: Arc::new(Embedded::open(log)?), runtime: None })
-    }
-
-    /// Keeps the cursors in a shared store, such as `Etcd`, whose requests run on `runtime`. They go by the
-    /// partition's name alone, so they outlast the data directory.
-    pub fn in_store(metadata: Arc<dyn Metadata>, runtime: Handle) -> Cursors {
-        Cursors { metadata, runtime: Some(runtime) }
     }
 
     /// The subscription `name` of a partition. Nothing is stored before its first checkpoint.
@@ -56,6 +52,12 @@ impl Cursors {
     pub fn subscription(&self, name: &str, partition: &Partition) -> Subscription {
         Subscription::new(Arc::new(self.clone()), name, partition.clone())
     }
+}
+
+/// Keeps the cursors in a shared store, such as `Etcd`, whose requests run on `runtime`. They go by the
+/// partition's name alone, so they outlast the data directory.
+pub fn cursors_in_store(metadata: Arc<dyn Metadata>, runtime: Handle) -> Cursors {
+    Cursors { metadata, runtime: Some(runtime) }
 }
 
 impl CursorStore for Cursors {

@@ -17,7 +17,8 @@
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
-mod cursors;
+pub(crate) mod cursors;
+pub(crate) mod erase;
 mod logs;
 mod operation;
 mod subscription;

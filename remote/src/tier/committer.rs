@@ -101,6 +101,14 @@ impl Manifest {
         taken
     }
 
+    /// Commits a snapshot, and deletes all earlier versions, which may name deleted partitions.
+    pub(crate) async fn delete_history(&self) -> Result<(), TierError> {
+        let number = self.catalog.read().number;
+        self.lock().await.snapshot_after = number;
+        self.commit(Proposal::default()).await?;
+        self.lock().await.delete_history().await
+    }
+
     /// Checks that an exclusive owner has not been fenced.
     pub(crate) async fn check_owner(&self) -> Result<(), TierError> {
         let mut log = self.lock().await;

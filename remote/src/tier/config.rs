@@ -1,7 +1,11 @@
 //! The settings of tiered storage.
 
 use serde::{Deserialize, Serialize};
-use thalweg::config::memory::{Fit, MIB, Memory, total};
+use thalweg::config::AUTO;
+use thalweg::internal::auto::{self, Auto};
+use thalweg::internal::memory::{Fit, MIB, Memory, total};
+
+const UPLOADS_USUAL: u32 = 4;
 
 /// An invalid setting, named by its key below `tier`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -15,21 +19,27 @@ pub struct TierConfigError {
     pub rule: &'static str,
 }
 
-/// The settings of tiered storage. Under a cgroup's memory limit, the default sizes are lowered to fit it.
+/// The settings of tiered storage. The sizes that bound memory are [`AUTO`] until you set them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct TierConfig {
-    /// Approximate object size. At the default, 16 MiB, stores are as fast as with larger objects, and a
-    /// failed upload wastes little. Batches are not split, so an object may exceed it by one batch.
+    /// The approximate size of an object. `auto` is 16 MiB, or less under a memory limit. At that size,
+    /// stores are as fast as with larger objects, and a failed upload wastes little. Batches are not split,
+    /// so an object may exceed it by one batch.
+    #[serde(with = "auto")]
     pub object_bytes_max: u64,
     /// An upload starts when a shard has this many new bytes.
     pub upload_bytes_min: u64,
     /// An upload starts at the latest when the oldest new record has waited this long. While uploads keep up,
     /// this is about what a lost disk loses.
     pub upload_age_max_ms: u64,
-    /// Concurrent uploads, and as many rewrites. One and a half times as many objects are in memory.
+    /// Concurrent uploads, and as many rewrites. One and a half times as many objects are in memory. `auto`
+    /// is 4, or fewer under a memory limit.
+    #[serde(with = "auto")]
     pub uploads_max: u32,
-    /// The size of the block cache for remote reads. Index pages have a cache of half that size.
+    /// The size of the block cache for remote reads. Index pages have a cache of half that size. `auto` is 64
+    /// MiB, or less under a memory limit.
+    #[serde(with = "auto")]
     pub cache_bytes: u64,
     /// The rate limit for remote reads during commits, for each core without a shard. Raising it raises
     /// append latency. Readers always get the minimum that the [`IoPolicy`](thalweg::IoPolicy) guarantees.
@@ -39,10 +49,7 @@ pub struct TierConfig {
     /// The same limit, by the age of the waiting records.
     pub backlog_age_max_ms: u64,
     /// The grace period before an unreferenced object is deleted, so that its readers can finish.
-    ///
-    /// The setting is named `gc_grace_ms`, and also accepts the name of this field.
-    #[serde(alias = "gc_grace_ms")]
-    pub linger_ms: u64,
+    pub gc_grace_ms: u64,
     /// How often retention, merging, compaction and garbage collection look for work in the store.
     pub check_interval_ms: u64,
     /// How many short, consecutive runs of a partition are merged into one; twice as many in large objects.
@@ -52,15 +59,15 @@ pub struct TierConfig {
 impl Default for TierConfig {
     fn default() -> TierConfig {
         TierConfig {
-            object_bytes_max: 16 << 20,
+            object_bytes_max: AUTO,
             upload_bytes_min: 8 << 20,
             upload_age_max_ms: 10_000,
-            uploads_max: 4,
-            cache_bytes: 64 << 20,
+            uploads_max: u32::AUTO,
+            cache_bytes: AUTO,
             read_bytes_per_core_s: 128 << 20,
             backlog_bytes_max: 64 << 30,
             backlog_age_max_ms: 86_400_000,
-            linger_ms: 600_000,
+            gc_grace_ms: 600_000,
             check_interval_ms: 60_000,
             merge_fan_in: 16,
         }
@@ -72,32 +79,15 @@ impl TierConfig {
     /// the disk.
     #[must_use]
     pub fn objects_in_memory(&self) -> usize {
-        self.uploads_max as usize * 3 / 2
+        self.uploads_max.explicit().unwrap_or(UPLOADS_USUAL) as usize * 3 / 2
     }
 
-    /// Lowers the defaults that bound memory.
-    #[doc(hidden)]
-    pub fn fit(&mut self, fit: &mut Fit<'_>) {
-        let usual = TierConfig::default();
-        fit.lower("tier.object_bytes_max", &mut self.object_bytes_max, usual.object_bytes_max, (32, MIB));
-        fit.lower("tier.uploads_max", &mut self.uploads_max, usual.uploads_max, (128 * MIB, 1));
-        fit.lower("tier.cache_bytes", &mut self.cache_bytes, usual.cache_bytes, (16, MIB));
-    }
-
-    /// Lowers them for a program that embeds the log. That takes half of the limit, and needs some itself.
-    pub(crate) fn fit_library(&mut self) {
-        if let Some(limit) = Memory::for_defaults() {
-            self.fit(&mut Fit::new(Memory(limit.0 / 4)));
-        }
-    }
-
-    /// The sum of the bounds of uploads, rewrites, the two caches and the reads in flight.
-    #[doc(hidden)]
+    /// These settings with a number for each `auto`, as a program's tier gets them in this process.
     #[must_use]
-    pub fn memory_bytes(&self) -> u64 {
-        let objects = self.object_bytes_max.saturating_mul(9 * u64::from(self.uploads_max)) / 2;
-        let cache = self.cache_bytes;
-        total([objects, cache, cache / 2, cache / 8, cache.min(45 * MIB)])
+    pub fn resolved(mut self) -> TierConfig {
+        // The log takes half of the limit, and the program needs some too.
+        fit_tier(&mut self, &mut Fit::new(Memory(Memory::limit().0 / 4)));
+        self
     }
 
     /// Checks every rule.
@@ -105,16 +95,17 @@ impl TierConfig {
     /// # Errors
     /// [`TierConfigError`] names the first setting that breaks one.
     pub fn validate(&self) -> Result<(), TierConfigError> {
+        let TierConfig { object_bytes_max, uploads_max, cache_bytes, .. } = self.clone().resolved();
         let rules = [
             (
                 "object_bytes_max",
-                self.object_bytes_max,
+                object_bytes_max,
                 (64 << 10)..=(56 << 20),
                 "must be between 64 KiB and 56 MiB",
             ),
             ("upload_bytes_min", self.upload_bytes_min, 1..=u64::MAX, "must be 1 or more"),
-            ("uploads_max", u64::from(self.uploads_max), 1..=64, "must be between 1 and 64"),
-            ("cache_bytes", self.cache_bytes, (1 << 20)..=u64::MAX, "must be 1 MiB or more"),
+            ("uploads_max", u64::from(uploads_max), 1..=64, "must be between 1 and 64"),
+            ("cache_bytes", cache_bytes, (1 << 20)..=u64::MAX, "must be 1 MiB or more"),
             (
                 "read_bytes_per_core_s",
                 self.read_bytes_per_core_s,
@@ -133,6 +124,21 @@ impl TierConfig {
         }
         Ok(())
     }
+}
+
+/// Replaces every `auto` setting.
+pub fn fit_tier(config: &mut TierConfig, fit: &mut Fit) {
+    fit.bytes("tier.object_bytes_max", &mut config.object_bytes_max, 32, MIB..=16 * MIB);
+    fit.count("tier.uploads_max", &mut config.uploads_max, 128 * MIB, 1..=UPLOADS_USUAL);
+    fit.bytes("tier.cache_bytes", &mut config.cache_bytes, 16, MIB..=64 * MIB);
+}
+
+/// The memory for uploads, rewrites, the two caches and the reads in flight, with settings without `auto`.
+#[must_use]
+pub fn tier_bytes(config: &TierConfig) -> u64 {
+    let objects = config.object_bytes_max.saturating_mul(9 * u64::from(config.uploads_max)) / 2;
+    let cache = config.cache_bytes;
+    total([objects, cache, cache / 2, cache / 8, cache.min(45 * MIB)])
 }
 
 /// When a partition is compacted by key in the store. The names in brackets are Kafka's.

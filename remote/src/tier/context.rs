@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thalweg::{Log, Offset, Partition, PartitionId};
+use thalweg::internal::{AgeExt, LogExt};
+use thalweg::{Log, Offset, Partition, PartitionConfig, PartitionId};
 
 use super::commands::{Command, Job, Submitter};
 use super::committer::Manifest;
@@ -70,6 +71,12 @@ impl Context {
         find_partition(&self.log, name, id)
     }
 
+    /// The settings that a stored partition has now, or had before its deletion. None if its shard has ended.
+    pub(crate) async fn settings(&self, meta: &TieredPartition) -> Option<PartitionConfig> {
+        let Some(partition) = self.partition(&meta.name, meta.id) else { return Some(meta.config) };
+        partition.describe().await.map(|info| info.config)
+    }
+
     /// The offset up to which records may leave the store.
     pub(crate) fn removable_to(&self, meta: &TieredPartition) -> Offset {
         match meta.config.tiered && self.log.has_derived_state(&meta.name) {
@@ -134,7 +141,7 @@ impl Context {
                 self.names.set_epoch(self.manifest.commit(Proposal::for_epoch()).await?);
             }
         }
-        Ok(self.names.begin(self.log.identity(), self.catalog().epoch))
+        Ok(self.names.begin(self.log.identity()))
     }
 
     /// Resolves a failed commit before planning from the manifest. During an outage this costs one small
@@ -174,10 +181,9 @@ impl Context {
     }
 
     /// Commits the changes that `plan` makes for the current state, and returns whether there were any.
-    /// `names` are those of the objects that they add.
+    /// Keep the [`ObjectNames`] of new objects until it returns.
     pub(crate) async fn commit<T: Into<Op>>(
         &self,
-        names: Option<&ObjectNames>,
         plan: impl FnOnce(&Catalog) -> Vec<T>,
     ) -> Result<bool, TierError> {
         self.take_ownership().await?;
@@ -187,7 +193,7 @@ impl Context {
             if ops.is_empty() {
                 return Ok(false);
             }
-            Proposal::new(&catalog, ops, names.map(|it| it.planned_epoch))?
+            Proposal::new(&catalog, ops)?
         };
         self.manifest.commit(proposal).await.map(|_| true)
     }

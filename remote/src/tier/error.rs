@@ -1,6 +1,7 @@
 //! Errors of tiered storage.
 
-use thalweg::{FetchError, FileNumber, Offset};
+use thalweg::detail::FileNumber;
+use thalweg::{FetchError, Offset};
 
 use crate::leases::MetadataError;
 use crate::leases::owner::{ClaimError, OwnedError};
@@ -160,13 +161,6 @@ impl TierError {
             }
             other => matches!(other, TierError::Lease(_)),
         }
-    }
-
-    /// The former name of [`is_retryable`](Self::is_retryable).
-    #[must_use]
-    #[deprecated(note = "use `is_retryable`")]
-    pub fn is_passing(&self) -> bool {
-        self.is_retryable()
     }
 
     /// Whether the error stops the worker.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use thalweg::manifest::SegmentKind;
-use thalweg::segment::SegmentIdentity;
-use thalweg::{Clock, FileNumber, ShardId};
+use thalweg::detail::{Clock, FileNumber, ShardId};
+use thalweg::internal::manifest::SegmentKind;
+use thalweg::internal::segment::SegmentIdentity;
 
 use super::manifest::file_set::{epoch_of, epoch_start};
 use crate::mutex::lock;
@@ -67,11 +67,11 @@ impl Names {
         )
     }
 
-    pub(crate) fn begin(&self, directory: u128, planned_epoch: u32) -> ObjectNames {
+    pub(crate) fn begin(&self, directory: u128) -> ObjectNames {
         let mut state = lock(&self.state);
         let first = state.next.expect("the process has an epoch");
         *state.jobs.entry(first).or_default() += 1;
-        ObjectNames { names: self.clone(), first, directory, planned_epoch }
+        ObjectNames { names: self.clone(), first, directory }
     }
 }
 
@@ -80,8 +80,6 @@ pub(crate) struct ObjectNames {
     names: Names,
     first: FileNumber,
     directory: u128,
-    /// The manifest's epoch when the job began.
-    pub planned_epoch: u32,
 }
 
 impl ObjectNames {

@@ -17,7 +17,7 @@ use super::manifest::versions::{Stored, numbers_after};
 use super::roles::Roles;
 use crate::store::ObjectStore;
 
-/// How often [`Tier::fenced`](super::Tier::fenced) asks the store.
+/// How often [`fenced`](super::TierExt::fenced) asks the store.
 pub const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A listing costs more than asking for one name, but a new owner eventually deletes its first versions.
 const LIST_EVERY: Duration = Duration::from_secs(60);
@@ -92,10 +92,6 @@ impl Roles for Guarded {
 
     fn replaces_new_maintainer(&self, wait: Duration) -> bool {
         self.roles.replaces_new_maintainer(wait)
-    }
-
-    fn allows_format_upgrade(&self) -> bool {
-        self.roles.allows_format_upgrade()
     }
 
     fn forward_commit(&self, request: Bytes) -> BoxFuture<'_, Option<Bytes>> {

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, stream};
+use thalweg::internal::PartitionExt;
 use thalweg::{Log, Offset, Partition, PartitionId};
 
 use super::error::TierError;

@@ -2,6 +2,7 @@
 //! manifest's fencing cannot tell them apart.
 
 use thalweg::Log;
+use thalweg::internal::RestoreExt;
 use thalweg_io::small_file;
 
 use super::manifest::versions::{VERSIONS, last_number};

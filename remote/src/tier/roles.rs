@@ -41,18 +41,12 @@ pub trait Roles: Send + Sync + 'static {
     }
 
     /// Whether the store is known to be the right one. Until then, the manifest trims only replicas that are
-    /// [attached](super::Tier::attach).
+    /// [attached](super::TierExt::attach).
     fn trusts_store(&self) -> bool {
         true
     }
 
-    /// Whether the manifest may enter format 2, which releases up to 0.1.1 refuse. Return false while one of
-    /// them shares the store.
-    fn allows_format_upgrade(&self) -> bool {
-        true
-    }
-
-    /// Passes a request to [`Tier::commit_forwarded`](super::Tier::commit_forwarded) on the node that
+    /// Passes a request to [`commit_forwarded`](super::TierExt::commit_forwarded) on the node that
     /// maintains the store, and returns the response. Without a response this node commits by itself, and
     /// races with the others.
     fn forward_commit(&self, _request: Bytes) -> BoxFuture<'_, Option<Bytes>> {

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use serde::Serialize;
-use thalweg::{PartitionId, Retention, UploadBacklog};
+use thalweg::internal::UploadBacklog;
+use thalweg::{PartitionConfig, PartitionId, Retention};
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
@@ -35,7 +36,9 @@ pub struct TierStatus {
     pub backlog_bytes: u64,
     /// How long the oldest of them has waited, ms.
     pub backlog_age_ms: u64,
-    /// The backlog as a fraction of its size or age limit, whichever is larger.
+    /// The backlog as a fraction of its size or age limit, whichever is larger. A log that was
+    /// [opened](crate::open) with its store makes appends wait from 1. With a [`Tier`](super::Tier) of your
+    /// own, slow down your writers: records that are not uploaded are never deleted.
     pub pressure: f64,
     /// Objects uploaded since the log was opened.
     pub uploaded_objects: u64,
@@ -51,11 +54,6 @@ pub struct TierStatus {
     pub scrubbed_objects: u64,
     /// Objects found corrupt since then. Each is replaced if its records are still on disk.
     pub damaged_objects: u64,
-    /// Always 0, because the engine scrubs the disk.
-    #[deprecated(note = "use `ShardStats::scrubbed_bytes`")]
-    pub scrubbed_segments: u64,
-    /// The corrupt local segments that the engine's scrub had found by the last maintenance pass.
-    pub damaged_segments: u64,
     /// Operations that failed since then. They are retried.
     pub failures: u64,
     /// The last failure, until an upload succeeds.
@@ -118,6 +116,9 @@ pub(crate) struct Shared {
     pub metadata_prefix: OnceLock<&'static str>,
     /// See [`Tier::set_retention_source`](super::Tier::set_retention_source).
     retention_source: Mutex<Option<RetentionSource>>,
+    /// Set if an engine owns the tier. The partitions' settings alone then decide what the store keeps, and
+    /// appends wait at the limits of these settings.
+    pub embedded: OnceLock<TierConfig>,
     /// Set when a log that has started during an outage turns out to be older than its store.
     pub outdated: SetOnce<TierError>,
     /// The error that has stopped all tasks.
@@ -125,9 +126,15 @@ pub(crate) struct Shared {
     /// Uploads have added so many runs to the root that rewriting should not wait for the next pass.
     pub many_runs: Notify,
     pub health: Health,
+    /// The settings that replace those of `set_compaction` during an erasure.
+    pub forced_compactions: Mutex<BTreeMap<PartitionId, KeyCompaction>>,
+    /// Garbage whose grace period has passed since an earlier process saw it.
+    pub ripe_garbage: Mutex<std::collections::BTreeSet<thalweg::detail::FileNumber>>,
+    /// The result of the last erasure, until its caller takes it.
+    pub erased: Mutex<thalweg::internal::ErasedPart>,
     /// When the objects whose runs have no usable time were written.
-    pub written: Mutex<BTreeMap<thalweg::FileNumber, Written>>,
-    pub holds: Mutex<thalweg::RetentionHolds>,
+    pub written: Mutex<BTreeMap<thalweg::detail::FileNumber, Written>>,
+    pub holds: Mutex<thalweg::internal::RetentionHolds>,
 }
 
 /// When the store says that an object was written, and when this process asked.
@@ -142,7 +149,7 @@ impl Written {
     /// this decides at each call and keeps nothing.
     pub(crate) fn ms_at(self, now_ms: i64) -> i64 {
         let asked_ms = now_ms.saturating_sub(self.asked.elapsed().as_millis() as i64);
-        if thalweg::record::is_ahead(self.ms, now_ms) { asked_ms } else { self.ms }
+        if thalweg::internal::record::is_ahead(self.ms, now_ms) { asked_ms } else { self.ms }
     }
 }
 
@@ -234,6 +241,10 @@ impl Shared {
         status.last_failure = None;
     }
 
+    pub(crate) fn uploaded_bytes(&self) -> u64 {
+        lock(&self.counters).status.uploaded_bytes
+    }
+
     pub(crate) fn retain(&self, partition: PartitionId, retention: Retention) {
         lock(&self.counters).retentions.insert(partition, retention);
     }
@@ -246,12 +257,37 @@ impl Shared {
         *lock(&self.retention_source) = Some(source);
     }
 
-    /// The retention that a partition has now. None if that is unknown, so that nothing may be deleted.
-    pub(crate) fn present_retention(&self, meta: &TieredPartition) -> Option<Retention> {
+    /// The retention that a partition has now, with these settings. None if that is unknown, so that nothing
+    /// may be deleted.
+    pub(crate) fn present_retention(
+        &self,
+        meta: &TieredPartition,
+        config: &PartitionConfig,
+    ) -> Option<Retention> {
         let given = self.retention(meta.id);
         match &*lock(&self.retention_source) {
             Some(source) => source(&meta.name).or(given),
-            None => given.or(Some(meta.retention)),
+            None => given.or(Some(self.stored_retention(meta, config))),
+        }
+    }
+
+    /// The partition's `store_retention`. If it has never had one, a retention that an earlier process has
+    /// saved in the manifest stays.
+    pub(crate) fn stored_retention(&self, meta: &TieredPartition, config: &PartitionConfig) -> Retention {
+        let is_unset = [config, &meta.config].iter().all(|it| it.store_retention == Retention::default());
+        if is_unset && self.embedded.get().is_none() { meta.retention } else { config.store_retention }
+    }
+
+    /// Makes the store of an engine compact a partition as its disk does. Once compaction is turned off, a
+    /// running erasure does not compact the partition either.
+    pub(crate) fn follow_compaction(&self, partition: PartitionId, config: &PartitionConfig) {
+        if self.embedded.get().is_some() {
+            let (tombstone_age_ms, lag_ms) = (config.tombstone_age_ms, config.compact_lag_ms);
+            let compaction = KeyCompaction { tombstone_age_ms, lag_ms, ..KeyCompaction::default() };
+            self.set_compaction(partition, config.compact.then_some(compaction));
+        }
+        if !config.compact && !lock(&self.counters).compactions.contains_key(&partition) {
+            lock(&self.forced_compactions).remove(&partition);
         }
     }
 
@@ -264,7 +300,8 @@ impl Shared {
     }
 
     pub(crate) fn compaction(&self, partition: PartitionId) -> Option<KeyCompaction> {
-        lock(&self.counters).compactions.get(&partition).copied()
+        let forced = lock(&self.forced_compactions).get(&partition).copied();
+        forced.or_else(|| lock(&self.counters).compactions.get(&partition).copied())
     }
 
     /// Forgets the settings of all partitions but the `existing` ones. `existing` is called after the
@@ -297,10 +334,6 @@ impl Shared {
         status.damaged_objects += u64::from(!is_intact);
     }
 
-    pub(crate) fn set_corrupt_segments(&self, count: u64) {
-        lock(&self.counters).status.damaged_segments = count;
-    }
-
     /// Counts a failure and logs it, rate-limited.
     pub(crate) fn failed(&self, error: &dyn std::error::Error) {
         let Counters { status, warnings, has_warned, .. } = &mut *lock(&self.counters);
@@ -317,6 +350,12 @@ impl Shared {
         status.last_failure = Some(error.to_string());
     }
 
+    /// The number of failures, and the last one.
+    pub(crate) fn last_failure(&self) -> (u64, Option<String>) {
+        let status = &lock(&self.counters).status;
+        (status.failures, status.last_failure.clone())
+    }
+
     /// Stops uploads and maintenance permanently.
     pub(crate) fn stop(&self, fatal: &TierError) {
         lock(&self.counters).status.fenced |=
@@ -324,6 +363,11 @@ impl Shared {
         if self.fatal.set(fatal.clone()).is_ok() {
             tracing::error!(error = %fatal, "uploads have stopped; new records stay on disk only");
         }
+    }
+
+    /// Whether the engine that owns the tier has to make appends wait.
+    pub(crate) fn is_full(&self) -> bool {
+        self.embedded.get().is_some_and(|config| self.pressure(config) >= 1.0)
     }
 
     /// The backlog as a fraction of its limit. Backpressure starts at 0.95.
@@ -369,5 +413,15 @@ mod tests {
         });
         assert_eq!([kept, deleted, new].map(|id| shared.retention(id).is_some()), [true, false, true]);
         assert_eq!([kept, deleted, new].map(|id| shared.compaction(id).is_some()), [true, false, true]);
+    }
+
+    #[test]
+    fn an_erasure_stops_compacting_a_partition_whose_compaction_is_turned_off() {
+        let (shared, id) = (Shared::new(None), PartitionId(0));
+        lock(&shared.forced_compactions).insert(id, KeyCompaction::default());
+        for compact in [true, false] {
+            shared.follow_compaction(id, &PartitionConfig { compact, ..PartitionConfig::default() });
+            assert_eq!(shared.compaction(id).is_some(), compact);
+        }
     }
 }

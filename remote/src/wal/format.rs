@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes};
-use thalweg::record::BatchHeader;
+use thalweg::internal::record::BatchHeader;
 use thalweg::{BatchView, LeaderEpoch};
 
 use crate::stretches::{append, checksum};

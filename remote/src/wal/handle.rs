@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use thalweg::config::memory::{Fit, MIB, Memory};
+use thalweg::config::AUTO;
+use thalweg::internal::memory::{Fit, MIB, Memory};
 use thalweg::{LeaderEpoch, Replica};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
@@ -22,37 +23,32 @@ use crate::store::{Deleter, ObjectStore, require_conditional_create};
 use crate::throttle::LogThrottle;
 use crate::tier::{Owner, Roles, Tier};
 
-/// The bounds of an object WAL's memory, and of the time to recover it. Under a cgroup's memory limit, the
-/// default sizes are lowered to fit it.
+/// The bounds of an object WAL's memory, and of the time to recover it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WalLimits {
-    /// Records that are not committed, bytes. Beyond it appends wait, and then fail. Default: 64 MiB.
+    /// Records that are not committed, bytes. Beyond it appends wait, and then fail. The default, [`AUTO`],
+    /// is 64 MiB, or less under a memory limit.
     pub buffer_bytes_max: u64,
     /// Objects whose records are not in segments yet. Merging starts at a quarter, and flushes stop at the
     /// bound. Default: 256.
     pub unmerged_objects_max: usize,
-    /// The same bound in bytes. Default: 128 MiB.
+    /// The same bound in bytes. The default, [`AUTO`], is 128 MiB, or less under a memory limit.
     pub unmerged_bytes_max: u64,
 }
 
 impl Default for WalLimits {
     fn default() -> WalLimits {
-        WalLimits { buffer_bytes_max: 64 << 20, unmerged_objects_max: 256, unmerged_bytes_max: 128 << 20 }
+        WalLimits { buffer_bytes_max: AUTO, unmerged_objects_max: 256, unmerged_bytes_max: AUTO }
     }
 }
 
 impl WalLimits {
-    /// These bounds, with the defaults lowered for a process with this memory limit.
+    /// These bounds, with a number for each `auto`, for a process with this memory limit.
     pub(crate) fn within(mut self, limit: Memory) -> WalLimits {
-        let (usual, mut fit) = (WalLimits::default(), Fit::new(limit));
-        fit.lower("buffer_bytes_max", &mut self.buffer_bytes_max, usual.buffer_bytes_max, (64, 2 * MIB));
-        fit.lower(
-            "unmerged_bytes_max",
-            &mut self.unmerged_bytes_max,
-            usual.unmerged_bytes_max,
-            (32, 4 * MIB),
-        );
+        let mut fit = Fit::new(limit);
+        fit.bytes("buffer_bytes_max", &mut self.buffer_bytes_max, 64, 2 * MIB..=64 * MIB);
+        fit.bytes("unmerged_bytes_max", &mut self.unmerged_bytes_max, 32, 4 * MIB..=128 * MIB);
         self
     }
 }

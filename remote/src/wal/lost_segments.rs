@@ -4,9 +4,10 @@
 //! size, record count and timestamps. Records of another leader share all of those only if producers have
 //! sent the same batches to both.
 
-use thalweg::record::RunTimes;
-use thalweg::segment::Run;
-use thalweg::{FetchOptions, Offset, Replica, ReplicaInfo};
+use thalweg::detail::ReplicaInfo;
+use thalweg::internal::record::RunTimes;
+use thalweg::internal::segment::Run;
+use thalweg::{FetchOptions, Offset, Replica};
 
 use super::WalError;
 use super::replay::extends;

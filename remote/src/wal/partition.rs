@@ -4,7 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use thalweg::{Batch, LeaderEpoch, Offset, Partition, Replica, Ticket, Watermarks, WriteResult};
+use thalweg::detail::{Watermarks, WriteResult};
+use thalweg::{Batch, LeaderEpoch, Offset, Partition, Replica, Ticket};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use thalweg::{BatchView, LeaderEpoch, Offset, ReplicaError, ReplicaInfo};
+use thalweg::detail::ReplicaInfo;
+use thalweg::{BatchView, LeaderEpoch, Offset, ReplicaError};
 use tokio::time::Instant;
 
 use super::WalError;
@@ -15,6 +16,7 @@ use super::lost_segments::has_lost_records;
 use super::partition::Attached;
 use super::planted::{Planted, planted};
 use super::unmerged::Run;
+use crate::tier::TierExt;
 
 /// The batches that continue the segments, which end at `merged`. A batch that was sent twice counts once.
 ///

@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
-use thalweg::config::memory::Memory;
+use thalweg::internal::memory::Memory;
 
 pub(crate) const RING_BYTES_DEFAULT: u64 = 100 << 20;
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use thalweg::Offset;
-use thalweg::config::memory::Memory;
+use thalweg::internal::memory::Memory;
 
 use super::handle::{Ownership, Shared};
 use super::partition::Attached;

@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use thalweg_remote::leases::progress::{self, Progress};
-use thalweg_remote::leases::{
-    Change, Condition, Metadata, MetadataError, Put, VALUE_BYTES_MAX, Watch, WatchEvent, keys,
+use thalweg_remote::internal::leases::progress::{self, Progress};
+use thalweg_remote::internal::leases::{
+    Change, Condition, Metadata, Put, VALUE_BYTES_MAX, Watch, WatchEvent, keys,
 };
+use thalweg_remote::leases::MetadataError;
 use tokio::task::JoinSet;
 
 use crate::leases::{LONG, Shared, conflict};
@@ -256,8 +257,7 @@ pub(crate) async fn progress_never_goes_backwards(store: &Shared) {
         });
     }
     tasks.join_all().await;
-    let all = progress::list(&**store, "billing/eu").await.unwrap();
-    assert_eq!(all, [("topics/orders/0".to_owned(), at(40))]);
+    assert_eq!(progress::get(&**store, "billing/eu", "topics/orders/0").await.unwrap(), Some(at(40)));
     let mut last = 0;
     while last < 40 {
         let WatchEvent::Changes(changes) = watch.next().await.unwrap() else { panic!("begun anew") };

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use thalweg::{Config, Engine};
-use thalweg_remote::leases::{self, Condition, Embedded, Metadata, MetadataError, Put, WatchEvent};
+use thalweg_remote::internal::leases::{self, Condition, Embedded, Metadata, Put, WatchEvent};
+use thalweg_remote::leases::MetadataError;
 
 use crate::leases::contract::told;
 use crate::leases::races::races;

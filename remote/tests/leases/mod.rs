@@ -11,7 +11,8 @@ mod uploads;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg_remote::leases::{Metadata, MetadataError};
+use thalweg_remote::internal::leases::Metadata;
+use thalweg_remote::leases::MetadataError;
 
 /// Makes a test of every case for a store, which `$start` begins; none where it can't be had.
 macro_rules! contract {

@@ -1,8 +1,8 @@
 //! Who may write for a thing.
 
-use thalweg_remote::leases::keys::Resource;
-use thalweg_remote::leases::owner::{ClaimError, OwnedError, Session};
-use thalweg_remote::leases::{Condition, Put};
+use thalweg_remote::internal::leases::keys::Resource;
+use thalweg_remote::internal::leases::owner::{ClaimError, OwnedError, Session};
+use thalweg_remote::internal::leases::{Condition, Put};
 
 use crate::leases::{LONG, Shared, conflict};
 
@@ -48,8 +48,8 @@ pub(crate) async fn who_lost_its_lease_is_fenced_whether_somebody_came_or_not(st
 }
 
 /// The lease that a session's entry is bound to.
-pub(crate) async fn lease_of(store: &Shared, writer: &str) -> thalweg_remote::leases::LeaseId {
-    let key = thalweg_remote::leases::keys::writer(writer);
+pub(crate) async fn lease_of(store: &Shared, writer: &str) -> thalweg_remote::internal::leases::LeaseId {
+    let key = thalweg_remote::internal::leases::keys::writer(writer);
     store.get(&key).await.unwrap().expect("it is alive").lease.expect("it has a lease")
 }
 

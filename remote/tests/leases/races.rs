@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use thalweg_remote::leases::keys::Resource;
-use thalweg_remote::leases::owner::{ClaimError, OwnedError, Ownership, Session};
-use thalweg_remote::leases::{
+use thalweg_remote::internal::leases::keys::Resource;
+use thalweg_remote::internal::leases::owner::{ClaimError, OwnedError, Ownership, Session};
+use thalweg_remote::internal::leases::{
     Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataFuture, Put, Revision, Watch, keys, race,
 };
 use tokio::task::JoinSet;

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 use thalweg::{Config, Engine, Offset, Partition, PartitionConfig, Record};
-use thalweg_remote::leases::keys::{self, Resource};
-use thalweg_remote::leases::owner::{ClaimError, Session};
+use thalweg_remote::internal::leases::keys::{self, Resource};
+use thalweg_remote::internal::leases::owner::{ClaimError, Session};
+use thalweg_remote::internal::tier::{LeaseTerms, Ownership, open_tier, read_catalog};
 use thalweg_remote::store::Memory;
-use thalweg_remote::tier::{LeaseTerms, Tier, TierConfig, TierError, read_catalog};
+use thalweg_remote::tier::{Tier, TierConfig, TierError};
 
 use crate::leases::Shared;
 
@@ -40,17 +41,18 @@ async fn log() -> (TempDir, Engine, Partition) {
 }
 
 /// The log's tier, which uploads only on request.
-fn leased(engine: &Engine, store: &Arc<Memory>, metadata: &Shared) -> Tier {
+async fn leased(engine: &Engine, store: &Arc<Memory>, metadata: &Shared) -> Tier {
     let config =
         TierConfig { upload_age_max_ms: u64::MAX, check_interval_ms: u64::MAX, ..Default::default() };
     let terms = LeaseTerms { metadata: metadata.clone(), ttl: TTL };
-    Tier::start_leased(engine.log(), store.clone(), Arc::new(Memory::default()), config, terms).unwrap()
+    let copy = Arc::new(Memory::default());
+    open_tier(engine.log(), store.clone(), Some(copy), config, Ownership::Leased(terms), None).await.unwrap()
 }
 
 pub(crate) async fn a_fenced_owner_does_not_take_the_lease(metadata: &Shared) {
     let store = Arc::new(Memory::default());
     let ((_dir, engine, a), (_other_dir, other, b)) = (log().await, log().await);
-    let (owner, loser) = (leased(&engine, &store, metadata), leased(&other, &store, metadata));
+    let (owner, loser) = (leased(&engine, &store, metadata).await, leased(&other, &store, metadata).await);
     a.append(Record::new("x")).await.unwrap();
     owner.flush().await.unwrap();
     end_leases(metadata).await;
@@ -62,7 +64,7 @@ pub(crate) async fn a_fenced_owner_does_not_take_the_lease(metadata: &Shared) {
 
 pub(crate) async fn uploads_continue_only_under_the_lease(metadata: &Shared) {
     let ((_dir, engine, a), store) = (log().await, Arc::new(Memory::default()));
-    let tier = leased(&engine, &store, metadata);
+    let tier = leased(&engine, &store, metadata).await;
     let one_more = async || {
         a.append(Record::new("x")).await.unwrap();
         tier.flush().await

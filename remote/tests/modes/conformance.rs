@@ -1,11 +1,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{Config, Engine};
+use thalweg::Engine;
+use thalweg_remote::internal::modes::{Storage, StorageConfig};
 use thalweg_remote::modes::conformance::{self, check_buffer_strategy};
 use thalweg_remote::modes::{
-    Batching, BatchingWithRing, BufferStrategy, Components, PartitionOptions, Storage, StorageConfig,
-    StorageMode, WriteThrough,
+    Batching, BatchingWithRing, BufferStrategy, Components, PartitionOptions, StorageMode, WriteThrough,
 };
 use thalweg_remote::store::Memory;
 
@@ -25,8 +25,7 @@ impl conformance::Machine for Machine {
     /// The process ends without closing anything but its engines.
     async fn run(&self, work: impl AsyncFnOnce(&Components)) {
         let open = |name| {
-            Engine::open(Config { data_dir: self.dir.path().join(name), ..crate::modes::small_engine() })
-                .unwrap()
+            Engine::open(crate::modes::small_engine().with_data_dir(self.dir.path().join(name))).unwrap()
         };
         let (engine, mirror) = (open("first"), self.is_mirrored.then(|| open("second")));
         let mut config = StorageConfig::new(Arc::new(self.bucket.clone()));

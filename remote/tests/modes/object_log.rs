@@ -3,9 +3,9 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use thalweg::{Offset, ReadFrom};
+use thalweg_remote::internal::modes::{Storage, StorageConfig, Table};
 use thalweg_remote::modes::{
-    ObjectLog, ObjectLogConfig, ObjectPartition, PartitionOptions, Storage, StorageConfig, StorageMode,
-    Table, WalError,
+    ObjectLog, ObjectLogConfig, ObjectPartition, PartitionOptions, StorageMode, WalError,
 };
 use thalweg_remote::store::{Memory, ObjectInfo, ObjectStore, Operation};
 use thalweg_remote::subscriptions::DurableLog;
@@ -119,7 +119,7 @@ fn a_hybrid_partition_survives_the_loss_of_its_disk() {
 #[test]
 fn a_hanging_store_fills_the_buffer_and_loses_nothing() {
     let (store, mut config) = (Faulty::new(1), config());
-    (config.limits.buffer_bytes_max, config.requests.answer_ms) = (100_000, 3000);
+    (config.limits.buffer_bytes_max, config.requests.timeout_ms) = (100_000, 3000);
     let log = ObjectLog::open(store.clone(), config).unwrap();
     let partition = log.partition("p", diskless()).wait().unwrap();
     store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); HANGS]);
@@ -162,7 +162,7 @@ fn flush_and_close_report_a_refused_append_that_no_caller_has_seen() {
 #[test]
 fn a_repeated_flush_confirms_no_record_that_found_the_buffer_full() {
     let (store, mut config) = (Faulty::new(1), config());
-    (config.limits.buffer_bytes_max, config.requests.answer_ms) = (100_000, 200);
+    (config.limits.buffer_bytes_max, config.requests.timeout_ms) = (100_000, 200);
     let log = ObjectLog::open(store.clone(), config).unwrap();
     let partition = log.partition("p", diskless()).wait().unwrap();
     store.plan(&[(Operation::Create, STREAMS, Fate::Hangs); HANGS]);
@@ -183,7 +183,7 @@ fn a_repeated_flush_confirms_no_record_that_found_the_buffer_full() {
 #[test]
 fn a_dropped_append_that_outlasts_its_timeout_is_no_loss() {
     let (store, mut config) = (Faulty::new(1), config());
-    (config.timeout, config.requests.answer_ms) = (Duration::from_millis(500), 200);
+    (config.timeout, config.requests.timeout_ms) = (Duration::from_millis(500), 200);
     let log = ObjectLog::open(store.clone(), config).unwrap();
     // On a busy machine, any call may miss this timeout.
     let partition = (0..100).find_map(|_| log.partition("p", diskless()).wait().ok()).unwrap();
@@ -240,11 +240,7 @@ fn the_objects_of_a_log_cannot_be_recovered_into_a_directory() {
     let log = ObjectLog::open(folder(""), config()).unwrap();
     log.partition("p", diskless()).wait().unwrap();
     log.close().unwrap();
-    let engine = thalweg::Engine::open(thalweg::Config {
-        data_dir: dir.path().into(),
-        ..crate::modes::small_engine()
-    })
-    .unwrap();
+    let engine = thalweg::Engine::open(crate::modes::small_engine().with_data_dir(dir.path())).unwrap();
     let recovering = thalweg_remote::tier::recover(
         &engine,
         folder("embedded/diskless"),
@@ -258,7 +254,7 @@ fn the_objects_of_a_log_cannot_be_recovered_into_a_directory() {
 #[test]
 fn a_deletion_that_has_timed_out_takes_effect_in_the_open_log_too() {
     let (store, mut config) = (Faulty::new(1), config());
-    (config.timeout, config.requests.answer_ms) = (Duration::from_secs(2), 4000);
+    (config.timeout, config.requests.timeout_ms) = (Duration::from_secs(2), 4000);
     let log = ObjectLog::open(store.clone(), config).unwrap();
     // The short timeout applies to this call too, which also goes on after it.
     let partition = loop {

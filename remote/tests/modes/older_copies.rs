@@ -82,7 +82,7 @@ fn the_last_hybrid_partition_leaves_the_store_after_the_log_is_reopened() {
     drop(log);
 
     let mut config = config(&data);
-    (config.tier.linger_ms, config.tier.check_interval_ms) = (0, 10);
+    (config.tier.gc_grace_ms, config.tier.check_interval_ms) = (0, 10);
     let _log = ObjectLog::open(store(&bucket), config).unwrap();
     let segments = bucket.join("embedded/hybrid/segment");
     super::object_log::eventually("the segment is deleted", || {

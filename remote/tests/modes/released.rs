@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use thalweg::{Config, Engine, Offset, PartitionConfig};
+use thalweg::{Engine, Offset, PartitionConfig};
 use thalweg_remote::modes::{ObjectLog, ObjectLogConfig, PartitionOptions, StorageMode};
 use thalweg_remote::store::Folder;
 use thalweg_remote::subscriptions::{Cursors, DurableLog, LocalLog};
@@ -38,7 +38,7 @@ fn read_and_write(log: &dyn DurableLog, number: u64) {
 }
 
 fn round(dir: &Path, number: u64, before_closing: fn()) {
-    let engine = Engine::open(Config { data_dir: dir.join("local"), ..small_engine() }).unwrap();
+    let engine = Engine::open(small_engine().with_data_dir(dir.join("local"))).unwrap();
     let partition = engine.open_or_create("orders", PartitionConfig::default()).unwrap();
     read_and_write(&LocalLog::new(partition, Cursors::in_log(&engine).unwrap()), number);
 

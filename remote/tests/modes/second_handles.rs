@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use thalweg::{Config, Engine, Offset, PartitionConfig};
-use thalweg_remote::modes::{Storage, StorageConfig, StorageMode};
+use thalweg_remote::internal::modes::{Storage, StorageConfig};
+use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::Memory;
 use thalweg_remote::subscriptions::Cursors;
 use thalweg_remote::tier::{Tier, TierConfig};
@@ -37,7 +38,7 @@ fn a_second_tier_is_refused_until_the_first_is_dropped() {
         let refused = start().map(drop).unwrap_err().to_string();
         assert!(refused.contains("tiered storage already runs on this log"), "{refused}");
         events.append("x").wait().unwrap();
-        thalweg::block_on(tier.flush()).unwrap();
+        thalweg::internal::block_on(tier.flush()).unwrap();
         assert_eq!(tier.remote_range(events.id()).unwrap().end, Offset(end));
     }
 }

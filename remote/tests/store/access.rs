@@ -10,9 +10,8 @@ use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use tempfile::TempDir;
 use thalweg_io::isolation::ran_in_child;
-use thalweg_remote::store::{
-    Failure, ObjectStore, OpenError, StoreError, StoreOptions, open_with_environment,
-};
+use thalweg_remote::internal::store::open_with_environment;
+use thalweg_remote::store::{Failure, ObjectStore, OpenError, StoreError, StoreOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;

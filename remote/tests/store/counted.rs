@@ -8,7 +8,8 @@ use hyper_util::client::legacy::Client;
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
 use s3s::Body;
-use thalweg_remote::store::{Keys, ObjectStore, StoreOptions, open_with_environment};
+use thalweg_remote::internal::store::open_with_environment;
+use thalweg_remote::store::{Keys, ObjectStore, StoreOptions};
 
 use super::server;
 

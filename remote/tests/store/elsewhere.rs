@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
-use thalweg_remote::store::{Keys, ObjectStore, StoreOptions, open_with_environment};
+use thalweg_remote::internal::store::open_with_environment;
+use thalweg_remote::store::{Keys, ObjectStore, StoreOptions};
 
 use crate::port::Port;
 

@@ -13,7 +13,8 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use percent_encoding::percent_decode_str;
 use s3s::Body;
-use thalweg_remote::store::{ObjectStore, StoreOptions, open_with_environment};
+use thalweg_remote::internal::store::open_with_environment;
+use thalweg_remote::store::{ObjectStore, StoreOptions};
 
 use super::elsewhere::{self, Elsewhere};
 use super::server::{self, respond};

@@ -56,7 +56,7 @@ async fn each_page_has_its_own_timeout_and_retries() {
         }
     });
     // All pages together take longer than the deadline.
-    let config = RetryConfig { answer_ms: 1000, deadline_ms: 2400, pause_ms: 1, ..RetryConfig::default() };
+    let config = RetryConfig { timeout_ms: 1000, deadline_ms: 2400, backoff_ms: 1, ..RetryConfig::default() };
     let store = RetryingStore::new(with_keys(&server::url(&address.await), (KEY, SECRET)), config).unwrap();
     let listed = within(Duration::MAX, store.list("", "", usize::MAX)).await.unwrap();
     assert_eq!((listed.len() as u64, listed[0].modified_ms), (PAGES, 1_704_067_200_500));

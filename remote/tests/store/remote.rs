@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
+use thalweg_remote::internal::store::{PutOutcome, open_with_environment, put_if_absent};
 use thalweg_remote::store::{
-    Failure, Multipart, ObjectStore, Operation, PutOutcome, RetryConfig, RetryingStore, StoreOptions,
-    open_with_environment, put_if_absent,
+    Failure, Multipart, ObjectStore, Operation, RetryConfig, RetryingStore, StoreOptions,
 };
 
 use super::elsewhere::{self, with_keys};
@@ -14,13 +14,13 @@ use super::{google, suite};
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Gives up on an attempt after `answer_ms`, and never on the operation.
-fn patient(store: Arc<dyn ObjectStore>, answer_ms: u64) -> Arc<RetryingStore> {
+/// Gives up on an attempt after `timeout_ms`, and never on the operation.
+fn patient(store: Arc<dyn ObjectStore>, timeout_ms: u64) -> Arc<RetryingStore> {
     let config = RetryConfig {
-        answer_ms,
-        pause_ms: 5,
+        timeout_ms,
+        backoff_ms: 5,
         deadline_ms: HOUR_MS,
-        settle_ms: 60_000,
+        visibility_delay_ms: 60_000,
         ..RetryConfig::default()
     };
     Arc::new(RetryingStore::new(store, config).unwrap())
@@ -87,7 +87,7 @@ async fn nobody_there_is_unreachable() {
 async fn minio_is_an_object_store() {
     let Some((_minio, store)) = elsewhere::minio() else { return };
     // It hangs up on some whose create comes second.
-    suite::all(&(patient(store.clone(), RetryConfig::default().answer_ms) as Arc<dyn ObjectStore>)).await;
+    suite::all(&(patient(store.clone(), RetryConfig::default().timeout_ms) as Arc<dyn ObjectStore>)).await;
     store.create("checked", "123456789".into()).await.unwrap();
     assert_eq!(store.attest("checked").await.unwrap(), Some((9, 0xe306_9283)));
     assert_eq!(store.attest("unchecked").await.unwrap_err().failure, Failure::NotFound);

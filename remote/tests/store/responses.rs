@@ -68,7 +68,10 @@ async fn an_archived_object_is_told_from_a_missing_permission() {
     ] {
         for store in stores(status, body).await {
             for error in [store.get("a").await.unwrap_err(), store.get_range("a", 0..1).await.unwrap_err()] {
-                assert!(error.is_archived() == is_archived && !error.is_retryable(), "{error:?}");
+                assert!(
+                    (error.failure == Failure::Archived) == is_archived && !error.is_retryable(),
+                    "{error:?}"
+                );
             }
         }
     }

@@ -4,9 +4,9 @@ use std::any::Any;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use thalweg_remote::internal::store::{Hook, Hooked, PutOutcome, Request, put_if_absent, race};
 use thalweg_remote::store::{
-    Created, Failure, Hook, Hooked, Multipart, ObjectStore, PART_BYTES, PutOutcome, Request, StoreError,
-    StoreFuture, UPLOADS, put_if_absent, race,
+    Created, Failure, Multipart, ObjectStore, PART_BYTES, StoreError, StoreFuture, UPLOADS,
 };
 
 type Store = Arc<dyn ObjectStore>;

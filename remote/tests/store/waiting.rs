@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use thalweg_remote::store::{
-    Created, Failure, Hook, Hooked, ObjectStore, Operation, Request, StoreError, StoreFuture,
-};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::store::{Created, Failure, ObjectStore, Operation, StoreError, StoreFuture};
 use thalweg_remote::store::{RetryConfig, RetryingStore};
 use tokio::time::{Instant, sleep};
 

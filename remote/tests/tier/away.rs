@@ -4,7 +4,8 @@ use std::any::Any;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use thalweg_remote::store::{Failure, Hook, Hooked, Memory, Request, StoreError, StoreFuture};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::store::{Failure, Memory, StoreError, StoreFuture};
 
 pub(crate) struct Away {
     url: &'static str,

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use thalweg::Offset;
-use thalweg_remote::tier::{delete_unused, find_unused, read_catalog, recover, verify};
+use thalweg_remote::internal::tier::{delete_unused, find_unused, read_catalog, verify};
+use thalweg_remote::tier::recover;
 use tokio::runtime::Runtime;
 
 use crate::store::distant::Distant;
@@ -51,7 +52,7 @@ fn every_command_sees_the_whole_catalog(runtime: &Runtime, store: &Distant, page
     assert_eq!(step, 1 + listing, "a step is one write and one listing");
     world.run_maintenance();
     let catalog = runtime.block_on(read_catalog(&*store.far)).unwrap();
-    assert_eq!(catalog, world.tier().catalog());
+    assert_eq!(catalog, world.catalog());
     assert_eq!(runtime.block_on(verify(&store.far, &catalog, |_| {})).unwrap(), []);
 
     world.leave();

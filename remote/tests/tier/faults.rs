@@ -4,8 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use thalweg::{Offset, ReadFrom, Retention};
+use thalweg_remote::internal::tier::{find_unused, verify};
 use thalweg_remote::store::{Failure, ObjectStore, Operation, RetryConfig, RetryingStore};
-use thalweg_remote::tier::{StartError, TierError, find_unused, verify};
+use thalweg_remote::tier::{StartError, TierError};
 
 use crate::faulty::{Fate, Faulty};
 use crate::tier::mistakes::obedient;
@@ -33,12 +34,12 @@ impl Drop for Seed {
 /// `deadline_ms`: little more than one try takes, or several of them.
 fn hasty(store: Arc<dyn ObjectStore>, deadline_ms: u64) -> Arc<dyn ObjectStore> {
     let config = RetryConfig {
-        answer_ms: 10,
+        timeout_ms: 10,
         bytes_per_second_min: 1 << 30,
         deadline_ms,
-        pause_ms: 1,
-        pause_ms_max: 5,
-        settle_ms: 100,
+        backoff_ms: 1,
+        backoff_max_ms: 5,
+        visibility_delay_ms: 100,
         ..RetryConfig::default()
     };
     Arc::new(RetryingStore::new(store, config).unwrap())
@@ -84,7 +85,7 @@ fn read(world: &World, name: &str, from: u64, to: u64) {
 
 /// What `thalweg tier` would say of the store.
 fn ask_from_outside(store: &Arc<dyn ObjectStore>, world: &World) {
-    let catalog = world.tier().catalog();
+    let catalog = world.catalog();
     assert_eq!(wait(find_unused(&**store, &catalog)).unwrap(), []);
     assert_eq!(wait(verify(store, &catalog, |_| {})).unwrap(), []);
 }

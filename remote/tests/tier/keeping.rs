@@ -183,11 +183,11 @@ fn a_repair_from_a_compacted_disk_keeps_a_key_whose_last_value_was_not_uploaded(
     }
     world.until("the old value leaves the disk", |world| world.info("keys").merged.is_some());
     world.reopen();
-    let corrupt = world.tier().catalog().objects.into_keys().next().unwrap();
+    let corrupt = world.catalog().objects.into_keys().next().unwrap();
     damage(&world, 0);
     world.until("it is repaired", |world| {
         world.run_maintenance();
-        !world.tier().catalog().objects.contains_key(&corrupt)
+        !world.catalog().objects.contains_key(&corrupt)
     });
     let keys = world.partition("keys");
     assert_eq!(world.tier().remote_range(keys.id()).unwrap().end, Offset(3));
@@ -271,14 +271,14 @@ fn what_many_partitions_have_in_many_objects_is_brought_together() {
         world.flush();
     }
     let runs = |world: &World| {
-        let catalog = world.tier().catalog();
+        let catalog = world.catalog();
         catalog.partitions.values().map(|kept| kept.runs.len()).max().unwrap()
     };
     assert_eq!(runs(&world), 10, "the case that is meant");
     while runs(&world) > 4 {
-        let before = world.tier().catalog().number;
+        let before = world.catalog().number;
         world.run_maintenance();
-        assert_ne!(world.tier().catalog().number, before, "it goes on until it is done");
+        assert_ne!(world.catalog().number, before, "it goes on until it is done");
     }
     world.run_maintenance();
     for reopened in [false, true] {

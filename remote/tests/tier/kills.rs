@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use rustix::process::{Signal, getpid, kill_process};
 use thalweg::Retention;
-use thalweg_remote::store::{Folder, Hook, Hooked, Operation, Request, StoreError, StoreFuture};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::store::{Folder, Operation, StoreError, StoreFuture};
 
 use crate::tier::single;
 use crate::tier::truth::rounds;
@@ -37,11 +38,16 @@ pub(crate) fn folder() -> Option<std::path::PathBuf> {
 }
 
 /// Kills the process just before or just after a request that changes the store.
-struct Deadly {
+pub(crate) struct Deadly {
     half_requests: AtomicU64,
 }
 
 impl Deadly {
+    /// That of a process that [`start`] started.
+    pub(crate) fn of_this_process() -> Deadly {
+        Deadly { half_requests: std::env::var(REQUESTS).unwrap().parse::<u64>().unwrap().into() }
+    }
+
     fn live_on(&self) {
         if self.half_requests.fetch_sub(1, Ordering::Relaxed) == 1 {
             kill_process(getpid(), Signal::KILL).unwrap();
@@ -69,9 +75,8 @@ impl Hook for Deadly {
 
 /// The closed log of a process that [`start`] started.
 fn doomed(folder: &Path) -> World {
-    let half_requests = std::env::var(REQUESTS).unwrap().parse::<u64>().unwrap().into();
     let store = Arc::new(Folder::open(&folder.join("store")).unwrap());
-    World::closed(folder, Hooked::new(store, Deadly { half_requests }))
+    World::closed(folder, Hooked::new(store, Deadly::of_this_process()))
 }
 
 /// The child process: makes single objects until it is done or its store kills it.

@@ -4,10 +4,12 @@ use std::any::Any;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use thalweg::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
+use thalweg::internal::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
 use thalweg::{Offset, ReadFrom, Record};
-use thalweg_remote::store::{Hook, Hooked, ObjectStore, Request, StoreError, StoreFuture};
-use thalweg_remote::tier::{TierConfig, read_catalog_root};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::internal::tier::read_catalog_root;
+use thalweg_remote::store::{ObjectStore, StoreError, StoreFuture};
+use thalweg_remote::tier::TierConfig;
 
 use crate::tier::world::{World, asked, wait};
 

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use thalweg::Offset;
-use thalweg_remote::store::{Hooked, Operation};
+use thalweg_remote::internal::store::Hooked;
+use thalweg_remote::store::Operation;
 use thalweg_remote::tier::TierError;
 
 use crate::faulty::{Fate, Faulty};

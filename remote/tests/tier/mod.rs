@@ -1,10 +1,15 @@
 //! Tiered storage, with the real engine on a real disk.
 
 mod afterwards;
+mod archive;
+mod archive_model;
 mod away;
 #[cfg(feature = "remote")]
 mod distant;
+mod embedded;
+mod erasing;
 mod faults;
+mod format_1;
 mod keeping;
 mod kills;
 #[cfg(feature = "remote")]

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use thalweg::Offset;
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::store::Operation;
 use tokio::time::timeout;
 
@@ -30,7 +31,7 @@ fn a_log_outlives_its_store_and_then_catches_up() {
     world.flush();
     world.until("the disk forgets", |world| world.info("a").local_start > Offset(0));
     store.go(true);
-    let away_from = world.tier().catalog().of_id(world.partition("a").id()).unwrap().end();
+    let away_from = world.catalog().of_id(world.partition("a").id()).unwrap().end();
     let mut before = 0.0;
     for quarter in 0..4 {
         world.fill("a", FIRST + quarter * records / 4, FIRST + (quarter + 1) * records / 4);
@@ -100,7 +101,7 @@ fn a_partition_with_much_does_not_keep_the_others_waiting() {
         world.fill(name, 0, if name == "much" { 3000 } else { 10 });
     }
     world.flush();
-    let catalog = world.tier().catalog();
+    let catalog = world.catalog();
     // Objects are numbered as they are made.
     let last = |name| {
         let kept = catalog.of_id(world.partition(name).id()).unwrap();

@@ -76,7 +76,7 @@ fn partitions_of_another_log_are_others_whatever_their_names_are() {
     second.start(true).unwrap();
     second.fill("a", 10, 20);
     second.flush();
-    assert_eq!(second.tier().catalog().of_id(a).unwrap().end(), Offset(20));
+    assert_eq!(second.catalog().of_id(a).unwrap().end(), Offset(20));
     second.partition("a").trim_local(Offset(20)).wait().unwrap();
     second.check("a", 0, 20);
     second.keeps_working();
@@ -239,6 +239,28 @@ fn a_copy_from_before_an_idle_start_is_refused_until_it_is_accepted() {
     old.check("a", 0, 300);
     world.open_log();
     world.start(false).unwrap_err();
+}
+
+#[test]
+fn a_batch_that_only_the_store_has_cut_is_no_divergence() {
+    let mut world = World::new();
+    world.create("a", 1 << 30);
+    world.close();
+    world.open_log();
+    world.fill("a", 0, 10);
+    world.close();
+    let root = new_folder();
+    copy_folder(&world.folder(), &root.path().join("data"));
+    world.config = asked();
+    world.open();
+    world.partition("a").trim(Offset(4)).wait().unwrap();
+    world.flush();
+    world.close();
+
+    let mut old = World::closed(root.path(), world.store.clone());
+    old.open_log();
+    let plan = block_on(Acceptance::plan(old.log(), old.store.clone(), old.copy())).unwrap();
+    assert_eq!(plan.lost().len(), 0);
 }
 
 #[test]

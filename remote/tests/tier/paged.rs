@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use thalweg::{Offset, PartitionConfig, ReadFrom, Record, Retention};
-use thalweg_remote::store::{Failure, Memory, ObjectStore, Operation};
-use thalweg_remote::tier::{
-    KeyCompaction, Tier, TierConfig, delete_unused, find_unused, read_catalog, read_catalog_root, recover,
-    verify, verify_partition,
+use thalweg_remote::internal::tier::TierExt;
+use thalweg_remote::internal::tier::{
+    delete_unused, find_unused, read_catalog_root, verify, verify_partition,
 };
+use thalweg_remote::store::{Failure, Memory, ObjectStore, Operation};
+use thalweg_remote::tier::{KeyCompaction, TierConfig, recover};
 
 use crate::faulty::{Fate, Faulty};
 use crate::tier::truth::names;
@@ -141,12 +142,12 @@ fn garbage_is_found_by_listing_only_its_gap_and_is_deleted_after_a_restart() {
     let last = names(&faulty.truth, "segment/").pop_last().unwrap();
     let stray = format!("{}00ff0000.log", &last[..16]);
     wait(async { Ok(faulty.truth.create(&stray, "never committed".into()).await?) }).unwrap();
-    world.config.linger_ms = 1 << 40;
+    world.config.gc_grace_ms = 1 << 40;
     world.reopen();
     wait(world.tier().trim(world.partition("a").id(), Offset(2000))).unwrap();
     (0..2).for_each(|_| world.run_maintenance());
     assert!(world.tier().manifest_status().garbage_bytes > 1_900_000 && holds(&world, &value("a", 0)));
-    world.config.linger_ms = 0;
+    world.config.gc_grace_ms = 0;
     world.reopen();
     // Any longer prefix meets the first of these.
     faulty.plan(&[(Operation::List, "segment/0", Fate::Well); 99]);
@@ -156,31 +157,9 @@ fn garbage_is_found_by_listing_only_its_gap_and_is_deleted_after_a_restart() {
 }
 
 #[test]
-fn the_catalog_has_the_paged_runs_within_the_callers_runtime() {
-    let mut world = paged(Arc::new(Memory::default()), &["a"]);
-    world.leave();
-    let runs = wait(read_catalog(&*world.store)).unwrap().partitions[&0].runs.clone();
-    let starting = Tier::start_within(world.log(), world.store.clone(), world.copy(), tiny(), false);
-    let catalog = wait(async { Ok(starting.await.unwrap().catalog()) }).unwrap();
-    assert_eq!(catalog.partitions[&0].runs, runs);
-}
-
-#[test]
-fn the_catalog_has_no_gap_for_an_unreadable_page() {
-    let world = paged(Arc::new(Memory::default()), &["a"]);
-    replace(&*world.store, &names(&*world.store, "index/").pop_last().unwrap(), |bytes| bytes[100] ^= 1);
-    let mut end = Offset(0);
-    for placed in &world.tier().catalog().partitions[&0].runs {
-        assert_eq!(placed.run.base_offset, end);
-        end = placed.run.end_offset;
-    }
-    assert_eq!(end, Offset(END));
-}
-
-#[test]
 fn the_offline_commands_see_through_pages() {
     let mut world = paged(Arc::new(Memory::default()), &["a", "b"]);
-    let (store, whole) = (world.store.clone(), world.tier().catalog());
+    let (store, whole) = (world.store.clone(), world.catalog());
     world.leave();
     let root = wait(read_catalog_root(&*store)).unwrap();
     assert_eq!(
@@ -193,7 +172,9 @@ fn the_offline_commands_see_through_pages() {
     }
     // Not even a wrong list deletes what is in use.
     let mut unused = wait(find_unused(&*store, &root)).unwrap();
-    unused.extend(whole.objects.keys().map(|&file| thalweg_remote::tier::UnusedObject { file, bytes: 1 }));
+    unused.extend(
+        whole.objects.keys().map(|&file| thalweg_remote::internal::tier::UnusedObject { file, bytes: 1 }),
+    );
     assert_eq!(wait(delete_unused(world.log(), store.clone(), world.copy(), &unused, drop)).unwrap(), 1);
     assert_eq!(wait(verify(&store, &root, drop)).unwrap(), []);
 
@@ -225,7 +206,7 @@ fn the_scrub_repairs_a_paged_object_from_the_disk_and_continues_after_a_restart(
     world.fill("a", 0, 2 * END);
     world.flush();
     (0..70).for_each(|_| world.run_maintenance());
-    let runs = world.tier().catalog().partitions[&0].runs.clone();
+    let runs = world.catalog().partitions[&0].runs.clone();
     replace(&*world.store, &format!("segment/{:016x}.log", runs[85].file.0), |bytes| bytes[100] ^= 1);
     world.reopen();
     (0..20).for_each(|_| world.run_maintenance());
@@ -241,7 +222,7 @@ fn the_scrub_keeps_its_place_in_a_page_that_grows() {
     (0..20).for_each(|_| world.run_maintenance());
     world.fill("a", END, 2 * END);
     world.flush();
-    let ahead = world.tier().catalog().partitions[&0].runs[35].file;
+    let ahead = world.catalog().partitions[&0].runs[35].file;
     replace(&*world.store, &format!("segment/{:016x}.log", ahead.0), |bytes| bytes[100] ^= 1);
     (0..12).for_each(|_| world.run_maintenance());
     assert_eq!(world.tier().status().damaged_objects, 1);
@@ -251,7 +232,7 @@ fn the_scrub_keeps_its_place_in_a_page_that_grows() {
 fn the_scrub_goes_on_past_an_object_that_it_may_not_read() {
     let faulty = Faulty::new(0);
     let world = paged(faulty.clone(), &["a"]);
-    let runs = world.tier().catalog().partitions[&0].runs.clone();
+    let runs = world.catalog().partitions[&0].runs.clone();
     // One in the root, and one in the page.
     for at in [3, 12] {
         let name = format!("segment/{:016x}.log", runs[at].file.0).leak();

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::process::{Pid, Signal, kill_process};
 use thalweg::Offset;
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::store::{Folder, Memory, ObjectStore};
 use thalweg_remote::tier::{StartError, Tier, TierError};
 
@@ -51,14 +52,14 @@ fn insist(store: &Arc<dyn ObjectStore>, steps: &AtomicU64, losers: &AtomicU64) -
         end += 100;
         let mut has_it = won(wait(tier.flush()));
         // Each of these takes a step, up to the end of what is in the store.
-        let start = tier.catalog().of_id(a.id()).map_or(0, |kept| kept.meta.start.0);
+        let start = tier.catalog_root().of_id(a.id()).map_or(0, |kept| kept.meta.start.0);
         for at in start + 1..end.min(start + 1 + fastrand::u64(..100)) {
             has_it = has_it && won(wait(tier.trim(a.id(), Offset(at))));
         }
         if has_it && fastrand::bool() {
             has_it = won(wait(tier.run_maintenance()));
         }
-        steps.store(tier.catalog().number, Ordering::Relaxed);
+        steps.store(tier.catalog_root().number, Ordering::Relaxed);
         if !has_it {
             assert!(!won(wait(tier.flush())), "who has lost stays so");
             lost += 1;
@@ -126,7 +127,7 @@ fn an_owner_who_slept_through_a_takeover_stops_and_deletes_nothing() {
             wait(world.tier().trim(b.id(), Offset(step))).unwrap();
         }
         world.check_store(&*store);
-        let (there, catalog) = (names(&*store, "segment/"), world.tier().catalog());
+        let (there, catalog) = (names(&*store, "segment/"), world.catalog());
 
         kill_process(pid, Signal::CONT).unwrap();
         assert!(said.any(|line| line == "fenced"), "it is told");

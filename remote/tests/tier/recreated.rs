@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use thalweg::{FetchError, Offset, ReadFrom};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::store::{Memory, Operation};
 use thalweg_remote::tier::{Tier, TierConfig, TierError, recover};
 
@@ -11,7 +12,7 @@ use crate::faulty::{Fate, Faulty};
 use crate::tier::world::{World, asked, new_folder, wait};
 
 fn stored(world: &World) -> Vec<(String, u64)> {
-    world.tier().catalog().partitions.values().map(|it| (it.meta.name.clone(), it.end().0)).collect()
+    world.catalog().partitions.values().map(|it| (it.meta.name.clone(), it.end().0)).collect()
 }
 
 #[test]

@@ -23,10 +23,10 @@ const LASTS_MAX: u64 = 1 << 20;
 /// In a hurry, since nothing here is far away; and yet some of what fails gets past it.
 fn patient(store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
     let config = RetryConfig {
-        answer_ms: 200,
+        timeout_ms: 200,
         deadline_ms: 1000,
-        pause_ms: 5,
-        pause_ms_max: 50,
+        backoff_ms: 5,
+        backoff_max_ms: 50,
         ..RetryConfig::default()
     };
     Arc::new(RetryingStore::new(store, config).unwrap())
@@ -90,7 +90,8 @@ fn single_objects_are_whole_whatever_happens_on_the_way() {
         let (server, truth) = runtime.block_on(server::start(&[]));
         let bad = server::url(&runtime.block_on(server.listen(&FAULTS, 30, seed)));
         // On a busy machine, a dozen attempts at one part outlast the default deadline.
-        let config = RetryConfig { answer_ms: 1000, deadline_ms: 600_000, pause_ms: 5, ..Default::default() };
+        let config =
+            RetryConfig { timeout_ms: 1000, deadline_ms: 600_000, backoff_ms: 5, ..Default::default() };
         let way = RetryingStore::new(with_keys(&bad, (KEY, SECRET)), config).unwrap();
         single::by_way_of(Arc::new(way), with_keys(&truth, (KEY, SECRET)));
     }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use thalweg::{LeaderEpoch, Retention};
-use thalweg_remote::modes::{
-    Durability, PartitionOptions, Storage, StorageConfig, StorageMode, WalBackend, WalError,
-};
-use thalweg_remote::tier::{Roles, recover};
+use thalweg_remote::internal::modes::{Storage, StorageConfig};
+use thalweg_remote::internal::tier::Roles;
+use thalweg_remote::modes::{Durability, PartitionOptions, StorageMode, WalBackend, WalError};
+use thalweg_remote::tier::recover;
 
 use crate::tier::world::{PATIENCE, World, new_folder};
 

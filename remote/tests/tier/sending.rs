@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg_remote::store::{Failure, Hooked, Operation};
+use thalweg_remote::internal::store::Hooked;
+use thalweg_remote::store::{Failure, Operation};
 use tokio::time::timeout;
 
 use crate::faulty::{Fate, Faulty};

@@ -2,26 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, maybe_done};
 use thalweg::{LeaderEpoch, Offset, Record, Retention};
+use thalweg_remote::internal::tier::edit::{Edit, TieredRun};
+use thalweg_remote::internal::tier::{Ownership, Roles, TierExt, open_tier, read_catalog, verify};
 use thalweg_remote::store::{Memory, ObjectStore};
-use thalweg_remote::tier::edit::Edit;
-use thalweg_remote::tier::{Roles, Tier, TierConfig, read_catalog, verify};
+use thalweg_remote::tier::TierConfig;
 
+use crate::tier::format_1;
 use crate::tier::truth::names;
-use crate::tier::world::{World, asked, new_folder, wait};
+use crate::tier::world::{World, asked, block_on, new_folder, wait};
 
 #[derive(Default)]
 struct Chosen {
     leads: Mutex<BTreeSet<&'static str>>,
     deleted: Mutex<Vec<String>>,
     retention: Mutex<Retention>,
-    /// As while an older release shares the store.
-    keeps_format: AtomicBool,
     /// Runs once when the node plans an upload, which is after it has read the manifest.
     while_planning: Mutex<Option<Box<dyn FnOnce() + Send>>>,
     /// Runs once after the retention has been read.
@@ -38,10 +37,6 @@ impl Roles for Chosen {
 
     fn maintains(&self) -> bool {
         true
-    }
-
-    fn allows_format_upgrade(&self) -> bool {
-        !self.keeps_format.load(Ordering::Relaxed)
     }
 
     fn retentions(&self, partitions: Vec<String>) -> BoxFuture<'_, BTreeMap<String, Retention>> {
@@ -68,8 +63,9 @@ fn node(store: &Arc<dyn ObjectStore>, config: TierConfig, names: &[&str], leads:
     roles.leads.lock().unwrap().extend(leads);
     let mut world = World::closed(dir.path(), store.clone());
     world.open_log();
+    let (copy, ownership) = (Some(world.copy()), Ownership::Shared(7, roles.clone()));
     world.tier =
-        Some(Tier::start_shared(world.log(), store.clone(), world.copy(), config, 7, roles.clone()).unwrap());
+        Some(block_on(open_tier(world.log(), store.clone(), copy, config, ownership, None)).unwrap());
     for name in names {
         let partition = world.create(name, 1);
         wait(async { Ok(world.tier().attach(&partition).await) }).unwrap();
@@ -244,6 +240,23 @@ fn a_store_that_ends_inside_a_batch_is_reported() {
     assert!(error.contains("begin at offset 0, but the previous ones end at 10"), "{error}");
 }
 
+/// Replaces the manifest of one writer with a snapshot in format 1.
+fn restate_in_format_1(store: &dyn ObjectStore) {
+    let catalog = wait(read_catalog(store)).unwrap();
+    let partitions = Vec::from_iter(catalog.partitions.values().map(|it| it.meta.clone()));
+    let mut objects =
+        BTreeMap::from_iter(catalog.objects.iter().map(|(file, it)| (*file, (it.meta, vec![]))));
+    for (partition, placed) in
+        catalog.partitions.iter().flat_map(|(n, it)| it.runs.iter().map(|run| (*n, run)))
+    {
+        objects.get_mut(&placed.file).unwrap().1.push(TieredRun { partition, run: placed.run });
+    }
+    let (bytes, _) = format_1::encode((1, 0), 7, &partitions, &Vec::from_iter(objects.into_values()));
+    let versions = names(store, "catalog/");
+    versions.iter().for_each(|name| wait(async { Ok(store.delete(name).await?) }).unwrap());
+    wait(async { Ok(store.create(versions.first().unwrap(), bytes.into()).await?) }).unwrap();
+}
+
 #[test]
 fn a_manifest_of_format_1_moves_to_pages_without_a_rewrite_and_is_purged_later() {
     let store: Arc<dyn ObjectStore> = Arc::new(Memory::default());
@@ -251,17 +264,16 @@ fn a_manifest_of_format_1_moves_to_pages_without_a_rewrite_and_is_purged_later()
     let (config, all) = (TierConfig { object_bytes_max: 64 << 10, ..asked() }, ["a", "b", "c", "d"]);
     let start = || node(&store, config.clone(), &all, &all);
     let old = start();
-    old.roles.keeps_format.store(true, Ordering::Relaxed);
     for base in (0..400).step_by(10) {
         all.iter().for_each(|name| old.world.fill(name, base, base + 10));
         old.world.flush();
     }
-    old.world.run_maintenance();
+    drop(old);
+    restate_in_format_1(&*store);
     let is_old = |name: &String| Edit::decode(&wait(async { Ok(store.get(name).await?) }).unwrap()).is_ok();
     assert!(names(&*store, "catalog/").iter().all(is_old));
     let (before, segments) = (stored_ends(&store), names(&*store, "segment/"));
     wait(async { Ok(store.create("segment/0000000000000009.log", "stray".into()).await?) }).unwrap();
-    drop(old);
 
     // Each pass is another process's.
     (0..2).for_each(|_| start().world.run_maintenance());

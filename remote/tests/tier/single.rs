@@ -4,10 +4,10 @@ use std::any::Any;
 use std::sync::Arc;
 
 use thalweg::{Offset, ReadFrom};
-use thalweg_remote::store::{
-    Failure, Hook, Hooked, ObjectStore, Operation, Request, StoreError, StoreFuture,
-};
-use thalweg_remote::tier::{TierConfig, delete_unused, find_unused, verify};
+use thalweg_remote::internal::store::{Hook, Hooked, Request};
+use thalweg_remote::internal::tier::{delete_unused, find_unused, verify};
+use thalweg_remote::store::{Failure, ObjectStore, Operation, StoreError, StoreFuture};
+use thalweg_remote::tier::TierConfig;
 use tokio::sync::SetOnce;
 
 use crate::faulty::{Fate, Faulty};
@@ -39,7 +39,7 @@ pub(crate) fn filled(mut world: World) -> World {
 
 /// Each partition is in one object, and the store has nothing else.
 pub(crate) fn check(world: &World, truth: &dyn ObjectStore) {
-    let catalog = world.tier().catalog();
+    let catalog = world.catalog();
     assert!(catalog.objects.len() == 3 && catalog.partitions.values().all(|kept| kept.runs.len() == 1));
     assert_eq!(names(truth, "upload/").first(), None);
     assert_eq!(wait(verify(&world.store, &catalog, |_| {})).unwrap(), []);
@@ -125,7 +125,7 @@ fn an_upload_that_nobody_goes_on_with_is_cleared_up() {
     world.check_store(&*store);
 
     let (mut world, store, _) = cut_off();
-    let unused = wait(find_unused(&*store, &world.tier().catalog())).unwrap();
+    let unused = wait(find_unused(&*store, &world.catalog())).unwrap();
     assert!(unused.iter().any(|each| each.bytes == 0), "{unused:?}");
     world.leave();
     wait(delete_unused(world.log(), store.clone(), world.copy(), &unused, |_| {})).unwrap();
@@ -138,14 +138,14 @@ fn an_upload_is_cleared_up_before_the_next_partition_has_its_turn() {
     let world = filled(World::on(store.clone()));
     store.plan(&[(Operation::Create, "segment/", Fate::Panics)]);
     wait(world.tier().make_single_objects()).unwrap_err();
-    assert_eq!(world.tier().catalog().of_id(world.partition("a").id()).unwrap().runs.len(), 1);
+    assert_eq!(world.catalog().of_id(world.partition("a").id()).unwrap().runs.len(), 1);
     assert_eq!(names(&*store, "upload/").first(), None);
 }
 
 #[test]
 fn damage_to_one_partition_keeps_no_other_from_its_object() {
     let world = filled(World::new());
-    let runs = || world.tier().catalog().partitions.into_values().filter(|kept| kept.runs.len() == 1).count();
+    let runs = || world.catalog().partitions.into_values().filter(|kept| kept.runs.len() == 1).count();
     damage(&world, 0);
     wait(world.tier().make_single_objects()).unwrap_err();
     assert_eq!((runs(), names(&*world.store, "upload/").len()), (2, 0));
@@ -201,7 +201,7 @@ fn a_damaged_object_that_is_larger_than_a_request_is_made_anew_from_the_disk() {
         gate.opened.set(()).unwrap();
         written.unwrap();
     });
-    let (status, catalog) = (world.tier().status(), world.tier().catalog());
+    let (status, catalog) = (world.tier().status(), world.catalog());
     assert_eq!((status.damaged_objects, status.objects), (1, 2 + 1), "{status:?}");
     let last_object = |id| catalog.of_id(id).unwrap().runs.last().unwrap().file;
     assert!(last_object(b.id()) < last_object(a.id()), "new records have waited for all of it");

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use thalweg_remote::internal::tier::catalog::{Catalog, PartitionEntry, Placed};
+use thalweg_remote::internal::tier::read_catalog;
 use thalweg_remote::store::{Failure, ObjectStore};
-use thalweg_remote::tier::catalog::{Catalog, PartitionEntry, Placed};
-use thalweg_remote::tier::read_catalog;
 
 use crate::tier::manifest::{Manifest, Partition, Run, Stored, snapshot_of};
 use crate::tier::world::{World, wait};
@@ -111,7 +111,7 @@ impl World {
                 == BTreeSet::from_iter(load(store).runs().map(|run| object_name(run.file)))
         });
         assert_eq!(names(store, "upload/"), BTreeSet::new(), "of an upload in parts");
-        let (manifest, catalog) = (load(store), self.tier().catalog());
+        let (manifest, catalog) = (load(store), self.catalog());
         check_catalog(&catalog, &manifest);
         assert!(wait(read_catalog(store)).unwrap() == catalog, "a restart would find the same");
         let root = try_load_root(store).unwrap();

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg::{FetchError, MaintenanceConfig, Offset, ReadFrom};
 use thalweg_remote::store::ObjectStore;
 use thalweg_remote::tier::TierError;
@@ -53,7 +53,7 @@ fn who_wants_everything_uploaded_is_told_what_can_not_be_read() {
 }
 
 #[test]
-fn only_the_engine_scrubs_the_disk_and_the_status_has_its_findings() {
+fn only_the_engine_scrubs_the_disk() {
     let world = World::new();
     world.create("a", 1 << 30);
     world.fill("a", 0, 8000);
@@ -68,8 +68,7 @@ fn only_the_engine_scrubs_the_disk_and_the_status_has_its_findings() {
     config.scrub_period_ms = 100;
     world.log().configure_maintenance(config).unwrap();
     world.until("the corruption is found", |world| {
-        world.run_maintenance();
-        world.tier().status().damaged_segments > 0
+        (0..2).any(|shard| world.log().stats(shard).wait().unwrap().corruptions > 0)
     });
 }
 

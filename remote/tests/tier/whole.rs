@@ -4,8 +4,8 @@ use thalweg::{
     AttachError, ControlError, Engine, FetchError, LogView, NamedReader, Offset, Partition, PartitionConfig,
     ReadFrom, SharedReader,
 };
+use thalweg_remote::internal::tier::read_catalog;
 use thalweg_remote::store::{Failure, Operation};
-use thalweg_remote::tier::read_catalog;
 
 use super::world::{World, asked, new_folder, wait};
 use crate::faulty::{Fate, Faulty};

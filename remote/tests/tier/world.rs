@@ -8,6 +8,8 @@ use tempfile::TempDir;
 use thalweg::{
     Config, Engine, Offset, Partition, PartitionConfig, PartitionInfo, ReadFrom, Record, Retention,
 };
+use thalweg_remote::internal::tier::catalog::Catalog;
+use thalweg_remote::internal::tier::{TierExt, expand};
 use thalweg_remote::store::{Folder, Memory, ObjectStore};
 use thalweg_remote::tier::{StartError, Tier, TierConfig, TierError};
 
@@ -38,7 +40,7 @@ pub(crate) fn small() -> TierConfig {
         upload_bytes_min: 200 << 10,
         upload_age_max_ms: 100,
         cache_bytes: 4 << 20,
-        linger_ms: 0,
+        gc_grace_ms: 0,
         merge_fan_in: 4,
         ..TierConfig::default()
     }
@@ -95,7 +97,7 @@ impl World {
         config.group.bytes_max = 64 << 10;
         config.limits.batch_bytes_max = 64 << 10;
         config.segment.check_interval_ms = 10;
-        config.segment.own_bytes_min = 64 << 10;
+        config.segment.dedicated_bytes_min = 64 << 10;
         (self.adjust)(&mut config);
         self.engine = Some(Engine::open(config).unwrap());
     }
@@ -116,6 +118,13 @@ impl World {
         if let Some(engine) = self.engine.take() {
             engine.close().unwrap();
         }
+    }
+
+    /// The manifest that the tier has in memory, with every run if the index pages can be read.
+    pub(crate) fn catalog(&self) -> Catalog {
+        let root = self.tier().catalog_root();
+        let mut whole = root.clone();
+        wait(expand(&*self.store, &mut whole)).map_or(root, |()| whole)
     }
 
     /// Ends the tier's threads; the log goes on.

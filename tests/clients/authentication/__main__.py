@@ -38,7 +38,7 @@ class Rig(Operated):
             r"security.principal_mapping_rules=RULE:^(1\.2\.840[\d.]+=#\w+,)?CN=([^,]+),OU=Apps$/$2/L"]
         for node, own in self.own.items():
             own += [f"listeners.2.address={self.mutual[node]}", "listeners.2.tls.certificate=server.pem",
-                    "listeners.2.tls.key=server.key", "listeners.2.tls.client_roots=root.pem"]
+                    "listeners.2.tls.key=server.key", "listeners.2.tls.client_ca=root.pem"]
 
     def set_up(self):
         self.single()
@@ -236,7 +236,7 @@ def librdkafka_reauthenticates_on_the_same_connection(rig):
 
 
 def after_its_token_expires_a_client_may_only_reauthenticate(rig):
-    rig.restart_with("limits.slow_ms=2s", "security.oauth.clock_skew_ms=0")
+    rig.restart_with("limits.client_timeout_ms=2s", "security.oauth.clock_skew_ms=0")
 
     def call(stream, key, body):
         request = struct.pack(">hhih", key, 1, 0, -1) + body

@@ -165,6 +165,26 @@ def restore_sizes_the_wal_files_as_a_start_does(containers):
     assert wal_file_bytes(containers, 2) == wal_file_bytes(containers, 3) < 20 << 20
 
 
+def restore_fits_the_limit_that_the_nodes_ran_with(containers):
+    create(containers, "scans", "max.message.bytes=8000000", partitions=1)
+    outcomes, keys = [], [str(number).encode() for number in range(16)]
+    settings = {"enable.idempotence": True, "message.max.bytes": 8_000_000}
+    producer = Producer(client(containers) | settings)
+    for key in keys:
+        producer.produce("scans", os.urandom(7_000_000), key, on_delivery=lambda it, _: outcomes.append(it))
+    wait(containers, lambda: not producer.flush(0.1))
+    assert outcomes == [None] * len(keys), outcomes
+    containers.stop_all()
+    containers.common.pop()  # the seeds
+    containers.confine(4, 128)
+    restore = "cluster", "restore", *map(containers.data, (1, 2, 3)), *containers.settings(4)
+    done = containers.attempt(*restore, binary=containers.binaries[4])
+    assert done.returncode == 0 and "memory" not in done.stderr, done
+    containers.start(4)
+    until("the restored node", containers.status)
+    consume(containers, "scans", keys, 1)
+
+
 def a_library_leaves_room_for_its_program(containers):
     """The command `log` embeds the engine. It has a small cache by default, so this gives it less memory."""
     containers.confine(1, 48)
@@ -186,6 +206,7 @@ SUITES = [
     Suite([init_sizes_the_wal_files_as_a_start_does], stopped_nodes(4096, "engine.cache.bytes=2GiB"),
           "a large cache", full=True),
     Suite([restore_sizes_the_wal_files_as_a_start_does], stopped_nodes(256)),
+    Suite([restore_fits_the_limit_that_the_nodes_ran_with], cluster(128)),
     Suite([a_library_leaves_room_for_its_program]),
 ]
 

@@ -1,4 +1,4 @@
-"""Upgrades a cluster of an earlier release under load, one node at a time.
+"""Upgrades a cluster of the previous release under load, one node at a time.
 
 That release is built from the git history, unless --previous names its binary.
 """
@@ -15,14 +15,12 @@ from bucket import minio
 from harness.runner import TARGET, Suite, options, run_suites, workspace
 from kills import compare
 from load import PARTITIONS, Group, Producers, read_all
-from operations.recovery import refusal
 from rig import until
 from transactions.bank import Bank
 from transactions.deployment import Deployment, Writer
 
-# The feature level of each release that can run a cluster.
-LEVELS = {"31efc55a": 3, "29965008": 3, "c7cf98f": 3, "4c0294e": 2, "e0d8571": 1}
-NEWEST_LEVEL = 3
+#: The commit of the previous release.
+PREVIOUS = "31efc55a"
 
 
 def build_release(release):
@@ -38,8 +36,7 @@ def build_release(release):
 class Mixed(Deployment):
     """Each node has its own binary. The previous release founds the cluster."""
 
-    def found(self, previous, level):
-        self.level = level
+    def found(self, previous):
         # Maintenance and garbage collection of both releases run beside the uploads.
         self.common += ["tier.check_interval_ms=1000", "tier.gc_grace_ms=3000", "tier.merge_fan_in=3"]
         self.previous, self.current, self.thalweg = previous, self.thalweg, previous
@@ -77,21 +74,20 @@ def a_rolling_upgrade_loses_and_repeats_nothing(rig):
     # These two transactions stay open throughout.
     topics = rig.topics("spanning")
     committed, aborted = (Writer(rig, it, topics).send(it) for it in ("committed", "aborted"))
-    # Node 1 goes back once, after all nodes have run the new version while it held the level.
-    hold = f"cluster.feature_level_max={rig.level}"
+    # Node 1 goes back once, after all nodes have run the new version. The manual has it hold the level.
+    hold = "cluster.feature_level_max=3"
     steps = [(1, rig.current, [hold]), (2, rig.current, []), (3, rig.current, []), (1, rig.previous, []),
              (1, rig.current, [])]
     with contextlib.closing(Bank(rig)) as bank:
         bank.advance()
         for step, (node, binary, settings) in enumerate(steps):
             producers.wait_for(500)
-            assert rig.levels() == {rig.level}, f"the level has risen before step {step}"
+            assert rig.levels() == {3}, f"the level has changed before step {step}"
             rig.own[node] = [it for it in rig.own[node] if it != hold] + settings
             producers.demand(500)
             rig.replace(node, binary)
             administer(rig, step)
             bank.advance()
-        until("the newest feature level", lambda: rig.levels() == {NEWEST_LEVEL})
         with rig.without(2):
             producers.wait_for(500)
             bank.advance()
@@ -106,28 +102,14 @@ def a_rolling_upgrade_loses_and_repeats_nothing(rig):
     group.end([len(values) for values in found])
     wrong = {**compare(producers, found), "skipped": group.skipped, "before a commit": group.behind}
     assert group.commits and not any(wrong.values()), wrong
-    if rig.level < NEWEST_LEVEL:
-        check_previous_release_is_refused(rig)
     rig.check_goes_on()
-
-
-def check_previous_release_is_refused(rig):
-    rig.stop(3, signal.SIGTERM)
-    rig.binaries[3] = rig.previous
-    # It meets the bucket's new format before the metadata of the new feature level.
-    assert "version 2, but this build supports up to 1" in (reason := refusal(rig, 3)), reason
-    rig.binaries[3] = rig.current
-    rig.start(3)
-    rig.healthy()
 
 
 if __name__ == "__main__":
     arguments = options(__doc__)
-    arguments.add_argument("--release", choices=LEVELS, default="31efc55a", help="the release to start with")
-    arguments.add_argument("--previous", type=os.path.abspath, help="the binary of that release")
+    arguments.add_argument("--previous", type=os.path.abspath, help="the binary of the previous release")
     asked = arguments.parse_args()
-    set_up = partial(Mixed.found, previous=asked.previous or build_release(asked.release),
-                     level=LEVELS[asked.release])
-    suite = Suite([a_rolling_upgrade_loses_and_repeats_nothing], set_up, asked.release)
+    set_up = partial(Mixed.found, previous=asked.previous or build_release(PREVIOUS))
+    suite = Suite([a_rolling_upgrade_loses_and_repeats_nothing], set_up, PREVIOUS)
     with workspace() as folder, minio(asked.stores, folder, "a rolling upgrade on S3") as bucket:
         run_suites(asked, folder, [suite], partial(Mixed.with_store, bucket))

@@ -1,7 +1,9 @@
 """Hybrid and diskless topics on a single broker that has a disk."""
 
 import contextlib
+import os
 import signal
+from pathlib import Path
 
 import kafka
 from confluent_kafka import KafkaError, KafkaException
@@ -110,7 +112,7 @@ def diskless_records_never_reach_the_disk(rig):
         return rig.counter("io", "write_bytes") - before
 
     def is_on_disk():
-        for file in rig.data(1).rglob("*"):
+        for file in (Path(parent, name) for parent, _, names in os.walk(rig.data(1)) for name in names):
             # Sealing renames and removes files.
             with contextlib.suppress(FileNotFoundError):
                 if file.is_file() and value(7) in file.read_bytes():

@@ -25,8 +25,8 @@ from rig import TIMEOUT_SECONDS, until
 from wire import producer_ids
 
 #: Requests are given up and retried soon, and merges are frequent, so that faults hit those too.
-IMPATIENT = ["store.requests.answer_ms=1000", "store.requests.pause_ms=10", "store.requests.pause_ms_max=200",
-             "tier.upload_age_max_ms=500"]
+IMPATIENT = ["store.requests.timeout_ms=1000", "store.requests.backoff_ms=10",
+             "store.requests.backoff_max_ms=200", "tier.upload_age_max_ms=500"]
 BUFFER_BYTES, STALL_SECONDS, MIB = 64 << 20, 5, 1 << 20
 #: Beside the buffer there are the objects in flight, their hedges, and the engine's files and cache.
 MEMORY_GROWTH_MAX = 5 * BUFFER_BYTES

@@ -62,7 +62,7 @@ fn a_repair_that_gives_up_records_protects_the_backup_that_has_them() {
     check_refused(&engine, &linked.path(), &corrupt(&log.path(), 1));
     wait_until("the scrub of that segment", || stats(&engine).corruptions > 0);
     drop(engine);
-    assert!(!thalweg::inspect::repair(&log.path(), true).unwrap().is_lossless());
+    assert!(!thalweg::internal::inspect::repair(&log.path(), true).unwrap().is_lossless());
 
     let engine = open(&log.path());
     let error = engine.backup(backup.path()).wait().unwrap_err();

@@ -20,7 +20,7 @@ use thalweg_tests::{Directory, not_run, small};
 const RECORDS: u64 = 60;
 
 fn config(path: &Path) -> Config {
-    let mut config = Config { data_dir: path.to_owned(), ..small() };
+    let mut config = small().with_data_dir(path);
     // No merges, so that a segment stays as it is until it is trimmed.
     (config.segment.run_bytes_min, config.segment.merge_fan_in) = (1, 64);
     config
@@ -71,7 +71,7 @@ fn churn(log: &Log) {
 
 #[track_caller]
 fn check(path: &Path, offsets: std::ops::Range<u64>) {
-    let report = thalweg::inspect::verify(path, &mut |_| {}).unwrap();
+    let report = thalweg::internal::inspect::verify(path, &mut |_| {}).unwrap();
     assert!(report.is_clean(), "{:?}", report.damage);
     let engine = Engine::open_read_only(config(path)).unwrap();
     let records = engine.partition("p").unwrap().read(ReadFrom::Earliest).to_end().records();
@@ -247,7 +247,7 @@ fn an_interrupted_backup_leaves_the_previous_one_and_nothing_else() {
 #[test]
 fn atomic_appends_across_shards_are_whole_in_every_backup() {
     let log = Directory::new();
-    let engine = Engine::open(Config { shards: Some(2), ..config(&log.path()) }).unwrap();
+    let engine = Engine::open(config(&log.path()).with_shards(2)).unwrap();
     let both = ["a", "b"].map(|name| partition(&engine, name));
     assert_ne!(both[0].shard(), both[1].shard());
     let append = || engine.append_atomic(both.iter().map(|it| (it.clone(), "x".into())).collect());

@@ -39,7 +39,7 @@ fn a_restore_fills_only_an_empty_directory_and_only_with_an_intact_backup() {
         _ => ControlFlow::Break(()),
     };
     fs::create_dir_all(at("volume/lost+found")).unwrap();
-    let cancelled = thalweg::restore_with_progress(&at("backup"), &at("volume"), stop);
+    let cancelled = thalweg::internal::restore_with_progress(&at("backup"), &at("volume"), stop);
     assert!(matches!(cancelled, Err(RestoreError::Cancelled)));
     let done = thalweg::restore(at("backup"), at("volume")).unwrap();
     assert_eq!(done.copied_bytes, done.total_bytes);
@@ -74,7 +74,7 @@ fn a_backup_that_is_copied_over_a_log_does_not_open() {
             let error = opened.expect_err("it opens").to_string();
             assert!(error.contains("copied over the files of a log"), "{error}");
         }
-        assert!(!thalweg::inspect::verify(&mixed, &mut |_| {}).unwrap().is_clean());
+        assert!(!thalweg::internal::inspect::verify(&mixed, &mut |_| {}).unwrap().is_clean());
     }
     // As a crash in the first opening leaves it.
     fs::copy(at("backup/shard-0/MANIFEST-0000000000000000"), at("backup/shard-0/MANIFEST-0000000000000001"))

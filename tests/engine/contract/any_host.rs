@@ -2,7 +2,8 @@
 
 use std::pin::{Pin, pin};
 
-use thalweg::{Config, Log, OpenError, RecoveryReport};
+use thalweg::detail::RecoveryReport;
+use thalweg::{Config, Log, OpenError};
 use thalweg_tests::{Host, Owned, Sim, Threads, TokioUring};
 
 pub(crate) enum AnyHost {

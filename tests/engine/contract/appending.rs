@@ -1,7 +1,7 @@
 //! Appending: what is taken, where it goes, and when it counts.
 
 use bytes::Bytes;
-use thalweg::{Ack, AppendError, AppendOptions, Batch, Header, Offset, ReadFrom, ReadLevel, Record};
+use thalweg::{Ack, AppendError, Batch, Header, Offset, ReadFrom, ReadLevel, Record};
 use thalweg_tests::{Host, HostExt, row};
 
 pub(crate) async fn a_record_comes_back_as_it_was_appended(mut host: impl Host) {
@@ -115,31 +115,30 @@ pub(crate) async fn an_acknowledged_record_is_readable_at_once(mut host: impl Ho
 pub(crate) async fn append_if_takes_the_offset_or_refuses(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
-    assert_eq!(host.drive(p.append_if(Offset(0), "first")).await.unwrap().base_offset, Offset(0));
+    assert_eq!(host.drive(p.prepare("first").at(Offset(0)).submit()).await.unwrap().base_offset, Offset(0));
     for wrong in [0, 2, u64::MAX] {
-        let refused = host.drive(p.append_if(Offset(wrong), "no")).await;
+        let refused = host.drive(p.prepare("no").at(Offset(wrong)).submit()).await;
         let (partition, expected) = (p.id(), Offset(wrong));
         let error = AppendError::UnexpectedOffset { partition, expected, actual: Offset(1) };
         assert_eq!(refused, Err(error));
     }
     // Of two writers who want the same place, the first to arrive gets it.
-    let (one, two) = (p.append_if(Offset(1), "one"), p.append_if(Offset(1), "two"));
-    let three = p.append_if(Offset(2), "three");
+    let (one, two) = (p.prepare("one").at(Offset(1)).submit(), p.prepare("two").at(Offset(1)).submit());
+    let three = p.prepare("three").at(Offset(2)).submit();
     let answers = host.drive(async { [one.await, two.await, three.await] }).await;
     assert_eq!(answers.map(|answer| answer.is_ok()), [true, false, true]);
     assert_eq!(host.values(&p).await.1, ["first", "one", "three"]);
     host.reopen().await;
     let p = host.partition("p");
-    assert!(host.drive(p.append_if(Offset(2), "no")).await.is_err());
-    assert!(host.drive(p.append_if(Offset(3), "four")).await.is_ok());
+    assert!(host.drive(p.prepare("no").at(Offset(2)).submit()).await.is_err());
+    assert!(host.drive(p.prepare("four").at(Offset(3)).submit()).await.is_ok());
 }
 
 pub(crate) async fn an_accepted_append_is_visible_to_those_who_ask(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
-    let options = AppendOptions { ack: Ack::Accepted, ..AppendOptions::default() };
     for n in 0..20 {
-        let appended = host.drive(p.append_with(format!("{n}"), options)).await.unwrap();
+        let appended = host.drive(p.prepare(format!("{n}")).ack(Ack::Accepted).submit()).await.unwrap();
         assert_eq!(appended.base_offset, Offset(n));
         let mut reader = p.read_with(ReadFrom::Offset(Offset(n)), ReadLevel::Accepted);
         let batch = host.next(&mut reader).await.unwrap().unwrap();

@@ -126,6 +126,13 @@ pub(crate) async fn an_invalid_atomic_append_is_rejected_whole(mut host: impl Ho
     let gone =
         host.drive(log.append_atomic(vec![(a.clone(), batch("a", 1)), (b.clone(), batch("b", 1))])).await;
     assert_eq!(gone, Err(AppendError::NoSuchPartition(b.id())));
+    // With several shards, one of these is not on the first partition's.
+    for name in ["c", "d"] {
+        let config = thalweg::PartitionConfig { compact: true, ..Default::default() };
+        let keyed = host.create_with(name, config).await.unwrap();
+        let append = log.append_atomic(vec![(a.clone(), batch("a", 1)), (keyed.clone(), "no key".into())]);
+        assert_eq!(host.drive(append).await, Err(AppendError::KeyRequired(keyed.id())));
+    }
     assert_eq!(host.read(&a, ReadFrom::Earliest).await, []);
     assert_eq!(host.append(&a, "first").await, 0);
 }

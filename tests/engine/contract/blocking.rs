@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::{
-    ControlError, Engine, LockError, Offset, OpenError, OwnedShard, PartitionConfig, ReadFrom, Record,
-};
+use thalweg::detail::LockError;
+use thalweg::{ControlError, Engine, Offset, OpenError, OwnedShard, PartitionConfig, ReadFrom, Record};
 use thalweg_tests::{Directory, Host, HostExt, Owned, Threads, block_on, small};
 
 fn engine(directory: &Directory, shards: u16, backend: BackendSetting) -> Engine {

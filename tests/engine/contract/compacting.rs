@@ -2,10 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{
-    Batch, BatchView, FetchOptions, Offset, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords,
-    OpaqueTransaction, Partition, PartitionConfig,
-};
+use thalweg::internal::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
+use thalweg::{Batch, BatchView, FetchOptions, Offset, Partition, PartitionConfig};
 use thalweg_tests::{Host, HostExt};
 
 use crate::contract::storing::seal;

@@ -1,6 +1,6 @@
 //! A conflict is reported once the end that it names is durable.
 
-use thalweg::{Ack, AppendError, Config, LeaderEpoch, Offset, Record, ReplicaError};
+use thalweg::{Ack, AppendError, LeaderEpoch, Offset, Record, ReplicaError};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
@@ -46,7 +46,7 @@ pub(crate) async fn a_replica_reports_a_conflict_once_its_end_is_flushed(mut hos
 
 /// A partition on each of two shards. Every write of the first shard has `effect`.
 async fn with_writes(effect: Effect) -> (Sim, [thalweg::Partition; 2]) {
-    let mut host = Sim::new(Config { shards: Some(2), ..small() }, 1);
+    let mut host = Sim::new(small().with_shards(2), 1);
     host.open().await;
     let mut both = [host.create("a").await, host.create("b").await];
     both.sort_by_key(thalweg::Partition::shard);

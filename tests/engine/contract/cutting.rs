@@ -1,6 +1,7 @@
 //! What a partition says about its segments, and what retention and compaction make of it.
 
-use thalweg::{CompactionTrigger, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
+use thalweg::config::CompactionTrigger;
+use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt};
 
 use crate::contract::storing::{check_filled, fill};

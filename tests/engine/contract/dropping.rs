@@ -1,8 +1,6 @@
 //! An append whose ticket is dropped is stored, or the loss is reported and nothing is stored after it.
 
-use thalweg::{
-    AppendError, AppendOptions, Batch, FetchError, Offset, PartitionConfig, Record, TryAppendError,
-};
+use thalweg::{AppendError, Batch, FetchError, Offset, PartitionConfig, Record, TryAppendError};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
@@ -69,7 +67,7 @@ pub(crate) async fn one_report_covers_all_tickets_refused_before_it(mut host: im
     let p = host.create("p").await;
     drop(p.append(too_large()));
     let tickets: Vec<_> = (0..10).map(|n| p.append(keyed(n))).collect();
-    let Err(TryAppendError::Append(error)) = p.try_append("reports", AppendOptions::default()) else {
+    let Err(TryAppendError::Append(error)) = p.prepare("reports").try_submit() else {
         panic!("the loss is not reported");
     };
     assert!(matches!(cause(error), AppendError::BatchTooLarge { .. }));
@@ -105,7 +103,7 @@ pub(crate) async fn a_partition_of_another_log_fails_the_flushes_of_an_atomic_ap
 pub(crate) async fn a_failed_condition_is_no_loss(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
-    drop(p.append_if(Offset(7), "not at this offset"));
+    drop(p.prepare("not at this offset").at(Offset(7)).submit());
     drop(p.append(Batch::Many(Vec::new())));
     assert_eq!(host.append(&p, "first").await, 0);
 }

@@ -5,9 +5,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
+use thalweg::internal::{LogExt, PartitionExt, RemoteFetch, RemoteFrom, RemoteLog};
 use thalweg::{
     BatchView, ControlError, FetchError, FetchOptions, Offset, Partition, PartitionConfig, PartitionId,
-    ReadFrom, Record, RemoteFetch, RemoteFrom, RemoteLog, Retention,
+    ReadFrom, Record, Retention,
 };
 use thalweg_tests::{Host, HostExt, Row};
 

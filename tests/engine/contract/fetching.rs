@@ -1,6 +1,7 @@
 //! Fetching once: what a server asks for its clients.
 
 use futures_lite::future::poll_once;
+use thalweg::internal::PartitionExt;
 use thalweg::{Batch, FetchError, FetchOptions, Offset, Partition, ReadLevel, Record};
 use thalweg_tests::{Host, HostExt};
 

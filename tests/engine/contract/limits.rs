@@ -1,8 +1,6 @@
 //! Bounds: what is over them is told so, and nothing else suffers.
 
-use thalweg::{
-    AppendError, AppendOptions, Batch, ControlError, PartitionConfig, ReadFrom, Record, TryAppendError,
-};
+use thalweg::{AppendError, Batch, ControlError, PartitionConfig, ReadFrom, Record, TryAppendError};
 use thalweg_tests::{Host, HostExt};
 
 pub(crate) async fn a_batch_over_the_limit_is_refused(mut host: impl Host) {
@@ -13,7 +11,7 @@ pub(crate) async fn a_batch_over_the_limit_is_refused(mut host: impl Host) {
     let size = large.encoded_len_max();
     let error = AppendError::BatchTooLarge { partition: p.id(), size, limit };
     assert_eq!(host.try_append(&p, large.clone()).await, Err(error.clone()));
-    let tried = p.try_append(large, AppendOptions::default());
+    let tried = p.prepare(large).try_submit();
     assert_eq!(tried.err(), Some(TryAppendError::Append(error)));
     assert_eq!(host.append(&p, "small").await, 0);
 }
@@ -64,7 +62,7 @@ pub(crate) async fn a_full_queue_gives_the_batch_back_and_then_goes_on(mut host:
     let mut tried = 0u64;
     let back = loop {
         let record = Record::new(vec![tried as u8; 9000]);
-        match p.try_append(record.clone(), AppendOptions::default()) {
+        match p.prepare(record.clone()).try_submit() {
             Ok(ticket) => tickets.push(ticket),
             Err(TryAppendError::WouldBlock(back)) => {
                 assert_eq!(*back, Batch::One(record));
@@ -80,7 +78,7 @@ pub(crate) async fn a_full_queue_gives_the_batch_back_and_then_goes_on(mut host:
     for (offset, ticket) in (0..).zip(tickets) {
         assert_eq!(host.drive(ticket).await.unwrap().base_offset.0, offset);
     }
-    assert!(p.try_append(*back, AppendOptions::default()).is_ok(), "there is room again");
+    assert!(p.prepare(*back).try_submit().is_ok(), "there is room again");
     assert_eq!(host.append(&p, "last").await, tried + 51);
 }
 

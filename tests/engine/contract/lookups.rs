@@ -1,6 +1,6 @@
 //! One record, the last few, strict readers, flushes, and conditions on an atomic append.
 
-use thalweg::{Ack, AppendError, AppendOptions, FetchError, Offset, ReadFrom, Record};
+use thalweg::{Ack, AppendError, FetchError, Offset, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt};
 
 pub(crate) async fn one_record_and_the_last_few_are_found(mut host: impl Host) {
@@ -27,8 +27,7 @@ pub(crate) async fn one_record_and_the_last_few_are_found(mut host: impl Host) {
 pub(crate) async fn a_flush_makes_accepted_appends_survive_a_crash(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
-    let accepted = AppendOptions { ack: Ack::Accepted, ..AppendOptions::default() };
-    (0..50).for_each(|_| drop(p.append_with(vec![7; 2000], accepted)));
+    (0..50).for_each(|_| drop(p.prepare(vec![7; 2000]).ack(Ack::Accepted).submit()));
     assert_eq!(host.drive(p.flush()).await.unwrap(), Offset(50));
     host.end_and_open(false).await;
     let p = host.partition("p");

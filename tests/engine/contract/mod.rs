@@ -2,6 +2,7 @@
 //! with a way to drive it.
 
 mod any_host;
+mod appenders;
 mod appending;
 mod atomic;
 mod blocking;
@@ -47,6 +48,13 @@ macro_rules! contract {
                 appending::lingering_gathers_appends_into_one_group
                 appending::dropped_tickets_and_readers_harm_nobody
                 appending::counters_add_up
+                appenders::an_appender_stores_every_kind_of_record
+                appenders::an_invalid_record_takes_no_offset
+                appenders::an_appender_takes_its_place_among_other_writers
+                appenders::a_cancelled_opening_leaves_the_partition_free
+                appenders::readers_see_an_appender_as_any_writer
+                appenders::many_appenders_share_a_shard_with_other_appends
+                appenders::deleting_its_partition_ends_an_appender
                 reading::reading_starts_where_it_is_told
                 reading::reading_by_time_finds_the_first_record_that_is_late_enough
                 reading::time_is_looked_for_at_or_behind_the_log_start

@@ -3,6 +3,8 @@
 use thalweg::{Batch, FetchError, Offset, ReadFrom, Record};
 use thalweg_tests::{Host, HostExt};
 
+use crate::contract::storing::seal;
+
 async fn ten<H: Host>(host: &mut H) -> thalweg::Partition {
     host.open().await;
     let p = host.create("p").await;
@@ -166,6 +168,7 @@ pub(crate) async fn the_tail_is_lent_without_a_copy(mut host: impl Host) {
         assert!(batch.unwrap().is_cached());
     }
     // What lies only on disk is no view of the cache, and the same bytes.
+    seal(&mut host, &p).await;
     host.reopen().await;
     let p = host.partition("p");
     let mut reader = p.read(ReadFrom::Earliest).to_end();

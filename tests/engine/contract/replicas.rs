@@ -1,8 +1,9 @@
 //! Replicas: truncation, epochs, the high watermark and the feed.
 
+use thalweg::internal::{FeedItem, LogExt, PartitionExt};
 use thalweg::{
-    AppendError, BatchView, ControlError, FeedItem, FetchError, FetchOptions, LeaderEpoch, Offset,
-    PartitionConfig, ReadFrom, Record, Replica, ReplicaError, ReplicaWrite,
+    AppendError, BatchView, ControlError, FetchError, FetchOptions, LeaderEpoch, Offset, PartitionConfig,
+    ReadFrom, Record, Replica, ReplicaError, ReplicaWrite,
 };
 use thalweg_tests::{Host, HostExt};
 

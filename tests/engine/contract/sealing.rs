@@ -15,7 +15,7 @@ fn together(host: &mut impl Host) {
     let config = host.config();
     config.cache.bytes = 4 * config.wal.file_bytes;
     config.segment.seal_files_max = 3;
-    config.segment.own_bytes_min = u64::MAX;
+    config.segment.dedicated_bytes_min = u64::MAX;
     config.segment.run_bytes_min = 0;
 }
 
@@ -77,7 +77,6 @@ pub(crate) async fn full_files_that_wait_are_sealed_when_they_are_old(mut host: 
         stats.files_sealed > 0 && stats.unsealed_bytes > waiting
     })
     .await;
-    // Nothing of it is cached after reopening: each file is read back.
     host.config().segment.seal_age_max_ms = 1;
     host.reopen().await;
     host.until("sealed by age", |stats| stats.unsealed_bytes < 64 << 10).await;

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::thread::ThreadId;
 
 use thalweg::config::BackendSetting;
+use thalweg::internal::{DerivedState, PartitionExt, StateSnapshot, burst, burst_blocking};
 use thalweg::{
-    AppendError, Config, DerivedState, Engine, LeaderEpoch, Offset, OwnedShard, Partition, PartitionConfig,
-    ReadFrom, Record, StateSnapshot, Ticket, burst, burst_blocking,
+    AppendError, Config, Engine, LeaderEpoch, Offset, OwnedShard, Partition, PartitionConfig, ReadFrom,
+    Record, Ticket,
 };
 use thalweg_tests::Directory;
 
@@ -20,7 +21,7 @@ const ATTEMPTS_MAX: u64 = 10_000;
 fn on_each_backend(shards: u16, case: impl Fn(&Config)) {
     for backend in [BackendSetting::Auto, BackendSetting::Blocking] {
         let directory = Directory::new();
-        let mut config = Config { shards: Some(shards), ..Config::small(directory.path()) };
+        let mut config = Config::small(directory.path()).with_shards(shards);
         (config.threads.backend, config.threads.poll_us) = (backend, 500);
         case(&config);
     }
@@ -108,7 +109,9 @@ fn threads_that_mix_all_calls_keep_their_order_across_files_and_a_restart() {
                 let earlier = a.append(next());
                 let later = a.append_blocking(next()).unwrap();
                 assert!(earlier.wait().unwrap().base_offset < later.base_offset);
-                let results = engine.append_many_blocking([(&b, next()), (&a, next())]);
+                let tickets =
+                    thalweg::internal::burst_blocking(|| engine.append_many([(&b, next()), (&a, next())]));
+                let results = Vec::from_iter(tickets.into_iter().map(thalweg::Ticket::wait));
                 assert!(results.iter().all(Result::is_ok), "{results:?}");
             }
         };

@@ -1,6 +1,7 @@
 //! A thread uses the log while it exits.
 
-use thalweg::{AppendError, Config, Engine, Offset, OwnedShard, ReadFrom, SharedReader, block_on, burst};
+use thalweg::internal::{block_on, burst};
+use thalweg::{AppendError, Config, Engine, Offset, OwnedShard, ReadFrom, SharedReader};
 use thalweg_io::exiting::run_then_at_exit;
 use thalweg_tests::Directory;
 

@@ -51,7 +51,7 @@ fn the_cache_grows_with_the_log_unless_it_is_prefaulted() {
     let grown = resident_bytes() - before;
     assert!(grown <= 16 * MIB, "{grown} B for 100 records");
     assert!(engine.prefault_cache().into_iter().all(|ticket| ticket.wait().is_some()));
-    assert!(resident_bytes() >= config.cache.bytes);
+    assert!(resident_bytes() >= thalweg::internal::memory::resolved(&config).cache.bytes);
     let events = engine.partition("events").unwrap();
     assert_eq!(events.read(ReadFrom::Earliest).to_end().records().flatten().count(), 100);
 }

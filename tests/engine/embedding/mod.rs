@@ -1,20 +1,24 @@
 //! What programs that embed the log rely on: readers in other processes, deadlines, cores and presets.
 
+mod appenders;
 mod callers;
 mod corrupt_shards;
 mod deadlines;
 mod exit;
 mod footprint;
 mod lifetimes;
+mod lookups;
 mod preparing;
 mod processes;
 mod programs;
 mod restarts;
 mod shared;
 mod views;
+mod waking;
 
 use std::time::Duration;
 
+use thalweg::internal::LogExt;
 use thalweg::{AppendError, Config, DeadlineError, Engine, FetchError, Offset, OwnedShard, ReadFrom};
 use thalweg_io::isolation::ran_in_child;
 use thalweg_io::pin;
@@ -44,7 +48,7 @@ fn waiting_on_the_shards_own_thread_fails_and_the_request_goes_on() {
 #[test]
 fn an_unnoticed_refusal_of_an_atomic_append_fences_its_partitions_on_every_shard() {
     let directory = Directory::new();
-    let engine = Engine::open(Config { shards: Some(2), ..Config::small(directory.path()) }).unwrap();
+    let engine = Engine::open(Config::small(directory.path()).with_shards(2)).unwrap();
     let keyed = thalweg::PartitionConfig { compact: true, ..Default::default() };
     let (a, b) = (engine.create("a", keyed).unwrap(), engine.create("b", Default::default()).unwrap());
     assert_ne!(a.shard(), b.shard());
@@ -76,12 +80,12 @@ fn an_append_that_would_be_late_is_given_back_and_takes_no_offset() {
     let directory = Directory::new();
     let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();
     let p = shard.block_on(shard.log().start_create("p", Default::default())).unwrap();
-    let is_refused = |deadline| match p.append_within(deadline, "late") {
+    let is_refused = |deadline| match p.prepare("late").within(deadline) {
         Err(DeadlineError::TooSlow { batch, .. }) => *batch == "late".into(),
         _ => false,
     };
     assert!(is_refused(Duration::from_nanos(1)));
-    let first = p.append_within(Duration::from_secs(3600), "first").unwrap();
+    let first = p.prepare("first").within(Duration::from_secs(3600)).unwrap().submit();
     // The shard starts the write, and then stalls.
     shard.turn();
     std::thread::sleep(Duration::from_millis(100));
@@ -89,7 +93,7 @@ fn an_append_that_would_be_late_is_given_back_and_takes_no_offset() {
     assert_eq!(shard.block_on(first).unwrap().base_offset, Offset(0));
     assert_eq!(shard.block_on(p.append("second")).unwrap().base_offset, Offset(1));
     shard.close().unwrap();
-    assert_eq!(p.append_within(Duration::ZERO, "x").unwrap_err(), AppendError::Closed.into());
+    assert_eq!(p.prepare("x").within(Duration::ZERO).unwrap_err(), AppendError::Closed.into());
 }
 
 #[test]

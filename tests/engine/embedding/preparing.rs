@@ -3,7 +3,8 @@
 use std::process::Command;
 
 use thalweg::config::BackendSetting;
-use thalweg::{AppendError, Config, Engine, Partition, PrepareError, ReadFrom, ShardStats};
+use thalweg::detail::PrepareError;
+use thalweg::{AppendError, Config, Engine, Partition, ReadFrom, ShardStats};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
 use thalweg_tests::{Directory, Host, HostExt, Sim, block_on};
 
@@ -18,7 +19,7 @@ struct World {
 
 impl World {
     fn new(shards: u16, latency_us: u64) -> World {
-        let mut config = Config { shards: Some(shards), ..Config::new("data") };
+        let mut config = Config::new("data").with_shards(shards);
         (config.wal.file_bytes, config.cache.bytes) = (4 * MIB, 20 * MIB);
         let mut host = Sim::new(config, 1);
         let (latency_ns_min, latency_ns_max) = (latency_us * 950, latency_us * 1050);

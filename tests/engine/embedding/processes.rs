@@ -94,7 +94,7 @@ fn write(p: &Partition, bulk: &Partition, next: &mut u64, count: u64) {
 }
 
 fn open(directory: &Directory) -> (Engine, [Partition; 2]) {
-    let engine = Engine::open(Config { data_dir: directory.path(), ..small() }).unwrap();
+    let engine = Engine::open(small().with_data_dir(directory.path())).unwrap();
     engine.share_tail(0).unwrap();
     let partitions = ["p", "bulk"].map(|name| engine.create(name, Default::default()).unwrap());
     (engine, partitions)

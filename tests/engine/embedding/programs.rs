@@ -24,6 +24,7 @@ fn the_demo_reports_both_latencies_and_leaves_nothing_behind() {
     for row in ["\npwrite + fdatasync ", "\nThalweg append "] {
         assert_eq!(output.matches(row).count(), 2, "{output}");
     }
+    assert!(output.contains(" million durable records/s; a call's p50 is "), "{output}");
     assert!(output.ends_with(" records, intact and in order.\n"), "{output}");
     assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 0);
 }

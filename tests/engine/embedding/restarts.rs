@@ -53,7 +53,7 @@ fn run(program: &str, options: &[&str], paths: &[&Path]) {
 
 /// Appends until it is killed or its output is closed, and prints each acknowledged end of `p`.
 fn be_writer(directory: &str, round: u64) {
-    let engine = Engine::open(Config { data_dir: directory.into(), shards: Some(2), ..small() }).unwrap();
+    let engine = Engine::open(small().with_data_dir(directory).with_shards(2)).unwrap();
     if round % 3 == 1 {
         engine.share_tail(0).unwrap();
     }
@@ -74,7 +74,7 @@ fn a_reader_gets_each_record_once_through_kills() {
         return be_writer(&directory, std::env::var(ROUND).unwrap().parse().unwrap());
     }
     let directory = Directory::new();
-    let config = Config { data_dir: directory.path(), shards: Some(2), ..small() };
+    let config = small().with_data_dir(directory.path()).with_shards(2);
     let engine = Engine::open(config.clone()).unwrap();
     let [q, p] = ["q", "p"].map(|name| engine.create(name, Default::default()).unwrap());
     assert_ne!(p.shard(), q.shard());

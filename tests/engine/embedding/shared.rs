@@ -42,7 +42,7 @@ fn a_reader_sees_only_durable_records_unless_it_asks() {
 #[test]
 fn a_reader_that_asks_sees_each_accepted_record_once_while_sharing_begins_among_them() {
     let directory = Directory::new();
-    let engine = Engine::open(Config { shards: Some(1), ..Config::small(directory.path()) }).unwrap();
+    let engine = Engine::open(Config::small(directory.path()).with_shards(1)).unwrap();
     let p = engine.create("p", Default::default()).unwrap();
     let accept = |n: u64| _ = p.prepare(n.to_string()).ack(thalweg::Ack::Accepted).wait().unwrap();
     (0..500).for_each(accept);
@@ -63,7 +63,7 @@ fn a_reader_that_asks_sees_each_accepted_record_once_while_sharing_begins_among_
 fn a_reader_starts_where_it_is_told_and_learns_of_trims_and_deletions() {
     let directory = Directory::new();
     let attach = |name, from| SharedReader::attach(directory.path(), name, from);
-    let engine = Engine::open(Config { shards: Some(2), ..Config::small(directory.path()) }).unwrap();
+    let engine = Engine::open(Config::small(directory.path()).with_shards(2)).unwrap();
     engine.share_tail(0).unwrap();
     let [replica, p] = ["replica", "p"].map(|name| engine.create(name, Default::default()).unwrap());
     replica.to_replica().wait().unwrap();
@@ -120,7 +120,7 @@ fn a_reader_learns_that_its_shard_has_halted() {
 }
 
 pub(super) fn open_small_files(directory: &Directory) -> Engine {
-    Engine::open(Config { data_dir: directory.path(), ..thalweg_tests::small() }).unwrap()
+    Engine::open(thalweg_tests::small().with_data_dir(directory.path())).unwrap()
 }
 
 /// Appends `records` to the partition `rare`, among many to `bulk`. Only a file without a live record is

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use thalweg::internal::block_on;
 use thalweg::{
     AppendError, AttachError, Batch, BatchView, Config, Engine, FetchError, LeaderEpoch, LogView, Offset,
-    PartitionConfig, ReadFrom, Record, SharedReader, block_on,
+    PartitionConfig, ReadFrom, Record, SharedReader,
 };
 use thalweg_io::isolation::ran_in_child;
 use thalweg_tests::Directory;

@@ -3,15 +3,14 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use thalweg::manifest::{Manifest, decode_edit};
-use thalweg::probe::{DeviceProfile, PROFILE_BYTES};
-use thalweg::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
-use thalweg::segment::{IndexEntry, TRAILER_BYTES, Trailer, decode_footer};
-use thalweg::superblock::Superblock;
-use thalweg::wal::control::{Control, read_settings};
-use thalweg::wal::file_header::FileHeader;
-use thalweg::wal::group::{GroupHeader, check_batches};
-use thalweg::wire::Fields;
+use thalweg::internal::manifest::{Manifest, decode_edit};
+use thalweg::internal::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
+use thalweg::internal::segment::{IndexEntry, TRAILER_BYTES, Trailer, decode_footer};
+use thalweg::internal::superblock::Superblock;
+use thalweg::internal::wal::control::{Control, read_settings};
+use thalweg::internal::wal::file_header::FileHeader;
+use thalweg::internal::wal::group::{GroupHeader, check_batches};
+use thalweg::internal::wire::Fields;
 use thalweg::{Config, ReadFrom};
 use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_io::{BLOCK, Op, Reactor};
@@ -164,8 +163,8 @@ fn groups() {
 }
 
 #[test]
-fn file_headers_superblocks_and_device_profiles() {
-    fuzz("file_headers_superblocks_and_device_profiles", |dice| {
+fn file_headers_and_superblocks() {
+    fuzz("file_headers_and_superblocks", |dice| {
         let mut file = whole("wal")[..BLOCK].to_vec();
         dice.mutate(&mut file, 90);
         if dice.coin() {
@@ -180,15 +179,6 @@ fn file_headers_superblocks_and_device_profiles() {
         }
         let _ = Superblock::decode(&block[..dice.below(block.len())]);
         let _ = Superblock::decode(&block);
-        let mut profile = whole("device");
-        dice.mutate(&mut profile, 200);
-        if dice.coin() {
-            seal(&mut profile, 8, 12, PROFILE_BYTES);
-        }
-        let _ = DeviceProfile::decode(&profile[..dice.below(profile.len())]);
-        if let Ok(decoded) = DeviceProfile::decode(&profile) {
-            assert_eq!(DeviceProfile::decode(&decoded.encode()), Ok(decoded));
-        }
     });
 }
 

@@ -10,9 +10,9 @@ mod show;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::inspect::{Dumped, dump, verify};
-use thalweg::record::BatchKind;
+use thalweg::config::BackendSetting;
+use thalweg::internal::inspect::{Dumped, dump, verify};
+use thalweg::internal::record::BatchKind;
 use thalweg::{Config, OwnedShard, ReadFrom};
 use thalweg_tests::{not_run, specimen};
 
@@ -133,22 +133,47 @@ fn records(shard: &mut OwnedShard) -> Vec<String> {
     found
 }
 
+/// Settings that fit the small WAL files of the golden directory.
+fn config(root: &Path) -> Config {
+    let mut config = Config::new(root);
+    config.threads.backend = BackendSetting::Blocking;
+    config.group.bytes_max = 4096;
+    config.limits.batch_bytes_max = 8192;
+    config.cache.bytes = 256 << 10;
+    config
+}
+
 #[test]
 fn the_engine_opens_them_and_goes_on() {
     let directory = tempfile::tempdir().expect("a directory");
     lay_out(directory.path());
-    let mut config = Config::new(directory.path());
-    config.threads.backend = BackendSetting::Blocking;
-    config.commit.strategy = CommitSetting::Dsync;
-    config.group.bytes_max = 4096;
-    config.limits.batch_bytes_max = 8192;
-    config.cache.bytes = 256 << 10;
+    let config = config(directory.path());
     let mut shard = OwnedShard::open(config.clone()).expect("the golden directory opens");
     assert_eq!(records(&mut shard), specimen::WANT);
     let events = shard.log().partition("events").expect("a known partition");
     let ticket = events.append("seven");
     assert_eq!(shard.block_on(ticket).expect("an append").base_offset.0, 7);
     directory_keeps_working(shard, &[], &config);
+}
+
+/// Releases up to 0.1.4 stored a commit strategy in `DEVICE`. In the golden one, that is `hybrid`.
+#[test]
+fn a_directory_with_an_old_device_file_opens_verifies_and_is_backed_up_and_restored() {
+    for device in [golden("device_v1.bin"), b"corrupt".to_vec(), Vec::new()] {
+        let directory = tempfile::tempdir().expect("a directory");
+        let [data, backup, restored] = ["data", "backup", "restored"].map(|name| directory.path().join(name));
+        lay_out(&data);
+        std::fs::write(data.join("DEVICE"), &device).expect("a file");
+        let engine = thalweg::Engine::open(config(&data)).expect("the golden directory opens");
+        engine.backup(&backup).wait().expect("a backup");
+        engine.close().expect("a clean close");
+        thalweg::restore(&backup, &restored).expect("a restore");
+        for root in [data, restored] {
+            assert_eq!(verify(&root, &mut |_| {}).expect("a data directory").damage, []);
+            let mut shard = OwnedShard::open(config(&root)).expect("the directory opens again");
+            assert_eq!(records(&mut shard), specimen::WANT);
+        }
+    }
 }
 
 /// Runs the Python reader; none, and loudly, where there is no Python.
@@ -178,7 +203,6 @@ fn an_independent_reader_notices_damage() {
     let directory = tempfile::tempdir().expect("a directory");
     let places = [
         ("superblock_v1.bin", 20),
-        ("device_v1.bin", 100),
         ("manifest_v1.bin", 4096 + 60),
         ("wal_v1.bin", 30),
         ("wal_v1.bin", 4096 + 96 + 70),

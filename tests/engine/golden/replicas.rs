@@ -6,7 +6,7 @@
 use std::path::Path;
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::inspect::{DumpedPiece, dump_pieces, verify};
+use thalweg::internal::inspect::{DumpedPiece, dump_pieces, verify};
 use thalweg::{Config, FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Replica};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::simulated;

@@ -4,15 +4,14 @@
 use std::fmt::{Display, Write};
 
 use thalweg::PartitionConfig;
-use thalweg::manifest::{Change, SegmentKind, decode_edit};
-use thalweg::probe::DeviceProfile;
-use thalweg::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
-use thalweg::segment::{TRAILER_BYTES, Trailer, decode_footer};
-use thalweg::superblock::Superblock;
-use thalweg::wal::control::Control;
-use thalweg::wal::file_header::FileHeader;
-use thalweg::wal::group::{GroupHeader, check_batches};
-use thalweg::wire::Malformed;
+use thalweg::internal::manifest::{Change, SegmentKind, decode_edit};
+use thalweg::internal::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
+use thalweg::internal::superblock::Superblock;
+use thalweg::internal::wal::control::Control;
+use thalweg::internal::wal::file_header::FileHeader;
+use thalweg::internal::wal::group::{GroupHeader, check_batches};
+use thalweg::internal::wire::Malformed;
 use thalweg_io::BLOCK;
 
 /// Shows a file by its name.
@@ -23,7 +22,6 @@ pub(crate) fn show(name: &str, bytes: &[u8]) -> Result<String, Malformed> {
     let mut lines = Lines(String::new());
     match name.split('_').next() {
         Some("superblock") => lines.superblock(bytes)?,
-        Some("device") => lines.device(bytes)?,
         Some("manifest") => lines.manifest(bytes)?,
         Some("wal") => lines.wal(bytes)?,
         _ => lines.segment(bytes)?,
@@ -68,7 +66,14 @@ fn settings(config: &PartitionConfig) -> Vec<(&'static str, String)> {
     said.extend(later.into_iter().filter_map(|(name, value)| Some((name, value?.to_string()))));
     said.extend(config.tiered.then(|| ("tiered", true.to_string())));
     said.extend(config.expire_by_timestamp.then(|| ("expire_by_timestamp", true.to_string())));
-    said.extend((config.stated != Default::default()).then(|| ("stated", format!("{:?}", config.stated.0))));
+    let [stated, nothing] = [config, &Default::default()].map(thalweg::internal::stated_limits);
+    let limits = |name, at: std::ops::Range<usize>| {
+        (stated[at.clone()] != nothing[at.clone()]).then(|| (name, format!("{:?}", &stated[at])))
+    };
+    said.extend(limits("stated", 0..4));
+    said.extend(config.store_retention.bytes_max.map(|it| ("store_bytes_max", it.to_string())));
+    said.extend(config.store_retention.age_max_ms.map(|it| ("store_age_max_ms", it.to_string())));
+    said.extend(limits("stated_store", 4..7));
     said
 }
 
@@ -100,39 +105,6 @@ impl Lines {
             replay_speed = found.replay_speed,
             created_ms = found.created_ms
         );
-        Ok(())
-    }
-
-    fn device(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
-        let found = DeviceProfile::decode(bytes)?;
-        line!(
-            self,
-            "device",
-            major = found.device.major,
-            minor = found.device.minor,
-            file_system = found.device.file_system,
-            backend = quoted(found.backend),
-            write_cache = quoted(found.device.write_cache),
-            fua = or_null(found.device.fua),
-            strategy = quoted(found.way.strategy),
-            polls = found.way.polls,
-            in_flight = found.in_flight,
-            poll_us = found.poll_us,
-            measured_ms = found.measured_ms,
-            kernel = text(found.device.kernel.as_bytes())
-        );
-        for each in &found.commits {
-            line!(
-                self,
-                "commit",
-                strategy = quoted(each.way.strategy),
-                polls = each.way.polls,
-                starved = each.starved,
-                p50_ns = each.p50_ns,
-                p99_ns = each.p99_ns,
-                p999_ns = each.p999_ns
-            );
-        }
         Ok(())
     }
 

@@ -54,7 +54,7 @@ struct World {
 
 impl World {
     async fn new(seed: u64) -> World {
-        let mut host = Sim::new(Config { shards: Some(2), ..small() }, seed);
+        let mut host = Sim::new(small().with_shards(2), seed);
         host.open().await;
         let mut partitions = Vec::new();
         for name in PARTITIONS {

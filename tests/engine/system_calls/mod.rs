@@ -1,5 +1,6 @@
 //! Checks the engine's system calls with strace: one data write and one sync per commit group, whatever the
-//! number of partitions, and no acknowledgement before its sync.
+//! number of partitions, and no acknowledgement before its sync. Also counts an appender's calls and
+//! allocations.
 
 use std::process::Command;
 
@@ -85,30 +86,6 @@ fn a_group_is_one_write_and_one_sync_with_ten_thousand_partitions() {
 }
 
 #[test]
-fn told_to_block_a_shard_with_a_ring_writes_every_group_by_a_system_call() {
-    if !has_strace("of the blocking strategy") {
-        return;
-    }
-    let (calls, groups) = trace(1, 2000, "uring", "blocking");
-    assert!(groups > 10, "{groups} groups");
-    let writes = calls.iter().filter(|call| **call == Call::DurableWrite).count();
-    assert_eq!((writes, calls.len()), (groups, groups), "one durable write for each group and nothing else");
-}
-
-#[test]
-fn told_to_divide_the_work_a_shard_syncs_what_its_ring_wrote() {
-    if !has_strace("of the hybrid strategy") {
-        return;
-    }
-    let (calls, groups) = trace(1, 2000, "uring", "hybrid");
-    assert!(groups > 10, "{groups} groups");
-    let syncs = calls.iter().filter(|call| **call == Call::Sync).count();
-    // Groups whose writes are reaped together share a sync.
-    assert!((1..=groups).contains(&syncs), "{syncs} syncs for {groups} groups");
-    assert_eq!(calls.len(), syncs, "no group is written by a system call");
-}
-
-#[test]
 fn told_to_leave_it_to_the_ring_a_shard_makes_no_such_call() {
     if !has_strace("of the ring's own strategies") {
         return;
@@ -117,5 +94,29 @@ fn told_to_leave_it_to_the_ring_a_shard_makes_no_such_call() {
         let (calls, groups) = trace(1, 2000, "uring", strategy);
         assert!(groups > 10, "{groups} groups");
         assert_eq!(calls, [], "{strategy}");
+    }
+}
+
+#[test]
+fn an_appender_allocates_nothing() {
+    let run = Command::new(env!("CARGO_BIN_EXE_appender-calls")).arg("allocations").output().unwrap();
+    assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
+}
+
+#[test]
+fn an_appender_makes_a_system_call_only_for_its_first_record_after_idleness() {
+    if !has_strace("of an appender") {
+        return;
+    }
+    // Without `-f`, strace follows only the appending thread. It prints to stderr.
+    let traced = [env!("CARGO_BIN_EXE_appender-calls"), "system-calls"];
+    let run = Command::new("strace").args(traced).output().expect("strace starts");
+    let trace = String::from_utf8_lossy(&run.stderr);
+    assert!(run.status.success(), "{trace}");
+    for (case, expected) in [("idle", 1), ("writing", 0), ("writing-append", 1), ("polling", 0), ("full", 0)]
+    {
+        let (_, after) = trace.split_once(&format!("\"mark-{case}\"")).expect("the case begins");
+        let calls = Vec::from_iter(after.lines().skip(1).take_while(|line| !line.contains("mark-end")));
+        assert_eq!(calls.len(), expected, "{case}: {calls:#?}");
     }
 }

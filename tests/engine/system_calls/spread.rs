@@ -21,12 +21,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     config.commit.strategy = match &strategy[..] {
         "dsync" => CommitSetting::Dsync,
         "write_then_sync" => CommitSetting::WriteThenSync,
-        "hybrid" => CommitSetting::Hybrid,
-        "blocking" => CommitSetting::Blocking,
         other => return Err(format!("{other}: no strategy").into()),
     };
+    // On a slow disk commits would overlap, and the trace would not pair each write with its sync.
+    config.group.in_flight_max = 1;
     // Nothing but groups is to be written meanwhile.
-    config.wal.witness_after_us = 60_000_000;
+    config.wal.idle_marker_delay_us = 60_000_000;
     config.segment.check_interval_ms = 60_000;
     let engine = Engine::open(config)?;
     let mut made = Vec::new();
@@ -34,7 +34,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for index in 0..partitions.parse()? {
         making.push_back(engine.start_create(&format!("partition {index}"), PartitionConfig::default()));
         if making.len() >= 4096 {
-            made.extend(making.pop_front().map(thalweg::Creating::wait).transpose()?);
+            made.extend(making.pop_front().map(thalweg::detail::Creating::wait).transpose()?);
         }
     }
     for creating in making {

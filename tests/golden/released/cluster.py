@@ -1,7 +1,9 @@
 """Opens what each release stored in a cluster and in a stateless broker's bucket, both left by kill -9.
-From release c7cf98f on, it also restores an online backup of that cluster.
+From release c7cf98f on, it also restores an online backup of that cluster. A cluster from below feature level
+3 is also upgraded without each of its members in turn, which returns later.
 
     cluster.py BINARY                  read what the release read; write, restart, write, kill -9, read
+    cluster.py BINARY --only NAME      the same for one release
     cluster.py BINARY --release NAME   write a new archive, with the binary of that release
 
 Run it with the Python of tests/clients/install, which has confluent-kafka.
@@ -18,6 +20,8 @@ import struct
 import subprocess
 import sys
 import tempfile
+from functools import partial
+from itertools import product
 from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
@@ -47,8 +51,9 @@ PARTITIONS, RECORDS = 3, 60
 #: The groups, which are named after their protocols.
 GROUPS = ("classic", "consumer")
 BACKUP = "cluster-backup.tar.xz"
-#: The feature level of the next release's cluster.
 FEATURE_LEVEL = 3
+#: The releases whose clusters are at a lower level.
+OLDER = ("e0d8571", "4c0294e")
 CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1
 
@@ -97,8 +102,13 @@ class Released(Cluster):
         if self.kind == "stateless":
             return True
         [status] = self.run("cluster", "status")
-        are_up = all(node["state"] == "up" for node in status["nodes"])
-        return are_up and not status["offline"] and not status["under_replicated"]
+        are_up = all(node["state"] == ("up" if node["id"] in self.running else "down")
+                     for node in status["nodes"])
+        is_replicated = not status["under_replicated"] or len(self.running) < len(self.nodes)
+        return are_up and is_replicated and not status["offline"]
+
+    def talk_to(self, node: int) -> None:
+        self.client["bootstrap.servers"] = self.env["THALWEG_BROKER"] = self.address(node)
 
     def settle(self):
         until("the brokers are ready", self.is_ready)
@@ -258,8 +268,6 @@ def pack(archive, left_out):
 def make(brokers, archive):
     brokers.topics = TOPICS[brokers.kind]
     brokers.found()
-    if brokers.kind == "cluster":
-        until("the level has risen", lambda: feature_level(brokers) == FEATURE_LEVEL)
     for name, given in brokers.topics.items():
         flags = [f"--set={it}" for it in (*given, "retention.ms=-1")]
         brokers.run("topic", "create", name, "--partitions", str(PARTITIONS), *flags)
@@ -296,7 +304,7 @@ def make(brokers, archive):
         pack(archive.with_name(BACKUP), left_out="node-?")
 
 
-def check(brokers, archive):
+def check(brokers, archive, dead=None):
     subprocess.run(["tar", "-xJf", archive], check=True)
     expected = json.loads(Path("expected.json").read_text())
     brokers.topics = {name: TOPICS[brokers.kind][name] for name in expected["records"]}
@@ -305,8 +313,11 @@ def check(brokers, archive):
         brokers.nodes, parts = (1,), sorted(Path().glob("backups/*/node-*"))
         brokers.run("cluster", "restore", *parts, "--yes", *brokers.settings(1))
     for node in brokers.nodes:
-        brokers.start(node)
+        if node != dead:
+            brokers.start(node)
+            brokers.talk_to(node)
     brokers.settle()
+    assert brokers.kind == "stateless" or feature_level(brokers) == FEATURE_LEVEL
     # This aborts the transaction that the release left open, unless it has timed out.
     new_producer(brokers, "unfinished")
     records, found = read(brokers), metadata(brokers)
@@ -319,15 +330,25 @@ def check(brokers, archive):
         records |= write(brokers, turn)
         expected["metadata"]["offsets"]["readers"] = turn
         brokers.restart_all(ending)
+    if dead:
+        brokers.start(dead)
+        brokers.settle()
+        # The member that has returned must now take the place of another.
+        brokers.stop(dead % 3 + 1, signal.SIGTERM)
+        brokers.talk_to(dead)
+        brokers.settle()
+        records |= write(brokers, 5)
     compare(digests(records), digests(read(brokers)), "records")
     compare(expected["metadata"], metadata(brokers), "metadata")
     assert brokers.run("topic", "describe", "new-4") and brokers.run("topic", "describe", "new-5")
-    print(f"{archive.relative_to(HERE)} opens complete, and takes more transactions")
+    without = f" without node {dead}" if dead else ""
+    print(f"{archive.relative_to(HERE)} opens complete{without}, and takes more transactions")
 
 
 def main():
     parser = argparse.ArgumentParser(usage=__doc__)
     parser.add_argument("binary", type=os.path.abspath)
+    parser.add_argument("--only", default="*")
     parser.add_argument("--release")
     arguments = parser.parse_args()
     # In a network of its own, every port is free.
@@ -337,15 +358,17 @@ def main():
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     for kind in TOPICS:
         name = f"{kind}.tar.xz"
-        archives = [HERE / arguments.release / name] if arguments.release else sorted(HERE.glob(f"*/{name}"))
+        found = sorted(HERE.glob(f"{arguments.only}/{name}"))
+        archives = [HERE / arguments.release / name] if arguments.release else found
         assert archives, f"there is no {name}"
         if kind == "cluster" and not arguments.release:
-            archives += sorted(HERE.glob(f"*/{BACKUP}"))
-        for archive in archives:
+            archives += sorted(HERE.glob(f"{arguments.only}/{BACKUP}"))
+        older = [it for it in archives if kind == "cluster" and it.parent.name in OLDER]
+        for archive, dead in [*product(archives, [None]), *product(older, [1, 2, 3])]:
             assert not (arguments.release and archive.exists()), "the data of a release never changes"
             with tempfile.TemporaryDirectory() as folder, Released(arguments.binary, folder, kind) as brokers:
                 os.chdir(folder)
-                (make if arguments.release else check)(brokers, archive)
+                (make if arguments.release else partial(check, dead=dead))(brokers, archive)
 
 
 if __name__ == "__main__":

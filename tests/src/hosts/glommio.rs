@@ -4,7 +4,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::time::Duration;
 
-use thalweg::{Config, Log, OpenError, OwnedShard, RecoveryReport};
+use thalweg::detail::RecoveryReport;
+use thalweg::{Config, Log, OpenError, OwnedShard};
 use thalweg_io::glommio::runtime::{LocalExecutorBuilder, Placement, timer};
 use thalweg_io::{GlommioBackend, boot};
 

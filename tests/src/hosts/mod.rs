@@ -83,7 +83,7 @@ pub fn small() -> Config {
     config.limits.batch_bytes_max = 32 << 10;
     config.limits.queue_bytes_max = 1 << 20;
     config.cache.bytes = 1 << 20;
-    config.segment.own_bytes_min = 96 << 10;
+    config.segment.dedicated_bytes_min = 96 << 10;
     config.segment.check_interval_ms = 20;
     config.segment.merge_fan_in = 4;
     config.segment.run_bytes_min = 1 << 20;

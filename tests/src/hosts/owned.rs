@@ -4,7 +4,8 @@ use std::future::Future;
 use std::time::{Duration, Instant};
 
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::{Config, Log, OpenError, OwnedShard, RecoveryReport};
+use thalweg::detail::RecoveryReport;
+use thalweg::{Config, Log, OpenError, OwnedShard};
 
 use super::Directory;
 use crate::Host;

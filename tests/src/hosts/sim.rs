@@ -2,7 +2,8 @@
 
 use std::future::Future;
 
-use thalweg::{Config, Log, MaintenanceConfig, OpenError, OwnedShard, RecoveryReport};
+use thalweg::detail::RecoveryReport;
+use thalweg::{Config, Log, MaintenanceConfig, OpenError, OwnedShard};
 use thalweg_io::sim::{SimDisk, SimOptions};
 
 use super::Directory;

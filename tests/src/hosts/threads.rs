@@ -4,7 +4,8 @@ use std::future::Future;
 use std::time::Duration;
 
 use thalweg::config::BackendSetting;
-use thalweg::{Config, Engine, Log, OpenError, RecoveryReport};
+use thalweg::detail::RecoveryReport;
+use thalweg::{Config, Engine, Log, OpenError};
 
 use super::Directory;
 use crate::Host;

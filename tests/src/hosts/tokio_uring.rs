@@ -3,7 +3,8 @@
 use std::future::Future;
 use std::time::Duration;
 
-use thalweg::{Config, Log, OpenError, OwnedShard, RecoveryReport};
+use thalweg::detail::RecoveryReport;
+use thalweg::{Config, Log, OpenError, OwnedShard};
 use thalweg_io::{CommitStrategy, TokioUringBackend, boot};
 
 use super::Directory;

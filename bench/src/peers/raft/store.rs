@@ -85,7 +85,7 @@ impl Logs for Store {
     fn save(&self, group: usize, record: &[u8]) -> Result<()> {
         let (Group { log, order }, data) = (&self.groups[group], record.to_vec());
         // As `GroupLog::save`, but the writers of one group take their indexes under a lock.
-        let saving = thalweg::burst_blocking(|| {
+        let saving = thalweg::internal::burst_blocking(|| {
             let _order = order.lock().map_err(|_| "a writer panicked")?;
             let last = log.last_index();
             let state = HardState::new(TERM, VOTE, last);

@@ -13,12 +13,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use thalweg_io::isolation::ran_in_child;
 
 use thalweg::config::{BackendSetting, CommitSetting};
+use thalweg::internal::{LogExt, block_on};
 use thalweg::{
     AppendError, AttachError, Config, ControlError, Engine, FetchError, Offset, OwnedShard, Partition,
-    ReadFrom, SharedReader, block_on,
+    ReadFrom, SharedReader,
 };
 use thalweg_io::pin::Claim;
-use thalweg_remote::leases::{Embedded, Metadata, Put};
+use thalweg_remote::internal::leases::{Embedded, Metadata, Put};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::{ObjectLog, PartitionOptions, StorageMode};
 use thalweg_remote::store::Memory;
 use thalweg_remote::subscriptions::DurableLog;
@@ -220,6 +222,29 @@ fn a_child_spares_its_parents_shard_and_can_read_it_and_open_another_log() {
     child.succeeds();
     assert_eq!(shard.as_mut().unwrap().block_on(queued).unwrap().base_offset, Offset(1));
     assert_eq!(attach(dir.path()).to_end().flatten().count(), 2);
+}
+
+#[test]
+fn a_child_cannot_use_its_parents_appender() {
+    if ran_in_child() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let (engine, events) = open(config(dir.path()));
+    let mut inherited = Some(events.appender().unwrap());
+    inherited.as_mut().unwrap().claim(Default::default(), 6).unwrap().copy_from_slice(b"parent");
+    let child = fork(|| {
+        let mut appender = inherited.take().unwrap();
+        let (published, waited) = (appender.publish(6), appender.durability().wait(Offset(1)));
+        let appended = [appender.append("child"), appender.try_append("child"), appender.close()];
+        assert!([published, waited].iter().chain(&appended).all(|result| *result == Err(FORKED)));
+        assert_eq!(events.appender().unwrap_err(), FORKED);
+    });
+    child.succeeds();
+    let mut appender = inherited.unwrap();
+    assert_eq!((appender.publish(6), appender.close()), (Ok(Offset(1)), Ok(Offset(2))));
+    assert_eq!(events.get(Offset(1)).wait().unwrap().unwrap().value.unwrap(), "parent");
+    engine.close().unwrap();
 }
 
 #[track_caller]

@@ -6,11 +6,12 @@ use std::sync::Arc;
 
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
+use thalweg_c::columns::Columns;
 use thalweg_c::status::{Failure, catch_panic, to_c_string};
 
 use super::array::{ArrowArray, array};
+use super::huge_pages::HugePages;
 use super::schema::{ArrowSchema, schema};
-use crate::columns::Columns;
 
 const EIO: c_int = 5;
 
@@ -29,6 +30,7 @@ struct ArrowArrayStream {
 struct Owned {
     next: Box<dyn FnMut() -> Next + Send>,
     error: CString,
+    pages: HugePages,
 }
 
 // SAFETY: it points only to an `Owned`, which it owns and which is `Send`.
@@ -48,10 +50,10 @@ extern "C" fn get_schema(_: &mut ArrowArrayStream, out: &mut MaybeUninit<ArrowSc
 }
 
 extern "C" fn get_next(stream: &mut ArrowArrayStream, out: &mut MaybeUninit<ArrowArray>) -> c_int {
-    let Owned { next, error } = stream.owned();
+    let Owned { next, error, pages } = stream.owned();
     match catch_panic(next) {
         Ok(columns) => {
-            out.write(columns.as_ref().map(array).unwrap_or_default());
+            out.write(columns.map(|columns| array(&columns, Some(pages))).unwrap_or_default());
             0
         }
         Err(failure) => {
@@ -87,7 +89,11 @@ pub(crate) fn stream_capsule(
         get_next: Some(get_next),
         get_last_error: Some(get_last_error),
         release: Some(release),
-        private_data: Box::into_raw(Box::new(Owned { next: Box::new(next), error: CString::default() })),
+        private_data: Box::into_raw(Box::new(Owned {
+            next: Box::new(next),
+            error: CString::default(),
+            pages: HugePages::default(),
+        })),
     };
     PyCapsule::new_with_value(py, stream, c"arrow_array_stream")
 }

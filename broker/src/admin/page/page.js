@@ -6,6 +6,8 @@ const POLL_MS = 1000;
 const PATIENCE_MS = 5000;
 const TYPING_MS = 150;
 const SMOOTH_SECONDS = 3;
+// As in the alert ThalwegDiskSpaceLow.
+const FREE_SHARE_MIN = 0.1;
 const STAGES = { queue: "Queue", group: "Group", device: "Device", publish: "Publish", store: "Object store" };
 const MANIFESTS = { disk: "Tiered and hybrid", diskless: "Diskless" };
 const STATES = {
@@ -109,7 +111,6 @@ function list(id, items, cells, details) {
     known.delete(item.name);
     const [summary, more] = row.children;
     summary.replaceChildren(element("span", item.name), ...cells(item));
-    summary.firstChild.title = item.name;
     more.replaceChildren(...details(item).map((texts) => {
       if (texts instanceof Element) return texts;
       const line = element("li");
@@ -208,6 +209,7 @@ function groups(rows, hasAll) {
     ];
   };
   const lags = (group) => {
+    if (group.is_forwarder) return [["A forwarder, which reads no topic. “thalweg log forward --status” shows its lag."]];
     const behind = (lag) => (lag === 0 && !group.is_partial ? "up to date" : `${some(lag, "record", "records")} behind`);
     const lines = group.topics.map(([topic, lag]) => [topic, atLeast(group, behind(lag))]);
     if (group.is_partial) lines.push(["Partitions whose leaders have not reported are not counted."]);
@@ -219,7 +221,7 @@ function groups(rows, hasAll) {
   if (!hasAll) by("groups-note").textContent = "Groups may be missing: a coordinator has not reported.";
 }
 
-function cluster(status) {
+function cluster(status, space = {}) {
   by("cluster-card").hidden = !status;
   if (!status) return;
   const problems = (node) => [node.error, node.problems].flat().filter(Boolean);
@@ -234,6 +236,7 @@ function cluster(status) {
     node.addresses.kafka,
     ...(node.rack ? [`rack ${node.rack}`] : []),
     some(node.replicas, "replica", "replicas"),
+    ...(space[node.id] ? [`${bytes(space[node.id].free_bytes)} free`] : []),
     node.id === status.controller ? "controller" : node.is_voter ? "voter" : "learner",
   ]];
   list("nodes", status.nodes.map((node) => ({ ...node, name: `Node ${node.id}` })), cells, details);
@@ -289,6 +292,16 @@ function disk(now) {
   by("disk-note").textContent = `Appends are waiting for the disk, which is at its limit of about ${limit}.`;
 }
 
+// Of several nodes, this shows the one whose disk is fullest.
+function freeSpace(space, isCluster) {
+  const share = (one) => one.free_bytes / one.total_bytes;
+  const [node, fullest] = Object.entries(space).sort(([, a], [, b]) => share(a) - share(b))[0] ?? [];
+  by("space-title").textContent = isCluster && fullest ? `Free disk, node ${node}` : "Free disk";
+  by("space").textContent = bytes(fullest?.free_bytes ?? null);
+  by("space").title = fullest ? `of ${bytes(fullest.total_bytes)}` : "";
+  by("space").className = fullest && share(fullest) < FREE_SHARE_MIN ? "some" : "";
+}
+
 function errors(seen) {
   const all = seen.reduce((sum, [, times]) => sum + times, 0);
   by("error-count").textContent = count(all);
@@ -318,7 +331,8 @@ function show(overview) {
   by("topic-count").textContent = count(overview.topics.count);
   by("group-count").textContent = count(overview.groups.count);
   errors(overview.errors);
-  cluster(overview.cluster);
+  freeSpace(overview.space, overview.cluster !== null);
+  cluster(overview.cluster, overview.space);
   store(overview.manifests);
   topics(overview.topics, overview.cluster !== null);
   groups(overview.groups, overview.has_all_groups);

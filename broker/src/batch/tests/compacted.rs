@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use thalweg::{Batch, Config, Engine, OpaqueFormat, PartitionConfig, ReadFrom};
+use thalweg::internal::OpaqueFormat;
+use thalweg::{Batch, Config, Engine, PartitionConfig, ReadFrom};
 
 use super::records::CODECS;
 use super::{batch, record};

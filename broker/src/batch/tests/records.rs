@@ -3,8 +3,8 @@ use proptest::prelude::*;
 
 use super::{LIMITS, NOW_MS, batch, record};
 use crate::batch::{
-    BatchHeader, Compression, DecompressError, HEADER_BYTES, Records, RecordsError, all_have_keys,
-    check_produced, first_at_or_after, retain, visit,
+    BatchHeader, Compression, DecompressError, HEADER_BYTES, Records, RecordsError, check_produced,
+    find_by_time, retain, visit,
 };
 
 pub(super) const CODECS: [Compression; 5] =
@@ -91,22 +91,19 @@ fn what_grows_beyond_the_limit_is_refused() {
 fn the_first_record_of_a_time_or_later_is_found() {
     for bytes in golden() {
         let found =
-            |ms| first_at_or_after(&bytes, NOW_MS + ms).unwrap().map(|(delta, at)| (delta, at - NOW_MS));
+            |ms| find_by_time(&bytes, NOW_MS + ms, 0, -1).unwrap().map(|(delta, at)| (delta, at - NOW_MS));
         assert_eq!([-5, 0, 1, 20].map(found), [Some((0, 0)), Some((0, 0)), Some((1, 20)), Some((1, 20))]);
         assert_eq!([21, 30, 31].map(found), [Some((3, 30)), Some((3, 30)), None]);
     }
 }
 
 #[test]
-fn a_record_without_a_key_is_found_and_so_is_one_that_is_cut() {
-    assert!(!all_have_keys(&golden()[4]).unwrap());
+fn a_cut_record_and_bytes_after_the_last_one_are_found() {
+    let first_error = |bytes: &[u8]| Records::open(bytes).unwrap().iter().find_map(Result::err);
     let keyed = batch(&[record(0, Some("k"), None), record(1, Some(""), Some("v"))]);
-    assert!(all_have_keys(&keyed).unwrap());
-    assert!(matches!(
-        all_have_keys(&keyed[..keyed.len() - 1]),
-        Err(RecordsError::Malformed { index: 1, .. })
-    ));
-    assert!(matches!(all_have_keys(&[&keyed[..], b"x"].concat()), Err(RecordsError::Rest(1))));
+    assert!(first_error(&keyed).is_none());
+    assert!(matches!(first_error(&keyed[..keyed.len() - 1]), Some(RecordsError::Malformed { index: 1, .. })));
+    assert!(matches!(first_error(&[&keyed[..], b"x"].concat()), Some(RecordsError::Rest(1))));
 }
 
 #[test]
@@ -164,7 +161,7 @@ proptest! {
             let seen: usize = records.iter().flatten().map(|record| record.encoded.len()).sum();
             prop_assert!(seen <= LIMIT);
         }
-        let _ = (read(&bytes), all_have_keys(&bytes), first_at_or_after(&bytes, NOW_MS));
+        let _ = (read(&bytes), find_by_time(&bytes, NOW_MS, 0, -1));
         if let Ok(Some(left)) = retain(&bytes, &|delta| delta != 1) {
             prop_assert!(read(&left).is_ok());
         }

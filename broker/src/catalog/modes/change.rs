@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use thalweg::Offset;
 use thalweg_cluster::image::PartitionKey;
-use thalweg_remote::modes::{PartitionCopy, StorageMode, WalError};
+use thalweg_remote::internal::modes::PartitionCopy;
+use thalweg_remote::modes::{StorageMode, WalError};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;

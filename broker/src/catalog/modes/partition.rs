@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use thalweg::{LeaderEpoch, Offset};
 use thalweg_cluster::image::PartitionKey;
-use thalweg_remote::modes::{PartitionOptions, Storage, WalError, WalPartition};
+use thalweg_remote::internal::modes::Storage;
+use thalweg_remote::modes::{PartitionOptions, WalError, WalPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 

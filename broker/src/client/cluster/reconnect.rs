@@ -42,7 +42,8 @@ impl Cluster {
             match attempt {
                 Ok(cluster) => {
                     let bootstrap = std::mem::take(&mut self.bootstrap);
-                    *self = Cluster { bootstrap, credentials: self.credentials.clone(), ..cluster };
+                    let epochs = std::mem::take(&mut self.epochs);
+                    *self = Cluster { bootstrap, epochs, credentials: self.credentials.clone(), ..cluster };
                     return Ok(());
                 }
                 // A broker that is down must not hide that the others refuse the credentials.

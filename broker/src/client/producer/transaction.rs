@@ -24,8 +24,8 @@ use crate::client::topic::refused;
 use crate::client::{ClientError, To};
 
 const VERSION_MAX: i16 = 3;
-/// The default of Kafka's clients.
-const TRANSACTION_TIMEOUT_MS: i32 = 60_000;
+/// The shortest transaction timeout that is of use, and the default of Kafka's clients.
+const TIMEOUT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// The pause while the previous transaction ends is half the time so far, within these bounds.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
 
@@ -35,7 +35,7 @@ impl Producer {
     /// # Errors
     /// [`ClientError`].
     pub async fn make_idempotent(&mut self) -> Result<(), ClientError> {
-        while let Err(error) = self.initialize(None).await {
+        while let Err(error) = self.initialize(None, TIMEOUT.1).await {
             self.topic.recover(error).await?;
         }
         self.topic.note_success();
@@ -45,15 +45,30 @@ impl Producer {
     /// Takes a new epoch of a transactional id, which fences its other producers and ends their transaction.
     /// Drops what is queued. The producer makes no more retries: call this again after an error.
     ///
+    /// Returns the time after which the broker aborts a transaction. A broker does not say how long it
+    /// allows, so the producer halves its request until the broker accepts it.
+    ///
     /// # Errors
     /// [`ClientError`].
-    pub async fn make_transactional(&mut self, id: &str) -> Result<(), ClientError> {
+    pub async fn make_transactional(&mut self, id: &str) -> Result<Duration, ClientError> {
         self.topic.retry_for = Duration::ZERO;
         let coordinator = self.topic.cluster.transaction_coordinator(id).await?;
-        self.initialize(Some((TransactionalId(id.to_owned().into()), coordinator))).await
+        let (id, mut timeout) = (TransactionalId(id.to_owned().into()), TIMEOUT.1);
+        loop {
+            let done = self.initialize(Some((id.clone(), coordinator)), timeout).await;
+            let code = done.as_ref().err().and_then(ClientError::code);
+            if code != Some(ResponseError::InvalidTransactionTimeout) || timeout == TIMEOUT.0 {
+                return done.map(|()| timeout);
+            }
+            timeout = Duration::from_secs(timeout.as_secs() / 2).max(TIMEOUT.0);
+        }
     }
 
-    async fn initialize(&mut self, transactional: Option<(TransactionalId, i32)>) -> Result<(), ClientError> {
+    async fn initialize(
+        &mut self,
+        transactional: Option<(TransactionalId, i32)>,
+        timeout: Duration,
+    ) -> Result<(), ClientError> {
         self.queues.fill_with(Queue::default);
         (self.identity, self.failure, self.queued_bytes) = (None, None, 0);
         self.in_flight.clear();
@@ -61,7 +76,7 @@ impl Producer {
         self.rewind();
         let request = InitProducerIdRequest::default()
             .with_transactional_id(transactional.as_ref().map(|(id, _)| id.clone()))
-            .with_transaction_timeout_ms(TRANSACTION_TIMEOUT_MS);
+            .with_transaction_timeout_ms(timeout.as_millis() as i32);
         let to = transactional.as_ref().map_or(To::Any, |(_, coordinator)| To::Node(*coordinator));
         let response = self.call(to, &request, "cannot get a producer id", |it| it.error_code).await?;
         self.identity =
@@ -92,7 +107,8 @@ impl Producer {
         adding.await.map(drop)
     }
 
-    /// Adds to the transaction a commit of `group` for a partition of this topic. The producer must be idle.
+    /// Adds to the transaction a commit of `group` for a partition of this topic, with its leader epoch.
+    /// The producer must be idle.
     ///
     /// # Errors
     /// [`ClientError`].
@@ -115,6 +131,7 @@ impl Producer {
         let partition = TxnOffsetCommitRequestPartition::default()
             .with_partition_index(partition)
             .with_committed_offset(offset)
+            .with_committed_leader_epoch(self.topic.leader_epoch(partition))
             .with_committed_metadata(Some(metadata.into()));
         let topic = TxnOffsetCommitRequestTopic::default().with_name(self.topic.name.clone());
         let request = TxnOffsetCommitRequest::default()

@@ -7,7 +7,6 @@
 
 mod assignor;
 mod classic;
-mod config;
 mod embedded;
 mod heartbeat;
 mod machine;
@@ -23,7 +22,6 @@ mod model;
 pub(super) mod tests;
 
 pub(super) use assignor::Assignor;
-pub use config::ConsumerGroupsConfig;
 pub(super) use embedded::read_assignment;
 pub(super) use heartbeat::{Heartbeat, LEAVE_STATIC, Reply};
 pub(super) use machine::{ConsumerGroup, PROTOCOL_TYPE, Rejection};

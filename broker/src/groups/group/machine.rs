@@ -15,7 +15,7 @@ const PROMISE_BYTES: u64 = 128;
 
 /// Where a group is on its way from one generation to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub(crate) enum State {
     /// No members. It may have committed offsets.
     Empty,
     /// Members are asked to join the next generation.
@@ -31,7 +31,7 @@ pub enum State {
 impl State {
     /// As clients and tools know it.
     #[must_use]
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             State::Empty => "Empty",
             State::PreparingRebalance => "PreparingRebalance",

@@ -23,6 +23,6 @@ mod stage;
 mod tests;
 
 pub(crate) use machine::Group;
-pub use machine::State;
+pub(crate) use machine::State;
 pub(crate) use member::{Joined, Joining, Member, Protocol, Refused, Synced, Syncing, owned};
 pub(crate) use snapshot::{Save, Snapshot};

@@ -111,7 +111,7 @@ impl Groups {
     async fn resolve(&self, access: &Access, pattern: Pattern) -> Result<Matches, Rejection> {
         let (shared, access) = (self.shared.clone(), access.clone());
         let permit = shared.resolvers.clone().acquire_owned().await;
-        let resolving = thalweg_remote::threads::spawn_blocking(move || {
+        let resolving = thalweg_remote::internal::threads::spawn_blocking(move || {
             let _permit = permit;
             let is_visible = |topic: &str| access.would_allow(Operation::Describe, Resource::Topic(topic));
             pattern.resolve(shared.clock.now_ms(), shared.topics(), is_visible)

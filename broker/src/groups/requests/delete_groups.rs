@@ -16,7 +16,11 @@ use crate::security::{Access, Operation};
 
 impl Groups {
     /// Deletes groups without members, with their offsets. Answered when that is durable.
-    pub async fn delete_groups(&self, access: &Access, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
+    pub(crate) async fn delete_groups(
+        &self,
+        access: &Access,
+        request: DeleteGroupsRequest,
+    ) -> DeleteGroupsResponse {
         let mut seen = HashSet::new();
         let distinct = request.groups_names.into_iter().filter(|group| seen.insert(group.clone()));
         let begun = distinct.map(|group| {

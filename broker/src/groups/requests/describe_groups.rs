@@ -18,7 +18,11 @@ const OPERATIONS: [(Operation, u8); 3] =
 impl Groups {
     /// Describes classic groups. One that does not exist, or uses the consumer protocol, is `Dead`.
     #[must_use]
-    pub fn describe_groups(&self, access: &Access, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+    pub(crate) fn describe_groups(
+        &self,
+        access: &Access,
+        request: DescribeGroupsRequest,
+    ) -> DescribeGroupsResponse {
         let mut told = HashSet::new();
         let groups = request.groups.into_iter().filter(|id| told.insert(id.clone())).map(|id| {
             let answer = DescribedGroup::default().with_group_id(id.clone());

@@ -6,26 +6,12 @@ use kafka_protocol::messages::{BrokerId, FindCoordinatorRequest, FindCoordinator
 use kafka_protocol::protocol::StrBytes;
 
 use crate::security::{Access, Operation, Resource};
-use crate::session::Session;
 
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-/// Tells who coordinates groups or transactions: this broker, by the address that the client's listener has.
-#[must_use]
-pub fn find_coordinator(
-    node_id: i32,
-    session: &Session,
-    access: &Access,
-    version: i16,
-    request: FindCoordinatorRequest,
-) -> FindCoordinatorResponse {
-    let (host, port) = &*session.advertised;
-    find_coordinator_among(|_| Some((node_id, host.clone(), *port)), access, version, request)
-}
-
-/// As [`find_coordinator`]. `locate` gives the id, host and port of a key's coordinator, if it has one.
-pub(crate) fn find_coordinator_among(
+/// `locate` gives the id, host and port of a key's coordinator, if it has one.
+pub(crate) fn find_coordinator(
     locate: impl Fn(&str) -> Option<(i32, String, u16)>,
     access: &Access,
     version: i16,

@@ -10,7 +10,7 @@ use crate::security::{Access, Operation};
 impl Groups {
     /// A member lives, and hears whether it has to join again.
     #[must_use]
-    pub fn heartbeat(&self, access: &Access, request: &HeartbeatRequest) -> HeartbeatResponse {
+    pub(crate) fn heartbeat(&self, access: &Access, request: &HeartbeatRequest) -> HeartbeatResponse {
         let (id, instance) = (&request.member_id, request.group_instance_id.as_ref());
         let result = self.allowed_and_named(access, Operation::Read, &request.group_id).and_then(|()| {
             let beat = self.shared.visit(&request.group_id, |kept, now_ms| {

@@ -29,7 +29,7 @@ type Begun = (oneshot::Receiver<Result<Joined, Refused>>, Option<oneshot::Receiv
 impl Groups {
     /// A client becomes a member, or joins the next generation. This takes until all members have joined, or
     /// until their time is up: minutes if one is slow.
-    pub async fn join_group(
+    pub(crate) async fn join_group(
         &self,
         session: &Session,
         access: &Access,

@@ -13,7 +13,7 @@ use crate::security::{Access, Operation};
 impl Groups {
     /// Members leave, or somebody takes static members out by their names.
     #[must_use]
-    pub fn leave_group(
+    pub(crate) fn leave_group(
         &self,
         access: &Access,
         version: i16,

@@ -17,7 +17,7 @@ impl Groups {
     /// Lists the groups that the client may know of, also those that only ever committed offsets. Version 4
     /// filters by state (KIP-518), version 5 also by type (KIP-848).
     #[must_use]
-    pub fn list_groups(&self, access: &Access, request: &ListGroupsRequest) -> ListGroupsResponse {
+    pub(crate) fn list_groups(&self, access: &Access, request: &ListGroupsRequest) -> ListGroupsResponse {
         if self.shared.is_loading() {
             return ListGroupsResponse::default()
                 .with_error_code(ResponseError::CoordinatorLoadInProgress.code());

@@ -18,11 +18,9 @@ mod outcome;
 mod sync_group;
 mod txn_offset_commit;
 
-pub use again::sync_again;
-pub use find_coordinator::find_coordinator;
-pub(crate) use find_coordinator::find_coordinator_among;
+pub(crate) use again::sync_again;
+pub(crate) use find_coordinator::find_coordinator;
 pub(crate) use join_group::join_refused;
-pub use outcome::PartitionExists;
 
 #[cfg(test)]
 mod tests;

@@ -27,18 +27,9 @@ const RETENTION_MS_MAX: u64 = 30 * 86_400_000;
 const MEMBER_EPOCHS_SINCE: i16 = 9;
 
 impl Groups {
-    /// Remembers how far a group has come. Answered when that is durable.
-    pub async fn offset_commit(
-        &self,
-        access: &Access,
-        exists: PartitionExists<'_>,
-        request: OffsetCommitRequest,
-    ) -> OffsetCommitResponse {
-        self.offset_commit_in_version(access, exists, MEMBER_EPOCHS_SINCE, request).await
-    }
-
-    /// [`offset_commit`](Self::offset_commit), but an old version is refused for the consumer protocol.
-    pub(crate) async fn offset_commit_in_version(
+    /// Stores how far a group has come, and responds when that is durable. An old version is refused for the
+    /// consumer protocol.
+    pub(crate) async fn offset_commit(
         &self,
         access: &Access,
         exists: PartitionExists<'_>,
@@ -77,7 +68,7 @@ impl Groups {
         request: &OffsetCommitRequest,
     ) -> Result<Begun, ResponseError> {
         let metadata_max = self.shared.config().offset_metadata_bytes_max as usize;
-        let retention_ms_max = self.shared.config().offsets_retention_ms.max(RETENTION_MS_MAX);
+        let retention_ms_max = self.shared.config().offsets_retention_or_default_ms().max(RETENTION_MS_MAX);
         let retention_ms = u64::try_from(request.retention_time_ms).ok().map(|ms| ms.min(retention_ms_max));
         let generation = request.generation_id_or_member_epoch;
         let real_ms = self.shared.clock.real_ms();

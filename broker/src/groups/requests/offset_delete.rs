@@ -22,7 +22,7 @@ type Begun = (Vec<OffsetDeleteResponseTopic>, Option<oneshot::Receiver<bool>>);
 impl Groups {
     /// Forgets committed offsets of topics that the group does not read just now (KIP-496). Answered when
     /// that is durable.
-    pub async fn offset_delete(
+    pub(crate) async fn offset_delete(
         &self,
         access: &Access,
         exists: PartitionExists<'_>,

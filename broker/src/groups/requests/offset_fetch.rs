@@ -23,7 +23,7 @@ type Fetched = Vec<OffsetFetchResponseTopics>;
 impl Groups {
     /// Tells how far groups have come. Where nothing was committed the offset is -1, without an error.
     #[must_use]
-    pub fn offset_fetch(
+    pub(crate) fn offset_fetch(
         &self,
         access: &Access,
         version: i16,

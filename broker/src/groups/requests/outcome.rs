@@ -8,7 +8,7 @@ use crate::security::{Access, Operation, Resource};
 
 /// Whether a topic has a partition. It is asked while a group is locked: it must answer from memory, and not
 /// call groups.
-pub type PartitionExists<'a> = &'a (dyn Fn(&str, i32) -> bool + Sync);
+pub(crate) type PartitionExists<'a> = &'a (dyn Fn(&str, i32) -> bool + Sync);
 
 /// The error code of a result; 0 is none.
 pub(super) fn code(result: Result<(), ResponseError>) -> i16 {

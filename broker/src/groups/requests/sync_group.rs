@@ -11,7 +11,7 @@ use crate::security::{Access, Operation};
 impl Groups {
     /// A member asks for its part; the leader brings everybody's. This takes until the leader has, and its
     /// assignment is durable.
-    pub async fn sync_group(&self, access: &Access, request: SyncGroupRequest) -> SyncGroupResponse {
+    pub(crate) async fn sync_group(&self, access: &Access, request: SyncGroupRequest) -> SyncGroupResponse {
         let group = request.group_id.to_string();
         let answer = match self.sync(access, request) {
             Ok(wait) => wait.await.unwrap_or_else(|_| Err(self.shared.why_dropped(&group))),

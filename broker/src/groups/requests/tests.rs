@@ -34,6 +34,10 @@ fn text(text: &str) -> StrBytes {
     StrBytes::from_string(text.to_owned())
 }
 
+fn here(_key: &str) -> Option<(i32, String, u16)> {
+    Some((3, "broker.example".to_owned(), 19_092))
+}
+
 fn id(group: &str) -> GroupId {
     GroupId(text(group))
 }
@@ -68,7 +72,8 @@ impl World {
         let engine = Engine::open(config).unwrap();
         let (journal, mut found) = Journal::open(&engine).unwrap();
         let config = GroupsConfig { initial_rebalance_delay_ms: 0, ..GroupsConfig::default() };
-        let groups = Groups::open(journal, &mut found, config).unwrap();
+        let groups = Groups::with_partitions(config, 1, None);
+        groups.load(0, journal, &mut found).unwrap();
         assert_eq!(found.left(), None);
         let session = Session {
             principal: Principal::anonymous(),
@@ -138,7 +143,7 @@ impl World {
             .with_generation_id_or_member_epoch(member.map_or(-1, |joined| joined.generation_id))
             .with_member_id(member.map(|joined| joined.member_id.clone()).unwrap_or_default());
         let exists = |topic: &str, partition: i32| topic == "orders" && partition < 4;
-        self.groups.offset_commit(&self.access, &exists, request).await
+        self.groups.offset_commit(&self.access, &exists, 9, request).await
     }
 
     /// All committed offsets of a group, as partition and offset.
@@ -257,7 +262,7 @@ async fn an_old_client_may_have_its_offsets_kept_for_30_days_and_no_longer() {
     let world = World::open(dir.path());
     for (asked_ms, kept_ms) in [(-1, None), (DAY_MS as i64, Some(DAY_MS)), (i64::MAX, Some(30 * DAY_MS))] {
         let request = commit("old", 0, 1).with_retention_time_ms(asked_ms);
-        assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, request).await), 0);
+        assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, 9, request).await), 0);
         let entry = world.groups.shared.find("old").unwrap();
         let kept = entry.lock();
         let committed = kept.offsets.get("orders", 0).unwrap();
@@ -301,13 +306,13 @@ async fn a_member_that_waits_holds_up_nobody() {
 #[tokio::test(start_paused = true)]
 async fn the_coordinator_is_where_the_client_came_in() {
     let dir = tempfile::tempdir().unwrap();
-    let World { session, access, .. } = World::open(dir.path());
+    let World { access, .. } = World::open(dir.path());
     for version in 0..=6 {
         let request = match version {
             4.. => FindCoordinatorRequest::default().with_coordinator_keys(vec![text("a"), text("b")]),
             _ => FindCoordinatorRequest::default().with_key(text("a")),
         };
-        let response = find_coordinator(3, &session, &access, version, request);
+        let response = find_coordinator(here, &access, version, request);
         encodes(&response, version);
         let found = match response.coordinators.last() {
             Some(last) => (last.node_id, last.host.clone(), last.port),
@@ -316,7 +321,7 @@ async fn the_coordinator_is_where_the_client_came_in() {
         assert_eq!(found, (BrokerId(3), text("broker.example"), 19_092));
     }
     let strange = FindCoordinatorRequest::default().with_key_type(9);
-    let response = find_coordinator(3, &session, &access, 3, strange);
+    let response = find_coordinator(here, &access, 3, strange);
     assert_eq!(response.error_code, ResponseError::InvalidRequest.code());
 }
 
@@ -337,8 +342,8 @@ async fn members_and_offsets_are_there_after_a_restart() {
     assert_eq!(world.offsets(slashes), [(0, 12)]);
     assert_eq!(world.offsets(""), [(3, 1)]);
     assert_eq!(world.heartbeat(slashes, &member).error_code, 0);
-    let summary = &world.groups.summaries()[1];
-    assert_eq!((&*summary.group, summary.members.len()), (slashes, 1));
+    let summary = &world.groups.monitored()[1].summary;
+    assert_eq!((&*summary.group, summary.members), (slashes, 1));
     assert_eq!(summary.offsets, [TopicOffsets { topic: "orders".into(), partitions: vec![(0, 12)] }]);
 }
 

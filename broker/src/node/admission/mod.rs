@@ -7,7 +7,8 @@
 //! | `store` | Verifies that the node's object store is the cluster's. |
 //! | `task` | Commits those decisions, and admits the node. |
 //!
-//! Below feature level 3 a cluster has no terms, and each node uses its own settings.
+//! A cluster from below feature level 3 has no terms until all its members have returned or were removed.
+//! Until then each node uses its own settings.
 //!
 //! A node copies the metadata log first, to learn the terms. It uploads no records until it is admitted.
 

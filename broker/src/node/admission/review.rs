@@ -11,15 +11,13 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::Admission;
 
 use super::settings::{self, FOLLOWED, LISTENERS, STORE, Values, describe};
 use crate::catalog::KEYS;
-use crate::config::ConfigError;
+use crate::config::{BrokerConfig, ConfigError};
 use crate::metadata::terms;
-use crate::node::BrokerOptions;
 use crate::node::cluster::with_cluster_defaults;
 use crate::recovery::StatedDefaults;
 
@@ -144,25 +142,22 @@ pub(super) struct Review {
 }
 
 impl Applicant {
-    pub(in crate::node) fn check(
-        options: &BrokerOptions,
-        cluster: &ClusterConfig,
-    ) -> Result<(), ConfigError> {
-        let settings = settings::of_node(options, cluster);
+    pub(in crate::node) fn check(config: &BrokerConfig) -> Result<(), ConfigError> {
+        let settings = settings::of_node(config);
         let names = Vec::from_iter(settings.keys().map(String::as_str).filter(|it| !FOLLOWED.contains(it)));
-        if let Some(unknown) = cluster.changing.iter().find(|name| !names.contains(&name.as_str())) {
+        if let Some(unknown) = config.cluster.changing.iter().find(|name| !names.contains(&name.as_str())) {
             let rule = format!("must be among {}; other settings need no permission", names.join(", "));
             return Err(ConfigError::new("cluster.changing", unknown.escape_debug(), rule));
         }
         Ok(())
     }
 
-    pub(in crate::node) fn new(options: &BrokerOptions, cluster: &ClusterConfig) -> Applicant {
+    pub(in crate::node) fn new(config: &BrokerConfig) -> Applicant {
         Applicant {
-            id: options.config.node_id,
-            settings: settings::of_node(options, cluster),
-            stated: options.stated_defaults(),
-            changing: cluster.changing.clone(),
+            id: config.node_id,
+            settings: settings::of_node(config),
+            stated: config.stated_defaults(),
+            changing: config.cluster.changing.clone(),
             is_established: false,
         }
     }

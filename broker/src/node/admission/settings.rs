@@ -5,10 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use thalweg_cluster::config::ClusterConfig;
 
 use crate::config::BrokerConfig;
-use crate::node::BrokerOptions;
 use crate::node::cluster::with_cluster_defaults;
 use crate::recovery::StatedDefaults;
 use crate::services::Broker;
@@ -47,27 +45,26 @@ const LIMITS: [&str; 7] = [
 const SHOWN_CHARS_MAX: usize = 200;
 
 /// A node's own values. They are stored in the metadata log, so they include no secret, URL or path.
-pub(super) fn of_node(options: &BrokerOptions, cluster: &ClusterConfig) -> Values {
-    let BrokerConfig { listeners, topics, groups, security, store, tier, engine, .. } = &options.config;
-    let authentication = options.authentication.clone().unwrap_or_default();
-    let (oauth, transactions) = (&authentication.oauth, options.transactions);
+pub(super) fn of_node(config: &BrokerConfig) -> Values {
+    let BrokerConfig { listeners, topics, groups, security, store, tier, cluster, engine, .. } = config;
+    let (oauth, transactions) = (&security.oauth, config.transactions);
     let groups = json!({
         "initial_rebalance_delay_ms": groups.initial_rebalance_delay_ms,
         "members_max": groups.members_max,
         "offset_metadata_bytes_max": groups.offset_metadata_bytes_max,
-        "offsets_retention_ms": groups.offsets_retention_ms,
+        "offsets_retention_ms": groups.offsets_retention_or_default_ms(),
         "session_timeout_max_ms": groups.session_timeout_max_ms,
         "session_timeout_min_ms": groups.session_timeout_min_ms,
     });
     let transactions = json!({
-        "id_retention_ms": transactions.id_retention_ms,
+        "id_retention_ms": transactions.id_retention_or_default_ms(),
         "timeout_max_ms": transactions.timeout_max_ms,
     });
     let values = [
-        (TOPIC_DEFAULTS, json!(with_cluster_defaults(options.topic_defaults.clone()))),
+        (TOPIC_DEFAULTS, json!(with_cluster_defaults(config.topic_defaults.clone()))),
         ("topics", json!(topics)),
         ("groups", groups),
-        ("consumer_groups", json!(options.consumer_groups)),
+        ("consumer_groups", json!(config.consumer_groups)),
         ("transactions", transactions),
         ("cluster.name", json!(cluster.name)),
         ("cluster.replication_factor", json!(cluster.replication_factor)),
@@ -80,13 +77,13 @@ pub(super) fn of_node(options: &BrokerOptions, cluster: &ClusterConfig) -> Value
         ("security.super_users", json!(BTreeSet::from_iter(&security.super_users))),
         ("security.plain_without_tls", json!(security.plain_without_tls)),
         ("security.session_lifetime_ms", json!(security.session_lifetime_ms)),
-        ("security.principal_mapping_rules", json!(authentication.principal_mapping_rules)),
-        ("security.oauth.issuer", json!(oauth.issuer.as_deref().map(thalweg_remote::redact::text))),
+        ("security.principal_mapping_rules", json!(security.principal_mapping_rules)),
+        ("security.oauth.issuer", json!(oauth.issuer.as_deref().map(thalweg_remote::internal::redact::text))),
         ("security.oauth.audience", json!(BTreeSet::from_iter(&oauth.audience))),
         ("security.oauth.principal_claim", json!(oauth.principal_claim)),
         ("security.oauth.clock_skew_ms", json!(oauth.clock_skew_ms)),
         (STORE, json!(store.url.is_some())),
-        ("tier.gc_grace_ms", json!(tier.linger_ms)),
+        ("tier.gc_grace_ms", json!(tier.gc_grace_ms)),
     ];
     values.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }

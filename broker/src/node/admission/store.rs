@@ -30,9 +30,10 @@ use serde::{Deserialize, Serialize};
 use thalweg::Log;
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::{Admission, Proposal, Record};
+use thalweg_remote::internal::threads::spawn_blocking;
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::{ObjectStore, StoreError};
-use thalweg_remote::threads::spawn_blocking;
 use thalweg_remote::tier::{StartError, Tier, TierError};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -123,7 +124,7 @@ pub(in crate::node) async fn open_store(
         admission: admission.clone(),
         verdict: watch::Sender::new(Verdict::Pending(format!("{} has not responded yet", store.url()))),
         store,
-        visibility_delay: Duration::from_millis(config.store.requests.settle_ms),
+        visibility_delay: Duration::from_millis(config.store.requests.visibility_delay_ms),
         data_dir: config.engine.data_dir.clone(),
         last: Mutex::default(),
         has_started: false,

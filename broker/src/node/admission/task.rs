@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use thalweg_cluster::image::{FEATURE_LEVEL_3, NodeId};
+use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::{Admission, Proposal, Record};
+use thalweg_remote::internal::tier::TierExt;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
@@ -16,6 +17,7 @@ use super::settings::{self, TOPIC_DEFAULTS, Values};
 use super::store::StoreCheck;
 use crate::catalog::commands::ApplyMinIsr;
 use crate::metadata::{Change, terms};
+use crate::planted::{Planted, planted};
 use crate::services::Broker;
 use crate::tiering::Verdict;
 use crate::topology::NamedListener;
@@ -77,7 +79,7 @@ impl AdmissionTask {
         let before = metadata.image.nodes.get(&id).map(|node| &node.registration);
         let has_run =
             before.is_some_and(|it| it.incarnation != 0 && it.directory == self.broker.log.identity());
-        // The restart of the last node of an upgrade raises the feature level before that node has joined.
+        // A node from below feature level 3 has run without a declaration.
         self.applicant.is_established = has_run && !metadata.values.contains_key(&key_of(id));
         NamedListener::number(
             &mut self.listeners,
@@ -98,12 +100,12 @@ impl AdmissionTask {
                     node.members().into_keys().filter(|id| self.admission.responds(*id) == Some(true)),
                 );
             }
-            let terms = (node.feature_level() >= FEATURE_LEVEL_3)
-                .then(|| Terms::read(&self.admission).without_absent(&self.admission, &seen));
+            let terms = match planted(Planted::NoTerms) {
+                true => Terms::default(),
+                false => Terms::read(&self.admission).without_absent(&self.admission, &seen),
+            };
             let inputs = (terms, self.store_decision(progress.store_deadline));
-            if reviewed.as_ref() != Some(&inputs)
-                && self.round(inputs.0.as_ref(), &inputs.1, &mut progress).await
-            {
+            if reviewed.as_ref() != Some(&inputs) && self.round(&inputs.0, &inputs.1, &mut progress).await {
                 reviewed = Some(inputs);
             }
             let is_min_isr_due = node.metadata().values.contains_key(terms::MIN_ISR_CHANGED);
@@ -134,13 +136,13 @@ impl AdmissionTask {
     }
 
     /// Reviews the node, commits the result and acts on it. Returns whether the commit has succeeded.
-    async fn round(&mut self, terms: Option<&Terms>, of_store: &Decision, progress: &mut Progress) -> bool {
-        let mut logged = terms.map(|terms| self.applicant.keep_omitted(terms)).unwrap_or_default();
-        let mut review = terms.map(|terms| self.applicant.review(terms)).unwrap_or_default();
+    async fn round(&mut self, terms: &Terms, of_store: &Decision, progress: &mut Progress) -> bool {
+        let mut logged = self.applicant.keep_omitted(terms);
+        let mut review = self.applicant.review(terms);
         let lacks_store = self.broker.topics.check_store().err().map(|error| error.to_string());
         let of_settings = match lacks_store.or(review.refusal.take()) {
             Some(reason) => Decision::Refuse(reason),
-            None if review.agreed.is_empty() && terms.is_some_and(|it| it.is_forming) => Decision::Wait,
+            None if review.agreed.is_empty() && terms.is_forming => Decision::Wait,
             None => Decision::Admit,
         };
         let mut decision = if of_settings == Decision::Admit { of_store } else { &of_settings }.clone();
@@ -151,8 +153,9 @@ impl AdmissionTask {
         if progress.decision == Decision::Admit {
             decision = Decision::Admit;
         }
-        if let Some(proposal) = terms.map(|terms| self.proposal(terms, &review, &of_settings, &decision))
-            && !proposal.records.is_empty()
+        let proposal = self.proposal(terms, &review, &of_settings, &decision);
+        if !proposal.records.is_empty()
+            && !planted(Planted::NoTerms)
             && !matches!(self.admission.commit(&proposal).await, Ok(true))
         {
             return false;

@@ -3,13 +3,12 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use thalweg_cluster::config::ClusterConfig;
 
 use super::review::{Applicant, Declaration, Terms, key_of};
 use super::settings::{self, FOLLOWED, TOPIC_DEFAULTS};
 use super::store::{Request, Standing};
+use crate::config::BrokerConfig;
 use crate::metadata::terms;
-use crate::node::BrokerOptions;
 use crate::tiering::LastStore;
 use crate::topology::NamedListener;
 
@@ -54,7 +53,7 @@ fn the_manual_lists_every_setting_that_must_agree() {
     let manual =
         std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/internals/admission.md"))
             .unwrap();
-    for name in settings::of_node(&BrokerOptions::default(), &ClusterConfig::default()).keys() {
+    for name in settings::of_node(&BrokerConfig::default()).keys() {
         let start = if FOLLOWED.contains(&name.as_str()) { "| Follows" } else { "| Refused" };
         assert!(
             manual.lines().any(|it| it.starts_with(start) && it.contains(&format!("`{name}`"))),

@@ -1,6 +1,8 @@
 //! Reads the log where a replica's index of aborted transactions is incomplete, and stores the result.
 
-use thalweg::{DerivedState, FetchError, FetchOptions, Offset};
+use thalweg::internal::DerivedState;
+use thalweg::{FetchError, FetchOptions, Offset};
+use thalweg_remote::internal::tier::TierExt;
 
 use crate::batch::{is_kafka_batch, transaction_part};
 use crate::partition::TierLink;
@@ -78,7 +80,7 @@ impl ReplicaState {
 
     /// An idle partition would get no other snapshot. Returns whether it has succeeded.
     async fn store_backfill(&self) -> bool {
-        let tier = self.leader_tier().and_then(|link| link.get()).filter(|_| self.shares_aborts());
+        let tier = self.leader_tier().and_then(|link| link.get());
         let is_saved = ReplicaState::save_all(&[self]).await.is_ok();
         let Some((tier, snapshot)) = tier.zip(self.snapshot()) else { return is_saved };
         tier.replace_state_snapshot(&self.log, snapshot).await.is_ok() && is_saved

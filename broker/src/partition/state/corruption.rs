@@ -1,5 +1,6 @@
 //! Finds the end of corrupt records, so that the intact ones after them can still be read.
 
+use thalweg::internal::PartitionExt;
 use thalweg::{FetchError, FetchOptions, Fetched, Offset, Partition};
 
 async fn fetch_one(log: &Partition, from: Offset) -> Result<Fetched, FetchError> {
@@ -8,7 +9,7 @@ async fn fetch_one(log: &Partition, from: Offset) -> Result<Fetched, FetchError>
 
 /// Reports corruption only if it is at `from`, and not somewhere in the rest of the read.
 pub(super) async fn fetch(log: &Partition, from: Offset) -> Result<Fetched, FetchError> {
-    match thalweg::retry_fetch(|| log.fetch_uncommitted(from, FetchOptions::default())).await {
+    match thalweg::internal::retry_fetch(|| log.fetch_uncommitted(from, FetchOptions::default())).await {
         Err(error) if error.is_corrupt() => fetch_one(log, from).await,
         fetched => fetched,
     }

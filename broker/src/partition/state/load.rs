@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use thalweg::{ControlError, FetchError, Fetched, Offset};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::tier::TierError;
 use tokio::time::Instant;
 
@@ -41,9 +42,9 @@ enum Reach {
 }
 
 impl Committed {
-    /// Whether no leader will make up for missing batches.
-    fn is_unaided(&self) -> bool {
-        matches!(self.role, Role::Leader(_) | Role::UnaidedFollower(_))
+    /// No other node makes up for the batches that a leader lacks.
+    fn is_leader(&self) -> bool {
+        matches!(self.role, Role::Leader(_))
     }
 }
 
@@ -55,7 +56,7 @@ impl ReplicaState {
     }
 
     pub(super) fn needs_load(&self) -> bool {
-        let is_shortened = |committed: &Committed| committed.is_unaided() && self.is_ahead(committed);
+        let is_shortened = |committed: &Committed| committed.is_leader() && self.is_ahead(committed);
         if self.is_behind() { self.may_read() } else { is_shortened(&self.committed()) }
     }
 
@@ -66,12 +67,7 @@ impl ReplicaState {
             Err(LoadError::Missing) => {}
             read => return read,
         }
-        let role = {
-            let mut committed = self.committed();
-            committed.has_missed_snapshot |= matches!(committed.role, Role::UnaidedFollower(_));
-            committed.role.clone()
-        };
-        let (Role::Leader(tier) | Role::UnaidedFollower(tier)) = role else { return Err(LoadError::Missing) };
+        let Role::Leader(tier) = self.committed().role.clone() else { return Err(LoadError::Missing) };
         let seed = self.committed().seed.as_ref().map(Producers::restore);
         self.advance_to(seed)?;
         let local_start = self.marks.local_start();
@@ -89,10 +85,10 @@ impl ReplicaState {
     }
 
     /// Starts over if the log has lost committed batches, in a repair or an unclean election.
-    pub(super) async fn rewind(&self) -> Result<(), LoadError> {
+    async fn rewind(&self) -> Result<(), LoadError> {
         let is_stale = {
             let mut committed = self.committed();
-            if committed.is_unaided() && self.is_ahead(&committed) {
+            if committed.is_leader() && self.is_ahead(&committed) {
                 tracing::warn!(
                     partition = self.log.name(),
                     "rebuilding the producer state of a shortened log"
@@ -113,10 +109,10 @@ impl ReplicaState {
     fn advance_to(&self, table: Option<Producers>) -> Result<(), LoadError> {
         let mut committed = self.committed();
         let Some(table) = table.filter(|table| table.end() > self.tail().end()) else { return Ok(()) };
-        if committed.is_unaided() && table.end() <= self.marks.flushed().0 {
-            self.replace(&mut committed, table);
-        } else if !matches!(committed.role, Role::Leader(_)) {
+        if !committed.is_leader() {
             return Err(LoadError::Missing);
+        } else if table.end() <= self.marks.flushed().0 {
+            self.replace(&mut committed, table);
         }
         Ok(())
     }
@@ -141,7 +137,7 @@ impl ReplicaState {
             match fetch(&self.log, from).await {
                 Ok(fetched) => {
                     let mut committed = self.committed();
-                    let may_skip = reach == Reach::Anywhere && committed.is_unaided();
+                    let may_skip = reach == Reach::Anywhere && committed.is_leader();
                     self.take(&mut committed.table, &fetched, generation, may_skip)?;
                 }
                 Err(_) if self.tail().generation != generation => {}
@@ -151,7 +147,7 @@ impl ReplicaState {
                 Err(error) => {
                     let to = self.end_of_loss(from, &error).await?.filter(|to| *to > from).ok_or(error)?;
                     let mut committed = self.committed();
-                    if committed.is_unaided() && self.tail().generation == generation {
+                    if committed.is_leader() && self.tail().generation == generation {
                         self.skip(&mut committed.table, to);
                     }
                 }
@@ -161,7 +157,7 @@ impl ReplicaState {
 
     /// The end of the lost records that a read has failed on, unless a retry or the leader can supply them.
     async fn end_of_loss(&self, from: Offset, error: &FetchError) -> Result<Option<Offset>, LoadError> {
-        let (Role::Leader(tier) | Role::UnaidedFollower(tier)) = self.committed().role.clone() else {
+        let Role::Leader(tier) = self.committed().role.clone() else {
             return Ok(None);
         };
         let has_lasted =

@@ -7,8 +7,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::{Clock, ControlError, Log, Partition, RetentionHold, Watermarks};
-use thalweg_remote::tier::{Roles, Tier};
+use thalweg::detail::{Clock, Watermarks};
+use thalweg::internal::RetentionHold;
+use thalweg::{ControlError, Log, Partition};
+use thalweg_remote::tier::Tier;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
@@ -18,7 +20,7 @@ use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::LoadError;
 use crate::partition::state::forgetting::Forgetting;
-use crate::partition::state::replica::{ClusterRoles, ReplicaState, Role};
+use crate::partition::state::replica::{ReplicaState, Role};
 use crate::partition::state::snapshots::Snapshots;
 use crate::producers::{ActiveProducer, ProducersSnapshot, Room};
 use crate::settings::of_replica;
@@ -40,7 +42,6 @@ pub(crate) struct ProducerStates {
     /// By name, because the engines on disk and in memory use the same ids.
     replicas: Mutex<BTreeMap<String, Arc<ReplicaState>>>,
     snapshots: Arc<Snapshots>,
-    cluster: ClusterRoles,
     /// The tiered storage of the engine on disk.
     pub tier: TierLink,
     /// Shared by the leaders of all hybrid and diskless partitions.
@@ -61,19 +62,16 @@ impl ProducerStates {
         let (snapshots, mut replicas, mut all) = (Arc::new(snapshots), BTreeMap::new(), log.partitions());
         all.retain(|partition| of_replica(partition.name()).is_some());
         let marks = join_all(all.iter().map(Partition::watermarks)).await;
-        let cluster = ClusterRoles::default();
         for (partition, marks) in all.iter().zip(marks) {
             let stored = stored.get(&partition.id()).map(|(_, snapshot)| snapshot);
-            let state = marks.map(|it| {
-                ReplicaState::attach(partition, &it, Some(snapshots.clone()), stored, &cluster, log.clock())
-            });
+            let state = marks
+                .map(|it| ReplicaState::attach(partition, &it, Some(snapshots.clone()), stored, log.clock()));
             replicas.extend(state.map(|state| (partition.name().to_owned(), state)));
         }
         let (tier, store_waits, room, active, evicted) = Default::default();
         Arc::new(ProducerStates {
             replicas: Mutex::new(replicas),
             snapshots,
-            cluster,
             tier,
             store_waits,
             clock: log.clock(),
@@ -82,11 +80,6 @@ impl ProducerStates {
             evicted,
             follower_reads: Semaphore::new(LOADS_MAX),
         })
-    }
-
-    /// Makes the snapshots that leave this node keep the format that all nodes of its cluster read.
-    pub(crate) fn join_cluster(&self, roles: Arc<dyn Roles>) {
-        self.cluster.get_or_init(|| roles);
     }
 
     pub(in crate::partition) fn find(&self, name: &str) -> Option<Arc<ReplicaState>> {
@@ -109,7 +102,6 @@ impl ProducerStates {
             marks,
             is_on_disk.then(|| self.snapshots.clone()),
             None,
-            &self.cluster,
             self.clock.clone(),
         );
         replicas.insert(log.name().to_owned(), state.clone());
@@ -143,8 +135,9 @@ impl ProducerStates {
 
     /// The replicas whose retention on disk is held back.
     pub(crate) fn retention_holds(&self) -> Vec<(Partition, RetentionHold)> {
-        let hold_of =
-            |state: &Arc<ReplicaState>| state.marks.retention_hold().map(|it| (state.log.clone(), it));
+        let hold_of = |state: &Arc<ReplicaState>| {
+            thalweg::internal::retention_hold(&state.marks).map(|it| (state.log.clone(), it))
+        };
         self.all().iter().filter_map(hold_of).collect()
     }
 
@@ -161,14 +154,6 @@ impl ProducerStates {
     /// The producers that were forgotten before they expired.
     pub(crate) fn evicted(&self) -> u64 {
         self.evicted.load(Relaxed)
-    }
-
-    /// Reads the batches that were appended before the start, for a caller without the background task.
-    pub(crate) async fn catch_up(&self) {
-        for state in self.all().into_iter().filter(|state| state.may_read()) {
-            // A request that needs the state reports a failure.
-            let _ = state.read_local().await;
-        }
     }
 
     /// Stores the snapshots that are due, or with `is_eager` all that have changed.

@@ -6,12 +6,13 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, TryLockError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, TryLockError, Weak};
 
 use futures_util::future::BoxFuture;
-use thalweg::record::MarkerEffect;
-use thalweg::{Clock, ControlError, DerivedState, LeaderEpoch, Offset, Partition, StateSnapshot, Watermarks};
-use thalweg_remote::tier::Roles;
+use thalweg::detail::{Clock, Watermarks};
+use thalweg::internal::record::MarkerEffect;
+use thalweg::internal::{DerivedState, PartitionExt, StateSnapshot};
+use thalweg::{ControlError, LeaderEpoch, Offset, Partition};
 use tokio::time::Instant;
 
 use crate::batch::BatchHeader;
@@ -29,9 +30,6 @@ const COMMIT_BATCHES: usize = 16;
 const GROWTH_PER_SNAPSHOT: u64 = 64;
 const GROWTH_BYTES_MIN: u64 = 256 << 10;
 
-/// Says whether all nodes of the cluster read the new formats. It is not set on a single broker.
-pub(super) type ClusterRoles = Arc<OnceLock<Arc<dyn Roles>>>;
-
 /// Decides what replaces batches that are missing on this node.
 #[derive(Clone, Default)]
 pub(in crate::partition) enum Role {
@@ -40,8 +38,6 @@ pub(in crate::partition) enum Role {
     Unassigned,
     /// The leader's snapshot.
     Follower,
-    /// At feature level 1 leaders send no snapshots, so the follower does as a leader would.
-    UnaidedFollower(TierLink),
     /// The seed or the object store. What neither has is lost.
     Leader(TierLink),
 }
@@ -61,8 +57,6 @@ pub(super) struct Committed {
     pub seed: Option<ProducersSnapshot>,
     /// The epoch whose leader has sent the table. During that epoch it may be ahead of the log.
     pub received_in: Option<LeaderEpoch>,
-    /// Whether it has lacked batches as a follower at feature level 1. The table may not reflect them.
-    pub has_missed_snapshot: bool,
     /// Rises when the stored snapshot stops being true of this log.
     pub revision: u64,
     saved: Saved,
@@ -92,7 +86,6 @@ pub(in crate::partition) struct ReplicaState {
     pub(super) applies_retention: AtomicBool,
     /// None for a replica in memory.
     snapshots: Option<Arc<Snapshots>>,
-    cluster: ClusterRoles,
     /// Held during a scan's read, so that those who need the same batches share it.
     pub(super) scanning: tokio::sync::Mutex<()>,
     pub(super) is_backfilling: AtomicBool,
@@ -120,7 +113,6 @@ impl ReplicaState {
         marks: &Watermarks,
         snapshots: Option<Arc<Snapshots>>,
         stored: Option<&StateSnapshot>,
-        cluster: &ClusterRoles,
         clock: Clock,
     ) -> Arc<ReplicaState> {
         let table = stored.and_then(|snapshot| decode(log, snapshot)).unwrap_or_default();
@@ -133,7 +125,6 @@ impl ReplicaState {
             clock,
             applies_retention: AtomicBool::new(false),
             snapshots,
-            cluster: cluster.clone(),
             scanning: tokio::sync::Mutex::default(),
             is_backfilling: AtomicBool::new(false),
             committed: Mutex::new(Committed { table, saved, ..Committed::default() }),
@@ -192,23 +183,18 @@ impl ReplicaState {
         committed.scans = AbortScans::default();
     }
 
-    /// Whether the snapshots for other nodes and for the store may have the index of aborted transactions.
-    pub(super) fn shares_aborts(&self) -> bool {
-        self.cluster.get().is_none_or(|roles| roles.allows_format_upgrade())
-    }
-
     pub(in crate::partition) fn assign(&self, role: Role, seed: Option<ProducersSnapshot>) {
         let (mut committed, flushed) = (self.committed(), self.marks.flushed().0);
         // Whatever becomes of a seed, a snapshot should soon take its place.
         self.wanted.fetch_max(seed.is_some().into(), Relaxed);
         // After an unclean election or a repair, it may describe records that this log does not have.
-        let mut seed = seed.filter(|it| it.end_offset <= flushed || matches!(role, Role::UnaidedFollower(_)));
-        if let Some(seed) = seed.take_if(|it| it.end_offset <= flushed && self.tail().end() == 0) {
+        let mut seed = seed.filter(|it| it.end_offset <= flushed);
+        if let Some(seed) = seed.take_if(|_| self.tail().end() == 0) {
             self.replace(&mut committed, Producers::restore(&seed));
         }
         (committed.assignments, committed.outgoing) = (committed.assignments + 1, None);
         committed.follows_in = None;
-        self.applies_retention.store(matches!(role, Role::Leader(_) | Role::UnaidedFollower(_)), Relaxed);
+        self.applies_retention.store(matches!(role, Role::Leader(_)), Relaxed);
         (committed.role, committed.seed) = (role, seed.filter(|it| it.end_offset > self.tail().end()));
     }
 
@@ -350,7 +336,7 @@ impl DerivedState for ReplicaState {
         self.report(offsets, body, None);
     }
 
-    fn copied(&self, offsets: Range<Offset>, body: &[u8], original: &thalweg::record::BatchHeader) {
+    fn copied(&self, offsets: Range<Offset>, body: &[u8], original: &thalweg::internal::record::BatchHeader) {
         self.report(offsets, body, Some(arrived_ms(original)));
     }
 
@@ -402,6 +388,6 @@ impl DerivedState for ReplicaState {
 
     fn snapshot(&self) -> Option<StateSnapshot> {
         let snapshot = self.at_high_watermark()?.table.encode();
-        Some(if self.shares_aborts() { snapshot } else { split_snapshot(&snapshot).1 })
+        Some(if planted(Planted::NoAbortIndex) { split_snapshot(&snapshot).1 } else { snapshot })
     }
 }

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut};
+use thalweg::internal::StateSnapshot;
 use thalweg::{
     ControlError, FetchError, Fetched, Log, Offset, Partition, PartitionConfig, PartitionId, Record,
-    StateSnapshot,
 };
 use tokio::sync::{Mutex, MutexGuard, Notify};
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
-use thalweg::OpaqueTransaction::Abort;
+use thalweg::internal::OpaqueTransaction::Abort;
 
 use crate::batch::{BatchHeader, transaction_part};
 use crate::producers::IDLE_MS_MAX;
@@ -32,7 +32,7 @@ impl TailBatch {
 }
 
 /// A batch stores its arrival if that is later than its timestamps.
-pub(super) fn arrived_ms(stored: &thalweg::record::BatchHeader) -> i64 {
+pub(super) fn arrived_ms(stored: &thalweg::internal::record::BatchHeader) -> i64 {
     stored.base_timestamp_ms.max(stored.max_timestamp_ms)
 }
 

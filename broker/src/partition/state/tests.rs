@@ -5,7 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kafka_protocol::records::Record;
-use thalweg::{Batch, DerivedState, LeaderEpoch, Log, Offset, PartitionConfig, Replica};
+use thalweg::internal::{DerivedState, PartitionExt};
+use thalweg::{Batch, LeaderEpoch, Log, Offset, PartitionConfig, Replica};
 
 use crate::batch::tests::{batch, record};
 use crate::batch::{BatchHeader, marker};

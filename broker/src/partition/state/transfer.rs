@@ -3,19 +3,19 @@
 //!
 //! Source: `docs/internals/format.md`, "Producer snapshots".
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
-use thalweg::{LeaderEpoch, Offset, Partition, StateSnapshot};
-use thalweg_cluster::image::{FEATURE_LEVEL_2, FEATURE_LEVEL_3, NodeId};
+use thalweg::internal::StateSnapshot;
+use thalweg::{LeaderEpoch, Offset, Partition};
+use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::Node;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use crate::partition::state::ProducerStates;
 use crate::partition::state::replica::{ReplicaState, Role, decode};
-use crate::producers::{Producers, ProducersSnapshot, split_snapshot};
+use crate::producers::{Producers, ProducersSnapshot};
 use crate::topology::PeerRequest;
 
 const PART_BYTES: usize = 1 << 20;
@@ -32,13 +32,7 @@ impl ProducerStates {
     ) -> bool {
         // No wait comes before the role is set, or it could replace a later one.
         let Some(state) = self.find(log.name()).filter(|it| it.log.id() == log.id()) else { return false };
-        if node.feature_level() < FEATURE_LEVEL_2 {
-            state.assign(Role::UnaidedFollower(self.tier.clone()), seed);
-            return state.rewind().await.is_ok();
-        }
         state.assign(Role::Follower, seed);
-        // Below that level leaders do not announce their log starts.
-        state.applies_retention.store(node.feature_level() < FEATURE_LEVEL_3, Relaxed);
         let assignments = state.committed().assignments;
         let is_complete = state.complete(epoch, &self.follower_reads, |it| node.request(leader, it)).await;
         let mut committed = state.committed();
@@ -48,16 +42,6 @@ impl ProducerStates {
         is_complete
     }
 
-    /// The cluster has reached feature level 3, so its followers leave retention to their leaders.
-    pub(crate) fn end_retention_on_followers(&self) {
-        for state in self.all() {
-            let committed = state.committed();
-            if matches!(committed.role, Role::Follower | Role::UnaidedFollower(_)) {
-                state.applies_retention.store(false, Relaxed);
-            }
-        }
-    }
-
     /// A part of the snapshot of a partition that this node leads.
     pub(crate) async fn respond(&self, request: Bytes) -> Option<Bytes> {
         let mut request = request.strip_prefix(&PeerRequest::ProducerSnapshot.tag())?;
@@ -65,13 +49,10 @@ impl ProducerStates {
         let start = request.try_get_u64_le().ok()?;
         let state = self.find(str::from_utf8(request).ok()?)?;
         timeout(PART_TIMEOUT, state.load()).await.ok()?.ok()?;
-        let shares_aborts = state.shares_aborts();
         let mut committed = state.committed();
         let Role::Leader(_) = committed.role else { return None };
-        let snapshot = committed.outgoing.take().or_else(|| {
-            let snapshot = (position == 0).then(|| state.snapshot_from(&committed.table, start))?;
-            Some(if shares_aborts { snapshot } else { split_snapshot(&snapshot).1 })
-        })?;
+        let take_snapshot = |table| (position == 0).then(|| state.snapshot_from(table, start));
+        let snapshot = committed.outgoing.take().or_else(|| take_snapshot(&committed.table))?;
         let (rest, mut response) = (snapshot.bytes.get(position..)?, Vec::new());
         response.put_u64_le(snapshot.end.0);
         response.put_u64_le(snapshot.bytes.len() as u64);
@@ -110,7 +91,7 @@ impl ReplicaState {
         let (is_in_doubt, assignments) = {
             let committed = self.committed();
             let may_diverge = self.is_ahead(&committed) && committed.received_in != Some(epoch);
-            (may_diverge || committed.has_missed_snapshot, committed.assignments)
+            (may_diverge, committed.assignments)
         };
         let permit = if self.is_behind() { reads.acquire().await.ok() } else { None };
         if !is_in_doubt && self.load().await.is_ok() {
@@ -126,7 +107,6 @@ impl ReplicaState {
             }
             self.replace(&mut committed, table);
             (committed.received_in, committed.revision) = (Some(epoch), committed.revision + 1);
-            committed.has_missed_snapshot = false;
         }
         self.load().await.is_ok()
     }

@@ -3,7 +3,7 @@
 //! A full index omits its shortest entries, and notes how long they were. A transaction that is not listed
 //! was therefore committed, unless its abort marker follows within that distance.
 
-use thalweg::wire::{Fields, Malformed, push_uvarint, zigzag};
+use thalweg::internal::wire::{Fields, Malformed, push_uvarint, zigzag};
 
 use crate::producers::aborts::Lookup;
 

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use thalweg::OpaqueTransaction::{self, Abort, Commit, Records};
+use thalweg::internal::OpaqueTransaction::{self, Abort, Commit, Records};
 
 use crate::producers::Producers;
 use crate::producers::aborts::AbortIndex;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use thalweg::OpaqueTransaction::{self, Abort, Commit, Records};
+use thalweg::internal::OpaqueTransaction::{self, Abort, Commit, Records};
 
 use super::index::ENTRIES_MAX;
 use super::{AbortScans, Excerpt};

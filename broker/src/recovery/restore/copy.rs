@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 
+use thalweg::detail::WriteResult;
 use thalweg::{
     BatchView, FetchOptions, LeaderEpoch, Log, Offset, Partition, PartitionConfig, Replica, ReplicaError,
-    ReplicaWrite, Retention, Ticket, WriteResult,
+    ReplicaWrite, Retention, Ticket,
 };
 
 use crate::metadata::commit_all;
@@ -13,6 +14,8 @@ use crate::recovery::restore::sources::Source;
 
 /// The reads whose batches may be on their way to the disk.
 const READS_IN_FLIGHT_MAX: usize = 8;
+/// No further read starts while they have this many bytes. A read has a whole batch, however large.
+const BYTES_IN_FLIGHT_MAX: usize = 4 << 20;
 
 pub(super) enum Copied {
     Whole,
@@ -45,15 +48,17 @@ pub(super) async fn copy(log: &Log, name: &str, source: &Source<'_>) -> Result<C
         writer.end = first.map_or(start, |it| it.base_offset().clamp(stored_end, start));
         writer.write().reset(writer.end).submit().await?;
     }
-    let (mut next, mut in_flight) = (start.max(stored_end), VecDeque::new());
+    let (mut next, mut in_flight) = (start.max(stored_end), VecDeque::<(usize, _)>::new());
     while next < end || !in_flight.is_empty() {
-        if next < end && in_flight.len() < READS_IN_FLIGHT_MAX {
+        let bytes: usize = in_flight.iter().map(|(bytes, _)| bytes).sum();
+        if next < end && in_flight.len() < READS_IN_FLIGHT_MAX && bytes < BYTES_IN_FLIGHT_MAX {
             let fetched = source.fetch(next).await?;
             next = fetched.next;
-            in_flight.push_back(writer.append(&fetched.batches, next));
+            let bytes = fetched.batches.iter().map(|batch| batch.bytes().len()).sum();
+            in_flight.push_back((bytes, writer.append(&fetched.batches, next)));
             continue;
         }
-        for ticket in in_flight.pop_front().into_iter().flatten() {
+        for ticket in in_flight.pop_front().into_iter().flat_map(|(_, tickets)| tickets) {
             ticket.await?;
         }
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use thalweg::{FetchOptions, Fetched, Log, Offset, PartitionConfig, Replica, ReplicaInfo};
+use thalweg::detail::ReplicaInfo;
+use thalweg::{FetchOptions, Fetched, Log, Offset, PartitionConfig, Replica};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{BackupLabel, Metadata, NodeError, Record};
 

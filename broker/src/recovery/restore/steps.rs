@@ -8,6 +8,7 @@ use bytes::Bytes;
 use thalweg::{Log, Offset, PartitionConfig};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::{Metadata, Record};
+use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::StorageMode;
 use thalweg_remote::store::{Memory, ObjectStore};
 use thalweg_remote::tier::Tier;

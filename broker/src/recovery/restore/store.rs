@@ -1,8 +1,8 @@
 //! Decides whether a restore may take an object store over.
 
 use thalweg_cluster::node::BackupLabel;
+use thalweg_remote::internal::tier::read_catalog_root;
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::read_catalog_root;
 
 use crate::recovery::restore::{NodeBackup, RestoreError};
 use crate::tiering::{has_manifest, has_stateless_broker, roll_call};

@@ -16,7 +16,7 @@ use crate::batch::transaction_part;
 use crate::fetch_sessions::FetchKey;
 use crate::mutex::lock;
 use crate::partition::{AbortedTransaction, Isolation, ReadOutcome, ReadReplica};
-use crate::transport::outgoing::Held;
+use crate::transport::pool::Held;
 
 /// How long a job waits for a fetch of its partition.
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);

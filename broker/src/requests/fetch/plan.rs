@@ -13,7 +13,7 @@ use futures_util::future::Either;
 use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use futures_util::{FutureExt, StreamExt};
 use kafka_protocol::ResponseError;
-use thalweg::record::BATCH_HEADER_BYTES;
+use thalweg::internal::record::BATCH_HEADER_BYTES;
 use tokio::time::Instant;
 
 use crate::partition::ReadOutcome;
@@ -22,7 +22,7 @@ use crate::requests::fetch::job::Kind;
 use crate::requests::fetch::partition::{Budget, PartitionFetch};
 use crate::requests::fetch::schedule::Scheduler;
 use crate::transport::fetch_memory::{FetchMemory, UNRESERVED_BYTES};
-use crate::transport::outgoing::Held;
+use crate::transport::pool::Held;
 
 /// The partitions of a round.
 const LOCAL_AT_ONCE: usize = 16;
@@ -91,7 +91,7 @@ impl<'a> Plan<'a> {
         let bytes_min = usize::try_from(min_bytes).unwrap_or(0).min(bytes_max);
         let limit_bytes = limits.fetch_bytes_max as usize;
         Plan {
-            memory: FetchMemory::new(&call.broker.fetch_pools, &call.fetch_claim),
+            memory: FetchMemory::new(&call.broker.memory.fetch, &call.fetch_claim),
             budget: Budget { bytes_min, bytes_max, limit_bytes, ..Budget::default() },
             deadline: now + wait,
             memory_deadline: now + wait.max(MEMORY_TIMEOUT),

@@ -4,7 +4,7 @@ use crate::partition::ReadOutcome;
 use crate::requests::fetch::job::{Found, Job, Kind};
 use crate::requests::fetch::partition::{Budget, PartitionFetch};
 use crate::transport::fetch_memory::{FetchMemory, LARGE_BYTES};
-use crate::transport::outgoing::Held;
+use crate::transport::pool::Held;
 
 /// The most reads of a fetch, and the most loads. Partitions that share an object share its requests.
 pub(super) const JOBS_MAX: usize = 64;

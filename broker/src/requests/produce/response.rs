@@ -68,6 +68,9 @@ impl Response {
     #[cold]
     pub(super) fn refuse(&mut self, call: &Call, slot: Slot, refusal: Refusal) {
         self.errors.push(refusal.code());
+        if refusal.error() == ResponseError::MessageTooLarge {
+            call.broker.memory.report_too_large(self.partition(slot).0, &refusal);
+        }
         self.send_back(call, slot, refusal);
     }
 

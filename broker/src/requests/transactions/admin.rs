@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
     TransactionalId, WriteTxnMarkersRequest, WriteTxnMarkersResponse, list_transactions_response,
 };
 use kafka_protocol::protocol::StrBytes;
-use thalweg_remote::threads::spawn_blocking;
+use thalweg_remote::internal::threads::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
 
 use crate::clock::now_ms;
@@ -47,7 +47,7 @@ pub(super) async fn list(call: &Call, request: &ListTransactionsRequest) -> List
         return response;
     };
     let listed = std::mem::take(&mut response.transaction_states);
-    let permit = call.broker.validators.clone().acquire_owned().await;
+    let permit = call.broker.memory.validators.clone().acquire_owned().await;
     let matching = spawn_blocking(move || {
         let _permit = permit;
         re2::matching(&pattern, listed, |it| it.transactional_id.as_str())

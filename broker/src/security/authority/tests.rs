@@ -21,6 +21,7 @@ use crate::security::exchange::{Mechanism, REFUSED};
 use crate::security::requests::{
     alter_user_scram_credentials, create_acls, delete_acls, describe_acls, describe_user_scram_credentials,
 };
+use crate::session::Principal;
 
 /// Runs a test on the security of a data directory; it is closed when this returns.
 pub(in crate::security) fn run<T>(
@@ -37,7 +38,8 @@ pub(in crate::security) fn run<T>(
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_time().build().unwrap();
     runtime.block_on(async {
         let (journal, mut found) = Journal::open(&engine).unwrap();
-        let security = Security::open(config, journal, &mut found).await.unwrap();
+        let security = Security::load(config, journal, &mut found).unwrap();
+        security.initialize(SecurityError::from).await.unwrap();
         assert_eq!(found.left(), None, "all that it stores it knows again");
         test(&security).await
     })
@@ -48,7 +50,7 @@ fn with_lists() -> SecurityConfig {
 }
 
 fn access(security: &Security, name: &str) -> Access {
-    security.access(&Principal::user(name), IpAddr::from([127, 0, 0, 1]))
+    security.access_of(Principal::user(name).into(), IpAddr::from([127, 0, 0, 1]))
 }
 
 fn text(text: &str) -> StrBytes {
@@ -373,9 +375,9 @@ pub(in crate::security) fn saved_forms(text: &str) -> [Vec<u8>; 6] {
         text.trim_end().into(),
         text.replace('\n', "\r").into(),
         format!("\n{text} \n\n").into(),
-        format!("{windows}\x1a").into(),
+        windows.clone().into(),
         windows.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        windows.encode_utf16().flat_map(u16::to_be_bytes).collect(),
     ]
 }
 

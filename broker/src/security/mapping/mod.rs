@@ -12,4 +12,13 @@ mod subject;
 #[cfg(test)]
 mod tests;
 
-pub(super) use rules::MappingRules;
+pub(crate) use rules::MappingRules;
+
+use crate::config::{ConfigError, SecurityConfig};
+
+/// Parses `security.principal_mapping_rules`.
+pub(crate) fn mapping_rules(config: &SecurityConfig) -> Result<MappingRules, ConfigError> {
+    let Some(text) = &config.principal_mapping_rules else { return Ok(MappingRules::default()) };
+    let rules = MappingRules::parse(text);
+    rules.map_err(|reason| ConfigError::new("security.principal_mapping_rules", text, reason))
+}

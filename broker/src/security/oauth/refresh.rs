@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::jwks::{self, Key};
 use super::saved::SavedKeys;
 use super::source::Fetch;
-use crate::security::config::FETCH_INTERVAL_MIN_MS;
+use crate::config::security::FETCH_INTERVAL_MIN_MS;
 
 /// The token may be valid, so the client must get no authentication error, which it would treat as fatal.
 pub(crate) const UNAVAILABLE: &str = "the broker cannot fetch the token issuer's keys";

@@ -10,11 +10,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use thalweg_io::small_file;
-use thalweg_remote::threads::spawn_blocking;
+use thalweg_remote::internal::threads::spawn_blocking;
 
 use super::jwks::{self, Key};
+use crate::config::OAuthConfig;
 use crate::metadata::{Change, Journal};
-use crate::security::{Hash, OAuthConfig};
+use crate::security::Hash;
 
 const FILE: &str = "issuer-keys.json";
 /// The key in a stateless broker's metadata log.

@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, OptionFuture};
-use thalweg_remote::store::Download;
-use thalweg_remote::text_file;
-use thalweg_remote::threads::spawn_blocking;
+use thalweg_remote::internal::store::Download;
+use thalweg_remote::internal::text_file;
+use thalweg_remote::internal::threads::spawn_blocking;
 
 use crate::config::ConfigError;
-use crate::security::config::{Location, OAuthConfig, invalid};
+use crate::config::security::{Location, OAuthConfig, invalid};
 
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 

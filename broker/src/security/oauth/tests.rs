@@ -17,9 +17,9 @@ use super::source::Fetch;
 use super::validator::lifetime;
 use super::{ERROR_CHALLENGE, Storage, UNAVAILABLE, Validator, jwks};
 use crate::clock::now_ms;
-use crate::config::SecurityConfig;
+use crate::config::{OAuthConfig, SecurityConfig};
 use crate::security::authority::tests::run;
-use crate::security::{AuthenticationConfig, Login, OAuthConfig, Peer, Step};
+use crate::security::{Login, Peer, Step};
 use crate::session::Principal;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -234,7 +234,7 @@ fn a_session_ends_with_its_token_unless_the_same_user_renews_it() {
         assert!(connect(true).begin("OAUTHBEARER", false).is_err(), "it is not configured");
         security
             .configure(
-                &AuthenticationConfig { oauth: issuer.config.clone(), ..Default::default() },
+                &SecurityConfig { oauth: issuer.config.clone(), ..Default::default() },
                 Some(dir.path().into()),
             )
             .unwrap();

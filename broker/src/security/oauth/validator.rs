@@ -16,7 +16,7 @@ use super::signatures::install_provider;
 use super::source::fetch_from;
 use crate::clock::now_ms;
 use crate::config::ConfigError;
-use crate::security::config::OAuthConfig;
+use crate::config::security::OAuthConfig;
 use crate::session::{Principal, is_user_name};
 
 /// Signatures that are verified at once, so that logins cannot take all cores.
@@ -83,7 +83,7 @@ impl Validator {
     async fn verify(&self, token: &str, algorithm: Algorithm, keys: Vec<Key>) -> Result<Value, &'static str> {
         let permit = self.verifications.clone().acquire_owned().await;
         let (token, validation) = (token.to_owned(), self.validation(algorithm));
-        let verifying = thalweg_remote::threads::spawn_blocking(move || {
+        let verifying = thalweg_remote::internal::threads::spawn_blocking(move || {
             let _permit = permit;
             verify(&token, &keys, &validation)
         });

@@ -14,7 +14,7 @@ use crate::security::authority::Security;
 use crate::security::commands::CreateAcls;
 
 /// Adds ACLs, each with its own result. Adding an existing one succeeds.
-pub async fn create_acls(
+pub(crate) async fn create_acls(
     security: &Arc<Security>,
     access: &Access,
     request: CreateAclsRequest,

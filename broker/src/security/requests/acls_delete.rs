@@ -19,7 +19,7 @@ use crate::security::commands::DeleteAcls;
 const FILTERS_MAX: usize = 1000;
 
 /// Deletes the ACLs that each filter matches, and returns them.
-pub async fn delete_acls(
+pub(crate) async fn delete_acls(
     security: &Arc<Security>,
     access: &Access,
     request: DeleteAclsRequest,

@@ -12,7 +12,7 @@ use crate::security::authority::Security;
 
 /// Returns the ACLs that a filter matches, grouped by resource.
 #[must_use]
-pub fn describe_acls(
+pub(crate) fn describe_acls(
     security: &Security,
     access: &Access,
     request: &DescribeAclsRequest,

@@ -19,7 +19,7 @@ use crate::session::is_user_name;
 
 /// Changes credentials. Clients send passwords salted and hashed, so the broker never sees them. The changes
 /// to one user are atomic, and have one result.
-pub async fn alter_user_scram_credentials(
+pub(crate) async fn alter_user_scram_credentials(
     security: &Arc<Security>,
     access: &Access,
     request: AlterUserScramCredentialsRequest,

@@ -18,7 +18,7 @@ use crate::security::users::User;
 
 /// Gives mechanisms and iterations of the users asked for, or of all. Never a salt or a key.
 #[must_use]
-pub fn describe_user_scram_credentials(
+pub(crate) fn describe_user_scram_credentials(
     security: &Security,
     access: &Access,
     request: &DescribeUserScramCredentialsRequest,

@@ -8,13 +8,13 @@ mod credentials_describe;
 mod sasl_authenticate;
 mod sasl_handshake;
 
-pub use acls_create::create_acls;
-pub use acls_delete::delete_acls;
-pub use acls_describe::describe_acls;
-pub use credentials_alter::alter_user_scram_credentials;
-pub use credentials_describe::describe_user_scram_credentials;
-pub use sasl_authenticate::sasl_authenticate;
-pub use sasl_handshake::sasl_handshake;
+pub(crate) use acls_create::create_acls;
+pub(crate) use acls_delete::delete_acls;
+pub(crate) use acls_describe::describe_acls;
+pub(crate) use credentials_alter::alter_user_scram_credentials;
+pub(crate) use credentials_describe::describe_user_scram_credentials;
+pub(crate) use sasl_authenticate::sasl_authenticate;
+pub(crate) use sasl_handshake::sasl_handshake;
 
 use kafka_protocol::ResponseError;
 

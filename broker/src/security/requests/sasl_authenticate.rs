@@ -11,7 +11,7 @@ use crate::security::login::Login;
 
 /// Takes a login one message further. If it is refused the connection ends after this response
 /// ([`Login::is_refused`]).
-pub async fn sasl_authenticate(
+pub(crate) async fn sasl_authenticate(
     login: &Login,
     version: i16,
     request: SaslAuthenticateRequest,

@@ -9,7 +9,11 @@ use crate::security::login::{Login, NoExchange};
 /// Begins a login. After version 0 the client's next frames are bare SASL messages, for [`Login::token`];
 /// after version 1 they come in SaslAuthenticate (KIP-152).
 #[must_use]
-pub fn sasl_handshake(login: &Login, version: i16, request: &SaslHandshakeRequest) -> SaslHandshakeResponse {
+pub(crate) fn sasl_handshake(
+    login: &Login,
+    version: i16,
+    request: &SaslHandshakeRequest,
+) -> SaslHandshakeResponse {
     let error_code = match login.begin(&request.mechanism, version == 0) {
         Ok(()) => 0,
         Err(NoExchange::Mechanism) => ResponseError::UnsupportedSaslMechanism.code(),

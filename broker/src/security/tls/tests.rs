@@ -7,6 +7,8 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::*;
 use crate::security::authority::tests::saved_forms;
+use crate::security::mapping::MappingRules;
+use crate::session::Principal;
 
 type Root = CertifiedIssuer<'static, KeyPair>;
 
@@ -32,7 +34,7 @@ fn listener(dir: &Path) -> (Root, TlsConfig) {
     let root = root();
     issue(dir, "server", &root, &[(DnType::CommonName, "server")]);
     let (certificate, key) = (dir.join("server.pem"), dir.join("server.key"));
-    (root, TlsConfig { certificate, key, client_roots: None })
+    (root, TlsConfig { certificate, key, client_ca: None })
 }
 
 /// Connects a client that trusts `root`; returns the principal that the server sees.
@@ -59,7 +61,8 @@ async fn connect(
     let (server, client) = tokio::join!(tls.acceptor().accept(near), connector.connect(name, far));
     let server = server.map_err(|error| error.to_string())?;
     client.map_err(|error| error.to_string())?;
-    Ok(certificate_principal(server.get_ref().1))
+    let certificate = server.get_ref().1.peer_certificates().and_then(|chain| chain.first());
+    Ok(certificate.and_then(|it| MappingRules::default().identify(it).ok()).map(|it| it.principal))
 }
 
 #[tokio::test]
@@ -77,7 +80,7 @@ async fn a_trusted_certificate_names_its_client() {
     let tls = Tls::open(&config).unwrap();
     assert_eq!(connect(&tls, &root, None).await, Ok(None));
 
-    config.client_roots = Some(dir.path().join("roots.pem"));
+    config.client_ca = Some(dir.path().join("roots.pem"));
     let tls = Tls::open(&config).unwrap();
     let alice = Principal::user(r"CN=alice,OU=billing,O=Rivers\, Ltd,C=NZ");
     assert_eq!(connect(&tls, &root, Some((dir.path(), "alice"))).await, Ok(Some(alice)));
@@ -123,7 +126,7 @@ fn an_error_names_the_file_and_what_is_wrong_with_it() {
     let unpaired = error(&TlsConfig { key: dir.path().join("other.key"), ..good.clone() });
     assert!(unpaired.contains("server.pem") && unpaired.contains("other.key"), "{unpaired}");
     fs::write(dir.path().join("empty.pem"), "").unwrap();
-    let rootless = error(&TlsConfig { client_roots: Some(dir.path().join("empty.pem")), ..good });
+    let rootless = error(&TlsConfig { client_ca: Some(dir.path().join("empty.pem")), ..good });
     assert!(rootless.contains("tls.client_ca=") && rootless.contains("empty.pem"), "{rootless}");
 }
 
@@ -132,12 +135,17 @@ fn pem_files_are_read_as_people_save_them() {
     let (file, key) = (tempfile::NamedTempFile::new().unwrap(), KeyPair::generate().unwrap());
     let chain = [root(), root()];
     let text = chain[0].pem() + &chain[1].pem() + &key.serialize_pem();
-    let edited = [("\n", " \n\t "), ("\n", "\n\n"), ("-\n-", "--"), ("-\n-", "-\u{feff}-")]
-        .map(|(old, new)| text.replace(old, new).into_bytes());
+    let edited = [("\n", " \n"), ("\n", "\n\n")].map(|(old, new)| text.replace(old, new).into_bytes());
     for bytes in saved_forms(&text).into_iter().chain(edited) {
         fs::write(&file, bytes).unwrap();
         assert_eq!(pem::certificates(file.path()).unwrap(), chain.each_ref().map(|it| it.der().clone()));
         assert_eq!(pem::private_key(file.path()).unwrap().secret_der(), key.serialize_der());
+    }
+    // No certificate of a chain is skipped.
+    for (joint, cause) in [("-\n -", "indented"), ("--", "line breaks"), ("-\n\u{feff}-", "byte order mark")]
+    {
+        fs::write(&file, text.replace("-\n-", joint)).unwrap();
+        assert!(pem::certificates(file.path()).unwrap_err().contains(cause), "{cause}");
     }
     fs::write(&file, chain[0].der()).unwrap();
     assert!(pem::certificates(file.path()).unwrap_err().contains("convert it to PEM"));

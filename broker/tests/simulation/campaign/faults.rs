@@ -388,10 +388,16 @@ impl Injector<'_> {
         let copies = self.sim.disk(node).corrupt("", &value);
         tracing::info!("corrupted {copies} copies of {value} of {partition:?} on node {node}");
         hold().await;
-        settle(self.run).await;
-        // The engine refuses to open a corrupt WAL, and the manual says to empty the directory then.
+        // A corrupt WAL can be neither sealed nor opened, and the manual says to empty the directory then.
+        let mut cannot_seal = false;
+        until("the deployment is healthy, or the node cannot seal", async || {
+            revive(self.sim);
+            cannot_seal = self.sim.reports(node, "sealing WAL files fails").await;
+            cannot_seal || self.sim.is_healthy().await
+        })
+        .await;
         self.sim.kill(node);
-        if self.sim.try_start(node).await.is_err() {
+        if cannot_seal || self.sim.try_start(node).await.is_err() {
             self.wipe(node);
         }
     }

@@ -189,14 +189,15 @@ impl Plan {
             it.seeds = if self.has_seeds { 3 } else { 0 };
             it.has_names = self.has_names;
             it.cluster.lag_max_ms = 3000;
-            (it.groups.session_timeout_ms, it.groups.heartbeat_interval_ms) = (6000, 1000);
+            (it.broker.consumer_groups.session_timeout_ms, it.broker.consumer_groups.heartbeat_interval_ms) =
+                (6000, 1000);
             if self.has_volume {
-                (it.broker.engine.limits.batch_bytes_max, it.broker.limits.answers_bytes_max) =
+                (it.broker.engine.limits.batch_bytes_max, it.broker.limits.responses_bytes_max) =
                     (3 << 20, 1 << 20);
             }
             let tier = &mut it.broker.tier;
             (tier.upload_age_max_ms, tier.check_interval_ms, tier.merge_fan_in) = (self.upload_ms, 5000, 4);
-            tier.linger_ms = 20_000;
+            tier.gc_grace_ms = 20_000;
         })
     }
 

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures_util::future::join;
-use thalweg::RetentionHold;
+use thalweg::internal::RetentionHold;
 use tokio::time::timeout;
 
 use super::chance;

@@ -27,7 +27,7 @@ async fn within<T>(timeout: Duration, io: impl Future<Output = std::io::Result<T
 }
 
 impl Connection {
-    pub(super) async fn open(address: SocketAddr, timeout: Duration) -> Result<Connection> {
+    pub(crate) async fn open(address: SocketAddr, timeout: Duration) -> Result<Connection> {
         let stream = within(CONNECT_TIMEOUT, TcpStream::connect(address)).await?;
         Ok(Connection { stream, timeout, sent: 0, received: 0 })
     }

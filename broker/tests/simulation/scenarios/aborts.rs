@@ -1,5 +1,7 @@
 //! A `read_committed` consumer learns the outcomes of long transactions without a read of their markers.
 
+use thalweg_broker::planted::{Planted, plant};
+
 use crate::client::Isolation::{self, Committed, Uncommitted};
 use crate::client::{FetchSession, LATEST_TIERED, Producer, retry};
 use crate::scenarios::replicas::create_on;
@@ -110,14 +112,14 @@ fn the_index_reaches_a_new_follower_another_mode_and_a_successor() {
     });
 }
 
-/// Below feature level 3, the bucket has the snapshots that release 0.1.1 writes and reads.
+/// The bucket has such snapshots from release 0.1.1.
 #[test]
 fn an_idle_partition_without_an_index_is_scanned_once() {
-    let setup = with_small_cache(Setup::cluster(3)).with(|it| it.cluster.feature_level_max = Some(2));
-    simulate(setup, async |sim| {
+    simulate(with_small_cache(Setup::cluster(3)), async |sim| {
+        plant(Some(Planted::NoAbortIndex));
         sim.create_topic("t", 1, &settings(DISKLESS)).await;
         write(&sim).await;
-        sim.setup.borrow_mut().cluster.feature_level_max = None;
+        plant(None);
         restart_all(&sim).await;
         pass(3000).await;
         let bytes = replay(&sim, None, Committed).await;

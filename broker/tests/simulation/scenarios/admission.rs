@@ -1,6 +1,7 @@
 //! A node whose settings or listeners differ from its cluster's.
 
 use kafka_protocol::messages::MetadataRequest;
+use thalweg_broker::planted::{Planted, plant};
 
 use crate::client::Isolation::Committed;
 use crate::client::{LOGIN_PORT, PORT, Producer};
@@ -146,16 +147,20 @@ fn a_single_node_changes_any_setting_by_a_restart() {
 
 #[test]
 fn nodes_that_differ_are_upgraded_and_keep_the_longest_retention() {
-    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(2)), async |sim| {
+    run(0, async || {
+        plant(Some(Planted::NoTerms));
+        let sim = Sim::deploy(Setup::cluster(3)).await;
         sim.create_topic("t", 1, &[]).await;
-        sim.setup.borrow_mut().cluster.feature_level_max = None;
+        sim.nodes().for_each(|node| sim.kill(node));
+        plant(None);
         for node in [1, 2] {
-            roll(&sim, node, short_retention).await;
+            sim.launch_with(node, short_retention);
         }
-        for _ in 0..2 {
-            roll(&sim, 3, another_super_user).await;
-            sim.reported(3, "runs with its own setting: security.super_users").await;
-        }
+        sim.launch_with(3, another_super_user);
+        sim.healthy().await;
+        sim.reported(3, "runs with its own setting: security.super_users").await;
+        roll(&sim, 3, another_super_user).await;
+        sim.reported(3, "runs with its own setting: security.super_users").await;
         for node in sim.nodes() {
             assert_eq!(sim.config(node, "t", "retention.ms").await.as_deref(), Ok("604800000"));
         }

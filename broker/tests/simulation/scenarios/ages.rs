@@ -23,7 +23,7 @@ const COMPACTED_SOON: Setting = ("max.compaction.lag.ms", "2000");
 pub(super) fn with_bucket(setup: Setup) -> Setup {
     setup.with_store().with(|it| {
         let tier = &mut it.broker.tier;
-        (tier.upload_age_max_ms, tier.check_interval_ms, tier.linger_ms) = (500, 1000, 1000);
+        (tier.upload_age_max_ms, tier.check_interval_ms, tier.gc_grace_ms) = (500, 1000, 1000);
     })
 }
 

@@ -15,7 +15,7 @@ fn quick(setup: Setup) -> Setup {
     setup.with_store().with(|it| {
         let tier = &mut it.broker.tier;
         (tier.object_bytes_max, tier.upload_age_max_ms) = (64 << 10, 200);
-        (tier.check_interval_ms, tier.linger_ms) = (500, 1000);
+        (tier.check_interval_ms, tier.gc_grace_ms) = (500, 1000);
     })
 }
 
@@ -110,7 +110,7 @@ fn a_held_object_is_counted_and_keeps_no_other_in_the_bucket() {
 
 #[test]
 fn garbage_is_deleted_although_no_controller_outlives_the_grace_period() {
-    simulate(quick(Setup::cluster(3)).with(|it| it.broker.tier.linger_ms = 30_000), async |sim| {
+    simulate(quick(Setup::cluster(3)).with(|it| it.broker.tier.gc_grace_ms = 30_000), async |sim| {
         fill(&sim, "first", 3).await;
         // The process that has written an object would delete it too.
         sim.restart_all().await;
@@ -171,7 +171,8 @@ fn archived_segments_prevent_no_recovery_and_no_start() {
 #[test]
 fn the_scrub_reads_the_bucket_once_in_its_period() {
     for (period_ms, times) in [(30 * 86_400_000, 0), (0, 0), (20_000, 1)] {
-        let setup = quick(Setup::single()).with(|it| it.maintenance.scrub_period_ms = period_ms);
+        let setup =
+            quick(Setup::single()).with(|it| it.broker.engine.maintenance.scrub_period_ms = period_ms);
         simulate(setup, async move |sim| {
             fill(&sim, "t", 10).await;
             let before = store::gets("segment/");

@@ -77,7 +77,7 @@ fn uploads_go_on_without_the_committer() {
             sim.send(&batch).await.unwrap();
         }
         pass(15_000).await;
-        let catalog = thalweg_remote::tier::read_catalog(&store::bucket()).await.unwrap();
+        let catalog = thalweg_remote::internal::tier::read_catalog(&store::bucket()).await.unwrap();
         assert_eq!(
             catalog
                 .partitions
@@ -94,7 +94,7 @@ fn expired_records_leave_a_busy_bucket_and_each_node_joins_its_short_runs() {
     let setup = cluster(3).with(|it| {
         let tier = &mut it.broker.tier;
         (tier.object_bytes_max, tier.upload_bytes_min, tier.merge_fan_in) = (64 << 10, 16 << 10, 4);
-        (tier.check_interval_ms, tier.linger_ms) = (1000, 2000);
+        (tier.check_interval_ms, tier.gc_grace_ms) = (1000, 2000);
     });
     simulate(setup, async |sim| {
         sim.create_topic("short", 6, &[TIERED, ("retention.ms", "3000")]).await;
@@ -106,7 +106,7 @@ fn expired_records_leave_a_busy_bucket_and_each_node_joins_its_short_runs() {
         assert!(short.iter().all(|name| !long.contains(name)), "different retentions share an object");
         // Of 80 rounds, those that are retained, and those of two passes and the grace period.
         assert!(short.len() <= 3 * 20, "{} objects", short.len());
-        let catalog = thalweg_remote::tier::read_catalog(&store::bucket()).await.unwrap();
+        let catalog = thalweg_remote::internal::tier::read_catalog(&store::bucket()).await.unwrap();
         assert!(catalog.partitions.values().all(|it| it.runs.len() <= 24), "rewriting is behind");
     });
 }
@@ -116,7 +116,7 @@ fn offset_commits_cause_no_rewrite_of_records() {
     let setup = Setup::stateless().with(|it| {
         let tier = &mut it.broker.tier;
         (tier.object_bytes_max, tier.upload_bytes_min, tier.upload_age_max_ms) = (256 << 10, 128 << 10, 400);
-        (tier.check_interval_ms, tier.linger_ms) = (200, 0);
+        (tier.check_interval_ms, tier.gc_grace_ms) = (200, 0);
     });
     simulate(setup, async |sim| {
         sim.create_topic("t", 1, &[FOR_EVER]).await;
@@ -154,7 +154,7 @@ fn an_upload_that_arrives_after_the_sweep_is_deleted() {
     // The whole bucket is listed only every 30 passes, which is after the end of this test.
     let setup = Setup::single().with_store().with(|it| {
         let tier = &mut it.broker.tier;
-        (tier.upload_age_max_ms, tier.check_interval_ms, tier.linger_ms) = (100, 20_000, 1000);
+        (tier.upload_age_max_ms, tier.check_interval_ms, tier.gc_grace_ms) = (100, 20_000, 1000);
     });
     simulate(setup, async |sim| {
         sim.create_topic("t", 1, &[TIERED, FOR_EVER, ("local.retention.ms", "1")]).await;

@@ -106,8 +106,7 @@ fn what_is_written_while_a_clock_is_behind_does_not_expire_early() {
 
 #[test]
 fn a_broker_that_cannot_compare_clocks_believes_a_jump_only_once_it_has_lasted() {
-    let level_2 = Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(2));
-    for setup in [Setup::single(), Setup::cluster(1), level_2] {
+    for setup in [Setup::single(), Setup::cluster(1)] {
         simulate(setup, async |sim| {
             create(&sim).await;
             let written = Perishables::write(&sim).await;

@@ -69,6 +69,38 @@ fn lowering_the_replication_factor_to_a_corrupt_replica_loses_nothing() {
     }
 }
 
+#[test]
+fn a_node_that_cannot_seal_its_corrupt_wal_says_so_and_is_replaced_without_a_loss() {
+    let setup = Setup::cluster(3).with(|it| it.broker.engine.segment.seal_age_max_ms = 60_000);
+    simulate(setup, async |sim| {
+        create_on(&sim, &[3, 2, 1], &[]).await;
+        // Recovery does not cache a commit that is larger than a chunk, so sealing has to read the file.
+        let record = "the record~300000";
+        sim.produce("t", 0, &[record]).await;
+        sim.kill(3);
+        sim.start(3).await;
+        sim.healthy().await;
+        // Wait until it has loaded its producer state. If a read found the corruption first, the replica
+        // would be copied again.
+        pass(20_000).await;
+        assert!(sim.disk(3).corrupt(".log", "the record") > 0);
+        sim.reported(3, "sealing WAL files fails").await;
+        pass(10_000).await;
+        assert!(sim.readiness(3).is_err());
+        sim.produce("t", 0, &["later"]).await;
+        assert_eq!(sim.read("t", 0, Committed).await, [record, "later"]);
+
+        sim.kill(3);
+        assert!(sim.try_start(3).await.is_err());
+        sim.wipe(3);
+        sim.start(3).await;
+        sim.healthy().await;
+        sim.reassign(1, "t", 0, &[3]).await.unwrap();
+        sim.healthy().await;
+        assert_eq!(sim.read("t", 0, Committed).await, [record, "later"]);
+    });
+}
+
 /// Writes a record to topic `t`, and returns the segments that are uploaded until it is merged.
 async fn merge(sim: &Sim, record: &str) -> Vec<String> {
     let before = store::objects("segment/");
@@ -158,7 +190,8 @@ fn a_corrupt_replica_of_a_recovered_topic_is_copied_again() {
 
 #[test]
 fn a_corrupt_replica_of_a_compacted_tiered_topic_is_copied_again_without_the_store() {
-    let setup = Setup::cluster(3).with_store().with(|it| it.maintenance.scrub_period_ms = 10_000);
+    let setup =
+        Setup::cluster(3).with_store().with(|it| it.broker.engine.maintenance.scrub_period_ms = 10_000);
     simulate(setup, async |sim| {
         let settings = [
             ("cleanup.policy", "compact"),

@@ -1,6 +1,7 @@
 //! Only a stated value shortens what is kept: neither an omitted default nor a recovery does.
 
 use std::time::Duration;
+use thalweg_broker::planted::{Planted, plant};
 
 use thalweg::Engine;
 use thalweg_broker::cluster::{self, recover_quorum};
@@ -9,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::client::Isolation::Committed;
 use crate::client::Producer;
-use crate::world::{Setup, Sim, network, pass, simulate, until};
+use crate::world::{Setup, Sim, network, pass, run, simulate, until};
 
 const WEEK: &str = "604800000";
 const YEAR_MS: u64 = 365 * 86_400_000;
@@ -18,12 +19,14 @@ const STORED: [&[(&str, &str)]; 3] = [TIERED, &[("storage.mode", "hybrid")], &[(
 
 fn keep_all(setup: &mut Setup) {
     setup.topic_defaults.set("retention.ms", "-1").unwrap();
-    (setup.broker.groups.offsets_retention_ms, setup.transactions.id_retention_ms) = (YEAR_MS, YEAR_MS);
+    (setup.broker.groups.offsets_retention_ms, setup.broker.transactions.id_retention_ms) =
+        (YEAR_MS, YEAR_MS);
 }
 
 fn omit_all(sim: &Sim) {
     let (setup, built_in) = (&mut *sim.setup.borrow_mut(), Setup::single());
-    (setup.topic_defaults, setup.transactions) = (built_in.topic_defaults, built_in.transactions);
+    (setup.topic_defaults, setup.broker.transactions) =
+        (built_in.topic_defaults, built_in.broker.transactions);
     setup.broker.groups = built_in.broker.groups;
 }
 
@@ -73,7 +76,7 @@ fn an_omitted_default_keeps_its_value_until_the_built_in_one_is_stated() {
             assert_eq!(Producer::transactional(&sim, "teller").await.id, teller.id);
 
             sim.setup.borrow_mut().topic_defaults.set("retention.ms", WEEK).unwrap();
-            sim.setup.borrow_mut().given = vec!["groups.offsets_retention_ms".into()];
+            sim.setup.borrow_mut().broker.groups.offsets_retention_ms = WEEK.parse().unwrap();
             sim.restart_all().await;
             pass(2000).await;
             check(&sim, WEEK).await;
@@ -230,8 +233,9 @@ fn a_repaired_directory_starts_on_a_full_disk() {
 
 #[test]
 fn a_cluster_that_compares_no_settings_keeps_the_defaults_that_its_partitions_show() {
-    let level_2 = Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(2));
-    simulate(level_2.with(keep_all), async |sim| {
+    run(0, async || {
+        plant(Some(Planted::NoTerms));
+        let sim = Sim::deploy(Setup::cluster(3).with(keep_all)).await;
         write(&sim, &[]).await;
         omit_all(&sim);
         sim.restart_all().await;
@@ -245,7 +249,7 @@ fn a_cluster_that_compares_no_settings_keeps_the_defaults_that_its_partitions_sh
         check(&restored, "-1").await;
         restored.kill(1);
 
-        sim.setup.borrow_mut().cluster.feature_level_max = None;
+        plant(None);
         sim.restart_all().await;
         sim.restart_all().await;
         check(&sim, "-1").await;
@@ -264,7 +268,7 @@ fn a_repair_that_loses_metadata_deletes_no_partition_and_shortens_no_retention()
             lose_keys(&sim, &["topic/t"]).await;
             sim.disk(1).files.put("REPAIRED", b"1700000000000\n");
 
-            let init = async |it: Setup| cluster::init(&it.broker, it.topic_defaults.clone(), it.member());
+            let init = async |it: Setup| cluster::init(&it.config(), it.member());
             assert!(sim.offline(1, init).await.unwrap_err().to_string().contains("start it once"));
             sim.start(1).await;
             pass_eight_days(&sim).await;

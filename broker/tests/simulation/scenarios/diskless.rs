@@ -21,7 +21,7 @@ fn single() -> Setup {
 }
 
 fn with_quick_maintenance(setup: Setup) -> Setup {
-    setup.with(|it| (it.broker.tier.check_interval_ms, it.broker.tier.linger_ms) = (1000, 1000))
+    setup.with(|it| (it.broker.tier.check_interval_ms, it.broker.tier.gc_grace_ms) = (1000, 1000))
 }
 
 fn use_s3_latency() {

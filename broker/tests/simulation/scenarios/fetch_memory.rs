@@ -28,7 +28,7 @@ const TIERED: &[(&str, &str)] = &[UNLIMITED, SEALED, OFFLOADED, ("remote.storage
 fn tight(setup: Setup) -> Setup {
     setup.with(|it| {
         let broker = &mut it.broker;
-        (broker.limits.answers_bytes_max, broker.limits.slow_ms) = (3 << 20, CLIENT_TIMEOUT_MS);
+        (broker.limits.responses_bytes_max, broker.limits.client_timeout_ms) = (3 << 20, CLIENT_TIMEOUT_MS);
         (broker.engine.limits.batch_bytes_max, broker.tier.cache_bytes) = (8 << 20, 4 << 20);
         broker.tier.upload_age_max_ms = 1000;
     })
@@ -63,7 +63,8 @@ async fn empty_caches(sim: &Sim, node: i32) -> usize {
     sim.start(node).await;
     sim.healthy().await;
     pass(10_000).await;
-    (store::range_bytes() - before).min(sim.setup.borrow().broker.tier.cache_bytes as usize)
+    (store::range_bytes() - before)
+        .min(sim.setup.borrow().broker.tier.clone().resolved().cache_bytes as usize)
 }
 
 fn bytes_read(sim: &Sim, node: i32) -> usize {
@@ -155,7 +156,7 @@ fn smaller_batches_pass_one_that_waits_for_memory() {
 #[test]
 fn slow_consumers_are_served_in_order_of_arrival() {
     for (record, bytes) in [(LARGE, LARGE_BYTES), (MEDIUM, MEDIUM_BYTES)] {
-        let setup = tight(Setup::single()).with(|it| it.broker.limits.answers_bytes_max = 0);
+        let setup = tight(Setup::single()).with(|it| it.broker.limits.responses_bytes_max = 0);
         simulate(setup, async move |sim| {
             sim.create_topic("t", 1, &[UNLIMITED]).await;
             sim.produce("t", 0, &[record]).await;

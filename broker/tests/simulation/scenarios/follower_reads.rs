@@ -169,12 +169,3 @@ fn a_corrupt_follower_is_copied_again_when_a_consumer_reads_it() {
         until("it is repaired", async || read(&sim, 3, 0).await == Ok("the record".into())).await;
     });
 }
-
-#[test]
-fn no_consumer_is_redirected_during_an_upgrade() {
-    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
-        create_on(&sim, &[2, 3], &[]).await;
-        sim.produce("t", 0, &["record"]).await;
-        assert_eq!(read(&sim, 2, 0).await, Ok("record".into()));
-    });
-}

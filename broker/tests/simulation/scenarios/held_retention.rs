@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use thalweg::planted::{Planted, plant};
+use thalweg::internal::planted::{Planted, plant};
 use thalweg_remote::store::{Failure, Operation};
 
 use super::ages::{

@@ -26,7 +26,7 @@ async fn log_in(sim: &Sim, key: &KeyPair) -> Result<()> {
 
 fn keeps_keys(mut setup: Setup) {
     let (dir, key) = (tempfile::tempdir().unwrap(), KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap());
-    let (file, oauth) = (dir.path().join("keys"), &mut setup.authentication.oauth);
+    let (file, oauth) = (dir.path().join("keys"), &mut setup.broker.security.oauth);
     (oauth.issuer, oauth.jwks_url) = (Some("issuer".into()), Some(format!("file:{}", file.display())));
     setup.broker.security.plain_without_tls = true;
     simulate(setup, async move |sim| {

@@ -50,25 +50,23 @@ async fn seconds_to_move(sim: &Sim) -> u64 {
 
 #[test]
 fn a_throttle_slows_reassignments_until_it_is_removed() {
-    for level in [Some(1), None] {
-        simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = level), async |sim| {
-            sim.create_topic("t", 1, &[]).await;
-            sim.produce("t", 0, &["x".repeat(20_000)]).await;
-            throttle(&sim, Some("2000")).await;
-            // The lower rate applies.
-            sim.edit(2, (BROKER_RESOURCE, "2"), &[(LEADER_RATE, Some("9000000"))]).await.unwrap();
-            sim.restart(1).await;
-            sim.healthy().await;
-            assert!(seconds_to_move(&sim).await >= 10);
-            throttle(&sim, None).await;
-            assert!(seconds_to_move(&sim).await < 5);
+    simulate(Setup::cluster(3), async |sim| {
+        sim.create_topic("t", 1, &[]).await;
+        sim.produce("t", 0, &["x".repeat(20_000)]).await;
+        throttle(&sim, Some("2000")).await;
+        // The lower rate applies.
+        sim.edit(2, (BROKER_RESOURCE, "2"), &[(LEADER_RATE, Some("9000000"))]).await.unwrap();
+        sim.restart(1).await;
+        sim.healthy().await;
+        assert!(seconds_to_move(&sim).await >= 10);
+        throttle(&sim, None).await;
+        assert!(seconds_to_move(&sim).await < 5);
 
-            // A `--verify` that has no rate to remove leaves the throttle of `thalweg cluster` in force.
-            sim.operate(1, &ClusterOperation::Throttle(Some(2000))).await.unwrap();
-            throttle(&sim, None).await;
-            assert!(seconds_to_move(&sim).await >= 10);
-        });
-    }
+        // A `--verify` that has no rate to remove leaves the throttle of `thalweg cluster` in force.
+        sim.operate(1, &ClusterOperation::Throttle(Some(2000))).await.unwrap();
+        throttle(&sim, None).await;
+        assert!(seconds_to_move(&sim).await >= 10);
+    });
 }
 
 #[test]

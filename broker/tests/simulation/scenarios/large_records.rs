@@ -8,7 +8,7 @@ use thalweg_remote::store::Operation;
 
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, retry};
-use crate::world::{Setup, Sim, network, number_from_env, pass, simulate, store, until};
+use crate::world::{Setup, Sim, network, number_from_env, pass, simulate, store};
 
 const UNLIMITED: (&str, &str) = ("max.message.bytes", "2147283647");
 
@@ -23,8 +23,9 @@ fn large(key: &str, fill: &str) -> String {
 fn with_default_limit(setup: Setup) -> Setup {
     setup.with(|it| {
         let (broker, defaults) = (&mut it.broker, BrokerConfig::default().engine);
-        (broker.tier.check_interval_ms, broker.tier.linger_ms) = (2000, 2000);
+        (broker.tier.check_interval_ms, broker.tier.gc_grace_ms) = (2000, 2000);
         broker.engine.limits = defaults.limits;
+        broker.engine.limits.batch_bytes_max = thalweg_broker::config::BATCH_BYTES_DEFAULT;
         if value_bytes() >= 64 << 20 {
             (broker.engine.wal, broker.engine.group, broker.engine.cache) =
                 (defaults.wal, defaults.group, defaults.cache);
@@ -124,7 +125,8 @@ fn a_slow_link_carries_each_of_them_once() {
 
 #[test]
 fn only_their_consumers_wait_for_memory() {
-    let setup = Setup::single().with(|it| it.broker.limits.answers_bytes_max = value_bytes() as u64 * 3 / 2);
+    let setup =
+        Setup::single().with(|it| it.broker.limits.responses_bytes_max = value_bytes() as u64 * 3 / 2);
     simulate(with_default_limit(setup), async |sim| {
         for (topic, record) in [("t", large("large", "x")), ("small", "a=1".to_owned())] {
             sim.create_topic(topic, 1, &[UNLIMITED]).await;
@@ -159,7 +161,7 @@ fn compaction_keeps_the_latest() {
 
 #[test]
 fn a_download_that_outlasts_its_fetch_serves_the_next() {
-    let setup = Setup::single().with_store().with(|it| it.broker.store.requests.answer_ms = 30_000);
+    let setup = Setup::single().with_store().with(|it| it.broker.store.requests.timeout_ms = 30_000);
     simulate(with_default_limit(setup), async |sim| {
         let records = fill(&sim, &[("remote.storage.enable", "true")]).await;
         pass(30_000).await;
@@ -179,27 +181,5 @@ fn only_the_batch_that_cannot_be_stored_is_refused() {
         let mut producer = Producer::plain(&sim);
         assert_eq!(producer.send("t", 0, &["x".repeat(most + 1)]).await, Err(MessageTooLarge));
         assert_eq!(producer.send("t", 0, &["x".repeat(most)]).await, Ok(0));
-    });
-}
-
-#[test]
-fn they_wait_until_every_node_is_upgraded() {
-    let setup = with_default_limit(Setup::cluster(3)).with(|it| it.cluster.feature_level_max = Some(1));
-    simulate(setup, async |sim| {
-        sim.create_topic("t", 1, &[UNLIMITED]).await;
-        let (mut producer, records) = (Producer::plain(&sim), [large("large", "x")]);
-        assert_eq!(producer.send("t", 0, &records).await, Err(MessageTooLarge));
-        sim.setup.borrow_mut().cluster.feature_level_max = None;
-        for node in sim.nodes() {
-            sim.restart(node).await;
-            sim.healthy().await;
-        }
-        for node in sim.nodes() {
-            until("the level has risen", async || {
-                sim.status(node).await.is_ok_and(|it| it.feature_level == 3)
-            })
-            .await;
-        }
-        assert_eq!(producer.send("t", 0, &records).await, Ok(0));
     });
 }

@@ -80,14 +80,6 @@ fn a_node_that_lags_decides_nothing_from_its_copy() {
     });
 }
 
-#[test]
-fn a_node_that_lags_during_an_upgrade_decides_nothing_from_its_copy() {
-    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
-        let (controller, other) = controller_and_other(&sim).await;
-        decides_nothing_from_its_copy(&sim, other, controller).await;
-    });
-}
-
 /// Resource types with names, operations and permissions, as the protocol has them.
 const GROUP: (i8, &str) = (3, "group");
 const CLUSTER: (i8, &str) = (4, "kafka-cluster");

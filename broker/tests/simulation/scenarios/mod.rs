@@ -26,6 +26,7 @@ mod large_records;
 mod late_requests;
 mod life_cycle;
 mod links;
+mod memory_limit;
 mod metadata;
 mod mirroring;
 mod mode_changes;

@@ -11,7 +11,9 @@ use crate::world::{Setup, Sim, network, pass, simulate, store, until};
 const TOUR: [&str; 6] = ["hybrid", "diskless", "local", "diskless", "hybrid", "local"];
 
 fn quick(setup: Setup) -> Setup {
-    setup.with_store().with(|it| (it.broker.tier.check_interval_ms, it.broker.tier.linger_ms) = (2000, 2000))
+    setup
+        .with_store()
+        .with(|it| (it.broker.tier.check_interval_ms, it.broker.tier.gc_grace_ms) = (2000, 2000))
 }
 
 fn single_and_cluster(scenario: impl AsyncFn(Sim) + Copy + Send + 'static) {
@@ -245,9 +247,8 @@ fn tombstones_and_markers_expire_on_every_replica_after_a_change_to_local() {
 }
 
 #[test]
-fn a_change_needs_a_disk_a_store_and_upgraded_nodes() {
-    let older = Setup::cluster(3).with_store().with(|it| it.cluster.feature_level_max = Some(1));
-    for setup in [Setup::stateless(), Setup::single(), older] {
+fn a_change_needs_a_disk_and_a_store() {
+    for setup in [Setup::stateless(), Setup::single()] {
         simulate(setup, async |sim| {
             sim.create_topic("t", 1, &[]).await;
             assert_eq!(sim.set_config(1, "t", "storage.mode", "hybrid").await, Err(InvalidConfig));
@@ -260,6 +261,8 @@ fn a_new_leader_does_not_report_the_start_of_its_disk_as_the_log_start() {
     simulate(quick(Setup::cluster(3)), async |sim| {
         sim.create_topic("t", 1, &[("storage.mode", "hybrid")]).await;
         sim.produce("t", 0, &["only in the store"]).await;
+        // The leader is uncertain until it has listed the store, and a fetch must meet that moment.
+        store::set_slow_listing("", 200);
         let (leader, mut starts) = (sim.leader("t", 0).await, Vec::new());
         let fetching = async {
             loop {

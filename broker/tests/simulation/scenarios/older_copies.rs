@@ -360,7 +360,7 @@ fn every_node_refuses_a_store_that_lacks_the_commits_of_one_until_it_is_accepted
 fn the_last_topic_of_a_mode_leaves_the_store_after_a_restart() {
     for setup in [single(), quick(Setup::cluster(3))] {
         let setup =
-            setup.with(|it| (it.broker.tier.linger_ms, it.broker.tier.check_interval_ms) = (30_000, 1000));
+            setup.with(|it| (it.broker.tier.gc_grace_ms, it.broker.tier.check_interval_ms) = (30_000, 1000));
         for (settings, wait_ms) in [(DISKLESS, 0), (DISKLESS, 25_000), (HYBRID, 0), (TIERED, 0)] {
             simulate(setup.clone(), async move |sim| {
                 sim.create_topic("t", 1, settings).await;

@@ -1,4 +1,4 @@
-//! Nodes that come back with less than they had, that are fenced or replaced, or that hold back an upgrade.
+//! Nodes that come back with less than they had, or that are fenced or replaced.
 
 use kafka_protocol::messages::ElectLeadersRequest;
 use thalweg_broker::cluster::{ClusterOperation, recover_quorum};
@@ -269,53 +269,6 @@ fn a_process_that_was_replaced_at_another_address_exits() {
             .await;
         });
     }
-}
-
-#[test]
-fn the_feature_level_waits_for_every_member_and_never_falls() {
-    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
-        let level = async || sim.status(1).await.unwrap().feature_level;
-        sim.setup.borrow_mut().cluster.feature_level_max = None;
-        for node in sim.nodes() {
-            sim.stop(node).await;
-            pass(3000).await;
-            assert_eq!(sim.status(others(node)[0]).await.unwrap().feature_level, 1);
-            sim.start(node).await;
-            sim.healthy().await;
-        }
-        until("the level has risen", async || level().await == 3).await;
-        pass(1000).await;
-        sim.stop(3).await;
-        sim.setup.borrow_mut().cluster.feature_level_max = Some(1);
-        assert!(sim.try_start(3).await.unwrap_err().contains("is at feature level 3"));
-        assert_eq!(level().await, 3);
-    });
-}
-
-#[test]
-fn a_follower_gets_the_producers_that_it_has_missed_when_the_feature_level_rises() {
-    simulate(Setup::cluster(3).with(|it| it.cluster.feature_level_max = Some(1)), async |sim| {
-        sim.setup.borrow_mut().cluster.feature_level_max = None;
-        for node in others(1) {
-            sim.restart(node).await;
-            sim.healthy().await;
-        }
-        create_on(&sim, &[2], &[("min.insync.replicas", "1")]).await;
-        let batch = Producer::idempotent(&sim).await.batch("t", 0, &["deleted"]);
-        assert_eq!(sim.send(&batch).await, Ok(0));
-        sim.delete_records("t", 0, 1).await.unwrap();
-        pass(5000).await;
-        sim.reassign(1, "t", 0, &[2, 3]).await.unwrap();
-        sim.healthy().await;
-        pass(5000).await;
-
-        sim.restart(1).await;
-        until("the level has risen", async || sim.status(3).await.is_ok_and(|it| it.feature_level == 3))
-            .await;
-        pass(3000).await;
-        sim.kill(2);
-        assert_eq!(sim.send(&batch).await, Ok(0));
-    });
 }
 
 #[test]

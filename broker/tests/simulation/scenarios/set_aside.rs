@@ -11,7 +11,7 @@ const TOPICS: [&str; 2] = ["local", "diskless"];
 fn setup() -> Setup {
     Setup::cluster(3).with_store().with(|it| {
         let tier = &mut it.broker.tier;
-        (tier.upload_age_max_ms, tier.check_interval_ms, tier.linger_ms) = (500, 1000, 1000);
+        (tier.upload_age_max_ms, tier.check_interval_ms, tier.gc_grace_ms) = (500, 1000, 1000);
     })
 }
 

@@ -31,27 +31,25 @@ async fn reassign_all(sim: &Sim, to: &[i32]) {
 
 #[test]
 fn every_shard_replicates_through_kills_stops_and_an_empty_disk() {
-    for level in [1, 2] {
-        simulate(setup().with(|it| it.cluster.feature_level_max = Some(level)), async |sim| {
-            sim.create_topic("t", PARTITIONS, &[]).await;
-            write_round(&sim, 0).await;
-            for node in sim.nodes() {
-                match node {
-                    1 => sim.kill(node),
-                    2 => sim.stop(node).await,
-                    _ => {
-                        sim.kill(node);
-                        sim.wipe(node);
-                    }
+    simulate(setup(), async |sim| {
+        sim.create_topic("t", PARTITIONS, &[]).await;
+        write_round(&sim, 0).await;
+        for node in sim.nodes() {
+            match node {
+                1 => sim.kill(node),
+                2 => sim.stop(node).await,
+                _ => {
+                    sim.kill(node);
+                    sim.wipe(node);
                 }
-                write_round(&sim, node).await;
-                sim.start(node).await;
-                sim.healthy().await;
             }
-            reassign_all(&sim, &[3]).await;
-            write_round(&sim, 4).await;
-        });
-    }
+            write_round(&sim, node).await;
+            sim.start(node).await;
+            sim.healthy().await;
+        }
+        reassign_all(&sim, &[3]).await;
+        write_round(&sim, 4).await;
+    });
 }
 
 #[test]

@@ -14,7 +14,7 @@ const OLD: [&str; 3] = ["a~300000", "b~300000", "c~300000"];
 
 fn setup() -> Setup {
     Setup::single().with_store().with(|it| {
-        (it.broker.tier.upload_age_max_ms, it.broker.store.requests.answer_ms) = (500, 80_000);
+        (it.broker.tier.upload_age_max_ms, it.broker.store.requests.timeout_ms) = (500, 80_000);
     })
 }
 

@@ -55,7 +55,7 @@ fn a_store_that_denies_the_writes_of_all_nodes_does_not_stop_a_rollout() {
 #[test]
 fn a_broker_whose_shard_has_stopped_exits_and_recovers_at_its_next_start() {
     for setup in [Setup::single(), Setup::cluster(3)] {
-        simulate(setup.with(|it| it.broker.engine.commit.stuck_ms = 1000), async |sim| {
+        simulate(setup.with(|it| it.broker.engine.commit.io_timeout_ms = 1000), async |sim| {
             sim.create_topic("t", 1, &[]).await;
             let mut producer = Producer::idempotent(&sim).await;
             producer.send("t", 0, &["before"]).await.unwrap();

@@ -67,8 +67,8 @@ async fn commit_as(sim: &Sim, id: &str) -> Producer {
 
 #[test]
 fn idle_ids_make_room_for_new_ones_and_an_open_transaction_keeps_its_id() {
-    let by_count: fn(&mut Setup) = |it| it.transactions.ids_max = 4;
-    let by_bytes: fn(&mut Setup) = |it| it.transactions.bytes_max = 2000;
+    let by_count: fn(&mut Setup) = |it| it.broker.transactions.ids_max = 4;
+    let by_bytes: fn(&mut Setup) = |it| it.broker.transactions.bytes_max = 2000;
     for setup in
         [Setup::single().with(by_bytes), Setup::stateless().with(by_count), Setup::cluster(3).with(by_count)]
     {
@@ -114,7 +114,7 @@ fn the_longest_idle_id_goes_first_also_after_a_restart_with_a_lower_bound() {
         }
         producers[0] = commit_as(&sim, "d").await;
         sim.stop(1).await;
-        sim.launch_with(1, |it| it.transactions.ids_max = 2);
+        sim.launch_with(1, |it| it.broker.transactions.ids_max = 2);
         producers.push(Producer::transactional(&sim, "new").await);
         for (at, producer) in producers.iter().enumerate() {
             let expected = if at == 1 { Err(InvalidProducerIdMapping) } else { Ok(()) };

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use thalweg_remote::tier::{TierConfig, read_catalog_root};
+use thalweg_remote::internal::tier::read_catalog_root;
+use thalweg_remote::tier::TierConfig;
 
 use crate::client::Isolation::Committed;
 use crate::client::{Producer, retry};
@@ -80,32 +81,16 @@ impl Topic {
     }
 }
 
-/// Restarts the nodes one by one, so that the cluster rises to the newest feature level.
-async fn upgrade(sim: &Sim) {
-    assert_eq!(sim.manifest(1).format, 1);
-    sim.setup.borrow_mut().cluster.feature_level_max = None;
-    for node in sim.nodes() {
-        sim.stop(node).await;
-        sim.start(node).await;
-        sim.healthy().await;
-    }
-    until("the manifest has the new format", async || sim.manifest(1).format == 2).await;
-    // A crash in the middle of the migration.
-    sim.restart(sim.leader("kept", 0).await).await;
-}
-
 /// Whether the bucket has at most 1.3 times the retained bytes, besides the padded objects of the metadata
 /// log, which wait until `merge_fan_in` of them are in one size tier.
 fn is_small(sim: &Sim, retained: usize) -> bool {
     let waiting_max = SIZE_TIERS * (TierConfig::default().merge_fan_in as usize - 1);
-    // The migration rewrites nothing, so the objects that wait at that time stay.
-    let migrated_max = if sim.kind() == Kind::Cluster { waiting_max } else { 0 };
     // A stateless broker stores the time in its metadata, which gets a checkpoint once it has 33 objects.
     let metadata_max = if sim.kind() == Kind::Stateless { 33 } else { 0 };
     let sizes = store::sizes("segment/").into_iter();
     let (padded, others): (Vec<u64>, _) = sizes.partition(|it| *it <= PADDED_BYTES);
     let bytes = others.iter().sum::<u64>() + store::bytes("index/");
-    padded.len() <= waiting_max + migrated_max + metadata_max && 10 * bytes <= 13 * retained as u64
+    padded.len() <= waiting_max + metadata_max && 10 * bytes <= 13 * retained as u64
 }
 
 async fn live_for_weeks(sim: Sim) {
@@ -119,7 +104,6 @@ async fn live_for_weeks(sim: Sim) {
     let mut worst: f64 = 0.0;
     for turn in 0..42 {
         match (turn, sim.kind()) {
-            (12, Kind::Cluster) => upgrade(&sim).await,
             (16, Kind::Single | Kind::Cluster) => topics[0].set(&sim, tiered.0, "false").await,
             (19, Kind::Single | Kind::Cluster) => topics[0].set(&sim, tiered.0, "true").await,
             (22, _) => topics[1].retain(&sim, Some(5)).await,
@@ -143,8 +127,7 @@ async fn live_for_weeks(sim: Sim) {
         for topic in &mut topics {
             retained += topic.check(&sim, turn % 10 == 1).await;
         }
-        // Until its upgrade, a cluster leaves the objects of interrupted uploads in the bucket.
-        if turn >= if sim.kind() == Kind::Cluster { 13 } else { 10 } {
+        if turn >= 10 {
             until("the bucket has little more than is retained", async || is_small(&sim, retained)).await;
             worst = worst.max((store::bytes("segment/") + store::bytes("index/")) as f64 / retained as f64);
         }
@@ -169,7 +152,7 @@ fn with_small_objects(setup: Setup) -> Setup {
     setup.with_store().with(|it| {
         let tier = &mut it.broker.tier;
         (tier.object_bytes_max, tier.upload_age_max_ms) = (128 << 10, 1000);
-        (tier.check_interval_ms, tier.linger_ms) = (500, 500);
+        (tier.check_interval_ms, tier.gc_grace_ms) = (500, 500);
     })
 }
 
@@ -184,9 +167,6 @@ fn a_stateless_broker_keeps_its_bucket_small() {
 }
 
 #[test]
-fn a_cluster_migrates_its_bucket_and_keeps_it_small() {
-    simulate(
-        with_small_objects(Setup::cluster(3)).with(|it| it.cluster.feature_level_max = Some(2)),
-        live_for_weeks,
-    );
+fn a_cluster_keeps_its_bucket_small() {
+    simulate(with_small_objects(Setup::cluster(3)), live_for_weeks);
 }

@@ -14,11 +14,15 @@ impl Sim {
         Some(self.status(node).await.ok()?.nodes)
     }
 
-    /// Waits until `cluster status` says this of a node.
-    pub(crate) async fn reported(&self, node: i32, text: &str) {
+    /// Whether `cluster status` says this of a node.
+    pub(crate) async fn reports(&self, node: i32, text: &str) -> bool {
         let says_it = |it: &NodeStatus| it.id == node && it.problems.iter().any(|it| it.contains(text));
-        let what = format!("node {node} reports {text:?}");
-        until(&what, async || self.members().await.is_some_and(|all| all.iter().any(says_it))).await;
+        self.members().await.is_some_and(|all| all.iter().any(says_it))
+    }
+
+    /// Waits until it does.
+    pub(crate) async fn reported(&self, node: i32, text: &str) {
+        until(&format!("node {node} reports {text:?}"), async || self.reports(node, text).await).await;
     }
 
     pub(crate) async fn refused(&self, node: i32, reason: &str) {

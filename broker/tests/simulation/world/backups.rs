@@ -9,7 +9,6 @@ use std::rc::Rc;
 
 use thalweg::Engine;
 use thalweg_broker::backup::{BackupStatus, RESOURCE_TYPE, SimulatedBackups};
-use thalweg_broker::broker::BrokerOptions;
 use thalweg_broker::cluster::{NodeBackup, RestoreOptions, Restored, restore};
 use thalweg_cluster::node::BackupLabel;
 use thalweg_io::sim::Process;
@@ -49,8 +48,7 @@ fn mount(setup: &Setup, node: i32, part: &Disk) -> (Rc<Process>, Engine, NodeBac
 async fn run_restore(setup: Setup, backup: Backup, options: RestoreOptions) -> Result<Restored, String> {
     let (processes, _engines, parts): (Vec<_>, Vec<_>, Vec<_>) =
         backup.iter().map(|(node, part)| mount(&setup, *node, part)).collect();
-    let mut broker = BrokerOptions::new(setup.broker.clone());
-    broker.topic_defaults = setup.topic_defaults.clone();
+    let broker = setup.config();
     let mut restoring = Box::pin(restore(&broker, setup.member(), &parts, options, |_, _| ()));
     loop {
         tokio::select! {

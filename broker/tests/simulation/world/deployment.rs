@@ -9,7 +9,7 @@ use std::sync::Arc;
 use thalweg_broker::broker::Broker;
 use thalweg_cluster::node::Node;
 use thalweg_io::sim::Process;
-use thalweg_remote::store::SimulatedStores;
+use thalweg_remote::internal::store::SimulatedStores;
 use thalweg_remote::tier::ManifestStatus;
 use tokio::sync::Notify;
 

@@ -3,7 +3,7 @@
 use std::io::BufRead;
 use std::time::Duration;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions, system};
 use thalweg_remote::store::{Memory, ObjectStore};
 use tokio::time::timeout;

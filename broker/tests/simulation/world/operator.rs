@@ -24,7 +24,7 @@ impl Sim {
     /// In a cluster, runs `cluster init` for node 1.
     pub(crate) async fn init(&self) {
         if self.kind() == Kind::Cluster {
-            let init = async |it: Setup| cluster::init(&it.broker, it.topic_defaults.clone(), it.member());
+            let init = async |it: Setup| cluster::init(&it.config(), it.member());
             self.offline(1, init).await.unwrap();
         }
     }

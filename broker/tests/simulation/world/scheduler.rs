@@ -95,7 +95,9 @@ impl Program {
 
 /// A real thread would make the run depend on the host's timing.
 fn refuse_thread() {
-    eprintln!("a simulated program has started a thread: use thalweg_remote::threads::spawn_blocking");
+    eprintln!(
+        "a simulated program has started a thread: use thalweg_remote::internal::threads::spawn_blocking"
+    );
     std::process::abort();
 }
 

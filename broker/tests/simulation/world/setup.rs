@@ -2,13 +2,9 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use thalweg::MaintenanceConfig;
-use thalweg_broker::broker::{BrokerOptions, Deployment, Running};
+use thalweg_broker::broker::{Deployment, Running};
 use thalweg_broker::config::{BrokerConfig, ListenerConfig};
-use thalweg_broker::groups::ConsumerGroupsConfig;
-use thalweg_broker::security::AuthenticationConfig;
 use thalweg_broker::topics::Settings;
-use thalweg_broker::transactions::TransactionsConfig;
 use thalweg_cluster::config::ClusterConfig;
 use thalweg_cluster::node::Member;
 
@@ -34,14 +30,8 @@ pub(crate) struct Setup {
     /// Whether nodes announce their names instead of their IP addresses.
     pub has_names: bool,
     pub broker: BrokerConfig,
-    pub authentication: AuthenticationConfig,
     pub topic_defaults: Settings,
     pub cluster: ClusterConfig,
-    pub groups: ConsumerGroupsConfig,
-    pub maintenance: MaintenanceConfig,
-    pub transactions: TransactionsConfig,
-    /// The keys that count as stated even with their default values.
-    pub given: Vec<String>,
 }
 
 impl Setup {
@@ -54,7 +44,7 @@ impl Setup {
         (engine.wal.file_bytes, engine.group.bytes_max) = (2 << 20, 256 << 10);
         (engine.limits.batch_bytes_max, engine.limits.queue_requests_max) = (1100 << 10, 1024);
         engine.cache.bytes = 6 << 20;
-        let (topic_defaults, cluster, groups, maintenance) = Default::default();
+        let (topic_defaults, cluster) = Default::default();
         Setup {
             kind: Kind::Single,
             nodes: 1,
@@ -62,13 +52,8 @@ impl Setup {
             seeds: 0,
             has_names: false,
             broker,
-            authentication: AuthenticationConfig::default(),
             topic_defaults,
             cluster,
-            groups,
-            maintenance,
-            transactions: TransactionsConfig::default(),
-            given: Vec::new(),
         }
     }
 
@@ -109,19 +94,21 @@ impl Setup {
         Member::new(kafka.to_string(), cluster.wal_address.to_string(), cluster.raft_address.to_string())
     }
 
+    /// All settings in one.
+    pub(crate) fn config(&self) -> BrokerConfig {
+        let mut config = self.broker.clone();
+        (config.topic_defaults, config.cluster) = (self.topic_defaults.clone(), self.cluster.clone());
+        config.backup_dir = Some("backups".into());
+        config
+    }
+
     pub(crate) async fn start(self) -> Result<Running, String> {
-        let mut options = BrokerOptions::new(self.broker);
-        options.deployment = match self.kind {
+        let deployment = match self.kind {
             Kind::Single => Deployment::Single,
             Kind::Stateless => Deployment::Stateless,
-            Kind::Cluster => Deployment::Cluster(Box::new(self.cluster)),
+            Kind::Cluster => Deployment::Cluster,
         };
-        options.backup_dir = Some("backups".into());
-        options.topic_defaults = self.topic_defaults;
-        (options.consumer_groups, options.maintenance) = (self.groups, self.maintenance);
-        (options.transactions, options.given) = (self.transactions, self.given);
-        options.authentication = Some(self.authentication);
-        Running::launch(options).await.map_err(explain)
+        Running::launch(self.config(), deployment).await.map_err(explain)
     }
 }
 

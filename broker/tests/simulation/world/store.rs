@@ -199,7 +199,8 @@ pub(crate) fn archive(text: &str) {
     for operation in [Operation::Get, Operation::GetRange] {
         let names = Vec::from_iter(objects("").into_iter().filter(|it| it.contains(text)));
         let applies = Box::new(move |name: &str| names.iter().any(|it| it == name));
-        let refusal = Refusal { operation, applies, failure: Failure::Refused, reason: "InvalidObjectState" };
+        let refusal =
+            Refusal { operation, applies, failure: Failure::Archived, reason: "InvalidObjectState" };
         REFUSALS.with_borrow_mut(|all| all.push(refusal));
     }
 }

@@ -16,8 +16,8 @@ use clap::Args;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use indicatif::{ProgressBar, ProgressStyle};
 use thalweg_bench::result::Effort;
-use thalweg_bench::suite::{self, Benchmark, Folder, Ran, Task};
-use thalweg_bench::{aging, peers, recover, report};
+use thalweg_bench::suite::{self, Benchmark, Folder, Ran};
+use thalweg_bench::{aging, features, peers, report};
 
 use crate::config;
 use crate::global::Global;
@@ -26,10 +26,12 @@ use crate::terminal::output::Out;
 use crate::values::{duration, number};
 
 /// Takes a benchmark by its name.
-fn benchmark() -> impl TypedValueParser<Value = Task> {
-    let names = Task::known().map(|each| PossibleValue::new(each.name()).help(each.about()));
+fn benchmark() -> impl TypedValueParser<Value = Benchmark> {
+    let names = Benchmark::known().map(|each| PossibleValue::new(each.name()).help(each.about()));
     PossibleValuesParser::new(names).try_map(|name| {
-        Task::known().find(|each| each.name().eq_ignore_ascii_case(&name)).ok_or("there is no such benchmark")
+        Benchmark::known()
+            .find(|each| each.name().eq_ignore_ascii_case(&name))
+            .ok_or("there is no such benchmark")
     })
 }
 
@@ -40,8 +42,9 @@ pub(crate) struct BenchArgs {
     command: Option<BenchCommand>,
     /// The benchmarks to run
     #[arg(required_unless_present = "all", value_parser = benchmark())]
-    what: Vec<Task>,
-    /// Run all benchmarks except `peers`, `side-by-side`, `threads`, `latency`, `aging` and `backup`
+    what: Vec<Benchmark>,
+    /// Run all benchmarks except `features`, `peers`, `side-by-side`, `threads`, `latency`, `small` and
+    /// `aging`
     #[arg(long, conflicts_with = "what")]
     all: bool,
     /// Run fewer and shorter trials: good for an overview, too noisy to quote
@@ -59,13 +62,13 @@ pub(crate) struct BenchArgs {
     /// Duration of one measurement in a trial: seconds, or a duration such as 500ms
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     seconds: Option<f64>,
-    /// How long each load of `catch-up`, `sustained`, `side-by-side`, `threads` and `latency` lasts: seconds,
-    /// or a duration such as 2min [default: 10; 60 with --all; 2 for `threads`; 1 with --quick]. Without
-    /// --all, also a trial of `waiting` and `raft` [default: 5]
+    /// How long each load of `catch-up`, `sustained`, `side-by-side`, `threads`, `latency` and `small` lasts:
+    /// seconds, or a duration such as 2min [default: 10; 60 with --all; 2 for `threads`; 1 with --quick].
+    /// Without --all, also a trial of `waiting` and `raft` [default: 5]
     #[arg(long, value_name = "S", value_parser = |text: &str| duration::real_of(duration::SECOND, text))]
     duration: Option<f64>,
-    /// For `peers`, `waiting`, `side-by-side`, `threads` and `latency`: run only these loads, such as
-    /// burst,raft
+    /// For `features`, `peers`, `waiting`, `side-by-side`, `threads` and `latency`: run only these loads,
+    /// such as get,scan.sealed or burst,raft
     #[arg(long, value_name = "NAMES", value_delimiter = ',', conflicts_with = "all")]
     loads: Vec<String>,
     /// For `latency`: measure only these of thalweg, thalweg_without_io_uring, bare_log, okaywal and
@@ -75,7 +78,13 @@ pub(crate) struct BenchArgs {
     /// For `threads`: the numbers of callers [default: 1,2,4,8,16,32,64]
     #[arg(long, value_name = "COUNTS", value_delimiter = ',', value_parser = number::count::<usize>)]
     threads: Vec<usize>,
-    /// For `threads`: the size of a record [default: 1024]
+    /// For `features`: measure only these interfaces
+    #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = features::INTERFACES)]
+    interfaces: Vec<String>,
+    /// For `features`: the records of the large input; the small one has a tenth [default: 250000]
+    #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
+    records: Option<u64>,
+    /// For `features` and `threads`: the size of a record [default: 100 and 1024]
     #[arg(long, value_name = "N", value_parser = number::count::<usize>)]
     record_bytes: Option<usize>,
     /// Write report.html, report.json, the charts and the percentile files to this directory
@@ -98,9 +107,6 @@ enum BenchCommand {
     Cluster(figures::TrialArgs),
     /// Start a broker, and measure local, hybrid and diskless topics on an object store
     Modes(modes::ModesArgs),
-    /// Internal: fill a WAL as specified on stdin and wait to be killed, for the `recover` benchmark
-    #[command(hide = true)]
-    FillWal { dir: PathBuf },
     /// Internal: open Raft logs as specified on stdin and print the cost, for the `raft` benchmark
     #[command(hide = true)]
     ReopenRaft { dir: PathBuf },
@@ -110,9 +116,18 @@ enum BenchCommand {
     /// Internal: make a small log as specified on stdin and print its cost, for the `waiting` benchmark
     #[command(hide = true)]
     SmallLog { dir: PathBuf },
-    /// Internal: follow a shared tail and print when each record came, for the `embed` benchmark
+    /// Internal: follow a log from an offset and print its values, for the `features` benchmark
     #[command(hide = true)]
-    Follow { dir: PathBuf, count: usize },
+    Follow {
+        dir: PathBuf,
+        from: u64,
+        /// Print only one value in this many
+        #[arg(long, default_value_t = 1)]
+        step: u64,
+        /// Read through the C API
+        #[arg(long)]
+        c: bool,
+    },
 }
 
 pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode> {
@@ -121,10 +136,6 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
         Some(BenchCommand::Produce(args)) => return produce::run(global, args),
         Some(BenchCommand::Cluster(args)) => return cluster::run(global, args),
         Some(BenchCommand::Modes(args)) => return modes::run(global, args),
-        Some(BenchCommand::FillWal { dir }) => {
-            recover::load(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
-            return Ok(ExitCode::SUCCESS);
-        }
         Some(BenchCommand::ReopenRaft { dir }) => {
             peers::reopen_raft(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
@@ -137,8 +148,8 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
             peers::measure_small_log(dir, std::io::stdin().lock()).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
         }
-        Some(BenchCommand::Follow { dir, count }) => {
-            thalweg_bench::embed::follow(dir, *count).map_err(|error| anyhow!(error))?;
+        Some(BenchCommand::Follow { dir, from, step, c }) => {
+            features::follow(dir, *c, *from, *step).map_err(|error| anyhow!(error))?;
             return Ok(ExitCode::SUCCESS);
         }
         None => {}
@@ -147,22 +158,13 @@ pub(crate) fn run(global: &Global, args: &BenchArgs) -> anyhow::Result<ExitCode>
     let config = config::engine::for_benchmark(global)?;
     let folder = Folder::below(&args.on).map_err(|error| anyhow!(error))?;
     let interrupt = Interrupt::install_without(folder.path().to_owned())?;
-    #[cfg(feature = "peers")]
-    if benchmarks.contains(&Task::Benchmark(Benchmark::Peers))
-        && let Some(status) = peers::run_again(folder.path()).map_err(|error| anyhow!(error))?
-    {
-        interrupt.end_if_set();
-        let code = status.code().and_then(|code| u8::try_from(code).ok());
-        return code.map(ExitCode::from).ok_or_else(|| anyhow!("the benchmark ended early: {status}"));
-    }
     let bar = ProgressBar::new_spinner();
     bar.set_style(ProgressStyle::with_template("{spinner} {elapsed} {wide_msg}").expect("a fixed template"));
     let progress = |what: &str| {
         bar.set_message(what.to_owned());
         bar.tick();
     };
-    let found =
-        suite::run_loads(&folder, &config, args.store.as_deref(), effort, &loads, &benchmarks, &progress);
+    let found = suite::run(&folder, &config, args.store.as_deref(), effort, &loads, &benchmarks, &progress);
     bar.finish_and_clear();
     interrupt.end_if_set();
     let ran = found.map_err(|error| anyhow!(error)).context("the benchmark could not start")?;
@@ -192,6 +194,9 @@ fn show(global: &Global, args: &BenchArgs, ran: &Ran) -> anyhow::Result<()> {
 /// How much is measured, checked.
 fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
     let mut effort = if args.quick { Effort::QUICK } else { Effort::FULL };
+    if args.what == [Benchmark::Features] {
+        (effort.rounds, effort.seconds) = if args.quick { (1, 0.02) } else { (3, 0.1) };
+    }
     effort.rounds = args.rounds.unwrap_or(effort.rounds);
     effort.seconds = args.seconds.unwrap_or(effort.seconds);
     if effort.rounds == 0 || !(0.001..=3600.0).contains(&effort.seconds) {
@@ -201,9 +206,12 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
             effort.seconds
         );
     }
-    if let [task @ (Task::SideBySide | Task::Threads | Task::Latency)] = args.what[..] {
+    if let [
+        benchmark @ (Benchmark::SideBySide | Benchmark::Threads | Benchmark::Latency | Benchmark::Small),
+    ] = args.what[..]
+    {
         if args.seconds.is_some() {
-            bail!("`{}` takes the length of a trial from --duration, not from --seconds", task.name());
+            bail!("`{}` takes the length of a trial from --duration, not from --seconds", benchmark.name());
         }
         effort.rounds = args.rounds.unwrap_or(if args.quick { 1 } else { 5 });
         effort.seconds = load_duration(args)?.as_secs_f64();
@@ -212,15 +220,26 @@ fn effort(args: &BenchArgs) -> anyhow::Result<Effort> {
 }
 
 fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
-    let has_loads =
-        |task: &Task| ["peers", "waiting", "side-by-side", "threads", "latency"].contains(&task.name());
+    let has_loads = |benchmark: &Benchmark| {
+        ["features", "peers", "waiting", "side-by-side", "threads", "latency"].contains(&benchmark.name())
+    };
     if !args.loads.is_empty() && !args.what.iter().any(has_loads) {
-        bail!("--loads applies only to `peers`, `waiting`, `side-by-side`, `threads` and `latency`");
+        bail!(
+            "--loads applies only to `features`, `peers`, `waiting`, `side-by-side`, `threads` and `latency`"
+        );
     }
-    if (!args.threads.is_empty() || args.record_bytes.is_some()) && !args.what.contains(&Task::Threads) {
-        bail!("--threads and --record-bytes apply only to `threads`");
+    let [has_threads, has_features] =
+        [Benchmark::Threads, Benchmark::Features].map(|it| args.what.contains(&it));
+    if !args.threads.is_empty() && !has_threads {
+        bail!("--threads applies only to `threads`");
     }
-    if !args.engines.is_empty() && !args.what.contains(&Task::Latency) {
+    if args.record_bytes.is_some() && !has_threads && !has_features {
+        bail!("--record-bytes applies only to `features` and `threads`");
+    }
+    if (!args.interfaces.is_empty() || args.records.is_some()) && !has_features {
+        bail!("--interfaces and --records apply only to `features`");
+    }
+    if !args.engines.is_empty() && !args.what.contains(&Benchmark::Latency) {
         bail!("--engines applies only to `latency`");
     }
     let mut loads = suite::Loads::default();
@@ -232,6 +251,8 @@ fn loads(args: &BenchArgs) -> anyhow::Result<suite::Loads> {
     loads.selection.loads.clone_from(&args.loads);
     loads.selection.engines.clone_from(&args.engines);
     loads.selection.threads.clone_from(&args.threads);
+    loads.selection.interfaces.clone_from(&args.interfaces);
+    loads.selection.records = args.records;
     loads.selection.record_bytes = args.record_bytes;
     loads.selection.validate().map_err(|error| anyhow!(error))?;
     Ok(loads)
@@ -242,40 +263,44 @@ fn load_duration(args: &BenchArgs) -> anyhow::Result<Duration> {
         Some(seconds) => seconds,
         None if args.quick => 1.0,
         None if args.all => 60.0,
-        None if args.what == [Task::Threads] => 2.0,
+        None if args.what == [Benchmark::Threads] => 2.0,
         None => 10.0,
     };
     if !(0.1..=3600.0).contains(&seconds) {
         bail!("--duration={seconds}: must be 0.1 to 3600 seconds");
     }
     let timed = [
-        Task::CatchUp,
-        Task::Sustained,
-        Task::SideBySide,
-        Task::Threads,
-        Task::Latency,
-        Task::Waiting,
-        Task::Raft,
+        Benchmark::CatchUp,
+        Benchmark::Sustained,
+        Benchmark::SideBySide,
+        Benchmark::Threads,
+        Benchmark::Latency,
+        Benchmark::Small,
+        Benchmark::Waiting,
+        Benchmark::Raft,
     ];
-    if args.duration.is_some() && !args.all && !args.what.iter().any(|task| timed.contains(task)) {
-        bail!("--duration applies only to `{}`; others take --seconds", timed.map(Task::name).join("`, `"));
+    if args.duration.is_some() && !args.all && !args.what.iter().any(|benchmark| timed.contains(benchmark)) {
+        bail!(
+            "--duration applies only to `{}`; others take --seconds",
+            timed.map(Benchmark::name).join("`, `")
+        );
     }
     Ok(Duration::from_secs_f64(seconds))
 }
 
 /// Checks the paths and the store, and returns the benchmarks without duplicates.
-fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Task>> {
+fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Benchmark>> {
     if !args.on.is_dir() {
         bail!("--on={}: there is no such directory", args.on.display());
     }
     if let Some(file) = args.report.as_ref().filter(|path| path.exists() && !path.is_dir()) {
         bail!("--report={}: this is a file; give a directory for the report", file.display());
     }
-    if args.store.is_some() && !args.all && !args.what.contains(&Task::Benchmark(Benchmark::Tier)) {
+    if args.store.is_some() && !args.all && !args.what.contains(&Benchmark::Tier) {
         bail!("--store applies only to the `tier` benchmark");
     }
     if args.all {
-        return Ok(Task::all().collect());
+        return Ok(Benchmark::FULL_RUN.to_vec());
     }
     let mut once = Vec::new();
     for benchmark in &args.what {
@@ -283,8 +308,7 @@ fn benchmarks(args: &BenchArgs) -> anyhow::Result<Vec<Task>> {
             once.push(*benchmark);
         }
     }
-    #[cfg(feature = "peers")]
-    if once.contains(&Task::Benchmark(Benchmark::Peers)) && once.len() > 1 {
+    if once.contains(&Benchmark::Peers) && once.len() > 1 {
         bail!("run `peers` on its own: the other benchmarks pin threads and leave some running");
     }
     Ok(once)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow};
 use thalweg_cluster::peer::Authority;
-use thalweg_remote::pem;
+use thalweg_remote::internal::pem;
 
 use crate::terminal::output::remark;
 

@@ -4,9 +4,12 @@ use std::io::Write;
 use std::net::SocketAddr;
 
 use anyhow::ensure;
+use thalweg::internal::memory::Memory;
+use thalweg_broker::broker::{Deployment, MemoryPlan};
+use thalweg_broker::config::BrokerConfig;
 use thalweg_cluster::node::Member;
 
-use crate::config::{ConfigArgs, Effective, load};
+use crate::config::{ConfigArgs, load};
 use crate::global::Global;
 use crate::terminal::ask::Consent;
 use crate::terminal::output::{Out, remark, warn};
@@ -36,22 +39,19 @@ fn reachable(given: Option<&String>, default: String, flag: &str) -> anyhow::Res
 
 impl InitArgs {
     /// The settings with which to create the node's directory.
-    pub(super) fn load(&self, global: &Global) -> anyhow::Result<Effective> {
-        let mut effective = load(global, &self.config)?;
-        if let Some(limit) = thalweg_io::cgroup::memory_limit() {
+    pub(super) fn load(&self, global: &Global) -> anyhow::Result<BrokerConfig> {
+        let mut config = load(global, &self.config)?.config;
+        if let Some(limit) = Memory::adopt_limit(&config.engine) {
             // A new directory keeps the size of its WAL files, so choose the one that suits a running node.
-            let mut running = effective.options.clone();
-            running.fit_memory(Some(&mut effective.cluster.clone()), limit);
-            effective.options.config.engine.wal.file_bytes = running.config.engine.wal.file_bytes;
+            let running = MemoryPlan::new(&config, Deployment::Cluster, limit).config;
+            config.engine.wal.file_bytes = running.engine.wal.file_bytes;
         }
-        let given = effective.options.given.iter().filter_map(|key| key.strip_prefix("engine."));
-        thalweg::config::memory::set_given(given.chain(["wal.file_bytes"]).map(str::to_owned).collect());
-        Ok(effective)
+        Ok(config)
     }
 
     /// Where others reach the node.
-    pub(super) fn member(&self, Effective { options, cluster, .. }: &Effective) -> anyhow::Result<Member> {
-        let listener = &options.config.listeners[0];
+    pub(super) fn member(&self, config: &BrokerConfig) -> anyhow::Result<Member> {
+        let (listener, cluster) = (&config.listeners[0], &config.cluster);
         let kafka = listener.advertised.clone().unwrap_or_else(|| listener.address.to_string());
         let host = kafka.rsplit_once(':').map_or("", |(host, _)| host).to_owned();
         let (wal, raft) = match cluster.member(&(host, listener.address.port())) {
@@ -64,10 +64,8 @@ impl InitArgs {
 }
 
 pub(super) fn init(global: &Global, args: &InitArgs) -> anyhow::Result<()> {
-    let effective = args.load(global)?;
-    let member = args.member(&effective)?;
-    let (config, topic_defaults) = (effective.options.config, effective.options.topic_defaults);
-    let (id, node) = (thalweg_broker::cluster::init(&config, topic_defaults, member)?, config.node_id);
+    let config = args.load(global)?;
+    let (id, node) = (thalweg_broker::cluster::init(&config, args.member(&config)?)?, config.node_id);
     let mut out = Out::new()?;
     if global.json {
         out.json(&serde_json::json!({ "cluster_id": id, "node_id": node }))?;
@@ -84,7 +82,7 @@ pub(super) fn recover_quorum(
     topics: &[String],
     consent: &Consent,
 ) -> anyhow::Result<()> {
-    let config = load(global, args)?.options.config;
+    let config = load(global, args)?.config;
     let dir = config.engine.data_dir.display();
     ensure!(thalweg_cluster::node::is_node(&config.engine.data_dir), "{dir} is not a node of a cluster");
     if config.store.url.is_some() {

@@ -116,8 +116,7 @@ async fn joined(cluster: &mut Cluster, id: i32) -> anyhow::Result<ClusterStatus>
         };
         let reason = node.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
         let is_early = status.nodes.len() <= 3 && !(node.is_voter && node.internal_replicas > 0);
-        // A broker of 0.1.1 shows a joining node as up, but without a digest.
-        (node.state != NodeState::Up || node.metadata_digest.is_none() || is_early)
+        (node.state != NodeState::Up || is_early)
             .then(|| format!("waiting for node {id}{reason}"))
             .or(moves(status))
     };

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use anyhow::Context;
-use thalweg::Config;
+use thalweg::config::AUTO;
 use thalweg_broker::cluster::{ClusterError, NodeBackup, RestoreError, RestoreOptions, restore};
 
 use super::directory::InitArgs;
 use crate::commands::recover::require_new;
 use crate::commands::tier::runtime;
+use crate::config::engine::use_small_cache;
 use crate::global::Global;
 use crate::open;
 use crate::terminal::ask::Consent;
@@ -36,18 +37,18 @@ pub(crate) struct RestoreArgs {
 }
 
 pub(super) fn run(global: &Global, args: &RestoreArgs) -> anyhow::Result<()> {
-    let effective = args.node.load(global)?;
-    let (member, config) = (args.node.member(&effective)?, &effective.options.config);
+    let mut config = args.node.load(global)?;
+    use_small_cache(&mut config.engine);
+    let config = &config;
+    let member = args.node.member(config)?;
     let (dir, node) = (config.engine.data_dir.display(), config.node_id);
     require_new(&config.engine.data_dir)?;
     let (mut engines, mut backups) = (Vec::new(), Vec::new());
     for path in &args.backups {
-        let mut settings = Config { data_dir: path.clone(), shards: None, ..config.engine.clone() };
-        if let Some(stored) = thalweg::read_stored(path) {
-            // The configured size of WAL files is for the new directory.
-            settings.wal.file_bytes = stored.wal_file_bytes;
-            settings.adopt_stored(stored.shards, stored.wal_file_bytes);
-        }
+        let mut settings = config.engine.clone().with_data_dir(path).with_shards(None);
+        // The configured sizes are for the new directory. All backups are open at once, and are read once.
+        (settings.wal.file_bytes, settings.cache.bytes) = (AUTO, settings.cache_bytes_min());
+        (settings.prefault_cache, settings.prepare_log) = (false, false);
         let engine = open::open_read_only(settings)
             .with_context(|| format!("cannot open {} as one node's backup", path.display()))?;
         backups.push(NodeBackup::new(path, &engine)?);
@@ -63,7 +64,7 @@ pub(super) fn run(global: &Global, args: &RestoreArgs) -> anyhow::Result<()> {
     let mut options = RestoreOptions::default();
     (options.is_new_cluster, options.allows_loss) = (args.new_cluster, args.allow_loss);
     let mut progress = Progress::start(args.progress, Unit::Partitions, Some(0));
-    let restoring = restore(&effective.options, member, &backups, options, |done, all| {
+    let restoring = restore(config, member, &backups, options, |done, all| {
         progress.set_total(all);
         progress.show(done, || format!("{done} of {all} partitions"));
     });

@@ -53,7 +53,7 @@ fn print(out: &mut Out, status: &ClusterStatus, affected: &[Affected]) -> std::i
         "partitions  {partitions}; with the internal ones: {under_replicated} under-replicated, \
          {offline} offline, {moving} moving"
     ))?;
-    out.line(format_args!("features    {}", describe_features(status)))?;
+    out.line(format_args!("features    level {}", status.feature_level))?;
     out.line("")?;
     let row = |node: &NodeStatus| {
         let role = if node.is_voter { "voter" } else { "learner" };
@@ -90,15 +90,4 @@ fn print(out: &mut Out, status: &ClusterStatus, affected: &[Affected]) -> std::i
         )?;
     }
     Ok(())
-}
-
-/// The feature level, and during an upgrade the nodes that keep it from rising.
-fn describe_features(status: &ClusterStatus) -> String {
-    let level = status.feature_level;
-    let highest = status.nodes.iter().filter_map(|node| node.feature_level_max).max().unwrap_or(level);
-    let behind = status.nodes.iter().filter(|node| node.feature_level_max.unwrap_or(level) < highest);
-    match Vec::from_iter(behind.map(|node| format!("node {}", node.id))).join(", ") {
-        nodes if nodes.is_empty() => format!("level {level}"),
-        nodes => format!("level {level}; level {highest} waits for {nodes}"),
-    }
 }

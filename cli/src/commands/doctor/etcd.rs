@@ -4,9 +4,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use thalweg::probe::stats::median;
-use thalweg_remote::leases::keys::RACES;
-use thalweg_remote::leases::{Etcd, EtcdOptions, Metadata, MetadataError, Put, race};
+use thalweg::internal::probe::stats::median;
+use thalweg_remote::internal::leases::keys::RACES;
+use thalweg_remote::internal::leases::{Etcd, EtcdOptions, Metadata, Put, race};
+use thalweg_remote::leases::MetadataError;
 use thalweg_tuning::{Examined, Finding, Verdict};
 use tokio::task::JoinSet;
 use tokio::time::timeout;

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
-use thalweg::probe::{self, Budget, Doubt, ProbeReport};
+use thalweg::internal::probe::{Budget, Doubt, Measurement, ProbeReport, Sampler, Setup};
 use thalweg_tuning::noise::Noise;
 use thalweg_tuning::{Examined, Host, Verdict};
 
@@ -34,7 +34,7 @@ pub(super) struct Measured {
     contradicts: Vec<Contradiction>,
 }
 
-/// A commit of 4 KiB, one at a time, in the way that is the best here.
+/// A commit of 4 KiB, one at a time, as an engine would make it.
 #[derive(Debug, Serialize)]
 struct Commit {
     backend: String,
@@ -43,8 +43,6 @@ struct Commit {
     p50_us: f64,
     p99_us: f64,
     p999_us: f64,
-    /// What it takes now over what it took when the directory was measured last.
-    times_before: Option<f64>,
     /// Why the figures are not to be trusted, if they are not.
     doubt: Option<String>,
 }
@@ -78,15 +76,17 @@ pub(super) fn run(global: &Global, host: &Host, found: &[Examined]) -> anyhow::R
         let percent = (part * 100.0) as u64;
         progress.show(percent, || format!("{percent}% measured"));
     };
-    let probed = probe::probe(&config, Budget::THOROUGH, &mut |part| show(part * DEVICE_PART));
+    let probed = Sampler::open(&config).and_then(|sampler| {
+        Ok((sampler.usual(), sampler.probe(Budget::DEFAULT, &mut |part| show(part * DEVICE_PART))?))
+    });
     let cores = match &probed {
         // Whoever may not look into a log's directory can't know that the log is closed.
         Err(_) if host.log.data_dir.is_dir() => Vec::new(),
         _ => glance(&mut |part| show(DEVICE_PART + part * (1.0 - DEVICE_PART)))?,
     };
     progress.finish(|| "measured".to_owned());
-    let seen = Seen::of(probed.as_ref().ok(), &cores);
-    let commit = probed.as_ref().ok().and_then(Commit::of);
+    let seen = Seen::of(probed.as_ref().ok().map(|(_, report)| report), &cores);
+    let commit = probed.as_ref().ok().map(|(setup, report)| Commit::of(setup, report));
     let not_measured = probed.err().map(|error| match parts(&explain(error)) {
         (what, Some(hint)) => format!("{what}; {hint}"),
         (what, None) => what,
@@ -100,19 +100,12 @@ pub(super) fn run(global: &Global, host: &Host, found: &[Examined]) -> anyhow::R
 }
 
 impl Commit {
-    fn of(report: &ProbeReport) -> Option<Commit> {
-        let figures = report.deciding()?;
-        let micros = |ns: u64| ns as f64 / 1000.0;
-        Some(Commit {
-            backend: report.profile.backend.to_string(),
-            strategy: figures.way.strategy.to_string(),
-            polls: figures.way.polls,
-            p50_us: micros(figures.p50_ns),
-            p99_us: micros(figures.p99_ns),
-            p999_us: micros(figures.p999_ns),
-            times_before: report.times_before(),
-            doubt: report.doubt().map(|doubt| doubt.to_string()),
-        })
+    fn of(setup: &Setup, report: &ProbeReport) -> Commit {
+        let Measurement { polls, p50_ns, p99_ns, p999_ns, .. } = report.smallest;
+        let [p50_us, p99_us, p999_us] = [p50_ns, p99_ns, p999_ns].map(|ns| ns as f64 / 1000.0);
+        let (backend, strategy) = (setup.backend.to_string(), setup.strategy.to_string());
+        let doubt = report.doubt().map(|doubt| doubt.to_string());
+        Commit { backend, strategy, polls, p50_us, p99_us, p999_us, doubt }
     }
 }
 
@@ -121,7 +114,7 @@ impl Seen {
         let lost = cores.iter().map(Noise::lost_percent);
         Seen {
             crowded: report.is_some_and(|report| report.doubt() == Some(Doubt::Crowded)),
-            starved: report.is_some_and(|report| !probe::starved(&report.figures).is_empty()),
+            starved: report.is_some_and(ProbeReport::is_starved),
             most_lost: lost.max_by(f64::total_cmp),
         }
     }
@@ -176,9 +169,6 @@ impl Commit {
             "  a commit of 4 KiB: p50 {p50_us:.0} µs, p99 {p99_us:.0} µs, p99.9 {p999_us:.0} µs, by \
              {strategy} ({backend}, {waits})"
         ))?;
-        if let Some(times) = self.times_before {
-            out.line(format_args!("  that is {times:.2} times as long as in the previous measurement"))?;
-        }
         if let Some(doubt) = &self.doubt {
             out.line(format_args!("  the machine is too noisy for these results to be trusted: {doubt}"))?;
         }

@@ -10,14 +10,16 @@ mod noise;
 mod report;
 mod store;
 
-use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::anyhow;
-use thalweg::config::memory::Memory;
-use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
+use thalweg::Config;
+use thalweg::internal::auto::Auto;
+use thalweg::internal::memory::{Memory, resolved};
+use thalweg::internal::{adopt_directory, fit_log};
+use thalweg_broker::broker::MemoryPlan;
 use thalweg_tuning::{Answers, CHECKS, Check, Examined, Host, Log, Verdict};
 
 use crate::config;
@@ -166,13 +168,14 @@ fn look(global: &Global, args: &DoctorArgs) -> anyhow::Result<ExitCode> {
 fn host(global: &Global, args: &RootArgs) -> anyhow::Result<Host> {
     let config = config::engine::as_given(global)?;
     // What a log was made with counts, not what a new one would be.
-    let made = fs::read(config.data_dir.join(SUPERBLOCK_NAME)).ok();
-    let made = made.and_then(|bytes| Superblock::decode(&bytes).ok());
+    let mut made = Config::new(&config.data_dir);
+    adopt_directory(&mut made);
+    let config = resolved(&config);
     let log = Log {
         data_dir: config.data_dir,
-        shards: made.as_ref().map_or(config.shards.unwrap_or(1), |made| made.shards).into(),
+        shards: made.shards.or(config.shards).unwrap_or(1).into(),
         cache_bytes: config.cache.bytes,
-        wal_file_bytes: made.map_or(config.wal.file_bytes, |made| made.wal_file_bytes),
+        wal_file_bytes: made.wal.file_bytes.explicit().unwrap_or(config.wal.file_bytes),
     };
     match &args.root {
         None => Ok(Host::this(log)),
@@ -184,22 +187,23 @@ fn host(global: &Global, args: &RootArgs) -> anyhow::Result<Host> {
 
 /// Adds what a start would make of the settings on this host: the memory bounds, and whether it pins shards.
 fn as_started(global: &Global, mut host: Host) -> anyhow::Result<Host> {
-    let mut engine = config::engine::as_given(global)?;
-    // A file with only the engine's settings is a program's.
-    let mut broker = config::load(global, &config::ConfigArgs::default()).ok();
-    let always_pins = broker.as_ref().is_some_and(|it| it.options.always_pins());
-    if !engine.threads.pin || host.is_live() && !always_pins && !thalweg_io::pin::helps() {
+    let engine = config::engine::as_given(global)?;
+    // `auto` was decided for this host, so it says nothing about the copy of another.
+    if !engine.threads.pin && (host.is_live() || !config::engine::is_auto(global, "threads.pin")?) {
         host = host.with_unpinned_shards();
     }
+    host = host.with_stated_memory_limit(engine.memory_limit_bytes.explicit());
     let Some(limit) = host.memory_limit().filter(|_| engine.validate().is_ok()) else { return Ok(host) };
-    let bounds_bytes = match &mut broker {
-        Some(broker) => {
-            let mut node = broker.node();
-            let plan = broker.options.fit_memory(node.as_mut(), limit);
-            engine = broker.options.config.engine.clone();
-            plan.bounds_bytes
+    let (engine, bounds_bytes) = match config::load(global, &config::ConfigArgs::default()) {
+        Ok(broker) => {
+            let plan = MemoryPlan::new(&broker.config, broker.deployment(), limit);
+            (plan.config.engine, plan.bounds_bytes)
         }
-        None => thalweg::fit_log(&mut engine, Memory(limit), 0).1,
+        // A file with only the engine's settings is a program's.
+        Err(_) => {
+            let fitted = fit_log(&engine, Memory(limit), 0);
+            (fitted.config, fitted.bounds_bytes)
+        }
     };
     host.log.cache_bytes = engine.cache.bytes;
     Ok(host.with_memory_bounds(bounds_bytes))

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use thalweg_remote::store::{Failure, ObjectStore, Operation, RetryConfig, RetryingStore, StoreError, race};
+use thalweg_remote::internal::store::race;
+use thalweg_remote::store::{Failure, ObjectStore, Operation, RetryConfig, RetryingStore, StoreError};
 use thalweg_tuning::{Cost, Examined, Finding, Fix, Verdict};
 use tokio::time::timeout;
 

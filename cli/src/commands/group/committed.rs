@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use thalweg_broker::client::Cluster;
+use thalweg_broker::groups::is_forwarder;
 
 use crate::broker::{Key, retry_moves};
 
@@ -11,6 +12,13 @@ use crate::broker::{Key, retry_moves};
 pub(super) type Offsets = BTreeMap<Key, Option<i64>>;
 
 pub(super) async fn committed(cluster: &mut Cluster, group: &str) -> anyhow::Result<Offsets> {
+    Ok(commits(cluster, group).await?.0)
+}
+
+/// The offsets, and whether a forwarder has committed them.
+pub(super) async fn commits(cluster: &mut Cluster, group: &str) -> anyhow::Result<(Offsets, bool)> {
     let found = retry_moves(async || Ok(cluster.fetch_offsets(group, None, false).await?)).await?;
-    Ok(found.into_iter().map(|(key, it)| (key, (it.offset >= 0).then_some(it.offset))).collect())
+    let is_forwarder = is_forwarder(found.values().map(|it| it.metadata.as_str()));
+    let offsets = found.into_iter().map(|(key, it)| (key, (it.offset >= 0).then_some(it.offset)));
+    Ok((offsets.collect(), is_forwarder))
 }

@@ -10,7 +10,7 @@ use thalweg_broker::client::{Cluster, Isolation};
 use thalweg_broker::groups::lag;
 
 use crate::broker::{BrokerArgs, Leaders, retry_moves, topics};
-use crate::commands::group::committed::committed;
+use crate::commands::group::committed::commits;
 use crate::commands::group::members::{CLASSIC, Member, Members, members};
 use crate::global::Global;
 use crate::terminal::errors::WithHint;
@@ -34,6 +34,8 @@ struct GroupInfo {
     members: Vec<Member>,
     /// The sum over the partitions whose lag is known.
     lag: u64,
+    /// Whether it is the group of `thalweg log forward`, which reads no topic.
+    forwarder: bool,
     offsets: Vec<Progress>,
 }
 
@@ -69,7 +71,7 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &DescribeArgs) -> 
 
 async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
     // These come before the ends, so that no commit is after its partition's end.
-    let committed = committed(cluster, group).await?;
+    let (committed, is_forwarder) = commits(cluster, group).await?;
     let found = retry_moves(async || members(cluster, group).await).await?;
     if found.is_none() && committed.is_empty() {
         return Err(anyhow!("there is no group {group:?}"))
@@ -86,7 +88,8 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
     let mut keys = BTreeSet::from_iter(committed.keys().chain(readers.keys()).cloned());
     let names = BTreeSet::from_iter(keys.iter().map(|(topic, _)| topic.clone()));
     let mut leaders = Leaders::of(&topics(cluster, None).await?);
-    leaders.retain(|(topic, _)| names.contains(topic));
+    let forwarder = is_forwarder && found.members.is_empty();
+    leaders.retain(|key| if forwarder { keys.contains(key) } else { names.contains(&key.0) });
     keys.extend(leaders.iter().map(|(key, _)| key.clone()));
     let logs = leaders.logs(cluster, Isolation::ReadUncommitted).await;
     leaders.warn();
@@ -97,7 +100,7 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
             committed,
             log_start: log.map(|log| log.start),
             log_end: log.map(|log| log.end),
-            lag: log.map(|log| lag(committed, log.clone())),
+            lag: log.filter(|_| !forwarder).map(|log| lag(committed, log.clone())),
             client: readers.get(&key).cloned(),
             error: leaders.error(&key).map(str::to_owned),
             topic: key.0,
@@ -110,6 +113,7 @@ async fn ask(cluster: &mut Cluster, group: &str) -> anyhow::Result<GroupInfo> {
         state: found.state,
         assignor: found.assignor,
         lag: offsets.iter().filter_map(|it| it.lag).fold(0, u64::saturating_add),
+        forwarder,
         offsets,
         members: found.members,
     })
@@ -137,7 +141,11 @@ fn show(out: &mut Out, info: &GroupInfo) -> anyhow::Result<()> {
         out.line(format_args!("assignor  {}", info.assignor))?;
     }
     let is_partial = info.offsets.iter().any(|it| it.error.is_some());
-    out.line(format_args!("lag       {}{}", if is_partial { "at least " } else { "" }, info.lag))?;
+    if info.forwarder {
+        out.line("lag       - (a forwarder; see `thalweg log forward --status`)")?;
+    } else {
+        out.line(format_args!("lag       {}{}", if is_partial { "at least " } else { "" }, info.lag))?;
+    }
     if !info.members.is_empty() {
         let count = |member: &Member| {
             member.assignment.iter().flatten().map(|each| each.partitions.len()).sum::<usize>()

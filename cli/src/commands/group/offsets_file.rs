@@ -8,7 +8,7 @@ use std::path::Path;
 
 use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
-use thalweg_remote::text_file;
+use thalweg_remote::internal::text_file;
 
 use crate::broker::Key;
 

@@ -52,7 +52,7 @@ fn parse_position(text: &str) -> Result<Target, String> {
     }
     let rule = "expected earliest, latest, an offset, +N, -N, or a time since 1970";
     match number::count(text) {
-        Ok(by) if text.trim().starts_with(['+', '-', '\u{2212}']) => Ok(Target::Shift(by)),
+        Ok(by) if text.trim().starts_with(['+', '-']) => Ok(Target::Shift(by)),
         Ok(offset) => Ok(Target::Offset(offset)),
         Err(_) => match time::timestamp_ms(text).map_err(|cause| format!("{rule} ({cause})"))? {
             ..0 => Err(rule.to_owned()),

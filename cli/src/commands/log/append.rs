@@ -11,6 +11,7 @@ use serde_json::json;
 use thalweg::{AppendError, Batch, Engine, Header, Partition, Record};
 
 use crate::commands::log::ownership::{self, Change};
+use crate::commands::log::store::{self, StoreArgs};
 use crate::commands::log::window::{Acked, Window};
 use crate::global::Global;
 use crate::open;
@@ -54,6 +55,8 @@ pub(crate) struct AppendArgs {
     text: TextArgs,
     #[command(flatten)]
     share: open::ShareArgs,
+    #[command(flatten)]
+    store: StoreArgs,
 }
 
 impl AppendArgs {
@@ -78,6 +81,7 @@ pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode>
     let limit = config.limits.batch_bytes_max;
     let data_dir = config.data_dir.clone();
     let engine = if args.create { open::open_or_make(config) } else { open::open_existing(config) }?;
+    let engine = args.store.attach(engine)?;
     // Only the first record is refused: without input the command keeps the log open, so that it frees space.
     let mut permission = ownership::check(&engine, &data_dir, &args.name, Change::Write);
     if engine.partition(&args.name).is_err() {
@@ -101,7 +105,7 @@ pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode>
             acked.base, acked.end
         ))),
         _ => {
-            engine.close()?;
+            store::close(engine)?;
             Ok(code)
         }
     }

@@ -9,6 +9,7 @@ use thalweg::PartitionConfig;
 use crate::commands::log::describe::show;
 use crate::commands::log::ownership::{self, Change};
 use crate::commands::log::settings::Bound;
+use crate::commands::log::store::{self, StoreArgs};
 use crate::global::Global;
 use crate::open;
 use crate::values::{boolean, duration};
@@ -36,16 +37,32 @@ pub(crate) struct ConfigureArgs {
     /// Keep the tombstones of a compacted partition this long
     #[arg(long, value_name = "DURATION", value_parser = duration::millis, group = "change")]
     tombstone_age: Option<u64>,
+    /// Whether to upload the records to the object store; the retention then says how much stays on disk
+    #[arg(long, value_name = "BOOL", value_parser = boolean::parse, group = "change")]
+    tiered: Option<bool>,
+    /// Approximate size limit of a tiered partition, on disk and in the store together, or none
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true,
+          value_parser = Bound::bytes, group = "change")]
+    store_retention_bytes: Option<Bound>,
+    /// Keep the records of a tiered partition this long in the store, or none for no limit
+    #[arg(long, value_name = "DURATION", allow_negative_numbers = true,
+          value_parser = Bound::ms, group = "change")]
+    store_retention_age: Option<Bound>,
+    #[command(flatten)]
+    store: StoreArgs,
 }
 
 impl ConfigureArgs {
     fn change(&self, mut config: PartitionConfig) -> PartitionConfig {
-        if let Some(Bound(bytes_max)) = self.retention_bytes {
-            config.retention.bytes_max = bytes_max;
+        for (given, limit) in [
+            (self.retention_bytes, &mut config.retention.bytes_max),
+            (self.retention_age, &mut config.retention.age_max_ms),
+            (self.store_retention_bytes, &mut config.store_retention.bytes_max),
+            (self.store_retention_age, &mut config.store_retention.age_max_ms),
+        ] {
+            *limit = given.map_or(*limit, |bound| bound.0);
         }
-        if let Some(Bound(age_max_ms)) = self.retention_age {
-            config.retention.age_max_ms = age_max_ms;
-        }
+        config.tiered = self.tiered.unwrap_or(config.tiered);
         config.expire_by_timestamp = self.expire_by_timestamp.unwrap_or(config.expire_by_timestamp);
         config.compact = self.compact.unwrap_or(config.compact);
         config.tombstone_age_ms = self.tombstone_age.unwrap_or(config.tombstone_age_ms);
@@ -56,9 +73,15 @@ impl ConfigureArgs {
 /// Changes the settings that are given, and shows the partition.
 pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let engine = open::open_existing(config.clone())?;
-    // A topic always counts from the arrival.
-    let change = if args.expire_by_timestamp == Some(true) { Change::Write } else { Change::Shrink };
+    let engine = args.store.attach(open::open_existing(config.clone())?)?;
+    if args.tiered == Some(true) {
+        store::require(&engine)?;
+    }
+    // A topic always counts from the arrival, and its broker decides what the store keeps.
+    let sets_store =
+        args.tiered.is_some() || args.store_retention_bytes.or(args.store_retention_age).is_some();
+    let change =
+        if args.expire_by_timestamp == Some(true) || sets_store { Change::Write } else { Change::Shrink };
     ownership::check(&engine, &config.data_dir, &args.name, change)?;
     let partition = open::partition(&engine, &args.name)?;
     let config = args.change(open::describe(&engine, &partition)?.config);
@@ -70,7 +93,7 @@ pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitC
     let configured = partition.configure(config).wait();
     configured.with_context(|| format!("{:?} was not changed", args.name))?;
     let info = open::describe(&engine, &partition)?;
-    engine.close()?;
+    store::close(engine)?;
     show(global, &info)?;
     Ok(ExitCode::SUCCESS)
 }

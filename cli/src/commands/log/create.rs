@@ -10,6 +10,7 @@ use thalweg::{ControlError, PartitionConfig, Retention};
 use crate::commands::log::info::JsonPartition;
 use crate::commands::log::ownership::{self, Change};
 use crate::commands::log::settings::Bound;
+use crate::commands::log::store::{self, StoreArgs};
 use crate::global::Global;
 use crate::open;
 use crate::terminal::errors::WithHint;
@@ -36,9 +37,22 @@ pub(crate) struct CreateArgs {
     /// Keep the tombstones of a compacted partition this long [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = duration::millis, requires = "compact")]
     tombstone_age: Option<u64>,
+    /// Upload the records to the object store; the retention then says how much stays on disk
+    #[arg(long)]
+    tiered: bool,
+    /// Approximate size limit of a tiered partition, on disk and in the store together
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = Bound::bytes,
+          requires = "tiered")]
+    store_retention_bytes: Option<Bound>,
+    /// Keep the records of a tiered partition this long in the store
+    #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms,
+          requires = "tiered")]
+    store_retention_age: Option<Bound>,
     /// Succeed if the partition already exists, and change only limits that are new and keep more
     #[arg(long)]
     if_not_exists: bool,
+    #[command(flatten)]
+    store: StoreArgs,
 }
 
 /// For `--json`.
@@ -57,6 +71,11 @@ impl CreateArgs {
                 bytes_max: self.retention_bytes.unwrap_or_default().0,
                 age_max_ms: self.retention_age.unwrap_or_default().0,
             },
+            store_retention: Retention {
+                bytes_max: self.store_retention_bytes.unwrap_or_default().0,
+                age_max_ms: self.store_retention_age.unwrap_or_default().0,
+            },
+            tiered: self.tiered,
             expire_by_timestamp: self.expire_by_timestamp,
             compact: self.compact,
             tombstone_age_ms: self.tombstone_age.unwrap_or(defaults.tombstone_age_ms),
@@ -68,7 +87,10 @@ impl CreateArgs {
 /// Makes a partition, and the data directory if there is none.
 pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let engine = open::open_or_make(config.clone())?;
+    let engine = args.store.attach(open::open_or_make(config.clone())?)?;
+    if args.tiered {
+        store::require(&engine)?;
+    }
     ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
     let made = engine.partition(&args.name).is_err();
     let created = match made || args.if_not_exists {
@@ -97,6 +119,6 @@ pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode
         ));
     }
     out.flush()?;
-    engine.close()?;
+    store::close(engine)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::commands::log::info::JsonPartition;
 use crate::commands::log::ownership::{self, Change};
+use crate::commands::log::store::{self, StoreArgs};
 use crate::global::Global;
 use crate::open;
 use crate::terminal::ask::Consent;
@@ -18,6 +19,8 @@ pub(crate) struct DeleteArgs {
     name: String,
     #[command(flatten)]
     consent: Consent,
+    #[command(flatten)]
+    store: StoreArgs,
 }
 
 /// For `--json`: the partition as it was.
@@ -31,16 +34,19 @@ struct Deleted<'a> {
 /// Deletes a partition.
 pub(crate) fn run(global: &Global, args: &DeleteArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let engine = open::open_existing(config.clone())?;
+    let engine = args.store.attach(open::open_existing(config.clone())?)?;
     ownership::check(&engine, &config.data_dir, &args.name, Change::Delete)?;
     let partition = open::partition(&engine, &args.name)?;
     let info = open::describe(&engine, &partition)?;
-    let bytes = size(info.bytes);
+    let bytes = match info.store_bytes {
+        0 => size(info.bytes),
+        stored => format!("{} on disk, {} in the store", size(info.bytes), size(stored)),
+    };
     let what = format!("{:?} with offsets {}..{} ({bytes})", info.name, info.log_start, info.flushed);
     args.consent
         .require(&format!("Permanently delete {what}?"), &format!("{:?} was not deleted", info.name))?;
     engine.delete(&args.name)?;
     print_result(global, &Deleted { info: (&info).into(), deleted: true }, format_args!("deleted {what}"))?;
-    engine.close()?;
+    store::close(engine)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use thalweg::PartitionInfo;
 
+use crate::commands::log::archive::ArchiveArgs;
 use crate::commands::log::info::JsonPartition;
 use crate::global::Global;
 use crate::open;
@@ -16,11 +17,16 @@ use crate::terminal::times::duration;
 pub(crate) struct DescribeArgs {
     /// The partition's name
     name: String,
+    #[command(flatten)]
+    archive: ArchiveArgs,
 }
 
 /// Shows a partition with its settings.
 pub(crate) fn run(global: &Global, args: &DescribeArgs) -> anyhow::Result<ExitCode> {
-    let info = open::view(global, |view| view.describe(&args.name))?;
+    let info = match args.archive.open(global)? {
+        Some(archive) => archive.partition(&args.name)?.info().wait()?,
+        None => open::view(global, |view| view.describe(&args.name))?,
+    };
     show(global, &info)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -31,7 +37,7 @@ pub(crate) fn show(global: &Global, info: &PartitionInfo) -> anyhow::Result<()> 
     if global.json {
         out.json(&JsonPartition::from(info))?;
     } else {
-        for (what, value) in lines(info) {
+        for (what, value) in lines(info).into_iter().chain(store_lines(info).into_iter().flatten()) {
             out.line(format_args!("{what:<16} {value}"))?;
         }
     }
@@ -54,4 +60,17 @@ fn lines(info: &PartitionInfo) -> [(&'static str, String); 9] {
         ("retention bytes", config.retention.bytes_max.map_or("none".to_owned(), size)),
         ("compact", if config.compact { tombstones() } else { "no".to_owned() }),
     ]
+}
+
+fn store_lines(info: &PartitionInfo) -> Option<[(&'static str, String); 5]> {
+    let retention = info.config.store_retention;
+    (info.config.tiered || info.store_end.is_some()).then(|| {
+        [
+            ("disk start", info.local_start.to_string()),
+            ("uploaded end", info.store_end.map_or("none".to_owned(), |end| end.to_string())),
+            ("bytes in store", size(info.store_bytes)),
+            ("store max age", retention.age_max_ms.map_or("none".to_owned(), duration)),
+            ("store max bytes", retention.bytes_max.map_or("none".to_owned(), size)),
+        ]
+    })
 }

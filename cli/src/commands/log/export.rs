@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
-use anyhow::{Context, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use serde::Serialize;
 use thalweg::{Offset, PartitionId};
 
+use crate::commands::log::archive::ArchiveArgs;
 use crate::commands::log::decoder::Hidden;
 use crate::commands::log::origin::Origin;
 use crate::commands::log::sink::Sink;
@@ -23,10 +24,13 @@ use crate::records::reading::{IsolationLevel, Place, Start};
 use crate::records::text::Head;
 use crate::records::trimmed::Trimmed;
 use crate::terminal::errors::WithHint;
-use crate::terminal::escape::write_json;
+use crate::terminal::escape::write_json_line;
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{Out, remark};
 use crate::terminal::progress::{Progress, ProgressKind, Unit};
+
+/// Bytes written between two updates of the progress, each of which costs more than a small record.
+const PROGRESS_STEP_BYTES: u64 = 64 << 10;
 
 /// Arguments of `thalweg log export`.
 #[derive(Debug, clap::Args)]
@@ -61,6 +65,8 @@ pub(crate) struct ExportArgs {
     isolation: IsolationLevel,
     #[command(flatten)]
     trimmed: Trimmed,
+    #[command(flatten)]
+    archive: ArchiveArgs,
     /// How to show progress
     #[arg(long, value_enum, default_value_t)]
     progress: ProgressKind,
@@ -78,6 +84,9 @@ struct Written {
     /// The last line came without a newline. One is written if there is another record.
     #[serde(skip)]
     newline_due: bool,
+    /// Reused for each line of JSON.
+    #[serde(skip)]
+    json: Vec<u8>,
 }
 
 /// What an export did, for `--json`.
@@ -96,7 +105,8 @@ struct Summary<'a> {
 
 /// Writes the values of a partition to a file.
 pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode> {
-    let mut origin = Origin::open(open::config(global)?, &args.name, args.trimmed)?;
+    let mut origin =
+        Origin::open(open::config(global)?, args.archive.open(global)?, &args.name, args.trimmed)?;
     origin.isolation = args.isolation;
     let info = origin.info.clone();
     let (from, to) = (origin.resolve(args.from)?, origin.resolve(args.to)?);
@@ -106,15 +116,19 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let stopped = || interrupt.as_ref().is_some_and(Interrupt::is_set);
     let mut progress = Progress::start(args.progress, Unit::Records, Some(to.0 - from.0));
     let (mut written, mut hidden) = (Written::default(), Hidden::default());
-    let (to_stdout, mut head) = (sink.is_stdout(), Head::default());
+    let (to_stdout, mut head, mut progress_at) = (sink.is_stdout(), Head::default(), 0);
     if from < to {
         hidden = origin.visit_before(Start::Offset(from), to, &mut |record| {
             if stopped() {
                 return Ok(ControlFlow::Break(()));
             }
             args.check(record, &mut head)?;
-            failed(written.write(&mut sink, args.format.unwrap_or_default(), record), &args.file)?;
-            progress.show(record.offset.0 - from.0, || progress_line(&written));
+            let format = args.format.unwrap_or_default();
+            written.write(&mut sink, format, record).map_err(|error| cannot_write(error, &args.file))?;
+            if written.bytes >= progress_at {
+                progress_at = written.bytes + PROGRESS_STEP_BYTES;
+                progress.show(record.offset.0 - from.0, || progress_line(&written));
+            }
             Ok(ControlFlow::Continue(()))
         })?;
     }
@@ -125,7 +139,7 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
         remark(format_args!("interrupted: {} was not written", args.file.display()));
         return Ok(interrupt.exit_code());
     }
-    failed(sink.finish(), &args.file)?;
+    sink.finish().map_err(|error| cannot_write(error, &args.file))?;
     let missing = to.0 - from.0 - written.records - hidden.markers - hidden.uncommitted;
     if missing > 0 {
         remark(format_args!(
@@ -139,7 +153,8 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     match (global.json, to_stdout) {
         (true, true) => {
             // As with any remark, a failure to write to standard error is ignored.
-            let _ = write_json(io::stderr(), &summary).and_then(|()| writeln!(io::stderr()));
+            let mut line = Vec::new();
+            let _ = write_json_line(&mut line, &summary).and_then(|()| io::stderr().write_all(&line));
         }
         (false, true) => {}
         (_, false) => say(global, &summary)?,
@@ -173,11 +188,9 @@ impl ExportArgs {
 }
 
 /// Names the file; standard output names itself.
-fn failed(done: io::Result<()>, file: &Path) -> anyhow::Result<()> {
-    if file == Path::new("-") {
-        return Ok(done?);
-    }
-    done.with_context(|| format!("cannot write {}", file.display()))
+fn cannot_write(error: io::Error, file: &Path) -> anyhow::Error {
+    let error = anyhow::Error::from(error);
+    if file == Path::new("-") { error } else { error.context(format!("cannot write {}", file.display())) }
 }
 
 fn progress_line(written: &Written) -> String {
@@ -221,11 +234,9 @@ impl Written {
                 self.newline_due = bare;
             }
             Framing::Jsonl => {
-                let mut line = Vec::new();
-                write_json(&mut line, &JsonRecord::new(record, None))?;
-                line.push(b'\n');
-                sink.write_all(&line)?;
-                self.bytes += line.len() as u64;
+                write_json_line(&mut self.json, &JsonRecord::new(record, None))?;
+                sink.write_all(&self.json)?;
+                self.bytes += self.json.len() as u64;
             }
             Framing::LengthPrefixed => {
                 let len = u32::try_from(value.len()).map_err(io::Error::other)?.to_be_bytes();

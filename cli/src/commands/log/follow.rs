@@ -1,21 +1,22 @@
 //! `thalweg log tail -f`: follows a partition through any number of writers.
 
+use std::future::poll_fn;
+use std::task::Poll;
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use thalweg::{
-    AttachError, BatchView, Config, LockError, Offset, OpenError, Partition, PartitionInfo, ReadFrom,
-};
+use thalweg::detail::LockError;
+use thalweg::internal::block_on;
+use thalweg::{AttachError, BatchView, Config, Offset, OpenError, Partition, PartitionInfo, ReadFrom};
 use thalweg_io::lock::LOCK_FILE;
+use thalweg_remote::Archive;
 
 use crate::commands::log::decoder::Decoder;
 use crate::open;
 use crate::records::reading::{Printer, Start};
-use crate::records::trimmed::{self, Trimmed, require_on_disk};
+use crate::records::trimmed::{self, Trimmed, reach};
 
-/// The shortest pause between two polls that find nothing.
-const PAUSE_MIN: Duration = Duration::from_millis(2);
 /// How often a replica's directory is polled for a writer that has come and gone.
 const REPLICA_PAUSE: Duration = Duration::from_millis(200);
 /// The most that is read from a replica before it is printed.
@@ -41,14 +42,19 @@ pub(super) fn follow(
     let mut decoder = Decoder::new(partition, Start::Offset(next), Offset(u64::MAX));
     while !printer.is_done() {
         let skipped = reader.skipped();
-        let next = reader.try_next();
+        let mut next = reader.try_next();
+        if matches!(next, Ok(None)) {
+            printer.flush()?;
+            next = block_on(poll_fn(|context| match reader.poll_next(context) {
+                // Report skipped records now, because no other may follow.
+                Poll::Pending if reader.skipped() != skipped => Poll::Ready(Ok(None)),
+                polled => polled.map(Option::transpose),
+            }));
+        }
         trimmed.check(format_args!("{name:?}"), reader.skipped() - skipped)?;
         match next {
             Ok(Some(batch)) => _ = decoder.visit(&batch, &mut |record| printer.record(record))?,
-            Ok(None) => {
-                printer.flush()?;
-                sleep(reader.poll_interval().max(PAUSE_MIN));
-            }
+            Ok(None) => {}
             Err(AttachError::Replica(_)) => {
                 return follow_replica(config, partition, reader.position(), trimmed, printer);
             }
@@ -61,6 +67,29 @@ pub(super) fn follow(
         }
     }
     printer.flush()
+}
+
+/// As [`follow`], for the records that reach a store.
+pub(super) fn follow_uploads(
+    archive: &Archive,
+    partition: &PartitionInfo,
+    next: Offset,
+    trimmed: Trimmed,
+    printer: &mut Printer,
+) -> anyhow::Result<()> {
+    let (name, stored) = (&partition.name, archive.partition(&partition.name)?);
+    require_same(partition, &stored.info().wait()?)?;
+    let mut reader = stored.read(ReadFrom::Offset(next)).skip_trimmed();
+    let mut decoder = Decoder::new(partition, Start::Offset(next), Offset(u64::MAX));
+    while !printer.is_done() {
+        let skipped = reader.skipped();
+        let Some(batch) = reader.next() else { break };
+        trimmed.check(format_args!("{name:?}"), reader.skipped() - skipped)?;
+        let batch = batch.with_context(|| format!("cannot read {name:?}"))?;
+        _ = decoder.visit(&batch, &mut |record| printer.record(record))?;
+        printer.flush()?;
+    }
+    Ok(())
 }
 
 fn require_same(partition: &PartitionInfo, found: &PartitionInfo) -> anyhow::Result<()> {
@@ -120,14 +149,14 @@ fn read_replica(
     };
     let name = &partition.name;
     let replica = open::partition_to_read(&engine, name)?;
-    let info = open::describe(&engine, &replica)?;
+    let mut info = open::describe(&engine, &replica)?;
     require_same(partition, &info)?;
     let end = info.flushed;
     ensure!(next <= end, "{name:?} was truncated to offset {}, below records that were printed", end.0);
     if let Some(printed) = printed {
         ensure!(!is_replaced(&replica, printed), "{name:?} was truncated, and printed records were replaced");
     }
-    require_on_disk(&info, next)?;
+    reach(&replica, &mut info, next)?;
     trimmed.check(format_args!("{name:?}"), info.log_start.0.saturating_sub(next.0))?;
     let (mut batches, mut bytes) = (Vec::new(), 0);
     for batch in replica.read(ReadFrom::Offset(next.max(info.log_start))).to_end() {

@@ -13,6 +13,7 @@ use thalweg::{Batch, Config, Offset, PartitionId, Record};
 
 use crate::commands::log::append::explain;
 use crate::commands::log::ownership::{self, Change};
+use crate::commands::log::store::{self, StoreArgs};
 use crate::commands::log::window::{Acked, Window};
 use crate::global::Global;
 use crate::open;
@@ -53,6 +54,8 @@ pub(crate) struct ImportArgs {
     acks: Option<PathBuf>,
     #[command(flatten)]
     share: open::ShareArgs,
+    #[command(flatten)]
+    store: StoreArgs,
 }
 
 /// What an import did, for `--json`.
@@ -131,7 +134,7 @@ fn store(
     acks: Option<File>,
     progress: Progress,
 ) -> anyhow::Result<(Stored, anyhow::Result<()>)> {
-    let engine = open::open_or_make(config.clone())?;
+    let engine = args.store.attach(open::open_or_make(config.clone())?)?;
     ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
     let partition = open::partition_or_make(&engine, &args.name)?;
     args.share.apply(&engine)?;
@@ -141,7 +144,7 @@ fn store(
     let done = import.run();
     let acked = import.window.acked();
     import.progress.finish(|| progress_line(&acked));
-    let closed = engine.close();
+    let closed = store::close(engine);
     Ok((Stored { id: Some(partition.id()), acked }, done.and_then(|()| Ok(closed?))))
 }
 

@@ -18,6 +18,8 @@ pub(crate) struct JsonPartition<'a> {
     log_end: Offset,
     bytes: u64,
     segments: u64,
+    store_end: Option<Offset>,
+    store_bytes: u64,
 }
 
 impl<'a> From<&'a PartitionInfo> for JsonPartition<'a> {
@@ -33,6 +35,8 @@ impl<'a> From<&'a PartitionInfo> for JsonPartition<'a> {
             log_end: *log_end,
             bytes: info.bytes,
             segments: info.segments,
+            store_end: info.store_end,
+            store_bytes: info.store_bytes,
         }
     }
 }
@@ -43,7 +47,8 @@ pub(crate) fn keeps(config: &PartitionConfig) -> String {
     let bytes = config.retention.bytes_max.map(size);
     let compact = config.compact.then(|| "last of each key".to_owned());
     let words: Vec<String> = [age, bytes, compact].into_iter().flatten().collect();
-    if words.is_empty() { "all".to_owned() } else { words.join(", ") }
+    let on_disk = if words.is_empty() { "all".to_owned() } else { words.join(", ") };
+    if config.tiered { format!("{on_disk} (tiered)") } else { on_disk }
 }
 
 #[cfg(test)]

@@ -6,14 +6,18 @@ use std::process::ExitCode;
 use anyhow::Context;
 use thalweg::PartitionInfo;
 
+use crate::commands::log::archive::ArchiveArgs;
 use crate::commands::log::info::{JsonPartition, keeps};
 use crate::global::Global;
 use crate::open;
 use crate::terminal::output::{Out, remark, size, table};
 
 /// Lists the partitions by name. If a shard cannot be read, lists those of the others, and then fails.
-pub(crate) fn run(global: &Global) -> anyhow::Result<ExitCode> {
-    let (found, failure) = open::view(global, |view| view.readable_partitions())?;
+pub(crate) fn run(global: &Global, args: &ArchiveArgs) -> anyhow::Result<ExitCode> {
+    let (found, failure) = match args.open(global)? {
+        Some(archive) => (archive.partitions()?, None),
+        None => open::view(global, |view| view.readable_partitions())?,
+    };
     let mut out = Out::new()?;
     if global.json {
         found.iter().try_for_each(|info| out.json(&JsonPartition::from(info)))?;

@@ -1,11 +1,13 @@
 //! `thalweg log`: partitions from a shell.
 
 mod append;
+mod archive;
 mod configure;
 mod create;
 mod decoder;
 mod delete;
 mod describe;
+mod erase;
 mod export;
 mod follow;
 mod forward;
@@ -17,6 +19,7 @@ mod ownership;
 mod read;
 mod settings;
 mod sink;
+mod store;
 mod subscription;
 mod tail;
 mod trim;
@@ -35,10 +38,10 @@ pub(crate) enum LogCommand {
     Create(create::CreateArgs),
     /// List the partitions
     #[command(visible_alias = "ls")]
-    List,
+    List(archive::ArchiveArgs),
     /// Show a partition with its settings
     Describe(describe::DescribeArgs),
-    /// Change a partition's retention and compaction settings
+    /// Change a partition's retention, compaction and tiering settings
     Configure(configure::ConfigureArgs),
     /// Append records, and print the offset of each
     Append(append::AppendArgs),
@@ -56,13 +59,15 @@ pub(crate) enum LogCommand {
     Trim(trim::TrimArgs),
     /// Delete a partition and its records
     Delete(delete::DeleteArgs),
+    /// Erase trimmed, deleted and compacted records from the files and the object store now
+    Erase(erase::EraseArgs),
 }
 
 impl LogCommand {
     pub(crate) fn run(self, global: &Global) -> anyhow::Result<ExitCode> {
         match self {
             LogCommand::Create(args) => create::run(global, &args),
-            LogCommand::List => list::run(global),
+            LogCommand::List(args) => list::run(global, &args),
             LogCommand::Describe(args) => describe::run(global, &args),
             LogCommand::Configure(args) => configure::run(global, &args),
             LogCommand::Append(args) => append::run(global, args),
@@ -73,6 +78,7 @@ impl LogCommand {
             LogCommand::Forward(args) => forward::run(global, &args),
             LogCommand::Trim(args) => trim::run(global, &args),
             LogCommand::Delete(args) => delete::run(global, &args),
+            LogCommand::Erase(args) => erase::run(global, &args),
         }
     }
 }

@@ -1,20 +1,23 @@
-//! Where a reading command gets its records: a reader that takes no lock, or an open engine.
+//! Where a reading command gets its records: a reader that takes no lock, an open engine, or a store.
 
 use std::ops::ControlFlow;
 
 use anyhow::Context;
+use thalweg::internal::ViewExt;
 use thalweg::{BatchView, Config, Engine, Offset, Partition, PartitionInfo, ReadFrom, SharedReader};
+use thalweg_remote::Archive;
 
 use crate::commands::log::decoder::{Decoder, Hidden, Uncommitted};
 use crate::open;
 use crate::records::entry::Visit;
 use crate::records::reading::{IsolationLevel, Place, Printer, Start};
-use crate::records::trimmed::{self, Trimmed};
+use crate::records::trimmed::{self, NotOnDisk, Trimmed};
 use crate::terminal::output::remark;
 
 enum Access {
     Engine(Box<Engine>, Partition),
     Shared(Box<SharedReader>),
+    Archive(Archive, Partition),
 }
 
 /// A partition that is open for reading, up to where it ended then.
@@ -27,15 +30,21 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
-    pub(crate) fn open(config: Config, name: &str, trimmed: Trimmed) -> anyhow::Result<Origin> {
-        if let Some(reader) = open::reader(&config.data_dir, name, ReadFrom::Earliest, trimmed)? {
-            let info = reader.info().clone();
-            return Ok(Origin {
-                info,
-                isolation: IsolationLevel::ReadUncommitted,
-                trimmed,
-                access: Access::Shared(Box::new(reader.to_end())),
-            });
+    pub(crate) fn open(
+        config: Config,
+        archive: Option<Archive>,
+        name: &str,
+        trimmed: Trimmed,
+    ) -> anyhow::Result<Origin> {
+        let new =
+            |info, access| Ok(Origin { info, isolation: IsolationLevel::ReadUncommitted, trimmed, access });
+        if let Some(archive) = archive {
+            let partition = archive.partition(name)?;
+            return new(partition.info().wait()?, Access::Archive(archive, partition));
+        }
+        // A reader from `Earliest` would ask the store for its start.
+        if let Some(reader) = open::reader(&config.data_dir, name, ReadFrom::Latest, trimmed)? {
+            return new(reader.info().clone(), Access::Shared(Box::new(reader.to_end())));
         }
         // A running writer may truncate a replica, so the lock has to keep writers out.
         let engine = open::open_read_only(config)?;
@@ -54,7 +63,7 @@ impl Origin {
     }
 
     /// The offset that `place` means. Fails if that depends on an end that an unreadable shard hides.
-    pub(crate) fn resolve(&self, place: Place) -> anyhow::Result<Offset> {
+    pub(crate) fn resolve(&mut self, place: Place) -> anyhow::Result<Offset> {
         let (name, known) = (&self.info.name, self.info.flushed);
         let needs_end = match place {
             Place::Earliest => false,
@@ -64,9 +73,21 @@ impl Origin {
         if needs_end && let Access::Shared(reader) = &self.access {
             let unknown =
                 || format!("cannot find the end of {name:?}, which is readable up to offset {known}");
-            reader.view().describe(name).with_context(unknown)?;
+            reader.view().describe_local(name).with_context(unknown)?;
         }
-        place.resolve(&self.info)
+        place.resolve(&self.partition()?, &mut self.info)
+    }
+
+    /// As [`trimmed::reach`].
+    pub(crate) fn reach(&mut self, from: Offset) -> anyhow::Result<()> {
+        trimmed::reach(&self.partition()?, &mut self.info, from)
+    }
+
+    fn partition(&self) -> anyhow::Result<Partition> {
+        match &self.access {
+            Access::Engine(_, partition) | Access::Archive(_, partition) => Ok(partition.clone()),
+            Access::Shared(reader) => Ok(reader.view().partition(&self.info.name)?),
+        }
     }
 
     /// Prints the records from `start` to the end.
@@ -99,6 +120,8 @@ impl Origin {
             decoder.visit(batch, visit)
         })?;
         if let Some(first) = first_transaction.filter(|first| *first < end) {
+            // Without the store, the disk's start is inside this batch.
+            self.reach(first).or_else(|error| if error.is::<NotOnDisk>() { Ok(()) } else { Err(error) })?;
             // The outcome of a transaction follows its records, so the rest is read twice.
             let (from, mut uncommitted) =
                 (ReadFrom::Offset(first.max(self.info.log_start)), Uncommitted::default());
@@ -124,15 +147,17 @@ impl Origin {
     fn batches(&mut self, from: ReadFrom, visit: &mut VisitBatch<'_>) -> anyhow::Result<u64> {
         let name = &self.info.name;
         match &mut self.access {
-            Access::Engine(_, partition) => {
-                let reader = partition.read(from).to_end();
+            Access::Engine(_, partition) | Access::Archive(_, partition) => {
+                // Later uploads extend an archive's partition.
+                let end = if self.info.config.compact { Offset(u64::MAX) } else { self.info.flushed };
+                let reader = partition.read(from).until(ReadFrom::Offset(end)).to_end();
                 let mut reader = if self.trimmed.skip_trimmed { reader.skip_trimmed() } else { reader };
                 visit_all(name, &mut reader, visit)?;
                 Ok(reader.skipped())
             }
             Access::Shared(reader) => {
                 let before = reader.skipped();
-                reader.seek(from)?;
+                reader.seek(from).map_err(|error| trimmed::explain(error.into()))?;
                 visit_all(name, &mut *reader, visit)?;
                 Ok(reader.skipped() - before)
             }
@@ -143,6 +168,10 @@ impl Origin {
         match self.access {
             Access::Engine(engine, _) => Ok(engine.close()?),
             Access::Shared(_) => Ok(()),
+            Access::Archive(archive, _) => {
+                drop(archive);
+                Ok(())
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::process::ExitCode;
 
+use crate::commands::log::archive::ArchiveArgs;
 use crate::commands::log::origin::Origin;
 use crate::commands::log::subscription::SubscriptionArgs;
 use crate::global::Global;
@@ -40,6 +41,8 @@ pub(crate) struct ReadArgs {
     #[command(flatten)]
     trimmed: Trimmed,
     #[command(flatten)]
+    archive: ArchiveArgs,
+    #[command(flatten)]
     cursor: SubscriptionArgs,
 }
 
@@ -48,9 +51,10 @@ pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> 
     let config = open::config(global)?;
     let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
     if args.cursor.subscription.is_some() {
+        args.archive.read_through();
         return args.cursor.read(config, &args.name, args.trimmed, &mut printer).map(|()| ExitCode::SUCCESS);
     }
-    let mut origin = Origin::open(config, &args.name, args.trimmed)?;
+    let mut origin = Origin::open(config, args.archive.open(global)?, &args.name, args.trimmed)?;
     origin.isolation = args.isolation;
     let start = match args.from_timestamp {
         Some(timestamp_ms) => Start::Timestamp(timestamp_ms),

@@ -6,7 +6,7 @@ use thalweg_remote::subscriptions::Cursors;
 use crate::commands::log::origin::Origin;
 use crate::open;
 use crate::records::reading::{Printer, Start};
-use crate::records::trimmed::{Trimmed, require_on_disk};
+use crate::records::trimmed::Trimmed;
 use crate::terminal::errors::WithHint;
 
 /// A command that is killed prints at most this many records again.
@@ -35,11 +35,12 @@ impl SubscriptionArgs {
         let subscription = self.subscription.as_deref().unwrap_or_default();
         #[cfg(feature = "etcd")]
         if !self.etcd.is_empty() {
-            use thalweg_remote::leases::{Etcd, EtcdOptions};
+            use thalweg_remote::internal::leases::{Etcd, EtcdOptions};
+            use thalweg_remote::internal::subscriptions::cursors_in_store;
             let runtime =
                 tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
             let etcd = runtime.block_on(Etcd::connect_with(&self.etcd, &EtcdOptions::from_env()))?;
-            let cursors = Cursors::in_store(std::sync::Arc::new(etcd), runtime.handle().clone());
+            let cursors = cursors_in_store(std::sync::Arc::new(etcd), runtime.handle().clone());
             return read(open::open_read_only(config)?, name, &cursors, subscription, trimmed, printer);
         }
         let engine = open::open_existing(config)?;
@@ -62,10 +63,11 @@ fn read(
     anyhow::ensure!(partition.as_replica().is_none(), AttachError::Replica(name.to_owned()));
     let subscription = cursors.subscription(subscription, &partition);
     let mut origin = Origin::of(engine, partition, trimmed)?;
-    let (position, start) = (subscription.position().wait()?, origin.info.log_start);
-    require_on_disk(&origin.info, position.unwrap_or(Offset(0)))
+    let position = subscription.position().wait()?;
+    origin
+        .reach(position.unwrap_or(Offset(0)))
         .hint("read the subscription in the program that runs tiered storage")?;
-    let (mut next, end) = (position.unwrap_or(start), origin.info.flushed);
+    let (mut next, end) = (position.unwrap_or(origin.info.log_start), origin.info.flushed);
     if next > end {
         let error = anyhow::anyhow!("the subscription is at offset {next}, but {name:?} ends at {end}");
         return Err(error).hint("it belongs to another log; use a new name");

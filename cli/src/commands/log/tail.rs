@@ -6,13 +6,15 @@ use std::process::ExitCode;
 
 use thalweg::Offset;
 
-use crate::commands::log::follow::follow;
+use crate::commands::log::archive::ArchiveArgs;
+use crate::commands::log::follow::{follow, follow_uploads};
 use crate::commands::log::origin::Origin;
 use crate::global::Global;
 use crate::open;
 use crate::records::reading::{Printer, RecordFormat, Start};
-use crate::records::trimmed::{Trimmed, require_on_disk};
+use crate::records::trimmed::Trimmed;
 use crate::terminal::errors::WithHint;
+use crate::terminal::output::exit_when_reader_is_gone;
 use crate::values::number;
 
 /// Arguments of `thalweg log tail`.
@@ -34,18 +36,26 @@ pub(crate) struct TailArgs {
     format: Option<RecordFormat>,
     #[command(flatten)]
     trimmed: Trimmed,
+    #[command(flatten)]
+    archive: ArchiveArgs,
 }
 
 /// Prints the last records.
 pub(crate) fn run(global: &Global, args: &TailArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
-    let mut origin = Origin::open(config.clone(), &args.name, args.trimmed)?;
+    let archive = args.archive.open(global)?;
+    let _view = archive.is_none().then(|| open::for_few_reads(&config.data_dir));
+    let mut origin = Origin::open(config.clone(), archive.clone(), &args.name, args.trimmed)?;
     let start = start_of_last(&mut origin, args.lines)?;
     let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
     if args.follow {
+        exit_when_reader_is_gone()?;
         let partition = origin.info.clone();
         origin.close()?;
-        follow(&config, &partition, start, args.trimmed, &mut printer)?;
+        match archive {
+            Some(archive) => follow_uploads(&archive, &partition, start, args.trimmed, &mut printer)?,
+            None => follow(&config, &partition, start, args.trimmed, &mut printer)?,
+        }
     } else {
         origin.print(&mut printer, Start::Offset(start))?;
         origin.close()?;
@@ -56,10 +66,9 @@ pub(crate) fn run(global: &Global, args: &TailArgs) -> anyhow::Result<ExitCode> 
 /// The offset of the `count`-th record from the end. Compaction and repairs leave offsets empty,
 /// so it may be further back than `count` offsets.
 fn start_of_last(origin: &mut Origin, count: usize) -> anyhow::Result<Offset> {
-    let info = origin.info.clone();
-    let mut span = count as u64;
+    let (end, mut span) = (origin.info.flushed, count as u64);
     while span > 0 {
-        let from = Offset(info.flushed.0.saturating_sub(span)).max(info.log_start);
+        let from = (end - span).max(origin.info.log_start);
         let mut last = VecDeque::new();
         origin.visit(Start::Offset(from), &mut |record| {
             if last.len() == count {
@@ -68,14 +77,13 @@ fn start_of_last(origin: &mut Origin, count: usize) -> anyhow::Result<Offset> {
             last.push_back(record.offset);
             Ok(ControlFlow::Continue(()))
         })?;
-        if last.len() < count && from == info.log_start {
-            require_on_disk(&info, Offset(0))
-                .hint(format!("for those on this disk, give `-n {}`", last.len()))?;
+        if last.len() < count && from == origin.info.log_start {
+            origin.reach(Offset(0)).hint(format!("for those on this disk, give `-n {}`", last.len()))?;
         }
-        if last.len() == count || from == info.log_start {
-            return Ok(last.front().copied().unwrap_or(info.flushed));
+        if last.len() == count || from <= origin.info.log_start {
+            return Ok(last.front().copied().unwrap_or(end));
         }
         span = span.saturating_mul(4);
     }
-    Ok(info.flushed)
+    Ok(end)
 }

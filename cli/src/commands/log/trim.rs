@@ -9,6 +9,7 @@ use thalweg::{ControlError, Offset};
 
 use crate::commands::log::info::JsonPartition;
 use crate::commands::log::ownership::{self, Change};
+use crate::commands::log::store::{self, StoreArgs};
 use crate::global::Global;
 use crate::open;
 use crate::terminal::errors::Hint;
@@ -25,8 +26,10 @@ pub(crate) struct TrimArgs {
     before: u64,
     /// Only free the disk of a tiered partition, and leave its object store as it is. If some of the records
     /// are not uploaded yet, those and all before them are lost
-    #[arg(long)]
+    #[arg(long, conflicts_with = "store")]
     local: bool,
+    #[command(flatten)]
+    store: StoreArgs,
 }
 
 /// For `--json`.
@@ -42,6 +45,7 @@ struct Trimmed<'a> {
 pub(crate) fn run(global: &Global, args: &TrimArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
     let engine = open::open_existing(config.clone())?;
+    let engine = if args.local { engine } else { args.store.attach(engine)? };
     ownership::check(&engine, &config.data_dir, &args.name, Change::Shrink)?;
     let partition = open::partition(&engine, &args.name)?;
     let before = open::describe(&engine, &partition)?;
@@ -52,7 +56,9 @@ pub(crate) fn run(global: &Global, args: &TrimArgs) -> anyhow::Result<ExitCode> 
                 Some(format!("give an offset up to {}, which deletes all records", before.flushed))
             }
             ControlError::NoTieredStorage(_) => {
-                Some("use `thalweg topic trim` for a topic; to only free the disk, add --local".to_owned())
+                let hint = "add --store URL, or use `thalweg topic trim` for a topic; \
+                            to only free the disk, add --local";
+                Some(hint.to_owned())
             }
             _ => None,
         };
@@ -69,6 +75,6 @@ pub(crate) fn run(global: &Global, args: &TrimArgs) -> anyhow::Result<ExitCode> 
         out.line(format_args!("{name:?}: dropped {dropped} offsets, log start offset is {log_start}"))?;
     }
     out.flush()?;
-    engine.close()?;
+    store::close(engine)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -75,7 +75,7 @@ impl<'a> Window<'a> {
         let count = u64::from(batch.count());
         let options = AppendOptions { expected_offset: Some(self.next), ..AppendOptions::default() };
         let ticket = loop {
-            match self.partition.try_append(batch, options) {
+            match self.partition.prepare(batch).with_options(options).try_submit() {
                 Ok(ticket) => break ticket,
                 Err(TryAppendError::Append(error)) => return Err(error),
                 Err(TryAppendError::WouldBlock(back)) => batch = *back,

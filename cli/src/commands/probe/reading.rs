@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use thalweg::probe::{Budget, Mixed, ProbeError, READ_BYTES, Sampler};
+use thalweg::internal::probe::{Budget, Mixed, ProbeError, READ_BYTES, Sampler};
 use thalweg_bench::result::{median, over};
 
 use crate::ratio::{ROUNDS_MIN, Ratio};
@@ -105,7 +105,7 @@ pub(super) fn print(out: &mut Out, found: &Reading) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use thalweg::probe::Sample;
+    use thalweg::internal::probe::Sample;
 
     use super::*;
 

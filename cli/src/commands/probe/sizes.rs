@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use thalweg::probe::{Blocks, Load, ProbeError, Sampler, Setup};
+use thalweg::internal::probe::{Blocks, Load, ProbeError, Sampler, Setup};
 use thalweg_bench::result::median;
 
 use crate::ratio::{ROUNDS_MIN, Ratio};
@@ -63,7 +63,7 @@ pub(super) fn measure(
             progress(f64::from(round * TURNS + at as u32 + 1) / f64::from(ROUNDS * TURNS));
         }
     }
-    let over = |at: usize, figure: &dyn Fn(&thalweg::probe::Sample) -> f64| {
+    let over = |at: usize, figure: &dyn Fn(&thalweg::internal::probe::Sample) -> f64| {
         median(&rounds[at].iter().map(figure).collect::<Vec<_>>())
     };
     let p50_us = |at| over(at, &|sample| sample.p50_ns as f64 / 1000.0);

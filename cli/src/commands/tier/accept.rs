@@ -9,11 +9,13 @@ use serde::Serialize;
 use thalweg::Config;
 use thalweg_broker::history::{Acceptance, Continued, RecoveryError, heal_metadata};
 use thalweg_cluster::node::is_node;
+use thalweg_remote::internal::modes::has_object_log;
+use thalweg_remote::internal::tier::read_catalog_root;
 use thalweg_remote::modes::{ObjectLog, ObjectLogConfig};
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::{Held, RecoverError, read_catalog_root};
+use thalweg_remote::tier::{Held, RecoverError};
 
-use super::owner::broker_config;
+use super::owner::{broker_config, record_store};
 use super::store::{FromArgs, explain, runtime};
 use crate::global::Global;
 use crate::open;
@@ -49,7 +51,7 @@ pub(super) fn run(global: &Global, args: &AcceptArgs) -> anyhow::Result<ExitCode
     let (data_dir, is_node) = (config.data_dir.clone(), is_node(&config.data_dir));
     let engine = open::open_existing(config.clone())?;
     let owner = runtime.block_on(read_catalog_root(&*store)).map_err(explain)?.owner;
-    if !is_node && owner != engine.log().identity() && runtime.block_on(ObjectLog::exists_in(&*store))? {
+    if !is_node && owner != engine.log().identity() && runtime.block_on(has_object_log(&*store))? {
         engine.close()?;
         return report(global, &accept_object_log(args, store, config)?);
     }
@@ -68,6 +70,7 @@ pub(super) fn run(global: &Global, args: &AcceptArgs) -> anyhow::Result<ExitCode
     }
     args.consent.require("Go on with this directory and this store?", UNCHANGED)?;
     let continued = runtime.block_on(plan.apply())?;
+    record_store(&engine, &data_dir, &args.from.from)?;
     engine.close()?;
     if is_node {
         remark(format_args!("run this on every node, and then start them all with this store.url"));

@@ -8,10 +8,11 @@ use anyhow::anyhow;
 use serde::Serialize;
 use thalweg_broker::history::{begin_store_of_node, has_stateless_broker};
 use thalweg_cluster::node::is_node;
-use thalweg_remote::modes::Positions;
-use thalweg_remote::tier::{Tier, TierConfig, TierStatus, read_catalog_root};
+use thalweg_remote::internal::modes::Positions;
+use thalweg_remote::internal::tier::read_catalog_root;
+use thalweg_remote::tier::{Tier, TierConfig, TierStatus};
 
-use super::owner::copy_in;
+use super::owner::{copy_in, record_store};
 use super::store::{explain, open_retrying, runtime};
 use super::watch::watched;
 use crate::global::Global;
@@ -83,6 +84,7 @@ pub(super) fn run(global: &Global, args: &BeginArgs) -> anyhow::Result<ExitCode>
         Positions::forget(&data_dir)?;
         Tier::start(engine.log(), store, copy, TierConfig::default(), true)?
     };
+    record_store(&engine, &data_dir, &args.to)?;
     let mut progress = Progress::start(args.progress, Unit::Bytes, None);
     let mut look = |status: &TierStatus| {
         progress.show(status.uploaded_bytes, || format!("{} objects uploaded", status.uploaded_objects));

@@ -5,9 +5,8 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use thalweg_broker::history::check_closed;
-use thalweg_remote::tier::{
-    Tier, TierConfig, TierError, TierStatus, delete_unused, find_unused, read_catalog,
-};
+use thalweg_remote::internal::tier::{delete_unused, find_unused, read_catalog};
+use thalweg_remote::tier::{Tier, TierConfig, TierError, TierStatus};
 
 use super::owner;
 use super::store::{FromArgs, catalog, explain, runtime};

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use thalweg_broker::history::check_closed;
-use thalweg_remote::tier::{delete_unused, find_unused};
+use thalweg_remote::internal::tier::{delete_unused, find_unused};
 
 use super::owner;
 use super::store::{FromArgs, catalog, explain, runtime};

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 
-pub(crate) use self::owner::broker_config;
+pub(crate) use self::owner::{broker_config, record_store};
 pub(crate) use self::store::{FromArgs, advice, catalog, explain, open, runtime};
 use crate::global::Global;
 

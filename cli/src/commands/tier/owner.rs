@@ -4,10 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use thalweg::internal::auto::Auto;
 use thalweg::{Config, Engine};
-use thalweg_broker::config::BrokerConfig;
+use thalweg_broker::config::{BATCH_BYTES_DEFAULT, BrokerConfig};
+use thalweg_cluster::node::{METADATA_NAME, is_node};
+use thalweg_remote::internal::tier::catalog::Catalog;
 use thalweg_remote::store::ObjectStore;
-use thalweg_remote::tier::catalog::Catalog;
 
 use crate::global::Global;
 use crate::open;
@@ -18,12 +20,20 @@ pub(crate) fn copy_in(data_dir: &Path) -> anyhow::Result<Arc<dyn ObjectStore>> {
     Ok(thalweg_broker::history::copy(data_dir)?)
 }
 
+/// Records the store that a program's data directory uses from now on. A broker's is in its settings.
+pub(crate) fn record_store(engine: &Engine, data_dir: &Path, url: &str) -> anyhow::Result<()> {
+    if engine.partition(METADATA_NAME).is_err() && !is_node(data_dir) {
+        thalweg_remote::internal::tiered::record_store(data_dir, url)?;
+    }
+    Ok(())
+}
+
 /// The engine's settings, with room for a broker's topics: they have longer names and larger batches.
 pub(crate) fn broker_config(global: &Global) -> anyhow::Result<Config> {
     let (mut config, broker) = (open::config(global)?, BrokerConfig::default().engine.limits);
     let limits = &mut config.limits;
     limits.name_bytes_max = limits.name_bytes_max.max(broker.name_bytes_max);
-    limits.batch_bytes_max = limits.batch_bytes_max.max(broker.batch_bytes_max);
+    limits.batch_bytes_max = limits.batch_bytes_max.explicit().unwrap_or(0).max(BATCH_BYTES_DEFAULT);
     Ok(config)
 }
 
@@ -49,9 +59,8 @@ pub(super) fn open_as_owner(
 ) -> anyhow::Result<Engine> {
     let data_dir = config.data_dir.clone();
     // Even a cluster's first node holds only some of the partitions, and would take the others for deleted.
-    let is_node = thalweg_cluster::node::is_node(&data_dir);
     anyhow::ensure!(
-        !is_node,
+        !is_node(&data_dir),
         "{} belongs to a cluster, whose controller maintains the store",
         data_dir.display()
     );

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use thalweg::{Offset, PartitionConfig, Retention};
-use thalweg_remote::tier::catalog::{Catalog, PartitionEntry};
+use thalweg_remote::internal::tier::catalog::{Catalog, PartitionEntry};
 
 use super::store::{FromArgs, runtime};
 use crate::global::Global;

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use thalweg_remote::internal::store::folder_of;
+use thalweg_remote::internal::tier::catalog::Catalog;
+use thalweg_remote::internal::tier::read_catalog_root;
 use thalweg_remote::store::{self, Failure, ObjectStore, RetryConfig, RetryingStore, StoreOptions};
-use thalweg_remote::tier::catalog::Catalog;
-use thalweg_remote::tier::{TierError, read_catalog_root};
+use thalweg_remote::tier::TierError;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::terminal::errors::{Hint, WithHint};
@@ -19,7 +21,7 @@ const DEADLINE_MS: u64 = 45_000;
 pub(crate) struct FromArgs {
     /// The object store: file:///path, s3://bucket/prefix, gs://bucket/prefix or azblob://container/prefix
     #[arg(long, value_name = "URL")]
-    from: String,
+    pub from: String,
 }
 
 impl FromArgs {
@@ -62,7 +64,7 @@ pub(super) fn open_retrying(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
 
 /// Opens a store without retries. A local folder must exist, so that a mistyped path creates no new store.
 pub(crate) fn open(url: &str) -> anyhow::Result<Arc<dyn ObjectStore>> {
-    if let Some(folder) = store::folder_of(url).filter(|folder| folder.is_absolute() && !folder.is_dir()) {
+    if let Some(folder) = folder_of(url).filter(|folder| folder.is_absolute() && !folder.is_dir()) {
         return Err(anyhow!("there is no directory {}", folder.display())).hint("give the log's store.url");
     }
     Ok(store::open(url, &StoreOptions::default())?)
@@ -89,7 +91,6 @@ fn require_log(store: &dyn ObjectStore, catalog: Catalog) -> anyhow::Result<Cata
 /// Adds a hint to an error of the store, if the user can do something about it.
 pub(crate) fn explain(error: TierError) -> anyhow::Error {
     let hint = match &error {
-        TierError::Store(error) if error.is_archived() => "restore the object from the store's archive class",
         TierError::Store(error) => advice(error.failure),
         TierError::Damaged { .. } => {
             "the objects cannot be read without this manifest version: restore it from a backup"
@@ -106,6 +107,7 @@ pub(crate) fn advice(failure: Failure) -> &'static str {
             "check the bucket's name, and the credentials in the environment: they must allow read, write, \
              list and delete"
         }
+        Failure::Archived => "restore the object from the store's archive class",
         Failure::Unreachable => "check the endpoint, the region, the proxy (HTTPS_PROXY) and the network",
         Failure::Throttled => "the store is throttling requests: retry later, or raise its rate limit",
         Failure::NotFound => "give the log's store.url, with its prefix",

@@ -4,7 +4,8 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use serde::Serialize;
-use thalweg_remote::tier::{self, CorruptObject, Held};
+use thalweg_remote::internal::tier::{CorruptObject, verify};
+use thalweg_remote::tier::Held;
 
 use super::store::{FromArgs, explain, runtime};
 use crate::commands::verify::DAMAGED_EXIT_CODE;
@@ -40,7 +41,7 @@ pub(super) fn run(global: &Global, args: &VerifyArgs) -> anyhow::Result<ExitCode
     let (store, catalog) = args.from.find(&runtime)?;
     let bytes = catalog.object_bytes();
     let mut progress = Progress::start(args.progress, Unit::Bytes, Some(bytes));
-    let verified = tier::verify(&store, &catalog, |done| {
+    let verified = verify(&store, &catalog, |done| {
         progress.show(done, || format!("{} of {} verified", size(done), size(bytes)));
     });
     let damage = runtime.block_on(verified).map_err(explain)?;

@@ -7,14 +7,15 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use thalweg::Offset;
 use thalweg_broker::batch::BatchHeader;
-use thalweg_broker::client::{Cluster, Consumer, Fetched, TopicClient};
+use thalweg_broker::client::{Cluster, Consumer, Fetched, Isolation, TopicClient};
 
-use crate::broker::{BrokerArgs, Leaders};
+use crate::broker::{BrokerArgs, Key, Leaders};
 use crate::commands::topic::flags::{self, Separator, nearest};
 use crate::global::Global;
 use crate::records::entry::{Visit, visit_kafka_batch};
 use crate::records::reading::{IsolationLevel, Place, Printer, RecordFormat};
 use crate::records::trimmed::Trimmed;
+use crate::terminal::output::{exit_when_reader_is_gone, warn};
 use crate::values::{number, time};
 
 /// Arguments of `thalweg topic consume`.
@@ -88,6 +89,9 @@ pub(crate) fn run(global: &Global, broker: &BrokerArgs, args: &ConsumeArgs) -> a
     );
     let mut printer = Printer::new(format, args.max)?;
     printer.key_separator = args.key_separator.clone().map(|separator| separator.0);
+    if args.follow {
+        exit_when_reader_is_gone()?;
+    }
     broker.run_with_connector(async |_, connector| {
         let mut topic =
             TopicClient::open(connector.connect().await?, &args.name, connector.timeout()).await?;
@@ -126,17 +130,36 @@ impl ConsumeArgs {
         if let (Some(from), Some(to)) = (self.from_timestamp, self.to_timestamp) {
             ensure!(from <= to, "--from-timestamp is after --to-timestamp");
         }
-        let logs = leaders.logs(cluster, self.isolation.into()).await;
+        // A start that was given may lie behind an open transaction, where the visible records end.
+        let is_given = matches!(self.from, Place::Offset(_)) || self.from_timestamp.is_some();
+        let isolation = Isolation::from(self.isolation);
+        let stored = match is_given && isolation == Isolation::ReadCommitted {
+            true => Some(leaders.logs(cluster, Isolation::ReadUncommitted).await),
+            false => None,
+        };
+        let logs = leaders.logs(cluster, isolation).await;
+        let stored = stored.as_ref().unwrap_or(&logs);
         // Partitions differ in length, so one that has the offset is enough.
-        if let (Place::Offset(offset), Some(((name, partition), first))) = (self.from, logs.first_key_value())
-            && !nearest(&logs, self.from).values().any(|nearest| nearest.unsigned_abs() == offset)
+        if let (Place::Offset(offset), Some(((name, partition), first))) =
+            (self.from, stored.first_key_value())
+            && !nearest(stored, self.from).values().any(|nearest| nearest.unsigned_abs() == offset)
         {
             bail!("offset {offset} is out of range: partition {partition} of {name:?} has {first:?}");
         }
         let starts = match self.from_timestamp {
-            Some(ms) => leaders.at_time(cluster, &logs, ms).await,
-            None => nearest(&logs, self.from),
+            Some(ms) => leaders.at_time(cluster, stored, ms).await,
+            None => nearest(stored, self.from),
         };
+        let is_held_back = |key: &Key, end: i64| {
+            starts.get(key).is_some_and(|start| end <= *start && *start < stored[key].end)
+        };
+        if let Some(((name, partition), log)) = logs.iter().find(|(key, log)| is_held_back(key, log.end)) {
+            warn(format_args!(
+                "a transaction that is open since offset {} holds back the records of partition {partition}; \
+                 `thalweg txn describe --topic {name}` shows it, and `--isolation read-uncommitted` reads on",
+                log.end
+            ));
+        }
         let ends = match self.to_timestamp {
             Some(ms) => leaders.at_time(cluster, &logs, ms).await,
             None => nearest(&logs, self.to),

@@ -11,6 +11,8 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use thalweg::Header;
 
+use crate::records::jsonl::arena::Arena;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, expecting = "an object with a name and a value")]
 struct JsonHeader<'a> {
@@ -47,20 +49,24 @@ impl<'a> Fields<'a> {
         matches!(self.json, Cow::Borrowed(_))
     }
 
-    pub(super) fn optional(&self, value: Option<&RawValue>) -> Result<Option<Bytes>, String> {
-        value.filter(|value| value.get() != "null").map(|value| self.bytes(value)).transpose()
+    pub(super) fn optional(
+        &self,
+        value: Option<&RawValue>,
+        arena: &mut Arena,
+    ) -> Result<Option<Bytes>, String> {
+        value.filter(|value| value.get() != "null").map(|value| self.bytes(value, arena)).transpose()
     }
 
-    fn bytes(&self, value: &RawValue) -> Result<Bytes, String> {
+    fn bytes(&self, value: &RawValue, arena: &mut Arena) -> Result<Bytes, String> {
         let start = value.get().as_ptr().addr() - self.json.as_ptr().addr();
         let original = &self.line[start..][..value.get().len()];
         match original {
-            // Unlike bytes, a `String` refuses half of a surrogate pair.
-            [b'"', ..] if self.is_utf8() => parse::<String>(value).map(Bytes::from),
-            [b'"', ..] => {
-                serde_json::Deserializer::from_slice(original).deserialize_bytes(Binary).map_err(message)
-            }
-            [b'{', ..] => Ok(decode_base64(value)?.unwrap_or_else(|| Bytes::copy_from_slice(original))),
+            // Unlike bytes, a string refuses half of a surrogate pair.
+            [b'"', ..] if self.is_utf8() => with_string(value, |text| arena.copy(text)),
+            [b'"', ..] => serde_json::Deserializer::from_slice(original)
+                .deserialize_bytes(Unescaped(|bytes: &[u8]| arena.copy(bytes)))
+                .map_err(message),
+            [b'{', ..] => Ok(arena.copy(decode_base64(value)?.as_deref().unwrap_or(original))),
             // A number or an array could stand for its text or for binary data.
             _ => Err(format!(
                 "expected a string, null, an object or {{\"base64\": ...}}, not {:.40}",
@@ -70,9 +76,14 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads an object, a list of headers, or kcat's list in which names and values alternate.
-    pub(super) fn headers(&self, json: &RawValue, is_from_kcat: bool) -> Result<Vec<Header>, String> {
-        let header = |name: &RawValue, value: Option<&RawValue>| -> Result<Header, String> {
-            Ok(Header { name: self.bytes(name)?, value: self.optional(value)? })
+    pub(super) fn headers(
+        &self,
+        json: &RawValue,
+        is_from_kcat: bool,
+        arena: &mut Arena,
+    ) -> Result<Vec<Header>, String> {
+        let mut header = |name: &RawValue, value: Option<&RawValue>| -> Result<Header, String> {
+            Ok(Header { name: self.bytes(name, arena)?, value: self.optional(value, arena)? })
         };
         if json.get().starts_with('{') {
             return entries(json)?.into_iter().map(|(name, value)| header(name, Some(value))).collect();
@@ -92,17 +103,26 @@ impl<'a> Fields<'a> {
 }
 
 /// The bytes of `{"base64": ...}`; none for an object without that field.
-fn decode_base64(object: &RawValue) -> Result<Option<Bytes>, String> {
+fn decode_base64(object: &RawValue) -> Result<Option<Vec<u8>>, String> {
+    // Most objects need not be parsed again. An escape could hide a letter of the name.
+    if !object.get().contains("base64") && !object.get().contains("\\u") {
+        return Ok(None);
+    }
     let entries = entries(object)?;
-    let found = entries.iter().find(|entry| parse::<String>(entry.0).is_ok_and(|name| name == "base64"));
+    let found = entries.iter().find(|entry| with_string(entry.0, |name| name == b"base64") == Ok(true));
     let Some(&(_, encoded)) = found else { return Ok(None) };
     if entries.len() > 1 {
         return Err("an object with a `base64` field stands for those bytes, so its other fields would be \
                     lost: remove them, or write the whole object as a string"
             .to_owned());
     }
-    let decoded = BASE64_STANDARD.decode(parse::<String>(encoded)?);
-    Ok(Some(decoded.map_err(|error| format!("bad base64: {error}"))?.into()))
+    let decoded = with_string(encoded, |text| BASE64_STANDARD.decode(text))?;
+    decoded.map(Some).map_err(|error| format!("bad base64: {error}"))
+}
+
+/// Lends the contents of a JSON string to `take`.
+fn with_string<T>(value: &RawValue, take: impl FnOnce(&[u8]) -> T) -> Result<T, String> {
+    serde_json::Deserializer::from_str(value.get()).deserialize_str(Unescaped(take)).map_err(message)
 }
 
 fn parse<'a, T: Deserialize<'a>>(value: &'a RawValue) -> Result<T, String> {
@@ -120,17 +140,22 @@ fn message(error: serde_json::Error) -> String {
     text.rsplit_once(" at line ").map_or(text.as_str(), |(cause, _)| cause).to_owned()
 }
 
-struct Binary;
+/// Calls its function with the contents of a string.
+struct Unescaped<F>(F);
 
-impl Visitor<'_> for Binary {
-    type Value = Bytes;
+impl<T, F: FnOnce(&[u8]) -> T> Visitor<'_> for Unescaped<F> {
+    type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a string")
     }
 
-    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Bytes, E> {
-        Ok(Bytes::copy_from_slice(bytes))
+    fn visit_str<E>(self, text: &str) -> Result<T, E> {
+        Ok(self.0(text.as_bytes()))
+    }
+
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<T, E> {
+        Ok(self.0(bytes))
     }
 }
 

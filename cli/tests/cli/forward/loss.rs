@@ -11,24 +11,35 @@ use serde_json::Value;
 
 use super::link::proxy;
 use super::{Rig, ended};
-use crate::home::{Ran, signal};
+use crate::home::{Home, Ran, signal};
+use crate::served::Served;
 use crate::topic_records::{feed, numbers};
 use crate::wire;
 
 impl Rig {
     /// The offset and the position that the forwarder has committed for a topic.
     fn commit_of(&self, topic: &str) -> (i64, Value) {
+        self.commit_and_epoch_of(topic).0
+    }
+
+    fn commit_and_epoch_of(&self, topic: &str) -> ((i64, Value), i32) {
         let group = OffsetFetchRequestGroup::default()
             .with_group_id(GroupId(format!("thalweg-forward-{topic}-0").into()))
             .with_topics(None);
         let response = wire::call(&self.broker, &OffsetFetchRequest::default().with_groups(vec![group]));
         let found = &response.groups[0].topics[0].partitions[0];
-        (found.committed_offset, serde_json::from_str(found.metadata.as_ref().unwrap()).unwrap())
+        let position = serde_json::from_str(found.metadata.as_ref().unwrap()).unwrap();
+        ((found.committed_offset, position), found.committed_leader_epoch)
     }
 
-    fn set_commit(&self, (offset, position): (i64, Value)) {
+    fn set_commit(&self, commit: (i64, Value)) {
+        self.set_commit_in_epoch(commit, -1);
+    }
+
+    fn set_commit_in_epoch(&self, (offset, position): (i64, Value), leader_epoch: i32) {
         let partition = OffsetCommitRequestPartition::default()
             .with_committed_offset(offset)
+            .with_committed_leader_epoch(leader_epoch)
             .with_committed_metadata(Some(position.to_string().into()));
         let topic = OffsetCommitRequestTopic::default().with_name(TopicName("events".into()));
         let request = OffsetCommitRequest::default()
@@ -81,6 +92,33 @@ fn lost_records_are_named_and_the_printed_command_sends_them_again() {
         rig.follow_hint(&failed);
         assert_eq!(rig.topic(), numbers(0..3) + &others + &numbers(3..9));
     }
+}
+
+/// A restored broker has the same topic in a later leader epoch. The original stands for a former leader,
+/// which has the old end, but passes on the present position.
+#[test]
+fn a_former_leader_is_no_proof_of_a_loss() {
+    let mut rig = Rig::with_broker(Served::new("backup_dir = \"backups\""), "");
+    rig.forward("events --once").succeeds();
+    rig.broker.run("backup b").succeeds();
+    let home = Home::new();
+    home.write("config.toml", rig.broker.home.read("config.toml"));
+    home.run(&format!("restore {}", rig.broker.home.path("backups/b").display())).succeeds();
+    let original = std::mem::replace(&mut rig.broker, Served::in_home(home));
+    let former = Rig { log: Home::new(), broker: original };
+    rig.append(3..6);
+    rig.forward("events --once").succeeds();
+    let (commit, epoch) = rig.commit_and_epoch_of("events");
+    assert_eq!(epoch, 1);
+    former.set_commit_in_epoch(commit, epoch);
+
+    rig.append(6..9);
+    for flags in ["--status", "--once --resend"] {
+        let brokers = format!("{},{}", former.broker.address, rig.broker.address);
+        let ran = rig.log.run(&format!("log forward events --broker {brokers} {flags}"));
+        assert!(ran.succeeds().contains("LAG") && !ran.stderr.contains("lost"), "{ran:?}");
+    }
+    assert_eq!((rig.topic(), former.topic()), (numbers(0..9), numbers(0..3)));
 }
 
 /// A service manager keeps restarting the forwarder that has stopped, and each start fences the other.

@@ -55,6 +55,13 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
         (stored..100).try_for_each(|n| orders.append_blocking(order(n)).map(drop))?;
     }
 
+    let mut ticks = open("ticks")?.appender()?;
+    for price in 0..1000u64 {
+        ticks.append(&price.to_le_bytes())?;
+    }
+    println!("{} of {} are durable so far", ticks.durable_end(), ticks.end());
+    ticks.close()?; // all are durable
+
     let view = thalweg::LogView::open(dir)?; // in any process
     for info in view.partitions()? {
         let last = view.partition(&info.name)?.last(1).wait()?;
@@ -96,14 +103,43 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+fn many_partitions(dir: &Path) -> Result<(), Box<dyn Error>> {
+    use thalweg::{Config, Engine, PartitionConfig, ReadFrom, Record};
+
+    let engine = Engine::open(Config::small(dir))?;
+    let open = |name| engine.open_or_create(name, PartitionConfig::default());
+
+    use thalweg::prefix::{Event, PrefixReader};
+
+    let reader = PrefixReader::open_named(dir, "account/", dir.join("own"), "totals", ReadFrom::Earliest)?;
+    let mut reader = reader.to_end(); // otherwise it waits for more
+    while let Some(event) = reader.next() {
+        match event? {
+            Event::Batch { partition, batch } => println!("{partition} is at {}", batch.end_offset()),
+            Event::Deleted { partition } => println!("{partition} is gone"),
+        }
+        reader.store()?; // all that it has returned
+    }
+
+    let (account, journal, event) =
+        (open("account/7")?, open("journal")?, Record::new("opened").with_key("7"));
+    engine.append_atomic(vec![(account, event.clone().into()), (journal, event.into())]).wait()?;
+
+    Ok(engine.close()?)
+}
+
 #[test]
 fn rust_examples_match_their_compiled_copies() {
     let compiled = without_spaces(include_str!("library.rs"));
     // The guide's first block is `engine/examples/hello.rs`.
     for (name, first) in [("README.md", 0), ("docs/embed/rust.md", 1)] {
-        let code = blocks(&page(name), "rust")[first..].concat().replace("\"./data\"", "dir");
-        let code = code.replace("\"./positions\"", "dir.join(\"own\")");
-        assert!(!code.is_empty() && compiled.contains(&without_spaces(&code)), "{name} differs:\n{code}");
+        let page = page(name);
+        let examples = &blocks(&page, "rust")[first..];
+        assert!(!examples.is_empty(), "{name} has no example");
+        for code in examples {
+            let code = code.replace("\"./data\"", "dir").replace("\"./positions\"", "dir.join(\"own\")");
+            assert!(compiled.contains(&without_spaces(&code)), "{name} differs:\n{code}");
+        }
     }
 }
 
@@ -119,11 +155,20 @@ fn the_tutorial_shows_the_journal_example() {
 }
 
 #[test]
+fn the_tiering_guide_shows_the_tiered_example() {
+    let code = blocks(&page("docs/embed/tiering.md"), "rust").concat();
+    let example = without_spaces(&page("remote/examples/tiered.rs"));
+    assert!(!code.is_empty() && example.contains(&without_spaces(&code)), "the guide differs:\n{code}");
+}
+
+#[test]
 fn rust_examples_run_twice_on_one_directory() {
+    let other = tempfile::tempdir().expect("a temporary directory");
     let dir = tempfile::tempdir().expect("a temporary directory");
     for _ in 0..2 {
         readme(dir.path()).expect("the README example runs");
         guide(dir.path()).expect("the library guide runs");
+        many_partitions(other.path()).expect("the example of many partitions runs");
     }
     let engine = thalweg::Engine::open(thalweg::Config::new(dir.path())).expect("the log opens");
     let count = |name| {

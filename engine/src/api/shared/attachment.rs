@@ -1,21 +1,27 @@
 //! Connects a reader to its partition in the view, and to the ring of the current writer.
 
 use std::path::Path;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::progress::Seen;
 use thalweg_io::shared::RingReader;
 use thalweg_io::{Nanos, monotonic};
 
 use super::AttachError;
 use super::directory::DataDirectory;
+use super::pace::{POLL_US_MAX, POLL_US_MIN};
 use super::ring_tail::RingTail;
 use super::server::{Described, Server};
 use super::view::LogView;
 use crate::api::fetching::{FetchKind, FetchOptions, Fetched, Fetching};
 use crate::ids::{Offset, ShardId};
 use crate::mailbox::fetch::FetchError;
+use crate::mailbox::remote::RemoteFrom;
 use crate::mailbox::slot::block_on;
 use crate::recovery::host::Host;
 use crate::recovery::shard_failure::fetch_error;
@@ -25,6 +31,13 @@ const START_US: u64 = 5_000_000;
 const START_PAUSE: Duration = Duration::from_millis(1);
 /// How often a reader without a ring checks whether a writer has created one.
 const RING_CHECK_US: u64 = 100_000;
+
+/// The next reader's key at its view's watcher. The view itself has 0.
+static NEXT_KEY: AtomicU64 = AtomicU64::new(1);
+
+pub(super) fn new_watch_key() -> u64 {
+    NEXT_KEY.fetch_add(1, Ordering::Relaxed)
+}
 
 pub(super) struct Attachment {
     pub view: LogView,
@@ -38,8 +51,14 @@ pub(super) struct Attachment {
     pub is_for_one_writer: bool,
     /// The position after the last batch that the reader returned from the ring, durable or not.
     pub returned_to: u64,
-    /// The next fetch, which the view serves while the caller processes the previous fetch.
+    /// The next fetch, which the view serves while the caller processes the previous fetch, or which waits
+    /// for the writer.
     ahead: Option<(Offset, ProcessLocal<Fetching>)>,
+    /// Whether `ahead` may be a fetch that waits.
+    is_waiting: bool,
+    key: u64,
+    /// Where the reader ends, so that tiered storage does not read further ahead.
+    pub until: Option<RemoteFrom>,
 }
 
 fn is_running(ring: &RingReader) -> bool {
@@ -82,6 +101,9 @@ impl Attachment {
             is_for_one_writer,
             returned_to: 0,
             ahead: None,
+            is_waiting: false,
+            key: new_watch_key(),
+            until: None,
         };
         if attachment.ring.is_some() {
             attachment.refresh(Offset(0))?;
@@ -127,7 +149,7 @@ impl Attachment {
         let mut view = self.view.clone();
         if view.running.is_inherited() {
             let directory = &self.view.running.directory;
-            view = LogView::open(&directory.root)?;
+            view = self.view.reopen()?;
             if directory.is_replaced() || view.identity() != self.view.identity() {
                 return Err(view.replaced());
             }
@@ -148,13 +170,25 @@ impl Attachment {
         Ok(has_changed)
     }
 
+    /// How long a caller that cannot be woken should sleep.
     pub(super) fn until_next_poll(&self) -> Duration {
-        Duration::from_nanos(self.view.running.poll_at().since(monotonic()))
+        let (running, shortest) = (&self.view.running, Duration::from_micros(POLL_US_MIN));
+        if running.is_inherited() {
+            return shortest;
+        }
+        let pause = Duration::from_nanos(running.poll_at().since(monotonic()));
+        if running.directory.seen().is_some() { pause.min(shortest) } else { pause }
     }
 
-    /// Polls the WAL for new records, unless the view has just done so for any reader.
+    /// Reads the WAL's new records, unless there can be none, or the view has just done so for any reader.
     pub(super) fn poll(&self) -> Result<(), AttachError> {
-        if self.until_next_poll().is_zero() { self.view.ask(Server::poll) } else { Ok(()) }
+        if monotonic() >= self.view.running.poll_at() { self.view.ask(Server::poll) } else { Ok(()) }
+    }
+
+    /// Calls `waker` when the page changes, and at the latest after `timeout` or the slow poll's interval.
+    pub(super) fn watch(&self, seen: Option<Seen>, timeout: Option<Duration>, waker: &Waker) {
+        let timeout = timeout.unwrap_or(Duration::from_micros(POLL_US_MAX));
+        self.view.running.watcher.watch(self.key, seen, timeout, waker);
     }
 
     /// Whether a writer has begun to share its tail. Checks at most once per `RING_CHECK_US`.
@@ -167,16 +201,43 @@ impl Attachment {
         is_due && self.view.running.directory.usable_ring(self.shard).is_some()
     }
 
+    /// Whether a new fetch at `from` goes to the store, which may take half a minute during an outage.
+    pub(super) fn needs_store(&self, from: Offset) -> bool {
+        self.found.info.config.tiered && !self.is_waiting && from < self.found.watermarks.local_start()
+    }
+
+    /// The batches at `from`, which the view has.
     pub(super) fn fetch(&mut self, from: Offset) -> Result<Fetched, FetchError> {
-        let (partition, options) = (&self.found.partition, FetchOptions::default());
-        let send =
-            |from| Fetching::new(partition.id, partition.link.clone(), from, options, FetchKind::Continuing);
-        let start = |from| (from, ProcessLocal::new(send(from)));
-        let (_, mut fetching) =
-            self.ahead.take().filter(|(at, _)| *at == from).unwrap_or_else(|| start(from));
-        let fetched = block_on(&mut *fetching)?;
-        self.ahead = (fetched.next < fetched.end).then(|| start(fetched.next));
-        Ok(fetched)
+        // If compaction has removed these records, a fetch that waits would wait for the next append.
+        if self.is_waiting {
+            match self.poll_fetch(from, false, &mut Context::from_waker(Waker::noop())) {
+                Poll::Ready(fetched) => return fetched,
+                Poll::Pending => self.ahead = None,
+            }
+        }
+        block_on(std::future::poll_fn(|context| self.poll_fetch(from, false, context)))
+    }
+
+    /// The batches at `from`. If the fetch `waits` for them, the view follows the writer meanwhile.
+    pub(super) fn poll_fetch(
+        &mut self,
+        from: Offset,
+        waits: bool,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Fetched, FetchError>> {
+        let partition = &self.found.partition;
+        let kind = self.until.map_or(FetchKind::Continuing, FetchKind::ContinuingTo);
+        let start = |from, wait| {
+            let (link, options) = (partition.link.clone(), FetchOptions { wait, ..FetchOptions::default() });
+            (from, ProcessLocal::new(Fetching::new(partition.id, link, from, options, kind)))
+        };
+        self.ahead.take_if(|(at, _)| *at != from);
+        let (_, fetching) = self.ahead.get_or_insert_with(|| start(from, waits));
+        self.is_waiting = waits;
+        let fetched = ready!(Pin::new(&mut **fetching).poll(context));
+        self.is_waiting = false;
+        self.ahead = fetched.as_ref().ok().filter(|it| it.next < it.end).map(|it| start(it.next, false));
+        Poll::Ready(fetched)
     }
 
     pub(super) fn fetch_error(&self, error: FetchError) -> AttachError {

@@ -2,15 +2,16 @@
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use thalweg_io::progress::{ProgressFinder, Seen};
 use thalweg_io::shared::RingReader;
 use thalweg_io::{BlockingBackend, DirIdentity, Reactor, settled_change_time};
 
 use super::ring_name;
 use crate::config::Config;
 use crate::ids::{GroupNumber, ShardId};
-use crate::recovery::host::Host;
+use crate::recovery::host::{Host, Published};
 use crate::recovery::open::{OpenError, existing_superblock};
 use crate::recovery::recover::ShardPlace;
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
@@ -30,6 +31,13 @@ pub(super) struct DataDirectory {
     /// When the superblock's file was written, which tells such a copy apart without an open descriptor.
     /// None if that is unknown or too recent.
     pub written_ns: Option<i64>,
+    progress: Mutex<Progress>,
+}
+
+struct Progress {
+    finder: ProgressFinder,
+    /// The writer's page when the view last read it.
+    seen: Option<Seen>,
 }
 
 impl DataDirectory {
@@ -47,7 +55,24 @@ impl DataDirectory {
             }
         };
         let shards = (0..superblock.shards).filter_map(identity).collect::<Result<_, _>>()?;
-        Ok(DataDirectory { root, superblock, shards, written_ns })
+        let finder = ProgressFinder::open(&root, superblock.shards.into());
+        let finder = finder.map_err(|source| OpenError::Io { path: root.clone(), source })?;
+        let progress = Mutex::new(Progress { finder, seen: None });
+        Ok(DataDirectory { root, superblock, shards, written_ns, progress })
+    }
+
+    fn progress(&self) -> MutexGuard<'_, Progress> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The writer's page when the view last read it.
+    pub(super) fn seen(&self) -> Option<Seen> {
+        self.progress().seen.clone()
+    }
+
+    /// The running writer's page as it is now.
+    pub(super) fn page(&self) -> Option<Seen> {
+        self.progress().finder.find().map(Seen::of)
     }
 
     /// The ring of a running writer.
@@ -63,9 +88,19 @@ impl DataDirectory {
 }
 
 impl Host for Arc<DataDirectory> {
-    fn published(&self) -> Option<Vec<GroupNumber>> {
-        let published = |shard| Some(GroupNumber(self.ring(ShardId(shard)).ok()??.progress()?.sequence));
-        (0..self.superblock.shards).map(published).collect()
+    fn published(&self) -> Option<Published> {
+        let seen = self.page();
+        self.progress().seen.clone_from(&seen);
+        let page = seen.as_ref()?.page();
+        Some(Published { writer: page.token(), groups: page.values().map(GroupNumber).collect() })
+    }
+
+    fn has_news(&self) -> bool {
+        self.progress().seen.as_ref().is_some_and(Seen::has_changed)
+    }
+
+    fn followers(&self) -> Option<u64> {
+        self.seen().map(|seen| seen.page().readers())
     }
 
     fn is_replaced(&self) -> bool {

@@ -8,6 +8,16 @@ use crate::mailbox::fetch::FetchError;
 use crate::recovery::open::OpenError;
 
 /// Why a [`LogView`](crate::LogView) or a [`SharedReader`](crate::SharedReader) cannot open, or has ended.
+///
+/// ```
+/// # use thalweg::*;
+/// # let dir = tempfile::tempdir()?;
+/// # let data = dir.path().join("data");
+/// # let engine = Engine::open(Config::small(&data))?;
+/// let view = LogView::open(&data)?;
+/// assert!(matches!(view.partition("unknown"), Err(AttachError::NoSuchPartition(_))));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AttachError {
@@ -40,6 +50,23 @@ pub enum AttachError {
 }
 
 /// Why a [`NamedReader`](crate::NamedReader) cannot open, read or store its position.
+///
+/// ```
+/// # use thalweg::*;
+/// # let dir = tempfile::tempdir()?;
+/// # let data = dir.path().join("data");
+/// # let engine = Engine::open(Config::small(&data))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// # let positions = dir.path().join("positions");
+/// let reader = match NamedReader::open(&data, "orders", &positions, "billing", ReadFrom::Earliest) {
+///     // Retention has passed the stored position, and this program accepts the loss.
+///     Err(PositionError::Overtaken { .. }) => {
+///         NamedReader::reset(&data, "orders", &positions, "billing", ReadFrom::Earliest)?
+///     }
+///     opened => opened?,
+/// };
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum PositionError {

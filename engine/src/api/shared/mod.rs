@@ -2,18 +2,22 @@
 //!
 //! The view is a set of read-only shards, whose states follow the manifests and the WALs
 //! (`recovery/live.rs`), and which serve fetches by the ordinary read path. It has the groups up to the last
-//! *stable* one (`recovery/follow.rs`). A later group or the manifest proves a group durable. A killed writer
-//! leaves no proof, so the view then syncs the file itself.
+//! *stable* one (`recovery/follow.rs`). A running writer publishes that number in its progress page, and
+//! wakes the view. Otherwise a later group or the manifest proves a group durable. A killed writer leaves no
+//! proof, so the view then syncs the file itself.
 //!
 //! A shard that shares its tail copies each commit group to the ring, and advances a position there when the
 //! group is durable. The tail cache itself stays private, so it keeps its huge pages, and no reader can reach
 //! the bytes that go to the disk.
 
 mod attachment;
+pub(super) mod changes;
 mod directory;
 mod error;
 mod named;
+mod pace;
 mod position;
+pub(crate) mod prefix;
 mod reader;
 mod ring_tail;
 mod running;
@@ -28,7 +32,7 @@ pub use error::{AttachError, PositionError};
 pub use named::NamedReader;
 pub use reader::SharedReader;
 use thalweg_io::shared::{RingWriter, remove_abandoned};
-pub use view::LogView;
+pub use view::{LogView, ViewExt};
 
 use crate::api::log::Log;
 use crate::config::Config;
@@ -60,7 +64,7 @@ impl Sharing {
 }
 
 impl Log {
-    /// Lets the [`SharedReader`]s of other processes follow this log in memory instead of polling its files,
+    /// Lets the [`SharedReader`]s of other processes follow this log in memory instead of reading its files,
     /// until it is closed. A second call changes nothing.
     ///
     /// Each shard copies its commits to a ring of `bytes` in `/dev/shm`, or of [`Config::cache_bytes_min`] if

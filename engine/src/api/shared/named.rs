@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use thalweg_io::small_file;
@@ -9,11 +10,14 @@ use thalweg_io::small_file;
 use super::error::{AttachError, PositionError};
 use super::position::{Position, PositionFile, Witness};
 use super::reader::SharedReader;
+use super::view::ViewExt;
 use crate::api::fetching::FetchOptions;
 use crate::api::lookup::PartitionError;
+use crate::api::partition::Partition;
 use crate::backup::{MARKER_NAME, Marker};
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
+use crate::mailbox::slot::block_on;
 use crate::manifest::HistoryPoint;
 use crate::record::BatchView;
 
@@ -93,12 +97,12 @@ impl NamedReader {
         mut file: PositionFile,
         from: ReadFrom,
     ) -> Result<NamedReader, PositionError> {
-        let reader = SharedReader::open(data_dir, partition, from)?;
+        let mut reader = SharedReader::open(data_dir, partition, from)?;
         let witness = witness_from(&reader, reader.position() - 1)?;
         let present = position_of(&reader, data_dir)?;
         let point = reader.view().history_point(present.partition, present.offset)?;
         let position = Position { witness, point, ..present };
-        check_kept(&reader, &file, position.offset)?;
+        check_kept(&mut reader, &file, position.offset)?;
         file.replace(position)?;
         let first_scan_end = reader.info().flushed;
         Ok(NamedReader { reader, file, position, covered: Offset(0), first_scan_end, has_failed: false })
@@ -110,7 +114,7 @@ impl NamedReader {
         file: PositionFile,
         stored: Position,
     ) -> Result<NamedReader, PositionError> {
-        let mut reader = SharedReader::open(data_dir, partition, ReadFrom::Earliest)?;
+        let mut reader = SharedReader::open(data_dir, partition, ReadFrom::Latest)?;
         let present = position_of(&reader, data_dir)?;
         let mismatch = if stored.directory != present.directory {
             Some("another log, or to one that was replaced")
@@ -126,7 +130,7 @@ impl NamedReader {
         if let Some(reason) = mismatch {
             return Err(PositionError::Mismatch { path: file.path.clone(), offset: stored.offset, reason });
         }
-        check_kept(&reader, &file, stored.offset)?;
+        check_kept(&mut reader, &file, stored.offset)?;
         check_tombstones(&reader, &file, &stored)?;
         reader.seek(ReadFrom::Offset(stored.offset))?;
         let is_first_scan = stored.offset == Offset(0) || stored.offset < stored.since;
@@ -197,8 +201,12 @@ impl NamedReader {
     /// [`PositionError::Attach`] if the read fails, as when retention overtakes it; those of
     /// [`sync`](Self::sync).
     pub fn try_next(&mut self) -> Result<Option<BatchView>, PositionError> {
+        self.next_at_hand(true)
+    }
+
+    fn next_at_hand(&mut self, waits_for_store: bool) -> Result<Option<BatchView>, PositionError> {
         self.file.sync_if_due()?;
-        let (offset, batch) = (self.reader.position(), self.reader.try_next()?);
+        let (offset, batch) = (self.reader.position(), self.reader.next_at_hand(waits_for_store)?);
         if offset == Offset(0) {
             self.first_scan_end = self.first_scan_end.max(self.reader.tombstones_end());
         }
@@ -215,6 +223,26 @@ impl NamedReader {
         }
         Ok(Some(batch))
     }
+
+    /// As [`SharedReader::poll_next`], with the errors of [`try_next`](Self::try_next).
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, PositionError>>> {
+        loop {
+            let next = self.next_at_hand(false).transpose();
+            if next.is_some() || self.reader.is_at_end() {
+                return Poll::Ready(next);
+            }
+            match self.reader.poll_writer(context) {
+                Poll::Ready(Ok(())) => {}
+                Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
+                Poll::Pending => break,
+            }
+        }
+        // A later call has to sync the position.
+        if self.file.is_dirty() {
+            self.reader.wake_soon(context.waker());
+        }
+        Poll::Pending
+    }
 }
 
 /// Waits for each batch. It ends after an error.
@@ -222,14 +250,12 @@ impl Iterator for NamedReader {
     type Item = Result<BatchView, PositionError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        while !self.has_failed && !self.reader.is_at_end() {
-            if let Some(result) = self.try_next().transpose() {
-                self.has_failed = result.is_err();
-                return Some(result);
-            }
-            std::thread::sleep(self.poll_interval());
+        if self.has_failed {
+            return None;
         }
-        None
+        let next = block_on(std::future::poll_fn(|context| self.poll_next(context)));
+        self.has_failed = matches!(next, Some(Err(_)));
+        next
     }
 }
 
@@ -259,24 +285,26 @@ fn position_of(reader: &SharedReader, data_dir: &Path) -> Result<Position, Posit
     })
 }
 
-fn check_kept(reader: &SharedReader, file: &PositionFile, offset: Offset) -> Result<(), PositionError> {
-    let log_start = reader.info().log_start;
-    if offset < log_start && reader.info().config.tiered {
-        let source = FetchError::NotOnDisk { partition: reader.info().id, local_start: log_start };
-        return Err(
-            AttachError::Fetch(PartitionError { partition: reader.info().name[..].into(), source }).into()
-        );
-    }
+fn check_kept(reader: &mut SharedReader, file: &PositionFile, offset: Offset) -> Result<(), PositionError> {
+    let log_start = reader.start_for(offset).map_err(|source| {
+        AttachError::Fetch(PartitionError { partition: reader.info().name[..].into(), source })
+    })?;
     if offset < log_start {
         return Err(PositionError::Overtaken { path: file.path.clone(), offset, log_start });
     }
     Ok(())
 }
 
+/// Whether a reader at `offset` has missed one of the tombstones that were dropped before `end`. It knows of
+/// the drops before `since`.
+pub(super) fn misses_tombstones(offset: Offset, since: Offset, end: Offset) -> bool {
+    // A reader at offset 0 has no key that a tombstone could delete.
+    offset > Offset(0) && end > offset.max(since)
+}
+
 fn check_tombstones(reader: &SharedReader, file: &PositionFile, at: &Position) -> Result<(), PositionError> {
     let (offset, end) = (at.offset, reader.tombstones_end());
-    // A reader at offset 0 has no key that a tombstone could delete.
-    if offset > Offset(0) && end > offset.max(at.since) {
+    if misses_tombstones(offset, at.since, end) {
         return Err(PositionError::MissedTombstones { path: file.path.clone(), offset, end });
     }
     Ok(())
@@ -296,14 +324,20 @@ fn is_rolled_back(reader: &mut SharedReader, stored: &Position) -> Result<bool, 
         sought => sought?,
     }
     let Some(seen) = stored.witness else { return Ok(false) };
-    // A later record means that compaction has removed the witness.
-    Ok(witness_from(reader, seen.offset)?.is_some_and(|found| found.offset <= seen.offset && found != seen))
+    Ok(witness_from(reader, seen.offset)?.is_some_and(|found| found.replaces(seen)))
 }
 
-/// The record that covers `offset`, or else the next. None if it is trimmed or corrupt, or if it is an
-/// opaque batch that compaction has rewritten.
+/// The record that covers `offset`, or else the next. None if it has left the disk or is corrupt, or if it
+/// is an opaque batch that compaction has rewritten.
 fn witness_from(reader: &SharedReader, offset: Offset) -> Result<Option<Witness>, AttachError> {
-    let partition = reader.view().partition(&reader.info().name)?;
+    // A reader that needs only the disk must not depend on the store.
+    if offset < reader.info().local_start {
+        return Ok(None);
+    }
+    witness_in(&reader.view().partition(&reader.info().name)?, offset)
+}
+
+pub(super) fn witness_in(partition: &Partition, offset: Offset) -> Result<Option<Witness>, AttachError> {
     let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
     let batches = match partition.fetch(offset, options).wait() {
         Ok(fetched) => fetched.batches,

@@ -25,13 +25,13 @@ const VERSION: u8 = 2;
 const BODY_BYTES: [usize; VERSION as usize] = [56, 80];
 const FILE_NAME_BYTES_MAX: usize = 255;
 /// The time from the end of one sync to the next, so that even a slow disk leaves the reader time to read.
-const SYNC_US: u64 = 100_000;
+pub(super) const SYNC_US: u64 = 100_000;
 
 /// A record that the reader has seen. A log that has another one at this offset was rolled back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Witness {
     pub offset: Offset,
-    checksum: u32,
+    pub checksum: u32,
 }
 
 impl Witness {
@@ -40,6 +40,12 @@ impl Witness {
         let start = crc32c::crc32c(&record.timestamp_ms.to_le_bytes());
         let parts = [record.key(), record.value()].into_iter().flatten();
         Witness { offset: record.offset, checksum: parts.fold(start, crc32c::crc32c_append) }
+    }
+
+    /// Whether this record, which a read at the offset of `seen` has found, has taken its place.
+    pub(super) fn replaces(self, seen: Witness) -> bool {
+        // A later record means that compaction has removed the witness.
+        self.offset <= seen.offset && self != seen
     }
 }
 
@@ -146,6 +152,21 @@ fn file_name(name: &str) -> Result<String, PositionError> {
     Ok(escaped)
 }
 
+/// Locks the file of the reader `name`. Returns its path, and its first `bytes_max` bytes.
+pub(super) fn lock_file(
+    dir: &Path,
+    name: &str,
+    bytes_max: u64,
+) -> Result<(PathBuf, LockedFile, Vec<u8>), PositionError> {
+    let name = file_name(name)?;
+    let path = dir.join(&name);
+    match LockedFile::open(dir, &name, bytes_max) {
+        Ok(Some((file, bytes))) => Ok((path, file, bytes)),
+        Ok(None) => Err(PositionError::InUse(path)),
+        Err(source) => Err(PositionError::Io { path, source }),
+    }
+}
+
 /// The locked file of one name.
 pub(super) struct PositionFile {
     pub path: PathBuf,
@@ -161,13 +182,7 @@ pub(super) struct PositionFile {
 
 impl PositionFile {
     pub(super) fn open(dir: &Path, name: &str) -> Result<PositionFile, PositionError> {
-        let name = file_name(name)?;
-        let path = dir.join(&name);
-        let (file, bytes) = match LockedFile::open(dir, &name, 2 * BLOCK as u64) {
-            Ok(Some(opened)) => opened,
-            Ok(None) => return Err(PositionError::InUse(path)),
-            Err(source) => return Err(PositionError::Io { path, source }),
-        };
+        let (path, file, bytes) = lock_file(dir, name, 2 * BLOCK as u64)?;
         let found = newest(&bytes);
         Ok(PositionFile {
             path,
@@ -202,6 +217,10 @@ impl PositionFile {
         self.write_slot(&slot).map_err(|source| self.failed(source))?;
         (self.newest, self.is_dirty) = (Ok(Some(slot)), true);
         Ok(())
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        self.is_dirty
     }
 
     pub(super) fn sync_if_due(&mut self) -> Result<(), PositionError> {

@@ -26,11 +26,13 @@ pub(super) struct RingTail {
     /// The batch before `position`. It is copied and checked while the writer syncs it.
     held: Option<BatchView>,
     buffer: Vec<u8>,
+    /// The ring's committed position before the last poll.
+    committed: u64,
 }
 
 impl RingTail {
     pub(super) fn new(ring: Arc<RingReader>, position: u64) -> RingTail {
-        RingTail { ring, check_writer_at: Nanos(0), position, held: None, buffer: Vec::new() }
+        RingTail { ring, check_writer_at: Nanos(0), position, held: None, buffer: Vec::new(), committed: 0 }
     }
 
     pub(super) fn position(&self) -> u64 {
@@ -42,6 +44,11 @@ impl RingTail {
         GroupNumber(self.ring.sequence())
     }
 
+    /// Whether the writer has committed more since the last poll.
+    pub(super) fn has_news(&self) -> bool {
+        self.ring.committed() != self.committed
+    }
+
     /// The batch that holds `next`, if the reader may see it yet.
     pub(super) fn poll(
         &mut self,
@@ -49,6 +56,7 @@ impl RingTail {
         next: Offset,
         level: ReadLevel,
     ) -> Result<Option<BatchView>, NeedsFiles> {
+        self.committed = self.ring.committed();
         match self.next_batch(partition, next, level)? {
             // The writer is gone. Check once more for the batches that it committed last.
             None if !self.has_writer() => {

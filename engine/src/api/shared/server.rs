@@ -1,42 +1,37 @@
 //! The read-only shards of a view: they serve fetches as any shard does, between updates of their states.
 
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use thalweg_io::{Nanos, Reactor};
 
+use super::changes::ChangeFeed;
+use super::pace::{Due, POLL_US_MAX, Pace};
+use crate::api::archive::read_only_shard;
 use crate::api::engine::make_log;
 use crate::api::log::Log;
-use crate::api::partition::Partition;
+use crate::api::partition::{Partition, ShardLink};
 use crate::ids::{Offset, PartitionId, WalSequence};
+use crate::mailbox::Request;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::{FetchError, FetchRequest};
-use crate::mailbox::query::PartitionInfo;
+use crate::mailbox::query::{PartitionInfo, QueryRequest};
+use crate::mailbox::remote::RemoteLog;
 use crate::mailbox::watermarks::Watermarks;
-use crate::mailbox::{Mailbox, Request};
-use crate::manifest::{History, HistoryPoint, Manifest, SegmentMeta};
+use crate::manifest::{History, HistoryPoint, SegmentMeta};
 use crate::metrics::ShardStats;
 use crate::read::fetch::serve_deferred;
 use crate::recovery::host::Host;
 use crate::recovery::live::{Activity, LiveLog, UpdateError};
 use crate::recovery::open::OpenError;
-use crate::recovery::recover::{RecoveryReport, ShardPlace, new_core};
 use crate::recovery::shard_failure::{ShardFailure, fetch_error};
 use crate::scheduler::Device;
 use crate::segment::{Attempts, ReadFault};
 use crate::shard::query::{describe, stats};
-use crate::shard::thread::Opened;
 use crate::shard::turn::Shard;
-use crate::state::core::ManifestPair;
 use crate::state::read_faults::mark_corrupt;
 use crate::state::{Core, State};
 
-/// The pause between polls is a quarter of the idle time, within these bounds.
-const PAUSE_US: (u64, u64) = (10_000, 100_000);
-/// A slow device has few operations to spare. So the pause is also this many times as long as the poll took,
-/// up to a bound.
-const PAUSE_PER_POLL: u64 = 20;
-const SLOW_PAUSE_US_MAX: u64 = 25_000;
 /// An open segment keeps its disk space after the writer has removed it, so none stays open for longer.
 const OPEN_US_MAX: u64 = 1_000_000;
 
@@ -63,11 +58,11 @@ pub(in crate::api) struct Server {
     live: LiveLog,
     shards: Vec<Shard>,
     log: Log,
-    active_at: Nanos,
-    poll_at: Nanos,
+    pace: Pace,
     /// The lookups for which the view was refreshed, with their shards.
     released: Vec<(usize, Request)>,
     close_files_at: Option<Nanos>,
+    feeds: Vec<Weak<ChangeFeed>>,
 }
 
 impl Server {
@@ -78,34 +73,21 @@ impl Server {
     ) -> Result<Server, OpenError> {
         let (live, states) = contents;
         let (config, superblock) = (&live.config, live.superblock);
-        let (mut shards, mut opened, device) = (Vec::new(), Vec::new(), Device::new());
-        for state in states {
-            let (place, limits) = (ShardPlace::new(state.shard, superblock), &config.limits);
-            let mailbox =
-                Mailbox::new(state.shard, limits.queue_requests_max, limits.queue_bytes_max, reactor.wake());
-            let (mailbox, pair) =
-                (Arc::new(mailbox), ManifestPair { manifest: Manifest::default(), file: None });
-            let core = new_core(
-                reactor.clone(),
-                place,
-                config.clone(),
-                state,
-                device.clone(),
-                mailbox.clone(),
-                pair,
-            );
-            shards.push(Shard::read_only(Rc::new(core)));
-            opened.push(Opened {
-                mailbox,
-                report: RecoveryReport::default(),
-                directory: superblock.directory,
-                wal_file_bytes: superblock.wal_file_bytes,
-                partitions: Vec::new(),
-            });
-        }
-        let (log, now) = (make_log(config, &opened, 0)?, reactor.now());
-        let (active_at, poll_at, released) = (now, now, Vec::new());
-        Ok(Server { reactor, host, live, shards, log, active_at, poll_at, released, close_files_at: None })
+        let device = Device::new();
+        let start = |state| read_only_shard(&reactor, config, superblock, state, device.clone());
+        let (shards, opened): (Vec<_>, Vec<_>) = states.into_iter().map(start).unzip();
+        let (log, pace) = (make_log(config, &opened, 0)?, Pace::new(reactor.now()));
+        Ok(Server {
+            reactor,
+            host,
+            live,
+            shards,
+            log,
+            pace,
+            released: Vec::new(),
+            close_files_at: None,
+            feeds: Vec::new(),
+        })
     }
 
     /// Ends its readers and closes its files.
@@ -115,7 +97,7 @@ impl Server {
         let cores = Vec::from_iter(self.shards.drain(..).map(|shard| shard.core.clone()));
         let mut states = Vec::from_iter(cores.iter().map(|core| *core.state.lend()));
         for state in &mut states {
-            state.waiting_count = 0;
+            (state.waiting_count, state.archive) = (0, None);
             state.deferred_fetches.clear();
             state.view.iter_mut().for_each(|view| (view.failed, view.retries) = Default::default());
         }
@@ -130,8 +112,30 @@ impl Server {
         self.live.revision
     }
 
-    pub(in crate::api) fn poll_at(&self) -> Nanos {
-        self.poll_at
+    pub(super) fn skip_caching_first_pass(&mut self) {
+        self.live.skip_caching_first_pass();
+    }
+
+    pub(super) fn set_archive(&mut self, archive: &Arc<dyn RemoteLog>) {
+        self.cores().for_each(|core| core.state_mut().archive = Some(archive.clone()));
+    }
+
+    /// As [`refresh`](Self::refresh). The next read from tiered storage also sees all changes there.
+    pub(super) fn refresh_with_archive(&mut self) -> Result<(), UpdateError> {
+        self.shards[0].core.state().archive.iter().for_each(|archive| archive.expire());
+        self.refresh()
+    }
+
+    pub(super) fn links(&self) -> Vec<ShardLink> {
+        self.log.links().to_vec()
+    }
+
+    pub(super) fn due(&self) -> Due {
+        self.pace.due
+    }
+
+    fn poll_at(&self) -> Nanos {
+        self.pace.due.at(self.host.has_news())
     }
 
     /// Serves fetches, and follows the writer while any of them waits. Returns whether there was work.
@@ -145,12 +149,13 @@ impl Server {
         let mut busy = self.shards.iter_mut().fold(false, |busy, shard| shard.turn() | busy);
         busy |= self.refresh_for_lookups();
         let now = self.reactor.now();
-        if self.has_waiting() && now >= self.poll_at {
+        let is_due = self.has_waiting() && now >= self.poll_at();
+        if is_due {
             self.cores().for_each(|core| core.state_mut().forget_unwanted());
         }
         let has_failed =
             self.cores().any(|core| core.state().view.as_ref().is_some_and(|it| !it.failed.is_empty()));
-        if has_failed || self.has_waiting() && now >= self.poll_at {
+        if has_failed || is_due && self.has_waiting() {
             // `advance` reports any error to the fetches.
             let _ = self.advance(false);
             busy = true;
@@ -178,7 +183,8 @@ impl Server {
             Ok(()) => self.released = held,
             Err(error) => held.into_iter().for_each(|(_, request)| match request {
                 Request::Fetch(fetch) => fetch.slot.fill(Err(as_fetch_error(&error))),
-                // A query's response has no cause.
+                Request::Query(QueryRequest::Answer(_, _, slot)) => slot.fill(Err(as_fetch_error(&error))),
+                // Any other query's response has no cause.
                 query => query.refuse(AppendError::Closed),
             }),
         }
@@ -192,19 +198,48 @@ impl Server {
         if self.cores().any(is_stale) { self.refresh() } else { Ok(()) }
     }
 
-    fn has_waiting(&self) -> bool {
+    /// Whether any fetch or feed waits for the writer.
+    pub(super) fn has_waiting(&self) -> bool {
         self.cores().any(|core| core.state().waiting_count > 0)
+            || self.feeds.iter().filter_map(Weak::upgrade).any(|feed| feed.is_waiting())
+    }
+
+    /// Reports all partitions to `feed`, and from now on those that change. Returns the shards, and the
+    /// history of each.
+    pub(in crate::api) fn subscribe(
+        &mut self,
+        feed: &Arc<ChangeFeed>,
+    ) -> Result<(Log, Vec<History>), UpdateError> {
+        self.check_whole()?;
+        let mut ids = Vec::new();
+        self.cores().for_each(|core| ids.extend(core.state().partitions.iter().map(|(id, _)| id)));
+        feed.report(&self.live, &self.shards, &ids, None);
+        self.feeds.push(Arc::downgrade(feed));
+        Ok((
+            self.log.clone(),
+            self.cores().map(|core| self.history(PartitionId(core.shard.0.into()))).collect(),
+        ))
+    }
+
+    fn report_changes(&mut self, error: Option<&UpdateError>) {
+        let changed = self.live.take_changed();
+        self.feeds.retain(|feed| feed.strong_count() > 0);
+        for feed in self.feeds.iter().filter_map(Weak::upgrade) {
+            let error = error.or(self.check_whole().err().as_ref()).map(as_fetch_error);
+            feed.report(&self.live, &self.shards, &changed, error);
+        }
     }
 
     /// Sleeps until there may be work, unless `is_woken` finds some.
-    pub(in crate::api) fn park_unless(&self, is_woken: impl FnOnce() -> bool) {
+    pub(in crate::api) fn park_unless(&mut self, is_woken: impl FnOnce() -> bool) {
         let wake = self.reactor.wake();
         wake.prepare();
         if !self.shards.iter().any(Shard::has_more) && !is_woken() {
-            let poll_at = self.has_waiting().then_some(self.poll_at);
+            let poll_at = self.has_waiting().then(|| self.poll_at());
             let retry_at = |core: &Rc<Core>| core.state().view.as_ref()?.retries.iter().map(|it| it.0).min();
             let times = self.cores().filter_map(retry_at).chain(poll_at).chain(self.close_files_at);
-            self.reactor.park(times.min());
+            let deadline = times.min();
+            Shard::lend_all(&mut self.shards, || self.reactor.park(deadline));
         }
         wake.finish();
     }
@@ -216,7 +251,7 @@ impl Server {
 
     /// Updates the view with the groups that have become stable, unless the last poll was too recent.
     pub(in crate::api) fn poll(&mut self) -> Result<(), UpdateError> {
-        if self.reactor.now() >= self.poll_at { self.advance(false) } else { Ok(()) }
+        if self.reactor.now() >= self.poll_at() { self.advance(false) } else { Ok(()) }
     }
 
     /// Completes the disk reads in flight, because they rely on the state in which they were planned.
@@ -239,22 +274,15 @@ impl Server {
         }
         let (revision, began) = (self.live.revision, self.reactor.now());
         let is_refresh = is_refresh || !failed.is_empty();
-        let advanced = self.update_states(is_refresh);
+        let advanced = self.update_states(is_refresh, began);
+        self.report_changes(advanced.as_ref().err());
         if advanced.as_ref().is_ok_and(|activity| is_refresh || *activity != Activity::Behind) {
             // A slow update counts from its end, or the lookups that follow it would each need another.
-            let stale_at = self.reactor.now().plus_us(PAUSE_US.1);
+            let stale_at = self.reactor.now().plus_us(POLL_US_MAX);
             self.cores()
                 .for_each(|core| core.state_mut().view.iter_mut().for_each(|it| it.stale_at = stale_at));
         }
-        let now = self.reactor.now();
-        if advanced.as_ref().is_ok_and(|activity| *activity != Activity::Idle) {
-            self.active_at = now;
-        }
-        let slow_pause_us = (now.since(began) / 1000 * PAUSE_PER_POLL).min(SLOW_PAUSE_US_MAX);
-        let pause_us = (now.since(self.active_at) / 4000).max(slow_pause_us).clamp(PAUSE_US.0, PAUSE_US.1);
-        // The next poll is also due at once after an error, so that each polling reader gets the error.
-        let is_due = !matches!(advanced, Ok(Activity::Idle | Activity::Grown));
-        self.poll_at = if is_due { now } else { now.plus_us(pause_us) };
+        self.pace.note(began, self.reactor.now(), advanced.as_ref().ok().copied(), self.host.followers());
         if self.live.revision != revision {
             // A segment of an earlier manifest may have the number of a new one.
             self.cores().for_each(|core| core.files.close_all());
@@ -279,7 +307,7 @@ impl Server {
         advanced.map(drop)
     }
 
-    fn update_states(&mut self, is_refresh: bool) -> Result<Activity, UpdateError> {
+    fn update_states(&mut self, is_refresh: bool, now: Nanos) -> Result<Activity, UpdateError> {
         let mut borrowed = Vec::from_iter(self.shards.iter().map(|shard| shard.core.state_mut()));
         let states = &mut Vec::from_iter(borrowed.iter_mut().map(|state| &mut **state))[..];
         if states[0].view.as_ref().is_some_and(|view| view.is_replaced) {
@@ -289,7 +317,7 @@ impl Server {
         match is_refresh {
             // The next poll is due at once, because the writer may be busy.
             true => reactor.block_on(self.live.update(reactor, host, states)).map(|()| Activity::Behind),
-            false => reactor.block_on(self.live.poll(reactor, host, states)),
+            false => reactor.block_on(self.live.poll(reactor, host, states, self.pace.scope(now))),
         }
     }
 

@@ -1,7 +1,7 @@
 //! The handle of a read-only view of a log.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 
 use thalweg_io::fork::ProcessLocal;
 
@@ -9,27 +9,35 @@ use super::AttachError;
 use super::directory::DataDirectory;
 use super::running::Running;
 use super::server::{Described, Server};
+use crate::api::archive::{OpenArchive, cover, default_archive, probe};
+use crate::api::lookup::PartitionError;
 use crate::api::partition::Partition;
 use crate::config::Config;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::query::PartitionInfo;
+use crate::mailbox::slot::block_on;
 use crate::manifest::HistoryPoint;
 use crate::metrics::ShardStats;
 use crate::recovery::live::UpdateError;
 use crate::recovery::open::{OpenError, check_fixed};
 
+/// How many partitions of a list ask tiered storage for their start at once.
+const STARTS_AT_ONCE: usize = 256;
+
 /// A read-only view of a log from any process, whether the log's writer runs, has stopped or restarts. It
 /// takes no lock and writes nothing, so a writer never waits for it. Cheap to clone.
 ///
 /// Its partitions are ordinary [`Partition`]s that refuse appends and changes. They show only records that
-/// recovery keeps. A lookup or a new reader finds the view at most 100 ms old, and a reader that waits at the
-/// end of a partition lets it poll as often. [`refresh`](Self::refresh) removes that lag. All its shards move
-/// together, so at any moment it has all parts of an atomic append or none. A partition ends where the view
-/// does, also for a reader from `Latest`, and its [`Watermarks`](crate::Watermarks) move only with the view.
+/// recovery keeps. A lookup or a new reader finds the view at most 100 ms old, and [`refresh`](Self::refresh)
+/// removes that lag. The writer wakes a reader that waits at the end of a partition. All the view's shards
+/// move together, so at any moment it has all parts of an atomic append or none. A partition ends where the
+/// view does, also for a reader from `Latest`, and its [`Watermarks`](crate::detail::Watermarks) move only
+/// with the view.
 ///
 /// A process has one view of each log, which its `LogView`s and [`SharedReader`](crate::SharedReader)s share.
-/// The view reads each WAL once, and from then on only what is new. A read that may need tiered storage fails
-/// with [`FetchError::NotOnDisk`](crate::FetchError::NotOnDisk).
+/// The view reads each WAL once, and from then on only what is new. To read tiered storage too, open it with
+/// `thalweg_remote::open_view`. Otherwise a read that may need the store fails with
+/// [`FetchError::NotOnDisk`](crate::FetchError::NotOnDisk).
 ///
 /// If a shard is corrupt or unreadable, the view serves the others. Whatever needs that shard fails with its
 /// error: its partitions, the list of all partitions, and the lookup of a name that is not found. A partition
@@ -68,6 +76,7 @@ impl LogView {
         let open = || {
             let view = LogView { running: Running::get(DataDirectory::open(data_dir.as_ref())?)? };
             view.refresh().inspect_err(|_| Running::forget(&view.running))?;
+            default_archive().map_or(Ok(()), |open| view.set_archive(open, false))?;
             Ok(view)
         };
         match open() {
@@ -91,53 +100,76 @@ impl LogView {
         self.running.directory.superblock.shards.into()
     }
 
-    /// Fails if these settings conflict with those fixed in the directory, as a writer's open would.
-    #[doc(hidden)]
-    pub fn check_config(&self, config: &Config) -> Result<(), OpenError> {
-        check_fixed(config, &self.running.directory.superblock)
-    }
-
-    /// Updates the view with all records that were acknowledged before the call. Unless the writer shares its
-    /// tail, this waits until the last commit is proven durable.
+    /// Updates the view with all records that were acknowledged before the call. If the writer was killed or
+    /// is in another IPC namespace, this waits until the last commit is proven durable.
     ///
     /// # Errors
     /// [`AttachError`], unless at least one shard can be read. [`AttachError::Replaced`] is final: open a new
     /// view.
     pub fn refresh(&self) -> Result<(), AttachError> {
-        self.ask(Server::refresh)
+        self.ask(Server::refresh_with_archive)
     }
 
     /// Refreshes the view, and lists its partitions at that one moment, sorted by name. A replica's end
     /// includes records that may still be truncated.
     ///
     /// # Errors
-    /// As [`refresh`](Self::refresh); [`AttachError::Open`] if any shard cannot be read.
+    /// As [`refresh`](Self::refresh); [`AttachError::Open`] if any shard cannot be read;
+    /// [`AttachError::Fetch`] if the store fails, which knows where the tiered partitions start.
     pub fn partitions(&self) -> Result<Vec<PartitionInfo>, AttachError> {
         let (partitions, failure) = self.readable_partitions()?;
         failure.map_or(Ok(partitions), Err)
     }
 
     /// As [`partitions`](Self::partitions), without the shards that cannot be read. If there is one, the list
-    /// is incomplete, and comes with that shard's error.
+    /// is incomplete, and comes with that shard's error. If the store fails, the list comes with that error,
+    /// and tiered partitions may start earlier than it says.
     ///
     /// # Errors
     /// As [`refresh`](Self::refresh).
     pub fn readable_partitions(&self) -> Result<(Vec<PartitionInfo>, Option<AttachError>), AttachError> {
-        let list =
-            |server: &mut Server| server.refresh().map(|()| (server.partitions(), server.check_whole()));
-        let (partitions, whole) = self.ask(list)?;
-        Ok((partitions, whole.err().map(|error| self.explain(error))))
+        let (mut partitions, failure) = self.local_partitions()?;
+        let links = self.ask(|server| Ok(server.links()))?;
+        let covered = partitions.chunks_mut(STARTS_AT_ONCE).try_for_each(|some| {
+            let ask = |info: &PartitionInfo| probe(&links[info.id.0 as usize % links.len()], info);
+            let asked = Vec::from_iter(some.iter().map(ask));
+            some.iter_mut().zip(asked).try_for_each(|(info, probed)| {
+                cover(info, block_on(probed))
+                    .map_err(|source| PartitionError { partition: info.name[..].into(), source }.into())
+            })
+        });
+        Ok((partitions, failure.or(covered.err())))
     }
 
     /// Refreshes the view, and describes the partition `name`, which may be a replica.
     ///
     /// # Errors
     /// As [`refresh`](Self::refresh); [`AttachError::NoSuchPartition`]; a shard's error if it hides the
-    /// partition or its end.
+    /// partition or its end; [`AttachError::Fetch`] if the store fails, which knows where it starts.
     pub fn describe(&self, name: &str) -> Result<PartitionInfo, AttachError> {
         self.refresh()?;
+        let (mut info, partition) = self.find_whole(name)?;
+        let probed = block_on(probe(&partition.link, &info));
+        cover(&mut info, probed).map_err(|error| partition.named(error))?;
+        Ok(info)
+    }
+
+    fn find_whole(&self, name: &str) -> Result<(PartitionInfo, Partition), AttachError> {
         let Described { info, partition, shortfall, .. } = self.find(name, None)?;
-        shortfall.map_or(Ok(info), |error| Err(partition.named(error).into()))
+        match shortfall {
+            Some(error) => Err(partition.named(error).into()),
+            None => Ok((info, partition)),
+        }
+    }
+
+    /// Opens the view that a forked child uses in place of this one.
+    pub(super) fn reopen(&self) -> Result<LogView, AttachError> {
+        let view = LogView::open(&self.running.directory.root)?;
+        // The thread that held the lock at the fork does not exist here.
+        if let Some(open) = self.running.open_archive.try_lock().ok().and_then(|open| open.clone()) {
+            view.set_archive(&open, false)?;
+        }
+        Ok(view)
     }
 
     /// The partition `name`. The view is refreshed only if it is stale, or does not know that name.
@@ -162,19 +194,6 @@ impl LogView {
     /// As [`refresh`](Self::refresh).
     pub fn stats(&self, shard: usize) -> Result<Option<ShardStats>, AttachError> {
         self.ask(move |server| server.refresh().and_then(|()| server.stats(shard)))
-    }
-
-    /// The point in the log's history at which a partition had its records before `end`. The view must have
-    /// them. A reader stores it with its position, for [`was_rolled_back`](Self::was_rolled_back).
-    #[doc(hidden)]
-    pub fn history_point(&self, partition: PartitionId, end: Offset) -> Result<HistoryPoint, AttachError> {
-        self.ask(move |server| server.history_point(partition, end))
-    }
-
-    /// Whether the log has returned to a state before `point`, and was opened for writing since.
-    #[doc(hidden)]
-    pub fn was_rolled_back(&self, partition: PartitionId, point: HistoryPoint) -> Result<bool, AttachError> {
-        self.ask(move |server| Ok(server.history(partition).has_replaced(point)))
     }
 
     pub(super) fn find(&self, name: &str, id: Option<PartitionId>) -> Result<Described, AttachError> {
@@ -218,5 +237,75 @@ impl LogView {
 impl std::fmt::Debug for LogView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "LogView({:?})", self.running.directory.root)
+    }
+}
+
+/// The internal methods of a [`LogView`].
+pub trait ViewExt {
+    /// As [`LogView::open`], for a program that reads few of the existing records. If the process has no view
+    /// of the log yet, the new one does not copy the WAL into its cache.
+    fn open_for_few_reads(data_dir: &Path) -> Result<LogView, AttachError>;
+
+    /// Lets the process's view of the log read tiered storage. It keeps an archive that it has, unless
+    /// `replaces`.
+    fn set_archive(&self, open: &OpenArchive, replaces: bool) -> Result<(), AttachError>;
+
+    /// As [`LogView::readable_partitions`], without asking tiered storage where they start.
+    fn local_partitions(&self) -> Result<(Vec<PartitionInfo>, Option<AttachError>), AttachError>;
+
+    /// As [`LogView::describe`], without asking tiered storage where it starts.
+    fn describe_local(&self, name: &str) -> Result<PartitionInfo, AttachError>;
+
+    /// Fails if these settings conflict with those fixed in the directory, as a writer's open would.
+    fn check_config(&self, config: &Config) -> Result<(), OpenError>;
+
+    /// The point in the log's history at which a partition had its records before `end`. The view must have
+    /// them. A reader stores it with its position, for [`was_rolled_back`](Self::was_rolled_back).
+    fn history_point(&self, partition: PartitionId, end: Offset) -> Result<HistoryPoint, AttachError>;
+
+    /// Whether the log has returned to a state before `point`, and was opened for writing since.
+    fn was_rolled_back(&self, partition: PartitionId, point: HistoryPoint) -> Result<bool, AttachError>;
+}
+
+impl ViewExt for LogView {
+    fn open_for_few_reads(data_dir: &Path) -> Result<LogView, AttachError> {
+        let unread = Running::get(DataDirectory::open(data_dir)?)?;
+        Running::ask(&unread, Server::skip_caching_first_pass)?;
+        LogView::open(data_dir)
+    }
+
+    fn set_archive(&self, open: &OpenArchive, replaces: bool) -> Result<(), AttachError> {
+        let mut own = self.running.open_archive.lock().unwrap_or_else(PoisonError::into_inner);
+        if own.is_none() || replaces {
+            let archive = open(&self.running.directory.root, self.identity());
+            Running::ask(&self.running, move |server| server.set_archive(&archive))?;
+            *own = Some(open.clone());
+        }
+        Ok(())
+    }
+
+    fn local_partitions(&self) -> Result<(Vec<PartitionInfo>, Option<AttachError>), AttachError> {
+        let list = |server: &mut Server| {
+            server.refresh_with_archive().map(|()| (server.partitions(), server.check_whole()))
+        };
+        let (partitions, whole) = self.ask(list)?;
+        Ok((partitions, whole.err().map(|error| self.explain(error))))
+    }
+
+    fn describe_local(&self, name: &str) -> Result<PartitionInfo, AttachError> {
+        self.ask(Server::refresh)?;
+        Ok(self.find_whole(name)?.0)
+    }
+
+    fn check_config(&self, config: &Config) -> Result<(), OpenError> {
+        check_fixed(config, &self.running.directory.superblock)
+    }
+
+    fn history_point(&self, partition: PartitionId, end: Offset) -> Result<HistoryPoint, AttachError> {
+        self.ask(move |server| server.history_point(partition, end))
+    }
+
+    fn was_rolled_back(&self, partition: PartitionId, point: HistoryPoint) -> Result<bool, AttachError> {
+        self.ask(move |server| Ok(server.history(partition).has_replaced(point)))
     }
 }

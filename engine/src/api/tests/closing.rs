@@ -17,7 +17,7 @@ fn a_stopped_shard_keeps_the_lock_until_its_last_write_has_ended() {
     let lock = || DirLock::acquire(dir.path(), Duration::ZERO);
     let disk = SimDisk::with_options(1, SimOptions::kind());
     let mut config = super::config();
-    config.commit.stuck_ms = 1000;
+    config.commit.io_timeout_ms = 1000;
     let mut shard = OwnedShard::open_on(disk.backend(), config, Some(lock().unwrap())).unwrap();
     let creating = shard.log().start_create("p", PartitionConfig::default());
     let p = shard.block_on(creating).unwrap();

@@ -1,15 +1,17 @@
 //! Views read the WALs of shards that are killed, or lose power, in the middle of cross-shard appends.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::rc::Rc;
 
 use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
 
 use super::atomics::{SHARDS, Threadless};
 use super::viewing::{new_contents, resume, serve};
-use crate::api::shared::server::Contents;
+use crate::api::shared::server::{Contents, Server};
 use crate::ids::GroupNumber;
-use crate::recovery::host::Host;
+use crate::recovery::host::{Host, Published};
 use crate::{BatchView, FetchOptions, Offset, Partition, ReadFrom};
 
 /// Opens a log with one partition on each shard.
@@ -30,22 +32,40 @@ fn values(batch: &BatchView) -> Values {
     batch.records().map(Result::unwrap).map(|it| (it.offset, it.value().unwrap().to_vec())).collect()
 }
 
+/// A writer's progress page.
+type Page = Rc<RefCell<Published>>;
+
 /// Completes the writer's requests while an update waits or retries. The guarantees exclude a device that
 /// shows an unfinished write for 200 ms.
-struct WorkingDevice(SimDisk, Option<i64>);
+struct WorkingDevice {
+    disk: SimDisk,
+    change_time: Option<i64>,
+    page: Option<Page>,
+    seen: RefCell<Vec<GroupNumber>>,
+}
 
 impl Host for WorkingDevice {
-    fn published(&self) -> Option<Vec<GroupNumber>> {
-        None
+    fn published(&self) -> Option<Published> {
+        let published = self.page.as_ref()?.borrow().clone();
+        self.seen.replace(published.groups.clone());
+        Some(published)
+    }
+
+    fn has_news(&self) -> bool {
+        self.page.as_ref().is_some_and(|page| page.borrow().groups != *self.seen.borrow())
+    }
+
+    fn followers(&self) -> Option<u64> {
+        self.page.as_ref().map(|_| 1)
     }
 
     fn is_replaced(&self) -> bool {
-        self.0.complete_due();
+        self.disk.complete_due();
         false
     }
 
     fn change_time(&self, _: &Path) -> Option<i64> {
-        self.1
+        self.change_time
     }
 }
 
@@ -63,18 +83,27 @@ impl Observer {
         observer
     }
 
-    fn poll(&mut self, disk: &SimDisk) {
+    fn open(&mut self, disk: &SimDisk, page: Option<Page>) -> Server {
         // One observer gets timestamps that never change, which may delay records but must do no other harm.
-        let host = WorkingDevice(disk.clone(), (self.shard == 1).then_some(0));
-        let mut view = resume(disk, host, self.contents.take().unwrap());
+        let change_time = (self.shard == 1).then_some(0);
+        let host = WorkingDevice { disk: disk.clone(), change_time, page, seen: RefCell::default() };
+        resume(disk, host, self.contents.take().unwrap())
+    }
+
+    fn poll(&mut self, disk: &SimDisk) {
+        let mut view = self.open(disk, None);
+        self.read(&mut view);
+        self.contents = Some(view.close());
+    }
+
+    fn read(&mut self, view: &mut Server) {
         view.poll().unwrap();
         let next = self.seen.last_key_value().map_or(Offset(0), |(last, _)| last.plus(1));
         let partition = view.find(&format!("p{}", self.shard), None).unwrap().partition;
         let mut reader = partition.read(ReadFrom::Offset(next)).to_end();
-        while let Some(batch) = serve(&mut view, reader.next_batch()) {
+        while let Some(batch) = serve(view, reader.next_batch()) {
             self.seen.append(&mut values(&batch.unwrap()));
         }
-        self.contents = Some(view.close());
     }
 
     fn check(&self, disk: &SimDisk, log: &mut Threadless, partition: &Partition) {
@@ -87,11 +116,26 @@ impl Observer {
     }
 }
 
+fn new_page(log: &Threadless, writer: u64) -> Page {
+    let groups = log.shards.iter().map(|shard| shard.core.state().wal.durable).collect();
+    Rc::new(RefCell::new(Published { writer, groups }))
+}
+
+fn update_page(page: &Page, log: &Threadless) {
+    for (group, shard) in page.borrow_mut().groups.iter_mut().zip(&log.shards) {
+        *group = shard.core.state().backup.published.max(*group);
+    }
+}
+
 fn live(disk: &SimDisk, dice: &mut SimRandom, observers: &mut [Observer]) {
     let (mut log, partitions) = open_log(disk);
     // One follower does not poll during this writer's run, and keeps what it read from the previous writer.
     let (asleep, mut tickets) = (dice.below(SHARDS.into()) as usize, Vec::new());
+    // Another one sees the writer's page.
+    let (paged, page) = ((asleep + 1) % observers.len(), new_page(&log, dice.below(u64::MAX)));
+    let mut view = observers[paged].open(disk, Some(page.clone()));
     for _ in 0..20 + dice.below(200) {
+        update_page(&page, &log);
         let n = dice.below(SHARDS.into()) as usize;
         let value = dice.below(u64::MAX).to_le_bytes().repeat(1 + dice.below(1500) as usize);
         match dice.below(12) {
@@ -106,10 +150,12 @@ fn live(disk: &SimDisk, dice: &mut SimRandom, observers: &mut [Observer]) {
                 disk.complete_due();
             }
             2 => disk.advance_us(50),
+            3..=4 if n == paged => observers[n].read(&mut view),
             3..=4 if n != asleep => observers[n].poll(disk),
             _ => drop(log.shards[n].turn()),
         }
     }
+    observers[paged].contents = Some(view.close());
     disk.kill();
 }
 
@@ -167,4 +213,24 @@ fn a_follower_crosses_files_by_itself_and_an_idle_poll_reads_a_few_blocks_of_eac
         "{before:?}, then {:?}",
         count()
     );
+}
+
+#[test]
+fn a_follower_with_the_page_gets_each_acknowledged_group_with_about_one_read() {
+    let disk = SimDisk::with_options(1, SimOptions::kind());
+    let (mut log, partitions) = open_log(&disk);
+    let (mut observer, page) = (Observer::new(&disk, 0), new_page(&log, 1));
+    let mut view = observer.open(&disk, Some(page.clone()));
+    let mut reads = Vec::new();
+    for count in 1..=100 {
+        log.block_on(&disk, partitions[0].append("record")).unwrap();
+        update_page(&page, &log);
+        // Longer than the pause after a read.
+        disk.advance_us(if count < 4 { 100_000 } else { 5000 });
+        let before = disk.count(OpKind::Read);
+        observer.read(&mut view);
+        assert_eq!(observer.seen.len(), count);
+        reads.push(disk.count(OpKind::Read) - before);
+    }
+    assert!(reads.iter().filter(|reads| **reads == 1).count() > 80, "{reads:?}");
 }

@@ -11,7 +11,7 @@ const SECOND: u64 = 1_000_000_000;
 /// error, once a restart has found all that was acknowledged.
 fn first_error(kind: OpKind, delay_ns: u64, count: usize, bytes: usize) -> Option<AppendError> {
     let (disk, mut config) = (SimDisk::with_options(1, SimOptions::kind()), super::config());
-    (config.commit.stuck_ms, config.limits.batch_bytes_max) = (10_000, 1 << 20);
+    (config.commit.io_timeout_ms, config.limits.batch_bytes_max) = (10_000, 1 << 20);
     let mut shard = OwnedShard::open_on(disk.backend(), config.clone(), None).unwrap();
     let p = shard.block_on(shard.log().start_create("p", PartitionConfig::default())).unwrap();
     disk.plan(FaultRule::new(kind, Effect::Delay(delay_ns)).always());

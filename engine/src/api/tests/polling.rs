@@ -16,13 +16,21 @@ use super::following::open_log;
 use super::viewing::{new_contents, resume};
 use crate::Partition;
 use crate::api::shared::server::Server;
-use crate::ids::{GroupNumber, ShardId};
+use crate::ids::ShardId;
 use crate::manifest::{load_live, load_stored, manifest_name};
-use crate::recovery::host::Host;
+use crate::recovery::host::{Host, Published};
 
 /// One timestamp for all files of the first shard, which the test sets.
 impl Host for Rc<Cell<i64>> {
-    fn published(&self) -> Option<Vec<GroupNumber>> {
+    fn published(&self) -> Option<Published> {
+        None
+    }
+
+    fn has_news(&self) -> bool {
+        false
+    }
+
+    fn followers(&self) -> Option<u64> {
         None
     }
 

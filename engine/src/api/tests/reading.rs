@@ -8,14 +8,13 @@ use std::task::{Context, Poll, Waker};
 use thalweg_io::Reactor;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 
+use crate::api::partition_ext::PartitionExt;
 use crate::ids::{ShardId, WalPosition};
+use crate::internal::{RemoteFetch, RemoteLog};
 use crate::recovery::recover::{Recovering, ShardPlace};
 use crate::shard::thread::finish_open;
 use crate::shard::turn::Shard;
-use crate::{
-    Ack, AppendOptions, Batch, FetchOptions, Log, Offset, PartitionConfig, ReadFrom, ReadLevel, RemoteFetch,
-    RemoteLog,
-};
+use crate::{Ack, AppendOptions, Batch, FetchOptions, Log, Offset, PartitionConfig, ReadFrom, ReadLevel};
 
 pub(super) fn open(disk: &SimDisk) -> (Shard, Log) {
     let config = Arc::new(super::config());

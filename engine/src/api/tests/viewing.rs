@@ -13,13 +13,13 @@ use thalweg_io::sim::{SimDisk, SimOptions, SimRandom};
 
 use super::atomics::Threadless;
 use crate::api::shared::server::{Contents, Server};
-use crate::ids::GroupNumber;
+use crate::detail::AtomicAppendResult;
 use crate::mailbox::query::PartitionInfo;
-use crate::recovery::host::Host;
+use crate::recovery::host::{Host, Published};
 use crate::recovery::live::LiveLog;
 use crate::{
-    AtomicAppendResult, Config, LeaderEpoch, Offset, Partition, PartitionConfig, ReadFrom, Reader, Record,
-    ReplicaWrite, Ticket, superblock,
+    Config, LeaderEpoch, Offset, Partition, PartitionConfig, ReadFrom, Reader, Record, ReplicaWrite, Ticket,
+    superblock,
 };
 
 const KEYS: u64 = 80;
@@ -29,7 +29,7 @@ pub(super) fn new_contents(disk: &SimDisk) -> Contents {
     let superblock = reactor.block_on(superblock::read(&reactor)).unwrap().unwrap();
     let mut config = Config::small("data");
     config.read.fetch_bytes_max = 32 << 10;
-    LiveLog::new(Arc::new(config), superblock).unwrap()
+    LiveLog::new(Arc::new(crate::config::memory::resolved(&config)), superblock).unwrap()
 }
 
 pub(super) fn resume(disk: &SimDisk, host: impl Host + 'static, contents: Contents) -> Server {
@@ -138,8 +138,16 @@ impl Writer {
 
 /// The writer goes on between the steps of an update: after the manifests are read, and among the WALs.
 impl Host for Rc<RefCell<Writer>> {
-    fn published(&self) -> Option<Vec<GroupNumber>> {
+    fn published(&self) -> Option<Published> {
         self.borrow_mut().work(40);
+        None
+    }
+
+    fn has_news(&self) -> bool {
+        false
+    }
+
+    fn followers(&self) -> Option<u64> {
         None
     }
 

@@ -60,6 +60,8 @@ fn rule(keys: KeyMap) -> Rule {
         seen_to: Offset(u64::MAX),
         unread_from: Offset(u64::MAX).into(),
         tombstones_end: Offset(0).into(),
+        erases_to: Offset(0),
+        first_tombstone: Offset(u64::MAX).into(),
         age: AgeRule::Timestamp,
         now_ms: i64::MAX,
         trusts_seen_to: false,
@@ -89,6 +91,14 @@ fn the_last_record_of_the_log_stays_and_nothing_that_it_hides() {
     let rule = Rule { log_end: Offset(10), tombstones_before_ms: i64::MAX, ..rule(keys) };
     let kept = compact_batch(&batch, &rule, Some(&Letters)).unwrap();
     assert!(matches!(kept, Keep::Part(_, bytes) if bytes[BATCH_HEADER_BYTES..] == *b"xy"));
+}
+
+#[test]
+fn an_erasure_notes_the_last_opaque_tombstone_that_it_must_keep() {
+    let rule = Rule { log_end: Offset(10), erases_to: Offset(10), ..rule(KeyMap::default()) };
+    let kept = compact_batch(&letters(7, "zxy", 3), &rule, Some(&Letters)).unwrap();
+    assert!(matches!(kept, Keep::Part(_, bytes) if bytes[BATCH_HEADER_BYTES..] == *b"xy"));
+    assert_eq!((rule.tombstones_end.get(), rule.first_tombstone.get()), (Offset(8), Offset(9)));
 }
 
 /// Compacts `bodies` as consecutive batches, and describes the result for each. Tombstones older than

@@ -11,7 +11,8 @@ const PLENTY: Space = Space { free_bytes: u64::MAX, reserved_bytes: 0, is_short:
 
 /// Single-run segments, oldest first, with default settings. Each is given as (batch bytes, live bytes).
 fn segments(all: &[(u64, u64)]) -> Segments {
-    let mut segments = Segments::new(Sizes::new(&Config::default(), 32 * MIB, 64));
+    let mut segments =
+        Segments::new(Sizes::new(&crate::config::memory::resolved(&Config::default()), 32 * MIB, 64));
     for (file, &(batch_bytes, live_bytes)) in (0..).map(FileNumber).zip(all) {
         let (file_bytes, kind) = (batch_bytes + 4096, SegmentKind::Own);
         let meta = SegmentMeta { file, file_bytes, footer_crc: 0, runs: 1, kind, batch_bytes };
@@ -26,7 +27,7 @@ fn segments(all: &[(u64, u64)]) -> Segments {
 }
 
 fn decide(segments: &Segments, space: Space, now_ms: i64) -> Option<Job> {
-    next_job(&Survey { segments, space, now_ms, compaction: None, regrouping: Vec::new() })
+    next_job(&Survey { segments, space, now_ms, is_busy: false, compaction: None, regrouping: Vec::new() })
 }
 
 fn rewrite(files: impl IntoIterator<Item = u64>, reason: Reason) -> Option<Job> {
@@ -42,6 +43,24 @@ fn waste_is_reclaimed_where_it_is_cheapest_once_it_exceeds_the_budget() {
     assert_eq!(decide(&beyond, PLENTY, 10_000), rewrite([1], Reason::Reclaim));
     let sparse = segments(&[(96 * MIB, 96 * MIB), (8 * MIB, 3 * MIB)]);
     assert_eq!(decide(&sparse, PLENTY, 0), rewrite([1], Reason::Reclaim));
+}
+
+#[test]
+fn on_a_busy_device_a_few_sparse_segments_wait_while_they_are_trimmed() {
+    let busy = |count, now_ms| {
+        let segments = &segments(&vec![(32 * MIB, 8 * MIB); count]);
+        next_job(&Survey {
+            segments,
+            space: PLENTY,
+            now_ms,
+            is_busy: true,
+            compaction: None,
+            regrouping: Vec::new(),
+        })
+    };
+    let reclaim = rewrite([0], Reason::Reclaim);
+    assert_eq!([busy(2, 0), busy(2, 3000), busy(20, 0)], [None, reclaim.clone(), reclaim.clone()]);
+    assert_eq!(decide(&segments(&[(32 * MIB, 8 * MIB)]), PLENTY, 0), reclaim);
 }
 
 #[test]

@@ -156,7 +156,7 @@ fn the_same_seed_is_the_same_run() {
 #[cfg(feature = "planted")]
 #[test]
 fn planted_bugs_are_caught() {
-    use thalweg_raft::planted::{Planted, plant};
+    use thalweg_raft::internal::{Planted, plant};
     // Each search starts at a seed that is known to work.
     let bugs = [
         (Planted::SendBeforePersist, "lost entries", 2),

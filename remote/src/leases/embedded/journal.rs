@@ -11,7 +11,7 @@ use super::table::Table;
 use crate::leases::{Change, Entry, LeaseId, Listing, Revision};
 
 /// Name of the engine's partition that holds it.
-pub const PARTITION: &str = "shared/metadata";
+pub const PARTITION: &str = thalweg::internal::CURSORS_PARTITION;
 /// The header that names the lease a key is bound to.
 const LEASE_HEADER: &str = "lease";
 
@@ -73,7 +73,7 @@ impl Journal {
     pub(super) async fn append(&self, changes: &[Change]) -> Result<Option<Appended>, AppendError> {
         let Some(first) = changes.first() else { return Ok(None) };
         let records: Vec<_> = changes.iter().map(record).collect();
-        self.partition.append_if(offset(first.revision()), records).await.map(Some)
+        self.partition.prepare(records).at(offset(first.revision())).submit().await.map(Some)
     }
 }
 

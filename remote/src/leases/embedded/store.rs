@@ -5,6 +5,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use thalweg::Log;
+use thalweg::internal::LogExt;
 use thalweg_io::fork::ProcessLocal;
 use tokio::sync::{mpsc, oneshot};
 

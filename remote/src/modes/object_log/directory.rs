@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use thalweg::{Config, Engine, Offset};
+use thalweg::{Engine, Offset};
 
 use super::{Entry, FOLDERS, KEYS, Known, ObjectLog, ObjectLogConfig};
 use crate::modes::pending::Spawner;
@@ -62,16 +62,15 @@ fn entries_on_disk(disk: &Engine) -> Vec<(String, Entry)> {
     disk.partitions().into_iter().filter_map(entry).collect()
 }
 
-impl ObjectLog {
-    /// Whether a store has a log.
-    ///
-    /// # Errors
-    /// [`StoreError`].
-    #[doc(hidden)]
-    pub async fn exists_in(store: &dyn ObjectStore) -> Result<bool, StoreError> {
-        Ok(!store.list(&format!("{}/wal/claim/", FOLDERS[1]), "", 1).await?.is_empty())
-    }
+/// Whether a store has an [`ObjectLog`].
+///
+/// # Errors
+/// [`StoreError`].
+pub async fn has_object_log(store: &dyn ObjectStore) -> Result<bool, StoreError> {
+    Ok(!store.list(&format!("{}/wal/claim/", FOLDERS[1]), "", 1).await?.is_empty())
+}
 
+impl ObjectLog {
     /// Lets [`open`](Self::open) go on with an older copy of `config.data_dir` or of the store, or with an
     /// empty store. The partitions in the directory are kept. It fences the previous writer, and blocks.
     ///
@@ -84,7 +83,7 @@ impl ObjectLog {
         config: ObjectLogConfig,
     ) -> Result<Vec<(String, Offset)>, WalError> {
         let data_dir = config.data_dir.clone().ok_or_else(|| invalid("the log has no data_dir"))?;
-        let disk = Engine::open(Config { data_dir: data_dir.clone(), ..config.engine.clone() });
+        let disk = Engine::open(config.engine.clone().with_data_dir(&data_dir));
         let disk = disk.map_err(invalid)?;
         if disk.is_from_backup() {
             return Err(invalid("data_dir comes from a backup; open it with `Engine`"));

@@ -66,9 +66,6 @@ impl Inner {
         };
         self.check_owner().await?;
         let log = if mode == StorageMode::Hybrid { self.disk()? } else { self.memory().await? }.clone();
-        if let Some(disk) = &config.disk {
-            tier::set_scrub_period(&log, tier::scrub_period_ms(disk));
-        }
         let reservation = Reservation::acquire(&log, "an object WAL").await.map_err(invalid)?;
         let (tier, tier_requests) = match config.disk_tier.clone().filter(|_| mode == StorageMode::Hybrid) {
             Some(tier) => (tier, None),
@@ -98,7 +95,7 @@ async fn start_tier(
     roles: Arc<dyn Roles>,
 ) -> Result<Arc<Tier>, WalError> {
     let ownership = tier::Ownership::Shared(OBJECT_WAL_OWNER, roles);
-    match Tier::open_with(&log, store, None, config, ownership, None).await {
+    match tier::open_tier(&log, store, None, config, ownership, None).await {
         Ok(tier) => Ok(Arc::new(tier)),
         Err(StartError::Tier(error)) => Err(error.into()),
         Err(error) => Err(invalid(error)),

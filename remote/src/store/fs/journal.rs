@@ -8,7 +8,7 @@ use std::os::fd::AsFd;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use thalweg::wire::Malformed;
+use thalweg::internal::wire::Malformed;
 use thalweg_io::{BLOCK, FILE_MODE};
 
 use super::access::Access;
@@ -44,6 +44,16 @@ impl Journal {
 
     pub(super) fn objects(&self) -> &BTreeMap<String, Object> {
         &self.objects
+    }
+
+    /// The names in the journal of `folder`. It needs no lock and no right to write.
+    pub(super) fn names(folder: &Path) -> io::Result<impl Iterator<Item = String> + use<>> {
+        let mut journal = Journal::new(folder);
+        match fs::read(folder.join(FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            bytes => journal.replay(&bytes?)?,
+        }
+        Ok(journal.objects.into_keys())
     }
 
     /// Reads the records that other writers have appended since the last call.
@@ -124,7 +134,7 @@ impl Journal {
     }
 
     /// Replaces the file with one that has only the live objects.
-    fn rewrite(&mut self) -> io::Result<()> {
+    pub(super) fn rewrite(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
         for (name, object) in &self.objects {
             bytes.extend(record::encode(bytes.len() as u64, name, Some(object)));

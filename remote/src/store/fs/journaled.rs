@@ -137,6 +137,10 @@ impl Objects for Journaled {
         self.alone(|journal| self.list_in(journal, (prefix, after), max))
     }
 
+    fn erase_deleted(&self) -> io::Result<()> {
+        self.alone(Journal::rewrite)
+    }
+
     fn delete(&self, name: &str) -> io::Result<()> {
         self.alone(|journal| {
             journal.settle()?;

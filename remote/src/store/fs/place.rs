@@ -29,7 +29,8 @@ const TIDY_INTERVAL_US: u64 = 600_000_000;
 /// An open store.
 pub(super) struct FileStore {
     root: OwnedFd,
-    drafts: OwnedFd,
+    /// None if the store is only read.
+    drafts: Option<OwnedFd>,
     access: Access,
     /// By the monotonic clock.
     tidy_at_ns: AtomicU64,
@@ -46,10 +47,22 @@ impl FileStore {
         let way = FolderChain::make(&root, &[drafts::FOLDER], access)?;
         way.sync()?;
         drop(way);
-        let drafts = folders::open(root.as_fd(), drafts::FOLDER)?;
+        let drafts = Some(folders::open(root.as_fd(), drafts::FOLDER)?);
         let store = Self { root, drafts, access, tidy_at_ns: AtomicU64::new(0) };
         store.tidy_if_due()?;
         Ok(store)
+    }
+
+    pub(super) fn open_read_only(root: &Path) -> io::Result<Self> {
+        reserve_stdio();
+        let root =
+            rustix::fs::open(root, OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
+        Ok(Self { access: Access::of(root.as_fd())?, root, drafts: None, tidy_at_ns: AtomicU64::new(0) })
+    }
+
+    /// Fails if the store is only read.
+    fn drafts(&self) -> io::Result<&OwnedFd> {
+        self.drafts.as_ref().ok_or_else(|| ErrorKind::ReadOnlyFilesystem.into())
     }
 
     /// A draft has records, and its writer may never start again.
@@ -59,7 +72,7 @@ impl FileStore {
             return Ok(());
         }
         self.tidy_at_ns.store(now.plus_us(TIDY_INTERVAL_US).0, Ordering::Relaxed);
-        drafts::tidy(&self.drafts)
+        drafts::tidy(self.drafts()?)
     }
 
     /// Concatenates `parts` into a new object. `elsewhere` returns the parts that are not files.
@@ -101,12 +114,13 @@ impl FileStore {
         fill: impl Fn(&File) -> io::Result<()>,
         draft: &mut Option<Draft<'a>>,
     ) -> io::Result<Created> {
+        let drafts = self.drafts()?;
         let way = FolderChain::make(&self.root, parts, self.access)?;
         // Look before writing a draft: the loser of a race usually finds that the name exists.
         let mut free = find(&way, last)?.is_none();
         if free {
             if draft.is_none() {
-                *draft = Some(Draft::write(&self.drafts, self.access, fill)?);
+                *draft = Some(Draft::write(drafts, self.access, fill)?);
             }
             free = draft.as_ref().expect("written above").publish(&way, last)?;
         }
@@ -177,6 +191,7 @@ impl Objects for FileStore {
     }
 
     fn delete(&self, name: &str) -> io::Result<()> {
+        self.drafts()?;
         let _ = self.tidy_if_due();
         let (parts, last) = split(name);
         let Some(way) = self.way(&parts)? else { return Ok(()) };
@@ -235,7 +250,7 @@ mod tests {
         let store = FileStore::open(root.path()).unwrap();
         let abandoned = root.path().join(drafts::FOLDER).join("0");
         std::fs::write(&abandoned, "record").unwrap();
-        let live = Draft::write(&store.drafts, store.access, |_| Ok(())).unwrap();
+        let live = Draft::write(store.drafts.as_ref().unwrap(), store.access, |_| Ok(())).unwrap();
         store.tidy_at_ns.store(0, Ordering::Relaxed);
         store.delete("other").unwrap();
         assert!(!abandoned.exists());

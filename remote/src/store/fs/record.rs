@@ -14,7 +14,7 @@
 //! Source: `docs/internals/format.md`, "The copy of the catalog".
 
 use bytes::Bytes;
-use thalweg::wire::{Fields, Malformed, check_crc, push_prefixed};
+use thalweg::internal::wire::{Fields, Malformed, check_crc, push_prefixed};
 use thalweg_io::BLOCK;
 
 /// The first bytes of every record.

@@ -11,7 +11,6 @@ use opendal::{Error, ErrorKind};
 use serde::Deserialize;
 
 use super::requests::parse;
-use crate::store::error::ARCHIVED_CODES;
 
 /// The codes of a 412 that mean that the object exists. Google also uses 412 for a violated policy.
 const CONDITION_CODES: [&str; 6] = [
@@ -47,11 +46,13 @@ const TRANSIENT_CODES: [&str; 10] = [
 /// Azure's conflicts that last until an operator acts.
 const HOLD_CODES: [&str; 4] =
     ["SnapshotsPresent", "BlobImmutableDueToPolicy", "BlobImmutableDueToLegalHold", "LeaseIdMissing"];
+/// S3 and Azure refuse to read an archived object with these.
+const ARCHIVED_CODES: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 const EXPIRY_CODES: [&str; 2] = ["ExpiredToken", "TokenRefreshRequired"];
 /// Azure has no code for expiry, and says this of a bearer token and of a shared access signature.
 const EXPIRY_DETAILS: [&str; 2] = ["token is expired", "not valid in the specified time frame"];
 
-/// The source of a transient error that opendal has no kind for.
+/// The source of an error that opendal has no kind for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Cause {
     #[error("the connection failed or was interrupted")]
@@ -62,11 +63,14 @@ pub(super) enum Cause {
     Unsigned,
     #[error("the credentials have expired")]
     Expired,
+    #[error("the object is archived")]
+    Archived,
 }
 
 impl Cause {
     pub(super) fn error(self, message: String) -> Error {
-        Error::new(ErrorKind::Unexpected, message).set_temporary().set_source(self)
+        let error = Error::new(ErrorKind::Unexpected, message).set_source(self);
+        if self == Cause::Archived { error } else { error.set_temporary() }
     }
 
     pub(super) fn of(error: &Error) -> Option<Cause> {
@@ -126,9 +130,10 @@ pub(super) fn error_of(method: &Method, response: &Response<Bytes>) -> Option<Er
         (200..300, "") => return None,
         _ if body.reports_expiry() => return Some(Cause::Expired.error(describe(response, &body))),
         (_, code) if THROTTLING_CODES.contains(&code) => THROTTLED,
-        (_, code) if HOLD_CODES.contains(&code) || ARCHIVED_CODES.contains(&code) => {
-            (ErrorKind::Unexpected, false)
+        (_, code) if ARCHIVED_CODES.contains(&code) => {
+            return Some(Cause::Archived.error(describe(response, &body)));
         }
+        (_, code) if HOLD_CODES.contains(&code) => (ErrorKind::Unexpected, false),
         // A missing bucket is a wrong setting. It says nothing about the objects.
         (_, "NoSuchBucket" | "ContainerNotFound") => (ErrorKind::ConfigInvalid, false),
         (404, _) if body.message.contains("bucket does not exist") => (ErrorKind::ConfigInvalid, false),

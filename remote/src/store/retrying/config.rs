@@ -12,10 +12,7 @@ use crate::store::name::USUAL_BYTES_MAX;
 #[serde(default, deny_unknown_fields)]
 pub struct RetryConfig {
     /// Timeout for one attempt, in ms, excluding transfer time. A busy store responds within a second or two.
-    ///
-    /// The setting is named `timeout_ms`, and also accepts the name of this field.
-    #[serde(alias = "timeout_ms")]
-    pub answer_ms: u64,
+    pub timeout_ms: u64,
     /// Slowest acceptable transfer rate, which sets the transfer time added to the timeout. At 2 MiB/s, an
     /// object of 64 MiB gets 32 s.
     pub bytes_per_second_min: u64,
@@ -23,34 +20,25 @@ pub struct RetryConfig {
     /// extended for larger objects.
     pub deadline_ms: u64,
     /// Longest backoff before the first retry, in ms. It doubles with each retry.
-    ///
-    /// The setting is named `backoff_ms`, and also accepts the name of this field.
-    #[serde(alias = "backoff_ms")]
-    pub pause_ms: u64,
+    pub backoff_ms: u64,
     /// Upper limit of the backoff, in ms, and so of the time to notice that a store is back.
-    ///
-    /// The setting is named `backoff_max_ms`, and also accepts the name of this field.
-    #[serde(alias = "backoff_max_ms")]
-    pub pause_ms_max: u64,
+    pub backoff_max_ms: u64,
     /// Most requests in flight. One connection gives about 50 MB/s, so the default fills 10 Gbit/s.
     pub requests_max: u32,
     /// How long a read retries a new object that appears to be missing. Listings must still be immediate.
-    ///
-    /// The setting is named `visibility_delay_ms`, and also accepts the name of this field.
-    #[serde(alias = "visibility_delay_ms")]
-    pub settle_ms: u64,
+    pub visibility_delay_ms: u64,
 }
 
 impl Default for RetryConfig {
     fn default() -> Self {
         Self {
-            answer_ms: 10_000,
+            timeout_ms: 10_000,
             bytes_per_second_min: 2 << 20,
             deadline_ms: 90_000,
-            pause_ms: 100,
-            pause_ms_max: 5_000,
+            backoff_ms: 100,
+            backoff_max_ms: 5_000,
             requests_max: 24,
-            settle_ms: 2_000,
+            visibility_delay_ms: 2_000,
         }
     }
 }
@@ -74,9 +62,9 @@ impl RetryConfig {
     /// [`RetryConfigError`] with the first that can't work.
     pub fn validate(&self) -> Result<(), RetryConfigError> {
         let least_one = [
-            ("timeout_ms", self.answer_ms),
+            ("timeout_ms", self.timeout_ms),
             ("bytes_per_second_min", self.bytes_per_second_min),
-            ("backoff_ms", self.pause_ms),
+            ("backoff_ms", self.backoff_ms),
             ("requests_max", self.requests_max.into()),
         ];
         if let Some(&(key, value)) = least_one.iter().find(|(_, value)| *value == 0) {
@@ -87,22 +75,22 @@ impl RetryConfig {
         };
         rule(self.requests_max <= 1024, "requests_max", self.requests_max.into(), "must be at most 1024")?;
         rule(
-            self.deadline_ms >= self.answer_ms,
+            self.deadline_ms >= self.timeout_ms,
             "deadline_ms",
             self.deadline_ms,
             "must be at least timeout_ms",
         )?;
         rule(
-            self.pause_ms_max >= self.pause_ms,
+            self.backoff_max_ms >= self.backoff_ms,
             "backoff_max_ms",
-            self.pause_ms_max,
+            self.backoff_max_ms,
             "must be at least backoff_ms",
         )
     }
 
     /// The timeout of one attempt that transfers this many bytes.
     pub(super) fn attempt_timeout(&self, bytes: u64) -> Duration {
-        Duration::from_millis(self.answer_ms)
+        Duration::from_millis(self.timeout_ms)
             + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second_min as f64)
     }
 
@@ -114,7 +102,7 @@ impl RetryConfig {
 
     /// The delay after this many failed attempts.
     pub(super) fn backoff(&self, failures: u32) -> Duration {
-        Backoff { first_ms: self.pause_ms, max_ms: self.pause_ms_max }.jittered(failures)
+        Backoff { first_ms: self.backoff_ms, max_ms: self.backoff_max_ms }.jittered(failures)
     }
 }
 
@@ -125,7 +113,7 @@ mod tests {
 
     #[test]
     fn pauses_grow_up_to_the_longest() {
-        let config = RetryConfig { pause_ms: 10, pause_ms_max: 70, ..RetryConfig::default() };
+        let config = RetryConfig { backoff_ms: 10, backoff_max_ms: 70, ..RetryConfig::default() };
         for (failures, longest) in [(1, 10), (2, 20), (3, 40), (4, 70), (5, 70), (u32::MAX, 70)] {
             let backoff = config.backoff(failures).as_millis();
             assert!((longest / 2..=longest).contains(&backoff), "{failures}: {backoff} ms");

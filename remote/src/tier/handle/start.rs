@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use thalweg::Log;
+use thalweg::internal::LogExt;
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
@@ -18,6 +19,7 @@ use crate::tier::committer::Manifest;
 use crate::tier::config::{TierConfig, TierConfigError};
 use crate::tier::context::{Context, Standing};
 use crate::tier::error::TierError;
+use crate::tier::maintenance::erase::serve_erasures;
 use crate::tier::maintenance::holds::keep_finding_holds;
 use crate::tier::maintenance::task::Maintainer;
 use crate::tier::manifest::index::Index;
@@ -54,16 +56,16 @@ pub enum StartError {
 }
 
 /// On whose behalf a log commits to the remote manifest.
-#[non_exhaustive]
 pub enum Ownership {
     /// Its own, as with [`Tier::start`].
     Exclusive {
         /// Whether it takes the store from another data directory.
         takes_over: bool,
     },
-    /// Its own while it has a lease, as with [`Tier::start_leased`].
+    /// Its own while it has a lease. Until that is granted, records wait on disk. Reads need no lease.
     Leased(LeaseTerms),
-    /// That of several logs, as with [`Tier::start_shared`].
+    /// That of several logs that replicate partitions and share the store. All give the same owner, and
+    /// [attach](super::TierExt::attach) each replica that they open.
     Shared(u128, Arc<dyn Roles>),
 }
 
@@ -97,6 +99,35 @@ async fn keep_deleting(deleter: Arc<Deleter>, shared: Arc<Shared>) {
     }
 }
 
+/// As [`Tier::start`], for any kind of ownership, and without blocking. Any executor can await it. A log
+/// without a disk needs no copy. Only an exclusive owner runs `check`.
+///
+/// # Errors
+/// [`StartError`].
+pub async fn open_tier(
+    log: &Log,
+    store: Arc<dyn ObjectStore>,
+    copy: Option<Arc<dyn ObjectStore>>,
+    config: TierConfig,
+    ownership: Ownership,
+    check: Option<StartCheck>,
+) -> Result<Tier, StartError> {
+    let (log, shards) = (log.clone(), log.clone());
+    let (runtime, threads) = Threads::start(
+        Builder::new_multi_thread()
+            .worker_threads(THREADS)
+            .thread_name("thalweg-tier")
+            .on_thread_start(move || shards.yield_to_shards()),
+    )
+    .map_err(StartError::Threads)?;
+    let starting = runtime.spawn(async move {
+        let reservation = reserve(&log).await?;
+        Tier::begin(log, store, copy, config, ownership, check).await.map(|tier| (tier, reservation))
+    });
+    let (tier, reservation) = starting.await.map_err(|_| TierError::Stopped)??;
+    Ok(Tier { _threads: Some(threads), _reservation: Some(reservation), ..tier })
+}
+
 impl Tier {
     /// Loads the remote manifest, tells the log which offsets are remote, and starts uploading.
     ///
@@ -114,41 +145,10 @@ impl Tier {
         config: TierConfig,
         takes_over: bool,
     ) -> Result<Tier, StartError> {
-        block_on(Tier::open(log, store, copy, config, Ownership::Exclusive { takes_over }))
+        block_on(open_tier(log, store, Some(copy), config, Ownership::Exclusive { takes_over }, None))
     }
 
-    /// As [`start`](Self::start), but uploads need a lease. Until it is granted, records wait on disk as
-    /// during an outage. Reads need no lease.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub fn start_leased(
-        log: &Log,
-        store: Arc<dyn ObjectStore>,
-        copy: Arc<dyn ObjectStore>,
-        config: TierConfig,
-        terms: LeaseTerms,
-    ) -> Result<Tier, StartError> {
-        block_on(Tier::open(log, store, copy, config, Ownership::Leased(terms)))
-    }
-
-    /// As [`start`](Self::start), for one of several logs that replicate partitions and share the store. All
-    /// give the same `owner`, and call [`attach`](Self::attach) for each replica that they open.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub fn start_shared(
-        log: &Log,
-        store: Arc<dyn ObjectStore>,
-        copy: Arc<dyn ObjectStore>,
-        config: TierConfig,
-        owner: u128,
-        roles: Arc<dyn Roles>,
-    ) -> Result<Tier, StartError> {
-        block_on(Tier::open(log, store, copy, config, Ownership::Shared(owner, roles)))
-    }
-
-    /// As [`start_shared`](Self::start_shared), but on the caller's runtime and clock.
+    /// With [`Ownership::Shared`], on the caller's runtime and clock.
     #[cfg(test)]
     pub(crate) async fn start_shared_within(
         log: &Log,
@@ -157,49 +157,6 @@ impl Tier {
         roles: Arc<dyn Roles>,
     ) -> Result<Tier, StartError> {
         Tier::begin(log.clone(), store, None, config, Ownership::Shared(0, roles), None).await
-    }
-
-    /// As [`start`](Self::start) and its variants, but without blocking. Any executor can await it.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub async fn open(
-        log: &Log,
-        store: Arc<dyn ObjectStore>,
-        copy: Arc<dyn ObjectStore>,
-        config: TierConfig,
-        ownership: Ownership,
-    ) -> Result<Tier, StartError> {
-        Tier::open_with(log, store, Some(copy), config, ownership, None).await
-    }
-
-    /// As [`open`](Self::open). A log without a disk needs no copy. Only an exclusive owner runs `check`.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    #[doc(hidden)]
-    pub async fn open_with(
-        log: &Log,
-        store: Arc<dyn ObjectStore>,
-        copy: Option<Arc<dyn ObjectStore>>,
-        config: TierConfig,
-        ownership: Ownership,
-        check: Option<StartCheck>,
-    ) -> Result<Tier, StartError> {
-        let (log, shards) = (log.clone(), log.clone());
-        let (runtime, threads) = Threads::start(
-            Builder::new_multi_thread()
-                .worker_threads(THREADS)
-                .thread_name("thalweg-tier")
-                .on_thread_start(move || shards.yield_to_shards()),
-        )
-        .map_err(StartError::Threads)?;
-        let starting = runtime.spawn(async move {
-            let reservation = reserve(&log).await?;
-            Tier::begin(log, store, copy, config, ownership, check).await.map(|tier| (tier, reservation))
-        });
-        let (tier, reservation) = starting.await.map_err(|_| TierError::Stopped)??;
-        Ok(Tier { _threads: Some(threads), _reservation: Some(reservation), ..tier })
     }
 
     /// As [`start`](Self::start), but on the caller's tokio runtime and clock. Remote reads work until that
@@ -241,7 +198,7 @@ impl Tier {
         check: Option<StartCheck>,
     ) -> Result<Tier, StartError> {
         config.validate()?;
-        config.fit_library();
+        config = config.resolved();
         let (owner, takes_over, terms, roles) = match ownership {
             Ownership::Exclusive { takes_over } => (log.identity(), takes_over, None, None),
             Ownership::Leased(terms) => (log.identity(), false, Some(terms), None),
@@ -281,6 +238,7 @@ impl Tier {
         tasks.spawn(keep_measuring(cx.log.clone(), cx.shared.clone()));
         tasks.spawn(keep_finding_holds(cx.clone()));
         tasks.spawn(Uploader::new(cx.clone()).run(uploads));
+        tasks.spawn(serve_erasures(cx.clone(), maintainer.clone()));
         tasks.spawn(Maintainer::new(cx.clone()).run(passes));
         Ok(Tier {
             store: cx.store.clone(),

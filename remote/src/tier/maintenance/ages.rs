@@ -6,8 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
-use thalweg::record::{AgeRule, is_ahead};
-use thalweg::{FileNumber, Retention};
+use thalweg::Retention;
+use thalweg::detail::FileNumber;
+use thalweg::internal::AgeExt;
+use thalweg::internal::record::{AgeRule, is_ahead};
 use tokio::time::Instant;
 
 use crate::mutex::lock;

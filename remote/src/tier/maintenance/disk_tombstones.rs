@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use thalweg::internal::PartitionExt;
 use thalweg::{Offset, Partition, PartitionId, PartitionInfo, Retention};
 use tokio::time::Instant;
 

@@ -3,8 +3,10 @@
 //! That repairs corrupt objects. It also bounds the remote data of a partition that is not compacted in the
 //! store, such as the one with a broker's metadata.
 
-use thalweg::manifest::SegmentKind;
-use thalweg::{PartitionId, ShardId, UploadBacklog};
+use thalweg::PartitionId;
+use thalweg::detail::ShardId;
+use thalweg::internal::UploadBacklog;
+use thalweg::internal::manifest::SegmentKind;
 
 use super::key_compaction::Compactions;
 use crate::tier::commands::Job;
@@ -91,5 +93,5 @@ pub(super) async fn replace(
         });
         added.collect()
     };
-    cx.commit(Some(&names), changes).await
+    cx.commit(changes).await
 }

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 
 use crate::store::{ObjectInfo, ObjectStore, StoreError, for_each_listed, for_each_page};
 use crate::tier::manifest::edit::{SEGMENTS, object_file};

@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::record::is_ahead;
-use thalweg::{Offset, Retention, RetentionHold};
+use thalweg::internal::RetentionHold;
+use thalweg::internal::record::is_ahead;
+use thalweg::{Offset, Retention};
 use tokio::time::{Instant, sleep};
 
 use super::ages::Ages;

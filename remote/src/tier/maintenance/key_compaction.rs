@@ -11,9 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::record::is_ahead;
-use thalweg::segment::ReadError;
-use thalweg::{BatchView, FileNumber, KeyFilter, KeyScan, Offset, PartitionId};
+use thalweg::detail::FileNumber;
+use thalweg::internal::record::is_ahead;
+use thalweg::internal::segment::ReadError;
+use thalweg::internal::{AgeExt, KeyFilter, KeyScan, PartitionExt};
+use thalweg::{BatchView, Offset, PartitionId};
 use tokio::time::Instant;
 
 use super::ages::Ages;
@@ -48,6 +50,8 @@ struct Progress {
     seen_to: Offset,
     /// The next value of `seen_to`, and the time when the values that its tombstones delete were removed.
     next_seen: Option<(Offset, Instant)>,
+    /// Tombstones before this offset are removed whatever their age.
+    erases_to: Offset,
 }
 
 fn records_before(kept: &PartitionEntry, end: Offset) -> u64 {
@@ -96,6 +100,20 @@ impl Compactions {
     pub(super) fn forget(&mut self, id: PartitionId) {
         self.progress.remove(&id);
         self.running.retain(|it| it.id != id);
+    }
+
+    /// Has the next compactions remove the tombstones before `end`. No compaction may be running.
+    pub(super) fn erase_tombstones(&mut self, id: PartitionId, end: Offset) {
+        let progress = self.progress.entry(id).or_default();
+        if end > progress.erases_to {
+            (progress.compacted_to, progress.erases_to) =
+                (progress.compacted_to.min(progress.erases_to), end);
+        }
+    }
+
+    /// Queues partitions for [`step`](Self::step), whether or not they are due.
+    pub(super) fn queue(&mut self, ids: impl Iterator<Item = PartitionId>) {
+        self.due.extend(ids);
     }
 
     pub(super) fn is_running(&self, id: PartitionId) -> bool {
@@ -172,13 +190,11 @@ async fn visit_from(
 
 async fn scan(
     store: Arc<dyn ObjectStore>,
-    dirty: Vec<Stretch>,
-    from: Offset,
+    all: Vec<Stretch>,
     mut keys: KeyScan,
 ) -> Result<KeyScan, StoreError> {
-    visit_from(&*store, &dirty, from, |batch| keys.note(batch)).await?;
-    if let Some(from) = keys.first_transaction() {
-        visit_from(&*store, &dirty, from, |batch| keys.note_committed(batch)).await?;
+    while let Some(from) = keys.next_pass() {
+        visit_from(&*store, &all, from, |batch| keys.note(batch)).await?;
     }
     Ok(keys)
 }
@@ -197,6 +213,17 @@ async fn expire(cx: &Context, meta: &TieredPartition, end: Offset, before_ms: i6
     // After a read error, the scan still holds for the batches before it. The rewrite reports the error.
     let _ = visit_from(&*cx.store, &all.unwrap_or_default(), meta.start, |batch| Ok(scan.note(batch))).await;
     if scan.end() > meta.start { expire_to(cx, meta, scan.end()).await } else { Ok(()) }
+}
+
+/// Tells the log's readers that tombstones before `end` are dropped. Returns whether the store may drop them.
+async fn warn_readers(cx: &Context, id: PartitionId, end: Offset) -> bool {
+    let name = cx.catalog().of_id(id).filter(|_| !cx.is_shared()).map(|kept| kept.meta.name.clone());
+    let Some(partition) = name.and_then(|name| cx.partition(&name, id)) else { return true };
+    let recorded = partition.record_dropped_tombstones(end).await;
+    if let Some(Err(reason)) = &recorded {
+        cx.shared.failed(&std::io::Error::other(format!("cannot record dropped tombstones: {reason}")));
+    }
+    recorded == Some(Ok(()))
 }
 
 impl Compactions {
@@ -286,11 +313,14 @@ impl Compactions {
             && bytes < DIRTY_BYTES_AT_ONCE
             && let Some(id) = self.due.pop_front()
         {
-            let Some(number) = cx.catalog().of_id(id).map(|kept| kept.meta.number) else { continue };
-            if let Err(error) = paging::load_partition(cx, number).await {
+            let Some(meta) = cx.catalog().of_id(id).map(|kept| kept.meta.clone()) else { continue };
+            if let Err(error) = paging::load_partition(cx, meta.number).await {
                 cx.report(error).await;
                 continue;
             }
+            // Compaction may have been turned off while the partition was queued.
+            let Some(config) = cx.settings(&meta).await else { continue };
+            cx.shared.follow_compaction(id, &config);
             let catalog = cx.catalog();
             let Some((kept, settings)) = catalog.of_id(id).zip(cx.shared.compaction(id)) else { continue };
             if let Some(progress) = self.progress.get_mut(&id)
@@ -298,16 +328,16 @@ impl Compactions {
             {
                 progress.compacted_to = Offset(0);
             }
-            let dirty = self.ripe_runs(cx, &catalog, kept, &settings).1;
+            let (clean, dirty) = self.ripe_runs(cx, &catalog, kept, &settings);
             let Some(end) = dirty.last().map(|last| last.run.end_offset) else { continue };
-            let Some(stretches) = stretches(&catalog, kept, dirty, cx.config.object_bytes_max) else {
-                continue;
-            };
-            bytes += stretches.iter().map(Stretch::bytes).sum::<u64>();
+            let split = |runs| stretches(&catalog, kept, runs, cx.config.object_bytes_max);
+            let Some((mut all, new)) = split(clean).zip(split(dirty)) else { continue };
+            bytes += new.iter().map(Stretch::bytes).sum::<u64>();
+            all.extend(new);
             let from = self.progress.get(&id).map_or(Offset(0), |it| it.compacted_to);
             partitions.push((id, kept.meta.clone(), settings, end, records_before(kept, end)));
             expiring.extend(kept.meta.retention.age_max_ms.map(|_| kept.meta.clone()));
-            scans.push(scan(cx.store.clone(), stretches, from.max(kept.meta.start), cx.log.key_scan()));
+            scans.push(scan(cx.store.clone(), all, cx.log.key_scan(from.max(kept.meta.start))));
         }
         let scanned = join_all(scans).await;
         // A retention may be raised at any time, so only the records that had expired before the retention
@@ -319,6 +349,7 @@ impl Compactions {
             let Ok(keys) = keys.inspect_err(|error| cx.shared.failed(error)) else { continue };
             let seen_to = self.progress.entry(id).or_default().seen_to(end, settings.tombstone_age_ms);
             let mut filter = keys.into_filter(end, seen_to, before(settings.tombstone_age_ms));
+            filter.erase_tombstones_before(self.progress[&id].erases_to);
             filter.set_age_rule(cx.log.age_rule(&meta.name, &meta.config));
             // Here, `seen_to` always comes from this process.
             filter.ignore_unusable_times(cx.log.clock().now_ms(), true);
@@ -350,12 +381,16 @@ impl Compactions {
             Some(async move {
                 let from = std::mem::replace(&mut running.next, stretch.offsets.end);
                 let rewrite = Rewrite::new(cx, names, std::slice::from_ref(&stretch));
-                let goes_on = match rewrite.compact(stretch, from, running.filter.get_mut()).await {
+                let recorded = running.filter.get_mut().tombstones_end();
+                let compacted = rewrite.compact(stretch, from, running.filter.get_mut()).await;
+                let dropped = running.filter.get_mut().tombstones_end();
+                let goes_on = match compacted {
                     _ if !Self::is_wanted(cx, &running) => false,
                     Ok(None) => true,
                     Ok(Some(objects)) => {
                         running.records = running.records.saturating_sub(objects.removed_records());
-                        objects.commit(cx, names).await?
+                        (dropped == recorded || warn_readers(cx, running.id, dropped).await)
+                            && objects.commit(cx).await?
                     }
                     Err(error) => {
                         cx.shared.failed(&error);

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use thalweg::record::AgeRule;
-use thalweg::{FileNumber, PartitionId};
+use thalweg::PartitionId;
+use thalweg::detail::FileNumber;
+use thalweg::internal::AgeExt;
+use thalweg::internal::record::AgeRule;
 
 use super::purge::PURGE_EVERY;
 use crate::tier::config::TierConfig;

@@ -8,8 +8,9 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use thalweg::segment::Run;
-use thalweg::{FileNumber, Offset, PartitionId};
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::Run;
+use thalweg::{Offset, PartitionId};
 use tokio::task::JoinSet;
 
 use super::gaps::for_each_file;
@@ -104,6 +105,6 @@ impl LostPages {
             };
             left.map(op).collect()
         };
-        cx.commit(None, release).await.map(drop)
+        cx.commit(release).await.map(drop)
     }
 }

@@ -6,12 +6,14 @@
 //! - The node that maintains the store applies `retention`, finds garbage (`sweep`, `lost_pages`), keeps
 //!   `spares` of the metadata, reads the snapshots of derived `states`, and runs the `root_check` and the
 //!   `scrub` of the root's objects.
+//! - An exclusive owner can `erase`, which runs several of these jobs at once for its log.
 //!
 //! In a cluster, that node is the controller, which also deletes the garbage that no other node does. Key
 //! compaction uses the engine's `KeyScan` and `KeyFilter`, so it has the same rules as on disk.
 
 mod ages;
 mod disk_tombstones;
+pub(crate) mod erase;
 mod from_disk;
 mod gaps;
 mod gc;

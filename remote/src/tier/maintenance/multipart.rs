@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 use tokio::task::JoinSet;
 
 use crate::store::{Failure, Multipart, ObjectStore, PART_BYTES, StoreError, UPLOADS, delete_all, parts_of};

@@ -1,7 +1,7 @@
 //! Object compaction on request: merges small objects into as few as possible. Automatic merging does less,
 //! to bound write amplification.
 
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 
 use super::rewrite::{Stretch, rewrite};
 use crate::tier::context::Context;

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use thalweg::{FileNumber, Log};
+use thalweg::Log;
+use thalweg::detail::FileNumber;
 
 use super::gaps::for_each_file;
 use super::multipart::{close_all, unfinished};

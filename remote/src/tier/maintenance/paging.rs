@@ -6,7 +6,8 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures_util::{StreamExt, stream};
-use thalweg::{FileNumber, Offset};
+use thalweg::Offset;
+use thalweg::detail::FileNumber;
 
 use super::gc;
 use super::key_compaction::Compactions;
@@ -150,7 +151,7 @@ async fn write_page(
     if !now.is_some_and(|now| now.iter().eq(items.iter().map(|it| &it.placed))) {
         return Ok(None);
     }
-    Ok(Some(Proposal::new(&catalog, vec![Op::PageOut { partition, page: meta, summary }], None)?))
+    Ok(Some(Proposal::new(&catalog, vec![Op::PageOut { partition, page: meta, summary }])?))
 }
 
 /// Moves as many runs of each page to the root as `count` returns, given the runs that the page still has.
@@ -176,7 +177,7 @@ pub(super) async fn page_in(
                 rest: summarize(rest),
             };
             let catalog = cx.catalog();
-            Ok(is_current(&catalog).then(|| Proposal::new(&catalog, vec![op], None)).transpose()?)
+            Ok(is_current(&catalog).then(|| Proposal::new(&catalog, vec![op])).transpose()?)
         }));
         outcome = outcome.and(commit_each(cx, reads).await?);
     }

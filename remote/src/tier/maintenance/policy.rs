@@ -13,7 +13,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use thalweg::{FileNumber, PartitionId};
+use thalweg::PartitionId;
+use thalweg::detail::FileNumber;
 
 use super::layout::{Item, Kind, Layout};
 use crate::tier::config::TierConfig;

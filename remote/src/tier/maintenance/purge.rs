@@ -7,8 +7,9 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use thalweg::segment::{TRAILER_BYTES, Trailer};
-use thalweg::{FileNumber, Offset};
+use thalweg::Offset;
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 
 use super::layout::Layout;
 use super::paging;
@@ -42,7 +43,7 @@ pub(super) struct Purge {
     /// which can hide a short deleted run.
     batch_bytes: BTreeMap<FileNumber, u64>,
     /// The start of each partition when the purge began, unless its first run has been copied since the start
-    /// last moved. Such a copy has no deleted records, except in a partly deleted batch.
+    /// last moved. Such a copy has no deleted records, except in a partly deleted opaque batch.
     starts: BTreeMap<u32, Offset>,
     copied_at: BTreeMap<u32, Offset>,
 }
@@ -103,25 +104,19 @@ impl Purge {
     }
 
     async fn read_trailers(&mut self, cx: &Context) -> Result<(), TierError> {
-        let (unknown, is_recorded) = {
+        let unknown = {
             let catalog = cx.catalog();
             self.batch_bytes.retain(|file, _| catalog.objects.contains_key(file));
-            // In format 2 one node reads the trailers, and records what it finds.
-            let is_recorded = catalog.first_epoch.is_some();
-            let led = root_runs(&catalog, |name| !is_recorded && cx.shared.uploads(name), |_| true);
-            let is_own = |file| if is_recorded { cx.maintains() } else { led.contains_key(&file) };
+            // One node reads the trailers, and records what it finds.
             let is_unknown = |&&Object { meta, live_bytes, .. }: &&Object| {
                 catalog.is_legacy(meta.file)
                     && live_bytes != meta.footer_position
                     && !catalog.dirty.contains(&meta.file)
                     && !self.batch_bytes.contains_key(&meta.file)
-                    && is_own(meta.file)
+                    && cx.maintains()
             };
-            (
-                Vec::from_iter(
-                    catalog.objects.values().rev().filter(is_unknown).map(|it| it.meta).take(TRAILERS_MAX),
-                ),
-                is_recorded,
+            Vec::from_iter(
+                catalog.objects.values().rev().filter(is_unknown).map(|it| it.meta).take(TRAILERS_MAX),
             )
         };
         let reads = Vec::from_iter(unknown.into_iter().map(|object| batch_bytes(&*cx.store, object)));
@@ -129,11 +124,11 @@ impl Purge {
             .extend(stream::iter(reads).buffer_unordered(CONCURRENT_REQUESTS).try_collect::<Vec<_>>().await?);
         let found = |catalog: &Catalog| {
             self.with_hidden_runs(catalog)
-                .filter(|file| is_recorded && !catalog.dirty.contains(file))
+                .filter(|file| !catalog.dirty.contains(file))
                 .map(Op::Dirty)
                 .collect()
         };
-        cx.commit(None, found).await.map(drop)
+        cx.commit(found).await.map(drop)
     }
 
     /// The objects whose trailers show dead runs.
@@ -148,7 +143,12 @@ impl Purge {
     pub(super) fn wants(&self, layout: &Layout, at: usize) -> bool {
         let placed = &layout.items[at].placed;
         let is_cut = self.starts.get(&layout.number).is_some_and(|start| placed.run.base_offset < *start);
-        self.due.as_ref().is_some_and(|due| is_cut || due.contains(&placed.file))
+        self.due.is_some() && is_cut || self.is_due(placed.file)
+    }
+
+    /// Whether an object had dead runs when the purge began.
+    pub(super) fn is_due(&self, file: FileNumber) -> bool {
+        self.due.as_ref().is_some_and(|due| due.contains(&file))
     }
 
     /// Notes that a partition's first run was copied without the batches before `start`.

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::manifest::SegmentKind;
-use thalweg::{FileNumber, PartitionId, ShardId};
+use thalweg::PartitionId;
+use thalweg::detail::{FileNumber, ShardId};
+use thalweg::internal::manifest::SegmentKind;
 
 use super::from_disk;
 use super::key_compaction::Compactions;
@@ -104,6 +105,6 @@ async fn send_instead(cx: &Context, file: FileNumber, mut plan: Plan, old: &Runs
     changes.push(Change::Removed(file));
     let is_current =
         |catalog: &Catalog| runs_in(catalog, file).values().map(|it| it.1).eq(old.values().map(|it| it.1));
-    cx.commit(Some(&names), |catalog| if is_current(catalog) { changes } else { Vec::new() }).await?;
+    cx.commit(|catalog| if is_current(catalog) { changes } else { Vec::new() }).await?;
     Ok(!cx.catalog().objects.contains_key(&file))
 }

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::segment::Run;
+use thalweg::internal::segment::Run;
+use thalweg::internal::{AgeExt, PartitionExt};
 use thalweg::{Offset, Retention};
 
 use super::ages::Ages;
@@ -80,10 +81,15 @@ pub(super) async fn present_retentions(
         Some(roles) if !partitions.is_empty() => {
             roles.retentions(partitions.into_iter().map(|meta| meta.name).collect()).await
         }
-        _ => partitions
-            .into_iter()
-            .filter_map(|meta| cx.shared.present_retention(&meta).map(|it| (meta.name, it)))
-            .collect(),
+        _ => {
+            let mut present = BTreeMap::new();
+            for meta in partitions {
+                let config = cx.settings(&meta).await;
+                let retention = config.and_then(|config| cx.shared.present_retention(&meta, &config));
+                present.extend(retention.map(|it| (meta.name, it)));
+            }
+            present
+        }
     }
 }
 
@@ -163,7 +169,7 @@ async fn advance_starts(cx: &Context) -> Result<(), TierError> {
         moved = candidates.iter().filter_map(confirmed).collect();
         moved.iter().cloned().map(Change::Partition).collect()
     };
-    cx.commit(None, changes).await?;
+    cx.commit(changes).await?;
     follow_starts(cx, &moved).await;
     Ok(())
 }
@@ -177,7 +183,7 @@ pub(super) async fn expire_to(cx: &Context, meta: &TieredPartition, start: Offse
         moved = Vec::from_iter(kept.map(|it| TieredPartition { start, ..it.meta.clone() }));
         moved.iter().cloned().map(Change::Partition).collect()
     };
-    cx.commit(None, changes).await?;
+    cx.commit(changes).await?;
     follow_starts(cx, &moved).await;
     Ok(())
 }
@@ -211,7 +217,7 @@ pub(super) async fn drop_deleted(cx: &Context) -> Result<(), TierError> {
             BTreeSet::from_iter(deleted.iter().filter_map(|name| Some(catalog.of_name(name)?.meta.number)));
         numbers.into_iter().map(Change::Dropped).collect()
     };
-    cx.commit(None, changes).await.map(drop)
+    cx.commit(changes).await.map(drop)
 }
 
 #[cfg(test)]

@@ -5,9 +5,12 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg::manifest::SegmentKind;
-use thalweg::segment::{Run, SegmentImage};
-use thalweg::{BatchView, FileNumber, KeyFilter, Offset, PartitionId, ShardId};
+use thalweg::detail::{FileNumber, ShardId};
+use thalweg::internal::KeyFilter;
+use thalweg::internal::manifest::SegmentKind;
+use thalweg::internal::record::cut_before;
+use thalweg::internal::segment::{Run, SegmentImage};
+use thalweg::{BatchView, Offset, PartitionId};
 
 use super::sources::Sources;
 use crate::store::{ObjectStore, StoreError};
@@ -60,15 +63,12 @@ impl Stretch {
         Some(Stretch { partition, id: kept.meta.id, runs, offsets: start..end, start: kept.meta.start })
     }
 
-    /// Whether a commit that replaces `files` would replace exactly the untrimmed runs of this stretch. In
-    /// format 1, such a commit replaces every run that the partition has in those files.
-    fn is_replaceable(&self, catalog: &Catalog, files: &BTreeSet<FileNumber>) -> bool {
+    /// Whether a commit of its offsets would replace exactly the untrimmed runs of this stretch.
+    fn is_replaceable(&self, catalog: &Catalog) -> bool {
         let Some(kept) = catalog.partitions.get(&self.partition) else { return false };
         let is_within = |run: &Run| run.base_offset < self.offsets.end && run.end_offset > self.offsets.start;
-        let replaced = kept.runs.iter().filter(|it| match catalog.first_epoch {
-            Some(_) => is_within(&it.run) || self.runs.iter().any(|(_, own)| own == *it),
-            None => files.contains(&it.file),
-        });
+        let replaced =
+            kept.runs.iter().filter(|it| is_within(&it.run) || self.runs.iter().any(|(_, own)| own == *it));
         replaced.eq(self
             .runs
             .iter()
@@ -131,7 +131,7 @@ impl<'a> Rewrite<'a> {
         }
     }
 
-    /// Copies the stretches, which are in the order of their ids, without their deleted batches.
+    /// Copies the stretches, which are in the order of their ids, without their deleted records.
     async fn copy(mut self, stretches: Vec<Stretch>) -> Result<Rewritten, StoreError> {
         let sources = Sources::read(&*self.store, &stretches).await?;
         for stretch in stretches {
@@ -167,15 +167,16 @@ impl<'a> Rewrite<'a> {
         for (object, placed) in &stretch.runs {
             let mut reader = sources.reader(&*store, object, &placed.run).await?;
             while let Some(batches) = reader.next().await? {
-                for batch in batches {
+                for whole in batches {
+                    let batch = cut_before(&whole, stretch.start).unwrap_or_else(|| whole.clone());
                     let kept = match &mut filter {
                         _ if batch.end_offset() <= stretch.start => Ok(None),
                         Some((filter, from)) if batch.end_offset() > *from => filter.apply(&batch),
-                        _ => Ok(Some(batch.clone())),
+                        _ => Ok(Some(batch)),
                     };
                     let kept =
                         kept.map_err(|it| corrupt(&*store, &object_name(object.file), &it.to_string()))?;
-                    has_changed |= kept.as_ref().is_none_or(|kept| kept.header() != batch.header());
+                    has_changed |= kept.as_ref().is_none_or(|kept| kept.header() != whole.header());
                     if let Some(batch) = kept {
                         self.add_batch(&stretch, &batch).await?;
                     }
@@ -233,7 +234,7 @@ impl Rewritten {
     /// The changes that put the new objects in place. None if their runs are no longer the current ones.
     fn changes(&self, catalog: &Catalog) -> Option<Vec<Change>> {
         let files = self.files();
-        if !self.stretches.iter().all(|stretch| stretch.is_replaceable(catalog, &files)) {
+        if !self.stretches.iter().all(|stretch| stretch.is_replaceable(catalog)) {
             return None;
         }
         let added = self.objects.iter().map(|(Uploaded { object, runs, .. }, partitions)| Change::Added {
@@ -250,8 +251,8 @@ impl Rewritten {
     }
 
     /// Returns false if another commit has changed the same runs.
-    pub(super) async fn commit(&self, cx: &Context, names: &ObjectNames) -> Result<bool, TierError> {
-        match cx.commit(Some(names), |catalog| self.changes(catalog).unwrap_or_default()).await {
+    pub(super) async fn commit(&self, cx: &Context) -> Result<bool, TierError> {
+        match cx.commit(|catalog| self.changes(catalog).unwrap_or_default()).await {
             Err(error) if is_outdated(&error) => Ok(false),
             committed => committed,
         }
@@ -260,20 +261,13 @@ impl Rewritten {
 
 /// Replaces the stretches, which are in the order of their ids, with a copy. Returns false if another commit
 /// has changed them meanwhile.
-pub(super) async fn rewrite(cx: &Context, mut stretches: Vec<Stretch>) -> Result<bool, TierError> {
-    let (Some(first), files) =
-        (stretches.first().map(|it| it.id), stretches.iter().flat_map(Stretch::files).collect())
-    else {
+pub(super) async fn rewrite(cx: &Context, stretches: Vec<Stretch>) -> Result<bool, TierError> {
+    if stretches.is_empty() {
         return Ok(false);
-    };
-    // In format 1, one commit cannot always replace all stretches. Rewrite only the first partition then; a
-    // later plan includes the others.
-    if !stretches.iter().all(|it| it.is_replaceable(&cx.catalog(), &files)) {
-        stretches.retain(|it| it.id == first);
     }
     let names = cx.object_names().await?;
     let rewritten = Rewrite::new(cx, &names, &stretches).copy(stretches).await?;
-    let is_committed = rewritten.commit(cx, &names).await?;
+    let is_committed = rewritten.commit(cx).await?;
     if is_committed {
         cx.shared
             .merged(rewritten.files().iter().filter(|file| !cx.catalog().objects.contains_key(file)).count());

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use futures_util::{StreamExt, stream};
 
 use super::key_compaction::Compactions;
-use super::layout::Layout;
+use super::layout::{Kind, Layout};
 use super::policy::{Piece, plan};
 use super::purge::{PURGE_EVERY, Purge};
 use super::rewrite::{Stretch, rewrite};
@@ -25,6 +25,8 @@ pub(super) struct Rewrites {
     has_progressed: bool,
     purge: Purge,
     passes: u64,
+    /// Whether only the purge's objects are rewritten, including those that are about to expire.
+    is_erasing: bool,
 }
 
 impl Rewrites {
@@ -37,6 +39,39 @@ impl Rewrites {
         self.purge.begin(cx).await
     }
 
+    /// Rewrites all objects that have dead runs now, unless other commits prevent that.
+    pub(super) async fn purge_all(
+        &mut self,
+        cx: &Context,
+        scrub: &mut Scrub,
+        compactions: &mut Compactions,
+    ) -> Result<(), TierError> {
+        self.queue.clear();
+        self.begin_purge(cx).await?;
+        self.is_erasing = true;
+        let mut has_more = Ok(true);
+        while matches!(has_more, Ok(true)) {
+            has_more = self.step(cx, scrub, compactions).await;
+        }
+        self.is_erasing = false;
+        has_more.map(drop)
+    }
+
+    fn plan(&self, cx: &Context, scrub: &Scrub, compactions: &Compactions) -> VecDeque<Vec<Piece>> {
+        let with_expiring = |mut layout: Layout| {
+            let expiring = layout.items.iter_mut().filter(|it| self.is_erasing && it.kind == Kind::Expiring);
+            expiring.filter(|it| self.purge.is_due(it.placed.file)).for_each(|it| it.kind = Kind::Long);
+            layout
+        };
+        let layouts = || {
+            Layout::of_led(cx, &scrub.corrupt).filter(|it| !compactions.is_running(it.id)).map(with_expiring)
+        };
+        let mut objects = plan(layouts, &cx.config, |layout, at| self.purge.wants(layout, at));
+        let is_due = |piece: &Piece| piece.runs.iter().any(|run| self.purge.is_due(run.file));
+        objects.retain(|pieces| !self.is_erasing || pieces.iter().any(is_due));
+        objects.into()
+    }
+
     /// Rewrites some objects. Returns whether there may be more to do.
     pub(super) async fn step(
         &mut self,
@@ -46,8 +81,7 @@ impl Rewrites {
     ) -> Result<bool, TierError> {
         let (slots, mut is_purging) = (cx.config.uploads_max as usize, Ok(false));
         if self.queue.is_empty() {
-            let layouts = || Layout::of_led(cx, &scrub.corrupt).filter(|it| !compactions.is_running(it.id));
-            self.queue = plan(layouts, &cx.config, |layout, at| self.purge.wants(layout, at)).into();
+            self.queue = self.plan(cx, scrub, compactions);
             self.has_progressed = false;
             // Old runs wait while there is a backlog.
             if self.queue.len() <= OBJECTS_PER_SLOT * slots {

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 use tokio::time::Instant;
 
 use super::key_compaction::Compactions;
 use super::{paging, repair};
-use crate::store::StoreError;
+use crate::store::{Failure, StoreError};
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
@@ -17,7 +17,6 @@ use crate::tier::manifest::index::read_page;
 use crate::tier::manifest::op::Op;
 use crate::tier::manifest::page::Page;
 use crate::tier::read::check::Check;
-use crate::tier::scrub_period::scrub_period_ms;
 use crate::tier::upload::object::verify;
 
 /// Bytes of an object that are read in one pass. Most objects are smaller.
@@ -49,7 +48,8 @@ impl Pace {
     /// How many of `objects` have become due since the last call.
     pub(super) fn due(&mut self, cx: &Context, objects: u64, is_requested: bool) -> u64 {
         let elapsed_ms = std::mem::replace(&mut self.0, Instant::now()).elapsed().as_millis() as u64;
-        let (now_ms, period_ms) = (cx.log.clock().now_ms().unsigned_abs(), scrub_period_ms(&cx.log));
+        let (now_ms, period_ms) =
+            (cx.log.clock().now_ms().unsigned_abs(), cx.log.maintenance().scrub_period_ms);
         if period_ms == 0 {
             return 0;
         }
@@ -94,7 +94,7 @@ impl Cursor {
 
     /// Counts one scrubbed object, out of `objects` in all. Returns whether to save the position.
     fn count(&mut self, cx: &Context, objects: u64) -> bool {
-        let every = objects.saturating_mul(SAVE_EVERY_MS) / scrub_period_ms(&cx.log).max(1);
+        let every = objects.saturating_mul(SAVE_EVERY_MS) / cx.log.maintenance().scrub_period_ms.max(1);
         self.unsaved = (self.unsaved + 1) % every.clamp(1, SAVE_EVERY);
         self.unsaved == 0
     }
@@ -144,8 +144,8 @@ impl Scrub {
             self.next_object = Some(FileNumber(object.file.0 + 1));
             let judged = self.judge(cx, object.file, read, compactions).await;
             // A requested pass is outside the schedule, so it does not save the position.
-            if self.in_root.count(cx, count) && !is_requested && cx.catalog().first_epoch.is_some() {
-                cx.commit(None, |_| vec![Op::Scrubbed { page: None, next: object.file.0 + 1 }]).await?;
+            if self.in_root.count(cx, count) && !is_requested {
+                cx.commit(|_| vec![Op::Scrubbed { page: None, next: object.file.0 + 1 }]).await?;
             }
             judged?;
         }
@@ -180,7 +180,7 @@ impl Scrub {
         let mut left = self.in_pages.due(cx, chosen.map_or(0, |it| it.2), is_requested);
         let Some((page, mut next, count)) = chosen.filter(|_| left > 0) else { return Ok(()) };
         let save = |next: u32| {
-            cx.commit(None, move |_| vec![Op::Scrubbed { page: Some(page.meta.file), next: next.into() }])
+            cx.commit(move |_| vec![Op::Scrubbed { page: Some(page.meta.file), next: next.into() }])
         };
         // Not from the cache, because the page is scrubbed too.
         let runs = match read_page(&*cx.store, &page).await {
@@ -205,7 +205,7 @@ impl Scrub {
                     save(next + 1).await?;
                 }
                 match read {
-                    Err(error) if error.is_archived() => {}
+                    Err(error) if error.failure == Failure::Archived => {}
                     read => read.map(|()| cx.shared.scrubbed(true))?,
                 }
             }
@@ -228,7 +228,8 @@ impl Scrub {
             let Some(object) = cx.catalog().objects.get(&file).map(|object| object.meta) else { continue };
             let read = verify(&*cx.store, &object).await;
             has_found |= read.is_err();
-            self.corrupt.extend(read.as_ref().is_err_and(StoreError::is_archived).then_some(file));
+            self.corrupt
+                .extend(read.as_ref().is_err_and(|it| it.failure == Failure::Archived).then_some(file));
             self.judge(cx, file, read, compactions).await?;
         }
         Ok(has_found)
@@ -264,7 +265,7 @@ impl Scrub {
                     self.corrupt.remove(&file);
                 }
             }
-            Err(error) if error.is_archived() => {}
+            Err(error) if error.failure == Failure::Archived => {}
             Err(error) => return Err(error.into()),
         }
         Ok(())

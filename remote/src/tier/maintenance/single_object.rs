@@ -4,8 +4,9 @@
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 
-use thalweg::manifest::SegmentKind;
-use thalweg::{Offset, ShardId};
+use thalweg::Offset;
+use thalweg::detail::ShardId;
+use thalweg::internal::manifest::SegmentKind;
 
 use super::multipart::{self, Intent, Session};
 use super::rewrite::{Stretch, merged_created_ms};
@@ -108,7 +109,7 @@ pub(super) async fn make_singles(cx: &Context) -> Result<(), TierError> {
             if loss(&made).is_some() {
                 // Continue with the other partitions.
                 outcome = made.map(drop);
-            } else if commit(cx, &names, &single, made?).await? {
+            } else if commit(cx, &single, made?).await? {
                 cx.shared.merged(single.runs.iter().filter(|(object, _)| merged.insert(object.file)).count());
             }
         }
@@ -120,18 +121,13 @@ pub(super) async fn make_singles(cx: &Context) -> Result<(), TierError> {
 }
 
 /// Returns false if another commit has changed the runs.
-async fn commit(
-    cx: &Context,
-    names: &ObjectNames,
-    single: &Single,
-    made: Uploaded,
-) -> Result<bool, TierError> {
+async fn commit(cx: &Context, single: &Single, made: Uploaded) -> Result<bool, TierError> {
     let (object, old) = (made.object, Vec::from_iter(single.runs.iter().map(|(_, placed)| *placed)));
     let runs = made.runs.into_iter().map(|run| TieredRun { partition: single.partition, run }).collect();
     let added = Change::Added { object, runs, replaces: old.iter().map(|placed| placed.file).collect() };
     let changes =
         |catalog: &Catalog| Vec::from_iter(Stretch::current(catalog, single.partition, &old).map(|_| added));
-    let is_committed = cx.commit(Some(names), changes).await?;
+    let is_committed = cx.commit(changes).await?;
     if single.has_parts() {
         // Clean up now: the leftovers of all partitions would be too many to list, and some stores keep the
         // parts.

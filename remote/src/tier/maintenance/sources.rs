@@ -6,8 +6,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use thalweg::segment::{IndexEntry, Run};
-use thalweg::{BatchView, FileNumber};
+use thalweg::BatchView;
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::{IndexEntry, Run};
 
 use super::rewrite::Stretch;
 use crate::store::{CONCURRENT_REQUESTS, ObjectStore, StoreError};

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 
 use crate::store::StoreError;
 use crate::stretches::checksum;
@@ -70,7 +70,7 @@ impl Spares {
         }
         self.passes_until_listing = self.passes_until_listing.checked_sub(1).unwrap_or(PASSES_PER_LISTING);
         // Most objects are merged or trimmed within the grace period, and are not worth a copy.
-        let old_ms = cx.log.clock().now_ms().saturating_sub_unsigned(cx.config.linger_ms);
+        let old_ms = cx.log.clock().now_ms().saturating_sub_unsigned(cx.config.gc_grace_ms);
         let is_due = |it: &&ObjectMeta| {
             let is_known = self.stored.contains(&it.file) || self.failed.contains(&it.file);
             !is_known && it.created_ms <= old_ms && it.bytes <= OBJECT_BYTES_MAX

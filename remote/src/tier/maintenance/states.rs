@@ -3,6 +3,8 @@
 //! The other nodes read the bundles only at their start and when they lack a snapshot. Otherwise the requests
 //! would grow with the square of the nodes.
 
+use thalweg::internal::AgeExt;
+
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
 

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::time::Duration;
 
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 use tokio::time::Instant;
 
 use super::gaps::{for_each_file, for_each_file_in};
@@ -38,7 +38,7 @@ pub(super) struct Sweep {
 
 impl Sweep {
     /// The gaps that have lasted long enough.
-    fn ripe_gaps(&mut self, cx: &Context, first_epoch: u32) -> Vec<Range<u64>> {
+    fn ripe_gaps(&mut self, cx: &Context, first_epoch: u32, grace: Duration) -> Vec<Range<u64>> {
         // In this order: a job that ends in between has committed its objects.
         let (in_use, catalog) = (cx.names.in_use(), cx.catalog());
         let (legacy_end, end) = (epoch_start(first_epoch), epoch_start(catalog.epoch + 1));
@@ -48,7 +48,6 @@ impl Sweep {
             parts.into_iter().flat_map(|part| catalog.settled.gaps(part)).map(|gap| (gap.start, gap.end));
         self.gaps =
             gaps.map(|gap| (gap, self.gaps.get(&gap).copied().unwrap_or_else(Instant::now))).collect();
-        let grace = Duration::from_millis(cx.config.linger_ms);
         let wait = |start: u64| match epoch_of(FileNumber(start)) {
             // The manifest refuses the objects of format 1 already.
             epoch if epoch < first_epoch => Duration::ZERO,
@@ -59,10 +58,15 @@ impl Sweep {
         ripe.map(|((start, end), _)| *start..*end).collect()
     }
 
-    pub(super) async fn run(&mut self, cx: &Context, is_requested: bool) -> Result<(), TierError> {
+    pub(super) async fn run(
+        &mut self,
+        cx: &Context,
+        is_requested: bool,
+        grace_ms: u64,
+    ) -> Result<(), TierError> {
         let Some(first_epoch) = cx.catalog().first_epoch else { return Ok(()) };
         self.delete_late_uploads(cx).await?;
-        let mut ranges = self.ripe_gaps(cx, first_epoch);
+        let mut ranges = self.ripe_gaps(cx, first_epoch, Duration::from_millis(grace_ms));
         let is_due = is_requested || self.passes_until_listing == 0;
         self.passes_until_listing = self.passes_until_listing.checked_sub(1).unwrap_or(PASSES_PER_LISTING);
         if ranges.is_empty() && !is_due {
@@ -90,7 +94,7 @@ impl Sweep {
                 is_needed.then(|| Op::Settle { ranges: ranges.clone(), found: found.into_iter().collect() }),
             )
         };
-        cx.commit(None, changes).await?;
+        cx.commit(changes).await?;
         // The commit shows that none of their files was committed, unless in format 1.
         let unused = ranges.into_iter().filter(|range| range.start >= epoch_start(first_epoch));
         self.settled.extend(unused.map(|range| (range, Instant::now())));
@@ -99,7 +103,7 @@ impl Sweep {
 
     /// Lists settled gaps once more, after their writers have learned that the gaps are settled.
     async fn delete_late_uploads(&mut self, cx: &Context) -> Result<(), TierError> {
-        let wait = Duration::from_millis(cx.config.linger_ms).max(FOREIGN_WAIT_MIN);
+        let wait = Duration::from_millis(cx.config.gc_grace_ms).max(FOREIGN_WAIT_MIN);
         let due = self.settled.iter().take_while(|(_, at)| at.elapsed() >= wait);
         let ranges = Vec::from_iter(due.map(|(range, _)| range.clone()));
         for_each_file_in(&*cx.store, &ranges, |file, it| drop(cx.deleter.delete(it.name(file)))).await?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use thalweg::detail::{EraseOptions, Remains};
 use tokio::time::{Instant, sleep};
 
 use super::disk_tombstones::DiskTombstones;
@@ -14,7 +14,8 @@ use super::root_check::RootCheck;
 use super::scrub::Scrub;
 use super::spares::Spares;
 use super::states::Refresher;
-use super::{ages, from_disk, object_compaction, paging, retention, single_object};
+use super::{ages, erase, from_disk, object_compaction, paging, retention, single_object};
+use crate::mutex::lock;
 use crate::tier::commands::{Commands, Job as UploadJob};
 use crate::tier::context::{Context, RETRIES_MAX};
 use crate::tier::error::TierError;
@@ -35,6 +36,10 @@ pub(crate) enum Job {
     CompactObjects,
     /// Give each partition one object.
     SingleObjects,
+    /// Remove the bytes of all removed records from the store now.
+    Erase(EraseOptions),
+    /// Delete the garbage of earlier processes, and run the periodic jobs, for a log that is closing.
+    Closing,
 }
 
 /// The failures of one pass. The remaining jobs still run after a failure.
@@ -124,10 +129,13 @@ impl Maintainer {
         let mut retries = 0..RETRIES_MAX;
         loop {
             self.cx.catch_up(true).await?;
+            upgrade_format(&self.cx).await?;
             let done = match job {
                 Job::Pass => self.pass(true).await,
                 Job::CompactObjects => self.compact_objects().await,
                 Job::SingleObjects => single_object::make_singles(&self.cx).await,
+                Job::Erase(options) => self.erase(options).await,
+                Job::Closing => self.closing_pass().await,
             };
             if !done.as_ref().is_err_and(is_outdated) || retries.next().is_none() {
                 return done;
@@ -139,7 +147,6 @@ impl Maintainer {
     /// waits for the deletions, and scrubs ahead of the schedule.
     async fn pass(&mut self, is_requested: bool) -> Result<(), TierError> {
         let (cx, mut failures) = (&*self.cx.clone(), Failures::default());
-        count_corrupt_segments(cx).await;
         cx.shared.forget_deleted(|| {
             let local = cx.log.partitions().into_iter().map(|partition| partition.id());
             local.chain(cx.catalog().partitions.values().map(|stored| stored.meta.id)).collect()
@@ -149,12 +156,12 @@ impl Maintainer {
         }
         cx.take_ownership().await?;
         cx.catch_up(false).await?;
+        upgrade_format(cx).await?;
         failures.note(cx, self.root_check.run(cx, is_requested).await).await?;
         failures.note(cx, self.states.run(cx).await).await?;
         failures.note(cx, cx.uploader.submit(UploadJob::Sync).await).await?;
         failures.note(cx, ages::date_objects(cx).await).await?;
         if cx.maintains() {
-            failures.note(cx, upgrade_format(cx).await).await?;
             failures.note(cx, retention::drop_deleted(cx).await).await?;
             failures.note(cx, retention::enforce(cx).await).await?;
             failures.note(cx, self.collector.find(cx, is_requested).await).await?;
@@ -171,9 +178,22 @@ impl Maintainer {
         }
         failures.note(cx, from_disk::replace_large(cx, &mut self.compactions).await).await?;
         self.tombstones.trim(cx).await;
-        failures.note(cx, self.collector.collect(cx, is_requested).await).await?;
+        failures.note(cx, self.collector.collect(cx, is_requested, cx.config.gc_grace_ms).await).await?;
         failures.note(cx, self.scrub.run(cx, &mut self.compactions, is_requested).await).await?;
+        if cx.shared.embedded.get().is_some() {
+            // Rewriting changes the sizes that the partitions show.
+            let all = Vec::from_iter(cx.catalog().partitions.values().map(|it| it.meta.id));
+            cx.ranges.publish(all).await;
+        }
         failures.0.map_or(Ok(()), Err)
+    }
+
+    async fn closing_pass(&mut self) -> Result<(), TierError> {
+        let cx = &*self.cx.clone();
+        cx.take_ownership().await?;
+        // The deletions come first, because the pass may be cut short.
+        let collected = self.collector.collect_ripe(cx).await;
+        self.pass(false).await.and(collected)
     }
 
     /// Takes one step of key compaction, and rewrites some objects.
@@ -186,6 +206,30 @@ impl Maintainer {
         compacted.and(rewritten).map(drop)
     }
 
+    /// Leaves its result in `Shared::erased`.
+    async fn erase(&mut self, options: EraseOptions) -> Result<(), TierError> {
+        let cx = &*self.cx.clone();
+        cx.take_ownership().await?;
+        // These two skip most listings.
+        (self.states, self.spares) = Default::default();
+        self.states.run(cx).await?;
+        if options.compact {
+            cx.uploader.submit(UploadJob::Flush).await?;
+        }
+        // It drops the deleted partitions, after any upload that has read their records.
+        cx.uploader.submit(UploadJob::Sync).await?;
+        let mut part = erase::compact(cx, &mut self.compactions, &self.scrub.corrupt, options).await?;
+        let jobs = (&mut self.rewrites, &mut self.scrub, &mut self.compactions);
+        erase::purge(cx, jobs, &mut part.erased.remains).await?;
+        self.collector.collect_all(cx).await?;
+        self.spares.run(cx).await?;
+        cx.deleter.flush().await?;
+        cx.manifest.delete_history().await?;
+        part.erased.remains.insert(Remains::StoreVersions);
+        *lock(&cx.shared.erased) = part;
+        Ok(())
+    }
+
     /// Merges all neighbours that fit into one object, and rewrites the others if they hold deleted records.
     async fn compact_objects(&mut self) -> Result<(), TierError> {
         object_compaction::merge_neighbours(&self.cx).await?;
@@ -196,16 +240,10 @@ impl Maintainer {
     }
 }
 
-async fn count_corrupt_segments(cx: &Context) {
-    let stats = join_all(Vec::from_iter((0..cx.log.shards()).map(|shard| cx.log.stats(shard)))).await;
-    cx.shared.set_corrupt_segments(stats.into_iter().flatten().map(|it| it.corruptions).sum());
-}
-
-/// Moves an idle cluster's manifest to format 2. A busy cluster's next commit does that anyway.
+/// Moves a cluster's manifest to format 2, as any commit does, so that no job plans on format 1.
 async fn upgrade_format(cx: &Context) -> Result<(), TierError> {
-    if cx.catalog().first_epoch.is_none()
-        && cx.shared.roles.as_ref().is_some_and(|it| it.allows_format_upgrade())
-    {
+    if cx.catalog().number > 0 && cx.catalog().first_epoch.is_none() {
+        cx.take_ownership().await?;
         cx.manifest.commit(Proposal::default()).await?;
     }
     Ok(())

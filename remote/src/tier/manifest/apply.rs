@@ -5,8 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::segment::Run;
-use thalweg::{FileNumber, PartitionId};
+use thalweg::PartitionId;
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::Run;
 use thalweg_io::BLOCK;
 
 use super::catalog::{Catalog, Conflict, Object, PartitionEntry, Placed};

@@ -2,11 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::record::{AgeRule, is_ahead};
-use thalweg::segment::Run;
-use thalweg::{FileNumber, Offset, PartitionId, RemoteFrom};
+use thalweg::detail::FileNumber;
+use thalweg::internal::RemoteFrom;
+use thalweg::internal::record::{AgeRule, is_ahead};
+use thalweg::internal::segment::Run;
+use thalweg::{Offset, PartitionId};
 
-use super::edit::{Change, Edit, ObjectMeta, TieredPartition, TieredRun};
+use super::edit::{Change, Edit, ObjectMeta, TieredPartition};
 use super::file_set::{FileSet, epoch_of};
 use super::op::{Garbage, Op};
 use super::page::Page;
@@ -188,23 +190,6 @@ impl Catalog {
         kept.runs.get(at).copied()
     }
 
-    /// The whole state, as the changes that build it from an empty catalog.
-    #[must_use]
-    pub fn as_changes(&self) -> Vec<Change> {
-        let partitions = self.partitions.values().map(|kept| Change::Partition(kept.meta.clone()));
-        let mut runs: BTreeMap<FileNumber, Vec<TieredRun>> = BTreeMap::new();
-        for (number, kept) in &self.partitions {
-            for placed in &kept.runs {
-                runs.entry(placed.file).or_default().push(TieredRun { partition: *number, run: placed.run });
-            }
-        }
-        let objects = self.objects.values().map(|object| {
-            let runs = runs.remove(&object.meta.file).unwrap_or_default();
-            Change::Added { object: object.meta, runs, replaces: Vec::new() }
-        });
-        partitions.chain(objects.collect::<Vec<_>>()).collect()
-    }
-
     /// Applies the next version.
     ///
     /// # Errors
@@ -228,7 +213,24 @@ mod tests {
     use thalweg::PartitionConfig;
 
     use super::*;
+    use crate::tier::manifest::edit::TieredRun;
     use crate::tier::manifest::edit::tests::{object, partition, run};
+
+    /// The whole state, as the changes that build it from an empty catalog.
+    fn as_changes(catalog: &Catalog) -> Vec<Change> {
+        let partitions = catalog.partitions.values().map(|kept| Change::Partition(kept.meta.clone()));
+        let mut runs: BTreeMap<FileNumber, Vec<TieredRun>> = BTreeMap::new();
+        for (number, kept) in &catalog.partitions {
+            for placed in &kept.runs {
+                runs.entry(placed.file).or_default().push(TieredRun { partition: *number, run: placed.run });
+            }
+        }
+        let objects = catalog.objects.values().map(|object| {
+            let runs = runs.remove(&object.meta.file).unwrap_or_default();
+            Change::Added { object: object.meta, runs, replaces: Vec::new() }
+        });
+        partitions.chain(objects.collect::<Vec<_>>()).collect()
+    }
 
     fn edit(catalog: &Catalog, changes: Vec<Change>) -> Edit {
         let number = catalog.number + 1;
@@ -290,7 +292,7 @@ mod tests {
         take(&mut catalog, vec![added(2, vec![run(0, 20, 30)])]).unwrap();
         take(&mut catalog, vec![compacted(false)]).unwrap();
         let number = catalog.number + 1;
-        let all = Edit { snapshot: number, ..edit(&catalog, catalog.as_changes()) };
+        let all = Edit { snapshot: number, ..edit(&catalog, as_changes(&catalog)) };
         Catalog::default().apply(&all, 99).unwrap();
         assert!(take(&mut catalog, vec![added(3, vec![run(0, 31, 40)])]).is_err());
         take(&mut catalog, vec![added(3, vec![run(0, 30, 40)])]).unwrap();
@@ -325,7 +327,7 @@ mod tests {
     fn a_step_that_says_everything_says_the_same() {
         let catalog = filled();
         let number = catalog.number + 1;
-        let all = Edit { snapshot: number, ..edit(&catalog, catalog.as_changes()) };
+        let all = Edit { snapshot: number, ..edit(&catalog, as_changes(&catalog)) };
         let mut copy = Catalog::default();
         copy.apply(&all, 99).unwrap();
         let mut there = catalog.clone();

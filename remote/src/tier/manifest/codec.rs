@@ -5,9 +5,10 @@
 
 use std::ops::Range;
 
-use thalweg::segment::Run;
-use thalweg::wire::{Fields, Malformed, push_uvarint, zigzag};
-use thalweg::{FileNumber, Offset, PartitionId};
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::Run;
+use thalweg::internal::wire::{Fields, Malformed, push_uvarint, zigzag};
+use thalweg::{Offset, PartitionId};
 
 use super::edit::{self, Change, ObjectMeta, TieredPartition, TieredRun};
 use super::op::{Garbage, Op};

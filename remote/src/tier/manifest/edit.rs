@@ -1,5 +1,5 @@
-//! Format 1 of the remote manifest's versions, which releases up to 0.1.1 write. Each is a numbered,
-//! immutable object. [`read_catalog`](crate::tier::read_catalog) reads every format.
+//! Format 1 of the remote manifest's versions, which releases up to 0.1.1 wrote. Each is a numbered,
+//! immutable object. `read_catalog` reads every format.
 //!
 //! | bytes   | field      | meaning (little-endian)                                               |
 //! |---------|------------|-----------------------------------------------------------------------|
@@ -12,14 +12,15 @@
 //! | 36..40  | `count`    | changes                                                               |
 //! | 40..56  | `owner`    | identity of the data directory that writes                            |
 //! | 56..72  | `attempt`  | random: tells this attempt from any other at the same version         |
-//! | 72..    | changes    | see `push_change`                                                     |
+//! | 72..    | changes    | see `read_change`                                                     |
 //!
 //! Source: `docs/internals/format.md`, "Tiered storage in an object store".
 
-use thalweg::segment::Run;
-use thalweg::wal::control::{push_settings, read_name, read_settings};
-use thalweg::wire::{Fields, Malformed, check_crc, push_prefixed};
-use thalweg::{FileNumber, Offset, PartitionConfig, PartitionId, Retention};
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::Run;
+use thalweg::internal::wal::control::{push_settings, read_name, read_settings};
+use thalweg::internal::wire::{Fields, Malformed, check_crc, push_prefixed};
+use thalweg::{Offset, PartitionConfig, PartitionId, Retention};
 
 /// Bytes before the changes.
 pub(crate) const EDIT_HEADER_BYTES: usize = 72;
@@ -168,58 +169,8 @@ pub(super) fn read_partition(fields: &mut Fields<'_>) -> Result<TieredPartition,
     Ok(TieredPartition { number, id, name, config, retention, start })
 }
 
-/// ```text
-/// change := 1 number:u32 id:u32 start:u64 settings retention name:prefixed      a partition, as it is now
-///         | 2 number:u32                                                         a partition goes
-///         | 3 file:u64 bytes:u64 footer_position:u64 crc32c:u32 created_ms:i64
-///             replaces:u32 (file:u64)* runs:u32 run*                             an object joins
-///         | 4 file:u64                                                           an object goes
-/// run    := partition:u32 written_as:u32 first_entry:u32 entry_count:u32 base:u64 end:u64
-///           min_timestamp:i64 max_timestamp:i64 bytes:u64 records:u64
-/// retention := (given:u8 bound:u64) bytes, then (given:u8 bound:u64) age in ms
-/// ```
-fn push_change(out: &mut Vec<u8>, change: &Change) {
-    match change {
-        Change::Partition(partition) => {
-            out.push(1);
-            push_partition(out, partition);
-        }
-        Change::Dropped(number) => {
-            out.push(2);
-            out.extend_from_slice(&number.to_le_bytes());
-        }
-        Change::Added { object, runs, replaces } => {
-            out.push(3);
-            out.extend_from_slice(&object.file.0.to_le_bytes());
-            out.extend_from_slice(&object.bytes.to_le_bytes());
-            out.extend_from_slice(&object.footer_position.to_le_bytes());
-            out.extend_from_slice(&object.crc.to_le_bytes());
-            out.extend_from_slice(&object.created_ms.to_le_bytes());
-            out.extend_from_slice(&(replaces.len() as u32).to_le_bytes());
-            replaces.iter().for_each(|file| out.extend_from_slice(&file.0.to_le_bytes()));
-            out.extend_from_slice(&(runs.len() as u32).to_le_bytes());
-            runs.iter().for_each(|run| push_run(out, run));
-        }
-        Change::Removed(file) => {
-            out.push(4);
-            out.extend_from_slice(&file.0.to_le_bytes());
-        }
-    }
-}
-
 /// Bytes of a run.
 const RUN_BYTES: usize = 64;
-
-fn push_run(out: &mut Vec<u8>, TieredRun { partition, run }: &TieredRun) {
-    for number in [*partition, run.partition.0, run.first_entry, run.entry_count] {
-        out.extend_from_slice(&number.to_le_bytes());
-    }
-    let times = [run.min_timestamp_ms as u64, run.max_timestamp_ms as u64];
-    let offsets = [run.base_offset.0, run.end_offset.0];
-    for number in offsets.into_iter().chain(times).chain([run.bytes, run.records]) {
-        out.extend_from_slice(&number.to_le_bytes());
-    }
-}
 
 fn read_run(fields: &mut Fields<'_>) -> Result<TieredRun, Malformed> {
     let partition = fields.u32("run partition")?;
@@ -256,6 +207,16 @@ fn read_list<T>(
     (0..count).map(|_| read(fields)).collect()
 }
 
+/// ```text
+/// change := 1 number:u32 id:u32 start:u64 settings retention name:prefixed      a partition, as it is now
+///         | 2 number:u32                                                         a partition goes
+///         | 3 file:u64 bytes:u64 footer_position:u64 crc32c:u32 created_ms:i64
+///             replaces:u32 (file:u64)* runs:u32 run*                             an object joins
+///         | 4 file:u64                                                           an object goes
+/// run    := partition:u32 written_as:u32 first_entry:u32 entry_count:u32 base:u64 end:u64
+///           min_timestamp:i64 max_timestamp:i64 bytes:u64 records:u64
+/// retention := (given:u8 bound:u64) bytes, then (given:u8 bound:u64) age in ms
+/// ```
 fn read_change(fields: &mut Fields<'_>) -> Result<Change, Malformed> {
     Ok(match fields.u8("change")? {
         1 => Change::Partition(read_partition(fields)?),
@@ -280,25 +241,6 @@ fn read_change(fields: &mut Fields<'_>) -> Result<Change, Malformed> {
 }
 
 impl Edit {
-    /// Its bytes, and their checksum.
-    #[must_use]
-    pub fn encode(&self) -> (Vec<u8>, u32) {
-        let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 64 * self.changes.len());
-        out.extend_from_slice(&EDIT_MAGIC);
-        out.extend_from_slice(&[0; 4]);
-        out.extend_from_slice(&self.previous.to_le_bytes());
-        out.extend_from_slice(&self.number.to_le_bytes());
-        out.extend_from_slice(&self.snapshot.to_le_bytes());
-        out.extend_from_slice(&self.epoch.to_le_bytes());
-        out.extend_from_slice(&(self.changes.len() as u32).to_le_bytes());
-        out.extend_from_slice(&self.owner.to_le_bytes());
-        out.extend_from_slice(&self.attempt.to_le_bytes());
-        self.changes.iter().for_each(|change| push_change(&mut out, change));
-        let crc = crc32c::crc32c(&out[12..]);
-        out[8..12].copy_from_slice(&crc.to_le_bytes());
-        (out, crc)
-    }
-
     /// Decodes a version, and returns it with its checksum.
     ///
     /// # Errors
@@ -387,29 +329,16 @@ pub(crate) mod tests {
         Edit { number: 7, snapshot: 3, previous: 9, epoch: 2, owner: 1 << 100, attempt: 5, changes }
     }
 
-    #[test]
-    fn a_step_comes_back_as_written() {
-        let (bytes, crc) = sample().encode();
-        assert_eq!(Edit::decode(&bytes), Ok((sample(), crc)));
-    }
+    const GOLDEN: &[u8] = include_bytes!("../../../tests/tier/catalog_v1.bin");
 
-    /// `THALWEG_BLESS=1` writes the file anew, and fails, so that it can't pass unseen.
     #[test]
-    fn a_step_is_what_it_was() {
-        let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/tier/catalog_v1.bin");
-        let (bytes, crc) = sample().encode();
-        if std::env::var_os("THALWEG_BLESS").is_some_and(|value| value == "1") {
-            std::fs::write(golden, &bytes).unwrap();
-            panic!("the golden file is written anew: look at the difference, then run without THALWEG_BLESS");
-        }
-        let kept = std::fs::read(golden).unwrap();
-        assert_eq!(Edit::decode(&kept), Ok((sample(), crc)));
-        assert_eq!(kept, bytes);
+    fn the_golden_version_is_read() {
+        assert_eq!(Edit::decode(GOLDEN), Ok((sample(), crc32c::crc32c(&GOLDEN[12..]))));
     }
 
     #[test]
     fn every_flipped_bit_and_every_truncation_is_noticed() {
-        let (bytes, _) = sample().encode();
+        let bytes = GOLDEN.to_vec();
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 
 /// The epoch of the process that named a file.
 pub(crate) fn epoch_of(file: FileNumber) -> u32 {

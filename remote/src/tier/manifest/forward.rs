@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use thalweg::Offset;
-use thalweg::wire::Malformed;
+use thalweg::internal::wire::Malformed;
 
 use super::codec::{Decoder, Encoder};
 use super::proposal::Proposal;
@@ -55,7 +55,6 @@ impl Request {
                 seen: it.list(Decoder::partition)?.into_iter().map(|meta| (meta.number, meta)).collect(),
                 replaced: it.list(replaced)?.into_iter().collect(),
                 ops: it.list(Decoder::op)?,
-                planned_epoch: None,
             })
         };
         Decoder::all(bytes, |it| {

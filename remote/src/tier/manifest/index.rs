@@ -5,7 +5,9 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
-use thalweg::{FileNumber, Offset, PartitionId, RemoteFrom};
+use thalweg::detail::FileNumber;
+use thalweg::internal::RemoteFrom;
+use thalweg::{Offset, PartitionId};
 
 use super::catalog::{Catalog, Object, Placed};
 use super::page::{self, PAGE_RUNS_MAX, Page, PagedRun, page_name};
@@ -50,7 +52,7 @@ pub(crate) fn live_pages<'a>(
 }
 
 /// Moves the runs of all pages into a copy of the root. The copy keeps the pages as dead pages.
-pub(crate) async fn expand(store: &dyn ObjectStore, catalog: &mut Catalog) -> Result<(), TierError> {
+pub async fn expand(store: &dyn ObjectStore, catalog: &mut Catalog) -> Result<(), TierError> {
     let mut pages = live_pages(store, catalog);
     while let Some((page, runs)) = pages.next().await {
         catalog.page_in(page.meta.file, page.first, &runs?[page.first as usize..], None)?;

@@ -2,6 +2,8 @@
 //! and detect a store that has lost versions.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -9,11 +11,17 @@ use bytes::Bytes;
 use super::catalog::Catalog;
 use super::edit::edit_name;
 use super::versions::{Stored, VERSIONS, last_number, load, read_all};
-use crate::store::{ObjectStore, PutOutcome, StoreError, put_if_absent};
+use crate::store::{Folder, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::error::TierError;
 
 /// The object that holds the URL of the copied store.
 const PLACE: &str = "store";
+
+/// The last version in the copy that another process keeps in `folder`, or 0.
+pub(crate) fn last_copied(folder: &Path) -> io::Result<u64> {
+    let names = Folder::names_in_journaled(folder, VERSIONS)?;
+    Ok(names.iter().filter_map(|name| name.strip_prefix(VERSIONS)?.parse().ok()).max().unwrap_or(0))
+}
 
 pub(crate) struct CatalogCopy {
     pub(super) folder: Arc<dyn ObjectStore>,

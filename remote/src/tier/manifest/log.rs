@@ -43,7 +43,7 @@ pub(super) struct PendingCommit {
 pub(crate) struct ManifestLog {
     pub(super) store: Arc<dyn ObjectStore>,
     /// None for a log without a disk.
-    copy: Option<CatalogCopy>,
+    pub(super) copy: Option<CatalogCopy>,
     /// For the tier of an exclusive owner.
     guard: Option<StartGuard>,
     pub(crate) owner: u128,
@@ -59,6 +59,8 @@ pub(crate) struct ManifestLog {
     /// Bytes of the last snapshot, and of the versions since.
     snapshot_bytes: usize,
     delta_bytes: usize,
+    /// A snapshot is due until there is one after this version.
+    pub(crate) snapshot_after: u64,
     /// The stores that have obsolete versions, each with the first version that is still needed.
     pub(super) obsolete: Vec<(Arc<dyn ObjectStore>, u64)>,
     /// The current version, and the last one that the store has [lost](super::repair).
@@ -180,7 +182,7 @@ impl ManifestLog {
         self.prepare().await?;
         let proposal = {
             let catalog = self.catalog.read();
-            Proposal::new(&catalog, plan(&catalog).into_iter().map(T::into).collect(), None)?
+            Proposal::new(&catalog, plan(&catalog).into_iter().map(T::into).collect())?
         };
         let verdict = self.write(&[Proposal { takes_epoch, ..proposal }]).await?.pop().flatten();
         verdict.map(drop).ok_or_else(|| outdated(&self.catalog.read()))
@@ -234,7 +236,7 @@ impl ManifestLog {
     }
 
     async fn write(&mut self, proposals: &[Proposal]) -> Result<Vec<Option<u32>>, TierError> {
-        let verdicts = self.begin(proposals, true, true)?;
+        let verdicts = self.begin(proposals, true)?;
         self.settle().await?;
         if let Err(error) = self.update_copy().await {
             // Do not fail the commit: on a full disk, the commit allows the log to free space.
@@ -262,6 +264,7 @@ impl ManifestLog {
         let is_due = catalog.number + 1 - catalog.snapshot >= deltas_max
             || self.delta_bytes >= patience * DELTA_BYTES_MIN.max(root_bytes / 4)
             || has_shrunk && is_committer
+            || catalog.snapshot <= self.snapshot_after
             || self.lost >= Some(catalog.snapshot);
         catalog.number == 0 || is_due && (root_bytes as u64) < OBJECT_BYTES_MAX / 2
     }
@@ -270,12 +273,11 @@ impl ManifestLog {
     pub(super) fn begin(
         &mut self,
         proposals: &[Proposal],
-        upgrades: bool,
         is_committer: bool,
     ) -> Result<Vec<Option<u32>>, Conflict> {
         let catalog = self.catalog.read();
         let Draft { ops, epoch, first_epoch, verdicts } =
-            Draft::new(&catalog, proposals, upgrades, self.catalog.is_shared());
+            Draft::new(&catalog, proposals, self.catalog.is_shared());
         if verdicts.iter().all(Option::is_none) {
             return Ok(verdicts);
         }

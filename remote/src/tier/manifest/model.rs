@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 
 use super::catalog::{Catalog, Placed};
-use super::edit::tests::{object, partition};
-use super::edit::{Change, ObjectMeta, TieredPartition, TieredRun};
+use super::edit::tests::{object, partition, run};
+use super::edit::{Change, Edit, ObjectMeta, TieredPartition, TieredRun};
 use super::file_set::epoch_start;
 use super::op::Op;
 use super::page::{self, PagedRun, summarize};
@@ -15,24 +15,37 @@ use super::version::{Body, Header, Version};
 
 pub(in crate::tier) struct Model {
     pub root: Catalog,
-    /// Whether commits use format 2.
-    pub upgrades: bool,
     pub pages: BTreeMap<FileNumber, Vec<PagedRun>>,
     files: u64,
 }
 
 impl Model {
     /// With so many empty partitions that are kept for ever.
-    pub(in crate::tier) fn new(partitions: u32, upgrades: bool) -> Model {
-        let mut model = Model { root: Catalog::default(), upgrades, pages: BTreeMap::new(), files: 0 };
+    pub(in crate::tier) fn new(partitions: u32) -> Model {
+        let mut model = Model { root: Catalog::default(), pages: BTreeMap::new(), files: 0 };
         assert_eq!(model.commit(&[Proposal::for_epoch()]), [true]);
         let entry = |number| TieredPartition { retention: Default::default(), ..partition(number) };
         model.apply((0..partitions).map(|number| Change::Partition(entry(number)).into()).collect());
         model
     }
 
+    /// As [`new`](Self::new), but in format 1, and with four objects that all partitions share.
+    pub(in crate::tier) fn in_format_1(partitions: u32) -> Model {
+        let entry = |number| TieredPartition { retention: Default::default(), ..partition(number) };
+        let added = |at: u64| Change::Added {
+            object: object(epoch_start(1) + 1 + at),
+            runs: (0..partitions).map(|number| run(number, 10 * at, 10 * at + 10)).collect(),
+            replaces: Vec::new(),
+        };
+        let changes = (0..partitions).map(entry).map(Change::Partition).chain((0..4).map(added)).collect();
+        let edit = Edit { number: 1, snapshot: 1, previous: 0, epoch: 1, owner: 1, attempt: 1, changes };
+        let mut root = Catalog::default();
+        root.advance(Version::of(edit).unwrap(), 1).unwrap();
+        Model { root, pages: BTreeMap::new(), files: 4 }
+    }
+
     pub(in crate::tier) fn propose(&self, ops: Vec<Op>) -> Proposal {
-        Proposal::new(&self.root, ops, Some(self.root.epoch)).unwrap()
+        Proposal::new(&self.root, ops).unwrap()
     }
 
     #[track_caller]
@@ -42,8 +55,7 @@ impl Model {
 
     /// Commits one version, and says which proposals are in it.
     pub(in crate::tier) fn commit(&mut self, proposals: &[Proposal]) -> Vec<bool> {
-        let Draft { ops, epoch, first_epoch, verdicts } =
-            Draft::new(&self.root, proposals, self.upgrades, true);
+        let Draft { ops, epoch, first_epoch, verdicts } = Draft::new(&self.root, proposals, true);
         let (number, previous) = (self.root.number + 1, self.root.crc);
         let header = Header { number, snapshot: 1, previous, epoch, owner: 1, attempt: 1, first_epoch };
         let mut first = Catalog::default();

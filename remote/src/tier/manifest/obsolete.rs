@@ -6,6 +6,7 @@ use super::edit::edit_name;
 use super::log::ManifestLog;
 use super::versions::VERSIONS;
 use crate::store::{Deleter, ObjectInfo, ObjectStore, StoreError, delete_all};
+use crate::tier::error::TierError;
 
 async fn versions_before(store: &dyn ObjectStore, first: u64) -> Result<Vec<ObjectInfo>, StoreError> {
     let (mut old, first) = (store.list(VERSIONS, "", usize::MAX).await?, edit_name(first));
@@ -14,6 +15,17 @@ async fn versions_before(store: &dyn ObjectStore, first: u64) -> Result<Vec<Obje
 }
 
 impl ManifestLog {
+    /// Deletes all versions before the current snapshot, in the store and in the local copy.
+    pub(crate) async fn delete_history(&mut self) -> Result<(), TierError> {
+        self.update_copy().await?;
+        let snapshot = self.catalog.read().snapshot;
+        for store in [&self.store].into_iter().chain(self.copy.as_ref().map(|copy| &copy.folder)) {
+            delete_all(&**store, &versions_before(&**store, snapshot).await?).await?;
+            store.erase_deleted().await?;
+        }
+        Ok(())
+    }
+
     /// Returns a future that deletes the obsolete versions. Commits need not wait for that future. After a
     /// failure, the versions are deleted after the next snapshot.
     pub(crate) fn delete_obsolete(

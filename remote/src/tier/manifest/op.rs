@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use thalweg::FileNumber;
-use thalweg::segment::Run;
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::Run;
 
 use super::edit::{Change, object_name};
 use super::page::{PageMeta, PagedRun, page_name};

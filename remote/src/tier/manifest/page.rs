@@ -3,9 +3,10 @@
 //! In the root, a page takes the place of its runs as one *summary* run.
 
 use bytes::Bytes;
-use thalweg::segment::Run;
-use thalweg::wire::{Malformed, check_crc};
-use thalweg::{FileNumber, PartitionId};
+use thalweg::PartitionId;
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::Run;
+use thalweg::internal::wire::{Malformed, check_crc};
 
 use super::catalog::Placed;
 use super::codec::{Decoder, Encoder};

@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thalweg::{FileNumber, Offset};
+use thalweg::Offset;
+use thalweg::detail::FileNumber;
 
 use super::apply::Replacement;
 use super::catalog::{Catalog, Conflict};
@@ -25,9 +26,6 @@ pub(crate) struct Proposal {
     pub(super) replaced: BTreeSet<Replaced>,
     /// Whether the proposer wants an epoch to name its objects by.
     pub(super) takes_epoch: bool,
-    /// The epoch before the proposal's objects were written. In format 1, a later epoch may mean that garbage
-    /// collection has deleted those objects.
-    pub(super) planned_epoch: Option<u32>,
 }
 
 /// The runs that these changes would replace.
@@ -73,27 +71,16 @@ impl Proposal {
     ///
     /// # Errors
     /// [`Conflict`] if they break a rule even there.
-    pub(crate) fn new(
-        catalog: &Catalog,
-        ops: Vec<Op>,
-        planned_epoch: Option<u32>,
-    ) -> Result<Proposal, Conflict> {
-        let mut numbers = Vec::new();
-        for op in &ops {
-            match op {
-                Op::Change(Change::Partition(TieredPartition { number, .. }) | Change::Dropped(number)) => {
-                    numbers.push(*number);
-                }
-                // Only format 1 uses a number again, for another partition.
-                Op::Change(Change::Added { runs, .. }) if catalog.first_epoch.is_none() => {
-                    numbers.extend(runs.iter().map(|it| it.partition));
-                }
-                _ => {}
+    pub(crate) fn new(catalog: &Catalog, ops: Vec<Op>) -> Result<Proposal, Conflict> {
+        let numbers = ops.iter().filter_map(|op| match op {
+            Op::Change(Change::Partition(TieredPartition { number, .. }) | Change::Dropped(number)) => {
+                Some(*number)
             }
-        }
-        let seen = numbers.into_iter().filter_map(|it| Some((it, catalog.partitions.get(&it)?.meta.clone())));
+            _ => None,
+        });
+        let seen = numbers.filter_map(|it| Some((it, catalog.partitions.get(&it)?.meta.clone())));
         let (seen, replaced) = (seen.collect(), replaced_by(catalog, &ops));
-        let proposal = Proposal { ops, seen, replaced, takes_epoch: false, planned_epoch };
+        let proposal = Proposal { ops, seen, replaced, takes_epoch: false };
         // Garbage collection may have abandoned the proposal's objects. That is not a bug in the proposer,
         // and the commit refuses the proposal later.
         let mut excerpt = catalog.excerpt(&proposal.ops);
@@ -205,19 +192,16 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// With `upgrades`, the version has format 2. With `is_shared`, no two partitions have one name.
-    pub(super) fn new(catalog: &Catalog, proposals: &[Proposal], upgrades: bool, is_shared: bool) -> Draft {
-        let first_epoch = catalog.first_epoch.or(upgrades.then_some(catalog.epoch + 1));
+    /// It has format 2, even if `catalog` does not. With `is_shared`, no two partitions have one name.
+    pub(super) fn new(catalog: &Catalog, proposals: &[Proposal], is_shared: bool) -> Draft {
+        let first_epoch = catalog.first_epoch.or(Some(catalog.epoch + 1));
         let mut draft = Draft { ops: Vec::new(), epoch: catalog.epoch, first_epoch, verdicts: Vec::new() };
         let mut state = catalog.excerpt(proposals.iter().flat_map(|it| &it.ops));
         state.enter_format(first_epoch);
         for proposal in proposals {
-            let is_current =
-                first_epoch.is_some() || proposal.planned_epoch.is_none_or(|it| it == draft.epoch);
             let is_taken =
                 |name: &str| is_shared && [catalog, &state].iter().any(|it| it.of_name(name).is_some());
-            let fitted =
-                proposal.fit(&mut state.excerpt(&proposal.ops), is_taken).ok().filter(|_| is_current);
+            let fitted = proposal.fit(&mut state.excerpt(&proposal.ops), is_taken).ok();
             draft.epoch += u32::from(fitted.is_some() && proposal.takes_epoch);
             draft.verdicts.push(fitted.as_ref().map(|_| draft.epoch));
             for op in fitted.into_iter().flatten() {

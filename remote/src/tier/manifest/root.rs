@@ -22,16 +22,27 @@ pub(crate) struct SharedCatalog {
     heads: Arc<Mutex<VecDeque<Head>>>,
     /// In a cluster, the log whose partition ids the entries get.
     node: Option<Log>,
-}
-
-/// The id of a partition in this node's directory, or an unused id if the node lacks the partition.
-fn local_id(log: &Log, meta: &TieredPartition) -> PartitionId {
-    log.partition(&meta.name).map_or(PartitionId(u32::MAX - meta.number), |partition| partition.id())
+    /// Whether the entries' numbers are their ids, for a reader that has no log.
+    is_numbered: bool,
 }
 
 impl SharedCatalog {
     pub(super) fn new(node: Option<Log>) -> SharedCatalog {
         SharedCatalog { node, ..SharedCatalog::default() }
+    }
+
+    /// The stored ids may change with the owner, and in a cluster they are not unique.
+    pub(crate) fn numbered() -> SharedCatalog {
+        SharedCatalog { is_numbered: true, ..SharedCatalog::default() }
+    }
+
+    /// The id of a partition in this process. It is an unused one if a node lacks the partition.
+    fn local_id(&self, meta: &TieredPartition) -> PartitionId {
+        match &self.node {
+            Some(log) => log.partition(&meta.name).map_or(PartitionId(u32::MAX - meta.number), |it| it.id()),
+            None if self.is_numbered => PartitionId(meta.number),
+            None => meta.id,
+        }
     }
 
     pub(crate) fn is_shared(&self) -> bool {
@@ -63,10 +74,12 @@ impl SharedCatalog {
     }
 
     fn localize(&self, catalog: &mut Catalog) {
-        let Some(log) = &self.node else { return };
+        if !self.is_shared() && !self.is_numbered {
+            return;
+        }
         catalog.by_id.clear();
         for (number, kept) in &mut catalog.partitions {
-            kept.meta.id = local_id(log, &kept.meta);
+            kept.meta.id = self.local_id(&kept.meta);
             catalog.by_id.insert(kept.meta.id, *number);
         }
     }
@@ -74,16 +87,15 @@ impl SharedCatalog {
     pub(super) fn advance(&self, mut version: Version, crc: u32) -> Result<(), Conflict> {
         // Under the lock, so that a replica is either found here or bound afterwards.
         let mut catalog = self.write();
-        match (&mut version.body, &self.node) {
-            (Body::Snapshot(root), _) => self.localize(root),
-            (Body::Changes(ops), Some(log)) => {
+        match &mut version.body {
+            Body::Snapshot(root) => self.localize(root),
+            Body::Changes(ops) => {
                 for op in ops {
                     if let Op::Change(Change::Partition(meta)) = op {
-                        meta.id = local_id(log, meta);
+                        meta.id = self.local_id(meta);
                     }
                 }
             }
-            (Body::Changes(_), None) => {}
         }
         catalog.advance(version, crc)
     }

@@ -2,15 +2,17 @@
 //!
 //! They share one owner identity, so a node that loses the race for a version is not fenced: it reads the
 //! winner's version, and fits its proposals to that. Races are rare, because nodes
-//! [forward](super::forward) their proposals to one of them.
+//! [forward](super::forward) their proposals to one of them. Readers in other processes follow the
+//! versions as the nodes do.
 
 use super::edit::edit_name;
 use super::forward::Head;
 use super::log::{ManifestLog, fenced};
 use super::proposal::Proposal;
 use super::repair::is_lost;
-use super::versions::{Stored, load_with_versions, numbers_after, read_all};
-use crate::store::{PutOutcome, StoreError, put_if_absent};
+use super::root::SharedCatalog;
+use super::versions::{Stored, VERSIONS, load_with_versions, numbers_after, read_all};
+use crate::store::{Failure, ObjectStore, PutOutcome, put_if_absent};
 use crate::tier::error::TierError;
 use crate::tier::roles::Roles;
 
@@ -22,6 +24,51 @@ const UNLISTED_MAX: u64 = 32;
 /// Whether each version follows the one before, from the checksum `previous` on.
 fn continues(mut previous: u32, versions: &[Stored]) -> bool {
     versions.iter().all(|it| it.header.previous == std::mem::replace(&mut previous, it.crc))
+}
+
+/// The versions after a known one, if they continue it. `own` saves reading the first.
+async fn versions_after(
+    store: &dyn ObjectStore,
+    (known, crc): Head,
+    own: Option<Stored>,
+) -> Result<Option<Vec<Stored>>, TierError> {
+    let listed = numbers_after(store, known, usize::MAX).await?;
+    let numbers = known + 1..known + 1 + listed.len() as u64;
+    if !numbers.clone().eq(listed) || (own.is_some() && numbers.is_empty()) {
+        return Ok(None);
+    }
+    let mut versions = Vec::from_iter(own);
+    versions.extend(read_all(store, numbers.start + versions.len() as u64..numbers.end).await?);
+    Ok(continues(crc, &versions).then_some(versions))
+}
+
+/// Reads what others have committed, for a process that commits nothing. It reads only the new versions,
+/// unless some of them are deleted already.
+pub(crate) async fn follow_commits(
+    store: &dyn ObjectStore,
+    catalog: &SharedCatalog,
+) -> Result<(), TierError> {
+    let (number, crc, epoch, owner) = {
+        let known = catalog.read();
+        (known.number, known.crc, known.epoch, known.owner)
+    };
+    let versions = if number == 0 { Ok(None) } else { versions_after(store, (number, crc), None).await };
+    match versions {
+        Ok(Some(versions)) => {
+            return versions.iter().try_for_each(|it| Ok(catalog.advance(it.decode(store)?, it.crc)?));
+        }
+        Err(error) if !is_lost(&error) => return Err(error),
+        Ok(None) | Err(_) => {}
+    }
+    let root = load_with_versions(store).await?.root;
+    // Another manifest would give other objects the names of those that are cached.
+    if number > 0 && (root.number < number || root.epoch < epoch + u32::from(root.owner != owner)) {
+        let reason =
+            "the store was replaced or rolled back while it was being read; open it again".to_owned();
+        return Err(TierError::Damaged { store: store.url().to_owned(), name: VERSIONS.into(), reason });
+    }
+    catalog.replace(root);
+    Ok(())
 }
 
 impl ManifestLog {
@@ -36,7 +83,7 @@ impl ManifestLog {
         let mut own = self.pending.as_ref().map(|it| it.stored.clone());
         if let Some(Stored { header, bytes, .. }) = &own {
             let outcome = put_if_absent(&*self.store, &edit_name(header.number), bytes.clone()).await;
-            if outcome.as_ref().is_err_and(StoreError::is_archived) {
+            if outcome.as_ref().is_err_and(|it| it.failure == Failure::Archived) {
                 return self.reload().await;
             } else if let PutOutcome::Theirs(_) = outcome? {
                 (own, self.pending) = (None, None);
@@ -88,15 +135,7 @@ impl ManifestLog {
 
     /// The versions after the known one, if they continue it. `own` saves reading the first.
     pub(super) async fn new_versions(&self, own: Option<Stored>) -> Result<Option<Vec<Stored>>, TierError> {
-        let (known, crc) = self.head();
-        let listed = numbers_after(&*self.store, known, usize::MAX).await?;
-        let numbers = known + 1..known + 1 + listed.len() as u64;
-        if !numbers.clone().eq(listed) || (own.is_some() && numbers.is_empty()) {
-            return Ok(None);
-        }
-        let mut versions = Vec::from_iter(own);
-        versions.extend(read_all(&*self.store, numbers.start + versions.len() as u64..numbers.end).await?);
-        Ok(continues(crc, &versions).then_some(versions))
+        versions_after(&*self.store, self.head(), own).await
     }
 
     /// Reads the versions up to the version that another node has reported, usually without a listing.
@@ -130,7 +169,7 @@ impl ManifestLog {
             if self.head().0 > 0 && self.catalog.read().owner != self.owner {
                 return Err(fenced(&*self.store, &self.catalog.read()));
             }
-            let verdicts = self.begin(proposals, roles.allows_format_upgrade(), roles.maintains())?;
+            let verdicts = self.begin(proposals, roles.maintains())?;
             if self.pending.is_none() || self.refresh().await? {
                 return Ok(verdicts);
             }

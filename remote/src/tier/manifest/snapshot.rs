@@ -1,17 +1,16 @@
 //! The bytes of a snapshot of the root, in format 2.
 
-use thalweg::FileNumber;
-use thalweg::wire::Malformed;
+use thalweg::detail::FileNumber;
+use thalweg::internal::wire::Malformed;
 
 use super::catalog::{Catalog, Object, Placed};
 use super::codec::{Decoder, Encoder};
 use super::page::Page;
 
-/// About how many bytes a snapshot would have in the catalog's format.
+/// About how many bytes a snapshot would have.
 pub(super) fn estimate(catalog: &Catalog) -> usize {
-    let run_bytes = if catalog.first_epoch.is_some() { 17 } else { 64 };
     let objects = catalog.objects.len() + catalog.pages.len() + catalog.garbage.len() / 4;
-    run_bytes * catalog.root_runs() + 30 * objects + 100 * catalog.partitions.len()
+    17 * catalog.root_runs() + 30 * objects + 100 * catalog.partitions.len()
 }
 
 pub(super) fn encode(out: &mut Encoder, catalog: &Catalog) {

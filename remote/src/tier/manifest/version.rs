@@ -1,7 +1,7 @@
 //! One version of the root, in either format. Format 2 has the header of [format 1](super::edit), with
 //! `first_epoch` in place of `count`.
 
-use thalweg::wire::{Fields, Malformed, check_crc};
+use thalweg::internal::wire::{Fields, Malformed, check_crc};
 
 use super::catalog::Catalog;
 use super::codec::{Decoder, Encoder};
@@ -86,16 +86,7 @@ impl Version {
     /// Its bytes and their checksum.
     pub(crate) fn encode(&self) -> (Vec<u8>, u32) {
         let Header { number, snapshot, previous, epoch, owner, attempt, first_epoch } = self.header;
-        let Some(first_epoch) = first_epoch else {
-            // A cluster in a rolling upgrade. The other changes then last only as long as the process.
-            let changes = match &self.body {
-                Body::Snapshot(catalog) => catalog.as_changes(),
-                Body::Changes(ops) => Vec::from_iter(
-                    ops.iter().filter_map(|op| if let Op::Change(it) = op { Some(it.clone()) } else { None }),
-                ),
-            };
-            return Edit { number, snapshot, previous, epoch, owner, attempt, changes }.encode();
-        };
+        let first_epoch = first_epoch.expect("versions of format 1 are only read");
         let mut encoder = Encoder::default();
         encoder.out = [
             &MAGIC[..],

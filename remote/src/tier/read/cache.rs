@@ -7,8 +7,9 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
-use thalweg::segment::{ENTRY_BYTES, IndexEntry};
-use thalweg::{FetchError, FileNumber};
+use thalweg::FetchError;
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry};
 
 use super::limit::ReadLimit;
 use super::ranges;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use thalweg::PartitionId;
-use thalweg::segment::{Footer, IndexEntry, Run, TRAILER_BYTES, Trailer, decode_footer};
+use thalweg::internal::segment::{Footer, IndexEntry, Run, TRAILER_BYTES, Trailer, decode_footer};
 
 use super::ranges;
 use crate::store::{Failure, ObjectStore, StoreError};

@@ -3,7 +3,9 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use thalweg::{FileNumber, Offset, PartitionId};
+use thalweg::detail::FileNumber;
+use thalweg::internal::RemoteFrom;
+use thalweg::{Offset, PartitionId};
 use tokio::time::Instant;
 
 /// A reader is forgotten after one or two such periods without a fetch.
@@ -24,6 +26,8 @@ pub(super) struct Ahead {
     pub indexed: Offset,
     /// How many bytes the requests may be ahead of the reader.
     pub window: u64,
+    /// A place in the last batch that the reader needs.
+    pub last: Option<RemoteFrom>,
 }
 
 #[derive(Default)]

@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run, read_entry};
-use thalweg::{BatchView, FileNumber, PartitionId};
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run, read_entry};
+use thalweg::{BatchView, PartitionId};
 
 use crate::store::{Failure, ObjectStore, Operation, StoreError};
 use crate::tier::error::corrupt;
@@ -18,7 +19,7 @@ pub(super) const READS: u32 = 3;
 /// An object with metadata may have a spare copy.
 async fn get(store: &dyn ObjectStore, file: FileNumber, range: Range<u64>) -> Result<Bytes, StoreError> {
     match store.get_range(&object_name(file), range.clone()).await {
-        Err(error) if error.is_archived() || error.failure == Failure::NotFound => {
+        Err(error) if matches!(error.failure, Failure::Archived | Failure::NotFound) => {
             let spare = store.get_range(&spare_name(file), range).await;
             spare.map_err(|other| if other.is_retryable() { other } else { error })
         }

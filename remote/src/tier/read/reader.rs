@@ -5,17 +5,20 @@
 //! While many partitions of an object are read, requests take whole blocks of it instead, so that it is read
 //! once for all of them.
 
+mod ahead;
+
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
-use thalweg::segment::{ENTRY_BYTES, IndexEntry, Run};
-use thalweg::{BatchView, Offset, PartitionId, RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim};
+use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run};
+use thalweg::internal::{RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim};
+use thalweg::{BatchView, Offset, PartitionId};
 use tokio::runtime::Handle;
 
+use self::ahead::ends_read;
 use super::cache::{Index, Need, ObjectCache, ReadError};
-use super::demand::{Ahead, Demand};
+use super::demand::Demand;
 use super::limit::ReadLimit;
 use super::ranges::{self, bytes_of};
 use crate::mutex::lock;
@@ -23,7 +26,7 @@ use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
 use crate::tier::commands::{Job, Submitter};
 use crate::tier::error::{TierError, corrupt};
-use crate::tier::manifest::catalog::{Object, Placed};
+use crate::tier::manifest::catalog::{Object, PartitionEntry, Placed};
 use crate::tier::manifest::edit::object_name;
 use crate::tier::manifest::index::{self, Located};
 
@@ -38,15 +41,6 @@ const INDEX_BYTES_MAX: u64 = 576 << 10;
 /// Those bytes are also at most the cache's size divided by this number, because an index that does not stay
 /// in the cache is read for each fetch.
 const INDEX_ONE_IN: u64 = 8;
-/// Read-ahead starts at this size, and doubles with each sequential fetch.
-const AHEAD_BYTES_MIN: u64 = 2 << 20;
-/// All readers together are ahead by at most the cache's size divided by this number.
-const AHEAD_ONE_IN: u64 = 4;
-/// One reader is ahead by at most this many runs.
-const AHEAD_RUNS_MAX: usize = 16;
-
-/// If a read-ahead request fails, the fetch that needs the bytes repeats the request.
-const READ_AHEAD: Need<'static> = Need { is_wanted: &|| true, is_limited: true };
 
 /// Reads from the store on behalf of the shards. Clones share their state.
 #[derive(Clone)]
@@ -105,7 +99,15 @@ impl RemoteLog for Reader {
     fn fetch(&self, fetch: RemoteFetch) {
         self.0.cache.limit.set_guaranteed(fetch.bytes_per_s_min());
         let reader = self.clone();
-        self.0.runtime.spawn(async move { reader.answer(fetch).await });
+        self.0.runtime.spawn(async move {
+            if let Some((fetch, error)) = reader.answer(fetch).await {
+                reader.report(fetch, &error);
+            }
+        });
+    }
+
+    fn stored_bytes(&self, partition: PartitionId) -> u64 {
+        self.0.runs.catalog.read().of_id(partition).map_or(0, PartitionEntry::bytes)
     }
 
     fn trim(&self, trim: RemoteTrim) {
@@ -163,30 +165,37 @@ impl Reader {
         self.0.runs.catalog.read().of_id(id).map(|kept| kept.meta.start)
     }
 
-    async fn answer(&self, fetch: RemoteFetch) {
+    /// Answers a fetch, or returns it with the store's error.
+    pub(crate) async fn answer(&self, fetch: RemoteFetch) -> Option<(RemoteFetch, StoreError)> {
         if !fetch.is_wanted() {
-            return;
+            return None;
         }
-        let Some((mut fetch, found)) = self.locate(fetch).await else { return };
+        let (mut fetch, found) = match self.locate(fetch).await? {
+            (fetch, Ok(found)) => (fetch, found),
+            (fetch, Err(error)) => return Some((fetch, error)),
+        };
         let mut read = self.read(&found, &fetch).await;
         if matches!(read, Err(ReadError::Store(_) | ReadError::Cancelled)) {
             // The object may have been merged into another, or trimmed, and deleted meanwhile.
-            let Some((again, now)) = self.locate(fetch).await else { return };
+            let (again, now) = self.locate(fetch).await?;
             fetch = again;
-            if now.placed != found.placed {
-                read = self.read(&now, &fetch).await;
+            match now {
+                Ok(now) if now.placed == found.placed => {}
+                Ok(now) => read = self.read(&now, &fetch).await,
+                Err(error) => read = Err(error.into()),
             }
         }
         match read {
             Ok((batches, next)) => fetch.answer(batches, next),
-            Err(ReadError::Store(error)) => self.report(fetch, &error),
+            Err(ReadError::Store(error)) => return Some((fetch, error)),
             Err(ReadError::TooLarge(error)) => fetch.fail_with(error),
             Err(error @ ReadError::Cancelled) => fetch.fail(error),
         }
+        None
     }
 
     /// The run in which a fetch begins. If there is none, the fetch has been answered.
-    async fn locate(&self, mut fetch: RemoteFetch) -> Option<(RemoteFetch, Located)> {
+    async fn locate(&self, mut fetch: RemoteFetch) -> Option<(RemoteFetch, Result<Located, StoreError>)> {
         let (id, mut start) = (fetch.partition(), self.start_of(fetch.partition()));
         let found = loop {
             // The log learns of a trim after the manifest. A fetch of trimmed offsets must fail instead of
@@ -197,18 +206,23 @@ impl Reader {
                 break found;
             }
         };
-        match (found, fetch.from()) {
-            (Ok(Some(found)), _) => return Some((fetch, found)),
-            (Ok(None), RemoteFrom::Timestamp(_)) => fetch.pass_on(),
-            (Ok(None), RemoteFrom::Offset(_)) => fetch.fail("the offset is not in the remote manifest"),
-            (Err(error), _) => self.report(fetch, &error),
+        match (found.transpose(), fetch.from()) {
+            (_, RemoteFrom::Offset(offset)) if fetch.is_left_to_disk(offset) => fetch.pass_on(),
+            (Some(Ok(found)), RemoteFrom::Timestamp(_))
+                if fetch.is_left_to_disk(found.placed.run.base_offset) =>
+            {
+                fetch.pass_on();
+            }
+            (Some(found), _) => return Some((fetch, found)),
+            (None, RemoteFrom::Timestamp(_)) => fetch.pass_on(),
+            (None, RemoteFrom::Offset(_)) => fetch.fail("the offset is not in the remote manifest"),
         }
         None
     }
 
     /// Fails a fetch. Kafka clients get only an error code, so the log must name the object. The store logs
     /// outages itself.
-    fn report(&self, fetch: RemoteFetch, error: &StoreError) {
+    pub(crate) fn report(&self, fetch: RemoteFetch, error: &StoreError) {
         let is_corrupt = ranges::is_corrupt(error);
         if (is_corrupt || !error.is_retryable()) && self.0.warnings.allows() {
             tracing::warn!(
@@ -248,7 +262,8 @@ impl Reader {
             self.demand().remember(id, part.run.end_offset, ahead.unwrap_or_default());
             return Ok((Vec::new(), part.run.end_offset));
         };
-        if let Some(ahead) = &mut ahead {
+        if let Some(ahead) = ahead.as_mut().filter(|_| !ends_read(piece, fetch.last())) {
+            ahead.last = fetch.last();
             self.read_ahead(id, (&object, &part), &index, at + 1, ahead);
         }
         let small = in_pieces(piece, SMALL_BYTES_MAX).find(|entries| has_start(entries)).unwrap_or(piece);
@@ -402,87 +417,5 @@ impl Reader {
             return Err(ReadError::Cancelled);
         };
         Ok(self.to_pieces(&entries))
-    }
-
-    /// Requests what follows a sequential reader's piece, from the piece `first` of its run on. Each piece is
-    /// requested once: when readers evict each other's pieces, repeated requests would only evict more.
-    fn read_ahead(
-        &self,
-        id: PartitionId,
-        (object, part): (&Object, &Placed),
-        index: &Index,
-        first: usize,
-        ahead: &mut Ahead,
-    ) {
-        // Blocks also contain the runs of partitions that have no reader.
-        let is_shared = self.demand().is_shared(part.file, object.live_runs);
-        let takers = self.demand().readers().max(if is_shared { object.live_runs.into() } else { 0 });
-        ahead.window =
-            (2 * ahead.window).max(AHEAD_BYTES_MIN).min(self.0.cache.capacity() / AHEAD_ONE_IN / takers);
-        if self.0.cache.limit.is_crowded() {
-            return;
-        }
-        let bytes_in = |pieces: &[Vec<IndexEntry>]| pieces.iter().map(|it| bytes_of(it)).sum::<u64>();
-        let (mut offsets, mut left) = (part.run.base_offset..part.run.end_offset, ahead.window);
-        let mut unread = bytes_in(&index[..first])..bytes_in(index);
-        for _ in 0..=AHEAD_RUNS_MAX {
-            // A piece that is far larger than the window would be evicted before its reader came back.
-            if self.piece_bytes().min(unread.end) > 2 * ahead.window {
-                return;
-            }
-            let (from, to) = (offsets.start, unread.end.min(unread.start + left));
-            let (run, at) = ahead.requested.max((from, unread.start));
-            if run == from && at < to {
-                ahead.requested = (from, to);
-                self.0.runtime.spawn(self.clone().read_pieces(id, from, at..to, 2 * ahead.window));
-            }
-            left -= to - unread.start;
-            let Some(run) = self.0.runs.locate_cached(id, offsets.end).map(|it| it.placed.run) else {
-                return;
-            };
-            if left == 0 {
-                return self.read_indexes_ahead(id, offsets.end, ahead);
-            }
-            (offsets, unread) = (offsets.end..run.end_offset, 0..run.bytes);
-        }
-    }
-
-    /// Requests the indexes of the long runs in a second window, so that their records take one round trip.
-    fn read_indexes_ahead(&self, id: PartitionId, mut from: Offset, ahead: &mut Ahead) {
-        let mut bytes = 0;
-        while bytes < ahead.window {
-            let next = self.0.runs.locate_cached(id, from);
-            let Some(found) = next.filter(|it| it.placed.run.bytes >= self.piece_bytes()) else { return };
-            if ahead.indexed < from {
-                ahead.indexed = from;
-                let (reader, from) = (self.clone(), RemoteFrom::Offset(from));
-                self.0.runtime.spawn(async move { _ = reader.index_around(found, from, READ_AHEAD).await });
-            }
-            (from, bytes) = (found.placed.run.end_offset, bytes + found.placed.run.bytes);
-        }
-    }
-
-    /// Brings the pieces into the cache that begin within these bytes of the run at `from`. It leaves
-    /// a batch over `piece_max` to its fetch, which has reserved memory for it.
-    async fn read_pieces(
-        self,
-        id: PartitionId,
-        from: Offset,
-        bytes: Range<u64>,
-        piece_max: u64,
-    ) -> Option<()> {
-        let found = self.0.runs.locate_cached(id, from)?;
-        self.demand().note(id, found.placed.file);
-        let (part, index) = self.index_around(found, RemoteFrom::Offset(from), READ_AHEAD).await.ok()?;
-        let (object, start) = (found.object, index.first()?[0].position);
-        let pieces = index.iter().filter(|piece| bytes.contains(&piece[0].position.saturating_sub(start)));
-        let pieces = pieces.filter(|piece| bytes_of(piece) <= piece_max);
-        let mut requests = Vec::from_iter(pieces.map(|piece| self.requests_for(&object, &part.run, piece)));
-        requests.retain(|ranges| !self.0.cache.has(part.file, ranges));
-        join_all(Vec::from_iter(
-            requests.iter().map(|ranges| self.0.cache.get(part.file, ranges, READ_AHEAD)),
-        ))
-        .await;
-        Some(())
     }
 }

@@ -4,9 +4,12 @@
 //! the store's count. The manifest changes after the directory, and the start is recorded last, so the log is
 //! refused until then, and the steps can be repeated after a crash.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use thalweg::{BatchView, FetchOptions, Log, Offset, Partition, PartitionInfo, RemoteFrom};
+use thalweg::internal::record::cut_before;
+use thalweg::internal::{PartitionExt, RemoteFrom};
+use thalweg::{BatchView, FetchOptions, Log, Offset, Partition, PartitionInfo};
 
 use super::inspect::Held;
 use super::recover::{RecoverError, create_partition};
@@ -137,7 +140,9 @@ impl Acceptance {
                 self.changes.push(Change::Dropped(meta.number));
             }
         } else if common_end > known_end.max(info.local_start)
-            && self.has_diverged(index, &partition, &info, common_end).await?
+            && self
+                .has_diverged(index, &partition, &info, meta.start.max(info.local_start)..common_end)
+                .await?
         {
             self.lose(&meta.name, known_end.max(info.local_start), info.log_end);
             self.replaced.push(entry.clone());
@@ -154,13 +159,14 @@ impl Acceptance {
         Ok(())
     }
 
-    /// Whether the disk and the store have different batches just before `end`.
+    /// Whether the disk and the store have different batches just before `end`, apart from the records before
+    /// `start`.
     async fn has_diverged(
         &self,
         index: &Index,
         partition: &Partition,
         info: &PartitionInfo,
-        end: Offset,
+        Range { start, end }: Range<Offset>,
     ) -> Result<bool, TierError> {
         let last = Offset(end.0 - 1);
         let reading = async {
@@ -178,6 +184,9 @@ impl Acceptance {
         let Some((own, stored)) = own.iter().find(has_last).zip(stored.iter().find(has_last)) else {
             return Ok(false);
         };
+        // Either side may have cut the trimmed records off.
+        let [own, stored] =
+            [own, stored].map(|it| cut_before(it, start.min(last)).unwrap_or_else(|| it.clone()));
         // Compaction removes records from a batch, and on disk it also joins batches.
         Ok(if (own.base_offset(), own.end_offset()) == (stored.base_offset(), stored.end_offset()) {
             own.header().record_count == stored.header().record_count && own.body() != stored.body()

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use serde::Serialize;
-use thalweg::segment::Run;
-use thalweg::{FileNumber, Offset};
+use thalweg::Offset;
+use thalweg::detail::FileNumber;
+use thalweg::internal::segment::Run;
 use tokio::task::JoinSet;
 
 use crate::store::{Failure, ObjectStore, StoreError};

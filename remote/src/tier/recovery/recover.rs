@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use thalweg::{ControlError, Log};
+use thalweg::{ControlError, Log, Retention};
 
 use crate::store::ObjectStore;
 use crate::tier::error::TierError;
@@ -98,7 +98,12 @@ pub async fn recover(
 pub(super) async fn create_partition(log: &Log, entry: &PartitionEntry) -> Result<Change, RecoverError> {
     let name = entry.meta.name.as_str();
     let failed = |source| RecoverError::Create { name: name.to_owned(), source };
-    let partition = log.start_create(name, entry.meta.config).await.map_err(failed)?;
+    let mut config = entry.meta.config;
+    if !config.tiered {
+        // A new partition cannot have one.
+        config.store_retention = Retention::default();
+    }
+    let partition = log.start_create(name, config).await.map_err(failed)?;
     if entry.end().0 > 0 {
         partition.begin_at(entry.end()).await.map_err(failed)?;
     }

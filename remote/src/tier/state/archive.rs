@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use thalweg::{Offset, StateSnapshot};
+use thalweg::Offset;
+use thalweg::internal::StateSnapshot;
 
 use super::bundle::{Bundle, Entry, decode, encode};
 use crate::mutex::lock;
@@ -119,7 +120,7 @@ impl Archive {
 
     async fn read(&self, object: String) -> Result<Option<(String, Bundle)>, StoreError> {
         let bundle = match read_confirmed(&*self.store, &object, None, |bytes| decode(bytes)).await {
-            Err(error) if error.is_archived() => {
+            Err(error) if error.failure == Failure::Archived => {
                 if lock(&self.known).archived.insert(object.clone()) {
                     tracing::error!(object, %error, "ignoring archived snapshots of derived state");
                 }
@@ -219,10 +220,7 @@ mod tests {
             send: StoreFuture<'_, T>,
         ) -> Result<T, StoreError> {
             if request.operation == Operation::Get && !self.is_restored.load(Relaxed) {
-                return Err(StoreError {
-                    reason: "InvalidObjectState".into(),
-                    ..request.error(Failure::Refused)
-                });
+                return Err(request.error(Failure::Archived));
             }
             send.await
         }

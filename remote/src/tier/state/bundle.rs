@@ -6,9 +6,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use thalweg::wal::control::read_name;
-use thalweg::wire::{Fields, Malformed, check_crc, push_prefixed, push_uvarint};
-use thalweg::{Offset, StateSnapshot};
+use thalweg::Offset;
+use thalweg::internal::StateSnapshot;
+use thalweg::internal::wal::control::read_name;
+use thalweg::internal::wire::{Fields, Malformed, check_crc, push_prefixed, push_uvarint};
 
 const MAGIC: [u8; 8] = *b"TLWSTA\x00\x01";
 const HEADER_BYTES: usize = 12;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::{Log, UploadBacklog};
+use thalweg::Log;
+use thalweg::internal::{LogExt, UploadBacklog};
 use tokio::time::sleep;
 
 use crate::memory::PoolUser;
@@ -20,6 +21,12 @@ pub(crate) async fn measure(log: &Log, shared: &Shared) -> Vec<Vec<UploadBacklog
         untiered.retain(|backlog| shared.uploads(&backlog.name) || borrowed == Some(backlog.partition));
         shared.measured(shard, &untiered);
         all.push(untiered);
+    }
+    if shared.embedded.get().is_some() {
+        let is_full = shared.is_full();
+        let full = all.iter().flatten().take_while(|_| is_full).map(|it| it.partition);
+        let stopped = shared.fatal.get().or(shared.outdated.get());
+        log.hold_appends(full, stopped.map(|error| error.to_string().into()));
     }
     all
 }

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::segment::Run;
-use thalweg::{Offset, PartitionConfig, PartitionId, UploadBacklog};
+use thalweg::internal::UploadBacklog;
+use thalweg::internal::segment::Run;
+use thalweg::{Offset, PartitionConfig, PartitionId};
 
 use super::object::Uploaded;
 use crate::tier::context::Context;
@@ -77,8 +78,8 @@ impl Entries<'_> {
             } else if let Some(&config) = self.configs.get(&id)
                 && let Some(number) = kept.map(|kept| kept.meta.number).or_else(|| numbers.next())
             {
-                let retention =
-                    cx.shared.retention(id).or(kept.map(|kept| kept.meta.retention)).unwrap_or_default();
+                let stored = kept.map(|kept| cx.shared.stored_retention(&kept.meta, &config));
+                let retention = cx.shared.retention(id).or(stored).unwrap_or(config.store_retention);
                 let (name, start) = (each.name.to_string(), each.from);
                 known.insert(id, RemoteEnd { number, end: start, is_empty: true });
                 ops.push(

@@ -68,12 +68,16 @@ impl Uploader {
         for meta in known.into_iter().filter(|meta| cx.shared.uploads(&meta.name)) {
             let Some(partition) = cx.partition(&meta.name, meta.id) else { continue };
             let Some(info) = partition.describe().await else { continue };
-            let retention = cx.shared.present_retention(&meta).unwrap_or(meta.retention);
+            let retention = cx.shared.present_retention(&meta, &info.config).unwrap_or(meta.retention);
+            cx.shared.follow_compaction(meta.id, &info.config);
             if (info.config, retention) != (meta.config, meta.retention) {
                 changed.push((meta.id, info.config, retention));
             }
         }
         cx.ranges.forget_dropped();
+        if dropped.is_empty() && changed.is_empty() && !cx.owns() {
+            return Ok(());
+        }
         let plan = |catalog: &Catalog| {
             let update = |(id, config, retention)| {
                 Some(Change::Partition(TieredPartition {
@@ -84,6 +88,6 @@ impl Uploader {
             };
             dropped.into_iter().chain(changed.into_iter().filter_map(update)).collect()
         };
-        cx.commit(None, plan).await.map(drop)
+        cx.commit(plan).await.map(drop)
     }
 }

@@ -1,7 +1,8 @@
 //! Builds one object from the log, uploads it and verifies it.
 
 use bytes::Bytes;
-use thalweg::segment::{Run, SegmentImage};
+use thalweg::internal::record::cut_before;
+use thalweg::internal::segment::{Run, SegmentImage};
 use thalweg::{FetchError, FetchOptions, Log, Partition, PartitionId};
 
 use super::plan::{Part, Plan, buffer_bytes};
@@ -98,6 +99,9 @@ async fn add_part(partition: &Partition, part: &Part, image: &mut SegmentImage) 
                 at = at.max(batch.base_offset());
                 break 'all Ok(false);
             }
+            // Trimmed records must not reach the store, which an erasure may have cleared already.
+            let cut = cut_before(batch, fetched.log_start.min(part.from));
+            let batch = cut.as_ref().unwrap_or(batch);
             if !begun {
                 image.begin_run(partition.id(), base.min(batch.base_offset()));
                 begun = true;

@@ -9,8 +9,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::manifest::SegmentKind;
-use thalweg::{FetchError, PartitionId, ShardId};
+use thalweg::detail::ShardId;
+use thalweg::internal::manifest::SegmentKind;
+use thalweg::{FetchError, PartitionId};
 use tokio::sync::Semaphore;
 use tokio::task::{Id, JoinSet};
 use tokio::time::Instant;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use thalweg::{Offset, PartitionId, UploadBacklog};
+use thalweg::internal::UploadBacklog;
+use thalweg::{Offset, PartitionId};
 
 use crate::tier::config::TierConfig;
 use crate::tier::lifetime::Lifetime;

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use thalweg::manifest::SegmentKind;
-use thalweg::{FetchError, Offset, PartitionId, ShardId, UploadBacklog};
+use thalweg::detail::ShardId;
+use thalweg::internal::UploadBacklog;
+use thalweg::internal::manifest::SegmentKind;
+use thalweg::{FetchError, Offset, PartitionId};
 
 use super::backlog::measure;
 use super::entries::{Entries, Planned, needs_entry};
@@ -107,7 +109,9 @@ impl Uploader {
                 untiered.retain(|each| ends.get(&each.partition).is_some_and(|end| each.from < *end));
                 is_incomplete
             } else {
-                retain_due(&mut untiered, &lifetimes, cx.shared.waited_ms(shard), &cx.config)
+                // While appends wait, nothing more can become due.
+                let waited_ms = if cx.shared.is_full() { u64::MAX } else { cx.shared.waited_ms(shard) };
+                retain_due(&mut untiered, &lifetimes, waited_ms, &cx.config)
             };
             round.incomplete.extend(is_incomplete.then_some(shard));
             let left =
@@ -161,7 +165,7 @@ impl Uploader {
                 }
                 ops
             };
-            if !uploaded.is_empty() && pipeline.drive_while(cx.commit(Some(&names), changes)).await? {
+            if !uploaded.is_empty() && pipeline.drive_while(cx.commit(changes)).await? {
                 progressed = true;
                 turns
                     .iter()
@@ -214,7 +218,7 @@ impl Uploader {
         while !self.prepare(&planned).await? {}
         let mut entries = Entries::new(&planned);
         entries.describe(&cx).await;
-        cx.commit(None, |catalog| entries.changes(&cx, catalog, &[])).await.map(drop)
+        cx.commit(|catalog| entries.changes(&cx, catalog, &[])).await.map(drop)
     }
 
     /// Uploads the metadata, and prepares the manifest and the snapshots for new partitions. Returns false if

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use thalweg::{Offset, Partition, PartitionId, StateSnapshot, UploadBacklog};
+use thalweg::internal::{AgeExt, PartitionExt, StateSnapshot, UploadBacklog};
+use thalweg::{Offset, Partition, PartitionId};
 use tokio::time::Instant;
 
 use crate::tier::context::Context;

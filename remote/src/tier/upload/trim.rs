@@ -25,7 +25,7 @@ impl Uploader {
         self.ensure_entries(trimmed.map(|(id, _)| *id).collect()).await?;
         self.cover_with_states(starts).await?;
         if !trimmed_entries(&self.cx.catalog(), starts).is_empty() {
-            self.cx.commit(None, |catalog| trimmed_entries(catalog, starts)).await?;
+            self.cx.commit(|catalog| trimmed_entries(catalog, starts)).await?;
         }
         // Retention may have committed the same start, and not have told the shards yet.
         self.cx.ranges.publish(starts.keys().copied().collect()).await;

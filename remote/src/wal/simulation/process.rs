@@ -84,8 +84,12 @@ pub(super) struct Node {
 
 impl Node {
     async fn start(&self) -> Result<Wal, WalError> {
-        let requests =
-            RetryConfig { answer_ms: 1000, deadline_ms: 3000, settle_ms: 200, ..RetryConfig::default() };
+        let requests = RetryConfig {
+            timeout_ms: 1000,
+            deadline_ms: 3000,
+            visibility_delay_ms: 200,
+            ..RetryConfig::default()
+        };
         let store = Arc::new(RetryingStore::new(self.link.clone(), requests).unwrap());
         let config = TierConfig { upload_age_max_ms: 2000, ..TierConfig::default() };
         let tier = Tier::start_shared_within(&self.log, store.clone(), config, Arc::new(AllRoles)).await;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_client::Client;
-use thalweg_remote::leases::{Change, Condition, Etcd, Metadata, Put, Watch, WatchEvent};
+use thalweg_remote::internal::leases::{Change, Condition, Etcd, Metadata, Put, Watch, WatchEvent};
 
 use super::Servers;
 use crate::clock::within;

@@ -7,7 +7,7 @@ mod servers;
 
 use std::sync::Arc;
 
-use thalweg_remote::leases::Etcd;
+use thalweg_remote::internal::leases::Etcd;
 
 pub(crate) use self::servers::Servers;
 use crate::leases::Shared;

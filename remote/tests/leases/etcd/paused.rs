@@ -5,9 +5,9 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 
 use rustix::process::{Pid, Signal, kill_process};
-use thalweg_remote::leases::keys::Resource;
-use thalweg_remote::leases::owner::{ClaimError, OwnedError, Ownership, Session};
-use thalweg_remote::leases::{Change, Etcd, Put, Revision, WatchEvent};
+use thalweg_remote::internal::leases::keys::Resource;
+use thalweg_remote::internal::leases::owner::{ClaimError, OwnedError, Ownership, Session};
+use thalweg_remote::internal::leases::{Change, Etcd, Put, Revision, WatchEvent};
 
 use super::Servers;
 use crate::leases::owners::lease_of;

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use etcd_client::{Client, Permission};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use thalweg_remote::leases::{Etcd, EtcdOptions, Metadata, MetadataError, Put, VALUE_BYTES_MAX};
+use thalweg_remote::internal::leases::{Etcd, EtcdOptions, Metadata, Put, VALUE_BYTES_MAX};
+use thalweg_remote::leases::MetadataError;
 use thalweg_remote::store::Failure;
 
 use super::Servers;

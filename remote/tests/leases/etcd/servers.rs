@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use etcd_client::Client;
 use tempfile::TempDir;
-use thalweg_remote::leases::{Etcd, Metadata};
+use thalweg_remote::internal::leases::{Etcd, Metadata};
 
 use crate::port::Port;
 

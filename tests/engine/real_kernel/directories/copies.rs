@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use thalweg::inspect::{repair, verify};
+use thalweg::internal::inspect::{repair, verify};
 use thalweg::{AppendError, Config, ControlError, Engine, Offset, OpenError, OwnedShard, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_tests::files::groups;
@@ -67,7 +67,7 @@ fn a_read_only_open_leaves_an_unfinished_write_on_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let live = tempfile::tempdir().unwrap();
     let mut writing = config(live.path(), 1);
-    writing.wal.witness_after_us = u32::MAX; // nothing proves that the last group was durable
+    writing.wal.idle_marker_delay_us = u32::MAX; // nothing proves that the last group was durable
     let engine = Engine::open(writing).unwrap();
     let p = engine.create("p", PartitionConfig::default()).unwrap();
     let records = vec!["whole".to_owned()];

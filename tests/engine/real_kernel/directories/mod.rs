@@ -7,11 +7,11 @@ mod removed;
 use std::path::{Path, PathBuf};
 
 use thalweg::config::CommitSetting;
-use thalweg::inspect::verify;
-use thalweg::record::BatchKind;
-use thalweg::wal::control::Control;
-use thalweg::wal::file_header::FileHeader;
-use thalweg::wal::group::{GROUP_HEADER_BYTES, GroupHeader, check_batches};
+use thalweg::internal::inspect::verify;
+use thalweg::internal::record::BatchKind;
+use thalweg::internal::wal::control::Control;
+use thalweg::internal::wal::file_header::FileHeader;
+use thalweg::internal::wal::group::{GROUP_HEADER_BYTES, GroupHeader, check_batches};
 use thalweg::{Batch, Config, Engine, OpenError, Partition, PartitionConfig, ReadFrom, Record};
 use thalweg_io::BLOCK;
 

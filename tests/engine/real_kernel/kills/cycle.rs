@@ -11,7 +11,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use thalweg::inspect::verify;
+use thalweg::internal::inspect::verify;
 use thalweg_io::DirLock;
 use thalweg_io::lock::LockError;
 use thalweg_io::sim::SimRandom;

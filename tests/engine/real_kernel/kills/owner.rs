@@ -28,11 +28,13 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 use record::{Place, Stamp};
+use thalweg::appender::{Appender, Durability};
 use thalweg::config::BackendSetting;
-use thalweg::superblock::{SUPERBLOCK_NAME, Superblock};
+use thalweg::detail::AtomicAppendResult;
+use thalweg::internal::superblock::{SUPERBLOCK_NAME, Superblock};
 use thalweg::{
-    AppendOptions, AppendResult, AtomicAppendResult, Batch, Config, Engine, Log, Offset, Partition,
-    PartitionConfig, ReadFrom, Record, Ticket,
+    AppendOptions, AppendResult, Batch, Config, Engine, Log, Offset, Partition, PartitionConfig, ReadFrom,
+    Record, Ticket,
 };
 use thalweg_io::sim::SimRandom;
 
@@ -42,6 +44,10 @@ const SHARDS: u16 = 2;
 const PARTITIONS: u32 = 12;
 /// Appends in flight.
 const IN_FLIGHT_MAX: usize = 96;
+/// One partition in so many has an appender. Each life chooses others.
+const APPENDER_ONE_IN: u32 = 4;
+/// Small enough that an appender sometimes waits for room.
+const BUFFER_BYTES: usize = 16 << 10;
 /// Records that are announced at once.
 const ANNOUNCED: u64 = 256;
 /// A partition with more records than this is trimmed to so many.
@@ -165,6 +171,7 @@ fn look(log: &Log) -> Done<()> {
 enum Flying {
     One(Ticket<AppendResult>, Place),
     Both(Ticket<AtomicAppendResult>, [Place; 2]),
+    Buffered(Durability, Place),
 }
 
 impl Flying {
@@ -172,12 +179,13 @@ impl Flying {
         match self {
             Flying::One(ticket, _) => ticket.is_ready(),
             Flying::Both(ticket, _) => ticket.is_ready(),
+            Flying::Buffered(durability, (_, end)) => durability.end().0 >= *end,
         }
     }
 
     fn goes_to(&self, partition: u32) -> bool {
         match self {
-            Flying::One(_, place) => place.0 == partition,
+            Flying::One(_, place) | Flying::Buffered(_, place) => place.0 == partition,
             Flying::Both(_, places) => places.iter().any(|place| place.0 == partition),
         }
     }
@@ -196,6 +204,9 @@ impl Flying {
                     acked.insert(partition, end);
                 }
             }
+            Flying::Buffered(durability, (partition, end)) => {
+                acked.insert(partition, durability.wait(Offset(end - 1))?.0);
+            }
         }
         Ok(())
     }
@@ -211,6 +222,7 @@ fn check_place(answered: u64, (partition, end): Place) -> Done<()> {
 /// A partition that is appended to.
 struct Growing {
     handle: Partition,
+    appender: Option<Appender>,
     /// Offset of the next record.
     next: u64,
     /// Records below it are announced.
@@ -246,7 +258,9 @@ impl<'a> Appending<'a> {
                 handle.trim(Offset(to)).wait()?;
                 say(&format!("trimmed {id} {to}\n"))?;
             }
-            partitions.push(Growing { handle, next, announced: next });
+            let has_appender = !starved && (id + life).is_multiple_of(APPENDER_ONE_IN);
+            let appender = has_appender.then(|| handle.appender_with_buffer(BUFFER_BYTES)).transpose()?;
+            partitions.push(Growing { handle, appender, next, announced: next });
         }
         Ok(Appending { log, life, starved, partitions, dice, flying: VecDeque::new() })
     }
@@ -256,7 +270,7 @@ impl<'a> Appending<'a> {
         loop {
             // In every third life this thread makes the writes.
             if self.life % 3 == 2 && !self.starved {
-                thalweg::burst_blocking(|| self.send())?;
+                thalweg::internal::burst_blocking(|| self.send())?;
             } else {
                 while self.flying.len() < IN_FLIGHT_MAX {
                     self.send()?;
@@ -278,10 +292,13 @@ impl<'a> Appending<'a> {
     fn send(&mut self) -> Done<()> {
         let one = self.dice.below(u64::from(PARTITIONS)) as u32;
         let other = (one + 1 + self.dice.below(u64::from(PARTITIONS - 1)) as u32) % PARTITIONS;
+        if self.partitions[one as usize].appender.is_some() {
+            return self.send_to_appender(one);
+        }
         let atomic = match self.starved {
             // An atomic append has no condition.
             true => !self.flying.iter().any(|flying| flying.goes_to(one) || flying.goes_to(other)),
-            false => self.dice.chance(0.1),
+            false => self.partitions[other as usize].appender.is_none() && self.dice.chance(0.1),
         };
         if !atomic {
             let expected_offset = self.starved.then_some(Offset(self.partitions[one as usize].next));
@@ -289,7 +306,7 @@ impl<'a> Appending<'a> {
             let count = 1 + self.dice.below(4);
             let records: Done<Vec<Record>> = (0..count).map(|_| self.record(one, None)).collect();
             let growing = &self.partitions[one as usize];
-            let ticket = growing.handle.append_with(records?, options);
+            let ticket = growing.handle.prepare(records?).with_options(options).submit();
             self.flying.push_back(Flying::One(ticket, (one, growing.next)));
             return Ok(());
         }
@@ -302,6 +319,16 @@ impl<'a> Appending<'a> {
         }
         let ends = [one, other].map(|id| (id, self.partitions[id as usize].next));
         self.flying.push_back(Flying::Both(self.log.append_atomic(batches), ends));
+        Ok(())
+    }
+
+    fn send_to_appender(&mut self, id: u32) -> Done<()> {
+        let records: Done<Vec<Record>> = (0..1 + self.dice.below(8)).map(|_| self.record(id, None)).collect();
+        let Growing { appender, next, .. } = &mut self.partitions[id as usize];
+        let appender = appender.as_mut().ok_or("the partition has no appender")?;
+        records?.iter().try_for_each(|record| appender.append(record).map(drop))?;
+        check_place(appender.end().0, (id, *next))?;
+        self.flying.push_back(Flying::Buffered(appender.durability(), (id, *next)));
         Ok(())
     }
 

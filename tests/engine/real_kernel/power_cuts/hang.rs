@@ -46,11 +46,7 @@ fn settings(mount: &Mount, backend: BackendSetting, nth: u64) -> Config {
     let mut config = config();
     config.data_dir = mount.path().join("data");
     config.threads.backend = backend;
-    config.commit.strategy = match nth % 3 {
-        0 => CommitSetting::Dsync,
-        1 => CommitSetting::WriteThenSync,
-        _ => CommitSetting::Hybrid,
-    };
+    config.commit.strategy = [CommitSetting::Dsync, CommitSetting::WriteThenSync][nth as usize % 2];
     config
 }
 
@@ -182,7 +178,7 @@ fn never_answers(backend: BackendSetting) {
     let mut shard = OwnedShard::open(config.clone()).unwrap();
     shard.block_on(shard.log().start_create("p", PartitionConfig::default())).unwrap();
     shard.close().unwrap();
-    config.commit.stuck_ms = 1000;
+    config.commit.io_timeout_ms = 1000;
     let mut shard = OwnedShard::open(config).unwrap();
     let partition = shard.log().partition("p").unwrap();
     // The background does what it still has to do.
@@ -221,7 +217,7 @@ fn hangs_on_a_callers_thread(backend: BackendSetting) {
     let mut config = settings(&mount, backend, 0);
     Engine::open(config.clone()).unwrap().create("p", PartitionConfig::default()).unwrap();
     // No idle marker may meet the fault.
-    (config.commit.stuck_ms, config.wal.witness_after_us) = (1000, u32::MAX);
+    (config.commit.io_timeout_ms, config.wal.idle_marker_delay_us) = (1000, u32::MAX);
     let engine = Engine::open(config).unwrap();
     let partition = engine.partition("p").unwrap();
     while engine.stats(0).wait().unwrap().background_jobs > 0 {
@@ -250,7 +246,7 @@ fn quiet_small_log(mount: &Mount, batches: usize) -> (Engine, Partition) {
     let partition = engine.create("p", PartitionConfig::default()).unwrap();
     (0..batches).for_each(|_| _ = partition.append_blocking(vec![7; 100_000]).unwrap());
     engine.close().unwrap();
-    (config.commit.stuck_ms, config.wal.witness_after_us) = (5000, u32::MAX);
+    (config.commit.io_timeout_ms, config.wal.idle_marker_delay_us) = (5000, u32::MAX);
     let engine = Engine::open(config).unwrap();
     let mut idle_looks = 0;
     while idle_looks < 50 {

@@ -55,10 +55,11 @@ fn load(dir: &Path, rounds: u64, say: &mut dyn FnMut(String)) {
             batches.push((partition, Batch::Many(history.sent[sent].parts[0].records.clone())));
         }
         // This thread and the shard's take turns in writing.
-        let results = match round % 2 {
-            0 => engine.append_many_blocking(batches),
-            _ => engine.append_many(batches).into_iter().map(Ticket::wait).collect(),
+        let tickets = match round % 2 {
+            0 => thalweg::internal::burst_blocking(|| engine.append_many(batches)),
+            _ => engine.append_many(batches),
         };
+        let results = Vec::from_iter(tickets.into_iter().map(Ticket::wait));
         for (sent, result) in numbers.into_iter().zip(results) {
             // The power is off: nothing more is acknowledged.
             let Ok(at) = result else { return };

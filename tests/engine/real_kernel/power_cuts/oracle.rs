@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{PartitionInfo, ReadFrom};
+use thalweg::{FetchError, PartitionInfo, ReadFrom};
 use thalweg_tests::{Found, Row, Wrong, in_order};
 
 use crate::real_kernel::power_cuts::history::{History, Moment, Part, id_of};
@@ -39,8 +39,17 @@ fn read_all(log: &mut Opened) -> Result<Contents, Wrong> {
         let gone = || Wrong::Broken(format!("{name} is listed and not there"));
         let info = log.block_on(partition.describe()).ok_or_else(gone)?;
         let mut reader = partition.read(ReadFrom::Earliest).to_end();
-        let (mut rows, mut ids) = (Vec::new(), Vec::new());
+        let (mut rows, mut ids, mut trimmed_to) = (Vec::new(), Vec::new(), info.log_start);
         while let Some(batch) = log.block_on(reader.next_batch()) {
+            // Retention runs beside the read. Start again, so that what is found has no gap.
+            if let Err(FetchError::BelowLogStart { log_start, .. }) = batch
+                && info.config.retention != Default::default()
+                && log_start > trimmed_to
+            {
+                (trimmed_to, rows, ids) = (log_start, Vec::new(), Vec::new());
+                reader = partition.read(ReadFrom::Earliest).to_end();
+                continue;
+            }
             let batch = batch.map_err(|error| Wrong::Unreadable(error.to_string()))?;
             for record in batch.records() {
                 let record = record.map_err(|error| format!("{name}: {error}"))?;

@@ -68,11 +68,8 @@ fn run(mount: &Mount, seed: u64) -> Result<Seen, Stopped> {
         let mut config = on(mount, seed);
         // Reopening is a part of the work, and so is another way to commit.
         config.threads.backend = backend(seed + nth);
-        config.commit.strategy = match (seed + nth) % 3 {
-            0 => CommitSetting::Dsync,
-            1 => CommitSetting::WriteThenSync,
-            _ => CommitSetting::Hybrid,
-        };
+        config.commit.strategy =
+            [CommitSetting::Dsync, CommitSetting::WriteThenSync][(seed + nth) as usize / 2 % 2];
         let opened = Opened::open(config).map_err(|error| Stopped::Halted(error.to_string()))?;
         let mut life = Life::new(opened, &mut history, &moment);
         match nth {

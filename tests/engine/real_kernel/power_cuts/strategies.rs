@@ -19,14 +19,14 @@ fn every_strategy_syncs_explicitly_on_fuse() {
         Ok(mount) => mount,
         Err(error) => return not_run("the commit strategies on a FUSE file system", &error),
     };
-    let settings = [CommitSetting::Auto, CommitSetting::Dsync, CommitSetting::Blocking];
+    let settings = [CommitSetting::Auto, CommitSetting::Dsync];
     for (backend, strategy) in BACKENDS.into_iter().flat_map(|backend| settings.map(|it| (backend, it))) {
         mount.store().begin(None);
         let mut on_fuse = config();
         on_fuse.data_dir = mount.path().join("data");
         (on_fuse.threads.backend, on_fuse.commit.strategy) = (backend, strategy);
         let engine = Engine::open(on_fuse).unwrap();
-        assert!(matches!(engine.commit().strategy, CommitStrategy::WriteThenSync | CommitStrategy::Hybrid));
+        assert_eq!(engine.commit().strategy, CommitStrategy::WriteThenSync);
         let partition = engine.create("p", Default::default()).unwrap();
         for _ in 0..RECORDS / 2 {
             partition.append("by the shard").wait().unwrap();

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
+use thalweg::OpenError;
 use thalweg::config::{BackendSetting, CommitSetting};
-use thalweg::inspect::{VerifyReport, verify};
-use thalweg::superblock::SUPERBLOCK_NAME;
-use thalweg::{Config, OpenError};
+use thalweg::internal::inspect::{VerifyReport, verify};
+use thalweg::internal::superblock::SUPERBLOCK_NAME;
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::{Wrong, simulated};
 
@@ -64,7 +64,7 @@ pub(crate) fn verify_dir(dir: &Path) -> Result<Verified, String> {
 /// # Errors
 /// The engine's.
 pub(crate) fn open_dir(dir: &Path, shards: u16) -> Result<Opened, OpenError> {
-    let mut config = Config { data_dir: dir.to_owned(), ..config() };
+    let mut config = config().with_data_dir(dir);
     config.shards = Some(shards);
     config.threads.backend = BackendSetting::Blocking;
     config.commit.strategy = CommitSetting::Dsync;

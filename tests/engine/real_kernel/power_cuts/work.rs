@@ -5,9 +5,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use thalweg::detail::{AtomicAppendResult, Creating};
 use thalweg::{
-    AppendResult, AtomicAppendResult, Batch, Config, ControlError, Creating, Offset, Partition,
-    PartitionConfig, PartitionId, ShardStats, Ticket,
+    AppendResult, Batch, Config, ControlError, Offset, Partition, PartitionConfig, PartitionId, ShardStats,
+    Ticket,
 };
 use thalweg_tests::small;
 
@@ -22,11 +23,11 @@ pub(crate) fn config() -> Config {
     let mut config = small();
     // A file keeps 64 KiB for changes of the catalog, and is promoted only if half of it are batches.
     config.wal.file_bytes = 288 << 10;
-    config.wal.witness_after_us = 2_000;
+    config.wal.idle_marker_delay_us = 2_000;
     config.group.bytes_max = 16 << 10;
     config.limits.batch_bytes_max = 16 << 10;
     config.cache.bytes = 384 << 10;
-    config.segment.own_bytes_min = 32 << 10;
+    config.segment.dedicated_bytes_min = 32 << 10;
     config.segment.promote_partitions_max = 3;
     config.segment.merge_fan_in = 2;
     config.segment.check_interval_ms = 2;
@@ -131,7 +132,8 @@ impl<'a> Life<'a> {
         let sent = self.history.send(&[name], count, len, (self.moment)());
         let append = || partition.append(self.batch(sent, 0));
         // A shard on a thread of its own lets this thread write.
-        let ticket = if sent.is_multiple_of(2) { append() } else { thalweg::burst_blocking(append) };
+        let ticket =
+            if sent.is_multiple_of(2) { append() } else { thalweg::internal::burst_blocking(append) };
         self.waiting.push(Waiting::Append(sent, ticket));
     }
 

@@ -4,10 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
-use thalweg::manifest::{SegmentKind, decode_edit};
-use thalweg::segment::{TRAILER_BYTES, Trailer};
-use thalweg::wal::file_header::FileHeader;
-use thalweg::wal::group::GroupHeader;
+use thalweg::internal::manifest::{SegmentKind, decode_edit};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::wal::file_header::FileHeader;
+use thalweg::internal::wal::group::GroupHeader;
 use thalweg::{Config, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
@@ -44,18 +44,20 @@ impl Image {
     pub(crate) fn new(marked: bool) -> Image {
         let mut config = config();
         if !marked {
-            config.wal.witness_after_us = u32::MAX;
+            config.wal.idle_marker_delay_us = u32::MAX;
         }
         let disk = SimDisk::with_options(3, SimOptions::kind());
         let (mut model, mut next_id) = (Model::new(), 1);
         let mut life = Life::open(&disk, &config, &mut model, &mut next_id).unwrap();
         life.create("a", PartitionConfig::default());
-        life.create("b", PartitionConfig::default());
         assert!(life.pump());
         for _ in 0..20 {
             life.append("a", 2, 3900);
             assert!(life.pump());
         }
+        // A file that creates a partition without a batch of it is not promoted.
+        life.create("b", PartitionConfig::default());
+        assert!(life.pump());
         for _ in 0..10 {
             life.append("a", 3, 600);
             life.append("b", 2, 300);

@@ -13,16 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use thalweg::manifest::{EDIT_HEADER_BYTES, decode_edit};
-use thalweg::probe::DeviceProfile;
-use thalweg::record::BATCH_HEADER_BYTES;
-use thalweg::segment::{ENTRY_BYTES, RUN_BYTES, TRAILER_BYTES};
-use thalweg::wal::file_header::FILE_HEADER_BYTES;
-use thalweg::wal::group::GROUP_HEADER_BYTES;
+use thalweg::internal::manifest::{EDIT_HEADER_BYTES, decode_edit};
+use thalweg::internal::record::BATCH_HEADER_BYTES;
+use thalweg::internal::segment::{ENTRY_BYTES, RUN_BYTES, TRAILER_BYTES};
+use thalweg::internal::wal::file_header::FILE_HEADER_BYTES;
+use thalweg::internal::wal::group::GROUP_HEADER_BYTES;
 use thalweg::{OwnedShard, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{SimDisk, SimOptions};
-use thalweg_tests::{scoreboard, simulated, specimen};
+use thalweg_tests::{scoreboard, simulated};
 
 use crate::afterwards::sample_keeps_working;
 use crate::sampling;
@@ -72,7 +71,7 @@ fn small_image(marked: bool) -> Image {
     config.group.bytes_max = 4 << 10;
     config.limits.batch_bytes_max = 4 << 10;
     if !marked {
-        config.wal.witness_after_us = u32::MAX;
+        config.wal.idle_marker_delay_us = u32::MAX;
     }
     let disk = SimDisk::with_options(3, SimOptions::kind());
     let (mut model, mut next_id) = (Model::new(), 1);
@@ -368,27 +367,4 @@ fn a_flipped_bit_of_manifest_and_superblock_is_noticed() {
             note(&what, &flip_all(&what, MARKED, &path, 0..len, STRIDE), true);
         }
     }
-}
-
-/// What was measured of the device is no part of the log: a profile that is not whole is not used.
-#[test]
-fn a_flipped_bit_of_the_device_profile_is_noticed() {
-    let all = specimen::all();
-    let whole = &all.iter().find(|(name, _)| *name == "device").unwrap().1;
-    let profile = DeviceProfile::decode(whole).unwrap();
-    let (mut refused, mut same) = (0, 0);
-    for bit in 0..whole.len() * 8 {
-        let mut flipped = whole.clone();
-        flipped[bit / 8] ^= 1 << (bit % 8);
-        match DeviceProfile::decode(&flipped) {
-            Ok(found) => {
-                assert_eq!(found, profile, "bit {bit}");
-                same += 1;
-            }
-            Err(_) => refused += 1,
-        }
-    }
-    // The padding of the block says nothing.
-    assert!(refused >= 192 * 8, "{refused} refused, {same} not");
-    scoreboard::count("bit flips, DEVICE", &[("flips", refused + same), ("refused", refused)]);
 }

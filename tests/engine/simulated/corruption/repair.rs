@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use thalweg::inspect::{Lost, RepairReport, VerifyReport};
-use thalweg::segment::decode_footer;
+use thalweg::internal::inspect::{Lost, RepairReport, VerifyReport};
+use thalweg::internal::segment::decode_footer;
 use thalweg::{Batch, Config, PartitionConfig, ReadFrom};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
@@ -449,7 +449,8 @@ fn the_offsets_of_a_corrupt_batch_in_an_extended_file_are_not_reused() {
     assert!(life.pump());
     // More records than a file of the usual length could hold.
     life.append("a", 50_000, 8);
-    assert!(life.pump());
+    // An idle shard records that its last group is durable.
+    assert!(life.pump() && life.settle(100_000));
     disk.kill();
     drop(life);
     let image = Image { disk, model, config };

@@ -84,7 +84,7 @@ fn sealed_together_config() -> Config {
     config.wal.file_bytes = 112 << 10;
     config.cache.bytes = 3 * config.wal.file_bytes;
     config.segment.seal_files_max = 2;
-    config.segment.own_bytes_min = u64::MAX;
+    config.segment.dedicated_bytes_min = u64::MAX;
     config
 }
 
@@ -267,6 +267,45 @@ fn a_cut_while_files_are_sealed_as_one_loses_nothing_and_leaves_nothing_over() {
             disk.crash();
             let what = format!("survival {index}, cut after {cut} of {ops}");
             recovered_with(&sealed_together_config(), &disk, &mut model, &what);
+        }
+    }
+}
+
+/// Two lives in which appenders write, are dropped with a full buffer and give way to other writers.
+fn with_appenders(disk: &SimDisk, model: &mut Model) -> Option<()> {
+    let mut next_id = 1;
+    for _ in 0..2 {
+        let mut shard = Life::open(disk, &config(), model, &mut next_id).ok()?;
+        ["a", "b", "c"].iter().for_each(|name| shard.create(name, PartitionConfig::default()));
+        shard.pump().then_some(())?;
+        let mut steady = shard.open_appender("a")?;
+        for round in 0..4 {
+            let mut brief = shard.open_appender("b")?;
+            shard.buffer("a", &mut steady, 1 + 20 * round, 40);
+            shard.buffer("b", &mut brief, 40, 1000);
+            shard.append("c", 2, 300);
+            drop(brief);
+            shard.append("b", 1, 100);
+            shard.pump().then_some(())?;
+        }
+        shard.close();
+    }
+    Some(())
+}
+
+#[test]
+fn a_cut_leaves_a_prefix_of_an_appenders_records_with_all_that_were_durable() {
+    for (index, options) in SURVIVALS.iter().enumerate() {
+        let disk = SimDisk::with_options(1, options());
+        with_appenders(&disk, &mut Model::new()).expect("the power stays on");
+        let ops = disk.op_count();
+        for cut in sample(ops, index) {
+            let disk = SimDisk::with_options(1, options());
+            let mut model = Model::new();
+            disk.crash_after(cut);
+            with_appenders(&disk, &mut model);
+            disk.crash();
+            recovered(&disk, &mut model, &format!("survival {index}, cut after {cut} of {ops}"));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Batches that are larger than a WAL file and than the whole tail cache.
 
-use thalweg::{AppendError, Config, Engine, OpenError, PartitionConfig, Record};
-use thalweg_io::sim::{OpKind, SimDisk, SimOptions};
+use thalweg::{AppendError, Config, Engine, PartitionConfig, Record};
+use thalweg_io::sim::{SimDisk, SimOptions};
 use thalweg_tests::{Directory, simulated};
 
 use crate::simulated::power_cuts::world::{Life, Model, SURVIVALS, check, config, read_all, value};
@@ -76,20 +76,6 @@ fn a_log_with_a_lower_limit_reads_batches_that_start_in_the_extension() {
     assert_eq!(Vec::from_iter(contents.into_values()), [[(0, 1)], [(0, 2)]]);
 }
 
-/// Earlier releases see only this much of the file.
-#[test]
-fn a_file_without_its_extension_is_not_taken_for_a_torn_write() {
-    let disk = killed_after_an_atomic_append();
-    let (path, _) = disk
-        .files()
-        .into_iter()
-        .find(|(path, len)| *len > 2 * LARGE as u64 && path.extension().is_some())
-        .unwrap();
-    disk.truncate(path, config().wal.file_bytes);
-    let error: OpenError = simulated::open(&disk, &config()).err().unwrap();
-    assert!(error.to_string().contains("was durable"), "{error}");
-}
-
 #[test]
 fn a_nearly_full_disk_refuses_only_the_batch_that_does_not_fit() {
     let disk = SimDisk::with_options(1, SimOptions::kind());
@@ -106,19 +92,6 @@ fn a_nearly_full_disk_refuses_only_the_batch_that_does_not_fit() {
 }
 
 #[test]
-fn a_batch_is_not_acknowledged_if_the_manifest_cannot_record_it() {
-    let disk = SimDisk::with_options(1, SimOptions::kind());
-    let (mut model, mut next_id) = (Model::new(), 1);
-    let mut life = Life::open(&disk, &with_high_limit(), &mut model, &mut next_id).unwrap();
-    life.create("a", PartitionConfig::default());
-    assert!(life.pump() && life.settle(100_000));
-    disk.fail_next(OpKind::Write, "MANIFEST", 5);
-    let ticket = life.shard.log().partition("a").unwrap().append(Record::new(value(1, LARGE)));
-    let error = life.shard.block_on(ticket).unwrap_err();
-    assert!(error.to_string().contains("could not record an extended WAL file"), "{error}");
-}
-
-#[test]
 fn an_extended_file_is_sealed_right_after_recovery() {
     let disk = killed_after_an_atomic_append();
     let is_extended = |(path, len): &(std::path::PathBuf, u64)| {
@@ -127,7 +100,7 @@ fn an_extended_file_is_sealed_right_after_recovery() {
     assert!(disk.files().iter().any(is_extended));
     // With short runs, a file otherwise waits to be sealed together with later ones.
     let mut config = config();
-    config.segment.own_bytes_min = 1 << 20;
+    config.segment.dedicated_bytes_min = 1 << 20;
     let (mut model, mut next_id) = (Model::new(), 3);
     let mut life = Life::open(&disk, &config, &mut model, &mut next_id).unwrap();
     assert!(life.settle(1_000_000));
@@ -137,7 +110,7 @@ fn an_extended_file_is_sealed_right_after_recovery() {
 #[test]
 fn an_atomic_append_across_shards_must_fit_their_files() {
     let directory = Directory::new();
-    let config = Config { data_dir: directory.path(), shards: Some(2), ..with_high_limit() };
+    let config = with_high_limit().with_data_dir(directory.path()).with_shards(2);
     let engine = Engine::open(config).unwrap();
     let log = engine.log();
     let [a, b] = ["a", "b"].map(|name| log.open_or_create(name, PartitionConfig::default()).unwrap());

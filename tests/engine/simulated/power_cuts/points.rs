@@ -38,8 +38,8 @@ fn short_config(random: &mut SimRandom) -> Config {
     config.wal.file_bytes = 112 << 10;
     config.group.in_flight_max = 1 + random.below(3) as u32;
     config.segment.promote_partitions_max = random.below(3) as u32;
-    config.segment.own_bytes_min = [4 << 10, 64 << 10][random.below(2) as usize];
-    config.wal.witness_after_us = [100, 2_000, 1_000_000][random.below(3) as usize];
+    config.segment.dedicated_bytes_min = [4 << 10, 64 << 10][random.below(2) as usize];
+    config.wal.idle_marker_delay_us = [100, 2_000, 1_000_000][random.below(3) as usize];
     config
 }
 

@@ -1,6 +1,7 @@
 //! Replicas under power cuts at every operation, and under repair.
 
-use thalweg::{Config, FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Replica};
+use thalweg::internal::with_format_version;
+use thalweg::{FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Replica};
 use thalweg_io::sim::{OpKind, SimDisk};
 use thalweg_tests::simulated;
 
@@ -16,8 +17,8 @@ fn version(disk: &SimDisk) -> u8 {
 
 /// Opens a new directory of version 1 as a node of a cluster does, which raises it only for a replica.
 fn open_as_node(disk: &SimDisk) -> OwnedShard {
-    simulated::open(disk, &Config { format_version: 1, ..config() }).unwrap().close().unwrap();
-    simulated::open(disk, &Config { format_version: 2, ..config() }).unwrap()
+    simulated::open(disk, &with_format_version(config(), 1)).unwrap().close().unwrap();
+    simulated::open(disk, &with_format_version(config(), 2)).unwrap()
 }
 
 fn find(shard: &mut OwnedShard) -> Replica {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use thalweg::wal::group::GroupHeader;
+use thalweg::internal::wal::group::GroupHeader;
 use thalweg::{Config, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SECTOR, SimDisk, SimOptions, Undecided};

@@ -1,7 +1,10 @@
 //! A shard on a simulated disk, and a model of what it has promised.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 
+use thalweg::appender::Appender;
+use thalweg::appender::Durability;
 use thalweg::{AppendResult, Config, ControlError, Log, OpenError, OwnedShard, Partition, PartitionId};
 use thalweg::{Offset, PartitionConfig, ReadFrom, Record, Ticket};
 use thalweg_io::sim::{SimDisk, SimOptions};
@@ -25,11 +28,11 @@ pub(crate) fn config() -> Config {
     config.limits.queue_requests_max = 256;
     config.cache.bytes = 128 << 10;
     config.segment.check_interval_ms = 1;
-    config.segment.own_bytes_min = 16 << 10;
+    config.segment.dedicated_bytes_min = 16 << 10;
     config.segment.promote_partitions_max = 1;
     config.segment.merge_fan_in = 3;
     config.segment.run_bytes_min = 1 << 20;
-    config.wal.witness_after_us = 2_000;
+    config.wal.idle_marker_delay_us = 2_000;
     config
 }
 
@@ -92,7 +95,8 @@ pub(crate) fn ids(records: &Found) -> impl Iterator<Item = (u64, u64)> {
 /// An answer that is awaited.
 enum Awaited {
     Append { name: String, records: Vec<Record>, ticket: Ticket<AppendResult> },
-    Create { name: String, creating: thalweg::Creating },
+    Buffered { name: String, records: VecDeque<(Offset, Record)>, durability: Durability },
+    Create { name: String, creating: thalweg::detail::Creating },
     Trim { name: String, to: u64, ticket: Ticket<Result<PartitionId, ControlError>> },
     Delete { name: String, ticket: Ticket<Result<PartitionId, ControlError>> },
 }
@@ -149,6 +153,35 @@ impl<'a> Life<'a> {
         self.awaited.push(Awaited::Append { name: name.to_owned(), records, ticket });
     }
 
+    /// Opens an appender, unless the power goes off first.
+    pub(crate) fn open_appender(&mut self, name: &str) -> Option<Appender> {
+        let mut opening = pin!(self.find(name)?.start_appender(Some(32 << 10)));
+        while !self.disk.is_off() {
+            if let Some(opened) = poll(&mut opening) {
+                return Some(opened.unwrap());
+            }
+            if !self.shard.turn() {
+                self.shard.park();
+            }
+        }
+        None
+    }
+
+    /// Puts up to `count` records of about `len` bytes into the buffer of the partition's appender.
+    pub(crate) fn buffer(&mut self, name: &str, appender: &mut Appender, count: usize, len: usize) {
+        let truth = &mut self.model.get_mut(name).expect("a partition that was created").truth;
+        let mut records = VecDeque::new();
+        for _ in 0..count {
+            let record = Record::new(value(*self.next_id, len));
+            let Ok(offset) = appender.try_append(&record) else { break };
+            *self.next_id += 1;
+            truth.sent.push(Sent { records: vec![record.clone()], atomic: None, at: Some(offset.0) });
+            records.push_back((offset, record));
+        }
+        let durability = appender.durability();
+        self.awaited.push(Awaited::Buffered { name: name.to_owned(), records, durability });
+    }
+
     /// Starts to trim so many of the acknowledged records.
     pub(crate) fn trim(&mut self, name: &str, to: u64) {
         let Some(partition) = self.find(name) else { return };
@@ -183,6 +216,14 @@ impl<'a> Life<'a> {
                     assert_eq!(promise.truth.acknowledge(at.base_offset.0, records), Ok(()), "{name}");
                 }
                 false
+            }
+            Awaited::Buffered { name, records, durability } => {
+                let truth = &mut model.get_mut(name).expect("a known partition").truth;
+                while let Some((at, record)) = records.pop_front_if(|(at, _)| *at < durability.end()) {
+                    truth.sent.retain(|sent| sent.at != Some(at.0));
+                    assert_eq!(truth.acknowledge(at.0, &[record]), Ok(()), "{name}");
+                }
+                records.front().is_some_and(|(at, _)| poll(&mut pin!(durability.reached(*at))).is_none())
             }
             Awaited::Create { name, creating } => {
                 let Some(answer) = poll(creating) else { return true };

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{Config, FetchError, OwnedShard, PartitionInfo, ReadFrom, RecoveryReport};
+use thalweg::detail::RecoveryReport;
+use thalweg::{Config, FetchError, OwnedShard, PartitionInfo, ReadFrom};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::{Found, Row, in_order, simulated};
 

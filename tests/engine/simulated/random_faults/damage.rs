@@ -3,8 +3,8 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use thalweg::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
-use thalweg::wal::group::GroupHeader;
+use thalweg::internal::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
+use thalweg::internal::wal::group::GroupHeader;
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SECTOR, SimDisk, SimRandom};
 use thalweg_tests::files::{files, groups, logs, newest};

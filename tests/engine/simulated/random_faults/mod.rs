@@ -10,6 +10,7 @@
 //! | `THALWEG_SIM_SEEDS` | worlds; `from..to` for others than the first | 150 |
 //! | `THALWEG_SIM_TRUNCATING` | the same for worlds of replicas (`replicas/`) | 10 |
 //! | `THALWEG_SIM_BACKUPS` | the same for worlds of backups (`backups/`) | 10 |
+//! | `THALWEG_SIM_APPENDERS` | the same for worlds with appenders (`appenders.rs`) | 15 |
 //! | `THALWEG_SIM_SAME` | worlds that are lived twice, and compared | 5 |
 //! | `THALWEG_SIM_THREADS` | threads | 2 |
 //! | `THALWEG_SIM_SECONDS` | the longest a world may take; more where others have the processor | 120 |
@@ -21,6 +22,7 @@
 //! Planted bugs: `THALWEG_PLANTED=all cargo test -p thalweg-tests --features planted random_faults::planted`.
 //! With `THALWEG_SCOREBOARD` naming a file, a line of what was counted is added to it.
 
+mod appenders;
 #[cfg(feature = "planted")]
 mod backups;
 pub(crate) mod copy;
@@ -59,18 +61,23 @@ fn every_promise_is_kept_in_every_world() {
 
 #[test]
 fn replicas_keep_their_promises_in_every_world() {
-    worlds_of(Kind::Replicas, "replicas", "THALWEG_SIM_TRUNCATING");
+    worlds_of(Kind::Replicas, "replicas", "THALWEG_SIM_TRUNCATING", 10);
 }
 
 #[cfg(feature = "planted")]
 #[test]
 fn backups_keep_their_promises_in_every_world() {
-    worlds_of(Kind::Backups, "backups", "THALWEG_SIM_BACKUPS");
+    worlds_of(Kind::Backups, "backups", "THALWEG_SIM_BACKUPS", 10);
 }
 
-fn worlds_of(kind: Kind, name: &str, variable: &str) {
+#[test]
+fn appenders_keep_their_promises_in_every_world() {
+    worlds_of(Kind::Appenders, "appenders", "THALWEG_SIM_APPENDERS", 15);
+}
+
+fn worlds_of(kind: Kind, name: &str, variable: &str, count: u64) {
     let asked = shrink::asked_for();
-    let seeds = asked.as_ref().map_or_else(|| run::seeds(variable, 10), |it| it.seed..it.seed + 1);
+    let seeds = asked.as_ref().map_or_else(|| run::seeds(variable, count), |it| it.seed..it.seed + 1);
     run::worlds(name, &seeds, |seed| {
         let swarm = asked.clone().unwrap_or_else(|| Swarm::draw(seed));
         shrink::live(&swarm.with(kind)).map(|lived| lived.counted)

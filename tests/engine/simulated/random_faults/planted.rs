@@ -26,7 +26,7 @@ use std::panic::catch_unwind;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use thalweg::planted::Planted;
+use thalweg::internal::planted::Planted;
 use thalweg_tests::scoreboard;
 
 use crate::model::flush::flush_keeps_its_contract;
@@ -135,13 +135,15 @@ impl Bug {
 
     /// What a world must have for it to matter, beside what the seed gives it.
     fn needs(self) -> &'static [Kind] {
-        use thalweg::planted::Planted::*;
+        use thalweg::internal::planted::Planted::*;
         let Bug::Engine(bug) = self else { return &[] };
         match bug {
             FailedSyncRetried | ShardGoesOnAfterFailure | DirectorySyncRetried | ManifestSyncRetried => {
                 &[Kind::WriteErrors, Kind::SyncErrors]
             }
             CallerIgnoresFailedWrite => &[Kind::Callers, Kind::WriteErrors, Kind::SyncErrors],
+            AppenderDurableBeforeSync => &[Kind::Appenders],
+            AppenderLeavesGap => &[Kind::Appenders, Kind::Compaction],
             GroupsAckedOutOfOrder => &[Kind::Bursts, Kind::Reordered],
             JointAppendTorn => &[Kind::Atomics, Kind::Cuts, Kind::Lost],
             // The others go on while one shard's write is late, if its disk lets them overtake it.
@@ -219,10 +221,10 @@ fn complaint(bug: Option<Bug>, swarm: &Swarm) -> Option<Box<Failure>> {
         Some(Bug::Io(bug)) => (None, Some(bug)),
         None => (None, None),
     };
-    thalweg::planted::plant(engine);
+    thalweg::internal::planted::plant(engine);
     thalweg_io::planted::plant(io);
     let lived = live(swarm);
-    thalweg::planted::plant(None);
+    thalweg::internal::planted::plant(None);
     thalweg_io::planted::plant(None);
     lived.err()
 }
@@ -310,9 +312,9 @@ fn regression_tests_fail_with_their_bugs() {
         if !REGRESSIONS[..index].iter().any(|(_, earlier)| std::ptr::fn_addr_eq(*earlier, test)) {
             test();
         }
-        thalweg::planted::plant(Some(bug));
+        thalweg::internal::planted::plant(Some(bug));
         missed.extend(catch_unwind(test).ok().map(|()| bug));
-        thalweg::planted::plant(None);
+        thalweg::internal::planted::plant(None);
     }
     assert_eq!(missed, []);
 }

@@ -54,7 +54,7 @@ pub(crate) fn keep_panics() {
 pub(crate) fn live(swarm: &Swarm) -> Result<Lived, Box<Failure>> {
     let _watched = Watched::begin(swarm);
     #[cfg(feature = "planted")]
-    thalweg::planted::simulate_callers(swarm.has(Kind::Callers));
+    thalweg::internal::planted::simulate_callers(swarm.has(Kind::Callers));
     let mut events = Events::default();
     let lived = catch_unwind(AssertUnwindSafe(|| match swarm.has(Kind::Replicas) {
         true => replicas::World::new(swarm, &mut events).live(),
@@ -102,6 +102,7 @@ impl Failure {
         let test = match self.swarm.on.last() {
             Some(Kind::Replicas) => "-- replicas_keep",
             Some(Kind::Backups) => "--features planted -- backups_keep",
+            Some(Kind::Appenders) => "-- appenders_keep",
             _ => "-- every_promise",
         };
         let command = format!("cargo test -p thalweg-tests {test} --nocapture");

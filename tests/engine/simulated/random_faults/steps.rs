@@ -19,6 +19,9 @@ impl World<'_> {
         if self.waiting.len() > WAITING_MAX {
             self.answer_all();
         }
+        if self.swarm.has(Kind::Appenders) && self.random.chance(0.5) {
+            self.use_appender();
+        }
         match self.random.below(100) {
             0..3 if self.swarm.has(Kind::Bursts) => {
                 self.burst();
@@ -141,7 +144,7 @@ impl World<'_> {
             records => Batch::Many(records.to_vec()),
         };
         self.oversized.note_append(self.host.config(), &partition, &batch);
-        let ticket = partition.append_with(batch, options);
+        let ticket = partition.prepare(batch).with_options(options).submit();
         self.oracle.sent(name, &records, None);
         let expected = options.expected_offset.map(|offset| offset.0);
         let flushed = options.ack == Ack::Flushed;
@@ -194,13 +197,17 @@ impl World<'_> {
             1 => {
                 let Some(name) = self.pick_partition() else { return };
                 let config = self.partition_config();
-                self.events.note(format!("configure {name}: {config:?}"));
-                self.oracle.there.get_mut(&name).expect("it is there").ask(config);
-                let ticket = self.log().partition(&name).expect("it is there").configure(config);
-                self.ask(Asked::Configure { name, config, ticket });
+                self.configure(name, config);
             }
             _ => self.create(),
         }
+    }
+
+    pub(crate) fn configure(&mut self, name: String, config: PartitionConfig) {
+        self.events.note(format!("configure {name}: {config:?}"));
+        self.oracle.there.get_mut(&name).expect("it is there").ask(config);
+        let ticket = self.log().partition(&name).expect("it is there").configure(config);
+        self.ask(Asked::Configure { name, config, ticket });
     }
 
     pub(crate) fn delete(&mut self, name: String) {

@@ -76,13 +76,15 @@ pub(crate) enum Kind {
     Replicas,
     /// It is a world of backups, which needs the feature `planted`. No seed draws this.
     Backups,
+    /// Appenders come and go beside the other writers. No seed draws this.
+    Appenders,
 }
 
 /// How many worlds have several shards, whose lives take longer than those of one.
 const WITH_SHARDS: f64 = 0.15;
 
 impl Kind {
-    pub(crate) const ALL: [Kind; 33] = [
+    pub(crate) const ALL: [Kind; 34] = [
         Kind::Lost,
         Kind::Torn,
         Kind::Reordered,
@@ -116,6 +118,7 @@ impl Kind {
         Kind::Callers,
         Kind::Replicas,
         Kind::Backups,
+        Kind::Appenders,
     ];
 
     /// The kind of this name.
@@ -241,11 +244,11 @@ impl Swarm {
             config.limits.queue_bytes_max = 1 << 20;
         }
         config.wal.file_bytes = if self.has(Kind::SmallWal) { 112 << 10 } else { 256 << 10 };
-        config.wal.witness_after_us = pick(&[200, 2_000, 20_000]) as u32;
+        config.wal.idle_marker_delay_us = pick(&[200, 2_000, 20_000]) as u32;
         config.wal.recovery_target_ms = pick(&[10, 1000]) as u32;
         config.segment.seal_files_max =
             if self.has(Kind::SealedTogether) { pick(&[2, 3, 4]) as u32 } else { 1 };
-        config.segment.own_bytes_min = pick(&[4, 16, 64]) << 10;
+        config.segment.dedicated_bytes_min = pick(&[4, 16, 64]) << 10;
         config.segment.promote_partitions_max = pick(&[0, 1, 4]) as u32;
         config.segment.merge_fan_in = pick(&[2, 3, 5]) as u32;
         // No run is shorter than 1, which still allows scattered segments and their regrouping.

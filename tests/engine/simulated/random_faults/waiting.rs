@@ -4,11 +4,10 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use thalweg::{
-    AppendError, AppendResult, AtomicAppendResult, ControlError, Creating, PartitionConfig, PartitionId,
-    Record, Ticket,
-};
+use thalweg::detail::{AtomicAppendResult, Creating};
+use thalweg::{AppendError, AppendResult, ControlError, PartitionConfig, PartitionId, Record, Ticket};
 
+use crate::simulated::random_faults::appenders::{Buffered, Opening};
 use crate::simulated::random_faults::oracle::{Answer, is_unknown, is_unknown_change};
 use crate::simulated::random_faults::promises::answered;
 use crate::simulated::random_faults::world::World;
@@ -28,6 +27,8 @@ pub(crate) enum Asked {
         parts: Vec<(String, Vec<Record>)>,
         ticket: Ticket<AtomicAppendResult>,
     },
+    Opening(Opening),
+    Buffered(Buffered),
     Create {
         name: String,
         creating: Creating,
@@ -90,6 +91,8 @@ impl World<'_> {
                 let Some(answer) = poll(ticket) else { return false };
                 self.joined(parts, answer);
             }
+            Asked::Opening(opening) => return self.take_opened(opening),
+            Asked::Buffered(buffered) => return self.take_durable(buffered),
             Asked::Create { name, creating } => {
                 let Some(answer) = poll(creating) else { return false };
                 answered::allowed_change(self, answer.as_ref().err());

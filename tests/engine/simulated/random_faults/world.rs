@@ -8,6 +8,7 @@ use thalweg_io::Nanos;
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::{Host, Sim, block_on};
 
+use crate::simulated::random_faults::appenders::Appenders;
 use crate::simulated::random_faults::copy::{Contents, Trouble, contents};
 use crate::simulated::random_faults::counted::Counted;
 use crate::simulated::random_faults::events::Events;
@@ -44,6 +45,7 @@ pub(crate) struct World<'a> {
     pub(crate) events: &'a mut Events,
     pub(crate) waiting: Vec<(Nanos, Asked)>,
     pub(crate) watchers: Vec<Watcher>,
+    pub(crate) appenders: Appenders,
     pub(crate) seen: promises::counters::Seen,
     pub(crate) oversized: promises::bounds::Oversized,
     pub(crate) counted: Counted,
@@ -72,6 +74,7 @@ impl<'a> World<'a> {
             events,
             waiting: Vec::new(),
             watchers: Vec::new(),
+            appenders: Appenders::default(),
             seen: promises::counters::Seen::default(),
             oversized: promises::bounds::Oversized::default(),
             counted: Counted { seeds: 1, ..Counted::default() },
@@ -207,6 +210,7 @@ impl<'a> World<'a> {
         self.take_answers();
         answered::none_left(self);
         self.drop_watchers();
+        self.appenders = Appenders::default();
         self.seen = promises::counters::Seen::default();
         self.counted.restarts += 1;
         if self.random.chance(0.25) && !self.host.is_real() {
@@ -241,6 +245,7 @@ impl<'a> World<'a> {
                 // The power may go off meanwhile, of what was planned before.
                 if closed == Some(Ok(())) && !self.host.disk.is_off() {
                     assert_eq!(self.oracle.unknown, unknown, "I20: a close leaves appends behind");
+                    assert!(!self.appenders.has_loss, "I20: a close hides an appender's loss");
                     self.oracle.closed();
                     // The manifest's note of where the log ends is one that may fail.
                     let noted = !self.full && self.host.disk.faults_fired() == faults;

@@ -1,8 +1,7 @@
 //! Space, files and writes as a log ages: one test for each way in which they used to grow.
 
-use thalweg::{
-    AppendError, CompactionTrigger, Config, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention,
-};
+use thalweg::config::CompactionTrigger;
+use thalweg::{AppendError, Config, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_io::sim::SimRandom;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 

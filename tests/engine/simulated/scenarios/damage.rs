@@ -1,6 +1,6 @@
 //! Bytes that come back other than they were written.
 
-use thalweg::record::check_batch;
+use thalweg::internal::record::check_batch;
 use thalweg::{FetchError, Offset, Partition, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};

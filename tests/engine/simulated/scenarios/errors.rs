@@ -1,6 +1,6 @@
 //! Operations that fail.
 
-use thalweg::{Ack, AppendError, AppendOptions, ControlError, FetchError, Offset, PartitionConfig, ReadFrom};
+use thalweg::{Ack, AppendError, ControlError, FetchError, Offset, PartitionConfig, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
@@ -52,7 +52,8 @@ fn an_append_over_shards_does_not_begin_where_one_has_stopped_and_takes_no_offse
         let error = host.try_append(&stopped, "lost").await.unwrap_err();
         let both = vec![(other.clone(), "both".into()), (stopped.clone(), "both".into())];
         let refused = host.log().append_atomic(both);
-        let (conditional, behind) = (other.append_if(Offset(1), "conditional"), other.append("behind"));
+        let (conditional, behind) =
+            (other.prepare("conditional").at(Offset(1)).submit(), other.append("behind"));
         assert_eq!(host.drive(refused).await, Err(error));
         assert!(matches!(host.drive(conditional).await, Err(AppendError::UnexpectedOffset { .. })));
         assert_eq!(host.drive(behind).await.unwrap().base_offset, Offset(0));
@@ -427,9 +428,8 @@ fn a_wal_file_that_can_not_be_sealed_stops_appends_with_its_reason() {
 /// How many files are sealed when two wait, of which only what is in `readable` can be read back.
 async fn sealed_of_two(readable: Option<usize>) -> (u64, usize) {
     let mut config = small();
-    config.cache.bytes = 4 * config.wal.file_bytes;
-    let waiting = config.wal.file_bytes;
-    let mut host = Sim::new(config, 1);
+    (config.cache.bytes, config.group.bytes_max) = (4 * config.wal.file_bytes, 96 << 10);
+    let (waiting, mut host) = (config.wal.file_bytes, Sim::new(config, 1));
     host.open().await;
     let p = host.create("p").await;
     for n in 0..8 {
@@ -437,7 +437,7 @@ async fn sealed_of_two(readable: Option<usize>) -> (u64, usize) {
     }
     let mut end = 0;
     loop {
-        end = fill(&mut host, &p, end, 10).await;
+        end = fill(&mut host, &p, end, 18).await;
         for n in 0..8 {
             let other = host.partition(&format!("other {n}"));
             host.append(&other, "more").await;
@@ -450,12 +450,13 @@ async fn sealed_of_two(readable: Option<usize>) -> (u64, usize) {
         assert!(end < 10_000, "nothing waits: {stats:?}");
     }
     host.config().segment.seal_age_max_ms = 1;
+    // The cache's chunks become too small for those groups, so sealing has to read them from the files.
+    host.config().group.bytes_max = 32 << 10;
     host.reopen().await;
     let logs: Vec<_> = host.files().into_iter().filter(|(name, _)| name.ends_with(".log")).collect();
     for (index, (name, _)) in logs.iter().enumerate() {
         if readable != Some(index) {
-            let rule = FaultRule::new(OpKind::Read, Effect::Error(EIO)).on(name.clone());
-            host.disk.plan(rule.always());
+            host.disk.plan(FaultRule::new(OpKind::Read, Effect::Error(EIO)).on(name.clone()).always());
         }
     }
     host.pause(5000).await;
@@ -490,8 +491,7 @@ fn closing_a_log_that_has_stopped_says_so() {
     let creating = shard.log().start_create("p", PartitionConfig::default());
     let p = shard.block_on(creating).unwrap();
     disk.fail_next(OpKind::Write, ".log", EIO);
-    let accepted = AppendOptions { ack: Ack::Accepted, ..AppendOptions::default() };
-    let ticket = p.append_with("accepted, and not stored", accepted);
+    let ticket = p.prepare("accepted, and not stored").ack(Ack::Accepted).submit();
     shard.block_on(ticket).unwrap();
     assert!(matches!(shard.close(), Err(AppendError::Halted { .. })));
     let shard = simulated::open(&disk, &small()).unwrap();

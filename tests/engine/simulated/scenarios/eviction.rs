@@ -3,7 +3,8 @@
 use std::sync::{Arc, Mutex};
 
 use futures_lite::future::poll_once;
-use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Reader, Record, RemoteFetch, RemoteLog};
+use thalweg::internal::{PartitionExt, RemoteFetch, RemoteLog};
+use thalweg::{Offset, Partition, PartitionConfig, ReadFrom, Reader, Record};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim};
 

@@ -123,7 +123,7 @@ fn retention_waits_for_a_program_that_is_about_to_raise_it() {
 #[test]
 fn a_directory_that_keeps_format_2_gets_none_of_the_newer_settings() {
     block_on(async {
-        let mut host = Sim::new(thalweg::Config { format_version: 2, ..small() }, 1);
+        let mut host = Sim::new(thalweg::internal::with_format_version(small(), 2), 1);
         host.open().await;
         let refused =
             host.create_with("p", PartitionConfig { expire_by_timestamp: true, ..keeping(5000) }).await;

@@ -1,6 +1,6 @@
 //! Background work that fails over and over leaves nothing behind.
 
-use thalweg::record::BatchHeader;
+use thalweg::internal::record::BatchHeader;
 use thalweg::{PartitionConfig, Record};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
@@ -68,7 +68,7 @@ fn a_merge_that_meets_damage_leaves_no_file() {
     let mut config = small();
     config.segment.seal_age_max_ms = 50;
     config.segment.live_percent_min = 90;
-    config.segment.own_bytes_min = 32 << 10;
+    config.segment.dedicated_bytes_min = 32 << 10;
     let mut host = Sim::new(config, 1);
     block_on(async {
         host.open().await;

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer, decode_footer};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use thalweg::{Config, Partition, PartitionConfig, ReadFrom, Record, ShardStats};
 use thalweg_io::sim::{OpKind, SimDisk, SimOptions, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};

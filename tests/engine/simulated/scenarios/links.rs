@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg::{Partition, Record};
 use thalweg_io::staging::StagingBackend;
 use thalweg_tests::files::logs;
@@ -19,7 +19,7 @@ const RECORDS: u64 = 8000;
 async fn mixed(bytes: usize) -> (Sim, Partition) {
     let mut config = small();
     (config.segment.seal_age_max_ms, config.segment.promote_partitions_max) = (200, 0);
-    (config.segment.own_bytes_min, config.segment.run_bytes_min) = (1 << 20, 0);
+    (config.segment.dedicated_bytes_min, config.segment.run_bytes_min) = (1 << 20, 0);
     let mut host = Sim::new(config, 1);
     host.maintenance.purge_within_ms = PURGE_MS;
     host.open().await;

@@ -1,6 +1,6 @@
 //! A write that the disk has put at the wrong place has a valid checksum.
 
-use thalweg::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
+use thalweg::internal::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
 use thalweg::{FetchError, ReadFrom};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::files::{groups, logs};
@@ -52,9 +52,9 @@ fn a_group_at_the_place_of_another_is_reported() {
     assert!(error.to_string().contains("does not hold the expected batches"), "{error}");
     #[cfg(feature = "planted")]
     {
-        thalweg::planted::plant(Some(thalweg::planted::Planted::PlaceUnchecked));
+        thalweg::internal::planted::plant(Some(thalweg::internal::planted::Planted::PlaceUnchecked));
         let read = read_after(misplace_group, 0);
-        thalweg::planted::plant(None);
+        thalweg::internal::planted::plant(None);
         assert!(read.is_ok_and(|count| count < 40), "without the check, a record is skipped");
     }
 }

@@ -2,10 +2,12 @@
 //! volume, and checks how the running log responds. `random_faults` draws its situations from a seed instead.
 
 mod aging;
+mod appenders;
 mod background;
 pub(crate) mod clocks;
 mod compacting;
 mod damage;
+mod erasing;
 mod errors;
 mod eviction;
 mod kept;
@@ -17,9 +19,11 @@ mod misreads;
 mod paging;
 mod quarantine;
 mod races;
+mod ranges;
 pub(crate) mod reads;
 pub(crate) mod regressions;
 mod regrouping;
+mod replaying;
 mod scheduling;
 mod scrub;
 mod space;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg_io::{BLOCK, Op, Reactor};
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};

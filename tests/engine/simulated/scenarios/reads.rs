@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use thalweg::inspect::InspectError;
-use thalweg::segment::{TRAILER_BYTES, Trailer};
-use thalweg::{FetchError, FetchOptions, Offset, PartitionConfig, ReadFrom, RemoteFetch, RemoteLog};
+use thalweg::internal::inspect::InspectError;
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::{PartitionExt, RemoteFetch, RemoteLog};
+use thalweg::{FetchError, FetchOptions, Offset, PartitionConfig, ReadFrom};
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::pin::pin;
 
 use thalweg::Config;
-use thalweg::wal::file_header::FileHeader;
+use thalweg::internal::wal::file_header::FileHeader;
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimOptions};
 use thalweg_tests::files::logs;
@@ -98,7 +98,7 @@ fn newest_file(host: &Sim, shard: usize) -> PathBuf {
 pub(crate) fn a_wal_file_from_before_a_cut_does_not_continue_the_log() {
     block_on(async {
         let mut host =
-            open(|config| (config.shards, config.wal.witness_after_us) = (Some(2), u32::MAX)).await;
+            open(|config| (config.shards, config.wal.idle_marker_delay_us) = (Some(2), u32::MAX)).await;
         let (p, other) = (host.create("p").await, host.create("other").await);
         host.append(&p, value(0)).await;
         host.until("sealed", |stats| stats.files_sealed > 0).await;

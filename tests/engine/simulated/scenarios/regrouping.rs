@@ -15,7 +15,7 @@ async fn open(seed: u64) -> Sim {
     (config.wal.file_bytes, config.cache.bytes) = (256 << 10, 1 << 20);
     (config.group.bytes_max, config.limits.batch_bytes_max) = (32 << 10, 32 << 10);
     (config.segment.promote_partitions_max, config.segment.run_bytes_min) = (4, 1);
-    config.segment.own_bytes_min = u64::MAX;
+    config.segment.dedicated_bytes_min = u64::MAX;
     let mut host = Sim::new(config, seed);
     host.open().await;
     for index in 0..PARTITIONS {

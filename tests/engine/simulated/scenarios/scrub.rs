@@ -3,8 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer};
-use thalweg::{Offset, PartitionConfig, RemoteFetch, RemoteLog};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::{PartitionExt, RemoteFetch, RemoteLog};
+use thalweg::{Offset, PartitionConfig};
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 

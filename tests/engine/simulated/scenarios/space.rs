@@ -1,7 +1,8 @@
 //! Out of space.
 
-use thalweg::wal::group::GroupHeader;
-use thalweg::{Ack, AppendError, Config, Offset, Partition, PartitionConfig, ShardId};
+use thalweg::detail::ShardId;
+use thalweg::internal::wal::group::GroupHeader;
+use thalweg::{Ack, AppendError, Config, Offset, Partition, PartitionConfig};
 use thalweg_io::BLOCK;
 use thalweg_io::sim::{Effect, FaultRule, OpKind};
 use thalweg_tests::files::newest;
@@ -66,7 +67,7 @@ fn a_full_disk_refuses_appends_and_serves_reads_until_there_is_room() {
 /// Large commits ask for a second spare file, which an idle log no longer wants.
 #[test]
 fn a_shortage_ends_although_the_file_that_did_not_fit_is_no_longer_wanted() {
-    let mut host = Sim::new(Config { shards: Some(2), ..thalweg_tests::small() }, 1);
+    let mut host = Sim::new(thalweg_tests::small().with_shards(2), 1);
     block_on(async {
         host.open().await;
         let both = [host.create("a").await, host.create("b").await];

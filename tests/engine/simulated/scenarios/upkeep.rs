@@ -2,10 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use thalweg::{
-    Batch, FetchOptions, Offset, OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, Partition,
-    PartitionConfig, ReadFrom, Record, Retention,
-};
+use thalweg::internal::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords};
+use thalweg::{Batch, FetchOptions, Offset, Partition, PartitionConfig, ReadFrom, Record, Retention};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
 
 use crate::simulated::scenarios::{fill, on_disks};

@@ -3,7 +3,8 @@
 
 use std::collections::VecDeque;
 
-use thalweg::{Ack, Config, DiskStats, Partition, PartitionConfig, Record, ShardStats};
+use thalweg::detail::DiskStats;
+use thalweg::{Ack, Config, Partition, PartitionConfig, Record, ShardStats};
 use thalweg_io::sim::{SimOptions, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on};
 
@@ -244,7 +245,7 @@ fn commits_stay_within_a_stated_limit_on_operations() {
 #[test]
 fn creating_a_log_reads_and_writes_little_however_many_shards_it_has() {
     for shards in [1, 8] {
-        let mut host = empty_disk(Config { shards: Some(shards), ..Config::new("data") }, 3000, 20);
+        let mut host = empty_disk(Config::new("data").with_shards(shards), 3000, 20);
         host.disk.set_limits(3000, 131 * MB, 20_000);
         block_on(host.open());
         let (ms, read) = (host.disk.now().0 / 1_000_000, host.disk.bytes_read());

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::BufRead;
 use std::path::PathBuf;
 
-use thalweg::segment::{TRAILER_BYTES, Trailer};
+use thalweg::internal::segment::{TRAILER_BYTES, Trailer};
 use thalweg::{Config, ShardStats};
 use thalweg_tests::files::logs;
 use thalweg_tests::{Host, HostExt, Sim};
@@ -47,7 +47,7 @@ async fn measure(host: &mut Sim, model: &Model) -> (u64, Vec<u64>) {
 pub(super) async fn check_space_and_files(host: &mut Sim, model: &Model) {
     let (live, segments) = measure(host, model).await;
     let (config, count, bytes) = (host.config(), segments.len() as u64, segments.iter().sum::<u64>());
-    let small = config.segment.own_bytes_min.min(config.wal.file_bytes / 4);
+    let small = config.segment.dedicated_bytes_min.min(config.wal.file_bytes / 4);
     let files_max = 2 * live / small + LIFETIMES * TIERS * u64::from(config.segment.merge_fan_in);
     assert!(count <= files_max, "files: {count} segments hold {live} B");
     let small_count = segments.iter().filter(|len| **len < small).count() as u64;

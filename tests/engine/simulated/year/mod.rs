@@ -27,8 +27,8 @@ fn an_aging_log_stays_within_its_bounds() {
 
 /// Each bug, and the bound that it breaks.
 #[cfg(feature = "planted")]
-const BUGS: [(thalweg::planted::Planted, &str); 6] = {
-    use thalweg::planted::Planted::*;
+const BUGS: [(thalweg::internal::planted::Planted, &str); 6] = {
+    use thalweg::internal::planted::Planted::*;
     [
         (NoReserve, "full disk:"),
         (PurgeSkipped, "purge:"),
@@ -40,7 +40,7 @@ const BUGS: [(thalweg::planted::Planted, &str); 6] = {
 };
 
 #[cfg(feature = "planted")]
-pub(crate) fn finds(bug: thalweg::planted::Planted) -> bool {
+pub(crate) fn finds(bug: thalweg::internal::planted::Planted) -> bool {
     BUGS.iter().any(|(known, _)| *known == bug)
 }
 
@@ -50,7 +50,7 @@ fn planted_bugs_break_their_bounds() {
     let live = |(days, seed)| thalweg_tests::block_on(story::live(seed, days));
     let (mut missed, mut controls) = (Vec::new(), std::collections::BTreeSet::new());
     for (bug, bound) in BUGS.into_iter().filter(|(bug, _)| is_selected(&format!("{bug:?}"))) {
-        thalweg::planted::plant(Some(bug));
+        thalweg::internal::planted::plant(Some(bug));
         let breaks = |run: &(u64, u64)| {
             let panic = std::panic::catch_unwind(|| live(*run)).err();
             panic.is_some_and(|panic| panic.downcast_ref::<String>().is_some_and(|it| it.starts_with(bound)))
@@ -60,7 +60,7 @@ fn planted_bugs_break_their_bounds() {
             Some(run) => _ = controls.insert(run),
             None => missed.push(bug),
         }
-        thalweg::planted::plant(None);
+        thalweg::internal::planted::plant(None);
     }
     assert_eq!(missed, []);
     // A bug counts as found only if the same run passes without it.

@@ -65,7 +65,7 @@ impl World {
     async fn commit_as(&self, version: i16, member: &str, epoch: i32) -> i16 {
         let request =
             commit("g", 0, 7).with_member_id(text(member)).with_generation_id_or_member_epoch(epoch);
-        refused(&self.groups.offset_commit_in_version(&self.access, &|_, _| true, version, request).await)
+        refused(&self.groups.offset_commit(&self.access, &|_, _| true, version, request).await)
     }
 
     /// A classic member asks for its assignment. As the leader, it brings `assigned` for itself.

@@ -72,12 +72,12 @@ async fn a_consumer_that_assigns_partitions_itself_may_send_an_instance_or_membe
         ]
     };
     for request in requests("empty") {
-        assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, request).await), 0);
+        assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, 9, request).await), 0);
     }
     assert_eq!(world.offsets("empty"), [(0, 1), (1, 2)]);
     world.consume(9, "busy").await;
     for request in requests("busy") {
-        let response = world.groups.offset_commit(&world.access, &|_, _| true, request).await;
+        let response = world.groups.offset_commit(&world.access, &|_, _| true, 9, request).await;
         assert_eq!(refused(&response), ResponseError::UnknownMemberId.code());
     }
 }
@@ -102,7 +102,7 @@ async fn offset_metadata_is_limited_in_characters() {
     for (characters, code) in [(4096, 0), (4097, ResponseError::OffsetMetadataTooLarge.code())] {
         let mut request = commit("a", 0, 1);
         request.topics[0].partitions[0].committed_metadata = Some(text(&"ä".repeat(characters)));
-        assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, request).await), code);
+        assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, 9, request).await), code);
     }
 }
 
@@ -123,7 +123,7 @@ async fn a_client_without_acls_is_told_which_authorization_failed() {
     let group = ResponseError::GroupAuthorizationFailed.code();
     for (key_type, code) in [(0, group), (1, ResponseError::TransactionalIdAuthorizationFailed.code())] {
         let request = FindCoordinatorRequest::default().with_key_type(key_type).with_key(text("a"));
-        assert_eq!(find_coordinator(1, &world.session, &world.access, 3, request).error_code, code);
+        assert_eq!(find_coordinator(here, &world.access, 3, request).error_code, code);
     }
     let joined = world.join(9, "a", &text("old")).await;
     assert_eq!((joined.error_code, &*joined.member_id), (group, ""));
@@ -136,7 +136,9 @@ async fn an_ipv4_client_of_a_dual_stack_listener_is_described_by_its_ipv4_addres
     let mut world = World::open(dir.path());
     world.session.peer = "[::ffff:127.0.0.1]:50000".parse().unwrap();
     world.consume(9, "a").await;
-    assert_eq!(&*world.groups.summaries()[0].members[0].client_host, "/127.0.0.1");
+    let request = DescribeGroupsRequest::default().with_groups(vec![id("a")]);
+    let described = world.groups.describe_groups(&world.access, request);
+    assert_eq!(&*described.groups[0].members[0].client_host, "/127.0.0.1");
 }
 
 #[tokio::test(start_paused = true)]
@@ -160,7 +162,7 @@ async fn a_stable_group_loses_only_old_offsets_of_topics_it_no_longer_reads() {
     let world = World::open(dir.path());
     let mut former = commit("a", 3, 9);
     former.topics[0].name = TopicName(text("former"));
-    assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, former).await), 0);
+    assert_eq!(refused(&world.groups.offset_commit(&world.access, &|_, _| true, 9, former).await), 0);
     assert_eq!(refused(&world.commit("a", None, 0, 1).await), 0);
     // The member joins shortly before both offsets are a week old, and stays.
     pass(&world, 7 * DAY - Duration::from_secs(60)).await;

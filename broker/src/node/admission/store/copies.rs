@@ -11,10 +11,11 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::is_rebuilt;
-use thalweg_remote::modes::Positions;
+use thalweg_remote::internal::modes::Positions;
+use thalweg_remote::internal::threads::spawn_blocking;
+use thalweg_remote::internal::tier::KnownStarts;
 use thalweg_remote::store::StoreError;
-use thalweg_remote::threads::spawn_blocking;
-use thalweg_remote::tier::{KnownStarts, TierError};
+use thalweg_remote::tier::TierError;
 use tokio::time::{Instant, timeout};
 
 use super::{ASK_TIMEOUT, Request, StoreCheck};

@@ -52,8 +52,8 @@ fn a_running_owner_exits_and_its_successor_has_all_that_it_committed() {
 fn an_owner_that_was_cut_off_commits_and_deletes_nothing() {
     for (setup, restarts) in [(single(), false), (single(), true), (cluster(), false), (cluster(), true)] {
         let setup = setup.with(|it| {
-            (it.broker.tier.check_interval_ms, it.broker.tier.linger_ms) = (500, 0);
-            (it.broker.store.requests.answer_ms, it.broker.store.requests.deadline_ms) = (2000, 5000);
+            (it.broker.tier.check_interval_ms, it.broker.tier.gc_grace_ms) = (500, 0);
+            (it.broker.store.requests.timeout_ms, it.broker.store.requests.deadline_ms) = (2000, 5000);
         });
         simulate(setup, async move |old| {
             old.create_topic("known", 3, DISKLESS).await;

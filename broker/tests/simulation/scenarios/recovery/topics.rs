@@ -67,7 +67,7 @@ fn a_new_cluster_does_not_give_a_recreated_topic_the_deleted_records() {
         sim.create_topic("t", 1, TIERED).await;
         sim.produce("t", 0, &["new"]).await;
         sim.stop(1).await;
-        let try_init = async |it: Setup| init(&it.broker, it.topic_defaults.clone(), it.member());
+        let try_init = async |it: Setup| init(&it.config(), it.member());
         let error = sim.offline(1, try_init).await.unwrap_err().to_string();
         assert!(error.contains("has recreated topics/t/0"), "{error}");
 

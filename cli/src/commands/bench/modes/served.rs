@@ -7,7 +7,6 @@ use std::thread::JoinHandle;
 use anyhow::Context;
 use thalweg_broker::broker::Running;
 use thalweg_broker::config::BrokerConfig;
-use thalweg_broker::topics::Settings;
 use thalweg_remote::store::ObjectStore;
 use tokio::sync::oneshot;
 
@@ -25,7 +24,7 @@ impl Served {
         let ((report, reported), (stop, stopped)) = (oneshot::channel(), oneshot::channel());
         let serve = move || {
             thalweg_broker::server::runtime(None)?.block_on(async {
-                let running = Running::start_on(config, Settings::default(), store).await?;
+                let running = Running::start_on(config, store).await?;
                 let _ = report.send(running.listeners()[0].address.to_string());
                 Ok(running.serve(async { _ = stopped.await }).await?)
             })

@@ -1,7 +1,8 @@
 //! Everything that can be tried: ways of the engine in one table, behind the settings of the host.
 
-use thalweg::probe::{BackendKind, Blocks, CommitStrategy, Setup, Way};
-use thalweg_io::{boot, pin};
+use thalweg::internal::probe::{Blocks, Setup};
+use thalweg_io::boot::{self, BackendKind};
+use thalweg_io::{CommitStrategy, pin};
 use thalweg_tuning::{Host, KNOBS, Sides};
 
 /// Something that can be one way or another.
@@ -53,7 +54,7 @@ static ENGINE: &[Ways] = &[
         id: "polling",
         names: ["looks for the end", "sleeps until the end"],
         needs: Needs::Ring,
-        setups: |usual| [true, false].map(|polls| by_ring(usual, CommitStrategy::Dsync, polls)),
+        setups: |usual| [true, false].map(|polls| Setup { backend: BackendKind::Uring, polls, ..usual }),
     },
     Ways {
         topic: "cpu",
@@ -70,10 +71,7 @@ static ENGINE: &[Ways] = &[
         id: "ring",
         names: ["io_uring", "system calls"],
         needs: Needs::Ring,
-        setups: |usual| {
-            let ring = by_ring(usual, CommitStrategy::Dsync, usual.way.polls);
-            [ring, Setup { backend: BackendKind::Blocking, ..ring }]
-        },
+        setups: |usual| [BackendKind::Uring, BackendKind::Blocking].map(|backend| Setup { backend, ..usual }),
     },
     Ways {
         topic: "storage",
@@ -81,33 +79,10 @@ static ENGINE: &[Ways] = &[
         names: ["dsync", "write_then_sync"],
         needs: Needs::Nothing,
         setups: |usual| {
-            [CommitStrategy::Dsync, CommitStrategy::WriteThenSync]
-                .map(|strategy| Setup { way: Way { strategy, ..usual.way }, ..usual })
+            [CommitStrategy::Dsync, CommitStrategy::WriteThenSync].map(|strategy| Setup { strategy, ..usual })
         },
     },
-    Ways {
-        topic: "storage",
-        id: "hybrid",
-        names: ["dsync", "hybrid"],
-        needs: Needs::Ring,
-        setups: |usual| strategies(usual, CommitStrategy::Hybrid),
-    },
-    Ways {
-        topic: "storage",
-        id: "blocking",
-        names: ["dsync", "blocking"],
-        needs: Needs::Ring,
-        setups: |usual| strategies(usual, CommitStrategy::Blocking),
-    },
 ];
-
-fn by_ring(usual: Setup, strategy: CommitStrategy, polls: bool) -> Setup {
-    Setup { backend: BackendKind::Uring, way: Way { strategy, polls }, ..usual }
-}
-
-fn strategies(usual: Setup, other: CommitStrategy) -> [Setup; 2] {
-    [CommitStrategy::Dsync, other].map(|strategy| by_ring(usual, strategy, usual.way.polls))
-}
 
 impl Knob {
     /// Every knob.
@@ -160,7 +135,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use thalweg::probe::DECIDING;
+    use thalweg::internal::probe::Load;
 
     use super::*;
 
@@ -178,16 +153,15 @@ mod tests {
 
     #[test]
     fn the_two_ways_of_the_engine_differ_in_one_thing() {
-        let way = Way { strategy: CommitStrategy::Dsync, polls: true };
-        let (backend, blocks) = (BackendKind::Uring, Blocks::Written);
-        let usual = Setup { backend, way, core: Some(0), blocks, load: DECIDING };
+        let (backend, strategy, blocks) = (BackendKind::Uring, CommitStrategy::Dsync, Blocks::Written);
+        let usual = Setup { backend, strategy, polls: true, core: Some(0), blocks, load: Load::SMALLEST };
         for ways in ENGINE {
             let [first, second] = (ways.setups)(usual);
             assert_eq!(first, usual, "{}", ways.id);
             let differ = [
                 first.backend != second.backend,
-                first.way.strategy != second.way.strategy,
-                first.way.polls != second.way.polls,
+                first.strategy != second.strategy,
+                first.polls != second.polls,
                 first.core != second.core,
                 first.blocks != second.blocks,
             ];

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use serde::Serialize;
-use thalweg::probe::{Sample, Sampler};
+use thalweg::internal::probe::{Sample, Sampler};
 use thalweg_bench::result::median;
 use thalweg_tuning::undo::{Done, Trial};
 use thalweg_tuning::{Host, Sides};

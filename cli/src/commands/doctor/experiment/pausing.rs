@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
-use thalweg::probe::{CommitStrategy, PROBE_NAME, Sample, Setup};
+use thalweg::internal::probe::{PROBE_NAME, Sample, Setup};
 use thalweg_bench::floor::{Floor, FloorKind};
 use thalweg_bench::load::{histogram, note};
-use thalweg_io::pin;
+use thalweg_io::{CommitStrategy, pin};
 
 /// Slept before each commit: deep states are for cores that sleep for about a millisecond.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -52,9 +52,9 @@ impl Pausing {
     }
 
     fn commits(&mut self, time: Duration) -> io::Result<Sample> {
-        let kind = match self.usual.way.strategy {
-            CommitStrategy::Dsync | CommitStrategy::Blocking => FloorKind::Dsync,
-            CommitStrategy::WriteThenSync | CommitStrategy::Hybrid => FloorKind::WriteThenSync,
+        let kind = match self.usual.strategy {
+            CommitStrategy::Dsync => FloorKind::Dsync,
+            CommitStrategy::WriteThenSync => FloorKind::WriteThenSync,
         };
         let (begin, mut latency) = (Instant::now(), histogram());
         while latency.len() < COMMITS_MIN || begin.elapsed() < time {
@@ -74,16 +74,17 @@ impl Pausing {
 
 #[cfg(test)]
 mod tests {
-    use thalweg::probe::{BackendKind, Blocks, DECIDING, Way};
+    use thalweg::internal::probe::{Blocks, Load};
+    use thalweg_io::boot::BackendKind;
 
     use super::*;
 
     #[test]
     fn a_pause_on_the_first_core_comes_before_each_commit_and_not_into_its_time() {
         let dir = tempfile::tempdir().unwrap();
-        let way = Way { strategy: CommitStrategy::WriteThenSync, polls: true };
-        let (backend, blocks) = (BackendKind::Uring, Blocks::Written);
-        let usual = Setup { backend, way, core: None, blocks, load: DECIDING };
+        let (backend, strategy, blocks) =
+            (BackendKind::Uring, CommitStrategy::WriteThenSync, Blocks::Written);
+        let usual = Setup { backend, strategy, polls: true, core: None, blocks, load: Load::SMALLEST };
         let pausing = Pausing::open(dir.path(), usual).unwrap();
         assert_eq!(pausing.usual.core, Some(pin::allowed_cores().unwrap()[0]));
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use serde::Serialize;
-use thalweg::probe::{Sample, Setup};
+use thalweg::internal::probe::{Sample, Setup};
 use thalweg_bench::machine::Machine;
 use thalweg_bench::result::median;
 
@@ -82,15 +82,14 @@ impl Found {
 impl Conditions<'_> {
     /// What all experiments have in common.
     fn words(&self) -> String {
-        let Setup { backend, way, load, .. } = self.usual;
-        let waits = if way.polls { "polling" } else { "asleep" };
+        let Setup { backend, strategy, polls, load, .. } = self.usual;
+        let waits = if polls { "polling" } else { "asleep" };
         format!(
-            "{} rounds of {} s for each side; commits of {} KiB one at a time, by {} ({backend}, {waits}) \
-             unless the setting under test changes that",
+            "{} rounds of {} s for each side; commits of {} KiB one at a time, by {strategy} ({backend}, \
+             {waits}) unless the setting under test changes that",
             self.rounds,
             self.seconds,
             load.bytes / 1024,
-            way.strategy,
         )
     }
 }

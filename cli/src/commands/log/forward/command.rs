@@ -7,21 +7,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::anyhow;
 use serde::Serialize;
 use thalweg_broker::client::{Producer, ProducerOptions, TopicClient};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::broker::{BrokerArgs, Connector};
-use crate::commands::log::forward::forwarder::{Forwarder, Shared};
+use crate::commands::log::archive::ArchiveArgs;
+use crate::commands::log::forward::forwarder::Forwarder;
 use crate::commands::log::forward::options::Options;
 use crate::commands::log::forward::route::Route;
+use crate::commands::log::forward::shared::Shared;
 use crate::commands::log::forward::source::Source;
 use crate::commands::topic::flags::{Codec, select};
 use crate::global::Global;
 use crate::open;
-use crate::terminal::errors;
+use crate::terminal::errors::{self, WithHint};
 use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::{Out, table};
 use crate::terminal::progress::{Progress, ProgressKind, Unit};
@@ -44,7 +46,8 @@ pub(crate) struct ForwardArgs {
     /// Only show the positions and the lag
     #[arg(long, conflicts_with_all = ["from", "once", "resend"])]
     status: bool,
-    /// The consumer group and the transactional id of each destination are PREFIX-TOPIC-PARTITION
+    /// The consumer group and the transactional id of each destination are PREFIX-TOPIC-PARTITION; with
+    /// `{name}` in the prefix, which stands for a route's NAME, several routes can share a destination
     #[arg(long, value_name = "PREFIX", default_value = "thalweg-forward")]
     id: String,
     /// How to compress the records
@@ -55,6 +58,8 @@ pub(crate) struct ForwardArgs {
     progress: ProgressKind,
     #[command(flatten)]
     broker: BrokerArgs,
+    #[command(flatten)]
+    archive: ArchiveArgs,
 }
 
 /// A route as it is shown.
@@ -90,13 +95,16 @@ impl Status<'_> {
 
 /// Forwards until a signal, an error, or with `--once` the end.
 pub(crate) fn run(global: &Global, args: &ForwardArgs) -> anyhow::Result<ExitCode> {
-    let mut destinations = BTreeSet::new();
-    for Route { topic, partition, .. } in &args.routes {
-        ensure!(
-            destinations.insert((topic, partition)),
-            "two routes lead to partition {partition} of {topic:?}"
+    // Routes with one id would fence each other. An id must not depend on the other routes, because a
+    // position is found by it.
+    let mut ids = BTreeSet::new();
+    if let Some(Route { topic, partition, .. }) = args.routes.iter().find(|it| !ids.insert(it.id(&args.id))) {
+        return Err(anyhow!("two routes lead to partition {partition} of {topic:?}")).hint(
+            "to merge different partitions of the log, give each its own position with `--id \
+             'thalweg-forward-{name}'`, and add --from to their first run",
         );
     }
+    args.archive.read_through();
     let routes: Vec<Arc<Shared>> = open::view(global, |view| {
         let open = |route: &Route| {
             Ok(Arc::new(Shared::new(route.clone(), route.id(&args.id), Source::open(&view, &route.name)?)))

@@ -1,14 +1,13 @@
 //! Forwards one route: takes it over, commits transactions, and stands by while another forwarder has it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 use kafka_protocol::error::ResponseError;
 use thalweg::RecordView;
 use thalweg_broker::client::{ClientError, NewRecord, Producer, TopicClient, is_transient};
-use thalweg_tuning::shell_word;
 use tokio::time::sleep;
 
 use crate::broker::Connector;
@@ -17,8 +16,8 @@ use crate::commands::log::forward::options::Options;
 use crate::commands::log::forward::outage::Outage;
 use crate::commands::log::forward::pace::Pace;
 use crate::commands::log::forward::position::{Commit, OFFSET_HEADER, Position};
-use crate::commands::log::forward::route::Route;
-use crate::commands::log::forward::source::{Mismatch, Source, Stretch, records};
+use crate::commands::log::forward::shared::Shared;
+use crate::commands::log::forward::source::{Mismatch, Stretch, records};
 use crate::records::reading::Place;
 use crate::terminal::errors::{Hint, WithHint};
 use crate::terminal::output::remark;
@@ -38,34 +37,6 @@ const TAKE_OVER_IDLE: Duration = Duration::from_secs(3600);
 const QUEUED_BYTES_MAX: usize = 1 << 20;
 /// The approximate size of a record in a batch, without its key, value and headers.
 const RECORD_OVERHEAD_BYTES: usize = 8;
-
-/// What a forwarder shares with the command.
-pub(super) struct Shared {
-    pub route: Route,
-    /// The consumer group, and the transactional id.
-    pub id: String,
-    pub source: Source,
-    /// The committed position as it was last seen, or `u64::MAX`.
-    next: AtomicU64,
-    /// The records that this process has seen committed.
-    pub forwarded: AtomicU64,
-    pub is_stopping: AtomicBool,
-}
-
-impl Shared {
-    pub(super) fn new(route: Route, id: String, source: Source) -> Shared {
-        Shared { route, id, source, next: u64::MAX.into(), forwarded: 0.into(), is_stopping: false.into() }
-    }
-
-    pub(super) fn next(&self) -> Option<u64> {
-        Some(self.next.load(Ordering::Relaxed)).filter(|next| *next != u64::MAX)
-    }
-
-    /// Says how to go on from another offset.
-    fn how_to_restart(&self, from: impl std::fmt::Display) -> String {
-        format!("run `thalweg group delete {}`, and then forward with --from {from}", shell_word(&self.id))
-    }
-}
 
 pub(super) struct Forwarder {
     shared: Arc<Shared>,
@@ -141,7 +112,7 @@ impl Forwarder {
     /// Compares the position with the topic, without fencing another forwarder.
     async fn shows_no_loss(&mut self) -> anyhow::Result<bool> {
         let Some(commit) = self.committed(false).await? else { return Ok(true) };
-        Ok(self.is_intact(&commit, false).await?)
+        Ok(!self.is_lost(&commit, false).await?)
     }
 
     fn explain(&self, mut error: anyhow::Error) -> anyhow::Error {
@@ -170,7 +141,7 @@ impl Forwarder {
                 }
                 Some(how_to_resend(true))
             }
-            None => None,
+            None => code.and_then(|code| self.shared.remedy(code)),
         };
         let error = error.context(format!("cannot forward {}", self.shared.route));
         hint.into_iter().fold(error, |error, hint| error.context(Hint(hint)))
@@ -192,7 +163,7 @@ impl Forwarder {
             return Ok(());
         }
         // The next epoch aborts what is open, and then decides whether records are lost.
-        if error.is::<Lost>() {
+        if error.is::<Lost>() || matches!(error.downcast_ref(), Some(thalweg::FetchError::History { .. })) {
             return self.back_off(error).await;
         }
         let Some(cause) = error.downcast_ref::<ClientError>() else { return Err(error) };
@@ -263,9 +234,9 @@ impl Forwarder {
             // A missing position is no error yet: the first commit may still be waiting for its marker.
             self.committed(false).await?;
         }
-        self.producer.make_transactional(&self.shared.id).await?;
+        let timeout = self.producer.make_transactional(&self.shared.id).await?;
         let mut commit = self.starting_point(true).await?;
-        if !self.is_intact(&commit, true).await? {
+        if self.is_lost(&commit, true).await? {
             commit = self.rewind(&commit).await?;
         }
         // So a topic never has a forwarder's records, even aborted ones, without its position.
@@ -279,19 +250,19 @@ impl Forwarder {
                 end.saturating_sub(next)
             ));
         }
-        self.follow(commit).await
+        self.follow(commit, Pace::new(timeout)).await
     }
 
     /// Forwards records as they come.
-    async fn follow(&mut self, mut commit: Commit) -> anyhow::Result<()> {
-        let (mut pace, now) = (Pace::new(), Instant::now());
+    async fn follow(&mut self, mut commit: Commit, mut pace: Pace) -> anyhow::Result<()> {
+        let now = Instant::now();
         let (mut sent_at, mut committed_at, mut checked_at) = (now, now, now);
         let (mut interval, mut topic_end) = (Duration::ZERO, commit.1);
         while !self.is_done() {
             if checked_at.elapsed() >= CHECK_EVERY {
                 self.producer.refresh().await?;
                 let end = self.producer.topic().offset(self.shared.route.partition, END).await?;
-                ensure!(end == topic_end || self.is_intact(&commit, true).await?, Lost);
+                ensure!(end == topic_end || !self.is_lost(&commit, true).await?, Lost);
                 (topic_end, checked_at) = (end, Instant::now());
             }
             if committed_at.elapsed() >= RENEW_EVERY {
@@ -353,7 +324,7 @@ impl Forwarder {
 
     /// The position in the broker, checked against the log.
     async fn committed(&mut self, stable: bool) -> anyhow::Result<Option<Commit>> {
-        let Shared { id, route, source, next, .. } = &*self.shared;
+        let Shared { id, route, source, .. } = &*self.shared;
         let Some(found) = self.producer.topic().committed(id, route.partition, stable).await? else {
             return Ok(None);
         };
@@ -364,7 +335,7 @@ impl Forwarder {
                 self.shared.how_to_restart("OFFSET")
             ))?;
         source.check(&position).await?;
-        next.store(position.next, Ordering::Relaxed);
+        self.shared.set_next(position.next);
         Ok(Some((position, found.offset)))
     }
 
@@ -394,8 +365,8 @@ impl Forwarder {
         Ok((self.shared.source.position_at(place)?, topic_end))
     }
 
-    async fn is_intact(&mut self, commit: &Commit, has_ended: bool) -> Result<bool, ClientError> {
-        loss::is_intact(self.producer.topic(), self.shared.route.partition, commit, has_ended).await
+    async fn is_lost(&mut self, commit: &Commit, is_marker_written: bool) -> Result<bool, ClientError> {
+        loss::is_lost(self.producer.topic(), &self.shared, commit, is_marker_written).await
     }
 
     /// After a loss, fails with the missing offsets. With `--resend`, returns the position before them.
@@ -405,7 +376,9 @@ impl Forwarder {
         self.producer.add_to_transaction(route.partition).await?;
         self.producer.end_transaction(false).await?;
         let timeout = self.connector.timeout();
-        let topic = TopicClient::open(self.connector.connect().await?, &route.topic, timeout).await?;
+        let mut topic = TopicClient::open(self.connector.connect().await?, &route.topic, timeout).await?;
+        let epoch = self.producer.topic().leader_epoch(route.partition);
+        topic.cluster().raise_leader_epoch(&route.topic, route.partition, epoch);
         let id = self.producer.id().0;
         let producers = [id, commit.0.batch.map_or(id, |(earlier_id, ..)| earlier_id)];
         let missing = loss::find_missing(
@@ -472,7 +445,7 @@ impl Forwarder {
             }
         }
         // An unexpected offset means a loss or another producer. After the commit, nothing would tell which.
-        ensure!(first_offset == Some(before.1) || self.is_intact(&before, true).await?, Lost);
+        ensure!(first_offset == Some(before.1) || !self.is_lost(&before, true).await?, Lost);
         let mut all = records(&stretch.batches);
         let last = all.by_ref().take(stored).last().transpose()?;
         commit.0.last = last.as_ref().map(Into::into).or(commit.0.last);
@@ -489,10 +462,10 @@ impl Forwarder {
 
     /// Commits the position, and the records of the transaction if it has any.
     async fn commit(&mut self, (position, offset): &Commit) -> anyhow::Result<()> {
-        let Shared { id, route, next, .. } = &*self.shared;
+        let Shared { id, route, .. } = &*self.shared;
         self.producer.add_offset(id, route.partition, *offset, serde_json::to_string(position)?).await?;
         self.producer.end_transaction(true).await?;
-        next.store(position.next, Ordering::Relaxed);
+        self.shared.set_next(position.next);
         Ok(())
     }
 }

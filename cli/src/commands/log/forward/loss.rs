@@ -11,10 +11,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use thalweg_broker::batch::{BatchHeader, RecordRef, Records, is_abort_marker};
-use thalweg_broker::client::{ClientError, Consumer, Isolation, Lookup, TopicClient};
+use thalweg_broker::client::{ClientError, Consumer, Isolation, Lookup, To, TopicClient};
 use thalweg_tuning::shell_word;
 
 use crate::commands::log::forward::position::{Commit, OFFSET_HEADER};
+use crate::commands::log::forward::shared::Shared;
 use crate::commands::log::forward::source::{Source, records};
 
 /// The high watermark. A new leader reports none until it has reached that of its predecessor (KIP-207).
@@ -28,29 +29,67 @@ const SEARCH_BYTES: u32 = 1 << 20;
 #[error("the topic has lost records that were forwarded")]
 pub(super) struct Lost;
 
-/// Returns false if the topic has lost records of `commit`, and true in doubt. The broker writes a marker
-/// some time after the commit, so a missing marker counts as a loss only if the transaction `has_ended`.
-pub(super) async fn is_intact(
+/// What the topic shows of the records of a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    Intact,
+    Lost,
+    /// The broker no longer serves the last batch, or has not written its marker yet.
+    Unknown,
+}
+
+/// A commit ends with its last record and then the transaction's marker, which takes an offset too. Returns
+/// their offsets in the topic.
+fn last_record_and_marker((_, end): &Commit) -> (i64, i64) {
+    let marker = end - 1;
+    (marker - 1, marker)
+}
+
+/// Whether the partition's present leader lacks records of `commit`.
+///
+/// A former leader lacks them too. The client knows the commit's leader epoch, but that may be older than the
+/// records, and positions of release 0.1.4 have none. So the group's coordinator, which has the commit, must
+/// know of no later leader.
+pub(super) async fn is_lost(
+    topic: &mut TopicClient,
+    shared: &Shared,
+    commit: &Commit,
+    is_marker_written: bool,
+) -> Result<bool, ClientError> {
+    let partition = shared.route.partition;
+    if check(topic, partition, commit, is_marker_written).await? != Verdict::Lost {
+        return Ok(false);
+    }
+    topic.learn_epochs(To::Coordinator(&shared.id)).await?;
+    Ok(check(topic, partition, commit, is_marker_written).await? == Verdict::Lost)
+}
+
+/// Looks for the end of `commit` in the topic. The broker writes the marker some time after it has confirmed
+/// the commit, so a missing marker is a loss only if the caller knows that it was written.
+async fn check(
     topic: &mut TopicClient,
     partition: i32,
-    (position, offset): &Commit,
-    has_ended: bool,
-) -> Result<bool, ClientError> {
+    commit: &Commit,
+    is_marker_written: bool,
+) -> Result<Verdict, ClientError> {
+    let (position, (record, marker)) = (&commit.0, last_record_and_marker(commit));
     if position.last.is_none() {
-        return Ok(true);
+        return Ok(Verdict::Intact);
     }
-    let (record, marker, end) = (offset - 2, offset - 1, topic.offset(partition, END).await?);
-    if end <= record || has_ended && end <= marker {
-        return Ok(false);
+    let end = topic.offset(partition, END).await?;
+    if end <= record || is_marker_written && end <= marker {
+        return Ok(Verdict::Lost);
     }
-    let Some((batch, _)) = topic.batch_at(partition, record).await? else { return Ok(true) };
+    let Some((batch, _)) = topic.batch_at(partition, record).await? else { return Ok(Verdict::Unknown) };
     let id = (batch.producer_id, batch.producer_epoch, batch.base_sequence);
     if !batch.is_transactional() || batch.is_control() || position.batch.is_some_and(|ours| ours != id) {
-        return Ok(false);
+        return Ok(Verdict::Lost);
     }
-    // If only the marker was lost, the abort of a later transaction takes these records with it.
     let next = if end > marker { topic.batch_at(partition, marker).await? } else { None };
-    Ok(!next.is_some_and(|(next, bytes)| next.producer_id == batch.producer_id && is_abort_marker(&bytes)))
+    let Some((next, bytes)) = next else { return Ok(Verdict::Unknown) };
+    // If only the marker was lost, the abort of a later transaction also aborts these records.
+    let is_aborted = next.producer_id == batch.producer_id && is_abort_marker(&bytes);
+    Ok(if is_aborted { Verdict::Lost } else { Verdict::Intact })
 }
 
 /// Offsets of the log that the topic has lost.
@@ -77,18 +116,18 @@ impl fmt::Display for Missing {
 pub(super) async fn find_missing(
     (mut topic, partition): (TopicClient, i32),
     source: &Source,
-    (position, offset): &Commit,
+    commit: &Commit,
     producers: [i64; 2],
     has_headers: bool,
 ) -> anyhow::Result<Missing> {
+    let ((position, commit_end), (_, marker)) = (commit, last_record_and_marker(commit));
     let (start, end) = (topic.offset(partition, Lookup::Start).await?, topic.offset(partition, END).await?);
-    let batch = last_batch(topic, partition, start..end.min(*offset), producers).await?;
+    let batch = last_batch(topic, partition, start..end.min(*commit_end), producers).await?;
     let batch = batch.as_deref().map(Records::open).transpose()?;
     let last = batch.as_ref().and_then(|batch| Some((batch.header(), batch.iter().flatten().last()?)));
-    // Each lost record had an offset of the topic, between the marker of that record and the last marker.
-    let kept =
-        last.as_ref().map_or(start, |(batch, last)| batch.base_offset + i64::from(last.offset_delta) + 2);
-    let lost_max = u64::try_from(offset - 1 - kept).unwrap_or(0);
+    // The lost records lay after the marker that follows this record, and before the commit's marker.
+    let kept_marker = last.as_ref().map(|(batch, last)| batch.base_offset + i64::from(last.offset_delta) + 1);
+    let lost_max = u64::try_from(marker - kept_marker.map_or(start, |kept| kept + 1)).unwrap_or(0);
     let (next, log_start) = (position.next, source.start()?);
     let earliest = if source.is_compacted { log_start } else { next.saturating_sub(lost_max) };
     let found = match &last {
@@ -156,12 +195,12 @@ async fn find(
     Ok(None)
 }
 
-/// A hint with this process's command line, changed to send the lost records again. If the topic `is_new`,
-/// the position is lost too, so the command needs `--from`.
+/// A hint with this process's command line, changed to send the lost records again. A topic that was created
+/// again has no position, so the command then needs `--from`.
 pub(super) fn how_to_resend(is_new: bool) -> String {
     let mut words = Vec::from_iter(std::env::args_os().skip(1).map(shell_word));
     let after_flags = words.split_off(words.iter().position(|word| word == "--").unwrap_or(words.len()));
-    words.retain(|word| !["--once", "--resend"].contains(&word.as_str()));
+    words.retain(|word| !["--once", "--resend", "--status"].contains(&word.as_str()));
     if is_new {
         if let Some(at) = words.iter().position(|word| word == "--from") {
             words.drain(at..words.len().min(at + 2));

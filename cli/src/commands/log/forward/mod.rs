@@ -13,6 +13,7 @@ mod outage;
 mod pace;
 mod position;
 mod route;
+mod shared;
 mod source;
 
 pub(super) use command::{ForwardArgs, run};

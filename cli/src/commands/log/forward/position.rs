@@ -1,11 +1,11 @@
 //! How far a route has been forwarded, as the broker keeps it: JSON in the metadata of an offset commit.
 //!
 //! The committed offset itself is one of the topic, so that tools which watch groups see no false lag in
-//! the route's partition.
+//! the route's partition. Thalweg's own tools recognize a position, and count no lag at all.
 
 use serde::{Deserialize, Serialize};
 use thalweg::RecordView;
-use thalweg::manifest::HistoryPoint;
+use thalweg::internal::manifest::HistoryPoint;
 
 /// Later releases must read this, and may only add fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,6 +79,7 @@ mod tests {
             Position { log: "ab".into(), partition: 3, next: 1, point: None, since: None, last, batch: None };
         assert_eq!(serde_json::to_string(&position).unwrap(), stored);
         assert_eq!(serde_json::from_str::<Position>(stored).unwrap(), position);
+        assert!(thalweg_broker::groups::is_forwarder([stored]));
         let point = Some(HistoryPoint { opening: 5, group: 6 });
         let with_point = serde_json::to_string(&Position { point, ..position.clone() }).unwrap();
         assert_eq!(with_point, stored.replace(r#""last""#, r#""point":{"opening":5,"group":6},"last""#));

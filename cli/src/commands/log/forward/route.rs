@@ -32,7 +32,7 @@ impl Route {
 
     /// The name of its consumer group, and its transactional id.
     pub(super) fn id(&self, prefix: &str) -> String {
-        format!("{prefix}-{}-{}", self.topic, self.partition)
+        format!("{}-{}-{}", prefix.replace("{name}", &self.name), self.topic, self.partition)
     }
 }
 

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
-use thalweg::manifest::HistoryPoint;
+use thalweg::internal::manifest::HistoryPoint;
+use thalweg::internal::{PartitionExt, ViewExt};
 use thalweg::{AttachError, BatchView, FetchError, FetchOptions, LogView, Offset, Partition, PartitionInfo};
 
 use crate::commands::log::decoder::kafka_header;
@@ -40,7 +41,7 @@ pub(super) enum Mismatch {
     MissedTombstones { next: u64, end: Offset },
     #[error("the offsets {next}..{start} were deleted by retention or a trim before they were forwarded")]
     Trimmed { next: u64, start: Offset },
-    #[error("the offsets {next}..{start} are only in tiered storage, which this command does not read")]
+    #[error("the offsets {next}..{start} are only in tiered storage; name the object store with --store")]
     Tiered { next: u64, start: Offset },
 }
 
@@ -63,13 +64,13 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn open(view: &LogView, name: &str) -> Result<Source, AttachError> {
-        let (partition, is_compacted) = (view.partition(name)?, view.describe(name)?.config.compact);
+        let (partition, is_compacted) = (view.partition(name)?, view.describe_local(name)?.config.compact);
         Ok(Source { view: view.clone(), partition, is_compacted, first_scan_end: 0.into() })
     }
 
-    /// The partition with all that has been acknowledged.
+    /// The partition with all that has been acknowledged. Its start is the disk's.
     pub(super) fn describe(&self) -> anyhow::Result<PartitionInfo> {
-        let info = self.view.describe(self.partition.name())?;
+        let info = self.view.describe_local(self.partition.name())?;
         ensure!(info.id == self.partition.id(), Mismatch::Recreated);
         Ok(info)
     }
@@ -81,7 +82,11 @@ impl Source {
 
     /// The first offset that can be read.
     pub(super) fn start(&self) -> anyhow::Result<u64> {
-        self.describe().map(|info| info.log_start.max(info.local_start).0)
+        let info = self.describe()?;
+        match self.partition.first_offset(&info) {
+            Err(FetchError::NotOnDisk { .. }) => Ok(info.local_start.0),
+            first => Ok(first?.0),
+        }
     }
 
     fn identity(&self) -> String {
@@ -95,8 +100,8 @@ impl Source {
 
     /// The position of a route that starts at `place`.
     pub(super) fn position_at(&self, place: Place) -> anyhow::Result<Position> {
-        let info = self.describe()?;
-        let next = place.resolve(&info)?.0;
+        let mut info = self.describe()?;
+        let next = place.resolve(&self.partition, &mut info)?.0;
         self.first_scan_end.store(info.flushed.0, Relaxed);
         Ok(Position {
             log: self.identity(),
@@ -115,7 +120,7 @@ impl Source {
         ensure!(position.log == self.identity(), Mismatch::OtherLog(position.log.clone()));
         ensure!(position.partition == u64::from(info.id.0), Mismatch::Recreated);
         ensure!(next <= info.flushed.0, Mismatch::Shorter { next, end: info.flushed });
-        check_start(&info, next)?;
+        self.check_start(&info, next)?;
         check_tombstones(&info, next, position.since.unwrap_or_default())?;
         if next == 0 || position.since.is_some() {
             self.first_scan_end.store(info.flushed.0, Relaxed);
@@ -140,12 +145,14 @@ impl Source {
     }
 
     async fn check_last(&self, position: &Position, info: &PartitionInfo) -> anyhow::Result<()> {
-        let Some(last) = position.last else { return Ok(()) };
+        // A route that needs only the disk must not depend on the store.
+        let Some(last) = position.last.filter(|last| last.offset >= info.local_start.0) else {
+            return Ok(());
+        };
         let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
         let batches = match self.partition.fetch(Offset(last.offset), options).await {
             // Retention has taken the evidence.
-            Err(FetchError::BelowLogStart { .. }) => return Ok(()),
-            Err(_) if last.offset < info.local_start.0 => return Ok(()),
+            Err(FetchError::BelowLogStart { .. } | FetchError::NotOnDisk { .. }) => return Ok(()),
             fetched => fetched?.batches,
         };
         let found =
@@ -177,7 +184,8 @@ impl Source {
                 Ok(fetched) => fetched,
                 // What has been read is forwarded first.
                 Err(_) if !wait => return Ok(stretch),
-                Err(error) => return check_start(&self.describe()?, from).and(Err(error.into())),
+                Err(error @ FetchError::History { .. }) => return Err(error.into()),
+                Err(error) => return self.check_start(&self.describe()?, from).and(Err(error.into())),
             };
             self.inspect(&fetched.batches, stretch.next)?;
             bytes = bytes.saturating_add(u32::try_from(fetched.memory_bytes()).unwrap_or(u32::MAX));
@@ -188,6 +196,16 @@ impl Source {
             if is_last || bytes >= bytes_max {
                 return Ok(stretch);
             }
+        }
+    }
+
+    fn check_start(&self, info: &PartitionInfo, next: u64) -> anyhow::Result<()> {
+        let first =
+            if next < info.local_start.0 { self.partition.first_offset(info) } else { Ok(Offset(next)) };
+        match first {
+            Err(FetchError::NotOnDisk { .. }) => bail!(Mismatch::Tiered { next, start: info.local_start }),
+            Ok(start) if next < start.0 => bail!(Mismatch::Trimmed { next, start }),
+            first => Ok(first.map(drop)?),
         }
     }
 
@@ -221,16 +239,6 @@ fn check_tombstones(info: &PartitionInfo, next: u64, since: u64) -> anyhow::Resu
     let has_missed = next > 0 && end.0 > next.max(since);
     ensure!(!has_missed, Mismatch::MissedTombstones { next, end });
     Ok(())
-}
-
-fn check_start(info: &PartitionInfo, next: u64) -> anyhow::Result<()> {
-    // A view does not know how far back tiered storage reaches.
-    let start = info.log_start.max(info.local_start);
-    match next < start.0 {
-        true if info.config.tiered => bail!(Mismatch::Tiered { next, start }),
-        true => bail!(Mismatch::Trimmed { next, start }),
-        false => Ok(()),
-    }
 }
 
 /// Names the record in an error of its decoding. Boxed, so that a task can keep it across an `await`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use thalweg::segment::Run;
+use thalweg::internal::segment::Run;
 use thalweg::{Offset, Retention};
 
 use super::*;
@@ -24,8 +24,8 @@ struct Bucket {
 impl Bucket {
     fn new(partitions: u32) -> Bucket {
         Bucket {
-            model: Model::new(partitions, true),
-            config: TierConfig::default(),
+            model: Model::new(partitions),
+            config: TierConfig::default().resolved(),
             now_ms: 0,
             uploaded: 0,
             rewritten: 0,

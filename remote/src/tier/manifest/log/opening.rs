@@ -54,6 +54,7 @@ impl ManifestLog {
             pending: None,
             snapshot_bytes: 0,
             delta_bytes: 0,
+            snapshot_after: 0,
             obsolete: Vec::new(),
             newest: None,
             lost: None,

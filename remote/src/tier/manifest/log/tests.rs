@@ -243,7 +243,7 @@ fn a_reader_without_a_timer_waits_for_a_missing_version_and_then_gets_an_error()
         manifest.commit_with(|_| vec![Change::Partition(partition(0))], false).await.unwrap();
         store.delete(&edit_name(1)).await.unwrap();
         let started = std::time::Instant::now();
-        let missing = crate::tier::read_catalog_root(&*store).await.unwrap_err();
+        let missing = crate::internal::tier::read_catalog_root(&*store).await.unwrap_err();
         assert!(started.elapsed() >= Duration::from_secs(1));
         assert!(matches!(&missing, TierError::Store(it) if it.failure == Failure::NotFound), "{missing}");
     });

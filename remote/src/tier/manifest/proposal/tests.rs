@@ -37,8 +37,8 @@ impl Model {
 }
 
 /// Two partitions with four runs each, in four objects.
-fn filled(upgrades: bool) -> Model {
-    let mut model = Model::new(2, upgrades);
+fn filled() -> Model {
+    let mut model = Model::new(2);
     for _ in 0..4 {
         let append = model.append(&[0, 1]);
         model.commit(&[append]);
@@ -48,7 +48,7 @@ fn filled(upgrades: bool) -> Model {
 
 #[test]
 fn only_a_change_to_the_same_runs_conflicts() {
-    let mut model = filled(true);
+    let mut model = filled();
     let proposals = [
         model.append(&[0, 1]),
         model.edit(0, |meta| meta.start = Offset(10)),
@@ -65,7 +65,7 @@ fn only_a_change_to_the_same_runs_conflicts() {
 
 #[test]
 fn an_old_change_of_settings_keeps_the_start_and_a_trim_keeps_the_settings() {
-    let (mut model, retention) = (filled(true), Retention { bytes_max: Some(7), age_max_ms: None });
+    let (mut model, retention) = (filled(), Retention { bytes_max: Some(7), age_max_ms: None });
     let trim = |to| model.edit(0, |meta| meta.start = Offset(to));
     let proposals = [trim(20), model.edit(0, |meta| meta.retention = retention), trim(10)];
     assert_eq!(model.commit(&proposals), [true; 3]);
@@ -75,7 +75,7 @@ fn an_old_change_of_settings_keeps_the_start_and_a_trim_keeps_the_settings() {
 
 #[test]
 fn nodes_that_add_partitions_at_once_get_their_own_numbers_and_none_is_used_again() {
-    let mut model = filled(true);
+    let mut model = filled();
     let create = |model: &mut Model, name: &str| {
         let number = model.root.next_partition();
         let added = model.added(vec![run(number, 0, 10)], Vec::new());
@@ -97,7 +97,7 @@ fn nodes_that_add_partitions_at_once_get_their_own_numbers_and_none_is_used_agai
 #[test]
 fn an_object_is_either_committed_or_garbage() {
     for is_sweep_first in [false, true] {
-        let mut model = filled(true);
+        let mut model = filled();
         let append = model.append(&[0]);
         let file = append.new_files().next().unwrap();
         let (ranges, found) =
@@ -114,15 +114,11 @@ fn an_object_is_either_committed_or_garbage() {
 
 #[test]
 fn an_older_release_may_have_deleted_the_objects_of_an_earlier_epoch() {
-    for upgrades in [false, true] {
-        let mut model = filled(false);
-        let append = model.append(&[0]);
-        model.commit(&[Proposal::for_epoch()]);
-        model.upgrades = upgrades;
-        assert_eq!(model.commit(&[append]), [false]);
-        let append = model.append(&[0]);
-        assert_eq!(model.commit(&[append]), [true]);
-    }
+    let mut model = Model::in_format_1(2);
+    let append = model.append(&[0]);
+    assert_eq!(model.commit(&[append]), [false]);
+    let append = model.append(&[0]);
+    assert_eq!(model.commit(&[append]), [true]);
 }
 
 /// Each offset is in one run, and each object is known exactly as long as a run or a page refers to it.
@@ -193,16 +189,13 @@ fn proposals_that_are_late_repeated_or_reordered_lose_nothing() {
     let (mut committed, mut pages) = (0, 0);
     for seed in 0..60 {
         let (mut model, mut random, mut sent) =
-            (Model::new(4, false), fastrand::Rng::with_seed(seed), Vec::new());
-        for step in 0..120 {
-            model.upgrades = step > 20;
+            (Model::in_format_1(4), fastrand::Rng::with_seed(seed), Vec::new());
+        for _ in 0..120 {
             sent.extend((0..3).filter_map(|_| any_proposal(&mut model, &mut random)));
             let mut batch = Vec::from_iter(sent.extract_if(.., |_| random.u32(..4) > 0));
             sent.extend(batch.iter().filter(|_| random.u32(..8) == 0).cloned());
             random.shuffle(&mut batch);
-            if model.root.first_epoch.is_some() {
-                batch = Request::decode(&Request::encode(1, (1, 1), &batch)).unwrap().proposals;
-            }
+            batch = Request::decode(&Request::encode(1, (1, 1), &batch)).unwrap().proposals;
             committed += model.commit(&batch).iter().filter(|is_in| **is_in).count();
             check(&model);
         }

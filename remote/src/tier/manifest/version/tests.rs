@@ -1,6 +1,6 @@
 //! The bytes of format 2.
 
-use thalweg::FileNumber;
+use thalweg::detail::FileNumber;
 
 use super::*;
 use crate::tier::manifest::edit::Change;
@@ -12,7 +12,7 @@ use crate::tier::manifest::page;
 
 /// A root with each kind of entry, and a version with each kind of change.
 fn samples() -> (Model, Version) {
-    let (mut model, mut ops) = (Model::new(2, true), Vec::new());
+    let (mut model, mut ops) = (Model::new(2), Vec::new());
     for base in [0, 10, 20] {
         let runs = [run(0, base, base + 10), run(1, 0, 5)].into_iter().take(1 + usize::from(base == 0));
         ops.push(model.added(runs.collect(), vec![FileNumber(7)]));

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::task::Poll;
 
-use thalweg::{BackupError, Log, OwnedShard, RestoreError};
+use thalweg::internal::{simulate_backup, simulate_restore};
+use thalweg::{BackupError, OwnedShard, RestoreError};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimBackend, SimDisk, SimOptions};
 use thalweg_io::{BLOCK, Reactor};
 use thalweg_tests::simulated;
@@ -47,7 +48,7 @@ fn drive<T>(
 }
 
 fn restore(backup: &SimDisk, target: &SimDisk, steps: u64) -> Option<Result<(), RestoreError>> {
-    let restored = drive([backup, target], None, steps, |it| Box::pin(Log::simulate_restore(it)));
+    let restored = drive([backup, target], None, steps, |it| Box::pin(simulate_restore(it)));
     restored.map(|result| result.map(drop))
 }
 
@@ -95,9 +96,8 @@ impl World<'_> {
         // A large log's backup may overlook corruption that the previous backup has too.
         let before = last_backup(disk);
         let (is_large, handle) = (before == intact && self.random.chance(0.5), shard.log().clone());
-        let result = drive([log, disk], Some(&mut shard), TURNS_MAX.into(), |reactors| match is_large {
-            true => Box::pin(handle.simulate_large_backup(reactors, NAME)),
-            false => Box::pin(handle.simulate_backup(reactors, NAME)),
+        let result = drive([log, disk], Some(&mut shard), TURNS_MAX.into(), |reactors| {
+            Box::pin(simulate_backup(handle, reactors, NAME, is_large))
         });
         match result.expect("I17: a backup never ends") {
             Ok(_) => {

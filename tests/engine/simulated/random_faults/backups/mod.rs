@@ -10,9 +10,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use thalweg::{
-    Ack, AppendOptions, BackupError, BackupProgress, Config, Offset, OwnedShard, PartitionConfig, Record,
-};
+use thalweg::internal::simulate_backup;
+use thalweg::{Ack, BackupError, BackupProgress, Config, Offset, OwnedShard, PartitionConfig, Record};
 use thalweg_io::Reactor;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimBackend, SimDisk, SimRandom};
 use thalweg_tests::simulated;
@@ -43,7 +42,7 @@ fn config(swarm: &Swarm) -> Config {
         let segment = &mut config.segment;
         (segment.promote_partitions_max, segment.seal_age_max_ms) = (8, 600_000);
         (segment.run_bytes_min, segment.merge_fan_in) = (1, 64);
-        config.wal.witness_after_us = 20_000;
+        config.wal.idle_marker_delay_us = 20_000;
     }
     config
 }
@@ -171,8 +170,7 @@ impl<'a> World<'a> {
             let ticket = self.shard.log().append_atomic(batches);
             Box::pin(async { _ = ticket.await.expect("I20: an append is refused") })
         } else {
-            let ticket = partitions[first]
-                .append_with(batches.remove(0).1, AppendOptions { ack, expected_offset: None });
+            let ticket = partitions[first].prepare(batches.remove(0).1).ack(ack).submit();
             Box::pin(async { _ = ticket.await.expect("I20: an append is refused") })
         };
         self.in_flight.push((response, ack, needs));
@@ -207,7 +205,7 @@ impl<'a> World<'a> {
         }
         self.events.note(format!("backup to disk {target} after {:?}", self.acked));
         let reactors = [&self.disks[0], disk].map(|disk| Reactor::new(disk.backend()));
-        let result = Box::pin(self.shard.log().clone().simulate_backup(reactors.clone(), NAME));
+        let result = Box::pin(simulate_backup(self.shard.log().clone(), reactors.clone(), NAME, false));
         self.running = Some(Running { result, reactors, target, acked_before: self.acked.clone(), may_fail });
     }
 

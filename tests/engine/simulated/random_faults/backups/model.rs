@@ -56,7 +56,8 @@ pub(super) fn check(sent: &[Vec<Sent>], contents: &Contents, bounds: &Bounds, wh
 
 /// Verifies, opens and reads the directory `name`, on a disk of its own. None if it has no superblock.
 pub(super) fn restore(disk: &SimDisk, name: &str, config: &Config) -> Option<Contents> {
-    thalweg::superblock::Superblock::decode(&disk.contents(Path::new(name).join("SUPERBLOCK"))?).ok()?;
+    thalweg::internal::superblock::Superblock::decode(&disk.contents(Path::new(name).join("SUPERBLOCK"))?)
+        .ok()?;
     let restored = extract(disk, name, config);
     let report = simulated::verify(&restored).expect("it is a data directory");
     assert!(report.is_clean(), "I16: {name}: {:?}", report.damage);

@@ -54,6 +54,8 @@ pub(crate) fn allowed(world: &World<'_>, error: &AppendError) {
     let explained = match error {
         AppendError::NoSuchPartition(_) => swarm.has(Kind::Catalog),
         AppendError::UnexpectedOffset { .. } => true,
+        // An appender that is dropped may leave a refusal unread.
+        AppendError::HasAppender(_) | AppendError::EarlierAppendLost { .. } => swarm.has(Kind::Appenders),
         AppendError::BatchTooLarge { limit, .. } => {
             swarm.has_oversized()
                 && swarm.has(Kind::Shards)

@@ -20,7 +20,7 @@ const APPEND_BYTES: usize = 7000;
 /// Damages copies of the disk of a shard that has nothing to do, and reads them.
 pub(crate) fn told(world: &mut World<'_>, sound: &Contents) {
     // A marker makes the last group provably durable: before it, damage there looks like a torn write.
-    let witness_ms = u64::from(world.config().wal.witness_after_us) / 1000;
+    let witness_ms = u64::from(world.config().wal.idle_marker_delay_us) / 1000;
     world.pause(witness_ms + 10);
     let disk = copy(&world.host.disk);
     (0..COPIES).for_each(|_| told_of(world, &disk, sound, false));

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use thalweg::{Batch, BatchView, FetchError, FetchOptions, Offset, OwnedShard, Record, Replica, ReplicaInfo};
+use thalweg::detail::ReplicaInfo;
+use thalweg::{Batch, BatchView, FetchError, FetchOptions, Offset, OwnedShard, Record, Replica};
 
 /// Keys of a compacted replica.
 const KEYS: u64 = 5;

@@ -1,0 +1,23 @@
+//! Every feature of the library through each interface, on a small and a ten times larger input, beside the
+//! tool that a user would otherwise pick.
+//!
+//! [`table`] lists the rows. [`calls`] measures them through a [`store`], which is Rust, C or SQLite,
+//! `features.py` does the same in Python, and [`commands`] on the command line.
+
+mod c;
+mod calls;
+mod case;
+mod commands;
+mod follow;
+mod plain;
+mod python;
+mod run;
+mod rust;
+#[cfg(feature = "peers")]
+mod sqlite;
+mod store;
+mod table;
+
+pub use follow::follow;
+pub(crate) use run::run;
+pub use table::INTERFACES;

@@ -1,0 +1,83 @@
+//! A log's object store: uploads, their status, and reading the store alone.
+
+use std::ffi::{c_char, c_void};
+use std::mem::MaybeUninit;
+
+use thalweg::internal::block_on;
+
+use crate::handles::OpenLog;
+use crate::log::{ThalwegLog, ThalwegPartition};
+use crate::manage::ThalwegTextCallback;
+use crate::operations;
+use crate::pointers::{self, create, required};
+use crate::status::{Status, guard, to_c_string};
+
+/// Where the records of a tiered partition are.
+#[repr(C)]
+pub struct ThalwegStoreInfo {
+    /// The first offset on disk. Older records are only in the store.
+    pub local_start: u64,
+    /// The offset after the last uploaded record, or 0.
+    pub uploaded_end: u64,
+    /// The bytes of its batches in the store.
+    pub bytes: u64,
+}
+
+/// Opens the records that a log has uploaded to the store at `url` as a read-only log, on any machine.
+///
+/// # Safety
+/// `url` is a C string.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn thalweg_open_archive(
+    url: *const c_char,
+    log: Option<&mut MaybeUninit<*mut ThalwegLog>>,
+) -> Status {
+    // SAFETY: as the caller promises.
+    create(log, || OpenLog::archive(unsafe { pointers::text(url, "url") }?).map(ThalwegLog))
+}
+
+/// Uploads the durable records of all tiered partitions now, and waits for that. During an outage, it returns
+/// `THALWEG_STATUS_UNAVAILABLE` after about 90 s.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_upload(log: Option<&ThalwegLog>) -> Status {
+    guard(|| operations::upload(required(log, "log")?.0.handle.writer()?).map(|()| Status::Ok))
+}
+
+/// Applies `store_retention`, deletions and compaction to the store now, and waits for that. Otherwise this
+/// happens every `tier.check_interval_ms`, or at a close if the program ends sooner.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_maintain_store(log: Option<&ThalwegLog>) -> Status {
+    guard(|| operations::maintain_store(required(log, "log")?.0.handle.writer()?).map(|()| Status::Ok))
+}
+
+/// Calls `callback` with each field of the uploads' status as `NAME=JSON`, such as `backlog_bytes=0` and
+/// `last_failure=null`. It sends no request, and the backlog is up to 2 s old.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_store_status(
+    log: Option<&ThalwegLog>,
+    callback: ThalwegTextCallback,
+    context: *mut c_void,
+) -> Status {
+    guard(|| {
+        let (log, callback) = (required(log, "log")?, required(callback, "callback")?);
+        for (name, value) in operations::store_status(log.0.handle.writer()?)? {
+            callback(context, to_c_string(&format!("{name}={value}")).as_ptr());
+        }
+        Ok(Status::Ok)
+    })
+}
+
+/// Gets which of the partition's records are on disk, and which in the store.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_describe_store(
+    partition: Option<&ThalwegPartition>,
+    info: Option<&mut MaybeUninit<ThalwegStoreInfo>>,
+) -> Status {
+    guard(|| {
+        let (partition, out) = (required(partition, "partition")?, required(info, "info")?);
+        let info = block_on(partition.0.describe())?;
+        let (local_start, uploaded_end) = (info.local_start.0, info.store_end.map_or(0, |end| end.0));
+        out.write(ThalwegStoreInfo { local_start, uploaded_end, bytes: info.store_bytes });
+        Ok(Status::Ok)
+    })
+}

@@ -1,0 +1,112 @@
+"""An event store, with a stream for each account. Old events move to an object store.
+
+    accounts.py serve STORE    answers each line of standard input, as a server would answer a request
+    accounts.py project        keeps the latest value of each account's keys, in a log of its own
+    accounts.py show           prints those values
+
+STORE is a directory, or a URL such as s3://bank/accounts. Start `serve` first, and the others in the same
+directory. Each may be killed, and a request that got no answer may be sent again:
+
+    open                                     creates an account, and answers with its name
+    set ACCOUNT VERSION REQUEST KEY VALUE    appends an event if the account has VERSION events
+    erase ACCOUNT                            removes the account from the disk and the store
+"""
+
+import sys
+import uuid
+from contextlib import suppress
+
+import thalweg
+
+STREAM: thalweg.Settings = {"tiered": True, "retention.bytes_max": 20_000}
+# A lost disk loses about a second.
+UPLOADS: thalweg.Settings = {"tier.upload_age_max_ms": 1000}
+
+
+def open_account(log: thalweg.Log) -> str:
+    """Only this creates a stream, and never with a former name. So no late retry refills an erased one."""
+    return log.partition(f"account/{uuid.uuid4()}", create=True, settings=STREAM).name
+
+
+def append(log: thalweg.Log, account: str, version: int, request: str, key: str, value: str) -> int:
+    """Returns the new version. `request` is a unique id, by which a retry recognises its first attempt."""
+    stream, headers = log.partition(account), [(b"request", request.encode())]
+    try:
+        stream.append(thalweg.NewRecord(value, key, headers), expected_offset=version)
+    except thalweg.ConflictError:
+        # A conflict is reported once the event that took the offset is durable.
+        if (event := stream.get(version)) is None or event.headers != headers:
+            raise
+    return version + 1
+
+
+def erase(log: thalweg.Log, account: str) -> str:
+    # A first attempt may have deleted the stream, and failed afterwards.
+    with suppress(thalweg.NotFoundError):
+        log.delete(account)
+    log.erase()
+    return "erased"
+
+
+def answer(log: thalweg.Log, line: str) -> int | str:
+    match line.split():
+        case ["open"]:
+            return open_account(log)
+        case ["set", account, version, request, key, value] if version.isdecimal():
+            return append(log, account, int(version), request, key, value)
+        case ["erase", account]:
+            return erase(log, account)
+    raise thalweg.InvalidError("expected open, set or erase, with its arguments")
+
+
+def serve(store: str) -> None:
+    with thalweg.open("events", store=store, small=True, settings=UPLOADS) as log:
+        for line in sys.stdin:
+            try:
+                print(answer(log, line), flush=True)
+            except thalweg.Error as error:
+                print(f"{type(error).__name__}: {error}", flush=True)
+
+
+def latest_values(partition: thalweg.Partition) -> dict[bytes, bytes]:
+    values = {record.key: record.value for record in partition.read()}
+    return {key: value for key, value in values.items() if key and value is not None}
+
+
+def project() -> None:
+    """After a kill, it applies some events again, which leads to the same values."""
+    with (
+        thalweg.open("projection", small=True) as log,
+        thalweg.open_prefix_reader("events", "account/", "positions", "latest") as reader,
+    ):
+        latest = log.partition("latest", create=True, settings={"compact": True})
+        for event in reader:
+            prefix = f"{event.partition}/".encode()
+            if event.deleted:
+                for key in latest_values(latest):
+                    if key.startswith(prefix):
+                        latest.append(thalweg.NewRecord(None, key))  # a tombstone
+                log.erase(compact=True)
+                print(event.partition, "erased", flush=True)
+            else:
+                changes = [thalweg.NewRecord(it.value, prefix + it.key) for it in event.records if it.key]
+                latest.append(*changes)
+                print(event.partition, event.records[-1].offset + 1, flush=True)
+            reader.store()
+
+
+def show() -> None:
+    with thalweg.open("projection", read_only=True) as log:
+        for key, value in latest_values(log.partition("latest")).items():
+            print(key, value)
+
+
+match sys.argv[1:]:
+    case ["serve", store]:
+        serve(store)
+    case ["project"]:
+        project()
+    case ["show"]:
+        show()
+    case _:
+        sys.exit(__doc__)

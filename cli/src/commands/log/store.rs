@@ -1,0 +1,48 @@
+//! Gives the commands that write a log its object store.
+
+use anyhow::{Context, anyhow};
+use thalweg::{AppendError, Engine};
+use thalweg_remote::tier::TierConfig;
+
+use crate::terminal::errors::WithHint;
+use crate::terminal::output::remark;
+
+/// The flag that names the store.
+#[derive(Debug, clap::Args)]
+pub(super) struct StoreArgs {
+    /// The object store of tiered partitions: a directory, s3://bucket/prefix, gs://bucket/prefix or
+    /// azblob://container/prefix [default: the one that the data directory has recorded]
+    #[arg(long, value_name = "URL")]
+    store: Option<String>,
+}
+
+impl StoreArgs {
+    /// Starts tiered storage, if the flag or the data directory names a store.
+    pub(super) fn attach(&self, mut engine: Engine) -> anyhow::Result<Engine> {
+        match &self.store {
+            Some(url) => thalweg_remote::attach(&mut engine, url, TierConfig::default()),
+            None => thalweg_remote::attach_recorded(&mut engine, TierConfig::default()).map(drop),
+        }
+        .context("cannot use the object store")?;
+        Ok(engine)
+    }
+}
+
+/// Refuses to make a partition tiered in a log without a store, where it would fill the disk.
+pub(super) fn require(engine: &Engine) -> anyhow::Result<()> {
+    match thalweg_remote::status(engine) {
+        Some(_) => Ok(()),
+        None => Err(anyhow!("a tiered partition needs an object store")).hint("add --store URL"),
+    }
+}
+
+/// Closes the log. A failed upload is only a warning: the change is durable, and must not be repeated.
+pub(super) fn close(engine: Engine) -> Result<(), AppendError> {
+    match engine.close() {
+        Err(error @ AppendError::NotUploaded(_)) => {
+            remark(format_args!("warning: {error}"));
+            Ok(())
+        }
+        closed => closed,
+    }
+}

@@ -1,0 +1,70 @@
+//! The commands that write a log use its object store.
+
+use serde_json::json;
+
+use crate::home::Home;
+
+fn tiered() -> Home {
+    let home = Home::new();
+    home.run("log create p --tiered --store bucket --store-retention-age 30d").quiet();
+    home.run("log append p a b c").quiet();
+    home
+}
+
+#[test]
+fn the_recorded_store_is_used_without_a_flag() {
+    let home = tiered();
+    home.run("log trim p --before 3 --local").quiet();
+    let info = home.run("log trim p --before 1 --json").json().remove(0);
+    assert_eq!([&info["log_start"], &info["local_start"], &info["store_end"]], [1, 3, 3]);
+    let info = home.run("log configure p --store-retention-bytes 1KiB --json").json().remove(0);
+    assert_eq!(
+        info["config"]["store_retention"],
+        json!({ "bytes_max": 1024, "age_max_ms": 2_592_000_000u64 })
+    );
+    assert!(home.run("log delete p --yes").quiet().contains("in the store"));
+}
+
+#[test]
+fn tiering_needs_a_store() {
+    let home = Home::new();
+    home.run("log create p --tiered").fails(1, &["needs an object store", "--store"]);
+    home.run("log create p").quiet();
+    home.run("log configure p --tiered true").fails(1, &["needs an object store"]);
+    home.run("log configure p --store-retention-age 1d").fails(1, &["needs `tiered`"]);
+}
+
+#[test]
+fn the_commands_that_change_the_store_record_it() {
+    let home = tiered();
+    let url = format!("file://{}", home.path("second").display());
+    std::fs::create_dir(home.path("second")).unwrap();
+    home.run(&format!("tier begin --to {url}")).succeeds();
+    assert_eq!(home.run("log append p d").quiet(), "3\n");
+    std::fs::remove_dir_all(home.path("data")).unwrap();
+    home.run(&format!("recover --from {url}")).succeeds();
+    home.run(&format!("tier accept --from {url} --yes")).succeeds();
+    let info = home.run("log trim p --before 2 --json").json().remove(0);
+    assert_eq!([&info["log_start"], &info["flushed"]], [2, 4]);
+}
+
+#[test]
+fn erase_clears_the_files_and_the_store() {
+    fn holds(path: &std::path::Path, text: &str) -> bool {
+        match std::fs::read_dir(path) {
+            Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), text)),
+            Err(_) => String::from_utf8_lossy(&std::fs::read(path).unwrap()).contains(text),
+        }
+    }
+    let home = tiered();
+    home.run("log create alice --tiered").quiet();
+    home.run("log append alice by-alice").quiet();
+    home.run("log read alice --subscription billing").succeeds();
+    home.run("log delete alice --yes").quiet();
+    let has_alice = || ["data", "bucket"].map(|folder| holds(&home.path(folder), "alice"));
+    assert_eq!(has_alice(), [true, true]);
+    let report = home.run("log erase --json").json().remove(0);
+    assert_eq!(report["remains"], json!(["backups", "readers", "freed_blocks", "store_versions"]));
+    assert_eq!(has_alice(), [false, false]);
+    assert_eq!(home.run("log append p d").quiet(), "3\n");
+}

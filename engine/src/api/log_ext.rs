@@ -1,0 +1,131 @@
+//! The calls of a log that replication, tiered storage and the broker need.
+
+use std::any::Any;
+use std::path::Path;
+use std::sync::{Arc, PoisonError};
+
+use thalweg_io::priority;
+
+use crate::api::feed::Feed;
+use crate::api::log::Log;
+use crate::api::ticket::Ticket;
+use crate::ids::{FileNumber, PartitionId};
+use crate::mailbox::append::AppendError;
+use crate::mailbox::priority::Priority;
+use crate::mailbox::query::{CheckedSegment, QueryRequest};
+use crate::mailbox::remote::{RemoteLog, UploadBacklog};
+use crate::record::Record;
+
+/// The internal methods of a [`Log`].
+pub trait LogExt {
+    /// Reserves the last free disk space for the most important writes. While space is short, the shards call
+    /// `classify` with the name of a write's partition and its records; an opaque or copied batch has none.
+    /// The marker of a transaction gets a higher priority than `classify` gives it.
+    /// Only the first call has an effect, and it is not stored.
+    fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority);
+
+    /// This open log's one value of type `T`, in which another crate records what it has opened on the log.
+    /// The value must not own the log, or neither is ever freed.
+    #[must_use]
+    fn extension<T: Any + Default + Send + Sync>(&self) -> Arc<T>;
+
+    /// Follows the writes to a shard's replicas, with a queue of at most `bytes_max`. None if there is no
+    /// such shard.
+    #[must_use]
+    fn feed(&self, shard: usize, bytes_max: u64) -> Option<Feed>;
+
+    /// The records of a shard's tiered partitions that are not uploaded yet; none if the shard has ended.
+    fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>>;
+
+    /// Scrubs the shard's first sealed segment whose file is `from` or later: reads all of it at background
+    /// priority, and starts its repair if it is corrupt. None if there is no such segment, a passing fault
+    /// prevents the check, or the shard has ended.
+    fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>>;
+
+    /// Declares that a partition without a [remote range](crate::internal::PartitionExt::set_remote_range)
+    /// has no records in tiered storage, and lets `remote` take its trims. Until then, whatever may need such
+    /// records fails.
+    fn set_remote_log(&self, remote: Arc<dyn RemoteLog>) -> impl Future<Output = ()> + Send;
+
+    /// Makes appends to the `full` partitions wait, until a later call leaves those out or the engine closes.
+    /// If uploads have `stopped` for this reason, they fail instead. Only an engine that
+    /// [owns its tier](crate::internal::own_tier) does so.
+    fn hold_appends(&self, full: impl Iterator<Item = PartitionId>, stopped: Option<Arc<str>>);
+
+    /// The absolute path of the data directory, if an engine has it open for writing.
+    #[must_use]
+    fn data_dir(&self) -> Option<&Path>;
+
+    /// As [`Log::deprioritize_current_thread`], for work that a client may wait for. The thread
+    /// [yields to commits](priority::yield_to_commits), and keeps its share of the CPU.
+    fn yield_to_shards(&self);
+
+    /// How many of the calling thread's cores are left when each shard has one; at least 1.
+    #[must_use]
+    fn spare_cores(&self) -> usize;
+}
+
+impl LogExt for Log {
+    fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority) {
+        self.inner.links.iter().for_each(|link| _ = link.mailbox.classify.set(classify));
+    }
+
+    fn extension<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        if self.inner.is_inherited() {
+            return Arc::default();
+        }
+        let mut all = self.inner.extensions.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = all.iter().find_map(|value| value.clone().downcast().ok());
+        found.unwrap_or_else(|| {
+            let value = Arc::new(T::default());
+            all.push(value.clone());
+            value
+        })
+    }
+
+    fn feed(&self, shard: usize, bytes_max: u64) -> Option<Feed> {
+        self.inner.links.get(shard).map(|link| Feed::new(link, bytes_max))
+    }
+
+    fn untiered(&self, shard: usize) -> Ticket<Option<Vec<UploadBacklog>>> {
+        let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
+        Ticket::query(&link.mailbox, QueryRequest::UploadBacklog)
+    }
+
+    fn check_segment(&self, shard: usize, from: FileNumber) -> Ticket<Option<CheckedSegment>> {
+        let Some(link) = self.inner.links.get(shard) else { return Ticket::ready(None) };
+        Ticket::query(&link.mailbox, |slot| QueryRequest::Check(from, slot))
+    }
+
+    async fn set_remote_log(&self, remote: Arc<dyn RemoteLog>) {
+        let tickets =
+            Vec::from_iter(self.links().iter().map(|link| {
+                Ticket::query(&link.mailbox, |slot| QueryRequest::RemoteLog(remote.clone(), slot))
+            }));
+        for ticket in tickets {
+            ticket.await;
+        }
+    }
+
+    fn hold_appends(&self, full: impl Iterator<Item = PartitionId>, stopped: Option<Arc<str>>) {
+        if let Some(gate) = self.links()[0].mailbox.gate.get() {
+            let mailboxes = self.links().iter().map(|link| &link.mailbox);
+            gate.set(full.collect(), stopped.map(AppendError::UploadsStopped), mailboxes);
+        }
+    }
+
+    fn data_dir(&self) -> Option<&Path> {
+        self.inner.backups.get().map(|source| source.root.as_path())
+    }
+
+    fn yield_to_shards(&self) {
+        if let Err(error) = priority::yield_to_commits() {
+            tracing::debug!(%error, "could not lengthen the time slice of a background thread");
+        }
+        self.leave_shard_cores();
+    }
+
+    fn spare_cores(&self) -> usize {
+        self.other_cores().len().saturating_sub(self.shards().saturating_sub(self.cores().len())).max(1)
+    }
+}

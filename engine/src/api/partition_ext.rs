@@ -1,0 +1,122 @@
+//! The calls of a partition that tiered storage, the broker and the bindings need.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::api::archive::probe;
+use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
+use crate::api::partition::Partition;
+use crate::api::ticket::Ticket;
+use crate::ids::{Offset, PartitionId};
+use crate::mailbox::fetch::FetchError;
+use crate::mailbox::owners::HandleId;
+use crate::mailbox::query::{PartitionInfo, QueryRequest};
+use crate::mailbox::remote::{RemoteLog, RemoteRange};
+use crate::mailbox::request::ControlError;
+use crate::mailbox::slot::block_on;
+use crate::record::DerivedState;
+
+/// The internal methods of a [`Partition`].
+pub trait PartitionExt {
+    /// A copy that counts as `handle` for [`flush`](Partition::flush). A binding that knows its caller's task
+    /// keeps one id for each.
+    #[must_use]
+    fn as_handle(&self, handle: &HandleId) -> Partition;
+
+    /// As [`fetch`](Partition::fetch), but `bytes_max` also limits the first batch, so that a server can
+    /// reserve memory before it reads. With a limit of 0 it only reports the size, which it takes from an
+    /// index.
+    ///
+    /// # Errors
+    /// Also [`FetchError::TooLarge`](crate::FetchError::TooLarge), with the limit that a retry needs.
+    fn fetch_within(&self, from: Offset, options: FetchOptions) -> Fetching;
+
+    /// Registers that `remote` durably holds `range` of the partition. Retention may then drop those
+    /// records from disk if the partition is `tiered`, and fetches that begin there go to `remote`. Call
+    /// it after every open, and whenever the range changes. Resolves to the first offset on disk; none if
+    /// the partition was deleted or the engine is closed.
+    fn set_remote_range(&self, range: Range<Offset>, remote: Arc<dyn RemoteLog>) -> Ticket<Option<Offset>>;
+
+    /// Durably raises [`PartitionInfo::tombstones_end`]. Tiered storage awaits it before it drops tombstones.
+    /// Resolves to none if the engine is closed.
+    fn record_dropped_tombstones(&self, end: Offset) -> Ticket<Option<Result<(), String>>>;
+
+    /// The first offset on disk or in tiered storage, for the partition that `info` describes.
+    ///
+    /// # Errors
+    /// [`FetchError::NotOnDisk`] if the log was opened without its store, and the failures of the store.
+    fn first_offset(&self, info: &PartitionInfo) -> Result<Offset, FetchError>;
+
+    /// Whether its engine [owns a tier](crate::internal::own_tier).
+    #[must_use]
+    fn has_store(&self) -> bool;
+
+    /// Passes all later changes of the partition to `state`, until the engine closes. Resolves as
+    /// [`derived_state`](Self::derived_state) does.
+    fn set_derived_state(&self, state: Arc<dyn DerivedState>) -> Ticket<Option<Arc<dyn DerivedState>>>;
+
+    /// The state that was set; none if the partition was deleted or the engine is closed.
+    fn derived_state(&self) -> Ticket<Option<Arc<dyn DerivedState>>>;
+
+    /// As [`Replica::fetch`](crate::Replica::fetch), whether or not the partition is a replica.
+    fn fetch_uncommitted(&self, from: Offset, options: FetchOptions) -> Fetching;
+
+    /// As [`trim_local`](Partition::trim_local), once the derived state has a snapshot that covers the
+    /// records.
+    ///
+    /// # Errors
+    /// [`ControlError::StateNotSaved`], and those of `trim_local`.
+    fn save_and_trim(
+        &self,
+        log_start: Offset,
+    ) -> impl Future<Output = Result<PartitionId, ControlError>> + Send;
+}
+
+impl PartitionExt for Partition {
+    fn as_handle(&self, handle: &HandleId) -> Partition {
+        Partition { id: self.id, name: self.name.clone(), link: self.link.clone(), handle: handle.same() }
+    }
+
+    fn fetch_within(&self, from: Offset, options: FetchOptions) -> Fetching {
+        Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Strict)
+    }
+
+    fn set_remote_range(&self, range: Range<Offset>, remote: Arc<dyn RemoteLog>) -> Ticket<Option<Offset>> {
+        let remote_range = RemoteRange { range, bytes: remote.stored_bytes(self.id), by: remote };
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::RemoteRange(self.id, remote_range, slot))
+    }
+
+    fn first_offset(&self, info: &PartitionInfo) -> Result<Offset, FetchError> {
+        let probed = if info.local_start > Offset(0) { block_on(probe(&self.link, info))? } else { None };
+        Ok(probed.map_or(info.log_start, |found| found.log_start.min(info.local_start)))
+    }
+
+    fn record_dropped_tombstones(&self, end: Offset) -> Ticket<Option<Result<(), String>>> {
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::TombstonesDropped(self.id, end, slot))
+    }
+
+    fn has_store(&self) -> bool {
+        self.link.mailbox.gate.get().is_some()
+    }
+
+    fn set_derived_state(&self, state: Arc<dyn DerivedState>) -> Ticket<Option<Arc<dyn DerivedState>>> {
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::Derived(self.id, Some(state), slot))
+    }
+
+    fn derived_state(&self) -> Ticket<Option<Arc<dyn DerivedState>>> {
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::Derived(self.id, None, slot))
+    }
+
+    fn fetch_uncommitted(&self, from: Offset, options: FetchOptions) -> Fetching {
+        Fetching::new(self.id, self.link.clone(), from, options, FetchKind::PastWatermark)
+    }
+
+    async fn save_and_trim(&self, log_start: Offset) -> Result<PartitionId, ControlError> {
+        if let Some(state) = self.derived_state().await
+            && !state.save(log_start).await
+        {
+            return Err(ControlError::StateNotSaved(self.id));
+        }
+        self.trim_local(log_start).await
+    }
+}

@@ -1,0 +1,9 @@
+//! One reader for all partitions whose names begin with a prefix.
+
+mod cursor;
+mod error;
+mod journal;
+mod reader;
+
+pub use error::PrefixError;
+pub use reader::{Event, PrefixReader};

@@ -1,0 +1,20 @@
+//! Types that a program receives, but rarely needs to name: reports, the parts of errors, and a few futures.
+
+pub use thalweg_io::Clock;
+pub use thalweg_io::lock::LockError;
+
+pub use crate::api::log::{AtomicAppendResult, Creating};
+pub use crate::api::reader::Backward;
+pub use crate::api::replica::OpeningReplica;
+pub use crate::config::commit_choice::CommitChoice;
+pub use crate::ids::{FileNumber, GroupNumber, ShardId};
+pub use crate::mailbox::erase::{EraseError, EraseOptions, Erased, Remains};
+pub use crate::mailbox::prepare::PrepareError;
+pub use crate::mailbox::priority::Priority;
+pub use crate::mailbox::progress::ShardProgress;
+pub use crate::mailbox::watermarks::Watermarks;
+pub use crate::mailbox::write::{ReplicaInfo, WriteResult};
+pub use crate::metrics::{DiskStats, Latency};
+pub use crate::record::{BatchHeader, BatchKind};
+pub use crate::recovery::recover::{RecoverError, RecoveryReport};
+pub use crate::wire::Malformed;

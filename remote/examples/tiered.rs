@@ -1,0 +1,13 @@
+//! Keeps an hour of a partition on disk, and all of it in an object store.
+
+#![forbid(unsafe_code)]
+
+use thalweg::{Config, PartitionConfig};
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let engine = thalweg_remote::open(Config::new("data"), "bucket")?;
+    let mut settings = PartitionConfig { tiered: true, ..Default::default() };
+    settings.retention.age_max_ms = Some(3_600_000);
+    engine.open_or_create("ticks", settings)?.append_blocking("101.25")?;
+    Ok(engine.close()?)
+}

@@ -1,0 +1,134 @@
+//! Reads ahead of a sequential reader, as far as its window and the end of its read allow.
+
+use std::ops::Range;
+
+use futures_util::future::join_all;
+use thalweg::internal::RemoteFrom;
+use thalweg::internal::segment::{IndexEntry, Run};
+use thalweg::{Offset, PartitionId};
+
+use super::{Reader, reaches};
+use crate::tier::manifest::catalog::{Object, Placed};
+use crate::tier::read::cache::{Index, Need};
+use crate::tier::read::demand::Ahead;
+use crate::tier::read::ranges::bytes_of;
+
+/// Read-ahead starts at this size, and doubles with each sequential fetch.
+const AHEAD_BYTES_MIN: u64 = 2 << 20;
+/// All readers together are ahead by at most the cache's size divided by this number.
+const AHEAD_ONE_IN: u64 = 4;
+/// One reader is ahead by at most this many runs.
+const AHEAD_RUNS_MAX: usize = 16;
+
+/// If a read-ahead request fails, the fetch that needs the bytes repeats the request.
+const READ_AHEAD: Need<'static> = Need { is_wanted: &|| true, is_limited: true };
+
+/// Whether a reader needs nothing after this piece.
+pub(super) fn ends_read(piece: &[IndexEntry], last: Option<RemoteFrom>) -> bool {
+    piece.last().zip(last).is_some_and(|(entry, last)| reaches(entry, last))
+}
+
+/// Whether a reader needs nothing after this run.
+fn has_last(run: &Run, last: Option<RemoteFrom>) -> bool {
+    last.is_some_and(|last| match last {
+        RemoteFrom::Offset(offset) => run.end_offset > offset,
+        RemoteFrom::Timestamp(ms) => run.max_timestamp_ms >= ms,
+    })
+}
+
+impl Reader {
+    /// Requests what follows a sequential reader's piece, from the piece `first` of its run on. Each piece is
+    /// requested once: when readers evict each other's pieces, repeated requests would only evict more.
+    pub(super) fn read_ahead(
+        &self,
+        id: PartitionId,
+        (object, part): (&Object, &Placed),
+        index: &Index,
+        first: usize,
+        ahead: &mut Ahead,
+    ) {
+        // Blocks also contain the runs of partitions that have no reader.
+        let is_shared = self.demand().is_shared(part.file, object.live_runs);
+        let takers = self.demand().readers().max(if is_shared { object.live_runs.into() } else { 0 });
+        ahead.window =
+            (2 * ahead.window).max(AHEAD_BYTES_MIN).min(self.0.cache.capacity() / AHEAD_ONE_IN / takers);
+        if self.0.cache.limit.is_crowded() {
+            return;
+        }
+        let bytes_in = |pieces: &[Vec<IndexEntry>]| pieces.iter().map(|it| bytes_of(it)).sum::<u64>();
+        let (mut offsets, mut left) = (part.run.base_offset..part.run.end_offset, ahead.window);
+        let mut unread = bytes_in(&index[..first])..bytes_in(index);
+        let mut is_last = has_last(&part.run, ahead.last);
+        for _ in 0..=AHEAD_RUNS_MAX {
+            // A piece that is far larger than the window would be evicted before its reader came back.
+            if self.piece_bytes().min(unread.end) > 2 * ahead.window {
+                return;
+            }
+            let (from, to) = (offsets.start, unread.end.min(unread.start + left));
+            let (run, at) = ahead.requested.max((from, unread.start));
+            if run == from && at < to {
+                ahead.requested = (from, to);
+                self.0.runtime.spawn(self.clone().read_pieces(
+                    id,
+                    from,
+                    at..to,
+                    2 * ahead.window,
+                    ahead.last,
+                ));
+            }
+            left -= to - unread.start;
+            let next = self.0.runs.locate_cached(id, offsets.end).filter(|_| !is_last);
+            let Some(run) = next.map(|it| it.placed.run) else { return };
+            if left == 0 {
+                return self.read_indexes_ahead(id, offsets.end, ahead);
+            }
+            (offsets, unread, is_last) =
+                (offsets.end..run.end_offset, 0..run.bytes, has_last(&run, ahead.last));
+        }
+    }
+
+    /// Requests the indexes of the long runs in a second window, so that their records take one round trip.
+    fn read_indexes_ahead(&self, id: PartitionId, mut from: Offset, ahead: &mut Ahead) {
+        let mut bytes = 0;
+        while bytes < ahead.window {
+            let next = self.0.runs.locate_cached(id, from);
+            let Some(found) = next.filter(|it| it.placed.run.bytes >= self.piece_bytes()) else { return };
+            if ahead.indexed < from {
+                ahead.indexed = from;
+                let (reader, from) = (self.clone(), RemoteFrom::Offset(from));
+                self.0.runtime.spawn(async move { _ = reader.index_around(found, from, READ_AHEAD).await });
+            }
+            if has_last(&found.placed.run, ahead.last) {
+                return;
+            }
+            (from, bytes) = (found.placed.run.end_offset, bytes + found.placed.run.bytes);
+        }
+    }
+
+    /// Brings the pieces into the cache that begin within these bytes of the run at `from`. It leaves
+    /// a batch over `piece_max` to its fetch, which has reserved memory for it.
+    async fn read_pieces(
+        self,
+        id: PartitionId,
+        from: Offset,
+        bytes: Range<u64>,
+        piece_max: u64,
+        last: Option<RemoteFrom>,
+    ) -> Option<()> {
+        let found = self.0.runs.locate_cached(id, from)?;
+        self.demand().note(id, found.placed.file);
+        let (part, index) = self.index_around(found, RemoteFrom::Offset(from), READ_AHEAD).await.ok()?;
+        let (object, start) = (found.object, index.first()?[0].position);
+        let count = index.iter().position(|piece| ends_read(piece, last)).map_or(index.len(), |at| at + 1);
+        let pieces =
+            index[..count].iter().filter(|piece| bytes.contains(&piece[0].position.saturating_sub(start)));
+        let pieces = pieces.filter(|piece| bytes_of(piece) <= piece_max);
+        let mut requests = Vec::from_iter(pieces.map(|piece| self.requests_for(&object, &part.run, piece)));
+        requests.retain(|ranges| !self.0.cache.has(part.file, ranges));
+        join_all(Vec::from_iter(
+            requests.iter().map(|ranges| self.0.cache.get(part.file, ranges, READ_AHEAD)),
+        ))
+        .await;
+        Some(())
+    }
+}
