@@ -62,7 +62,7 @@ type Probed = Result<Option<Found>, FetchError>;
 pub(super) fn probe(link: &ShardLink, info: &PartitionInfo) -> impl Future<Output = Probed> + use<> {
     let ask =
         || send(info.id, link, ReadFrom::Offset(Offset(0)), FetchOptions::default(), FetchKind::Probe, false);
-    let asked = (info.config.tiered && info.store_end.is_none()).then(ask);
+    let asked = (info.may_be_stored() && info.store_end.is_none()).then(ask);
     async move { if let Some(asked) = asked { asked.await.map(Some) } else { Ok(None) } }
 }
 

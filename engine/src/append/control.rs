@@ -46,7 +46,7 @@ fn admit_settings(
     if known.config.tiered && !config.tiered && loses_tombstones {
         return Err(ControlError::StaysTiered(id));
     }
-    // Readers in other processes ask the store only for tiered partitions. A broker serves its own.
+    // A reader without the store could not tell that it misses records. A broker allows it, as Kafka does.
     let owns_store = pipeline.mailbox.gate.get().is_some();
     if known.config.tiered && !config.tiered && owns_store && state.has_remote_prefix(id, known) {
         return Err(ControlError::OnlyInStore { partition: id, local_start: known.log_start });

@@ -32,8 +32,8 @@ pub(super) fn missing_tier(state: &State, request: &FetchRequest) -> Option<Fetc
     // Replication and uploads ask for what the disk has, and handle its start themselves.
     let is_reader = !request.past_watermark && !request.for_history;
     let (id, local_start) = (request.partition, partition.log_start);
-    let may_need_tier = || request.in_tiered_range(Offset(0), local_start).is_some();
-    (state.is_start_unknown(id, partition) && is_reader && may_need_tier())
+    let may_need_tier = request.in_tiered_range(Offset(0), local_start).is_some();
+    (is_reader && may_need_tier && state.is_start_unknown(id, partition))
         .then_some(FetchError::NotOnDisk { partition: id, local_start })
 }
 

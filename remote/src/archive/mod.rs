@@ -3,9 +3,11 @@
 //! | file | job |
 //! |---|---|
 //! | `view` | Lets views and read-only engines read through to the store. |
+//! | `stored_ranges` | Tells a view which partitions have records in the store. |
 //! | `bucket` | Reads the store without the data directory. |
 
 mod bucket;
+mod stored_ranges;
 pub(crate) mod view;
 
 pub use bucket::{Archive, ArchiveError};

@@ -4,9 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use thalweg::internal::{OpenArchive, RemoteFetch, RemoteLog, ViewExt, set_default_archive, store_url};
-use thalweg::{AttachError, LogView};
+use thalweg::{AttachError, LogView, Offset};
 
 use super::bucket::open_store;
+use super::stored_ranges::StoredRanges;
 use crate::mutex::lock;
 use crate::store::ObjectStore;
 use crate::threads::Threads;
@@ -94,7 +95,8 @@ impl Source {
     fn opener(self) -> OpenArchive {
         Arc::new(move |data_dir, identity| {
             let (source, data_dir) = (self.clone(), data_dir.to_owned());
-            Arc::new(LazyTier { source, data_dir, identity, started: Mutex::default() })
+            let stored = Mutex::new(StoredRanges::new(data_dir.join(MANIFEST_COPY)));
+            Arc::new(LazyTier { source, data_dir, identity, started: Mutex::default(), stored })
         })
     }
 }
@@ -105,6 +107,7 @@ struct LazyTier {
     data_dir: PathBuf,
     identity: u128,
     started: Mutex<Option<Started>>,
+    stored: Mutex<StoredRanges>,
 }
 
 struct Started {
@@ -155,5 +158,10 @@ impl RemoteLog for LazyTier {
 
     fn expire(&self) {
         lock(&self.started).iter().for_each(|started| started.tier.expire());
+        lock(&self.stored).expire();
+    }
+
+    fn former_start(&self, name: &str, local_start: Offset) -> Option<Offset> {
+        lock(&self.stored).start_before(name, local_start)
     }
 }

@@ -87,8 +87,17 @@ impl Folder {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             files => files?.list(prefix, "", usize::MAX)?,
         };
-        let small = Journal::names(root)?.filter(|name| name.starts_with(prefix));
+        let small = Journal::peek(root)?.into_keys().filter(|name| name.starts_with(prefix));
         Ok(small.chain(files.into_iter().map(|it| it.name)).collect())
+    }
+
+    /// As [`names_in_journaled`](Self::names_in_journaled), with the contents. The store must exist.
+    pub(crate) fn read_journaled(root: &Path, prefix: &str) -> io::Result<Vec<(String, Bytes)>> {
+        let small = Journal::peek(root)?.into_iter().filter(|(name, _)| name.starts_with(prefix));
+        let files = FileStore::open_read_only(root)?;
+        let read = |it: ObjectInfo| files.read(&it.name, None).map(|bytes| (it.name, bytes));
+        let large = files.list(prefix, "", usize::MAX)?.into_iter().map(read);
+        small.map(|(name, object)| Ok((name, object.bytes))).chain(large).collect()
     }
 
     fn with(root: &Path, place: Arc<dyn Objects>) -> io::Result<Self> {

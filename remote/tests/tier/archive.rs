@@ -15,7 +15,8 @@ use thalweg::{
 use thalweg_io::isolation::ran_in_child;
 use thalweg_remote::internal::archive::{Source, open_view_of};
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
-use thalweg_remote::store::{Memory, ObjectStore, Operation, StoreError, StoreFuture};
+use thalweg_remote::store::{Folder, Memory, ObjectStore, Operation, StoreError, StoreFuture};
+use thalweg_remote::tier::Tier;
 use thalweg_remote::{Archive, ArchiveError};
 
 use crate::tier::truth::names;
@@ -403,4 +404,34 @@ fn readers_notice_a_tombstone_that_only_the_store_had() {
     assert!(matches!(open("stopped"), Err(PositionError::MissedTombstones { .. })));
     assert!(matches!(named.next(), Some(Err(PositionError::MissedTombstones { .. }))));
     assert!(matches!(prefixed.next(), Some(Err(PrefixError::MissedTombstones { .. }))));
+}
+
+#[test]
+fn a_view_reads_the_stored_records_of_a_partition_that_is_no_longer_tiered() {
+    let (root, store) = (new_folder(), Arc::new(Memory::default()) as Arc<dyn ObjectStore>);
+    let mut world = World::closed(root.path(), store.clone());
+    world.open_log();
+    // Where a broker keeps its copy of the manifest.
+    let copy = Arc::new(Folder::open_journaled(&world.folder().join("history")).unwrap());
+    world.tier = Some(Tier::start(world.log(), store.clone(), copy, asked(), false).unwrap());
+    world.log().create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
+    offload(&world, 0, 300, 200);
+    world
+        .partition("p")
+        .configure(PartitionConfig { tiered: false, ..world.info("p").config })
+        .wait()
+        .unwrap();
+    let local = world.log().create("local", PartitionConfig::default()).unwrap();
+    world.fill("local", 0, 20);
+    local.trim(Offset(10)).wait().unwrap();
+
+    for is_closed in [false, true] {
+        if is_closed {
+            world.close();
+        }
+        let (view, watched) = view_of(&world.folder(), &store);
+        assert_eq!(view.partition("local").unwrap().read(ReadFrom::Earliest).to_end().records().count(), 10);
+        assert!(watched.0.lock().unwrap().is_empty(), "a partition that was never tiered needs no request");
+        expect_all(&view.partition("p").unwrap(), 0, 300);
+    }
 }

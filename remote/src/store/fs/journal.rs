@@ -46,14 +46,14 @@ impl Journal {
         &self.objects
     }
 
-    /// The names in the journal of `folder`. It needs no lock and no right to write.
-    pub(super) fn names(folder: &Path) -> io::Result<impl Iterator<Item = String> + use<>> {
+    /// The objects in the journal of `folder`. It needs no lock and no right to write.
+    pub(super) fn peek(folder: &Path) -> io::Result<BTreeMap<String, Object>> {
         let mut journal = Journal::new(folder);
         match fs::read(folder.join(FILE)) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             bytes => journal.replay(&bytes?)?,
         }
-        Ok(journal.objects.into_keys())
+        Ok(journal.objects)
     }
 
     /// Reads the records that other writers have appended since the last call.

@@ -7,11 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 
 use super::catalog::Catalog;
 use super::edit::edit_name;
 use super::versions::{Stored, VERSIONS, last_number, load, read_all};
-use crate::store::{Folder, ObjectStore, PutOutcome, StoreError, put_if_absent};
+use crate::store::{Folder, Memory, ObjectStore, PutOutcome, StoreError, put_if_absent};
 use crate::tier::error::TierError;
 
 /// The object that holds the URL of the copied store.
@@ -21,6 +22,19 @@ const PLACE: &str = "store";
 pub(crate) fn last_copied(folder: &Path) -> io::Result<u64> {
     let names = Folder::names_in_journaled(folder, VERSIONS)?;
     Ok(names.iter().filter_map(|name| name.strip_prefix(VERSIONS)?.parse().ok()).max().unwrap_or(0))
+}
+
+/// The root in the copy that another process keeps in `folder`. It may fail while that process writes.
+pub(crate) fn read_copied(folder: &Path) -> Result<Catalog, Box<dyn std::error::Error>> {
+    let (versions, copy) = (Folder::read_journaled(folder, VERSIONS)?, Memory::default());
+    let loading = async {
+        for (name, bytes) in versions {
+            copy.create(&name, bytes).await?;
+        }
+        load(&copy).await
+    };
+    // `load` waits only before a retry, which would find the same.
+    Ok(loading.now_or_never().ok_or("a version is missing")??)
 }
 
 pub(crate) struct CatalogCopy {
