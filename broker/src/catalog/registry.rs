@@ -42,6 +42,8 @@ pub(super) struct Known {
     /// The topic defaults in this broker's configuration. Its cluster's values override them.
     own_defaults: Settings,
     pub by_name: BTreeMap<Arc<str>, Arc<Topic>>,
+    /// The partitions of all topics in `by_name`.
+    partition_count: usize,
     pub names: HashMap<Uuid, Arc<str>>,
     pub named_by_id: HashSet<Uuid>,
     /// The first mode of each topic whose mode has changed, and where its partitions are.
@@ -58,12 +60,18 @@ pub(super) struct Known {
 
 impl Known {
     pub(super) fn partition_count(&self) -> usize {
-        self.by_name.values().map(|topic| topic.partitions.len()).sum()
+        self.partition_count
     }
 
     fn put(&mut self, topic: Arc<Topic>) {
         self.names.insert(topic.id, topic.name.clone());
-        self.by_name.insert(topic.name.clone(), topic);
+        self.partition_count += topic.partitions.len();
+        let before = self.by_name.insert(topic.name.clone(), topic);
+        self.partition_count -= before.map_or(0, |it| it.partitions.len());
+    }
+
+    fn take(&mut self, name: &str) -> Option<Arc<Topic>> {
+        self.by_name.remove(name).inspect(|it| self.partition_count -= it.partitions.len())
     }
 
     fn topic_by_id(&self, id: Uuid) -> Option<&Arc<Topic>> {
@@ -123,7 +131,7 @@ impl Known {
         followed: &mut Followed,
     ) {
         let mut partitions = Vec::new();
-        match self.by_name.remove(name) {
+        match self.take(name) {
             Some(before) if record.as_ref().is_some_and(|it| it.id == before.id) => {
                 partitions.clone_from(&before.partitions)
             }
