@@ -77,6 +77,11 @@ impl Leader {
         })
     }
 
+    /// Acknowledges the retry of a stored batch by its header alone, and refuses any other batch.
+    pub(crate) fn append_oversized(&self, header: &BatchHeader) -> Decision<Guarded> {
+        self.producers().map_or(Decision::Wait, |producers| producers.admit_oversized(header))
+    }
+
     /// Repeats the `offer` of a batch or marker until that no longer has to wait. It has no timeout.
     pub(crate) async fn until_decided<T>(
         &self,

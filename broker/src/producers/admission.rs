@@ -121,6 +121,19 @@ impl Producers {
         }
     }
 
+    /// Decides about a batch whose records were discarded for their size. A retry is still acknowledged: a
+    /// producer that is told of a failure may send the records anew.
+    pub(crate) fn admit_oversized<A>(&self, header: &BatchHeader) -> Decision<A> {
+        let known = self.producers.get(&header.producer_id).filter(|it| it.epoch == header.producer_epoch);
+        match known.and_then(|it| it.batches.on_retry(header.base_sequence, header.count)) {
+            Some(Verdict::Duplicate { base_offset, appended_ms }) => {
+                Decision::Duplicate { base_offset, appended_ms }
+            }
+            Some(_) => Decision::Wait,
+            None => Decision::Refuse(ResponseError::MessageTooLarge),
+        }
+    }
+
     /// Whether the partition has nothing of the producer's epoch that reaches this batch.
     fn is_ahead(&self, header: &BatchHeader) -> bool {
         self.producers.get(&header.producer_id).is_none_or(|known| {

@@ -86,17 +86,21 @@ impl Batches {
         })
     }
 
+    /// The verdict on the retry of a batch that is stored or in flight. None for any other batch.
+    pub(super) fn on_retry(&self, first: i32, count: i32) -> Option<Verdict> {
+        let mut same = self.sent.iter().filter(|sent| (sent.first, sent.count) == (first, count));
+        same.find_map(|sent| match sent.state {
+            State::Appended(Appended { base_offset, appended_ms }) => {
+                Some(Verdict::Duplicate { base_offset, appended_ms })
+            }
+            State::InFlight(_) => Some(Verdict::InFlight),
+            State::Failed => None,
+        })
+    }
+
     /// Takes a batch, or says why not.
     pub(super) fn begin(&mut self, first: i32, count: i32, ticket: u64) -> Result<(), Verdict> {
-        for sent in self.sent.iter().filter(|sent| (sent.first, sent.count) == (first, count)) {
-            match sent.state {
-                State::Appended(Appended { base_offset, appended_ms }) => {
-                    return Err(Verdict::Duplicate { base_offset, appended_ms });
-                }
-                State::InFlight(_) => return Err(Verdict::InFlight),
-                State::Failed => {}
-            }
-        }
+        self.on_retry(first, count).map_or(Ok(()), Err)?;
         if self.sent.iter().any(|sent| sent.state == State::Failed) {
             return Err(Verdict::InFlight);
         }

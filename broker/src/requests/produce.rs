@@ -59,6 +59,8 @@ pub(crate) struct Producing {
     waiting: Vec<(Slot, Arc<Leader>, Validated)>,
     submitted: Vec<Submitted>,
     acks: i16,
+    /// The request's size, if its records were discarded.
+    oversized: Option<u32>,
     /// The engine's limit, which may be below a topic's.
     batch_bytes_max: u32,
     deadline: Instant,
@@ -106,7 +108,7 @@ impl State {
 }
 
 /// Validates and submits every batch that can be without waiting. `oversized` is the size of a request whose
-/// records were discarded, and are all refused.
+/// records were discarded. Only its retries of stored batches succeed.
 pub(crate) fn begin(call: &Call, request: &ProduceRequest, oversized: Option<u32>) -> Producing {
     let (now, timeout) =
         (Instant::now(), Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)));
@@ -118,6 +120,7 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest, oversized: Option<u32
         waiting: Vec::new(),
         submitted: Vec::with_capacity(1),
         acks: request.acks,
+        oversized,
         batch_bytes_max: call.broker.log.limits().batch_bytes_max,
         deadline: now + timeout.max(TIMEOUT_MIN),
         commit_by: now + timeout.max(COMMIT_TIMEOUT_MIN),
@@ -140,7 +143,10 @@ pub(crate) fn begin(call: &Call, request: &ProduceRequest, oversized: Option<u32
             let header = BatchHeader::read(&bytes).ok();
             let slot = Slot { place: (topic_at, at), end: header.as_ref().and_then(Boundary::after) };
             let found = topic.as_ref().map_err(Refusal::clone).and_then(|topic| {
-                oversized.map_or(Ok(()), |bytes| Err(too_large(call, bytes)))?;
+                // After an error a transaction is aborted, so its records cannot be stored twice.
+                if !header.as_ref().is_some_and(|it| it.is_idempotent() && !it.is_transactional()) {
+                    oversized.map_or(Ok(()), |bytes| Err(too_large(call, bytes)))?;
+                }
                 let partition = topic.led(part.index).map_err(Refusal::of)?;
                 if request.acks == -1 {
                     partition.check_can_commit().map_err(Refusal::of)?;
@@ -247,7 +253,12 @@ impl Producing {
         budget: &mut usize,
     ) {
         self.response.at(slot).log_start_offset = partition.log_start_min();
-        match if self.needs_turn { Ok(None) } else { validate(&bytes, &policy, &partition.clock, budget) } {
+        let validated = match self.oversized.and_then(|_| BatchHeader::read(&bytes).ok()) {
+            Some(header) => Ok(Some(Validated { header, bytes: bytes.clone() })),
+            None if self.needs_turn => Ok(None),
+            None => validate(&bytes, &policy, &partition.clock, budget),
+        };
+        match validated {
             Ok(Some(batch)) => {
                 if !self.offer(call, slot, partition, &batch) {
                     self.waiting.push((slot, partition.clone(), batch));
@@ -289,7 +300,10 @@ impl Producing {
                 return true;
             }
             Decision::Refuse(error) => {
-                self.response.fail(call, slot, error);
+                match self.oversized {
+                    Some(bytes) => self.response.refuse(call, slot, too_large(call, bytes)),
+                    None => self.response.fail(call, slot, error),
+                }
                 return true;
             }
         };
@@ -302,6 +316,9 @@ impl Producing {
 
     fn decide(&self, call: &Call, slot: Slot, leader: &Arc<Leader>, batch: &Validated) -> Decision<Guarded> {
         let Validated { header, bytes } = batch;
+        if self.oversized.is_some() {
+            return leader.append_oversized(header);
+        }
         let verified = match self.verified.filter(|_| header.is_transactional()) {
             None if leader.needs_verification(header) => return Decision::Wait,
             None => None,

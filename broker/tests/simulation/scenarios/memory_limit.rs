@@ -170,6 +170,30 @@ fn a_request_over_the_lowered_limit_is_refused_and_its_connection_goes_on() {
 }
 
 #[test]
+fn a_retry_in_a_request_over_the_lowered_limit_is_acknowledged() {
+    simulate(limited(), async |sim| {
+        sim.create_topic("t", 2, &[UNLIMITED]).await;
+        sim.produce("t", 0, &["first"]).await;
+        let mut producer = Producer::idempotent(&sim).await;
+        let mut batch = producer.batch("t", 0, &["retried"]);
+        assert_eq!(sim.send_to(1, &batch).await, Ok(1));
+        let huge = producer.batch("t", 1, &["huge~4000000"]).request.topic_data.remove(0).partition_data;
+        batch.request.topic_data[0].partition_data.extend(huge);
+        // After a restart the producer's state has to be loaded first.
+        for _ in 0..2 {
+            let response = sim.call(1, &batch.request, 11).await.unwrap();
+            let partitions = response.responses[0].partition_responses.iter();
+            let results = Vec::from_iter(partitions.map(|it| check(it.error_code).map(|()| it.base_offset)));
+            assert_eq!(results, [Ok(1), Err(MessageTooLarge)]);
+            sim.stop(1).await;
+            sim.start(1).await;
+            sim.healthy().await;
+        }
+        assert_eq!(sim.read("t", 0, Uncommitted).await, ["first", "retried"]);
+    });
+}
+
+#[test]
 fn partitions_over_the_bound_are_refused_and_existing_ones_are_served() {
     for setup in [Setup::single(), Setup::cluster(3)] {
         simulate(setup.with(|it| it.broker.limits.partitions_max = 10), async |sim| {
