@@ -90,8 +90,7 @@ impl Replica {
 
 impl Partition {
     /// The partition as a [`Replica`]. If it is not one yet, it becomes one permanently, with its high
-    /// watermark at its flushed end, and the data directory is raised to format version 2, which older builds
-    /// refuse.
+    /// watermark at its flushed end.
     pub fn to_replica(&self) -> OpeningReplica {
         let partition = self.clone();
         OpeningReplica::new(async { Ok(partition) })
