@@ -62,7 +62,9 @@ type Probed = Result<Option<Found>, FetchError>;
 pub(super) fn probe(link: &ShardLink, info: &PartitionInfo) -> impl Future<Output = Probed> + use<> {
     let ask =
         || send(info.id, link, ReadFrom::Offset(Offset(0)), FetchOptions::default(), FetchKind::Probe, false);
-    let asked = (info.may_be_stored() && info.store_end.is_none()).then(ask);
+    // A partition keeps its records in the store when its tiering is turned off.
+    let may_be_stored = info.config.tiered || info.local_start > Offset(0);
+    let asked = (may_be_stored && info.store_end.is_none()).then(ask);
     async move { if let Some(asked) = asked { asked.await.map(Some) } else { Ok(None) } }
 }
 

@@ -162,13 +162,6 @@ pub struct PartitionInfo {
     pub tombstones_end: Offset,
 }
 
-impl PartitionInfo {
-    /// Whether the store may have records of the partition, which need not be tiered any more.
-    pub(crate) fn may_be_stored(&self) -> bool {
-        self.config.tiered || self.log_start < self.local_start
-    }
-}
-
 /// A sealed segment that is unreadable or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("shard-{shard}/{0:016x}.log, {flaw}; run `thalweg verify` to check for more corruption", .file.0)]

@@ -26,10 +26,10 @@ pub trait RemoteLog: Send + Sync + 'static {
     /// Tells a log that only reads the store to look for changes before its next fetch.
     fn expire(&self) {}
 
-    /// For a log that only reads the store: where the stored records of a partition that is no longer tiered
-    /// start, if they reach `local_start`. It must send no request: most partitions were never tiered.
-    fn former_start(&self, _name: &str, _local_start: Offset) -> Option<Offset> {
-        None
+    /// For a log that only reads the store: whether that has the records just before `local_start`, although
+    /// the partition is no longer tiered. It must send no request: most partitions were never tiered.
+    fn has_records_before(&self, _partition: PartitionId, _local_start: Offset) -> bool {
+        false
     }
 
     /// Starts to remove records for [`Partition::trim`](crate::Partition::trim). As [`fetch`](Self::fetch),

@@ -135,7 +135,7 @@ pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionIn
         id,
         name: partition.name.to_string(),
         config: PartitionConfig { stated: Stated::default(), ..*partition.config },
-        log_start: state.former_start(partition).unwrap_or_else(|| state.first_offset(id, partition)),
+        log_start: state.first_offset(id, partition),
         local_start: partition.log_start,
         flushed: partition.flushed,
         log_end: partition.log_end,

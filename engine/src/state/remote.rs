@@ -26,18 +26,16 @@ impl State {
 
     /// Whether tiered storage may have records before those on disk, and has not said which.
     pub(crate) fn is_start_unknown(&self, id: PartitionId, partition: &Partition) -> bool {
-        (partition.config.tiered || self.former_start(partition).is_some())
+        self.may_be_stored(id, partition)
             && partition.log_start > Offset(0)
             && self.remote_log.is_none()
             && !self.remote_ranges.contains_key(&id)
     }
 
-    /// Where a partition of a read-only log starts, if it has kept records in the store after its tiering
-    /// was turned off.
-    pub(crate) fn former_start(&self, partition: &Partition) -> Option<Offset> {
-        let archive = self.archive.as_ref()?;
-        let is_possible = !partition.config.tiered && partition.log_start > Offset(0);
-        is_possible.then(|| archive.former_start(&partition.name, partition.log_start))?
+    /// Whether the partition is tiered, or a read-only log knows that it has left records in the store.
+    pub(crate) fn may_be_stored(&self, id: PartitionId, partition: &Partition) -> bool {
+        let archive = self.archive.as_ref().filter(|_| partition.log_start > Offset(0));
+        partition.config.tiered || archive.is_some_and(|it| it.has_records_before(id, partition.log_start))
     }
 
     /// Whether readers get the partition's oldest records from tiered storage.

@@ -8,54 +8,50 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Instant;
 
-use thalweg::Offset;
+use thalweg::{Offset, PartitionId};
 
 use crate::tier::manifest::local_copy::{last_copied, read_copied};
-use crate::tier::read_only::{MANIFEST_AGE_MAX, is_latest};
+use crate::tier::read_only::MANIFEST_AGE_MAX;
 
-/// The offsets that the store has of each partition, by name.
+/// The offsets that the store has of each partition.
 pub(super) struct StoredRanges {
     /// The folder of the manifest's copy.
     folder: PathBuf,
+    /// The log's identity. The manifest has the partition ids of its owner.
+    identity: u128,
     checked_at: Option<Instant>,
     /// The version that `ranges` is from. None until the copy has been read.
     version: Option<u64>,
-    ranges: HashMap<String, Range<Offset>>,
+    ranges: HashMap<PartitionId, Range<Offset>>,
 }
 
 impl StoredRanges {
     /// It reads nothing yet.
-    pub(super) fn new(folder: PathBuf) -> StoredRanges {
-        StoredRanges { folder, checked_at: None, version: None, ranges: HashMap::new() }
+    pub(super) fn new(folder: PathBuf, identity: u128) -> StoredRanges {
+        StoredRanges { folder, identity, checked_at: None, version: None, ranges: HashMap::new() }
     }
 
-    /// Where the partition's stored records start, if they precede `local_start` without a gap.
-    pub(super) fn start_before(&mut self, name: &str, local_start: Offset) -> Option<Offset> {
+    /// Whether the partition's stored records may precede `local_start` without a gap.
+    pub(super) fn has_records_before(&mut self, partition: PartitionId, local_start: Offset) -> bool {
         if self.checked_at.is_none_or(|at| at.elapsed() >= MANIFEST_AGE_MAX) {
-            // The writer may delete a version just as it is read.
+            // The writer may replace the versions just as they are read.
             if let Err(error) = self.reload().or_else(|_| self.reload()) {
                 tracing::warn!(folder = %self.folder.display(), %error, "cannot read the manifest's copy");
             }
             self.checked_at = Some(Instant::now());
         }
-        if self.version.is_none() {
-            // Only the store can tell.
-            return Some(Offset(0));
-        }
-        self.ranges.get(name).filter(|it| it.start < local_start && local_start <= it.end).map(|it| it.start)
-    }
-
-    /// Makes the next question look for a new version.
-    pub(super) fn expire(&mut self) {
-        self.checked_at = None;
+        let precedes = |range: &Range<Offset>| range.start < local_start && local_start <= range.end;
+        // Without the copy, only the store can tell.
+        self.version.is_none() || self.ranges.get(&partition).is_some_and(precedes)
     }
 
     fn reload(&mut self) -> Result<(), Box<dyn std::error::Error>> {
         let last = last_copied(&self.folder)?;
         if last > 0 && self.version != Some(last) {
             let root = read_copied(&self.folder)?;
-            let latest = root.partitions.values().filter(|it| is_latest(&root, it));
-            self.ranges = latest.map(|it| (it.meta.name.clone(), it.meta.start..it.end())).collect();
+            let ids = root.partitions.values().map(|it| it.meta.id).filter(|_| root.owner == self.identity);
+            let range = |id| root.of_id(id).map(|it| (id, it.meta.start..it.end()));
+            self.ranges = ids.filter_map(range).collect();
         }
         self.version = Some(last);
         Ok(())

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use thalweg::internal::{OpenArchive, RemoteFetch, RemoteLog, ViewExt, set_default_archive, store_url};
-use thalweg::{AttachError, LogView, Offset};
+use thalweg::{AttachError, LogView, Offset, PartitionId};
 
 use super::bucket::open_store;
 use super::stored_ranges::StoredRanges;
@@ -95,7 +95,7 @@ impl Source {
     fn opener(self) -> OpenArchive {
         Arc::new(move |data_dir, identity| {
             let (source, data_dir) = (self.clone(), data_dir.to_owned());
-            let stored = Mutex::new(StoredRanges::new(data_dir.join(MANIFEST_COPY)));
+            let stored = Mutex::new(StoredRanges::new(data_dir.join(MANIFEST_COPY), identity));
             Arc::new(LazyTier { source, data_dir, identity, started: Mutex::default(), stored })
         })
     }
@@ -158,10 +158,9 @@ impl RemoteLog for LazyTier {
 
     fn expire(&self) {
         lock(&self.started).iter().for_each(|started| started.tier.expire());
-        lock(&self.stored).expire();
     }
 
-    fn former_start(&self, name: &str, local_start: Offset) -> Option<Offset> {
-        lock(&self.stored).start_before(name, local_start)
+    fn has_records_before(&self, partition: PartitionId, local_start: Offset) -> bool {
+        lock(&self.stored).has_records_before(partition, local_start)
     }
 }

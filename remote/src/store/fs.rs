@@ -97,6 +97,9 @@ impl Folder {
         let files = FileStore::open_read_only(root)?;
         let read = |it: ObjectInfo| files.read(&it.name, None).map(|bytes| (it.name, bytes));
         let large = files.list(prefix, "", usize::MAX)?.into_iter().map(read);
+        // The writer may have deleted some since the listing.
+        let large =
+            large.filter(|it| !it.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound));
         small.map(|(name, object)| Ok((name, object.bytes))).chain(large).collect()
     }
 

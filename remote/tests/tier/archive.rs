@@ -433,5 +433,9 @@ fn a_view_reads_the_stored_records_of_a_partition_that_is_no_longer_tiered() {
         assert_eq!(view.partition("local").unwrap().read(ReadFrom::Earliest).to_end().records().count(), 10);
         assert!(watched.0.lock().unwrap().is_empty(), "a partition that was never tiered needs no request");
         expect_all(&view.partition("p").unwrap(), 0, 300);
+
+        let without_store = LogView::open(world.folder()).unwrap().partition("p").unwrap();
+        assert_eq!(without_store.info().wait().unwrap().log_start, Offset(200));
+        expect(without_store.read(at(200)), 200..300);
     }
 }

@@ -203,7 +203,7 @@ impl Attachment {
 
     /// Whether a new fetch at `from` goes to the store, which may take half a minute during an outage.
     pub(super) fn needs_store(&self, from: Offset) -> bool {
-        self.found.info.may_be_stored() && !self.is_waiting && from < self.found.watermarks.local_start()
+        self.found.may_be_stored && !self.is_waiting && from < self.found.watermarks.local_start()
     }
 
     /// The batches at `from`, which the view has.

@@ -84,7 +84,7 @@ impl ChangeFeed {
                     local_start: it.log_start,
                     end: it.flushed,
                     tombstones_end: it.tombstones_end,
-                    is_tiered: it.config.tiered || state.former_start(it).is_some(),
+                    is_tiered: state.may_be_stored(id, it),
                     is_compacted: it.is_compacted(),
                     point: live.history_point(&state, id, it.flushed).unwrap_or_default(),
                 });

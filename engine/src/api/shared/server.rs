@@ -45,6 +45,7 @@ pub(in crate::api) struct Described {
     pub watermarks: Watermarks,
     pub is_replica: bool,
     pub is_compacted: bool,
+    pub may_be_stored: bool,
     /// Why the partition may have more records than the view shows.
     pub shortfall: Option<FetchError>,
     pub history: History,
@@ -362,6 +363,7 @@ impl Server {
             let core = self.failure_of(shard).is_none().then(|| &self.shards[shard].core)?;
             let (info, mut state) = (describe(&core.state, id)?, core.state_mut());
             let shortfall = state.view_shortfall(id);
+            let may_be_stored = state.may_be_stored(id, state.partitions.get(id)?);
             let found = state.partitions.get_mut(id)?;
             Some(Described {
                 partition: Partition::new(id, found.name.clone(), self.log.links()[shard].clone()),
@@ -369,6 +371,7 @@ impl Server {
                 watermarks: found.extent(),
                 is_replica: found.replica.is_some(),
                 is_compacted: found.is_compacted(),
+                may_be_stored,
                 shortfall,
                 history: self.history(id),
                 revision: self.live.revision,
