@@ -164,6 +164,12 @@ impl BatchHeader {
     pub fn has_append_time(&self) -> bool {
         self.attributes & LOG_APPEND_TIME != 0
     }
+
+    /// The header with the timestamp type of its topic.
+    pub(crate) fn with_append_time(self, append_time: bool) -> BatchHeader {
+        let flag = if append_time { LOG_APPEND_TIME } else { 0 };
+        BatchHeader { attributes: self.attributes & !LOG_APPEND_TIME | flag, ..self }
+    }
 }
 
 fn field<const N: usize>(header: &[u8; HEADER_BYTES], at: usize) -> [u8; N] {

@@ -79,7 +79,14 @@ impl Leader {
 
     /// Acknowledges the retry of a stored batch by its header alone, and refuses any other batch.
     pub(crate) fn append_oversized(&self, header: &BatchHeader) -> Decision<Guarded> {
-        self.producers().map_or(Decision::Wait, |producers| producers.admit_oversized(header))
+        let decision = self.producers().map_or(Decision::Wait, |producers| producers.admit_oversized(header));
+        match decision {
+            // An earlier attempt may be waiting on an abandoned connection, and would then be stored.
+            Decision::Refuse(_) if self.wal().admission() == Admission::Wait || self.is_sealed() => {
+                Decision::Hold(ResponseError::NotEnoughReplicas)
+            }
+            decision => decision,
+        }
     }
 
     /// Repeats the `offer` of a batch or marker until that no longer has to wait. It has no timeout.

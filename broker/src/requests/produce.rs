@@ -254,7 +254,10 @@ impl Producing {
     ) {
         self.response.at(slot).log_start_offset = partition.log_start_min();
         let validated = match self.oversized.and_then(|_| BatchHeader::read(&bytes).ok()) {
-            Some(header) => Ok(Some(Validated { header, bytes: bytes.clone() })),
+            Some(header) => Ok(Some(Validated {
+                header: header.with_append_time(policy.append_time),
+                bytes: bytes.clone(),
+            })),
             None if self.needs_turn => Ok(None),
             None => validate(&bytes, &policy, &partition.clock, budget),
         };
@@ -295,7 +298,7 @@ impl Producing {
             }
             Decision::Wait => return false,
             Decision::Hold(error) => {
-                let why = "the producer's previous batch was refused; retry both";
+                let why = "an earlier batch of the producer was refused or may still be waiting; retry";
                 self.response.send_back(call, slot, Refusal::new(error, why));
                 return true;
             }
