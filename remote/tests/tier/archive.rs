@@ -434,8 +434,11 @@ fn a_view_reads_the_stored_records_of_a_partition_that_is_no_longer_tiered() {
         assert!(watched.0.lock().unwrap().is_empty(), "a partition that was never tiered needs no request");
         expect_all(&view.partition("p").unwrap(), 0, 300);
 
-        let without_store = LogView::open(world.folder()).unwrap().partition("p").unwrap();
-        assert_eq!(without_store.info().wait().unwrap().log_start, Offset(200));
-        expect(without_store.read(at(200)), 200..300);
+        // A broker's directory does not record the URL of its store.
+        let view = open_view_of(&world.folder(), Source::Recorded).unwrap();
+        let p = view.partition("p").unwrap();
+        assert_eq!(p.info().wait().unwrap().log_start, Offset(200));
+        assert!(matches!(p.read(ReadFrom::Earliest).next(), Some(Err(FetchError::NotOnDisk { .. }))));
+        expect(p.read(at(200)), 200..300);
     }
 }
