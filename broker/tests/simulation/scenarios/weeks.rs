@@ -82,9 +82,10 @@ impl Topic {
 }
 
 /// Whether the bucket has at most 1.3 times the retained bytes, besides the padded objects of the metadata
-/// log, which wait until `merge_fan_in` of them are in one size tier.
+/// log. Those wait until `merge_fan_in` of them are in one size tier, or half as many again if one has twice
+/// the size of the others.
 fn is_small(sim: &Sim, retained: usize) -> bool {
-    let waiting_max = SIZE_TIERS * (TierConfig::default().merge_fan_in as usize - 1);
+    let waiting_max = SIZE_TIERS * TierConfig::default().merge_fan_in as usize * 3 / 2;
     // A stateless broker stores the time in its metadata, which gets a checkpoint once it has 33 objects.
     let metadata_max = if sim.kind() == Kind::Stateless { 33 } else { 0 };
     let sizes = store::sizes("segment/").into_iter();
