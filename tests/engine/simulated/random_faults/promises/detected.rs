@@ -78,6 +78,12 @@ fn lives_on(world: &mut World<'_>, disk: &SimDisk, mut shard: OwnedShard, sound:
     disk.clear_faults();
     disk.kill();
     drop(shard);
+    // An index file stands in for the footers of its segments only until one of those segments is removed.
+    let harmed = what.split(':').next().unwrap_or_default();
+    let refusal = simulated::open(&disk.snapshot(), &world.config()).err().map(|it| it.to_string());
+    if refusal.is_some_and(|it| it.contains(harmed) && it.contains("segment footer")) {
+        return world.counted.detected += 1;
+    }
     let (_, again) = look(disk, &world.config(), &format!("I14: {what}, and opened again"));
     for (name, look) in sound {
         let Some(damaged) = again.get(name) else { panic!("I14: {what}: {name} is gone later") };
