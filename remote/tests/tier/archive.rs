@@ -416,14 +416,19 @@ fn a_view_reads_the_stored_records_of_a_partition_that_is_no_longer_tiered() {
     world.tier = Some(Tier::start(world.log(), store.clone(), copy, asked(), false).unwrap());
     world.log().create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
     offload(&world, 0, 300, 200);
-    world
-        .partition("p")
-        .configure(PartitionConfig { tiered: false, ..world.info("p").config })
-        .wait()
-        .unwrap();
+    let untiered = PartitionConfig { tiered: false, ..world.info("p").config };
+    world.partition("p").configure(untiered).wait().unwrap();
     let local = world.log().create("local", PartitionConfig::default()).unwrap();
     world.fill("local", 0, 20);
     local.trim(Offset(10)).wait().unwrap();
+
+    // A broker's directory does not record the URL of its store.
+    let view = open_view_of(&world.folder(), Source::Recorded).unwrap();
+    let p = view.partition("p").unwrap();
+    assert_eq!(p.info().wait().unwrap().log_start, Offset(200));
+    assert!(matches!(p.read(ReadFrom::Earliest).next(), Some(Err(FetchError::NotOnDisk { .. }))));
+    expect(p.read(at(200)), 200..300);
+    drop((p, view));
 
     for is_closed in [false, true] {
         if is_closed {
@@ -433,12 +438,5 @@ fn a_view_reads_the_stored_records_of_a_partition_that_is_no_longer_tiered() {
         assert_eq!(view.partition("local").unwrap().read(ReadFrom::Earliest).to_end().records().count(), 10);
         assert!(watched.0.lock().unwrap().is_empty(), "a partition that was never tiered needs no request");
         expect_all(&view.partition("p").unwrap(), 0, 300);
-
-        // A broker's directory does not record the URL of its store.
-        let view = open_view_of(&world.folder(), Source::Recorded).unwrap();
-        let p = view.partition("p").unwrap();
-        assert_eq!(p.info().wait().unwrap().log_start, Offset(200));
-        assert!(matches!(p.read(ReadFrom::Earliest).next(), Some(Err(FetchError::NotOnDisk { .. }))));
-        expect(p.read(at(200)), 200..300);
     }
 }
