@@ -1,6 +1,8 @@
 //! Reads that come back wrong: from another block, with a wrong bit, or short.
 
-use thalweg::OpenError;
+use std::ops::Range;
+
+use thalweg::{AppendError, OpenError, Partition, Record};
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
 
@@ -116,6 +118,18 @@ fn a_device_that_misreads_all_the_time_is_named_and_nothing_is_dropped() {
     });
 }
 
+/// After several failed seals in a row, a full WAL refuses appends until a seal succeeds.
+async fn append_when_accepted(host: &mut Sim, partition: &Partition, values: Range<u64>) {
+    for _ in 0..100 {
+        let records = Vec::from_iter(values.clone().map(|at| Record::new(value(at))));
+        match host.try_append(partition, records).await {
+            Err(AppendError::WalFull { .. }) => host.pause(1000).await,
+            appended => return assert!(appended.is_ok(), "{appended:?}"),
+        }
+    }
+    panic!("sealing has not recovered");
+}
+
 #[test]
 fn a_misread_while_sealing_puts_no_batch_in_anothers_place() {
     on_disks(async |mut host| {
@@ -125,8 +139,8 @@ fn a_misread_while_sealing_puts_no_batch_in_anothers_place() {
         let mut random = SimRandom::new(host.disk.trace_hash(), "misreads");
         for batch in 0..400 {
             // Batches of both begin at the same byte of their blocks, with the same offsets.
-            host.append(&q, value(batch * 4)).await;
-            fill(&mut host, &p, batch * 4, 1).await;
+            append_when_accepted(&mut host, &q, batch * 4..batch * 4 + 1).await;
+            append_when_accepted(&mut host, &p, batch * 4..batch * 4 + 4).await;
             if random.chance(0.2) {
                 host.disk.plan(FaultRule::new(OpKind::Read, Effect::Misdirect).on(".log"));
             }
