@@ -148,6 +148,11 @@ impl AppenderStatus {
         self.is_stopped().then(|| lock(&self.outcome).stop.as_ref().map(|(from, _)| *from)).flatten()
     }
 
+    /// Whether a running shard has refused some of its records.
+    pub(crate) fn is_refused(&self) -> bool {
+        matches!(lock(&self.outcome).stop, Some((_, AppendError::AppenderStopped { .. })))
+    }
+
     /// Ends the appender at `from`, unless it already ends there or earlier.
     fn stop(&self, from: Offset, error: AppendError) {
         self.stop_with(lock(&self.outcome), from, |_| error);

@@ -248,7 +248,8 @@ impl Appender {
     /// Takes the offset back if the shard has stopped the appender without this record.
     #[cold]
     fn check_taken(&mut self, offset: Offset) -> Result<Offset, AppendError> {
-        if self.status.missing_from().is_some_and(|from| offset < from) {
+        // If a refusal's only record were taken back, a later flush would succeed. The next call reports it.
+        if self.status.is_refused() || self.status.missing_from().is_some_and(|from| offset < from) {
             return Ok(offset);
         }
         self.end = offset;
