@@ -248,7 +248,7 @@ impl Appender {
     /// Takes the offset back if the shard has stopped the appender without this record.
     #[cold]
     fn check_taken(&mut self, offset: Offset) -> Result<Offset, AppendError> {
-        // If a refusal's only record were taken back, a later flush would succeed. The next call reports it.
+        // A refused record keeps its offset, or a later flush would succeed. The next call reports it.
         if self.status.is_refused() || self.status.missing_from().is_some_and(|from| offset < from) {
             return Ok(offset);
         }
@@ -261,5 +261,29 @@ impl Appender {
 impl std::fmt::Debug for Appender {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Appender({}, end {})", self.status.partition, self.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::ShardId;
+    use crate::{Config, Engine};
+
+    #[test]
+    fn a_flush_fails_if_the_shard_refused_a_record_before_its_append_returned() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(Config::small(dir.path())).unwrap();
+        let mut appender = engine.create("ticks", Default::default()).unwrap().appender().unwrap();
+        // The steps of `hand_over`, with the refusal before its last check.
+        let offset = appender.end;
+        appender.end = offset.plus(1);
+        appender.status.set_end(appender.end);
+        appender.status.refuse(offset, &AppendError::OutOfSpace { shard: ShardId(0) });
+        assert_eq!(appender.check_taken(offset), Ok(offset));
+
+        let error = appender.close().unwrap_err();
+        assert!(matches!(error, AppendError::AppenderStopped { missing_from, .. } if missing_from == offset));
+        engine.close().unwrap();
     }
 }
