@@ -47,7 +47,7 @@ def clients(home, full, only=""):
         kcat = output("kcat", "-V").split("Version ")[1].split()[0]
         found[f"kcat {kcat}"] = [python, str(HERE / "drivers/kcat.py")]
     for name, file in [("kafkajs", "kafkajs.mjs"), ("@platformatic/kafka", "platformatic.mjs")]:
-        if is_installed(name, shutil.which("node") and (modules / name).exists(), "Node and npm"):
+        if is_installed(name, shutil.which("node") and (modules / name).exists(), "Node 26 and npm"):
             version = json.loads((modules / name / "package.json").read_text())["version"]
             found[f"{name} {version}"] = ["node", str(HERE / "drivers" / file), str(modules)]
     built = [("Sarama", "sarama/driver", "Debian's packages", [str(home / "sarama/driver")])]

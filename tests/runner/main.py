@@ -45,8 +45,8 @@ PREPARED = {
     "thalweg": [], "arrow": ["venv"], "polars": ["venv"], "minio": [], "stores": ["venv"],
     "clients": ["venv"],
 }
-#: Without one of these tools, only the clients and stores that use it are skipped.
-OPTIONAL = {"stores": ["npm"], "clients": ["npm", "kcat", "xz"]}
+#: Without one of these tools, only the clients that use it are skipped. Debian has no recent enough Node.
+OPTIONAL = {"clients": ["kcat", "xz"]}
 
 
 def set_environment(tier: str) -> None:
