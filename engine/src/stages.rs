@@ -5,7 +5,6 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
-use smallvec::smallvec;
 use thalweg_io::sim::SimDisk;
 use thalweg_io::{BLOCK, Region, View, Wake};
 
@@ -91,7 +90,7 @@ impl Letter {
         let budget = part.bytes_max;
         let reply = AppendReply::One(Arc::new(Slot::new()));
         Letter(Request::Append(AppendRequest {
-            parts: smallvec![part],
+            parts: [part].into(),
             ack: Ack::Flushed,
             reply,
             budget,

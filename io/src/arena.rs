@@ -108,7 +108,7 @@ impl Arena {
         let without_last = |idle: u64| {
             (idle.count_ones() > self.idle_max.load(Ordering::Relaxed)).then(|| idle & !(1 << idle.ilog2()))
         };
-        while let Ok(idle) = self.idle.fetch_update(Ordering::Relaxed, Ordering::Relaxed, without_last) {
+        while let Ok(idle) = self.idle.try_update(Ordering::Relaxed, Ordering::Relaxed, without_last) {
             self.release(idle.ilog2() as usize);
         }
     }

@@ -20,10 +20,11 @@
 //! This crate serves Thalweg's own crates. Only the names that the examples of `thalweg` use are stable.
 
 // The compiler continues after `compile_error!`, so the modules are left out too: their errors would hide it.
-cfg_if::cfg_if! {
-    if #[cfg(not(target_os = "linux"))] {
+cfg_select! {
+    not(target_os = "linux") => {
         compile_error!("Thalweg runs only on Linux. Build it in a Linux container or virtual machine.");
-    } else {
+    }
+    _ => {
         pub mod allocations;
         mod any_backend;
         mod arena;

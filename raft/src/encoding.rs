@@ -12,7 +12,7 @@ use crate::{Error, Result};
 pub(crate) const FRAME_BYTES_MAX: u64 = 64 << 20;
 
 pub(crate) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(value).expect("these types have no map or sequence of unknown length").into()
+    postcard::to_vec(value).expect("these types have no map or sequence of unknown length").into()
 }
 
 /// Decodes a value that fills `bytes`.
@@ -20,7 +20,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T>
     match postcard::take_from_bytes(bytes) {
         Ok((value, [])) => Ok(value),
         Ok((_, rest)) => Err(Error::CorruptRecord(format!("{what}: {} bytes follow its end", rest.len()))),
-        Err(error) => Err(Error::CorruptRecord(format!("{what}: {error}"))),
+        Err(error) => Err(Error::CorruptRecord(format!("{what} cannot be decoded: {error:?}"))),
     }
 }
 

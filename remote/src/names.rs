@@ -49,7 +49,6 @@ struct Known {
 }
 
 /// Asks the system's resolver.
-#[must_use]
 pub fn system_lookup(host: &str) -> Lookup {
     let host = host.to_owned();
     Box::pin(async move { spawn_blocking(move || Ok((host, 0).to_socket_addrs()?.collect())).await? })

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
-use kafka_protocol::protocol::{Message, Request, VersionRange};
+use kafka_protocol::protocol::{Request, VersionRange};
+
+use crate::protocol::Api;
 
 /// The versions of each request that a broker knows.
 #[derive(Clone, Debug, Default)]
@@ -27,9 +29,11 @@ impl Versions {
     }
 }
 
-/// The versions that we can ask in and whose answers we can read.
+/// The codec's versions, up to the last that our broker serves. The client is tested with no later one, and
+/// those may need other fields, such as a topic's id in place of its name.
 pub(super) fn ours<R: Request>() -> VersionRange {
-    R::VERSIONS.intersect(&<R::Response as Message>::VERSIONS)
+    let max = Api::of(R::KEY).map_or(i16::MAX, |api| *api.served.end());
+    R::VERSIONS.intersect(&VersionRange { min: 0, max })
 }
 
 /// A range of versions as people read it.
@@ -48,7 +52,9 @@ pub(super) fn name<R: Request>() -> String {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::{CreateTopicsRequest, OffsetFetchRequest};
+    use kafka_protocol::messages::{
+        CreateTopicsRequest, OffsetCommitRequest, OffsetFetchRequest, TxnOffsetCommitRequest,
+    };
 
     use super::*;
 
@@ -61,11 +67,16 @@ mod tests {
     #[test]
     fn the_highest_version_that_both_know_is_taken() {
         check::<CreateTopicsRequest>((0, 4), Ok(4));
-        check::<CreateTopicsRequest>((5, 99), Ok(CreateTopicsRequest::VERSIONS.max));
+        check::<CreateTopicsRequest>((5, 99), Ok(7));
         check::<CreateTopicsRequest>((0, 1), Err("versions 0 to 1"));
         check::<CreateTopicsRequest>((99, 99), Err("version 99"));
         assert_eq!(Versions::default().pick::<CreateTopicsRequest>(), Err("none".to_owned()));
-        // The answer is known in one more version than the question.
-        check::<OffsetFetchRequest>((1, 10), Ok(OffsetFetchRequest::VERSIONS.max));
+    }
+
+    #[test]
+    fn no_version_is_taken_that_leaves_out_the_names_of_topics() {
+        check::<OffsetCommitRequest>((2, 10), Ok(9));
+        check::<OffsetFetchRequest>((1, 10), Ok(9));
+        check::<TxnOffsetCommitRequest>((0, 6), Ok(5));
     }
 }

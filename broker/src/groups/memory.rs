@@ -66,7 +66,7 @@ impl Share {
     pub(crate) fn grow(&mut self, bytes: u64) -> bool {
         let Memory { used, bytes_max, full } = &*self.memory;
         let grown = |used: u64| used.checked_add(bytes).filter(|used| used <= bytes_max);
-        let fits = bytes == 0 || used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
+        let fits = bytes == 0 || used.try_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
         if fits {
             self.bytes += bytes;
         } else if !full.swap(true, Ordering::Relaxed) {

@@ -47,7 +47,7 @@ impl Room {
     /// Takes a place for a producer that is new to a partition. False if there is none.
     pub(super) fn take(&self) -> bool {
         let limit = self.max.load(Relaxed);
-        if self.used.fetch_update(Relaxed, Relaxed, |used| (used < limit).then_some(used + 1)).is_ok() {
+        if self.used.try_update(Relaxed, Relaxed, |used| (used < limit).then_some(used + 1)).is_ok() {
             return true;
         }
         let mut warned_at = lock(&self.warned_at);

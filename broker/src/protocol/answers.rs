@@ -1,8 +1,8 @@
 //! What the answers consist of that our own client reads, so that it can walk over one before the codec takes
 //! memory for what a broker only claims to send.
 //!
-//! Source: the message schemas of Apache Kafka. That the tables agree with the codec in every version is a
-//! test in `protocol/tests.rs`.
+//! Source: the message schemas of Apache Kafka. A test in `protocol/tests.rs` compares the tables with the
+//! codec, in every version that the client uses.
 
 use kafka_protocol::messages::ApiKey;
 

@@ -64,7 +64,7 @@ pub static APIS: &[Api] = &[
     // send records uncompressed, without a word, unless version 0 is advertised (KAFKA-18659).
     Api { advertised: 0..=12, ..api(ApiKey::Produce, "Produce", 3..=12, 9, shapes::PRODUCE) },
     api(ApiKey::Fetch, "Fetch", 4..=16, 12, shapes::FETCH),
-    Api { advertised: 1..=11, ..api(ApiKey::ListOffsets, "ListOffsets", 1..=10, 6, shapes::LIST_OFFSETS) },
+    api(ApiKey::ListOffsets, "ListOffsets", 1..=11, 6, shapes::LIST_OFFSETS),
     api(ApiKey::Metadata, "Metadata", 0..=13, 9, shapes::METADATA),
     Api { advertised: 1..=9, ..api(ApiKey::OffsetCommit, "OffsetCommit", 2..=9, 8, shapes::OFFSET_COMMIT) },
     api(ApiKey::OffsetFetch, "OffsetFetch", 1..=9, 6, shapes::OFFSET_FETCH),

@@ -1,8 +1,7 @@
 //! Versions that the codec lacks. Such a request is rewritten to the nearest version before it is decoded.
 //!
 //! Kafka 4.0 dropped OffsetCommit 1 and DescribeConfigs 0, which older releases of Sarama send by default,
-//! whatever is advertised, and CreateTopics 1, which Faust sends in the same way. ListOffsets 11 is newer
-//! than the codec, and has the fields of version 10.
+//! whatever is advertised, and CreateTopics 1, which Faust sends in the same way.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::{ApiKey, CreateTopicsResponse, DescribeConfigsResponse};
@@ -12,7 +11,6 @@ use super::request::{self, Refused, Request};
 use super::response::EncodeError;
 
 const OFFSET_COMMIT: i16 = ApiKey::OffsetCommit as i16;
-const LIST_OFFSETS: i16 = ApiKey::ListOffsets as i16;
 const CREATE_TOPICS: i16 = ApiKey::CreateTopics as i16;
 const DESCRIBE_CONFIGS: i16 = ApiKey::DescribeConfigs as i16;
 /// Kafka's `ConfigSource.DEFAULT_CONFIG`.
@@ -44,8 +42,8 @@ pub(super) fn rewrite(frame: &[u8]) -> Option<Bytes> {
             out.put_u8(0); // include_synonyms
             Some(out.freeze())
         }
-        (key @ LIST_OFFSETS, 11) | (key @ CREATE_TOPICS, 1) => {
-            let mut out = begin(key, if key == LIST_OFFSETS { 10 } else { 2 });
+        (CREATE_TOPICS, 1) => {
+            let mut out = begin(CREATE_TOPICS, 2);
             out.put_slice(rest);
             Some(out.freeze())
         }

@@ -47,8 +47,6 @@ pub fn encode(
     if let (ResponseKind::CreateTopics(response), 1) = (response, version) {
         return super::legacy::encode_create_topics(correlation_id, response);
     }
-    // See `legacy.rs`.
-    let version = if (key, version) == (ApiKey::ListOffsets, 11) { 10 } else { version };
     let mut out = BytesMut::with_capacity(USUAL_BYTES);
     out.put_i32(0);
     put_header(&mut out, correlation_id, key, version);

@@ -204,8 +204,7 @@ fn what_our_client_walks_over_is_what_the_codec_reads() {
     let known: Vec<_> = keys.filter_map(|key| Some((key, answers::fields(key)?))).collect();
     assert_eq!(known.len(), 39);
     for (key, fields) in known {
-        let versions = key.valid_versions();
-        for version in versions.min..=versions.max {
+        for version in Api::of(key as i16).expect("the broker serves it").served.clone() {
             let flexible = key.request_header_version(version) == 2;
             for seed in 0..100 {
                 let mut body = Draw::values(fields, version, flexible, seed, None);

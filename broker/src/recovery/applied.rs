@@ -113,7 +113,7 @@ impl Applied {
         for info in join_all(describing).await.into_iter().flatten() {
             let Some(seen) = self.entry(&info.name) else { continue };
             seen.config = Some(info.config);
-            seen.retention = Some(info.config.retention).filter(|_| !info.config.tiered).or(seen.retention);
+            seen.retention = (!info.config.tiered).then_some(info.config.retention).or(seen.retention);
         }
     }
 

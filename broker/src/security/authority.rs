@@ -219,7 +219,7 @@ impl View for Security {
 /// The change that stores a secret for logins, if the metadata has none.
 pub(crate) fn secret_if_missing(found: &mut Found) -> Result<Option<Change>, SecurityError> {
     let is_missing = found.take::<IgnoredAny>(SECRET)?.is_empty();
-    Ok(Some(Change::put(SECRET, &random()?)).filter(|_| is_missing))
+    Ok(is_missing.then_some(Change::put(SECRET, &random()?)))
 }
 
 /// Cryptographically secure random bytes.

@@ -1,7 +1,6 @@
 //! What the Raft leader does by itself: it replaces a failed controller, and keeps Raft's members current.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +27,7 @@ pub(crate) async fn watch_controller(health: Arc<Health>) -> Result<(), NodeErro
     }
 }
 
-async fn judge_members(health: &Health) -> Infallible {
+async fn judge_members(health: &Health) -> ! {
     let mut since = Instant::now();
     loop {
         sleep(TICK).await;
@@ -55,7 +54,7 @@ async fn judge_members(health: &Health) -> Infallible {
 }
 
 /// This does not wait for a commit, which the node may be unable to make.
-async fn step_down_if_unhealthy(health: &Health) -> Infallible {
+async fn step_down_if_unhealthy(health: &Health) -> ! {
     let is_unfit = |id| matches!(health.verdict(id), Some((_, Some(Demotion::FromIsr))));
     let is_up = |beat: Heartbeat| !beat.is_leaving && !beat.is_fenced_in_quorum;
     let is_fit = |id| !is_unfit(id) && matches!(health.liveness(id), Liveness::Alive(beat, _) if is_up(beat));

@@ -1,7 +1,6 @@
 //! The connections to one peer. They reconnect by themselves, and drop what can't be sent.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -54,7 +53,7 @@ pub(crate) struct Link {
     calls: mpsc::Sender<Queued>,
     live: Arc<Channel>,
     copies: Arc<Channel>,
-    _tasks: JoinSet<Infallible>,
+    _tasks: JoinSet<!>,
 }
 
 impl Link {
@@ -136,7 +135,7 @@ impl Link {
 }
 
 impl Peer {
-    async fn send_requests(self: Arc<Self>, mut queue: mpsc::Receiver<Queued>) -> Infallible {
+    async fn send_requests(self: Arc<Self>, mut queue: mpsc::Receiver<Queued>) -> ! {
         loop {
             let dialing = self.dialer.dial(self.node, &self.address, Purpose::Requests);
             match until_reset(&self.reset, dialing).await {
@@ -151,7 +150,7 @@ impl Peer {
         self: Arc<Self>,
         channel: Arc<Channel>,
         mut queue: mpsc::Receiver<(Lane, Frame)>,
-    ) -> Infallible {
+    ) -> ! {
         loop {
             let connection = async {
                 let (stream, has_receipts) =

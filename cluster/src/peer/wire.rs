@@ -23,11 +23,15 @@ pub(crate) async fn within<T>(limit: Duration, work: impl Future<Output = io::Re
 
 /// A frame of a value in postcard's encoding, with room for the header.
 pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, vec![0; HEADER_BYTES]).expect("requests have no sequence of unknown length")
+    let mut frame = vec![0; HEADER_BYTES];
+    postcard::to_extend(value, &mut frame).expect("requests have no sequence of unknown length");
+    frame
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> io::Result<T> {
-    postcard::from_bytes(payload).map_err(malformed)
+    // Only the debug form of postcard's errors names their cause.
+    postcard::from_bytes(payload)
+        .map_err(|error| malformed(format!("a message cannot be decoded: {error:?}")))
 }
 
 /// Fills in the header at the start of `frame`, and sends it.

@@ -193,7 +193,7 @@ impl Checkpoints {
 }
 
 fn encode(entry: &(PartitionKey, Checkpoint)) -> Record {
-    Record::new(postcard::to_allocvec(entry).expect("a checkpoint consists of numbers"))
+    Record::new(postcard::to_vec(entry).expect("a checkpoint consists of numbers"))
 }
 
 /// Every checkpoint is a lower bound, so a node can do without those that are corrupt.
@@ -220,7 +220,7 @@ async fn read(
             thalweg::internal::retry_fetch(|| partition.fetch(next, FetchOptions::default())).await?;
         for record in fetched.batches.iter().flat_map(|batch| batch.records()) {
             let (key, checkpoint) = postcard::from_bytes(record?.value().unwrap_or_default())
-                .map_err(|error| error.to_string())?;
+                .map_err(|error| format!("a checkpoint cannot be decoded: {error:?}"))?;
             table.insert(key, checkpoint);
         }
         next = fetched.next.max(next.plus(1));

@@ -12,9 +12,11 @@ impl Frame {
     pub(crate) fn encode(&self, prefix: &[u8]) -> Vec<Vec<u8>> {
         let (mut parts, mut messages) = (Vec::new(), self.messages.iter().peekable());
         while messages.peek().is_some() {
-            let (mut part, mut count) = (append(&(self.from, self.to), prefix.to_vec()), 0);
+            let (mut part, mut count) = (prefix.to_vec(), 0);
+            append(&(self.from, self.to), &mut part);
             while let Some(message) = messages.next_if(|_| part.len() < PART_BYTES && count < MESSAGES_MAX) {
-                (part, count) = (append(message, part), count + 1);
+                append(message, &mut part);
+                count += 1;
             }
             parts.push(part);
         }
@@ -23,7 +25,7 @@ impl Frame {
 
     /// Decodes one part, without its prefix, and verifies the checksums of its batches.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Frame, String> {
-        let malformed = |error| format!("a replication frame is malformed: {error}");
+        let malformed = |error| format!("a replication frame is malformed: {error:?}");
         let ((from, to), mut rest) =
             postcard::take_from_bytes::<(Address, Address)>(bytes).map_err(malformed)?;
         let mut messages = Vec::new();
@@ -39,29 +41,8 @@ impl Frame {
     }
 }
 
-/// Collects postcard's output with one copy for each slice.
-struct Output(Vec<u8>);
-
-impl postcard::ser_flavors::Flavor for Output {
-    type Output = Vec<u8>;
-
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
-        self.0.extend_from_slice(bytes);
-        Ok(())
-    }
-
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
-        self.0.push(byte);
-        Ok(())
-    }
-
-    fn finalize(self) -> postcard::Result<Vec<u8>> {
-        Ok(self.0)
-    }
-}
-
-fn append(value: &impl serde::Serialize, out: Vec<u8>) -> Vec<u8> {
-    postcard::serialize_with_flavor(value, Output(out)).expect("messages have no sequence of unknown length")
+fn append(value: &impl serde::Serialize, out: &mut Vec<u8>) {
+    postcard::to_extend(value, out).expect("messages have no sequence of unknown length");
 }
 
 /// A batch travels as the engine stores it.

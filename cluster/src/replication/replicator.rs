@@ -433,7 +433,7 @@ impl Replicator {
         self.commits_at = outbox.has_commits().then_some(commits_at);
         frames.iter_mut().for_each(|frame| self.context.track(frame));
         let check_at =
-            Some(self.check_at).filter(|_| !self.timed.is_empty() || self.standing == Standing::Registering);
+            (!self.timed.is_empty() || self.standing == Standing::Registering).then_some(self.check_at);
         let throttle = (!self.throttled.is_empty()).then(|| *self.context.node.throttled_until());
         let deadline = check_at.into_iter().chain(self.commits_at).chain(throttle).chain(checkpoint_at).min();
         let handovers = std::mem::take(&mut self.handovers).into_iter();

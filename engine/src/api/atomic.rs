@@ -27,7 +27,7 @@ struct ShardParts {
     shard: ShardId,
     /// For each batch, its index in the append as the caller gave it.
     indexes: Vec<usize>,
-    parts: SmallVec<[Part; 1]>,
+    parts: SmallVec<Part, 1>,
 }
 
 /// The parts of an atomic append that found their queues full.
@@ -167,7 +167,7 @@ impl Log {
                 None => by_shard.push(ShardParts {
                     shard: mailbox.shard(),
                     indexes: vec![index],
-                    parts: smallvec::smallvec![part],
+                    parts: [part].into(),
                 }),
             }
         }

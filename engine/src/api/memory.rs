@@ -99,7 +99,7 @@ impl Allotment {
             bytes = fit_buffer(wanted, Memory(limit.0.saturating_sub(reserved)))?;
             Some(reserved + bytes)
         };
-        match RESERVED.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve) {
+        match RESERVED.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve) {
             Ok(_) => Ok((Allotment { bytes }, bytes)),
             Err(reserved) => Err(limit.0.saturating_sub(reserved)),
         }

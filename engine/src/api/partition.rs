@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use smallvec::smallvec;
-
 use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::reader::Reader;
 use crate::api::ticket::Ticket;
@@ -238,7 +236,7 @@ impl Partition {
             bytes_max,
         };
         let request = AppendRequest {
-            parts: smallvec![part],
+            parts: [part].into(),
             ack: options.ack,
             reply: AppendReply::One(slot.clone()),
             budget: bytes_max,

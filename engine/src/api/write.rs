@@ -165,7 +165,7 @@ impl ReplicaWrite {
 
 /// Checks what needs no state. Returns the most bytes that the write takes.
 fn check_shape(replicas: &[ReplicaOps], limit: u32) -> Result<u64, ReplicaError> {
-    let mut ids: SmallVec<[PartitionId; 4]> = replicas.iter().map(|ops| ops.partition).collect();
+    let mut ids: SmallVec<PartitionId, 4> = replicas.iter().map(|ops| ops.partition).collect();
     ids.sort_unstable();
     if let Some(pair) = ids.windows(2).find(|pair| pair[0] == pair[1]) {
         return Err(ReplicaError::Invalid(format!("partition {} is in one write twice", pair[0])));

@@ -17,7 +17,7 @@ use crate::wal::group::Placed;
 use crate::wal::replica::ReplicaControl;
 
 /// The offsets of one request's parts.
-pub(crate) type AppendedParts = smallvec::SmallVec<[Appended; 1]>;
+pub(crate) type AppendedParts = smallvec::SmallVec<Appended, 1>;
 
 #[derive(Default)]
 pub(crate) struct Formed {

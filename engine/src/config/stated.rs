@@ -65,7 +65,7 @@ impl Stated {
         let starts_tiering = raised(6).is_some();
         let in_all = |at: usize, on_disk: usize| {
             let keeps_as_much = starts_tiering && is_new(at) && self.0[at] >= present[on_disk];
-            raised(at).or(Some(self.0[at]).filter(|_| keeps_as_much && present[at] == NO_LIMIT))
+            raised(at).or((keeps_as_much && present[at] == NO_LIMIT).then_some(self.0[at]))
         };
         config.store_retention.bytes_max = in_all(4, 0).or(config.store_retention.bytes_max);
         config.store_retention.age_max_ms = in_all(5, 1).or(config.store_retention.age_max_ms);

@@ -33,7 +33,7 @@ impl AheadBudget {
     /// Reserves one reader's share, or returns `None` if too little is left.
     pub(crate) fn take(self: &Arc<AheadBudget>) -> Option<Ahead> {
         let less = |free: u64| free.checked_sub(self.each);
-        self.free.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).ok()?;
+        self.free.try_update(Ordering::Relaxed, Ordering::Relaxed, less).ok()?;
         Some(Ahead(self.clone()))
     }
 }

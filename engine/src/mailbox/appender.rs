@@ -171,7 +171,7 @@ impl AppenderStatus {
         }
         self.stop_with(lock(&self.outcome), from, |outcome| {
             let refusal = Refusal::by_shard(cause, std::slice::from_ref(&outcome.destination));
-            outcome.unread = Some((refusal, cause.clone())).filter(|_| !outcome.is_dropped);
+            outcome.unread = (!outcome.is_dropped).then_some((refusal, cause.clone()));
             let (partition, cause) = (self.partition, Arc::new(cause.clone()));
             AppendError::AppenderStopped { partition, missing_from: from, cause }
         });

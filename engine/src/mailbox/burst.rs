@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use crate::mailbox::Mailbox;
 
-type Mailboxes = SmallVec<[Arc<Mailbox>; 2]>;
+type Mailboxes = SmallVec<Arc<Mailbox>, 2>;
 
 struct Open {
     is_blocking: bool,

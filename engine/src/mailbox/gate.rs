@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rustc_hash::FxHashSet;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::ids::PartitionId;
 use crate::mailbox::append::AppendError;
@@ -26,7 +26,7 @@ type Release = Box<dyn FnOnce() + Send>;
 
 /// What a request means for the gate.
 pub(crate) struct Passage {
-    pub partitions: SmallVec<[PartitionId; 1]>,
+    pub partitions: SmallVec<PartitionId, 1>,
     /// The size of its records. A request without records waits only to keep its place.
     pub bytes: u64,
 }
@@ -42,8 +42,8 @@ impl Passage {
                 let bytes = if has_records { write.budget } else { 0 };
                 (write.replicas.iter().map(|it| it.partition).collect(), bytes)
             }
-            Request::Appender(request) => (smallvec![request.partition()], 0),
-            Request::Fetch(fetch) if fetch.from == ReadFrom::Latest => (smallvec![fetch.partition], 0),
+            Request::Appender(request) => ([request.partition()].into(), 0),
+            Request::Fetch(fetch) if fetch.from == ReadFrom::Latest => ([fetch.partition].into(), 0),
             // A trim or a deletion may be what ends the wait.
             Request::Control(_) | Request::Fetch(_) | Request::Query(_) => return None,
         };
@@ -106,10 +106,10 @@ impl UploadGate {
 
     /// Whether an append to this partition would wait.
     pub(crate) fn holds(&self, partition: PartitionId) -> bool {
-        lock(&self.inner).blocks(&Passage { partitions: smallvec![partition], bytes: 1 })
+        lock(&self.inner).blocks(&Passage { partitions: [partition].into(), bytes: 1 })
     }
 
-    fn check_room(&self, partitions: SmallVec<[PartitionId; 1]>) -> Result<(), AppendError> {
+    fn check_room(&self, partitions: SmallVec<PartitionId, 1>) -> Result<(), AppendError> {
         let inner = lock(&self.inner);
         let is_refused = inner.held_bytes > HELD_BYTES_MAX && inner.blocks(&Passage { partitions, bytes: 1 });
         if is_refused { Err(AppendError::UploadBacklog { limit: HELD_BYTES_MAX }) } else { Ok(()) }
@@ -205,13 +205,13 @@ mod tests {
         let (sender, sent) = std::sync::mpsc::channel();
         gate.set(FxHashSet::from_iter([full]), None, std::iter::empty());
         for bytes in [HELD_BYTES_MAX, 0] {
-            let (passage, sender) = (Passage { partitions: smallvec![full], bytes }, sender.clone());
+            let (passage, sender) = (Passage { partitions: [full].into(), bytes }, sender.clone());
             gate.pass(passage, Box::new(move || sender.send(bytes).unwrap()));
         }
-        assert!(matches!(gate.check_room(smallvec![other, full]), Err(AppendError::UploadBacklog { .. })));
-        assert!(gate.check_room(smallvec![other]).is_ok() && sent.try_recv().is_err());
+        assert!(matches!(gate.check_room([other, full].into()), Err(AppendError::UploadBacklog { .. })));
+        assert!(gate.check_room([other].into()).is_ok() && sent.try_recv().is_err());
         gate.end(std::iter::empty());
         assert_eq!(Vec::from_iter(sent.try_iter()), [HELD_BYTES_MAX, 0]);
-        assert!(gate.check_room(smallvec![full]).is_ok());
+        assert!(gate.check_room([full].into()).is_ok());
     }
 }

@@ -308,7 +308,7 @@ impl Mailbox {
             // An empty budget admits an append of any size, or a large append could never be sent.
             let fits = |before: u64| before == 0 || before + budget <= self.bytes_max;
             let add = |before: u64| fits(before).then_some(before + budget);
-            if self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
+            if self.bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_err() {
                 return Err(request);
             }
         }

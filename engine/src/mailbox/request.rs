@@ -70,7 +70,7 @@ pub(crate) enum AppendReply {
 
 /// Batches that are stored together or not at all.
 pub(crate) struct AppendRequest {
-    pub parts: SmallVec<[Part; 1]>,
+    pub parts: SmallVec<Part, 1>,
     pub ack: Ack,
     pub reply: AppendReply,
     /// Bytes taken from the mailbox's budget, and released with the response.

@@ -188,7 +188,7 @@ pub(crate) struct ReplicaOps {
     pub epoch: LeaderEpoch,
     pub version: Option<u64>,
     pub removal: Option<Removal>,
-    pub batches: SmallVec<[(Part, Framing); 1]>,
+    pub batches: SmallVec<(Part, Framing), 1>,
     pub high_watermark: Offset,
     /// Set if the caller has chosen it.
     pub priority: Option<Priority>,

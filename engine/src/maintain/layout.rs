@@ -177,8 +177,7 @@ pub(super) fn rounds<'a>(stretches: &'a [Stretch], sizes: &Sizes) -> Vec<Vec<&'a
             own.push(vec![stretch]);
             continue;
         }
-        let kind =
-            Some((stretch.lifetime, stretch.is_changing())).filter(|_| !planted(Planted::LifetimesMixed));
+        let kind = (!planted(Planted::LifetimesMixed)).then_some((stretch.lifetime, stretch.is_changing()));
         let rounds = shared.entry(kind).or_default();
         let has_room = |(filled, round): &&mut (u64, Vec<&Stretch>)| {
             filled + bytes <= bytes_max && round.last().is_none_or(|last| last.partition < stretch.partition)

@@ -165,7 +165,7 @@ pub(crate) fn read_run(bytes: &[u8], kind: RunKind) -> Result<(PartitionId, RunR
         entry_count,
         kind,
     };
-    Ok((partition, run.with_arrival(Some(oldest_ms).filter(|_| !run.is_page() && max_timestamp_ms >= 0))))
+    Ok((partition, run.with_arrival((!run.is_page() && max_timestamp_ms >= 0).then_some(oldest_ms))))
 }
 
 #[cfg(test)]

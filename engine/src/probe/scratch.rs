@@ -221,9 +221,9 @@ fn random_group(reactor: &Reactor) -> io::Result<ChunkView> {
     reactor.with_backend(|backend| backend.register(&region));
     let mut writer = region.take().ok_or(io::ErrorKind::OutOfMemory)?;
     let mut bits = reactor.random() | 1;
-    for word in writer.spare().chunks_exact_mut(8) {
+    for word in writer.spare().as_chunks_mut().0 {
         bits = bits.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23);
-        word.copy_from_slice(&bits.to_le_bytes());
+        *word = bits.to_le_bytes();
     }
     Ok(writer.publish(GROUP_BYTES_MAX as usize))
 }

@@ -157,7 +157,7 @@ impl Encode for Entry<'_> {
 enum Storage {
     /// Dropping it returns its space to the appender.
     Buffer(Slice),
-    Own(SmallVec<[u8; INLINE_BYTES]>),
+    Own(SmallVec<u8, INLINE_BYTES>),
 }
 
 /// The records of one batch.
@@ -199,7 +199,7 @@ impl Entries {
             return None;
         }
         let mut bytes = match len_max <= INLINE_BYTES {
-            true => SmallVec::from_buf([0; INLINE_BYTES]),
+            true => SmallVec::inline([0; INLINE_BYTES]),
             false => SmallVec::from_vec(vec![0; len_max]),
         };
         let (out, mut len, mut are_all_keyed) = (&mut bytes[..], 0, true);

@@ -122,7 +122,7 @@ impl Device {
         let last_commit = self.last_commit.load(Relaxed);
         let next = |slot: u64| (slot.max(last_commit) + spacing_ns).clamp(now.0, now.0 + SLOT_WAIT_MAX_NS);
         let (Ok(before) | Err(before)) =
-            self.last_commit_slot.fetch_update(Relaxed, Relaxed, |slot| Some(next(slot)));
+            self.last_commit_slot.try_update(Relaxed, Relaxed, |slot| Some(next(slot)));
         Nanos(next(before))
     }
 

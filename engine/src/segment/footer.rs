@@ -372,8 +372,12 @@ pub fn decode_footer(bytes: &[u8], trailer: &Trailer) -> Result<Footer, Malforme
     let bytes = &bytes[..len as usize];
     check_crc("segment footer", trailer.footer_crc, crc32c::crc32c(bytes))?;
     let (entries, runs) = bytes.split_at(trailer.entry_count as usize * ENTRY_BYTES);
-    let entries: Vec<_> =
-        entries.chunks_exact(ENTRY_BYTES).map(IndexEntry::read).collect::<Result<_, _>>()?;
+    let entries: Vec<_> = entries
+        .as_chunks::<ENTRY_BYTES>()
+        .0
+        .iter()
+        .map(|entry| IndexEntry::read(entry))
+        .collect::<Result<_, _>>()?;
     let mut fields = Fields::new(runs);
     let runs: Vec<_> = (0..trailer.run_count).map(|_| Run::read(&mut fields)).collect::<Result<_, _>>()?;
     let mut next_entry = 0;

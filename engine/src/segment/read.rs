@@ -259,7 +259,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         }
         let position = trailer.footer_position + u64::from(first) * ENTRY_BYTES as u64;
         let bytes = self.bytes_near(window, window_bytes, position, count as usize * ENTRY_BYTES).await?;
-        let each = bytes.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
+        let each = bytes.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| IndexEntry::read(entry));
         each.collect::<Result<_, _>>().map_err(|error| ReadFault::data(position, error))
     }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use smallvec::smallvec;
 use thalweg_io::Nanos;
 use thalweg_io::spsc::Consumer;
 
@@ -33,7 +32,7 @@ impl Source {
         self.next_offset = self.next_offset.plus(entries.count.into());
         let batch = Content::Entries(entries);
         Some(Arrival::Append(AppendRequest {
-            parts: smallvec![Part { partition: self.status.partition, batch, expected, bytes_max }],
+            parts: [Part { partition: self.status.partition, batch, expected, bytes_max }].into(),
             ack: Ack::Flushed,
             reply: AppendReply::Appender(self.status.clone()),
             budget: 0,

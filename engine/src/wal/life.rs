@@ -142,7 +142,7 @@ pub(super) async fn read_life(
                 0
             }
         };
-        for (index, block) in buf[..read].chunks_exact(BLOCK).enumerate() {
+        for (index, block) in buf[..read].as_chunks::<BLOCK>().0.iter().enumerate() {
             if let Some(header) = headless(block, at + (index * BLOCK) as u64, identity) {
                 sweep.stop().await;
                 return Ok((Life::Headless(header), flaw));

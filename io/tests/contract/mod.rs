@@ -100,9 +100,9 @@ async fn create<B: Backend>(reactor: &Reactor<B>, path: &str) -> FileId {
 /// `blocks` blocks that can be told apart from each other and from those of another `seed`.
 fn pattern(seed: u64, blocks: usize) -> AlignedBuf {
     let mut buf = AlignedBuf::zeroed(blocks * BLOCK);
-    for (index, word) in buf.chunks_exact_mut(8).enumerate() {
+    for (index, word) in buf.as_chunks_mut().0.iter_mut().enumerate() {
         let mixed = (seed << 32 | index as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        word.copy_from_slice(&mixed.to_le_bytes());
+        *word = mixed.to_le_bytes();
     }
     buf
 }

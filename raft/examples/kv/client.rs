@@ -23,7 +23,7 @@ impl<'a> Client<'a> {
     /// Retries until the timeout. A write whose response was lost may be applied twice.
     pub(crate) async fn send(&mut self, request: &Request) -> Result<Option<String>> {
         let (bytes, deadline) =
-            (thalweg_raft::Bytes::from(postcard::to_allocvec(request)?), Instant::now() + TIMEOUT);
+            (thalweg_raft::Bytes::from(postcard::to_vec(request)?), Instant::now() + TIMEOUT);
         let mut is_redirected = false;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             let leader = match self.connection.call(bytes.clone(), left).await {

@@ -87,7 +87,7 @@ impl Node {
     async fn handle(self, request: Bytes) -> Bytes {
         let response = async { self.answer(postcard::from_bytes(&request)?).await }.await;
         let response = response.unwrap_or_else(|error| Response::Failed(error.to_string()));
-        postcard::to_allocvec(&response).unwrap_or_default().into()
+        postcard::to_vec(&response).unwrap_or_default().into()
     }
 
     async fn answer(&self, request: Request) -> Result<Response> {

@@ -1,6 +1,5 @@
 //! The receiving side of the TCP transport.
 
-use std::convert::Infallible;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 use std::io::Write;
 use std::net::SocketAddr;
@@ -50,7 +49,7 @@ pub async fn serve<F>(
     raft: Raft,
     log: GroupLog,
     handler: impl Fn(Bytes) -> F + Send + Sync + 'static,
-) -> Infallible
+) -> !
 where
     F: Future<Output = Bytes> + Send + 'static,
 {
@@ -104,7 +103,7 @@ impl Server {
         }
     }
 
-    async fn answer_all(&self, framed: &mut Framed) -> Result<Infallible> {
+    async fn answer_all(&self, framed: &mut Framed) -> Result<!> {
         let mut greeting = [0; GREETING.len()];
         within(FRAME_TIMEOUT, async { Ok(framed.stream.read_exact(&mut greeting).await?) }).await?;
         if greeting == GREETING_WITH_CLAIMS {

@@ -48,7 +48,7 @@ struct Entry {
 pub(super) struct Failure {
     error: WalError,
     /// Present if records are lost unless a caller receives the error.
-    unread: Option<Unread<WalError>>,
+    unread: Option<Box<Unread<WalError>>>,
 }
 
 impl Outcomes {
@@ -61,7 +61,7 @@ impl Outcomes {
         let has_records =
             !matches!(error, WalError::Engine(ReplicaError::Append(AppendError::EmptyBatch(_))));
         let refuse = || self.losses.refuse(self.name.clone(), owner, &error, RefusedBy::Caller);
-        Failure { unread: has_records.then(refuse), error }
+        Failure { unread: has_records.then(refuse).map(Box::new), error }
     }
 
     /// Tracks an append from this call on.
@@ -100,7 +100,7 @@ impl Drop for Entry {
 impl Failure {
     /// Hands the error to a caller.
     pub(super) fn receive(self) -> WalError {
-        self.unread.into_iter().for_each(Unread::received);
+        self.unread.into_iter().for_each(|unread| unread.received());
         self.error
     }
 }

@@ -16,7 +16,7 @@ mod rounds;
 
 fn read_and_write(log: &dyn DurableLog, number: u64) {
     let (end, value) = (10 * number, |offset| format!("record {offset}"));
-    let first = Some(3).filter(|_| number > 0);
+    let first = (number > 0).then_some(3);
     let cursors = [("idle", first), ("a/b", end.checked_sub(1)), ("rewound", end.checked_sub(8))];
     for (name, position) in cursors.into_iter().chain([("deleted", None)]) {
         assert_eq!(log.subscription(name).position().wait().unwrap(), position.map(Offset), "{name}");

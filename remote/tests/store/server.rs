@@ -1,7 +1,6 @@
 //! An S3 server in this process, with right conditional writes, and with faults on request.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -228,6 +227,6 @@ async fn spoil(answer: Response<Body>, truncate: bool) -> io::Result<Response<Bo
         *byte ^= 1;
     }
     // The headers still announce the length it had.
-    let frames = futures_util::stream::iter([Ok::<_, Infallible>(Frame::data(Bytes::from(bytes)))]);
+    let frames = futures_util::stream::iter([Ok::<_, !>(Frame::data(Bytes::from(bytes)))]);
     Ok(Response::from_parts(parts, Body::http_body(StreamBody::new(frames))))
 }

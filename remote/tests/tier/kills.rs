@@ -116,8 +116,7 @@ fn append_until_killed(folder: &Path) {
     world.config.check_interval_ms = 30;
     world.config.upload_age_max_ms = 20;
     world.open();
-    for at in 0.. {
-        let name = NAMES[at % NAMES.len()];
+    for name in NAMES.into_iter().cycle() {
         if world.log().partition(name).is_err() {
             world.create(name, 100 << 10);
         }

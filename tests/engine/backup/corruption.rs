@@ -7,8 +7,9 @@ use super::*;
 /// Changes one byte of a record's value in place, and returns its file.
 pub(super) fn corrupt(dir: &Path, offset: u64) -> PathBuf {
     let (value, all) = (value(offset), files(dir));
-    let find =
-        |bytes: &[u8]| bytes.chunks_exact(2048).position(|it| (0..8).any(|at| *it == value[at..][..2048]));
+    let find = |bytes: &[u8]| {
+        bytes.as_chunks::<2048>().0.iter().position(|it| (0..8).any(|at| *it == value[at..][..2048]))
+    };
     let (chunk, path) =
         all.into_iter().find_map(|(path, bytes)| Some((find(&bytes)?, path))).expect("it is stored");
     let file = fs::File::options().write(true).open(&path).unwrap();

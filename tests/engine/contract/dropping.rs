@@ -116,7 +116,7 @@ pub(crate) async fn flush_fails_until_a_caller_has_read_the_refusal(mut host: im
         let p = host.create_with(name, compacted).await.unwrap();
         for (stored, is_dropped) in [(1, false), (2, true)] {
             drop(p.append(keyed(stored)));
-            let held = Some(p.append(bad.clone())).filter(|_| !is_dropped);
+            let held = (!is_dropped).then_some(p.append(bad.clone()));
             for _ in 0..2 {
                 let error = host.drive(p.flush()).await.unwrap_err().source;
                 assert!(matches!(error, FetchError::Ended(AppendError::EarlierAppendLost { .. })), "{error}");

@@ -223,7 +223,7 @@ fn a_panic_in_a_callers_commit_stops_the_shard_and_fails_the_whole_group() {
             let mut ticket = None;
             let append = || burst_blocking(|| ticket = Some(partition.append("record")));
             let has_panicked = catch_unwind(AssertUnwindSafe(append)).is_err();
-            Some(ticket.unwrap().wait()).filter(|_| has_panicked)
+            has_panicked.then_some(ticket.unwrap().wait())
         });
         assert!(matches!(failed, Some(Err(AppendError::Halted { .. }))), "{failed:?}");
         assert!(engine.close().is_err());

@@ -49,7 +49,7 @@ impl Groups {
                     self.add_pending(kept, self.shared.clock.real_ms(), (access, exists), request);
                 Ok((topics, kept.write(write)))
             };
-            let (topics, writing) = match request.generation_id {
+            let (topics, writing) = match request.generation_id_or_member_epoch {
                 ..0 => self.shared.visit_or_make(group, begin)??,
                 _ => self.shared.visit(group, begin).ok_or(ResponseError::IllegalGeneration)??,
             };
@@ -101,10 +101,10 @@ impl Groups {
 /// Fences a member that has lost its partitions (KIP-447). Older clients do not say who they are.
 fn check_member(kept: &mut Kept, now_ms: u64, request: &TxnOffsetCommitRequest) -> Result<(), ResponseError> {
     let (member, instance) = (&request.member_id, request.group_instance_id.as_ref());
-    if request.generation_id < 0 && member.is_empty() && instance.is_none() {
+    if request.generation_id_or_member_epoch < 0 && member.is_empty() && instance.is_none() {
         return Ok(());
     }
-    match kept.group.may_commit(now_ms, (member, instance), request.generation_id, true) {
+    match kept.group.may_commit(now_ms, (member, instance), request.generation_id_or_member_epoch, true) {
         // Producers know only the classic error.
         Err(ResponseError::StaleMemberEpoch) => Err(ResponseError::IllegalGeneration),
         Err(ResponseError::RebalanceInProgress) => Ok(()),

@@ -16,7 +16,6 @@
 mod copies;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
@@ -240,9 +239,9 @@ impl StoreCheck {
     }
 
     /// Keeps the verdict current.
-    pub(super) async fn run(&self) -> Infallible {
+    pub(super) async fn run(&self) -> ! {
         if !self.has_started {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         let (mut checked, mut due) = (None, Instant::now());
         loop {

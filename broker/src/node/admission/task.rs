@@ -1,7 +1,6 @@
 //! The task that admits a node, and afterwards keeps its part of the terms current.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +52,7 @@ struct Progress {
 }
 
 impl AdmissionTask {
-    pub(in crate::node) async fn run(mut self) -> Infallible {
+    pub(in crate::node) async fn run(mut self) -> ! {
         // This must not wait for a quorum, because all nodes may have lost the store.
         if let Decision::Refuse(reason) = self.store_decision(None) {
             self.admission.refuse(reason);
@@ -87,7 +86,7 @@ impl AdmissionTask {
         );
     }
 
-    async fn keep_reviewing(&mut self, start_store: oneshot::Sender<()>) -> Infallible {
+    async fn keep_reviewing(&mut self, start_store: oneshot::Sender<()>) -> ! {
         let (node, mut reviewed) = (self.admission.node().clone(), None);
         let (start_store, (applied, logged)) = (Some(start_store), Default::default());
         let mut progress =

@@ -12,6 +12,7 @@ pub(super) use self::stalls::StallWatch;
 use crate::requests::Call;
 
 /// The response, or the request again if it is not about transactions.
+#[allow(clippy::result_large_err, reason = "the request moves either way")]
 pub(crate) async fn respond(call: &Call, request: RequestKind) -> Result<ResponseKind, RequestKind> {
     Ok(match request {
         RequestKind::AddPartitionsToTxn(request) => producer::add_partitions(call, &request).await.into(),

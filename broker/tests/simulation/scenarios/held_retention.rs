@@ -178,7 +178,7 @@ fn what_an_earlier_release_has_stored_and_merged_expires_but_not_early() {
             write(&sim, &topics, 0, "young").await;
             pass(4000).await;
             check_all(&sim, &topics, "wrong", true).await;
-            plant(Some(Planted::FutureTimesBelieved).filter(|_| !is_upgraded));
+            plant((!is_upgraded).then_some(Planted::FutureTimesBelieved));
             sim.restart(1).await;
             pass(20_000).await;
             check_all(&sim, &topics, "young", true).await;

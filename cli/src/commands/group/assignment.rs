@@ -27,9 +27,8 @@ pub(super) fn read(bytes: &[u8]) -> Option<Vec<Assigned>> {
         let len = u16::from_be_bytes(*take(&mut rest, 2)?.first_chunk()?);
         let topic = std::str::from_utf8(take(&mut rest, len.into())?).ok()?.to_owned();
         let count = count(&mut rest)?;
-        let partitions = take(&mut rest, count.checked_mul(4)?)?.chunks_exact(4);
-        let partitions = partitions.filter_map(|each| each.first_chunk().copied().map(i32::from_be_bytes));
-        Some(Assigned { topic, partitions: partitions.collect() })
+        let (partitions, _) = take(&mut rest, count.checked_mul(4)?)?.as_chunks();
+        Some(Assigned { topic, partitions: partitions.iter().copied().map(i32::from_be_bytes).collect() })
     };
     (0..topics).map(topic).collect()
 }

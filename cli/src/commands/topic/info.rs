@@ -232,7 +232,8 @@ async fn sizes(
     let mut found = Vec::new();
     for topic in response.results.into_iter().flat_map(|dir| dir.topics) {
         let entries = topic.unknown_tagged_fields.get(&STORE_BYTES_TAG).into_iter();
-        let entries = entries.flat_map(|all| all.chunks_exact(size_of::<i32>() + size_of::<u64>()));
+        let entries = entries.flat_map(|all| all.as_chunks::<{ size_of::<i32>() + size_of::<u64>() }>().0);
+        let entries = entries.map(|entry| &entry[..]);
         let in_store = BTreeMap::from_iter(entries.map(|mut entry| (entry.get_i32(), entry.get_u64())));
         for partition in topic.partitions.iter().filter(|partition| !partition.is_future_key) {
             let (index, on_disk) =

@@ -3,7 +3,6 @@
 //!
 //! opendal's own signing is turned off, because it hides why credentials are missing (`credentials.rs`).
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -142,12 +141,9 @@ struct Sent(Buffer);
 
 impl Body for Sent {
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = !;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        _: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, !>>> {
         if self.is_end_stream() {
             return Poll::Ready(None);
         }

@@ -211,7 +211,7 @@ impl Scrub {
             }
             next += 1;
         }
-        self.next_run = Some((page.meta.file, next)).filter(|_| (next as usize) < runs.len());
+        self.next_run = ((next as usize) < runs.len()).then_some((page.meta.file, next));
         if self.next_run.is_none() { save(0).await.map(drop) } else { Ok(()) }
     }
 

@@ -147,7 +147,7 @@ fn push_retention(out: &mut Vec<u8>, retention: &Retention) {
 fn read_retention(fields: &mut Fields<'_>) -> Result<Retention, Malformed> {
     let mut bound = || {
         let given = fields.u8("retention bound")? != 0;
-        Ok(Some(fields.u64("retention bound")?).filter(|_| given))
+        Ok(given.then_some(fields.u64("retention bound")?))
     };
     Ok(Retention { bytes_max: bound()?, age_max_ms: bound()? })
 }

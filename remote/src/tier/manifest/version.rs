@@ -61,7 +61,7 @@ impl Header {
             number: fields.u64("remote manifest number")?,
             snapshot: fields.u64("remote manifest snapshot")?,
             epoch: fields.u32("remote manifest epoch")?,
-            first_epoch: Some(fields.u32("remote manifest first_epoch")?).filter(|_| magic[7] == MAGIC[7]),
+            first_epoch: (magic[7] == MAGIC[7]).then_some(fields.u32("remote manifest first_epoch")?),
             owner: wide(&mut fields, "remote manifest owner")?,
             attempt: wide(&mut fields, "remote manifest attempt")?,
         };

@@ -103,7 +103,7 @@ pub(super) fn cut_entries(
     run: &Run,
 ) -> Result<Vec<IndexEntry>, String> {
     let index = within(bytes, start, index_range(object, run)).ok_or("the object's index is truncated")?;
-    let entries = index.chunks_exact(ENTRY_BYTES).map(IndexEntry::read);
+    let entries = index.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| IndexEntry::read(entry));
     let entries: Vec<_> = entries.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
     if entries.is_sorted_by(are_consecutive) { Ok(entries) } else { Err(mismatch(run)) }
 }

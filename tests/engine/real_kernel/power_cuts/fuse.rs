@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use fuser::{
-    BackgroundSession, BsdFileFlags, Config, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
-    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr,
-    ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite,
-    Request, TimeOrNow, WriteFlags,
+    BackgroundSession, Config, Errno, FallocateFlags, FileAttr, FileHandle, FileType, Filesystem, FopenFlags,
+    Generation, INodeNo, InitFlags, KernelConfig, LockOwner, Mode, MountOption, OpenFlags, Owner,
+    RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry, ReplyOpen,
+    ReplyStatfs, ReplyWrite, Request, SecurityContext, SetAttr, WriteFlags,
 };
 use rustix::mount::{UnmountFlags, unmount};
 use tempfile::TempDir;
@@ -215,7 +215,9 @@ fn attributes(store: &Store, id: u64) -> Result<FileAttr, Errno> {
 
 impl Filesystem for Served {
     fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
-        if self.async_dio && config.add_capabilities(InitFlags::FUSE_ASYNC_DIO).is_err() {
+        if !self.async_dio {
+            config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
+        } else if config.add_capabilities(InitFlags::FUSE_ASYNC_DIO).is_err() {
             return Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
         }
         let _ = config.set_max_write(WRITE_BYTES_MAX);
@@ -246,18 +248,9 @@ impl Filesystem for Served {
         &self,
         _req: &Request,
         node: INodeNo,
-        _mode: Option<u32>,
-        _uid: Option<u32>,
-        _gid: Option<u32>,
-        size: Option<u64>,
-        _atime: Option<TimeOrNow>,
-        _mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        SetAttr { size, .. }: SetAttr,
         _fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
         let mut store = self.store();
@@ -279,8 +272,10 @@ impl Filesystem for Served {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
+        _mode: Mode,
+        _umask: Mode,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         match self.made(parent, Kind::CreateDir, |store| store.create_dir(parent.0, name)) {
@@ -306,13 +301,14 @@ impl Filesystem for Served {
         new_parent: INodeNo,
         new_name: &OsStr,
         _flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let (from, to) = ((parent.0, name), (new_parent.0, new_name));
         self.change(parent, Kind::Rename, reply, |store| store.rename(from, to));
     }
 
-    fn open(&self, _req: &Request, node: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _req: &Request, node: INodeNo, _flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         match self.store().fault(node.0, Kind::Open) {
             Some(Fault::Error(errno)) => reply.error(Errno::from_i32(errno)),
             Some(Fault::Stuck) => self.hold(reply),
@@ -325,9 +321,12 @@ impl Filesystem for Served {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        _mode: u32,
-        _umask: u32,
-        _flags: i32,
+        _mode: Mode,
+        _umask: Mode,
+        _flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
         match self.made(parent, Kind::Create, |store| store.create(parent.0, name)) {
@@ -451,10 +450,10 @@ impl Filesystem for Served {
         _fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
-        if mode != 0 {
+        if !mode.is_empty() {
             return reply.error(Errno::EOPNOTSUPP);
         }
         self.change(node, Kind::Allocate, reply, |store| store.set_len(node.0, offset + length, true));

@@ -38,8 +38,7 @@ pub(crate) enum Survival {
 impl Image {
     /// A device with these bytes on it.
     pub(crate) fn new(bytes: &[u8]) -> Image {
-        let blocks = (0..).zip(bytes.chunks_exact(BLOCK));
-        let used = blocks.filter(|(_, block)| block.iter().any(|byte| *byte != 0));
+        let used = blocks(0, bytes).filter(|(_, block)| block.iter().any(|byte| *byte != 0));
         let flushed: BTreeMap<_, Block> = used.map(|(at, block)| (at, Arc::from(block))).collect();
         Image { now: flushed.clone(), flushed, pending: Vec::new() }
     }
@@ -99,7 +98,7 @@ impl Image {
 
 /// The blocks of a write, by number.
 fn blocks(position: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
-    (position / BLOCK as u64..).zip(bytes.chunks_exact(BLOCK))
+    (position / BLOCK as u64..).zip(bytes.as_chunks::<BLOCK>().0.iter().map(|block| &block[..]))
 }
 
 /// Some sectors of a block, over what was there before.
