@@ -17,6 +17,8 @@ ALLOWED = {
 EXCEPTIONS = {"bitmaps": "MPL-2.0+", "im": "MPL-2.0+", "sized-chunks": "MPL-2.0+", "im-rc": "MPL-2.0+"}
 # Only a test runs it, to generate the C header.
 EXCEPTIONS["cbindgen"] = "MPL-2.0"
+# Only the build script of the tests' S3 server links it.
+EXCEPTIONS["colored"] = "MPL-2.0"
 # Root certificates as data, in the lock file for reqwest on other platforms; never compiled for Linux.
 EXCEPTIONS["webpki-root-certs"] = "CDLA-Permissive-2.0"
 # Never in the embedded default: a runtime, a C++ build, somebody else's network.
