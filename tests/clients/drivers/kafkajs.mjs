@@ -1,18 +1,17 @@
 // kafkajs. It reads only as a member of a group, and knows no static members.
 
 import { setTimeout as sleep } from "node:timers/promises";
+import { zstdCompressSync, zstdDecompressSync } from "node:zlib";
 
 import { broker, filled, Inbox, load, sasl, serve, text, Unsupported } from "../driver.mjs";
 
 const { CompressionCodecs, CompressionTypes, ConfigResourceTypes, Kafka } = await load("kafkajs");
-const zstd = await load("@bokuweb/zstd-wasm");
 const Lz4 = await load("kafkajs-lz4");
-await zstd.init();
 CompressionCodecs[CompressionTypes.Snappy] = await load("kafkajs-snappy");
 CompressionCodecs[CompressionTypes.LZ4] = new (Lz4.default ?? Lz4)().codec;
 CompressionCodecs[CompressionTypes.ZSTD] = () => ({
-  compress: async (encoder) => Buffer.from(zstd.compress(encoder.buffer)),
-  decompress: async (buffer) => Buffer.from(zstd.decompress(buffer)),
+  compress: async (encoder) => zstdCompressSync(encoder.buffer),
+  decompress: async (buffer) => zstdDecompressSync(buffer),
 });
 
 const logCreator = () => ({ log }) => console.error(JSON.stringify(log));

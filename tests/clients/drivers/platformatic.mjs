@@ -3,7 +3,7 @@
 import { broker, filled, Inbox, load, sasl, serve, text, Unsupported } from "../driver.mjs";
 
 const { Admin, ConfigResourceTypes, Consumer, IncrementalAlterConfigOperationTypes, ListOffsetTimestamps,
-  Producer, compressionsAlgorithms } = await load("@platformatic/kafka");
+  Producer } = await load("@platformatic/kafka");
 // The default of three retries, a second apart, can end before a cluster has restarted.
 const common = { clientId: "certify", bootstrapBrokers: [broker], retries: 30, ...(sasl && { sasl }) };
 const reading = { autocommit: false };
@@ -55,8 +55,6 @@ await serve({
   },
 
   async produce({ topic, records, acks, compression = "none", idempotent = false }) {
-    const { available } = compressionsAlgorithms[compression];
-    if (!available) throw new Unsupported(`Node ${process.versions.node} has no ${compression}`);
     const headersOf = ({ headers = [] }) =>
       new Map(headers.map(([name, value]) => [Buffer.from(name), Buffer.from(value)]));
     const messages = records.map((record) => ({ topic, key: filled(record.key), value: filled(record.value),
