@@ -282,7 +282,8 @@ impl Engine {
     /// does the same, but reports no error.
     ///
     /// A log that was opened with an object store first uploads its records. It gives up after 10 s without
-    /// progress, and a drop after a second in all.
+    /// progress, and a drop after a second in all. Records that other threads append meanwhile are stored on
+    /// disk, and may wait there until the next opening.
     ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: appends that it had accepted may not be stored.

@@ -81,10 +81,12 @@ pub(crate) fn embed(engine: &mut Engine, tier: Tier, data_dir: PathBuf) {
 fn last_upload(tier: &Tier, log: Log) -> impl Future<Output = Result<(), String>> + use<> {
     let (uploader, shared, catalog) = (tier.commands.0.clone(), tier.shared.clone(), tier.catalog.clone());
     async move {
+        let mut is_committed = false;
         let uploading = async {
             // Closing completes the queued appends. The engine itself reports their errors.
             let flushes = stream::iter(log.partitions());
             flushes.for_each_concurrent(FLUSHES_AT_ONCE, |it| async move { drop(it.flush().await) }).await;
+            is_committed = true;
             let flushed = uploader.submit(Job::Flush).await;
             flushed.and(uploader.submit(Job::Sync).await)
         };
@@ -104,6 +106,10 @@ fn last_upload(tier: &Tier, log: Log) -> impl Future<Output = Result<(), String>
             },
             () = stalled => format!("no upload has completed for {} s", CLOSE_PATIENCE.as_secs()),
         };
+        // The backlog counts only durable records.
+        if !is_committed {
+            return Err(format!("the disk has yet to commit the last appends; {reason}"));
+        }
         let backlog: u64 = measure(&log, &shared).await.iter().flatten().map(|it| it.bytes).sum();
         let catalog = catalog.read();
         let mut stored = catalog.partitions.values().map(|it| &it.meta);
