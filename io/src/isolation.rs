@@ -1,6 +1,7 @@
 //! Runs a test in its own process. Tests that measure or limit their process need this, because `cargo test`
-//! runs the other tests as threads of the same process.
+//! runs the other tests as threads of the same process. It also finds the programs that a test starts.
 
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::{env, thread};
 
@@ -29,4 +30,26 @@ pub fn ran_in_child() -> bool {
     // Check the count too, because a filter that matches no test also succeeds.
     assert!(output.status.success() && stdout.contains(" 1 passed"), "{name}: {}", output.status);
     true
+}
+
+/// The folder of the calling test's build profile, such as `target/debug`.
+///
+/// # Panics
+/// Cargo has not built the caller.
+#[must_use]
+pub fn profile_folder() -> PathBuf {
+    let test = env::current_exe().expect("the test binary exists");
+    test.ancestors().nth(5).expect("a test is PROFILE/build/PACKAGE/HASH/out/NAME").to_owned()
+}
+
+/// A command that starts an example of the workspace.
+///
+/// # Panics
+/// The example is not built.
+#[must_use]
+#[track_caller]
+pub fn example(name: &str) -> Command {
+    let path = profile_folder().join("examples").join(name);
+    assert!(path.exists(), "{path:?} is missing: build its package with `--examples`");
+    Command::new(path)
 }

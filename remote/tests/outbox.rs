@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -20,9 +20,7 @@ struct Service {
 
 impl Service {
     fn start(directory: &Path) -> Service {
-        let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples/outbox");
-        assert!(path.exists(), "{path:?} is missing: run `cargo build -p thalweg-remote --examples`");
-        let mut command = Command::new(path);
+        let mut command = thalweg_io::isolation::example("outbox");
         command.arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());

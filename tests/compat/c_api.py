@@ -1,7 +1,9 @@
 #!/usr/bin/env python3
 """Checks that the C header and the shared library still have all that those of each release had.
 
-    tests/compat/c_api.py LIBRARY [--release NAME]
+    tests/compat/c_api.py FOLDER [--release NAME]
+
+FOLDER is Cargo's target/debug, after a build of the tests.
 
 Additions pass, except to a struct, whose size programs have compiled in. With --release, a passing check
 stores the header and the library's symbols.
@@ -36,10 +38,12 @@ def declarations(header: str) -> Iterator[str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(usage=__doc__)
-    parser.add_argument("library")
+    parser.add_argument("folder", type=Path)
     parser.add_argument("--release")
     arguments = parser.parse_args()
-    table = subprocess.check_output(["nm", "--dynamic", "--defined-only", arguments.library], text=True)
+    builds = arguments.folder.glob("build/thalweg-c/*/out/libthalweg_c.so")
+    library = max(builds, key=lambda it: it.stat().st_mtime)
+    table = subprocess.check_output(["nm", "--dynamic", "--defined-only", library], text=True)
     symbols = sorted(re.findall(r" (thalweg_\w+)$", table, re.M))
     listed: set[listing.Fact] = set()
     for header in RELEASED.glob("*/thalweg.h"):

@@ -57,19 +57,22 @@ def blocks(page: Path, language: str) -> list[str]:
     return re.findall(f"^```{language}\n(.*?)^```", page.read_text(), re.S | re.M)
 
 
-def libraries(cargo_arguments: list[str]) -> dict[str, Path]:
-    """The files of the test build's libraries, by crate."""
+def libraries(cargo_arguments: list[str]) -> list[tuple[str, Path]]:
+    """The files of the test build's libraries, with their crates. Of a crate's copies, the last counts."""
     command = ["cargo", "test", "--no-run", "--quiet", "--message-format=json", *cargo_arguments]
     messages = map(json.loads, subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
     # A build script may have its own copy of a crate, with fewer features.
     built = sorted((it for it in messages if "filenames" in it), key=lambda it: len(it["features"]))
-    return {it["target"]["name"]: Path(file) for it in built for file in it["filenames"] if ".rlib" in file}
+    files = ((it["target"]["name"], Path(file)) for it in built for file in it["filenames"])
+    return [(name, file) for name, file in files if file.suffix in (".rlib", ".so")]
 
 
 class Check:
-    def __init__(self, release: Path, built: dict[str, Path]) -> None:
-        self.release, self.deps, self.failed, self.passed = release, built["thalweg"].parent, 0, 0
-        self.rustc = ["rustc", "--edition=2024", "--cap-lints=allow", f"-Ldependency={self.deps}"]
+    def __init__(self, release: Path, files: list[tuple[str, Path]]) -> None:
+        built = {name: file for name, file in files if file.suffix == ".rlib"}
+        self.release, self.c_folder, self.failed, self.passed = release, built["thalweg_c"].parent, 0, 0
+        self.rustc = ["rustc", "--edition=2024", "--cap-lints=allow"]
+        self.rustc += sorted({f"-Ldependency={file.parent}" for _, file in files})
         self.rustc += [f"--extern={name}={built[name]}" for name in CRATES]
 
     def run(self, name: str, commands: list[list[str]], given: str = "", expected: str = "") -> None:
@@ -77,7 +80,7 @@ class Check:
         # The example `restore` continues the example `backup`.
         folder = self.release / "runs" / name.replace("restore.rs", "backup.rs").replace("/", "-")
         folder.mkdir(parents=True, exist_ok=True)
-        environment = {**os.environ, "LD_LIBRARY_PATH": str(self.deps)}
+        environment = {**os.environ, "LD_LIBRARY_PATH": str(self.c_folder)}
         for command in commands:
             ran = subprocess.run(command, cwd=ROOT if command[0] == "rustc" else folder, env=environment,
                                  input=given, capture_output=True, text=True, timeout=600, check=False)
@@ -118,9 +121,9 @@ class Check:
 
     def c(self) -> None:
         for program in sorted(self.release.glob("bindings/c/examples/*.c")):
-            compiler = ["cc", "-Werror", str(program), f"-I{ROOT}/bindings/c/include", f"-L{self.deps}"]
-            commands = [[*compiler, "-lthalweg_c", "-o", "program"], ["./program", "data"]]
-            self.run(program.name, commands, expected=C_RUNS[program.stem])
+            compiler = ["cc", "-Werror", str(program), f"-I{ROOT}/bindings/c/include"]
+            compiler += [f"-L{self.c_folder}", "-lthalweg_c", "-o", "program"]
+            self.run(program.name, [compiler, ["./program", "data"]], expected=C_RUNS[program.stem])
 
     def python(self) -> None:
         hello, write, read, consumer, service, frames, backup = blocks(

@@ -275,7 +275,7 @@ class Steps:
             release = archive.name.removesuffix(".tar.xz")
             yield step(f"released data [{release}]", "tests/golden/released/check", THALWEG, archive,
                        needs="kcat xz")
-        yield step("released C API", "tests/compat/c_api.py", TARGET / "debug/deps/libthalweg_c.so")
+        yield step("released C API", "tests/compat/c_api.py", TARGET / "debug")
         yield step("released Python API", *WITH_MODULE, "tests/compat/python_api.py")
         yield step("released frames", "tests/compat/frames.py")
         yield step("released logs", *WITH_MODULE, "tests/golden/released/logs.py", THALWEG, needs="xz")

@@ -8,9 +8,17 @@ use std::process::Command;
 
 use thalweg::{Config, Engine, ReadFrom};
 use thalweg_c::handles::OpenLog;
+use thalweg_io::isolation::profile_folder;
 
 fn source(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+}
+
+/// Cargo keeps a folder for each selection of features. The newest libraries have the current code.
+fn built_libraries() -> PathBuf {
+    let builds = std::fs::read_dir(profile_folder().join("build/thalweg-c")).unwrap();
+    let built_at = |folder: &PathBuf| folder.join("libthalweg_c.so").metadata().ok()?.modified().ok();
+    builds.map(|build| build.unwrap().path().join("out")).max_by_key(built_at).unwrap()
 }
 
 fn output(command: &mut Command) -> String {
@@ -31,8 +39,8 @@ fn check_under(sanitizers: &str, program: &str, is_static: bool, expected: &str)
         return;
     }
     let prefix = tempfile::tempdir().unwrap();
-    let (prefix, test) = (prefix.path(), std::env::current_exe().unwrap());
-    output(Command::new(source("install")).arg(prefix).arg(test.parent().unwrap()));
+    let prefix = prefix.path();
+    output(Command::new(source("install")).arg(prefix).arg(built_libraries()));
     if is_static {
         std::fs::remove_file(prefix.join("lib/libthalweg_c.so")).unwrap();
     }

@@ -4,13 +4,9 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::hosts::until;
+use thalweg_io::isolation::example;
 
-fn example(name: &str) -> Command {
-    let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples").join(name);
-    assert!(path.exists(), "{} is missing: run `cargo build -p thalweg-raft --examples`", path.display());
-    Command::new(path)
-}
+use crate::hosts::until;
 
 fn kv() -> Command {
     example("kv")

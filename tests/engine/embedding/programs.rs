@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 
 use thalweg_io::Device;
 use thalweg_tests::{Directory, not_run};
@@ -42,9 +42,7 @@ fn the_demo_avoids_a_tmpfs() {
 
 /// Starts the store. The commands must fit into a pipe.
 fn key_value(directory: &Path, commands: &[String]) -> Child {
-    let path = std::env::current_exe().unwrap().parent().unwrap().with_file_name("examples/key_value");
-    assert!(path.exists(), "{path:?} is missing: run `cargo build -p thalweg --examples`");
-    let mut command = Command::new(path);
+    let mut command = thalweg_io::isolation::example("key_value");
     command.arg(directory).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
     commands.iter().for_each(|line| writeln!(child.stdin.as_mut().unwrap(), "{line}").unwrap());
