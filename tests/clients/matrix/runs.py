@@ -197,8 +197,8 @@ class ClientRun:
 
     def topic_and_group_on_victim(self, prefix):
         """A new topic that the victim leads, and the name of a group that it coordinates."""
-        # Sarama 1.22 looks again only after NOT_COORDINATOR, and @platformatic/kafka 1.35 never does.
-        if self.name.startswith(("Sarama 1.22.", "@platformatic/kafka 1.35.")):
+        # Sarama 1.22 looks again only after NOT_COORDINATOR.
+        if self.name.startswith("Sarama 1.22."):
             raise Unsupported("it does not replace a dead coordinator")
         topic, groups = prefix, (f"{prefix}-{number}" for number in count())
         self.control("create", topic=topic, replicas=led_by(VICTIM))
