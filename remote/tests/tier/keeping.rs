@@ -85,6 +85,8 @@ fn trimmed_records_are_gone_from_the_store_too() {
     let a = world.create("a", 300 << 10);
     world.fill("a", 0, 3000);
     world.flush();
+    // The tier trims only the store, so the disk's retention must have passed that offset.
+    world.until("the disk forgets", |world| world.info("a").local_start > Offset(1234));
     wait(world.tier().trim(a.id(), Offset(1234))).unwrap();
     for _ in 0..2 {
         assert_eq!(world.info("a").log_start, Offset(1234));
