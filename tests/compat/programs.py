@@ -46,6 +46,9 @@ C_RUNS = {"hello": "0: hello", "orders": "1000: paid", "backup": "the restored l
 #: The changelog's upgrade steps that these programs need: a file, its former text, and the new text.
 UPGRADE_STEPS = [
     ("engine/examples/levers.rs", "CommitSetting::Blocking", "CommitSetting::Auto"),
+    # No step for a real program, which keeps its own postcard 1. Here it gets the workspace's version.
+    ("raft/examples/kv/client.rs", "to_allocvec", "to_vec"),
+    ("raft/examples/kv/node.rs", "to_allocvec", "to_vec"),
 ]
 RESULT = "Result<(), Box<dyn std::error::Error>>"
 RAFT_LOG = """let engine = thalweg::Engine::open(thalweg::Config::small("data"))?;
@@ -61,8 +64,12 @@ def libraries(cargo_arguments: list[str]) -> list[tuple[str, Path]]:
     """The files of the test build's libraries, with their crates. Of a crate's copies, the last counts."""
     command = ["cargo", "test", "--no-run", "--quiet", "--message-format=json", *cargo_arguments]
     messages = map(json.loads, subprocess.check_output(command, cwd=ROOT, text=True).splitlines())
-    # A build script may have its own copy of a crate, with fewer features.
-    built = sorted((it for it in messages if "filenames" in it), key=lambda it: len(it["features"]))
+    # Build scripts and macros may have their own copy of a crate, with other features.
+    command = ["cargo", "tree", "--edges=normal,dev,no-proc-macro", "--prefix=none", "--format={lib} {f}"]
+    tree = subprocess.check_output([*command, *cargo_arguments], cwd=ROOT, text=True)
+    linked = {line.removesuffix(" (*)") for line in tree.splitlines()}
+    built = sorted((it for it in messages if "filenames" in it),
+                   key=lambda it: f"{it['target']['name']} {','.join(it['features'])}" in linked)
     files = ((it["target"]["name"], Path(file)) for it in built for file in it["filenames"])
     return [(name, file) for name, file in files if file.suffix in (".rlib", ".so")]
 
