@@ -50,6 +50,8 @@ UPGRADE_STEPS = [
     ("raft/examples/kv/client.rs", "to_allocvec", "to_vec"),
     ("raft/examples/kv/node.rs", "to_allocvec", "to_vec"),
 ]
+#: The outbox ends with its input, maybe before it listens. This keeps the input open until its first line.
+UNTIL_A_LINE = ["bash", "-c", 'coproc "$@" 2>&1; head -n 1 <&"${COPROC[0]}"; exec {COPROC[1]}>&-; wait $!']
 RESULT = "Result<(), Box<dyn std::error::Error>>"
 RAFT_LOG = """let engine = thalweg::Engine::open(thalweg::Config::small("data"))?;
 let log = thalweg_raft::RaftStore::open(engine.log())?.group(0)?;
@@ -105,7 +107,8 @@ class Check:
         if run is None:
             self.run(name, [[*compiler, "--emit=metadata"]])
         else:
-            self.run(name, [compiler, [binary, "data"]], *run)
+            wrapper = [*UNTIL_A_LINE, "bash"] if source.stem == "outbox" else []
+            self.run(name, [compiler, [*wrapper, binary, "data"]], *run)
 
     def rust_examples(self) -> None:
         sources = {it.stem: it for it in self.release.glob("**/examples/*.rs")}
