@@ -149,5 +149,7 @@ class Frames(Case):
             before = set(sys.modules)
             import thalweg
             print({"asyncio", "json", "logging", "signal"} & set(sys.modules) - before)"""
-        output = subprocess.check_output([sys.executable, "-S", "-c", program], text=True)
+        # -S keeps other packages from importing those first, but also hides an installed module.
+        folder = os.path.dirname(thalweg.__path__[0])
+        output = subprocess.check_output([sys.executable, "-S", "-c", program], cwd=folder, text=True)
         self.assertEqual(output, "set()\n")
