@@ -128,6 +128,12 @@ impl Clock {
         self.0.as_ref().map_or_else(wall_ms, |it| it.now_ms())
     }
 
+    /// How far the monotonic clock has moved the reference since its creation.
+    #[must_use]
+    pub fn elapsed_ms(&self) -> i64 {
+        self.0.as_ref().map_or(0, |it| it.elapsed_ms())
+    }
+
     /// Moves the reference.
     pub fn set_reference(&self, reference_ms: i64) {
         if let Some(reference) = &self.0 {

@@ -52,6 +52,7 @@ cfg_select! {
         pub mod locked_file;
         pub mod memory;
         pub mod mounts;
+        pub mod mutex;
         mod owner;
         pub mod parker;
         pub mod pin;
