@@ -11,7 +11,7 @@ use thalweg::internal::auto::{self, Auto};
 use thalweg::internal::memory::{Fit, MIB, Memory};
 
 use crate::error::NodeError;
-use crate::ids::{FEATURE_LEVEL, Member};
+use crate::ids::{FEATURE_LEVEL, FEATURE_LEVEL_MIN, Member};
 use crate::replication::ReplicationConfig;
 
 /// The partition that has the checkpoints of the metadata log.
@@ -63,7 +63,7 @@ pub struct ClusterConfig {
     pub prefer_leaders: bool,
     /// How long a node keeps what a rebuilt quorum has superseded or does not know, ms.
     pub set_aside_ms: u64,
-    /// The highest feature level that the cluster may reach. This release runs only at level 3.
+    /// The highest feature level that the cluster may reach. 3 keeps the way back to 0.2.0 open.
     pub feature_level_max: Option<u32>,
     /// The settings in which this node may differ from its cluster, during a rolling change of them.
     pub changing: Vec<String>,
@@ -146,10 +146,11 @@ impl ClusterConfig {
                 return Err(NodeError::setting(key, value, format!("must be {least} to {most}")));
             }
         }
-        if let Some(level) = self.feature_level_max.filter(|level| *level != FEATURE_LEVEL) {
+        let levels = FEATURE_LEVEL_MIN..=FEATURE_LEVEL;
+        if let Some(level) = self.feature_level_max.filter(|level| !levels.contains(level)) {
             let rule = format!(
-                "must be {FEATURE_LEVEL}, the only level at which this release runs; to upgrade a cluster \
-                 from a lower level, remove the setting and stop all nodes first"
+                "must be {FEATURE_LEVEL_MIN} or {FEATURE_LEVEL}, the levels at which this release runs; to \
+                 upgrade a cluster from a lower level, remove the setting and stop all nodes first"
             );
             return Err(NodeError::setting("feature_level_max", level, rule));
         }

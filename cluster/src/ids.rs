@@ -1,6 +1,9 @@
 //! Names and constants that every layer of a node uses.
 
 use serde::{Deserialize, Serialize};
+use thalweg::Log;
+use thalweg::internal::LogExt;
+use thalweg::internal::wire::NEWEST_VERSION;
 
 use crate::image::{NodeId, PartitionKey};
 
@@ -8,11 +11,16 @@ use crate::image::{NodeId, PartitionKey};
 pub const METADATA: PartitionKey = PartitionKey { topic: 1, index: 0 };
 /// The name of the metadata log in the engine.
 pub const METADATA_NAME: &str = "broker/metadata";
-/// The feature level: which records and frames the nodes of a cluster may use.
-///
-/// This release runs only at this level. It raises a stored cluster to it before any node serves, and talks
-/// to no node that states a lower one in its greeting. Raft has the level, and the metadata log has a copy.
-pub(crate) const FEATURE_LEVEL: u32 = 3;
+/// The highest feature level, which decides what the nodes of a cluster may store and send. At this one they
+/// write format version 4. Raft has the cluster's level, and the metadata log has a copy.
+pub(crate) const FEATURE_LEVEL: u32 = 4;
+/// The level of the previous release, and the lowest at which a node serves.
+pub(crate) const FEATURE_LEVEL_MIN: u32 = 3;
+
+/// The lowest level of a cluster that may copy this log's batches.
+pub(crate) fn feature_level_of(log: &Log) -> u32 {
+    if log.format_version() >= NEWEST_VERSION { FEATURE_LEVEL } else { FEATURE_LEVEL_MIN }
+}
 
 /// A generation has the number of rebuilds in its millions, and the last one's node in its tens. The ones are
 /// for releases before 0.1.4, which add 1 and only compare generations.

@@ -74,8 +74,8 @@ impl Record {
         Record { key, value: value.map(encode) }
     }
 
-    pub(crate) fn feature_level() -> Record {
-        Record::json(FORMAT_KEY.into(), Some(&FEATURE_LEVEL))
+    pub(crate) fn feature_level(level: u32) -> Record {
+        Record::json(FORMAT_KEY.into(), Some(&level))
     }
 
     pub(crate) fn member(node: NodeId, member: Option<&Member>) -> Record {

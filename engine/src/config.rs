@@ -107,8 +107,8 @@ pub struct Config {
     /// compaction skips partitions that contain opaque batches, and compacted partitions reject them.
     #[serde(skip)]
     pub opaque: Option<OpaqueFormat>,
-    /// The format version that the directory is raised to. A node of a cluster stays at version 2, so that it
-    /// can return to the previous release.
+    /// The format version that an opening raises the directory to. For a node of a cluster that is 2, so that
+    /// it can return to the previous release until its cluster's feature level is raised.
     #[serde(skip)]
     pub(crate) format_version: u8,
     /// Whether `auto` means the short WAL files and commit groups of [`Config::small`].
@@ -135,7 +135,7 @@ impl Default for Config {
             prefault_cache: false,
             prepare_log: false,
             opaque: None,
-            format_version: crate::wire::HISTORY_VERSION,
+            format_version: crate::wire::NEWEST_VERSION,
             small: false,
         }
     }

@@ -7,7 +7,7 @@ use thalweg_io::{AlignedBuf, BLOCK, Backend, Durability, Op, OpenMode, Reactor};
 
 use crate::files::reread::read_settled;
 use crate::ids::ShardId;
-use crate::wire::{Fields, HISTORY_VERSION, Malformed, Writer, check_crc};
+use crate::wire::{Fields, Malformed, NEWEST_VERSION, Writer, check_crc};
 
 /// Name of the superblock's file.
 pub const SUPERBLOCK_NAME: &str = "SUPERBLOCK";
@@ -17,7 +17,7 @@ const MAGIC: [u8; 8] = *b"TLWDIR\x00\x01";
 ///
 /// | bytes  | field            | meaning (little-endian)                            |
 /// |--------|------------------|----------------------------------------------------|
-/// | 0..8   | magic            | `TLWDIR` 0, then the version: 1 to 3               |
+/// | 0..8   | magic            | `TLWDIR` 0, then the version: 1 to 4               |
 /// | 8..12  | `crc32c`         | over bytes `12..64`                                |
 /// | 12..16 | `shards`         | shards of the directory, fixed                     |
 /// | 16..32 | `directory`      | random identity                                    |
@@ -69,8 +69,8 @@ impl Superblock {
         if magic[..7] != MAGIC[..7] {
             return Err(Malformed::Impossible { field: "superblock magic", value: u64::from(magic[0]) });
         }
-        if !(MAGIC[7]..=HISTORY_VERSION).contains(&magic[7]) {
-            let (found, known) = (magic[7].into(), HISTORY_VERSION.into());
+        if !(MAGIC[7]..=NEWEST_VERSION).contains(&magic[7]) {
+            let (found, known) = (magic[7].into(), NEWEST_VERSION.into());
             return Err(Malformed::Version { what: "data directory", found, known });
         }
         let crc = fields.u32("superblock crc32c")?;

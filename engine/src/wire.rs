@@ -5,8 +5,10 @@
 
 /// The format version of a directory that has, or once had, a [`Replica`](crate::Replica).
 pub const REPLICA_VERSION: u8 = 2;
-/// The newest format version, in which each shard has a [`History`](crate::manifest::History).
+/// The format version from which each shard has a [`History`](crate::manifest::History).
 pub const HISTORY_VERSION: u8 = 3;
+/// The format version of this release. `docs/internals/format.md` lists what it adds.
+pub const NEWEST_VERSION: u8 = 4;
 
 /// Why bytes could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

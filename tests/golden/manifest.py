@@ -5,7 +5,7 @@ from fields import BLOCK, Fields, check, crc32c, padded, settings, show
 
 def superblock(data):
     fields = Fields(data[:64])
-    fields.magic(b"TLWDIR", 3)
+    fields.magic(b"TLWDIR", 4)
     check(fields.number("I") == crc32c(data[12:64]), "superblock checksum")
     shards, directory = fields.number("I"), fields.u128()
     file_bytes, speed, created_ms = fields.numbers("QQq")

@@ -89,7 +89,7 @@ async fn join(
     mut config: BrokerConfig,
     ports: &Ports,
 ) -> Result<(Engine, RunningNode, BrokerHost), ClusterError> {
-    // Named readers cannot read replicas, so a node needs no history, and can still be rolled back.
+    // The cluster's feature level raises the format, so that a node can be rolled back until then.
     config.engine = with_format_version(config.engine, thalweg::internal::wire::REPLICA_VERSION);
     let opening = move || open_engine(&config).map(|engine| (config, engine));
     let (mut config, engine) = blocking(opening).await?;

@@ -37,7 +37,6 @@ use crate::health::link::PROBE_TICKS_MIN;
 use crate::health::peers::{HEARTBEAT_TICKS, Peers};
 use crate::health::triage::CONFIRM_AFTER_MIN;
 use crate::health::vitals::Checkup;
-use crate::ids::FEATURE_LEVEL;
 use crate::image::{Image, NodeId};
 use crate::local::Local;
 use crate::messages::Heartbeat;
@@ -161,7 +160,7 @@ impl Health {
     /// The highest level that a member supports, if it is running.
     pub(crate) fn supported_feature_level(&self, member: NodeId) -> Option<u32> {
         if member == self.local.id {
-            return Some(FEATURE_LEVEL);
+            return self.local.dialer.process.map(|it| it.feature_level_max);
         }
         self.peers.supported_feature_level(member)
     }

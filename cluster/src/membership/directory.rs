@@ -6,7 +6,7 @@ use std::path::Path;
 use thalweg::Log;
 
 use crate::error::NodeError;
-use crate::ids::Member;
+use crate::ids::{Member, feature_level_of};
 use crate::image::NodeId;
 use crate::membership::backups::{is_node_backup, rejoin};
 use crate::membership::bootstrap::{Bootstrap, Bootstrapped};
@@ -23,11 +23,11 @@ pub(crate) async fn become_member(
     identity: Identity,
     data_dir: &Path,
     quorum: &Quorum,
-    directory: u128,
+    log: &Log,
 ) -> Result<(), NodeError> {
     if let Stage::Founder(seed) = identity.stage.clone() {
-        quorum.found(identity.node, directory, seed).await?;
-        quorum.raise_feature_level().await?;
+        quorum.found(identity.node, log.identity(), seed).await?;
+        quorum.raise_feature_level(feature_level_of(log)).await?;
     }
     if identity.stage != Stage::Member {
         Identity { stage: Stage::Member, ..identity }.save(data_dir)?;

@@ -107,7 +107,7 @@ impl Founding {
                 Assignment { epoch, is_external, ..Assignment::new(vec![id], vec![id], *min_isr) },
             );
         }
-        let mut all = vec![Record::feature_level()];
+        let mut all = vec![Record::feature_level(crate::ids::feature_level_of(log))];
         all.extend(before.image.changes_to(&image).iter().map(Record::of).chain(records));
         if !self.seeds.is_empty() {
             all.push(Record::json(FORMING_KEY.into(), Some(&Vec::from_iter(self.seeds.keys()))));

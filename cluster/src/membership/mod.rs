@@ -38,7 +38,7 @@ pub(crate) mod rebuild;
 pub(crate) mod refusal;
 pub(crate) mod rivals;
 pub(crate) mod set_aside;
-mod upgrade;
+pub(crate) mod upgrade;
 
 use std::sync::Arc;
 

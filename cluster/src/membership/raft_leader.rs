@@ -82,8 +82,8 @@ pub(crate) async fn adjust_membership(health: Arc<Health>) -> Result<(), NodeErr
             let directories: BTreeMap<_, _> =
                 health.local.members().into_keys().filter_map(directory).collect();
             let _ = timeout(STEP_TIMEOUT, health.local.quorum.adjust_membership(&directories)).await;
-            if upgrade::is_due(&health) {
-                let _ = timeout(STEP_TIMEOUT, health.local.quorum.raise_feature_level()).await;
+            if let Some(level) = upgrade::due_level(&health) {
+                let _ = timeout(STEP_TIMEOUT, health.local.quorum.raise_feature_level(level)).await;
             }
         }
     }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use crate::error::NodeError;
-use crate::ids::FEATURE_LEVEL;
+use crate::ids::FEATURE_LEVEL_MIN;
 use crate::image::Assignment;
 use crate::membership::{Membership, upgrade};
 
@@ -108,8 +108,8 @@ impl Membership {
                 reach its Raft port; only if most voters have lost their data, run `thalweg cluster \
                 recover-quorum` on a node that has kept it"
                 .to_owned(),
-            (None, Some(_)) if self.local.feature_level() < FEATURE_LEVEL => {
-                format!("the cluster has not reached feature level {FEATURE_LEVEL}; {}", upgrade::REMEDY)
+            (None, Some(_)) if self.local.feature_level() < FEATURE_LEVEL_MIN => {
+                format!("the cluster has not reached feature level {FEATURE_LEVEL_MIN}; {}", upgrade::REMEDY)
             }
             (None, Some(_)) if self.local.controller().is_none() => NO_CONTROLLER.to_owned(),
             (None, Some(_)) => "it is not registered yet".to_owned(),

@@ -181,7 +181,7 @@ impl Driver {
         let state = self.local.quorum.state();
         if state.feature_level() > FEATURE_LEVEL {
             return Err(NodeError::Excluded(format!(
-                "the cluster is at feature level {}, but this release supports only level {FEATURE_LEVEL}; \
+                "the cluster is at feature level {}, but this release supports at most {FEATURE_LEVEL}; \
                  upgrade the node",
                 state.feature_level()
             )));

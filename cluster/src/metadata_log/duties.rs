@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::controller::{Request, demotion, plan_internal_moves};
 use crate::health::{Health, Liveness};
-use crate::ids::FEATURE_LEVEL;
+use crate::ids::FEATURE_LEVEL_MIN;
 use crate::image::{Image, NodeId};
 use crate::messages::Proposal;
 use crate::metadata_log::deciding::Deciding;
@@ -38,8 +38,9 @@ pub(super) fn of_controller(
     }
     requests.iter().for_each(|request| tracing::info!(?request, "the state of a node has changed"));
     let mut records = Vec::new();
-    if records::feature_level(&deciding.values) < FEATURE_LEVEL && state.feature_level() == FEATURE_LEVEL {
-        records.push(Record::feature_level());
+    let level = state.feature_level();
+    if level >= FEATURE_LEVEL_MIN && records::feature_level(&deciding.values) < level {
+        records.push(Record::feature_level(level));
     }
     if requests.is_empty() && tick.is_multiple_of(5) {
         let removed = image.nodes.iter().filter(|(id, it)| it.is_draining && !state.members.contains_key(id));

@@ -11,7 +11,7 @@ use crate::calls;
 use crate::controller::Request;
 use crate::error::ChangeError;
 use crate::health::Liveness;
-use crate::ids::{FEATURE_LEVEL, METADATA};
+use crate::ids::{FEATURE_LEVEL_MIN, METADATA};
 use crate::image::NodeId;
 use crate::local::Hold;
 use crate::messages::{Command, Proposal};
@@ -45,11 +45,11 @@ impl Admission {
         &self.node
     }
 
-    /// Resolves when the cluster has this release's feature level, and the node's metadata is no older than
-    /// this call.
+    /// Resolves when the cluster has a feature level at which nodes serve, and the node's metadata is no
+    /// older than this call.
     pub async fn caught_up(&self) {
         let local = self.node.local();
-        while local.feature_level() < FEATURE_LEVEL
+        while local.feature_level() < FEATURE_LEVEL_MIN
             || !local.is_in_sync()
             || self.node.sync(COMMIT_TIMEOUT).await.is_err()
         {

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use crate::config::ClusterConfig;
 use crate::error::NodeError;
-use crate::ids::{FEATURE_LEVEL, Member};
+use crate::ids::{FEATURE_LEVEL, Member, feature_level_of};
 use crate::image::{NodeId, Registration};
 use crate::local::Local;
 use crate::membership::announcing::{announce, announcement};
@@ -136,12 +136,14 @@ impl RunningNode {
         copies::check_start(data_dir, &identity.cluster)?;
         rebuild::check_start(&identity, data_dir, &transport, &config).await?;
         let announcement = own.map(|own| Announcement { cluster: Some(identity.cluster.clone()), ..own });
-        let process = Process { incarnation, feature_level_max: FEATURE_LEVEL };
+        // The setting holds a cluster back, but cannot take a directory back.
+        let feature_level_max = config.feature_level_max.unwrap_or(FEATURE_LEVEL).max(feature_level_of(log));
+        let process = Process { incarnation, feature_level_max };
         let dialer = Dialer { transport, cluster: identity.cluster.clone(), process: Some(process) };
         let quorum =
             run_on(&control.0, Quorum::start(log.clone(), dialer.clone(), config.failure_timeout())).await?;
         let is_rebuilt = identity.rebuilt_seed().is_some();
-        become_member(identity, data_dir, &quorum, directory).await?;
+        become_member(identity, data_dir, &quorum, log).await?;
         let registration =
             Registration { listeners, ..Registration::new(directory, incarnation, config.rack.clone()) };
         let (node, queued) =
@@ -196,6 +198,7 @@ impl RunningNode {
             self.spawn(read_metadata(metadata_log.clone()));
             self.spawn(links::follow_quorum(membership.clone()));
             self.spawn(rivals::give_way(membership.clone()));
+            self.spawn(crate::membership::upgrade::raise_format(health.clone()));
             let driver = metadata_log.events.clone();
             self.spawn_control(health.clone().run(move |count| drop(driver.try_send(Event::Tick(count)))));
             self.spawn(defer_to_longest_log(health.clone()));

@@ -19,7 +19,6 @@ use thalweg_raft::{GroupLog, RaftStore, Storage, StoreConfig};
 use tokio::sync::watch;
 
 use crate::error::NodeError;
-use crate::ids::FEATURE_LEVEL;
 use crate::image::NodeId;
 use crate::messages::{Command, Seed};
 use crate::peer::transport::Dialer;
@@ -95,9 +94,9 @@ impl Quorum {
         self.write(&Command::Found { node, directory, seed }).await.map_err(failed)?.map_err(failed)
     }
 
-    /// Commits this release's feature level. This node must lead.
-    pub(crate) async fn raise_feature_level(&self) -> Result<(), NodeError> {
-        self.write(&Command::RaiseFeatureLevel(FEATURE_LEVEL)).await.map_err(failed)?.map_err(failed)
+    /// Commits a feature level, unless the cluster has a higher one. This node must lead.
+    pub(crate) async fn raise_feature_level(&self, level: u32) -> Result<(), NodeError> {
+        self.write(&Command::RaiseFeatureLevel(level)).await.map_err(failed)?.map_err(failed)
     }
 
     /// Whether this node may start elections. At first it may not.

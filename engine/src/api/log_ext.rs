@@ -52,6 +52,17 @@ pub trait LogExt {
     /// [owns its tier](crate::internal::own_tier) does so.
     fn hold_appends(&self, full: impl Iterator<Item = PartitionId>, stopped: Option<Arc<str>>);
 
+    /// The directory's format version. 0 unless it is open for writing.
+    #[must_use]
+    fn format_version(&self) -> u8;
+
+    /// Raises a directory that was [opened at an older version](crate::internal::with_format_version) to the
+    /// newest, which all shards write from then on.
+    ///
+    /// # Errors
+    /// If the superblock cannot be replaced, or the log is read-only or closed. A later call may succeed.
+    fn upgrade_format(&self) -> impl Future<Output = std::io::Result<()>> + Send;
+
     /// The absolute path of the data directory, if an engine has it open for writing.
     #[must_use]
     fn data_dir(&self) -> Option<&Path>;
@@ -112,6 +123,18 @@ impl LogExt for Log {
             let mailboxes = self.links().iter().map(|link| &link.mailbox);
             gate.set(full.collect(), stopped.map(AppendError::UploadsStopped), mailboxes);
         }
+    }
+
+    fn format_version(&self) -> u8 {
+        self.links().iter().map(|link| link.mailbox.format_version()).max().unwrap_or(0)
+    }
+
+    async fn upgrade_format(&self) -> std::io::Result<()> {
+        for link in self.links() {
+            let upgraded = Ticket::query(&link.mailbox, QueryRequest::Upgrade).await;
+            upgraded.ok_or_else(|| std::io::Error::other("the log is not open for writing"))??;
+        }
+        Ok(())
     }
 
     fn data_dir(&self) -> Option<&Path> {

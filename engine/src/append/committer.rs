@@ -78,8 +78,6 @@ pub(crate) struct Committer {
     pub(super) extending: Awaited<std::io::Result<u64>>,
     /// The last atomic append that this shard has approved, while it waits for the other shards' votes.
     pub(super) voted: Option<Arc<AtomicAppend>>,
-    /// Whether the directory is known to have at least [`Config::format_version`](crate::Config).
-    pub(super) is_upgraded: bool,
     pub(super) pipeline: Pipeline,
     pub(super) handover: Arc<Handover<Loan>>,
     /// The WAL file that callers write to, and its sequence number.
@@ -90,7 +88,7 @@ pub(crate) struct Committer {
 }
 
 impl Committer {
-    pub(crate) fn new(core: Rc<Core>, proof: Proof, is_upgraded: bool) -> Committer {
+    pub(crate) fn new(core: Rc<Core>, proof: Proof) -> Committer {
         let handover = Arc::new(Handover::<Loan>::default());
         core.mailbox.callers.commit.get_or_init(|| handover.clone());
         core.mailbox.may_need_keys.store(core.state().partitions.has_compacted(), Ordering::Relaxed);
@@ -109,7 +107,6 @@ impl Committer {
             precheck: None,
             extending: None,
             voted: None,
-            is_upgraded,
             pipeline: Pipeline::new(core.config.clone(), core.mailbox.clone(), core.shards),
             handover,
             shared_file: None,

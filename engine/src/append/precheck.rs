@@ -23,8 +23,7 @@ use crate::segment::Attempts;
 use crate::state::State;
 use crate::state::partitions::Partition;
 use crate::state::runs::RunRef;
-use crate::superblock;
-use crate::wire::HISTORY_VERSION;
+use crate::wire::REPLICA_VERSION;
 
 /// What the first queued request waits for.
 pub(super) enum Need {
@@ -56,12 +55,13 @@ fn is_known_boundary(partition: &Partition, offset: Offset) -> bool {
 }
 
 /// What the first queued request waits for, if anything. A request that will be refused does not wait.
-pub(super) fn need(config: &Config, state: &State, is_upgraded: bool) -> Option<Need> {
+/// `version` is the directory's format version.
+pub(super) fn need(config: &Config, state: &State, version: u8) -> Option<Need> {
     let request = match &state.arrivals.front()?.arrival {
         Arrival::Write(request) => request,
         Arrival::Control(request) => {
-            let may_upgrade = !is_upgraded && config.format_version >= HISTORY_VERSION;
-            return (may_upgrade && request.control.needs_version_3()).then_some(Need::Upgrade);
+            let needed = request.control.format_version();
+            return (version < needed && needed <= config.format_version).then_some(Need::Upgrade);
         }
         _ => return unapproved(state).map(|_| Need::Votes),
     };
@@ -69,7 +69,7 @@ pub(super) fn need(config: &Config, state: &State, is_upgraded: bool) -> Option<
         return None;
     }
     admit_write(state, request, config.opaque.is_some()).ok()?;
-    if request.replicate.is_some() && !is_upgraded {
+    if request.replicate.is_some() && version < REPLICA_VERSION.min(config.format_version) {
         return Some(Need::Upgrade);
     }
     request.replicas.iter().find_map(|ops| {
@@ -98,7 +98,7 @@ impl Committer {
         if let Some(precheck) = self.precheck.take() {
             return Some(self.finish_precheck(precheck));
         }
-        let need = need(&self.core.config, &self.core.state(), self.is_upgraded)?;
+        let need = need(&self.core.config, &self.core.state(), self.core.mailbox.format_version())?;
         self.precheck = match need {
             Need::Flush => return Some(false),
             Need::Votes => return Some(self.vote()),
@@ -113,7 +113,7 @@ impl Committer {
         let slot = Arc::new(Slot::new());
         let (core, reply) = (self.core.clone(), slot.clone());
         self.core.reactor.spawn(async move {
-            reply.fill(superblock::upgrade(&core.reactor, core.shard, core.config.format_version).await);
+            reply.fill(core.upgrade(core.config.format_version).await);
         });
         Precheck::Upgrade(slot)
     }
@@ -158,10 +158,9 @@ impl Committer {
     fn finish_precheck(&mut self, precheck: Precheck) -> bool {
         let context = &mut Context::from_waker(Waker::noop());
         let result = match &precheck {
-            Precheck::Upgrade(slot) => slot.poll(context).map(|upgraded| {
-                self.is_upgraded = upgraded.is_ok();
-                upgraded.map_err(|error| ReplicaError::Upgrade(error.to_string()))
-            }),
+            Precheck::Upgrade(slot) => slot
+                .poll(context)
+                .map(|upgraded| upgraded.map_err(|error| ReplicaError::Upgrade(error.to_string()))),
             Precheck::Page(slot) => slot.poll(context).map(|loaded| Ok(loaded?)),
             Precheck::Boundary(partition, offset, slot) => {
                 slot.poll(context).map(|found| self.accept_boundary(*partition, *offset, &found?))

@@ -200,9 +200,10 @@ impl Committer {
 
     /// Runs steps 1 to 4 for as many queued requests as fit into one group.
     fn form_and_write(&mut self, now: Nanos) -> bool {
-        let (core, is_upgraded) = (self.core.clone(), self.is_upgraded);
+        let core = self.core.clone();
         let queued = core.state().arrivals.len();
-        let is_ready = |state: &State| need(&core.config, state, is_upgraded).is_none();
+        let version = core.mailbox.format_version();
+        let is_ready = |state: &State| need(&core.config, state, version).is_none();
         let formed = self.pipeline.form(&mut core.state_mut(), now, is_ready);
         if let Some(formed) = formed {
             self.write_group(formed);

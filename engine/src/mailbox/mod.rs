@@ -19,6 +19,7 @@ pub(crate) mod erase;
 pub(crate) mod feed;
 pub(crate) mod fetch;
 pub(crate) mod forecast;
+mod format;
 pub(crate) mod gate;
 pub(crate) mod hold;
 pub(crate) mod loss;

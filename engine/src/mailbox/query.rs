@@ -55,6 +55,8 @@ pub(crate) enum QueryRequest {
     Pin(Arc<Pins>, Arc<Slot<Option<GroupNumber>>>),
     Image(Arc<Pins>, Arc<Slot<Option<ShardImage>>>),
     Feed(FeedSender, Arc<Slot<Option<()>>>),
+    /// Raises the directory to the newest format version.
+    Upgrade(Arc<Slot<Option<std::io::Result<()>>>>),
     /// Faults the tail cache in.
     Prefault(Arc<Slot<Option<()>>>),
     Prepare(Arc<PrepareReply>),
@@ -113,6 +115,7 @@ impl QueryRequest {
             QueryRequest::Feed(_, slot) | QueryRequest::Prefault(slot) => slot.fill(None),
             QueryRequest::Prepare(reply) => reply.respond(Err(error.into())),
             QueryRequest::Erase(_, slot) => slot.fill(Some(Err(error.into()))),
+            QueryRequest::Upgrade(slot) => slot.fill(None),
             QueryRequest::Share(_) => {}
         }
     }

@@ -1,7 +1,7 @@
 //! The bounded queue between callers and a shard.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use crossbeam_queue::ArrayQueue;
@@ -110,6 +110,7 @@ pub(crate) struct Mailbox {
     pub progress: Progress,
     /// See [`ShardStats::last_backup_ms`](crate::ShardStats::last_backup_ms).
     pub last_backup_ms: AtomicU64,
+    pub(super) format_version: AtomicU8,
     /// Set if the owner reserves space.
     pub classify: OnceLock<Classify>,
     pub clock_guard: OnceLock<ClockGuard>,
@@ -160,6 +161,7 @@ impl Mailbox {
             forecast: Forecast::default(),
             progress: Progress::default(),
             last_backup_ms: AtomicU64::new(0),
+            format_version: AtomicU8::new(0),
             classify: OnceLock::new(),
             clock_guard: OnceLock::new(),
             gate: OnceLock::new(),

@@ -22,7 +22,9 @@ use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
 use crate::manifest::history::History;
 use crate::manifest::replicas::ReplicaChange;
 use crate::planted::{Planted, planted};
-use crate::wire::{Fields, HISTORY_VERSION, Malformed, REPLICA_VERSION, check_crc, push_prefixed};
+use crate::wire::{
+    Fields, HISTORY_VERSION, Malformed, NEWEST_VERSION, REPLICA_VERSION, check_crc, push_prefixed,
+};
 
 /// Bytes before the changes.
 pub const EDIT_HEADER_BYTES: usize = 52;
@@ -225,7 +227,7 @@ pub(crate) fn decode_any_edit(bytes: &[u8]) -> Result<AnyEdit, Malformed> {
     if magic[..7] != EDIT_MAGIC[..7] {
         return Err(Malformed::Impossible { field: "manifest magic", value: u64::from(magic[0]) });
     }
-    let (version, known) = (u16::from(magic[7]), HISTORY_VERSION.into());
+    let (version, known) = (u16::from(magic[7]), NEWEST_VERSION.into());
     if !(1..=known).contains(&version) {
         return Err(Malformed::Version { what: "manifest", found: version, known });
     }

@@ -199,8 +199,6 @@ pub(crate) struct WalTail {
     /// Whether the last group is an idle marker.
     pub marked: bool,
     pub truncation: Truncation,
-    /// Whether the directory has the newest format version.
-    pub is_upgraded: bool,
 }
 
 /// A recovered shard that has not started yet.
@@ -322,9 +320,10 @@ impl Recovering {
         // Validation is complete, and no file has been changed so far. The steps below write.
         let entries = self.reactor.list(&self.place.dir).await.map_err(io)?;
         self.remove_unfinished(&entries).await.map_err(io)?;
-        let is_upgraded = self.upgrade().await.map_err(io)?;
+        let version = self.upgrade().await.map_err(io)?;
+        mailbox.raise_format_version(version);
         let began = self.reactor.now();
-        let manifest_file = self.resume_manifest(is_upgraded, state.wal.next_group).await?;
+        let manifest_file = self.resume_manifest(version, state.wal.next_group).await?;
         // That took two syncs with changes of metadata, each of which costs about two commits.
         mailbox.forecast.guess(self.reactor.now().since(began) / 4, self.place.superblock.replay_speed);
         // Quarantine files only now that the manifest is durable as read. An edit whose sync failed may have
@@ -351,7 +350,7 @@ impl Recovering {
             None if fresh || report.dropped.is_some() => Truncation::TornWrite,
             None => Truncation::None,
         };
-        Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation, is_upgraded }) })
+        Ok(Recovered { core, report, tail: Some(WalTail { marked, truncation }) })
     }
 
     /// Opens the shard without writing. An unfinished write is ignored, and stays on the disk.

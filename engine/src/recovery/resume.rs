@@ -9,29 +9,29 @@ use crate::superblock;
 use crate::wire::HISTORY_VERSION;
 
 impl Recovering {
-    /// Raises the directory to the newest format version, unless the settings or a full disk prevent that.
-    /// Returns whether it has that version.
-    pub(super) async fn upgrade(&self) -> io::Result<bool> {
-        if superblock::version(&self.reactor).await? == HISTORY_VERSION {
-            return Ok(true);
+    /// Raises the directory to the configured format version, unless a full disk prevents that. Returns the
+    /// version that it then has.
+    pub(super) async fn upgrade(&self) -> io::Result<u8> {
+        let (found, wanted) = (superblock::version(&self.reactor).await?, self.config.format_version);
+        // Only its first replica raises a directory to version 2.
+        if found >= wanted || wanted < HISTORY_VERSION {
+            return Ok(found);
         }
-        if self.config.format_version < HISTORY_VERSION {
-            return Ok(false);
-        }
-        match superblock::upgrade(&self.reactor, self.place.shard, HISTORY_VERSION).await {
-            Err(error) if is_full(&error) => Ok(false),
-            upgraded => upgraded.map(|()| true),
+        match superblock::upgrade(&self.reactor, self.place.shard, wanted).await {
+            Err(error) if is_full(&error) => Ok(found),
+            upgraded => upgraded.map(|()| wanted),
         }
     }
 
     pub(super) async fn resume_manifest(
         &mut self,
-        keeps_history: bool,
+        version: u8,
         first_group: GroupNumber,
     ) -> Result<ManifestFile, ManifestError> {
         let (reactor, ShardPlace { shard, superblock, dir }) = (&self.reactor, &self.place);
         let proven = self.scan.revision.map_or(0, |witnessed| witnessed.revision);
-        let opening = keeps_history.then(|| Opening { id: reactor.random().max(1), first_group });
+        let opening =
+            (version >= HISTORY_VERSION).then(|| Opening { id: reactor.random().max(1), first_group });
         let (directory, stored) = (superblock.directory, &mut self.loaded);
         let mut file = ManifestFile::resume(reactor, dir, *shard, directory, stored, proven, opening).await?;
         // Any edit cancels the mark of a clean close. So does a new generation, which a full disk prevents.

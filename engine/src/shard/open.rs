@@ -14,7 +14,7 @@ use crate::state::Core;
 
 impl Shard {
     pub(crate) fn read_only(core: Rc<Core>) -> Shard {
-        let committer = Committer::new(core.clone(), Proof::Recorded, false);
+        let committer = Committer::new(core.clone(), Proof::Recorded);
         Shard { core, committer, lifecycle: Lifecycle::ReadOnly }
     }
 
@@ -26,14 +26,14 @@ impl Shard {
     /// Records in the WAL what recovery truncated, and starts the background tasks.
     pub(super) async fn start(recovered: Recovered) -> Result<(Shard, RecoveryReport), RecoverError> {
         let Recovered { core, report, tail } = recovered;
-        let Some(WalTail { marked, truncation, is_upgraded }) = tail else {
+        let Some(WalTail { marked, truncation }) = tail else {
             tracing::info!(?report, "shard open read-only");
             return Ok((Shard::read_only(core), report));
         };
         let clock_file = ClockFile::open(&core).await;
         // The last group may have been acknowledged, so it needs an idle marker unless it is one.
         let proof = if marked { Proof::Recorded } else { Proof::Missing };
-        let committer = Committer::new(core.clone(), proof, is_upgraded);
+        let committer = Committer::new(core.clone(), proof);
         let mut shard = Shard { core: core.clone(), committer, lifecycle: Lifecycle::Writable };
         if truncation != Truncation::None && !planted(Planted::CutNotRecorded) {
             let io = |source| RecoverError::Io { path: core.dir.clone(), source };

@@ -24,6 +24,7 @@ use crate::state::partitions::Partition;
 use crate::state::segments::Queue;
 use crate::state::{Core, StateCell};
 use crate::wal::control::Control;
+use crate::wire::NEWEST_VERSION;
 
 pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: QueryRequest) {
     match request {
@@ -32,6 +33,7 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
             prefault_cache(core);
             slot.fill(Some(()));
         }
+        QueryRequest::Upgrade(slot) => upgrade(core.clone(), ReplyGuard(slot)),
         QueryRequest::Prepare(reply) => start_preparing(core, reply),
         QueryRequest::Erase(call, slot) => start_erasing(core, call, ReplyGuard(slot)),
         QueryRequest::Describe(id, slot) => slot.fill(describe(&core.state, id)),
@@ -75,6 +77,16 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
             core.state_mut().feeds.push(feed);
             slot.fill(Some(()));
         }
+    }
+}
+
+fn upgrade(core: Rc<Core>, reply: ReplyGuard<std::io::Result<()>>) {
+    if !core.is_read_only {
+        let reactor = core.reactor.clone();
+        reactor.spawn(async move {
+            let reply = reply;
+            reply.0.fill(Some(core.upgrade(NEWEST_VERSION).await));
+        });
     }
 }
 

@@ -97,6 +97,17 @@ impl Core {
         self.state.borrow_mut()
     }
 
+    /// Raises the directory to at least this format version, which the shard may write from then on.
+    pub(crate) async fn upgrade(&self, version: u8) -> std::io::Result<()> {
+        // Each shard has one temporary file for the superblock.
+        let _alone = self.manifest.lock().await;
+        if self.mailbox.format_version() < version {
+            crate::superblock::upgrade(&self.reactor, self.shard, version).await?;
+            self.mailbox.raise_format_version(version);
+        }
+        Ok(())
+    }
+
     /// The path of a file of this shard.
     pub(crate) fn path(&self, file: FileNumber) -> PathBuf {
         file_path(&self.dir, file)

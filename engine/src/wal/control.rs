@@ -18,7 +18,7 @@ use crate::config::codec::{more_bytes_max, needs_version_3};
 pub use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, ShardId};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
-use crate::wire::{Fields, Malformed, push_prefixed, push_uvarint};
+use crate::wire::{Fields, HISTORY_VERSION, Malformed, push_prefixed, push_uvarint};
 
 /// One change to the partition table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,10 +136,13 @@ impl Control {
         BATCH_HEADER_BYTES + FIXED_BYTES_MAX + variable
     }
 
-    pub(crate) fn needs_version_3(&self) -> bool {
+    /// The first format version that can store the change.
+    pub(crate) fn format_version(&self) -> u8 {
         match self {
-            Control::Create { config, .. } | Control::Configure { config, .. } => needs_version_3(config),
-            _ => false,
+            Control::Create { config, .. } | Control::Configure { config, .. } if needs_version_3(config) => {
+                HISTORY_VERSION
+            }
+            _ => 1,
         }
     }
 

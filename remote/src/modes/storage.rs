@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use thalweg::internal::LogExt;
 use thalweg::internal::memory::{MIB, Memory, resolved};
+use thalweg::internal::wire::NEWEST_VERSION;
 use thalweg::{Config, Engine, LeaderEpoch, Log, Offset, PartitionConfig};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
@@ -290,6 +292,13 @@ impl Storage {
         epoch: Option<LeaderEpoch>,
     ) -> Result<WalPartition, WalError> {
         let Started { wal, log, .. } = self.started(options.mode).await?;
+        if log.format_version() < NEWEST_VERSION
+            && self.inner.format_version() == NEWEST_VERSION
+            && options.mode == StorageMode::Diskless
+        {
+            // The cluster's feature level has risen since the engine in memory was opened.
+            log.upgrade_format().await.map_err(invalid)?;
+        }
         let replica = open_or_create(log, name, options).await?.to_replica().await?;
         wal.tier().retain(replica.partition().id(), options.retention);
         wal.tier().set_compaction(replica.partition().id(), options.compaction);

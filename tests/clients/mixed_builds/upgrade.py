@@ -88,6 +88,7 @@ def a_rolling_upgrade_loses_and_repeats_nothing(rig):
             rig.replace(node, binary)
             administer(rig, step)
             bank.advance()
+        until("the level has risen", lambda: rig.levels() == {4})
         with rig.without(2):
             producers.wait_for(500)
             bank.advance()

@@ -53,7 +53,7 @@ def connect(cluster, purpose, certificate=None):
     return context.wrap_socket(connection, server_hostname="node-1.thalweg")
 
 
-def greeting(cluster, purpose, magic=MAGIC, level=3, **of_cluster):
+def greeting(cluster, purpose, magic=MAGIC, level=4, **of_cluster):
     """The first bytes that node 2 sends to node 1."""
     known = json.loads((cluster.data(1) / "cluster.json").read_text())["cluster"]
     fields = {"cluster": {**known, **of_cluster}, "from": 2, "directory": 7, "to": 1, "purpose": purpose}
@@ -117,7 +117,8 @@ def a_peer_of_another_cluster_or_version_is_told_why_it_is_refused(cluster):
         for sent, reason in [
             (greeting(cluster, purpose, id="foreign"), "its peer to another one, foreign"),
             (greeting(cluster, purpose, id="foreign", generation=9), "its peer to another one, foreign"),
-            (greeting(cluster, purpose, level=1), "the cluster is at feature level 3"),
+            (greeting(cluster, purpose, level=1), "the cluster is at feature level 4"),
+            (greeting(cluster, purpose, level=3), "supports only level 3"),
             (greeting(cluster, purpose, MAGIC[:-1] + b"\x63"), "of the peer protocol, the other 99"),
         ]:
             check_refused(connect(cluster, purpose, cluster.folder / "node-2"), sent, reason)

@@ -51,7 +51,8 @@ PARTITIONS, RECORDS = 3, 60
 #: The groups, which are named after their protocols.
 GROUPS = ("classic", "consumer")
 BACKUP = "cluster-backup.tar.xz"
-FEATURE_LEVEL = 3
+#: A cluster stays at the first level while a member is down.
+FEATURE_LEVELS = 3, 4
 #: The releases whose clusters are at a lower level.
 OLDER = ("e0d8571", "4c0294e")
 CENTURY_MS = 100 * 365 * 24 * 3600 * 1000
@@ -317,7 +318,8 @@ def check(brokers, archive, dead=None):
             brokers.start(node)
             brokers.talk_to(node)
     brokers.settle()
-    assert brokers.kind == "stateless" or feature_level(brokers) == FEATURE_LEVEL
+    if brokers.kind != "stateless":
+        until("the feature level", lambda: feature_level(brokers) == FEATURE_LEVELS[dead is None])
     # This aborts the transaction that the release left open, unless it has timed out.
     new_producer(brokers, "unfinished")
     records, found = read(brokers), metadata(brokers)

@@ -64,7 +64,8 @@ fn nodes_form_one_cluster_in_any_order() {
             order[..3].iter().for_each(|node| sim.launch(*node));
             check_stay_empty(&sim, &order[..3]).await;
             sim.start(order[3]).await;
-            assert_eq!(sim.status(order[3]).await.unwrap().feature_level, 3);
+            until("the level has risen", async || sim.status(order[3]).await.unwrap().feature_level == 4)
+                .await;
             // The first client already gets three replicas, so the founder is not needed.
             write(&sim).await;
             replace_machine(&sim, 1);
@@ -72,6 +73,42 @@ fn nodes_form_one_cluster_in_any_order() {
             check(&sim).await;
         });
     }
+}
+
+/// The format version of a node's directory. The node is restarted to see it.
+async fn format_version(sim: &Sim, node: i32) -> u8 {
+    sim.stop(node).await;
+    let read = async |it: Setup| small_file::read(&it.broker.engine.data_dir, "SUPERBLOCK").unwrap()[7];
+    let version = sim.offline(node, read).await;
+    sim.start(node).await;
+    sim.healthy().await;
+    version
+}
+
+#[test]
+fn the_level_and_the_format_rise_only_when_every_member_runs_and_allows_it() {
+    from_scratch(seeded(3), async |sim| {
+        let level = async || sim.status(1).await.unwrap().feature_level;
+        sim.launch(1);
+        sim.launch(2);
+        sim.launch_with(3, |it| it.cluster.feature_level_max = Some(3));
+        sim.healthy().await;
+        write(&sim).await;
+        assert_eq!((format_version(&sim, 2).await, level().await), (2, 3));
+        sim.stop(3).await;
+        pass(30_000).await;
+        assert_eq!(level().await, 3, "node 3 may return with the previous release");
+        sim.launch_with(3, |it| it.cluster.feature_level_max = None);
+        until("the level has risen", async || level().await == 4).await;
+        check(&sim).await;
+        for node in sim.nodes() {
+            assert_eq!(format_version(&sim, node).await, 4);
+        }
+        // The setting does not lock a node out of a cluster that has passed it.
+        sim.stop(3).await;
+        sim.launch_with(3, |it| it.cluster.feature_level_max = Some(3));
+        check(&sim).await;
+    });
 }
 
 #[test]

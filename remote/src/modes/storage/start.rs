@@ -3,9 +3,12 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use thalweg::Log;
+use thalweg::internal::memory::Memory;
+use thalweg::internal::wire::{NEWEST_VERSION, REPLICA_VERSION};
+use thalweg::internal::{LogExt, with_format_version};
+use thalweg::{Engine, Log};
 
-use super::{Inner, Started, Storage, index, invalid};
+use super::{Inner, Started, index, invalid, memory_config};
 use crate::modes::StorageMode;
 use crate::modes::positions::PositionWriter;
 use crate::reservation::Reservation;
@@ -19,13 +22,20 @@ impl Inner {
         self.config.disk.as_ref().ok_or_else(|| invalid("local and hybrid partitions need a data directory"))
     }
 
+    /// The format version of the batches that go to the store. A node's disk has that of its cluster.
+    pub(super) fn format_version(&self) -> u8 {
+        let of_node = self.config.disk.as_ref().filter(|_| self.config.roles.is_some());
+        of_node.map_or(NEWEST_VERSION, |disk| disk.format_version().max(REPLICA_VERSION))
+    }
+
     async fn memory(&self) -> Result<&Log, WalError> {
         if let Some(log) = &self.config.memory {
             return Ok(log);
         }
-        let like = self.config.engine.clone();
+        let config = memory_config(&self.config.engine, Memory::limit());
+        let config = with_format_version(config, self.format_version());
         let open = || async {
-            let opening = spawn_blocking(move || Storage::open_memory_engine(&like));
+            let opening = spawn_blocking(move || Engine::open_in_memory(config));
             opening.await.map_err(|_| WalError::Closed)?.map_err(invalid)
         };
         Ok(self.memory.get_or_try_init(open).await?.log())

@@ -1,6 +1,6 @@
 //! Replicas under power cuts at every operation, and under repair.
 
-use thalweg::internal::with_format_version;
+use thalweg::internal::{LogExt, with_format_version};
 use thalweg::{FetchOptions, LeaderEpoch, Offset, OwnedShard, PartitionConfig, Replica};
 use thalweg_io::sim::{OpKind, SimDisk};
 use thalweg_tests::simulated;
@@ -108,7 +108,7 @@ fn an_opening_raises_the_superblock_before_it_stores_a_history() {
         let manifest = |generation| disk.contents(format!("shard-0/MANIFEST-{generation:016x}"));
         assert!((0..9).filter_map(manifest).all(|it| it[7] <= version(&disk)), "after {ops} operations");
         let mut shard = simulated::open(&disk, &config()).unwrap();
-        assert_eq!(version(&disk), 3);
+        assert_eq!(version(&disk), 4);
         find(&mut shard);
     }
 }
@@ -122,7 +122,24 @@ fn a_full_disk_postpones_the_upgrade_at_an_opening() {
     assert_eq!(version(&disk), 1);
     disk.set_capacity(1 << 40);
     simulated::open(&disk, &config()).unwrap().close().unwrap();
-    assert_eq!(version(&disk), 3);
+    assert_eq!(version(&disk), 4);
+}
+
+#[test]
+fn a_running_node_is_raised_on_request_and_stays_raised() {
+    let disk = SimDisk::new(1);
+    let mut shard = open_as_node(&disk);
+    let log = shard.log().clone();
+    disk.fail_next(OpKind::Sync, "SUPERBLOCK", 5);
+    assert!(shard.block_on(log.upgrade_format()).is_err());
+    assert_eq!((log.format_version(), version(&disk)), (1, 1));
+    shard.block_on(log.upgrade_format()).unwrap();
+    assert_eq!((log.format_version(), version(&disk)), (4, 4));
+    disk.crash();
+    let mut shard = simulated::open(&disk, &with_format_version(config(), 2)).unwrap();
+    let creating = shard.log().create_replica("r", PartitionConfig::default(), None);
+    shard.block_on(creating).unwrap();
+    assert_eq!((shard.log().format_version(), version(&disk)), (4, 4));
 }
 
 #[test]
