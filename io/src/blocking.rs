@@ -25,11 +25,10 @@ use rustix::fs::{AtFlags, RenameFlags};
 
 use self::job::{Finished, Job, Outbox};
 use self::lane::{Lane, Placement};
-use crate::backend::{Backend, CommitStrategy, Completion, Durability, FileId, Nanos, Op, Presence, Tag};
+use crate::backend::{Backend, CommitStrategy, Completion, Durability, Nanos, Op, Tag};
 use crate::fork::CloseOnFork;
 use crate::memory::Region;
 use crate::real_files::{self, RealFiles};
-use crate::shared_file::SharedFile;
 use crate::staging::StagingBackend;
 use crate::wake::Wake;
 
@@ -203,45 +202,7 @@ impl Backend for BlockingBackend {
         self.outbox.wake.clone()
     }
 
-    fn now(&self) -> Nanos {
-        real_files::monotonic()
-    }
-
-    fn wall_ms(&self) -> i64 {
-        real_files::wall_ms()
-    }
-
-    fn random(&mut self) -> u64 {
-        real_files::random()
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.files.free_bytes()
-    }
-
-    fn has_other_links(&self, path: &Path) -> bool {
-        self.files.has_other_links(path)
-    }
-
-    fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
-        self.files.punch_hole(path, range)
-    }
-
-    fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
-        Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
-    }
-
-    fn share(&self, file: FileId) -> Option<SharedFile> {
-        SharedFile::new(self.files.get(file).ok()?, self.strategy())
-    }
-
-    fn written_bytes(&self, file: FileId) -> Option<u64> {
-        crate::stat::written_bytes(self.files.get(file).ok()?)
-    }
-
-    fn holes(&self, file: FileId) -> Vec<Range<u64>> {
-        self.files.get(file).map(crate::stat::holes).unwrap_or_default()
-    }
+    real_files::host_methods!();
 }
 
 impl StagingBackend for BlockingBackend {

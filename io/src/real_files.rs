@@ -243,6 +243,53 @@ pub(crate) fn random() -> u64 {
     }
 }
 
+/// The methods of [`Backend`](crate::Backend) that ask the host directly, for a backend that keeps its open
+/// files in a field `files`.
+macro_rules! host_methods {
+    () => {
+        fn now(&self) -> $crate::Nanos {
+            $crate::real_files::monotonic()
+        }
+
+        fn wall_ms(&self) -> i64 {
+            $crate::real_files::wall_ms()
+        }
+
+        fn random(&mut self) -> u64 {
+            $crate::real_files::random()
+        }
+
+        fn free_bytes(&self) -> Option<u64> {
+            self.files.free_bytes()
+        }
+
+        fn has_other_links(&self, path: &std::path::Path) -> bool {
+            self.files.has_other_links(path)
+        }
+
+        fn punch_hole(&self, path: &std::path::Path, range: std::ops::Range<u64>) -> std::io::Result<()> {
+            self.files.punch_hole(path, range)
+        }
+
+        fn presence(&self, path: &std::path::Path, file: Option<$crate::FileId>) -> Option<$crate::Presence> {
+            Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
+        }
+
+        fn share(&self, file: $crate::FileId) -> Option<$crate::SharedFile> {
+            $crate::SharedFile::new(self.files.get(file).ok()?, self.strategy())
+        }
+
+        fn written_bytes(&self, file: $crate::FileId) -> Option<u64> {
+            $crate::stat::written_bytes(self.files.get(file).ok()?)
+        }
+
+        fn holes(&self, file: $crate::FileId) -> Vec<std::ops::Range<u64>> {
+            self.files.get(file).map($crate::stat::holes).unwrap_or_default()
+        }
+    };
+}
+pub(crate) use host_methods;
+
 #[cfg(test)]
 mod tests {
     use std::fs::Permissions;

@@ -19,10 +19,9 @@ use super::registered::{BufferTable, FileTable};
 use super::ring::{Entered, Ring};
 use super::setup::{self, Built, Level, SQ_ENTRIES, Supported};
 use super::steps::{Fate, Step};
-use crate::backend::{Backend, Buffer, CommitStrategy, Completion, FileId, Nanos, Op, Presence, Reply, Tag};
+use crate::backend::{Backend, Buffer, CommitStrategy, Completion, Nanos, Op, Reply, Tag};
 use crate::memory::{AlignedBuf, Region};
 use crate::real_files::{self, RealFiles};
-use crate::shared_file::SharedFile;
 use crate::wake::Wake;
 
 /// The backoff before retrying a request for which the kernel had no memory or queue slot, µs.
@@ -374,45 +373,7 @@ impl Backend for UringBackend {
         self.wake.clone()
     }
 
-    fn now(&self) -> Nanos {
-        real_files::monotonic()
-    }
-
-    fn wall_ms(&self) -> i64 {
-        real_files::wall_ms()
-    }
-
-    fn random(&mut self) -> u64 {
-        real_files::random()
-    }
-
-    fn free_bytes(&self) -> Option<u64> {
-        self.files.free_bytes()
-    }
-
-    fn has_other_links(&self, path: &Path) -> bool {
-        self.files.has_other_links(path)
-    }
-
-    fn punch_hole(&self, path: &Path, range: Range<u64>) -> io::Result<()> {
-        self.files.punch_hole(path, range)
-    }
-
-    fn presence(&self, path: &Path, file: Option<FileId>) -> Option<Presence> {
-        Some(self.files.presence(path, file.and_then(|file| self.files.get(file).ok())))
-    }
-
-    fn share(&self, file: FileId) -> Option<SharedFile> {
-        SharedFile::new(self.files.get(file).ok()?, self.strategy())
-    }
-
-    fn written_bytes(&self, file: FileId) -> Option<u64> {
-        crate::stat::written_bytes(self.files.get(file).ok()?)
-    }
-
-    fn holes(&self, file: FileId) -> Vec<Range<u64>> {
-        self.files.get(file).map(crate::stat::holes).unwrap_or_default()
-    }
+    real_files::host_methods!();
 }
 
 impl Drop for UringBackend {
