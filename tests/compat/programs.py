@@ -38,17 +38,20 @@ RUST_RUNS = {
     "restore": ("", ""),
     "diskless": ("", ""),
     "mirrored": ("", ""),
+    "tiered": ("", ""),
     "outbox": ("", "127.0.0.1:"),
     "save": ("", 'entry 1 is b"hello"'),
     "ledger": ("", "198 transfers"),
 }
-C_RUNS = {"hello": "0: hello", "orders": "1000: paid", "backup": "the restored log continues at offset 1"}
+C_RUNS = {
+    "hello": "0: hello",
+    "orders": "1000: paid",
+    "backup": "the restored log continues at offset 1",
+    "tiered": "",
+}
 #: The changelog's upgrade steps that these programs need: a file, its former text, and the new text.
 UPGRADE_STEPS = [
-    ("engine/examples/levers.rs", "CommitSetting::Blocking", "CommitSetting::Auto"),
-    # No step for a real program, which keeps its own postcard 1. Here it gets the workspace's version.
-    ("raft/examples/kv/client.rs", "to_allocvec", "to_vec"),
-    ("raft/examples/kv/node.rs", "to_allocvec", "to_vec"),
+    ("remote/examples/outbox.rs", ".strict()", ""),
 ]
 #: The outbox ends with its input, maybe before it listens. This keeps the input open until its first line.
 UNTIL_A_LINE = ["bash", "-c", 'coproc "$@" 2>&1; head -n 1 <&"${COPROC[0]}"; exec {COPROC[1]}>&-; wait $!']
@@ -136,15 +139,19 @@ class Check:
             self.run(program.name, [compiler, ["./program", "data"]], expected=C_RUNS[program.stem])
 
     def python(self) -> None:
-        hello, write, read, consumer, service, frames, backup = blocks(
+        hello, write, lookups, appender, read, consumer, service, frames, backup = blocks(
             self.release / "docs/embed/python.md", "python"
         )
+        tiering = "".join(blocks(self.release / "docs/embed/tiering.md", "python"))
         producer = (self.release / "bindings/python/examples/producer.py").read_text()
         # Neither the producer nor the consumer ends by itself.
         consumer = f"{consumer}        break\nimport os; os._exit(0)"
         programs = [
             ("hello", hello, "0 b'hello'"),
             ("shop", f"import thalweg\n{write}{read}{service}", "billed b'order 99'"),
+            ("lookups", lookups, "[0, 1] [2, 1, 0]"),
+            ("appender", appender, "100001"),
+            ("tiering", tiering, "b'101.25'\nb'101.25'"),
             ("queue", producer + consumer, "0 b'job 0 of producer"),
             ("backup", backup, "[b'before', b'restored']"),
         ]
@@ -163,6 +170,7 @@ def main() -> int:
         subprocess.run(["tar", "-xJf", ARCHIVE], cwd=folder, check=True)
         for name, former, new in UPGRADE_STEPS:
             source = Path(folder, name)
+            assert former in source.read_text(), f"{name} does not need the step from {former!r}"
             source.write_text(source.read_text().replace(former, new))
         check = Check(Path(folder), libraries(sys.argv[1:]))
         for part in check.rust_examples, check.rust_guides, check.c, check.python:

@@ -20,7 +20,7 @@ from transactions.bank import Bank
 from transactions.deployment import Deployment, Writer
 
 #: The commit of the previous release.
-PREVIOUS = "31efc55a"
+PREVIOUS = "a09432d2"
 
 
 def build_release(release):
