@@ -92,7 +92,7 @@ ENGINE_MAY = {  # file: what it may use, and why
         "std::thread::Builder::new std::thread::JoinHandle std::thread::current", "it reads files"),
     "engine/src/api/shared/attachment.rs": ("std::thread::sleep", "it waits for a ring to start"),
     "engine/src/api/ticket.rs": ("std::thread::yield_now", "a spinning caller yields its core"),
-    "engine/src/api/reader.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
+    "engine/src/api/reader/fetcher.rs": ("std::thread::yield_now", "a spinning reader yields its core"),
 }
 EXAMPLE_PATHS = {"quarantine/", "FORMATTING/", "broker/metadata", "broker/producers"}  # in a data directory
 MACHINE = "|".join([  # paths, addresses and registries of one place

@@ -4,8 +4,9 @@ pub use thalweg_io::Clock;
 pub use thalweg_io::lock::LockError;
 
 pub use crate::api::log::{AtomicAppendResult, Creating};
-pub use crate::api::reader::Backward;
+pub use crate::api::reader::{Backward, Direct, Source};
 pub use crate::api::replica::OpeningReplica;
+pub use crate::api::shared::{Named, Shared};
 pub use crate::config::commit_choice::CommitChoice;
 pub use crate::ids::{FileNumber, GroupNumber, ShardId};
 pub use crate::mailbox::erase::{EraseError, EraseOptions, Erased, Remains};

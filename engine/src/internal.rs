@@ -10,7 +10,10 @@ pub use crate::api::fetching::retry_fetch;
 pub use crate::api::log_ext::LogExt;
 pub use crate::api::memory::{FittedLog, adopt_directory, fit_log};
 pub use crate::api::partition_ext::PartitionExt;
+pub use crate::api::reader::storing_position;
+pub use crate::api::reader::tombstones::Tombstones;
 pub use crate::api::shared::ViewExt;
+pub use crate::api::shared::checkpoint::{Checkpoint, Checksum, Discontinuity, Witness};
 #[cfg(feature = "planted")]
 pub use crate::api::simulated::{simulate_backup, simulate_restore};
 pub use crate::api::ticket::finished;
@@ -29,7 +32,7 @@ pub use crate::mailbox::query::{CheckedSegment, DamagedSegment};
 pub use crate::mailbox::remote::{
     RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim, StoredPartition, UploadBacklog,
 };
-pub use crate::mailbox::slot::block_on;
+pub use crate::mailbox::slot::{block_on, poll_for};
 pub use crate::mailbox::watermarks::retention_hold;
 pub use crate::maintain::expire::ExpiryScan;
 pub use crate::maintain::scan::{KeyFilter, KeyScan};

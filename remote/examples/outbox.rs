@@ -90,7 +90,7 @@ async fn take_orders(client: TcpStream, shop: Shop) -> io::Result<()> {
 }
 
 async fn relay(subscription: &Subscription, outbox: &Partition) -> Outcome<()> {
-    let mut reader = subscription.reader().await?.strict();
+    let mut reader = subscription.reader().await?;
     loop {
         let first = next_batch(&mut reader).await?;
         let (limit, deadline) =

@@ -1,4 +1,4 @@
-//! Object stores, tiered storage, storage modes and leases.
+//! Object stores, tiered storage, storage modes, leases, and the contract of all readers.
 
 #![forbid(unsafe_code)]
 
@@ -12,5 +12,6 @@ mod outbox;
 mod port;
 #[cfg(any(feature = "etcd", feature = "remote"))]
 mod proxy;
+mod readers;
 mod store;
 mod tier;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use thalweg::appender::{Appender, BorrowedRecord, Durability};
 use thalweg::internal::block_on;
+use thalweg::internal::poll_for;
 use thalweg::{AppendError, Offset, Partition};
 
 use crate::last_error;
@@ -15,7 +16,6 @@ use crate::log::ThalwegPartition;
 use crate::pointers::{Out, create, free, required, slice};
 use crate::record::{BorrowedHeaders, ThalwegRecord};
 use crate::status::{Failure, Status, guard};
-use crate::wait::poll_for;
 
 /// The most headers in a record that is appended without an allocation.
 const HEADERS_RESERVED: usize = 1024;

@@ -221,7 +221,7 @@ impl From<Partition> for OwnPartition {
 
 impl OwnPartition {
     /// The bindings cannot set a replica's high watermark, so its readers would find it empty.
-    fn readable(&self) -> Result<&Partition, AttachError> {
+    pub fn readable(&self) -> Result<&Partition, AttachError> {
         // `get_or_init` would leave a lock that a forked child could wait for.
         let is_replica =
             self.is_replica.get().copied().unwrap_or_else(|| self.partition.as_replica().is_some());

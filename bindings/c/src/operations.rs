@@ -9,6 +9,7 @@ use futures_util::{FutureExt, StreamExt};
 use serde_json::Value;
 use thalweg::detail::{EraseOptions, Erased};
 use thalweg::internal::PartitionExt;
+use thalweg::internal::poll_for;
 use thalweg::{
     AppendResult, BackupProgress, ControlError, Log, Offset, Partition, PartitionInfo, ReadFrom, Ticket,
 };
@@ -17,7 +18,6 @@ use thalweg_remote::tier::TierStatus;
 
 use crate::settings;
 use crate::status::{Failure, Status};
-use crate::wait::poll_for;
 
 /// How often a backup or a restore reports its progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);

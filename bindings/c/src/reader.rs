@@ -52,6 +52,13 @@ impl ThalwegReader {
         required(partition, "partition")?.0.read(place(from)?, follows).map(ThalwegReader::new)
     }
 
+    fn seek(&mut self, from: ReadFrom) -> Result<Status, Failure> {
+        self.stream.seek(from)?;
+        self.taken = self.columns.len();
+        self.portion = 1;
+        Ok(Status::Ok)
+    }
+
     /// Ready with true when there is a record to take, and with false at the end.
     fn wait(&mut self, timeout_ms: c_int) -> Poll<Result<bool, Failure>> {
         self.waiter.wait(timeout_ms, |context| {
@@ -112,18 +119,31 @@ pub extern "C" fn thalweg_read_backward(
 
 /// Makes a reader end before `offset`, or a backward reader end with it. Call it before the first
 /// `thalweg_next`. A reader that follows the log waits for that offset, or with `THALWEG_LATEST` ends at the
-/// partition's end. Named readers and those of `thalweg_last` refuse it.
+/// partition's end. The readers of `thalweg_last` refuse it.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_reader_until(reader: Option<&mut ThalwegReader>, offset: i64) -> Status {
     guard(|| required(reader, "reader")?.stream.end_at(place(offset)?).map(|()| Status::Ok))
 }
 
-/// As `thalweg_reader_until`, for the offset of the first record with this timestamp or a later one. A
-/// forward reader looks for that record from its start on.
+/// As `thalweg_reader_until`, for a time. The reader then returns exactly the records that are earlier, and
+/// never waits for more. If `thalweg_reader_seek_time` has set its start, it returns that range of times. A
+/// backward reader returns exactly the records of this time or later. Named readers refuse it.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_reader_until_time(reader: Option<&mut ThalwegReader>, timestamp_ms: i64) -> Status {
     let end = ReadFrom::Timestamp(timestamp_ms);
     guard(|| required(reader, "reader")?.stream.end_at(end).map(|()| Status::Ok))
+}
+
+/// Moves a forward reader to the offset `from`, and keeps its end. It goes on after an error.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_seek(reader: Option<&mut ThalwegReader>, from: i64) -> Status {
+    guard(|| required(reader, "reader")?.seek(place(from)?))
+}
+
+/// As `thalweg_reader_seek`, to the first record with this timestamp or a later one.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_reader_seek_time(reader: Option<&mut ThalwegReader>, timestamp_ms: i64) -> Status {
+    guard(|| required(reader, "reader")?.seek(ReadFrom::Timestamp(timestamp_ms)))
 }
 
 /// As `thalweg_tail`, from any process and without opening the log. It takes no lock, and goes on whether a
@@ -185,8 +205,9 @@ unsafe fn texts<'a>(
 /// As `thalweg_reader_open`, at the position that the directory `positions` has for `name`. A new name starts
 /// at `from`. One reader at a time has a name; another gets `THALWEG_STATUS_LOCKED`.
 ///
-/// It returns `THALWEG_STATUS_CONFLICT` if the log or the partition was replaced or restored, and
-/// `THALWEG_STATUS_OUT_OF_RANGE` if records after the position were trimmed. See `thalweg_reader_reset`.
+/// It returns `THALWEG_STATUS_CONFLICT` if the log or the partition was replaced, or has lost records before
+/// the position, and `THALWEG_STATUS_OUT_OF_RANGE` if records or tombstones after it are gone. See
+/// `thalweg_reader_reset`.
 ///
 /// # Safety
 /// `directory`, `partition`, `positions` and `name` are C strings.
@@ -281,6 +302,26 @@ pub extern "C" fn thalweg_next(
         reader.taken += 1;
         Ok(Status::Ok)
     })
+}
+
+/// As `thalweg_next`, but it returns `THALWEG_STATUS_AGAIN` exactly when the partition has no further record
+/// yet. It waits for the disk and the store, but not for an append.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_try_next(
+    mut reader: Option<&mut ThalwegReader>,
+    record: Option<&mut MaybeUninit<ThalwegRecord>>,
+) -> Status {
+    let status = guard(|| {
+        let reader = required(reader.as_deref_mut(), "reader")?;
+        let has_next = reader.taken < reader.columns.len() || reader.stream.has_next();
+        Ok(if has_next { Status::Ok } else { Status::Again })
+    });
+    match status {
+        Status::Ok => thalweg_next(reader, -1, record),
+        // This also arms the reader's descriptor.
+        Status::Again => thalweg_next(reader, 0, record),
+        failed => failed,
+    }
 }
 
 /// Gets a descriptor that becomes readable when there may be records. Only poll it: then call `thalweg_next`

@@ -235,9 +235,11 @@ impl Coded for FetchError {
     fn status(&self) -> Status {
         match self {
             FetchError::NoSuchPartition(_) => Status::NotFound,
-            FetchError::BelowLogStart { .. } | FetchError::BeyondEnd { .. } => Status::OutOfRange,
+            FetchError::BelowLogStart { .. }
+            | FetchError::BeyondEnd { .. }
+            | FetchError::MissedTombstones { .. } => Status::OutOfRange,
             FetchError::TooManyWaiting(_) => Status::Full,
-            FetchError::Replica(_) => Status::Invalid,
+            FetchError::Replica(_) | FetchError::EndsAtTime(_) => Status::Invalid,
             FetchError::Ended(error) => error.status(),
             error if error.is_retryable() => Status::Unavailable,
             _ => Status::Storage,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_util::task::AtomicWaker;
-use thalweg::detail::Backward;
+use thalweg::detail::{self, Backward};
 use thalweg::{BatchView, NamedReader, Offset, Partition, ReadFrom, Reader, Record, SharedReader};
 
 use crate::columns::{Columns, row_of};
@@ -38,17 +38,26 @@ pub struct RecordStream {
     source: Source,
     follows: bool,
     was_polled: bool,
+    was_moved: bool,
     /// A batch that may have more records.
     begun: Option<Piece>,
     /// The log that ends the stream, with the waker that its close calls.
     log: Option<(Arc<ReadOnlyLog>, Arc<AtomicWaker>)>,
-    /// Every later call repeats it, so that an error is never followed by the end or by a gap.
+    /// Every call repeats it until a seek, so that an error is never followed by the end or by a gap.
     failure: Option<Failure>,
 }
 
 impl RecordStream {
     fn new(source: Source, follows: bool) -> RecordStream {
-        RecordStream { source, follows, was_polled: false, begun: None, log: None, failure: None }
+        RecordStream {
+            source,
+            follows,
+            was_polled: false,
+            was_moved: false,
+            begun: None,
+            log: None,
+            failure: None,
+        }
     }
 
     pub fn own(partition: &Partition, reader: Reader, follows: bool) -> RecordStream {
@@ -83,16 +92,68 @@ impl RecordStream {
         self.source = match std::mem::replace(&mut self.source, Source::Closed) {
             Source::Own(partition, reader) => Source::Own(partition, Box::new(reader.until(end))),
             Source::Shared(reader) => Source::Shared(Box::new(reader.until(end))),
+            Source::Named(reader) if !matches!(end, ReadFrom::Timestamp(_)) => {
+                Source::Named(Box::new(reader.until(end)))
+            }
             Source::Backward(partition, reader) => Source::Backward(partition, Box::new(reader.until(end))),
             Source::Closed => return Err(closed()),
             other => {
                 self.source = other;
-                let message = "the end of a named reader, or of a reader of the last records, cannot be set";
+                let message =
+                    "a named reader cannot end at a time, and a reader of the last records takes no end";
                 return Err(Failure::new(Status::Invalid, message));
             }
         };
-        self.follows &= end != ReadFrom::Latest;
+        self.follows &= !matches!(end, ReadFrom::Latest | ReadFrom::Timestamp(_));
         Ok(())
+    }
+
+    /// As [`Reader::seek`].
+    pub fn seek(&mut self, from: ReadFrom) -> Result<(), Failure> {
+        self.check_open()?;
+        match &mut self.source {
+            Source::Own(partition, reader) => reader.seek(from).map_err(|error| partition.named(error))?,
+            Source::Shared(reader) => reader.seek(from)?,
+            Source::Named(reader) => reader.seek(from)?,
+            _ => return Err(Failure::new(Status::Invalid, "only a reader that reads forward can seek")),
+        }
+        self.was_moved = true;
+        self.begun = None;
+        self.failure = None;
+        Ok(())
+    }
+
+    /// Whether there is a record, an error or the end to take, without waiting for an append. It blocks while
+    /// it reads the disk or the store.
+    pub fn has_next(&mut self) -> bool {
+        self.was_polled = true;
+        if self.begun.is_some() || self.failure.is_some() || self.check_open().is_err() {
+            return true;
+        }
+        let next = match &mut self.source {
+            _ if !self.follows => return true,
+            Source::Own(partition, reader) => try_next(reader).map_err(|error| partition.named(error).into()),
+            Source::Shared(reader) => try_next(reader).map_err(Failure::from),
+            Source::Named(reader) => try_next(reader).map_err(Failure::from),
+            _ => unreachable!("only a forward reader follows"),
+        };
+        match next {
+            Ok(Poll::Ready(batch)) => self.begun = batch.map(|batch| Piece::Batch(batch, 0)),
+            Ok(Poll::Pending) => return false,
+            Err(failure) => self.failure = Some(failure),
+        }
+        true
+    }
+
+    /// Fails if the stream or its log is closed.
+    pub fn check_open(&self) -> Result<(), Failure> {
+        self.log.as_ref().map_or(Ok(()), |(log, _)| log.check_open())?;
+        if matches!(self.source, Source::Closed) { Err(closed()) } else { Ok(()) }
+    }
+
+    /// Whether it is still where it was opened.
+    pub fn is_untouched(&self) -> bool {
+        !self.was_polled && !self.was_moved
     }
 
     /// The reader that stores the stream's position.
@@ -152,7 +213,7 @@ impl RecordStream {
         };
         match piece {
             Piece::Batch(batch, taken) => match copy_records(&batch, taken, count_max, columns) {
-                Ok(count) => self.begun = (count == count_max).then(|| Piece::Batch(batch, taken + count)),
+                Ok((count, has_more)) => self.begun = has_more.then(|| Piece::Batch(batch, taken + count)),
                 // The next call returns it, after the caller has used the records before it.
                 Err(failure) => self.failure = Some(failure),
             },
@@ -167,7 +228,7 @@ impl RecordStream {
     fn poll_piece(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Piece, Failure>>> {
         let batch = match &mut self.source {
             Source::Own(partition, reader) => {
-                pin!(reader.next_batch()).poll(context).map_err(|error| partition.named(error).into())
+                reader.poll_next(context).map_err(|error| partition.named(error).into())
             }
             Source::Shared(reader) => reader.poll_next(context).map_err(Failure::from),
             Source::Named(reader) => reader.poll_next(context).map_err(Failure::from),
@@ -186,18 +247,29 @@ impl RecordStream {
     }
 }
 
-/// Copies up to `count_max` records after the first `skipped`, and returns how many.
+/// Ready with none at the reader's end.
+fn try_next<S: detail::Source>(reader: &mut Reader<S>) -> Result<Poll<Option<BatchView>>, S::Error> {
+    while let Some(batch) = reader.try_next()? {
+        // Compaction may have left no record after the reader's position.
+        if batch.records().next().is_some() {
+            return Ok(Poll::Ready(Some(batch)));
+        }
+    }
+    Ok(if reader.is_at_end() { Poll::Ready(None) } else { Poll::Pending })
+}
+
+/// Copies up to `count_max` records after the first `skipped`, and returns how many, and whether more follow.
 fn copy_records(
     batch: &BatchView,
     skipped: usize,
     count_max: usize,
     columns: &mut Columns,
-) -> Result<usize, Failure> {
+) -> Result<(usize, bool), Failure> {
     let (mut seen, end) = (0, skipped.saturating_add(count_max));
     // Without adapters, so that each record is decoded straight into the columns.
     for record in batch.records() {
         if seen == end {
-            break;
+            return Ok((count_max, true));
         }
         let it = record.map_err(|error| Failure::new(Status::Storage, error))?;
         seen += 1;
@@ -206,5 +278,5 @@ fn copy_records(
             columns.push((it.offset.0.cast_signed(), it.timestamp_ms, it.key(), it.value(), it.headers()));
         }
     }
-    Ok(seen - skipped)
+    Ok((seen - skipped, false))
 }

@@ -4,11 +4,11 @@ use std::ffi::c_int;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use thalweg::AppendError;
+use thalweg::internal::poll_for;
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::parker::Parker;
 
 use crate::status::{Failure, Status};
 
@@ -82,19 +82,5 @@ impl Waiter {
             next = poll(&mut Context::from_waker(&Waker::from(signal.clone())));
         }
         next
-    }
-}
-
-/// Polls until `timeout`, and sleeps in between until it is woken.
-pub fn poll_for<T>(timeout: Duration, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
-    let (start, parker) = (Instant::now(), Arc::new(Parker::default()));
-    let waker = Waker::from(parker.clone());
-    loop {
-        let polled = poll(&mut Context::from_waker(&waker));
-        let left = timeout.saturating_sub(start.elapsed());
-        if polled.is_ready() || left.is_zero() {
-            return polled;
-        }
-        parker.park(Some(left));
     }
 }

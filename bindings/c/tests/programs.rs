@@ -121,6 +121,11 @@ fn a_named_reader_resumes_after_it_is_killed() {
 }
 
 #[test]
+fn all_readers_keep_one_contract() {
+    check_under("address", "tests/readers.c", false, "");
+}
+
+#[test]
 fn one_reader_follows_many_partitions() {
     // It forks only without the address sanitizer.
     for sanitizers in ["address", "undefined"] {

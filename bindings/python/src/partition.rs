@@ -90,10 +90,8 @@ impl Partition {
     fn read(&self, start: Place, until: Option<Place>, follow: bool, reverse: bool) -> PyResult<Operation> {
         let (from, until) = (read_from(start)?, until.map(read_from).transpose()?);
         let (partition, owner) = (self.handle.clone(), self.owner.clone());
-        Ok(self.start(async move {
-            let stream = if reverse { partition.read_backward(from) } else { partition.read(from, follow) };
-            Reader::new(stream?, until, Some(owner))
-        }))
+        let open = move || if reverse { partition.read_backward(from) } else { partition.read(from, follow) };
+        Ok(self.start(async move { Reader::opened_by(open, until, Some(owner)) }))
     }
 
     fn get(&self, offset: u64) -> Operation {
@@ -143,6 +141,6 @@ impl Partition {
 
     fn subscription(&self, name: String) -> Operation {
         let (owner, partition) = (self.owner.clone(), self.handle.clone());
-        Operation::start(spawn(move || Subscription::open(&owner, &partition, &name)))
+        Operation::start(spawn(move || Subscription::open(owner, partition, &name)))
     }
 }

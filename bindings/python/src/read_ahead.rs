@@ -1,11 +1,11 @@
 //! The records that a reader has read without the GIL, and that Python has not taken yet.
 
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 
-use thalweg::{NamedReader, PositionError};
+use thalweg::{NamedReader, PositionError, ReadFrom};
 use thalweg_c::columns::Columns;
-use thalweg_c::status::{Failure, catch_panic};
+use thalweg_c::status::{Failure, Status, catch_panic};
 use thalweg_c::stream::RecordStream;
 use thalweg_io::fork::ProcessLocal;
 
@@ -40,6 +40,15 @@ impl Buffer {
     fn is_ready(&self) -> bool {
         self.taken < self.columns.len() || self.ending.is_some()
     }
+
+    /// Drops what was read, and ends a wait.
+    fn clear(&mut self) {
+        self.columns = Arc::default();
+        self.taken = 0;
+        self.ending = None;
+        self.portion = 0;
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
 }
 
 /// Records stay here until they are taken, so an interrupted or cancelled wait loses none.
@@ -47,11 +56,50 @@ pub(crate) struct ReadAhead {
     stream: Mutex<RecordStream>,
     /// Never locked during I/O, because a thread waits for it with the GIL.
     buffer: Mutex<Buffer>,
+    /// Whether the first Arrow scan began where the reader was opened.
+    was_scanned_whole: OnceLock<bool>,
 }
+
+/// Opens a reader's records again.
+pub(crate) type Reopen = Arc<dyn Fn() -> Result<RecordStream, Failure> + Send + Sync>;
 
 impl ReadAhead {
     pub(crate) fn new(stream: RecordStream) -> ReadAhead {
-        ReadAhead { stream: Mutex::new(stream), buffer: Mutex::default() }
+        ReadAhead { stream: Mutex::new(stream), buffer: Mutex::default(), was_scanned_whole: OnceLock::new() }
+    }
+
+    /// Begins an Arrow scan. The first one takes this reader's records, and gets none. A later one gets the
+    /// records anew, because a query engine expects the same from each scan.
+    pub(crate) fn begin_scan(&self, reopen: Option<&Reopen>) -> Result<Option<RecordStream>, Failure> {
+        let stream = lock(&self.stream);
+        stream.check_open()?;
+        if self.was_scanned_whole.set(stream.is_untouched()).is_ok() {
+            return Ok(None);
+        }
+        drop(stream);
+        let message = "this reader cannot be scanned again, because it stores its position or was used \
+                       before its first scan; open a new one for each scan, or query a table made from it";
+        let reopen = reopen.filter(|_| self.was_scanned_whole.get() == Some(&true));
+        reopen.ok_or_else(|| Failure::new(Status::Invalid, message))?().map(Some)
+    }
+
+    /// As [`RecordStream::has_next`]. Call it without the GIL.
+    pub(crate) fn has_next(&self) -> bool {
+        let mut stream = lock(&self.stream);
+        self.is_ready() || stream.has_next()
+    }
+
+    /// Whether there is something to take.
+    pub(crate) fn is_ready(&self) -> bool {
+        lock(&self.buffer).is_ready()
+    }
+
+    /// Also drops the records that have not been taken. Call it without the GIL.
+    pub(crate) fn seek(&self, from: ReadFrom) -> Result<(), Failure> {
+        let mut stream = lock(&self.stream);
+        stream.seek(from)?;
+        lock(&self.buffer).clear();
+        Ok(())
     }
 
     /// Ready when there is something to take.
@@ -136,10 +184,7 @@ impl ReadAhead {
     /// Also drops the records that have not been taken, and ends a wait. Call it without the GIL.
     pub(crate) fn close(&self) -> Result<(), Failure> {
         let mut stream = lock(&self.stream);
-        let mut buffer = lock(&self.buffer);
-        (buffer.columns, buffer.taken, buffer.ending) = (Arc::default(), 0, None);
-        buffer.waker.take().into_iter().for_each(Waker::wake);
-        drop(buffer);
+        lock(&self.buffer).clear();
         stream.close()
     }
 

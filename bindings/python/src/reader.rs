@@ -7,11 +7,11 @@ use std::task::{Context, Poll, ready};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
+use thalweg::internal::poll_for;
 use thalweg::{AppendError, NamedReader, Offset, PositionError, ReadFrom, SharedReader};
 use thalweg_c::columns::Columns;
 use thalweg_c::status::{Failure, Status};
 use thalweg_c::stream::RecordStream;
-use thalweg_c::wait::poll_for;
 use thalweg_io::fork::ProcessLocal;
 
 use crate::arrow::signals::{CHECK_INTERVAL, Signals};
@@ -19,7 +19,7 @@ use crate::arrow::{array_capsule, stream_capsule};
 use crate::background::spawn;
 use crate::operation::{Operation, Source, own};
 use crate::owner::Owner;
-use crate::read_ahead::ReadAhead;
+use crate::read_ahead::{ReadAhead, Reopen};
 use crate::values::raise;
 
 /// The kind of a start or an end, and its offset or time. `to_place` in `_reader.py` makes it.
@@ -45,13 +45,16 @@ pub(crate) fn open_reader(
     ends_with_writer: bool,
 ) -> PyResult<Operation> {
     let (from, until) = (read_from(start)?, until.map(read_from).transpose()?);
-    Ok(Operation::start(spawn(move || {
+    // The program may change its working directory before a later scan.
+    let directory = std::path::absolute(&directory).unwrap_or(directory);
+    let open = move || {
         let reader = match ends_with_writer {
-            true => SharedReader::attach(directory, &name, from),
-            false => SharedReader::open(directory, &name, from),
+            true => SharedReader::attach(&directory, &name, from),
+            false => SharedReader::open(&directory, &name, from),
         };
-        Reader::new(RecordStream::shared(reader?, follow), until, None)
-    })))
+        Ok(RecordStream::shared(reader?, follow))
+    };
+    Ok(Operation::start(spawn(move || Reader::opened_by(open, until, None))))
 }
 
 /// `position` is the directory of the positions, and the reader's name.
@@ -61,16 +64,18 @@ pub(crate) fn open_named_reader(
     partition: String,
     position: (PathBuf, String),
     start: Place,
+    until: Option<Place>,
     follow: bool,
     reset: bool,
 ) -> PyResult<Operation> {
     let ((positions, name), from) = (position, read_from(start)?);
+    let until = until.map(read_from).transpose()?;
     Ok(Operation::start(spawn(move || {
         let reader = match reset {
             true => NamedReader::reset(directory, &partition, positions, &name, from),
             false => NamedReader::open(directory, &partition, positions, &name, from),
         };
-        Reader::new(RecordStream::named(reader?, follow), None, None)
+        Reader::new(RecordStream::named(reader?, follow), until, None)
     })))
 }
 
@@ -81,6 +86,7 @@ pub(crate) struct Reader {
     /// Whether it reads the files of another process, so that its calls may block.
     is_shared: bool,
     owner: Option<Arc<Owner>>,
+    reopen: Option<Reopen>,
 }
 
 impl Reader {
@@ -91,7 +97,22 @@ impl Reader {
     ) -> Result<Reader, Failure> {
         until.map_or(Ok(()), |end| stream.end_at(end))?;
         let (follows, is_shared) = (stream.follows(), stream.is_shared());
-        Ok(Reader { ahead: Arc::new(ProcessLocal::new(ReadAhead::new(stream))), follows, is_shared, owner })
+        let ahead = Arc::new(ProcessLocal::new(ReadAhead::new(stream)));
+        Ok(Reader { ahead, follows, is_shared, owner, reopen: None })
+    }
+
+    /// A reader that can be scanned several times.
+    pub(crate) fn opened_by(
+        open: impl Fn() -> Result<RecordStream, Failure> + Send + Sync + 'static,
+        until: Option<ReadFrom>,
+        owner: Option<Arc<Owner>>,
+    ) -> Result<Reader, Failure> {
+        let reopen: Reopen = Arc::new(move || {
+            let mut stream = open()?;
+            until.map_or(Ok(()), |end| stream.end_at(end)).map(|()| stream)
+        });
+        let reader = Reader::new(reopen()?, None, owner)?;
+        Ok(Reader { reopen: Some(reopen), ..reader })
     }
 
     fn with_named<T: Send>(
@@ -110,6 +131,19 @@ impl Reader {
     fn reading(&self, in_batches: bool) -> PyResult<Operation> {
         let ahead = own(&self.ahead).map(|_| self.ahead.clone())?;
         Ok(Operation::new(Reading { ahead, in_batches, is_shared: self.is_shared }))
+    }
+
+    fn has_next(&self) -> PyResult<Operation> {
+        let ahead = own(&self.ahead).map(|_| self.ahead.clone())?;
+        Ok(match ahead.is_ready() || !self.follows {
+            true => Operation::start(std::future::ready(Ok(true))),
+            false => Operation::start(spawn(move || Ok(ahead.has_next()))),
+        })
+    }
+
+    fn seek(&self, start: Place) -> PyResult<Operation> {
+        let (ahead, from) = (own(&self.ahead).map(|_| self.ahead.clone())?, read_from(start)?);
+        Ok(Operation::start(spawn(move || ahead.seek(from))))
     }
 
     fn store(&self, py: Python<'_>, offset: u64) -> PyResult<()> {
@@ -141,7 +175,8 @@ impl Reader {
                 "a reader that follows the log has no end: use read(), follow=False or next_batch()";
             return Err(raise(Failure::new(Status::Invalid, message)));
         }
-        let (ahead, owner, mut signals) = (self.ahead.clone(), self.owner.clone(), Signals::new());
+        let (mut ahead, owner, reopen) = (self.ahead.clone(), self.owner.clone(), self.reopen.clone());
+        let (mut signals, mut has_begun) = (Signals::new(), false);
         stream_capsule(py, move || {
             let _keeps_the_log_open = &owner;
             loop {
@@ -149,6 +184,10 @@ impl Reader {
                 if ahead.is_inherited() {
                     return Err(AppendError::Forked.into());
                 }
+                if !has_begun && let Some(stream) = ahead.begin_scan(reopen.as_ref())? {
+                    ahead = Arc::new(ProcessLocal::new(ReadAhead::new(stream)));
+                }
+                has_begun = true;
                 if poll_for(CHECK_INTERVAL, |context| ahead.poll(context, true)).is_ready()
                     && let Poll::Ready(next) = ahead.take_batch()
                 {

@@ -492,16 +492,16 @@ class Subscription:
     def __init__(self, partition: Partition, native: _native.Subscription) -> None:
         self.partition, self._native = partition, native
 
-    def _start(self) -> Start:
-        return "earliest" if (position := self.position()) is None else position
+    def read(self, *, until: int | None = None) -> Reader:
+        """Reads from the position, and ends before the offset `until` or at the partition's end.
 
-    def read(self) -> Reader:
-        """Reads from the position to the partition's end."""
-        return self.partition.read(self._start())
+        Raises OutOfRangeError if compaction has dropped a tombstone after the position.
+        """
+        return Reader(wait(self._native.read(to_end(until), False)))
 
-    def tail(self) -> Reader:
-        """Reads from the position, and waits for more at the partition's end."""
-        return self.partition.tail(self._start())
+    def tail(self, *, until: int | None = None) -> Reader:
+        """As `read`, but it waits for more at the partition's end."""
+        return Reader(wait(self._native.read(to_end(until), True)))
 
     def position(self) -> int | None:
         """The next offset to read."""

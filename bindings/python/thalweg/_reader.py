@@ -113,6 +113,14 @@ class Reader(BaseReader):
         fields = wait(self._reading, timeout)
         return None if fields is None else to_record(fields)
 
+    def try_next(self) -> Record | None:
+        """The next record, or None if there is none yet. It waits for the disk, but not for an append."""
+        return self.next() if wait(self._native.has_next()) else None
+
+    def seek(self, start: Start) -> None:
+        """Moves a forward reader, and keeps its end. It goes on after an error."""
+        finish(self._native.seek(to_place(start)))
+
     def next_batch(self, timeout: float | None = None) -> Batch | None:
         """As `next`, for all the records that are at hand, up to about 1 MiB."""
         batch = wait(self._reading_batches(), timeout)
@@ -131,7 +139,11 @@ class Reader(BaseReader):
         return _native.schema_capsule()
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
-        """The remaining records, for pyarrow, polars, pandas or DuckDB. The reader must have an end."""
+        """The remaining records, for pyarrow, polars, pandas or DuckDB. The reader must have an end.
+
+        A second scan begins at the reader's start again. It fails if the reader stores its position, or was
+        used before its first scan.
+        """
         return self._native.stream_capsule()
 
     def __iter__(self) -> Reader:
@@ -198,25 +210,31 @@ def open_named_reader(
     name: str,
     start: Start = "earliest",
     *,
+    until: int | None = None,
     follow: bool = True,
     reset: bool = False,
 ) -> NamedReader:
     """As `open_reader`, at the position that the directory `positions` has for `name`.
 
     A new name begins at `start`, and with `reset` so does any other. Raises LockedError if another reader has
-    the name, ConflictError if the log or the partition was replaced or restored, and OutOfRangeError if
-    records after the position were trimmed.
+    the name, ConflictError if the log or the partition was replaced or has lost records before the
+    position, and OutOfRangeError if records or tombstones after it are gone.
     """
     _warnings.forward()
-    place = (to_path(positions), name)
-    opening = _native.open_named_reader(to_path(directory), partition, place, to_place(start), follow, reset)
+    path, place, end = to_path(directory), (to_path(positions), name), to_end(until)
+    opening = _native.open_named_reader(path, partition, place, to_place(start), end, follow, reset)
     return NamedReader(finish(opening))
 
 
 def attach(
-    directory: str | PathLike[str], partition: str, start: Start = "earliest", *, follow: bool = True
+    directory: str | PathLike[str],
+    partition: str,
+    start: Start = "earliest",
+    *,
+    until: Start | None = None,
+    follow: bool = True,
 ) -> Reader:
     """As `open_reader`, for one run of a writer that shares its tail. ClosedError follows its last record."""
     _warnings.forward()
-    opening = _native.open_reader(to_path(directory), partition, to_place(start), None, follow, True)
+    opening = _native.open_reader(to_path(directory), partition, to_place(start), to_end(until), follow, True)
     return Reader(finish(opening))

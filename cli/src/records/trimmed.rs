@@ -9,7 +9,7 @@ use thalweg::{AttachError, FetchError, Offset, Partition, PartitionError, Partit
 use crate::terminal::errors::{Hint, WithHint};
 use crate::terminal::output::remark;
 
-const HOW_TO_SKIP: &str = "to go on without those records, add --skip-trimmed";
+pub(crate) const HOW_TO_SKIP: &str = "to go on without those records, add --skip-trimmed";
 
 /// The flag of the commands that read records.
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -41,7 +41,9 @@ pub(crate) fn explain(error: anyhow::Error) -> anyhow::Error {
         _ => error.downcast_ref::<FetchError>(),
     };
     match cause {
-        Some(FetchError::BelowLogStart { .. }) => error.context(Hint(HOW_TO_SKIP.into())),
+        Some(FetchError::BelowLogStart { .. } | FetchError::MissedTombstones { .. }) => {
+            error.context(Hint(HOW_TO_SKIP.into()))
+        }
         Some(FetchError::NotOnDisk { .. }) => {
             error.context(Hint("name the object store with --store".into()))
         }

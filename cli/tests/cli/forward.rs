@@ -203,7 +203,7 @@ fn it_stops_if_the_log_was_restored_or_replaced() {
     Ran::from(running.wait_with_output().unwrap()).fails(1, &["cannot forward \"events\""]);
     rig.forward("events").fails(1, &["up to offset 6, but now ends at 3", "restored"]);
     rig.append(13..20);
-    rig.forward("events").fails(1, &["offset 5 is not the one that was forwarded", "restored"]);
+    rig.forward("events").fails(1, &["before offset 6 are not those that were forwarded", "restored"]);
     rig.log.run("log trim events --before 6").quiet();
     rig.forward("events").fails(1, &["before offset 6 are not those that were forwarded", "--from"]);
     rig.log.run("log delete events --yes").quiet();

@@ -111,8 +111,6 @@ pub(crate) enum FetchKind {
     Strict,
     /// It continues a read that has begun.
     Continuing,
-    /// It continues a read that ends there. It may return later records.
-    ContinuingTo(RemoteFrom),
     /// It asks only where the partition starts, and what tiered storage has of it.
     Probe,
     /// It wants only the records before `until`, and the caller's thread may serve it.
@@ -128,8 +126,7 @@ impl FetchKind {
     }
 
     fn hints(self) -> RemoteHints {
-        let end =
-            if let FetchKind::ContinuingTo(end) = self { end } else { RemoteFrom::Offset(self.until()) };
+        let end = RemoteFrom::Offset(self.until());
         RemoteHints { is_probe: self == FetchKind::Probe, ..RemoteHints::ending_at(Some(end)) }
     }
 }
@@ -240,6 +237,7 @@ pub(super) fn send(
         partition,
         from,
         until: kind.until(),
+        times: None,
         bytes_max,
         batches_max: u32::MAX,
         is_lookup: matches!(kind, FetchKind::Lookup { .. }),
@@ -248,10 +246,7 @@ pub(super) fn send(
         is_strict: kind == FetchKind::Strict,
         wait,
         check,
-        continues: matches!(
-            kind,
-            FetchKind::Continuing | FetchKind::ContinuingTo(_) | FetchKind::Lookup { continues: true, .. }
-        ),
+        continues: matches!(kind, FetchKind::Continuing | FetchKind::Lookup { continues: true, .. }),
         searched_to: Offset(0),
         remote: kind.hints(),
         for_history,

@@ -1,33 +1,33 @@
 //! Reads a partition in order from any starting point, and follows new appends.
 
 mod backward;
+mod fetcher;
 pub(super) mod records;
-pub(super) mod until;
+pub(super) mod scan;
+pub(crate) mod tombstones;
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Duration;
 
 pub use backward::Backward;
 pub use records::{Records, Streaming};
 
+use self::scan::Scan;
+use self::tombstones::Tombstones;
 use crate::api::partition::ShardLink;
-use crate::api::reader::until::Until;
-use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::Request;
-use crate::mailbox::ahead::{AHEAD_FETCH_BYTES, AHEAD_FETCHES_MAX, Ahead, Promise};
-use crate::mailbox::appender::AppenderStatus;
-use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
-use crate::mailbox::remote::RemoteHints;
-use crate::mailbox::slot::{Slot, block_on};
+use crate::mailbox::fetch::{FetchError, ReadFrom, ReadLevel};
+use crate::mailbox::slot::{block_on, poll_for};
 use crate::record::BatchView;
-use crate::segment::Attempts;
+
+/// A read starts small, because its caller may want only one record. Each step is this many times larger.
+const GROWTH: u32 = 8;
 
 /// Reads a partition batch by batch, in offset order, without a gap or a duplicate, and waits at
-/// the end. An [`Iterator`] for blocking programs; [`stream`](Reader::stream) for async ones.
+/// the end. An [`Iterator`] for blocking programs; [`stream`](Reader::stream) for async ones. A
+/// [`SharedReader`](crate::SharedReader) and a [`NamedReader`](crate::NamedReader) are this reader with
+/// another source.
 ///
 /// The batch is the unit of storage and checksums, so a reader returns batches, without copying them. The
 /// first may begin before the requested start: [`BatchView::records`] skips those records, but the batch's
@@ -36,9 +36,16 @@ use crate::segment::Attempts;
 /// The first fetch is small. Later, one fetch is in flight while the caller processes the previous one. A
 /// reader that catches up from disk has several larger ones (`read.ahead_bytes_max`).
 ///
-/// A reader omits no record. It fails with [`FetchError::BelowLogStart`] if records were trimmed before it
-/// read them, unless it is told to [`skip_trimmed`](Reader::skip_trimmed) ones, and with
-/// [`FetchError::NotOnDisk`] if it may need tiered storage that is not running.
+/// # Errors
+/// A read fails when the log no longer continues from its position: with [`FetchError::BelowLogStart`] if
+/// records were trimmed before it read them, with [`FetchError::MissedTombstones`] if compaction has dropped
+/// a tombstone ahead of it, and with [`FetchError::NotOnDisk`] if it may need tiered storage that is not
+/// running. A new position is not told of tombstones that were dropped before its first read, nor is a
+/// replay from the start told of those that the partition had then.
+///
+/// An error does not move the reader. [`try_next`](Self::try_next), [`next_timeout`](Self::next_timeout) and
+/// [`poll_next`](Self::poll_next) try again at each call. The other ways to read end after an error, until
+/// the next [`seek`](Self::seek).
 ///
 /// ```
 /// # use thalweg::*;
@@ -50,433 +57,276 @@ use crate::segment::Attempts;
 /// }
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Reader {
-    partition: PartitionId,
-    link: ShardLink,
-    from: ReadFrom,
-    until: Until,
-    level: ReadLevel,
-    /// Stop at the end instead of waiting.
-    to_end: bool,
-    skips_trimmed: bool,
-    /// Whether it has returned no batch since the log chose its position, which may be inside a batch.
-    is_placed_by_log: bool,
-    /// Whether it is reading the first record on disk, to learn if `seeking` needs tiered storage.
-    is_probing: bool,
-    /// The number of fetches that it has sent, up to 255.
-    fetches: u8,
-    /// The timestamp that the reader is still searching for. Earlier batches are skipped.
-    seeking: Option<i64>,
-    /// The first offset to return. The first batch may begin earlier.
-    start: Offset,
-    /// The appender that gave `start` to a reader from `Latest`, and may yet stop before it.
-    appender: Option<Arc<AppenderStatus>>,
-    buffered: VecDeque<BatchView>,
-    /// Pieces read from disk that are not verified yet.
-    unchecked: VecDeque<Unchecked>,
-    /// The offset up to which the data has been verified.
-    checked_to: Offset,
-    /// Whether a piece has failed verification, so that the shard must verify the next fetch itself.
-    careful: bool,
-    /// Fetches in flight, in order.
-    pending: VecDeque<Sent>,
-    /// The number of consecutive fetches that were served from disk.
-    streak: u8,
-    /// The reader's share of the read-ahead budget, if it has one.
-    ahead: Option<Ahead>,
-    skipped: u64,
-    at_end: bool,
-    /// Whether it has failed, or has passed `until`.
-    has_ended: bool,
+pub struct Reader<S = Direct> {
+    pub(super) scan: Scan,
+    pub(super) source: S,
+    has_failed: bool,
 }
 
 // `docs/internals/memory.md` states this size.
-const _: () = assert!(size_of::<Reader>() <= 248);
+const _: () = assert!(size_of::<Reader>() <= 344);
 
-/// A fetch in flight.
-struct Sent {
-    from: ReadFrom,
-    promise: Option<Arc<Promise>>,
-    ticket: Ticket<Result<Found, FetchError>>,
+/// Where a [`Reader`] gets its records. Name it to write a function for all readers. Only this crate can
+/// implement it, or call its methods.
+pub trait Source: Send + Unpin {
+    /// Why the reader fails.
+    type Error: std::error::Error + Send + Sync + 'static;
+
+    /// Serves [`Reader::try_next`].
+    ///
+    /// # Errors
+    /// Those of the reader.
+    fn try_batch(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, Self::Error>;
+
+    /// Serves [`Reader::poll_next`].
+    fn poll_batch(
+        &mut self,
+        scan: &mut Scan,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<BatchView>, Self::Error>>;
+
+    /// One attempt of [`Reader::spin_next`]. None if there is no batch yet.
+    ///
+    /// # Errors
+    /// Those of the reader.
+    fn spin_once(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, Self::Error> {
+        self.try_batch(scan)
+    }
+
+    /// Whether spinning gets the next batch sooner than sleeping.
+    fn can_spin(&self, scan: &Scan) -> bool;
+
+    /// Serves [`Reader::seek`].
+    ///
+    /// # Errors
+    /// Those of the reader.
+    fn seek(&mut self, scan: &mut Scan, from: ReadFrom) -> Result<(), Self::Error>;
+
+    /// Turns the error of a fetch into the reader's.
+    fn explain(&self, error: FetchError) -> Self::Error;
 }
 
-/// The number of consecutive disk fetches after which a reader starts to read ahead.
-const STREAK_MIN: u8 = 2;
-/// The most bytes of a reader's first fetch. A smaller read from disk would hardly be faster.
-const FIRST_FETCH_BYTES: u32 = 64 << 10;
-/// A read starts small, because its caller may want only one record. Each step is this many times larger.
-const GROWTH: u32 = 8;
+/// The [`Source`] of a [`Partition`](crate::Partition)'s reader: the partition's shard.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Direct;
+
+impl Source for Direct {
+    type Error = FetchError;
+
+    fn try_batch(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, FetchError> {
+        scan.try_batch()
+    }
+
+    fn poll_batch(
+        &mut self,
+        scan: &mut Scan,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<BatchView>, FetchError>> {
+        scan.poll_batch(context, true)
+    }
+
+    fn spin_once(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, FetchError> {
+        let Poll::Ready(next) = scan.poll_batch(&mut Context::from_waker(Waker::noop()), true) else {
+            if self.can_spin(scan) {
+                scan.fetcher.spin();
+            }
+            return Ok(None);
+        };
+        next
+    }
+
+    fn can_spin(&self, scan: &Scan) -> bool {
+        !scan.fetcher.link.mailbox.is_driven_here()
+    }
+
+    fn seek(&mut self, scan: &mut Scan, from: ReadFrom) -> Result<(), FetchError> {
+        scan.seek(from);
+        Ok(())
+    }
+
+    fn explain(&self, error: FetchError) -> FetchError {
+        error
+    }
+}
 
 impl Reader {
     pub(crate) fn new(partition: PartitionId, link: ShardLink, from: ReadFrom, level: ReadLevel) -> Reader {
-        let start = if let ReadFrom::Offset(offset) = from { offset } else { Offset(0) };
-        let seeking = if let ReadFrom::Timestamp(wanted) = from { Some(wanted) } else { None };
-        let mut reader = Reader {
-            partition,
-            link,
-            from,
-            until: Until::Never,
-            level,
-            to_end: false,
-            skips_trimmed: false,
-            is_placed_by_log: matches!(from, ReadFrom::Earliest | ReadFrom::Timestamp(_)),
-            is_probing: false,
-            fetches: 0,
-            seeking,
-            start,
-            appender: None,
-            buffered: VecDeque::new(),
-            unchecked: VecDeque::new(),
-            checked_to: start,
-            careful: false,
-            pending: VecDeque::new(),
-            streak: 0,
-            ahead: None,
-            skipped: 0,
-            at_end: false,
-            has_ended: false,
-        };
-        if from == ReadFrom::Latest {
-            reader.start_at_latest();
-        }
-        reader
+        let mut scan = Scan::new(partition, link, level);
+        scan.seek(from);
+        Reader::of(scan, Direct)
+    }
+}
+
+/// Makes `reader` that of a position which its caller stores, and which has met `tombstones` so far.
+#[must_use]
+pub fn storing_position<S>(mut reader: Reader<S>, tombstones: Tombstones) -> Reader<S> {
+    reader.scan.options.stores_position = true;
+    reader.scan.tombstones = tombstones;
+    reader
+}
+
+impl<S: Source> Reader<S> {
+    pub(super) fn of(scan: Scan, source: S) -> Reader<S> {
+        Reader { scan, source, has_failed: false }
     }
 
-    /// Fixes the start now, not at the first poll, so that the reader sees records appended in between.
-    fn start_at_latest(&mut self) {
-        let mailbox = &self.link.mailbox;
-        let appender = mailbox.check_process().ok().and_then(|()| mailbox.appenders.writing(self.partition));
-        let Some(appender) = appender.filter(|appender| !appender.is_stopped()) else {
-            return self.send(ReadFrom::Latest);
-        };
-        // An appender's records do not pass through the mailbox, so a request has no place among them.
-        (self.from, self.start) = (ReadFrom::Offset(appender.durable_end()), appender.end());
-        self.appender = Some(appender);
-    }
-
-    /// Moves the start back if the records before it were refused, because others then take their offsets.
-    fn follow_appender(&mut self) {
-        if let Some(end) = self.appender.as_ref().and_then(|appender| appender.missing_from()) {
-            self.start = self.start.min(end);
-        }
-    }
-
-    /// Makes the reader stop when it reaches the end of the log, instead of waiting.
+    /// Ends where the partition ended when the read began, instead of waiting. That is at the first read, or
+    /// for a shared or named reader at its opening. If compaction replaces records meanwhile, the reader goes
+    /// on to their successors, so that it misses no key.
     #[must_use]
-    pub fn to_end(mut self) -> Reader {
-        self.to_end = true;
+    pub fn to_end(mut self) -> Self {
+        self.scan.options.to_end = true;
         self
     }
 
-    /// Ends the read before an offset, or before the first record from the reader's start on that has that
-    /// timestamp or a later one. The reader waits for the log to get there, unless it also stops
-    /// [at the end](Self::to_end), which is what `Latest` means here. The last batch may extend further, but
-    /// its [`records`](BatchView::records) do not. In a compacted partition, the reader may miss a key whose
-    /// newer record lies past that end.
+    /// Ends the read before an offset or a time. `Latest` means [`to_end`](Self::to_end).
+    ///
+    /// With an offset, the reader waits for the log to get there, unless it also stops at the end. The last
+    /// batch may extend further, but its [`records`](BatchView::records) do not. In a compacted partition,
+    /// the reader may miss a key whose newer record lies past that end.
+    ///
+    /// With a time, the reader returns exactly the records that are earlier than that time, and not earlier
+    /// than its start if that is a time too. They come in offset order, and it never waits for more. The
+    /// reads of a named reader or a subscription then fail with [`FetchError::EndsAtTime`].
     ///
     /// ```
     /// # use thalweg::*;
     /// # let engine = Engine::open_in_memory(Config::small("unused"))?;
     /// # let orders = engine.create("orders", Default::default())?;
-    /// orders.append_blocking([Record::new("buy 5"), Record::new("sell 2")])?;
+    /// orders.append_blocking([10, 99, 20, 5].map(|ms| Record::new("tick").at_ms(ms)))?;
     /// assert_eq!(orders.read(ReadFrom::Earliest).until(ReadFrom::Offset(Offset(1))).records().count(), 1);
+    /// assert_eq!(orders.read(ReadFrom::Timestamp(10)).until(ReadFrom::Timestamp(30)).records().count(), 2);
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     #[must_use]
-    pub fn until(mut self, end: ReadFrom) -> Reader {
-        self.until = Until::new(end);
-        self.to_end |= end == ReadFrom::Latest;
+    pub fn until(mut self, end: ReadFrom) -> Self {
+        self.scan.options.until = end;
+        self.scan.options.to_end |= end == ReadFrom::Latest;
         self
     }
 
-    /// Goes on at the log start offset if records were trimmed before it could read them, and counts them in
-    /// [`skipped`](Self::skipped).
+    /// Goes on if records were trimmed or tombstones were dropped before it could read them. It counts the
+    /// trimmed records in [`skipped`](Self::skipped).
     #[must_use]
-    pub fn skip_trimmed(mut self) -> Reader {
-        self.skips_trimmed = true;
-        self
-    }
-
-    /// Undoes [`skip_trimmed`](Self::skip_trimmed). A new reader is strict already.
-    #[must_use]
-    pub fn strict(mut self) -> Reader {
-        self.skips_trimmed = false;
+    pub fn skip_trimmed(mut self) -> Self {
+        self.scan.options.skips_trimmed = true;
         self
     }
 
     /// The number of offsets that were trimmed before this reader reached them.
     #[must_use]
     pub fn skipped(&self) -> u64 {
-        self.skipped
+        self.scan.skipped
+    }
+
+    /// The offset from which the reader goes on, or at which it has ended. A partition's reader that does not
+    /// start at an offset learns that with its first read.
+    #[must_use]
+    pub fn position(&self) -> Offset {
+        self.scan.position()
+    }
+
+    /// Whether the reader has reached the end that [`to_end`](Self::to_end) or [`until`](Self::until) has
+    /// set.
+    #[must_use]
+    pub fn is_at_end(&self) -> bool {
+        self.scan.is_at_end()
+    }
+
+    /// Moves the reader to a new position, and keeps its end.
+    ///
+    /// # Errors
+    /// A shared or named reader looks the position up, and fails for an offset beyond the end. A partition's
+    /// reader does not block, so it fails only at its next read.
+    pub fn seek(&mut self, from: ReadFrom) -> Result<(), S::Error> {
+        self.source.seek(&mut self.scan, from)?;
+        self.has_failed = false;
+        Ok(())
     }
 
     /// Records one by one, copied out of their batches.
     #[must_use]
-    pub fn records(self) -> Records {
+    pub fn records(self) -> Records<S> {
         Records::new(self)
     }
 
     /// The batches as a [`Stream`](futures_core::Stream).
     #[must_use]
-    pub fn stream(self) -> Streaming<Reader> {
+    pub fn stream(self) -> Streaming<Self> {
         Streaming(self)
     }
 
-    /// The next batch, for async programs. None at the end, if the reader stops there.
+    /// The next batch, or none if there is none yet. It may wait for the disk or the store, but not for an
+    /// append.
     ///
     /// # Errors
-    /// [`FetchError`]; after it the reader ends.
-    pub async fn next_batch(&mut self) -> Option<Result<BatchView, FetchError>> {
-        poll_fn(|context| self.poll_batch(context)).await
+    /// See [`Reader`].
+    pub fn try_next(&mut self) -> Result<Option<BatchView>, S::Error> {
+        self.check_options()?;
+        self.source.try_batch(&mut self.scan)
     }
 
-    /// Busy-waits for the next batch, yielding to other threads. This uses a core and saves a wake-up. None
-    /// at the end, if the reader stops there.
+    /// The next batch. None after `timeout`, and at the reader's end.
     ///
     /// # Errors
-    /// [`FetchError`]; after it the reader ends.
-    pub fn spin_next(&mut self) -> Option<Result<BatchView, FetchError>> {
-        if self.link.mailbox.is_driven_here() {
-            return self.next();
-        }
-        let mut context = Context::from_waker(Waker::noop());
-        loop {
-            if let Poll::Ready(next) = self.poll_batch(&mut context) {
-                return next;
-            }
-            while self.pending.front().is_some_and(|sent| !sent.ticket.is_ready()) {
-                std::thread::yield_now();
-            }
+    /// See [`Reader`].
+    pub fn next_timeout(&mut self, timeout: Duration) -> Result<Option<BatchView>, S::Error> {
+        match poll_for(timeout, |context| self.poll_next(context)) {
+            Poll::Ready(next) => next.transpose(),
+            Poll::Pending => Ok(None),
         }
     }
 
-    fn send(&mut self, from: ReadFrom) {
-        let slot = Arc::new(Slot::new());
-        let least = self.link.fetch_bytes_max;
-        let bytes_max = match (self.fetches, &self.ahead) {
-            (0, _) => least.min(FIRST_FETCH_BYTES),
-            (_, None) => least,
-            (_, Some(_)) => least.max(AHEAD_FETCH_BYTES),
-        };
-        self.fetches = self.fetches.saturating_add(1);
-        let wait = !self.to_end && !self.is_probing;
-        let promise = (self.streak > 0).then(|| Arc::new(Promise::new()));
-        let request = FetchRequest {
-            partition: self.partition,
-            from,
-            until: self.end(),
-            bytes_max,
-            batches_max: GROWTH.saturating_pow(self.fetches.into()),
-            is_lookup: from != ReadFrom::Latest && (!wait || !matches!(from, ReadFrom::Offset(_))),
-            is_strict: false,
-            level: self.level,
-            past_watermark: false,
-            wait,
-            check: self.careful || self.seeking.is_some() || !matches!(from, ReadFrom::Offset(_)),
-            continues: self.fetches > 1,
-            searched_to: self.start,
-            remote: RemoteHints::ending_at(self.until.place()),
-            for_history: false,
-            promise: promise.clone(),
-            attempts: Attempts::default(),
-            slot: slot.clone(),
-        };
-        let ticket = Ticket::send(&self.link.mailbox, slot, None, Request::Fetch(request));
-        self.pending.push_back(Sent { from, promise, ticket });
+    /// The next batch, for an event loop: if there is none yet, the context's waker is called when there may
+    /// be one. None at the reader's end. A shared or named reader may wait for the disk, but not for the
+    /// store.
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, S::Error>>> {
+        self.check_options()?;
+        self.source.poll_batch(&mut self.scan, context).map(Result::transpose)
     }
 
-    /// The offset before which the read ends, as far as that is known. A probe has to look beyond it.
-    fn end(&self) -> Offset {
-        if self.is_probing { Offset(u64::MAX) } else { self.until.offset() }
+    /// As [`poll_next`](Self::poll_next), for async programs. None at the reader's end, and after an error.
+    pub async fn next_batch(&mut self) -> Option<Result<BatchView, S::Error>> {
+        poll_fn(|context| self.poll_until_error(context)).await
     }
 
-    fn needs_fetch(&self) -> bool {
-        let position = if let ReadFrom::Offset(from) = self.from { from.max(self.start) } else { self.start };
-        position < self.end() || matches!(self.until, Until::Never | Until::Timestamp(_))
+    /// Busy-waits for the next batch, which uses a core and saves a wake-up. A shared or named reader does so
+    /// only while the writer shares its tail. None at the reader's end, and after an error.
+    pub fn spin_next(&mut self) -> Option<Result<BatchView, S::Error>> {
+        while !self.has_failed && !self.is_at_end() && self.scan.check_options().is_ok() {
+            if let Some(next) = self.source.spin_once(&mut self.scan).transpose() {
+                self.has_failed = next.is_err();
+                return Some(next);
+            } else if !self.source.can_spin(&self.scan) {
+                break;
+            }
+            std::hint::spin_loop();
+        }
+        self.next()
     }
 
-    fn stop(&mut self) {
-        (self.has_ended, self.ahead) = (true, None);
-        self.pending.clear();
-        self.unchecked.clear();
-        self.buffered.clear();
+    fn check_options(&self) -> Result<(), S::Error> {
+        self.scan.check_options().map_err(|error| self.source.explain(error))
     }
 
-    /// Sends further fetches after those in flight, as long as their start offsets are predicted.
-    fn read_ahead(&mut self) {
-        if self.streak < STREAK_MIN {
-            return;
-        }
-        if self.ahead.is_none() {
-            self.ahead = self.link.ahead.take();
-        }
-        while self.ahead.is_some() && self.pending.len() < AHEAD_FETCHES_MAX {
-            let last = self.pending.back().and_then(|sent| sent.promise.as_ref());
-            let next = last.and_then(|promise| promise.get());
-            let Some(next) = next.filter(|next| *next < self.end()) else { return };
-            self.send(ReadFrom::Offset(next));
-        }
-    }
-
-    fn poll_batch(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, FetchError>>> {
-        loop {
-            if let Some(batch) = self.buffered.pop_front() {
-                self.read_ahead();
-                self.follow_appender();
-                // Skip appends that preceded a reader from `Latest`, and a replica's gap batches.
-                if batch.end_offset() <= self.start || batch.is_gap() {
-                    continue;
-                }
-                self.appender = None;
-                // A batch that straddles a high watermark is fetched again when that rises.
-                let start = std::mem::replace(&mut self.start, batch.end_offset());
-                let batch = self.until.clip(batch, start);
-                if self.start >= self.end() {
-                    self.stop();
-                }
-                let Some(batch) = batch else { return Poll::Ready(None) };
-                let is_placed_by_log = std::mem::take(&mut self.is_placed_by_log);
-                return Poll::Ready(Some(Ok(batch.for_reader(start, is_placed_by_log))));
-            }
-            if let Some(unchecked) = self.unchecked.pop_front() {
-                self.check(&unchecked);
-                continue;
-            }
-            if self.has_ended
-                || !self.needs_fetch()
-                || (self.at_end && self.to_end && self.pending.is_empty())
-            {
-                return Poll::Ready(None);
-            }
-            if self.pending.is_empty() {
-                self.send(self.from);
-            }
-            self.read_ahead();
-            let Some(first) = self.pending.front_mut() else { continue };
-            let Poll::Ready(answer) = Pin::new(&mut first.ticket).poll(context) else { return Poll::Pending };
-            self.pending.pop_front();
-            if let Err(error) = self.receive(answer) {
-                self.stop();
-                return Poll::Ready(Some(Err(error)));
-            }
-        }
-    }
-
-    fn receive(&mut self, answer: Result<Found, FetchError>) -> Result<(), FetchError> {
-        self.follow_appender();
-        match answer {
-            Ok(found) if self.from == ReadFrom::Latest => {
-                (self.from, self.start) = (ReadFrom::Offset(found.next), found.end);
-            }
-            Ok(found) if self.is_probing => self.probe(&found)?,
-            Ok(found) => self.take(found),
-            Err(FetchError::BelowLogStart { log_start, wanted, .. })
-                if self.skips_trimmed || log_start <= self.start =>
-            {
-                self.skipped += log_start.min(self.end()).0.saturating_sub(wanted.max(self.start).0);
-                self.is_placed_by_log |= log_start > self.start;
-                self.appender.take_if(|_| log_start >= self.start);
-                (self.from, self.start) = (ReadFrom::Offset(log_start), log_start.max(self.start));
-                self.checked_to = log_start;
-                self.pending.clear();
-            }
-            Err(FetchError::NotOnDisk { local_start, .. })
-                if self.is_probing || matches!(self.from, ReadFrom::Timestamp(_)) =>
-            {
-                (self.from, self.start, self.is_probing) = (ReadFrom::Offset(local_start), local_start, true);
-            }
-            Err(error) => return Err(error),
-        }
-        Ok(())
-    }
-
-    /// Without tiered storage, a search by time is left to the disk only if the disk's first record had
-    /// arrived before that time. The store's records arrived earlier, so none matches unless it was dated
-    /// ahead.
-    fn probe(&mut self, found: &Found) -> Result<(), FetchError> {
-        let is_kept = |batch: &BatchView, offset| batch.is_opaque() || offset >= self.start;
-        let first_ms = found.batches.iter().find_map(|batch| {
-            let first = batch.records().flatten().find(|it| is_kept(batch, it.offset))?;
-            Some(first.timestamp_ms.max(batch.header().arrived_by_ms()))
-        });
-        match (first_ms, self.seeking) {
-            (Some(first_ms), Some(wanted)) if first_ms < wanted => {
-                (self.from, self.is_probing) = (ReadFrom::Timestamp(wanted), false);
-            }
-            // Compaction has emptied these offsets.
-            (None, _) if found.next < found.end => self.from = ReadFrom::Offset(found.next),
-            _ => return Err(FetchError::NotOnDisk { partition: self.partition, local_start: self.start }),
-        }
-        Ok(())
-    }
-
-    fn take(&mut self, fetched: Found) {
-        let from_disk = !fetched.unchecked.is_empty();
-        self.at_end = fetched.batches.is_empty() && !from_disk && fetched.next >= fetched.end;
-        let mut batches = fetched.batches;
-        if !matches!(self.from, ReadFrom::Offset(_)) {
-            self.start = self.start.max(fetched.log_start);
-        }
-        if let Some(wanted) = self.seeking {
-            // The latest record of a batch may be one that was trimmed.
-            let first =
-                batches.iter().enumerate().find_map(|(at, it)| Some((at, it.first_at(wanted, self.start)?)));
-            batches.drain(..first.map_or(batches.len(), |(at, _)| at));
-            if let Some((_, offset)) = first {
-                (self.start, self.seeking) = (offset, None);
-            }
-        }
-        if let ReadFrom::Offset(from) = self.from {
-            self.checked_to = from;
-        }
-        // With `seeking`, the reader keeps looking for a timestamp that the log has not reached.
-        self.from = ReadFrom::Offset(fetched.next);
-        // Discard the read-ahead if its predicted start was wrong.
-        if self.pending.front().is_some_and(|next| next.from != self.from) {
-            self.pending.clear();
-        }
-        self.careful = false;
-        if from_disk {
-            self.streak = self.streak.saturating_add(1);
-        } else {
-            (self.streak, self.ahead) = (0, None);
-        }
-        self.buffered.extend(batches);
-        self.unchecked.extend(fetched.unchecked);
-        let has_batches = !(self.buffered.is_empty() && self.unchecked.is_empty());
-        if has_batches && self.fetches > 1 && self.pending.is_empty() && self.needs_fetch() {
-            self.send(self.from);
-        }
-    }
-
-    /// Verifies a piece, and buffers its batches. If that fails, the file may have been recycled meanwhile,
-    /// so the reader fetches again from `checked_to` and lets the shard verify the data.
-    fn check(&mut self, unchecked: &Unchecked) {
-        match unchecked.cut() {
-            Ok(batches) => {
-                self.checked_to = self.checked_to.max(unchecked.expected.end.min(unchecked.bounds.end));
-                self.buffered.extend(batches);
-            }
-            Err(_) => {
-                self.unchecked.clear();
-                self.pending.clear();
-                (self.careful, self.at_end) = (true, false);
-                self.from = ReadFrom::Offset(self.checked_to);
-            }
-        }
+    fn poll_until_error(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, S::Error>>> {
+        let next = if self.has_failed { None } else { ready!(self.poll_next(context)) };
+        self.has_failed |= matches!(next, Some(Err(_)));
+        Poll::Ready(next)
     }
 }
 
-impl std::fmt::Debug for Reader {
+impl<S> std::fmt::Debug for Reader<S> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Reader({}, from {:?})", self.partition, self.from)
+        write!(f, "Reader({}, at {})", self.scan.fetcher.partition, self.scan.position())
     }
 }
 
-impl Iterator for Reader {
-    type Item = Result<BatchView, FetchError>;
+impl<S: Source> Iterator for Reader<S> {
+    type Item = Result<BatchView, S::Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        block_on(poll_fn(|context| self.poll_batch(context)))
+        block_on(poll_fn(|context| self.poll_until_error(context)))
     }
 }

@@ -132,6 +132,7 @@ impl Committer {
         let slot = Arc::new(Slot::new());
         let request = FetchRequest {
             until: Offset(u64::MAX),
+            times: None,
             batches_max: u32::MAX,
             is_lookup: false,
             partition,

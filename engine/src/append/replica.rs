@@ -127,7 +127,9 @@ fn take_ops(
         formed.replica_changes.push(ReplicaChange::Replica { partition: id, epochs: replica.epochs.clone() });
     }
     let before = partition.high_watermark();
-    partition.commit(ops.high_watermark);
+    if ops.high_watermark > Offset(0) {
+        partition.set_high_watermark(ops.high_watermark);
+    }
     if partition.high_watermark() > before {
         formed.committed.push(id);
     }

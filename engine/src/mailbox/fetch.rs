@@ -1,5 +1,6 @@
 //! Fetch requests, their responses and their errors.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use thalweg_io::View;
@@ -32,7 +33,8 @@ pub enum ReadFrom {
     Latest,
     /// At this offset.
     Offset(Offset),
-    /// At the first record with this timestamp or a later one, ms since the Unix epoch.
+    /// At the first record with this timestamp or a later one, ms since the Unix epoch. A read that
+    /// [ends](crate::Reader::until) at a time returns a range of times instead.
     Timestamp(i64),
 }
 
@@ -87,6 +89,27 @@ pub enum FetchError {
         /// The log start offset.
         log_start: Offset,
     },
+    /// Compaction has dropped a tombstone that the reader had not read, so it would keep a deleted key.
+    #[error(
+        "partition {partition}: the reader is at offset {offset}, but compaction has dropped tombstones up \
+         to {end}; read from the earliest offset and rebuild its state, or seek to {offset} to go on without \
+         them"
+    )]
+    #[non_exhaustive]
+    MissedTombstones {
+        /// The partition.
+        partition: PartitionId,
+        /// The reader's offset.
+        offset: Offset,
+        /// The offset after the last tombstone that was dropped.
+        end: Offset,
+    },
+    /// A named reader or a subscription was told to end at a time.
+    #[error(
+        "partition {0}: a reader that stores its position cannot end at a time, because it would pass over \
+         the records of other times; end it at an offset"
+    )]
+    EndsAtTime(PartitionId),
     /// The read may need records that have left the disk, and this reader has no access to the store.
     /// Only tiered storage knows which of them it still has.
     #[error(
@@ -182,11 +205,12 @@ pub enum FetchError {
     #[error("the log was removed, replaced or rolled back while it was being read")]
     Replaced,
     /// The partition is a replica whose high watermark the reader cannot know: it is in a
-    /// [`LogView`](crate::LogView), or in a read-only engine before
-    /// [`set_high_watermark`](crate::Replica::set_high_watermark).
+    /// [`LogView`](crate::LogView), or the log was opened and
+    /// [`set_high_watermark`](crate::Replica::set_high_watermark) was not called since.
     #[error(
-        "partition {0} is a replica, and only its owner knows which records are committed; while no writer \
-         runs, `thalweg log read` shows all that are stored"
+        "partition {0} is a replica, and only its owner knows which records are committed: the owner \
+         sets the high watermark after opening the log; while no writer runs, `thalweg log read` shows all \
+         records that are stored"
     )]
     Replica(PartitionId),
     /// A [`LogView`](crate::LogView) could not read the log's manifest or WAL. A new reader tries again.
@@ -286,6 +310,15 @@ impl Unchecked {
     }
 }
 
+/// What compaction had done to a partition once a fetch had read its records.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Compacted {
+    /// The offset after the last tombstone that it has dropped.
+    pub tombstones_end: Offset,
+    /// Each value that it has removed from the response has a successor before this offset.
+    pub successors_end: Offset,
+}
+
 /// The response to a fetch.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
@@ -302,6 +335,9 @@ pub(crate) struct Found {
     pub log_start: Offset,
     /// The end of the visible records. For [`ReadFrom::Latest`], the first offset that the reader returns.
     pub end: Offset,
+    /// Whether the partition may have records after `end` that the reader cannot get.
+    pub is_end_hidden: bool,
+    pub compacted: Compacted,
     /// For a probe: the partition's end and bytes in tiered storage, if an archive was asked.
     pub stored: Option<(Offset, u64)>,
 }
@@ -311,6 +347,9 @@ pub(crate) struct FetchRequest {
     pub from: ReadFrom,
     /// The reader wants no record from this offset on.
     pub until: Offset,
+    /// The reader wants only the records of these times, and filters them itself. So the response may leave
+    /// out whatever has none. A read that starts at a time has its first fetch `from` that time.
+    pub times: Option<Range<i64>>,
     pub bytes_max: u32,
     /// The most batches to take from the tail cache, where a fetch costs by the batch and not by the byte.
     pub batches_max: u32,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
+use crate::mailbox::fetch::{Compacted, FetchError, FetchRequest, Found, ReadFrom};
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
 use crate::mailbox::slot::Slot;
@@ -81,7 +81,7 @@ pub struct RemoteFetch {
     rate_min: Option<u64>,
     /// The name of a partition of a read-only log.
     viewed: Option<Arc<str>>,
-    needs_refresh: bool,
+    compacted: Compacted,
 }
 
 impl RemoteFetch {
@@ -171,10 +171,16 @@ impl RemoteFetch {
         if batches.is_empty() && self.is_left_to_disk(next) && matches!(self.from, RemoteFrom::Timestamp(_)) {
             return self.pass_on();
         }
-        let found = Found { batches, next, log_start: self.start, end: self.end, ..Found::default() };
-        if !self.needs_refresh {
+        let first = batches.first().map_or(next, BatchView::base_offset);
+        let first = if let RemoteFrom::Offset(from) = self.from { first.min(from) } else { first };
+        let records: u64 = batches.iter().map(|batch| u64::from(batch.header().record_count)).sum();
+        let has_gaps = first.plus(records) < next && self.request.times.is_none();
+        let (log_start, end, compacted) = (self.start, self.end, self.compacted);
+        let found = Found { batches, next, log_start, end, compacted, ..Found::default() };
+        if !has_gaps {
             return self.request.slot.fill(Ok(found));
         }
+        // Compaction may have made the gaps after the fetch had left the shard.
         let slot = std::mem::replace(&mut self.request.slot, Arc::new(Slot::new()));
         let answer = QueryRequest::Answer(self.partition(), Box::new(found), slot);
         if let Err((request, error)) = self.mailbox.send(Request::Query(answer)) {
@@ -213,6 +219,7 @@ impl RemoteFetch {
     fn send_back(mut self) {
         let request = FetchRequest {
             promise: self.request.promise.take(),
+            times: self.request.times.take(),
             slot: std::mem::replace(&mut self.request.slot, Arc::new(Slot::new())),
             ..self.request
         };
@@ -260,12 +267,6 @@ impl RemoteFetch {
         let log_start = stored.as_ref().map_or(self.local_start, |it| it.0.start.min(self.local_start));
         let stored = stored.map(|(range, bytes)| (range.end, bytes));
         self.request.slot.fill(Ok(Found { log_start, stored, ..Found::default() }));
-    }
-
-    /// Has the log refreshed between the read and its response, so that the reader learns of the tombstones
-    /// that compaction has dropped from these records, and of the records that have replaced some.
-    pub fn refresh_before_answer(&mut self) {
-        self.needs_refresh = true;
     }
 
     /// Has the log look for the records before `stored_end`, and then repeat the fetch. Returns the fetch if
@@ -368,7 +369,7 @@ impl RemoteRange {
         request: FetchRequest,
         mailbox: &Arc<Mailbox>,
         log_start: Offset,
-        end: Offset,
+        (end, tombstones_end): (Offset, Offset),
         rate_min: Option<u64>,
         viewed: Option<Arc<str>>,
     ) -> Result<RemoteFetch, FetchRequest> {
@@ -386,7 +387,7 @@ impl RemoteRange {
                 end,
                 rate_min,
                 viewed,
-                needs_refresh: false,
+                compacted: Compacted { tombstones_end, successors_end: Offset(0) },
             }),
             None => Err(request),
         }

@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::thread::ThreadId;
+use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
+use thalweg_io::monotonic;
 use thalweg_io::parker::Parker;
 use thalweg_io::sim::Process;
 use thalweg_io::spin::SpinWait;
@@ -194,6 +196,21 @@ pub(crate) fn block_with<F: Future>(parker: &Arc<Parker>, future: F) -> F::Outpu
                 process.as_ref().map_or_else(|| parker.park(None), |process| process.block());
             }
         }
+    }
+}
+
+/// Polls on this thread until the result is ready, or `timeout` has passed. It sleeps in between.
+pub fn poll_for<T>(timeout: Duration, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+    let (start, parker) = (monotonic(), Arc::new(Parker::default()));
+    let waker = Waker::from(parker.clone());
+    loop {
+        let polled = poll(&mut Context::from_waker(&waker));
+        let left = timeout.saturating_sub(Duration::from_nanos(monotonic().since(start)));
+        if polled.is_ready() || left.is_zero() {
+            return polled;
+        }
+        burst::flush();
+        parker.park(Some(left));
     }
 }
 

@@ -113,15 +113,18 @@ async fn merge_taken(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> 
         }
         return Err(error);
     }
+    // Before any reader finds a value gone, so that it goes on to the successor.
+    for Compacted { id, end, .. } in &compacted {
+        if let Some(partition) = core.state_mut().partitions.get_mut(*id) {
+            partition.compacted_to = partition.compacted_to.max(*end);
+        }
+    }
     if !planted(Planted::MergedRemovedEarly) {
         adopt(&core.reactor, &core.state, &built, &replaced).await;
         remove_merged(core, inputs).await;
     }
-    for Compacted { id, end, erased_to, tried_to } in compacted {
+    for Compacted { id, erased_to, tried_to, .. } in compacted {
         let state = &mut *core.state_mut();
-        if let Some(partition) = state.partitions.get_mut(id) {
-            partition.compacted_to = partition.compacted_to.max(end);
-        }
         state.compaction.entry(id).and_modify(|it| it.erased_to = it.erased_to.max(erased_to));
         state.erasure.targets.entry(id).and_modify(|it| it.tried_to = it.tried_to.max(tried_to));
     }

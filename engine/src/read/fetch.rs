@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use crate::config::ReadConfig;
 use crate::ids::Offset;
-use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
+use crate::mailbox::fetch::{Compacted, FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
 use crate::paging::{PageError, load_page, read_page};
 use crate::planted::{Planted, planted};
 use crate::read::disk::{Failure, Read, check_pieces, read_runs, read_wal};
@@ -17,7 +17,7 @@ use crate::record::BatchView;
 use crate::record::cut::Bounds;
 use crate::segment::files::MAINTENANCE_FILES;
 use crate::state::cache::TailCache;
-use crate::state::partitions::TailEntry;
+use crate::state::partitions::{Partition, TailEntry};
 use crate::state::read_faults::report_success;
 use crate::state::runs::RunRef;
 use crate::state::{Core, State, StateCell};
@@ -78,9 +78,30 @@ pub(crate) fn serve_fetch(core: &Rc<Core>, request: FetchRequest) -> bool {
 /// Whether a replica hides records only because its high watermark was not set after the opening.
 fn lacks_watermark(state: &State, request: &FetchRequest) -> bool {
     state.partitions.get(request.partition).is_some_and(|partition| {
-        partition.replica.as_ref().is_some_and(|replica| replica.committed == Offset(0))
+        partition.replica.as_ref().is_some_and(|replica| replica.is_watermark_unknown)
             && partition.high_watermark() < partition.flushed
     })
+}
+
+/// Why the partition may have records after its visible end. A read that gets there fails instead of ending.
+fn hidden_end(state: &State, request: &FetchRequest) -> Option<FetchError> {
+    // A server's fetch reports the end that it has found, and a follower goes on once that rises.
+    let is_hidden = request.is_lookup && !request.wait && lacks_watermark(state, request);
+    state.view_shortfall(request.partition).or(is_hidden.then_some(FetchError::Replica(request.partition)))
+}
+
+/// A response without records, with the partition's present state.
+fn response(state: &State, partition: &Partition, request: &FetchRequest) -> Found {
+    Found {
+        log_start: partition.log_start,
+        end: visible_end(partition, request),
+        is_end_hidden: hidden_end(state, request).is_some(),
+        compacted: Compacted {
+            tombstones_end: partition.tombstones_end,
+            successors_end: partition.compacted_to,
+        },
+        ..Found::default()
+    }
 }
 
 /// As [`serve_fetch`], on any thread: a fetch that needs I/O is left for [`serve_deferred`].
@@ -127,6 +148,15 @@ pub(crate) fn serve_deferred(core: &Rc<Core>) {
     deferred.into_iter().for_each(|request| _ = serve_fetch(core, request));
 }
 
+/// The first of a partition's `offsets` that a fetch may return.
+fn first_wanted(from: ReadFrom, offsets: std::ops::Range<Offset>) -> Offset {
+    match from {
+        ReadFrom::Offset(offset) => offset,
+        ReadFrom::Earliest | ReadFrom::Timestamp(_) => offsets.start,
+        ReadFrom::Latest => offsets.end,
+    }
+}
+
 fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup {
     let id = request.partition;
     if let Some(error) = state.view_refusal(id).or_else(|| missing_tier(state, request)) {
@@ -135,21 +165,20 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
     let Some(partition) = state.partitions.get(id) else {
         return Lookup::Done(Err(FetchError::NoSuchPartition(id)));
     };
-    let (log_start, end) = (partition.log_start, visible_end(partition, request));
-    let located = match (locate(id, partition, request.from, end), state.view_shortfall(id)) {
+    let end = visible_end(partition, request);
+    let located = match (locate(id, partition, request.from, end), hidden_end(state, request)) {
         (Ok(Located::End) | Err(FetchError::BeyondEnd { .. }), Some(error)) | (Err(error), _) => {
             return Lookup::Done(Err(error));
         }
         (Ok(located), _) => located,
     };
-    let from = match request.from {
-        ReadFrom::Offset(offset) => offset,
-        ReadFrom::Earliest | ReadFrom::Timestamp(_) => partition.log_start,
-        ReadFrom::Latest => end,
-    };
+    let from = first_wanted(request.from, partition.log_start..end);
     let bounds = Bounds { partition: id, from, end: end.min(request.until) };
     let visible_runs = &partition.runs[..partition.runs.partition_point(|run| run.base_offset < end)];
-    let empty = |next| Lookup::Done(Ok(Found { next, log_start, end, ..Found::default() }));
+    let done = |Found { batches, lent, next, .. }| {
+        Lookup::Done(Ok(Found { batches, lent, next, ..response(state, partition, request) }))
+    };
+    let empty = |next| done(Found { next, ..Found::default() });
     match located {
         Located::Run { index, target } if index < visible_runs.len() => {
             Lookup::Disk(plan_runs(config, request, &visible_runs[index..], target), bounds)
@@ -159,7 +188,7 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
             let found = lend_open(state, request, from);
             found.map_or(Lookup::Wait, |it| {
                 let fits = request.check_size(it.batches[0].header().len, 1);
-                Lookup::Done(fits.map(|()| Found { log_start, end, ..it }))
+                fits.map_or_else(|error| Lookup::Done(Err(error)), |()| done(it))
             })
         }
         Located::End | Located::Run { .. } if request.wait && end < request.until => Lookup::Wait,
@@ -178,7 +207,7 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
             let is_wanted = |entry: &&TailEntry| entry.base_offset < bounds.end || **entry == first;
             let entries = partition.tail.range(index..).take_while(is_wanted);
             if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
-                return Lookup::Done(Ok(Found { log_start, end, ..found }));
+                return done(found);
             }
             if as_stored || state.wal.locate(first.position).is_none() {
                 // Sealed and no longer cached: the segment has it.
@@ -322,13 +351,12 @@ fn build_response(
     let state = state.borrow();
     let partition = state.partitions.get(request.partition)?;
     let next = next.min(bounds.end);
-    let end = visible_end(partition, request);
     let log_start = match request.from {
         ReadFrom::Offset(_) => partition.log_start,
         // The reader drops earlier records, and must keep those that have only left the disk meanwhile.
         _ => state.first_offset(request.partition, partition),
     };
-    Some(Found { batches, lent: Vec::new(), unchecked, next, log_start, end, stored: None })
+    Some(Found { batches, unchecked, next, log_start, ..response(&state, partition, request) })
 }
 
 impl Plan {

@@ -61,9 +61,9 @@ pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRe
         request.slot.fill(Err(error));
         return None;
     }
-    let end = visible_end(partition, &request);
+    let ends = (visible_end(partition, &request), partition.tombstones_end);
     let viewed = core.is_read_only.then(|| partition.name.clone());
-    match kept.take(request, &core.mailbox, log_start, end, core.scheduler.read_rate_min(), viewed) {
+    match kept.take(request, &core.mailbox, log_start, ends, core.scheduler.read_rate_min(), viewed) {
         Ok(fetch) => {
             let by = kept.by.clone();
             drop(state);

@@ -32,13 +32,15 @@ pub struct BatchView {
     start: Offset,
     /// `records` ends before this offset.
     end: Offset,
+    /// `records` skips the records whose timestamps lie outside these bounds, which are inclusive.
+    times: (i64, i64),
 }
 
 impl BatchView {
     /// Wraps bytes whose checksum has already been verified.
     pub(crate) fn checked(header: BatchHeader, bytes: View) -> BatchView {
         debug_assert_eq!(bytes.len(), header.len as usize);
-        BatchView { header, bytes, start: Offset(0), end: Offset(u64::MAX) }
+        BatchView { header, bytes, start: Offset(0), end: Offset(u64::MAX), times: (i64::MIN, i64::MAX) }
     }
 
     /// Wraps a batch in the tail cache, which was checked when written. `None` if its header is corrupt.
@@ -68,6 +70,17 @@ impl BatchView {
     pub(crate) fn ending_before(mut self, end: Offset) -> BatchView {
         self.end = end;
         self
+    }
+
+    /// Shows only the records of these times. None if that leaves no record.
+    pub(crate) fn within(mut self, times: Range<i64>) -> Option<BatchView> {
+        self.times = (times.start, times.end.checked_sub(1)?);
+        (self.header.max_timestamp_ms >= times.start && self.records().next().is_some()).then_some(self)
+    }
+
+    #[inline(always)]
+    fn shows_time(&self, timestamp_ms: i64) -> bool {
+        (self.times.0..=self.times.1).contains(&timestamp_ms)
     }
 
     /// The offsets whose records are shown.
@@ -173,14 +186,17 @@ impl BatchView {
         matches!(self.bytes, View::Cache(_))
     }
 
-    /// The records, borrowed, from where the reader starts to where it ends. An opaque batch is one record at
-    /// its first offset, whose value is the whole body. A reader that starts at a later offset has passed it.
+    /// The records, borrowed, from where the reader starts to where it ends, and within its range of times.
+    /// An opaque batch is one record at its first offset, whose value is the whole body. A reader that starts
+    /// at a later offset has passed it.
     pub fn records(&self) -> impl Iterator<Item = Result<RecordView<'_>, Malformed>> {
         let mut refs = self.record_refs();
         if self.start > self.base_offset() {
             refs.skip_leading(|offset_delta, _| self.base_offset().plus(offset_delta) < self.start);
         }
-        let has_opaque = self.is_opaque() && (self.start..self.end).contains(&self.base_offset());
+        let has_opaque = self.is_opaque()
+            && (self.start..self.end).contains(&self.base_offset())
+            && self.shows_time(self.header.max_timestamp_ms);
         RecordViews { batch: self, refs, has_opaque }
     }
 }
@@ -212,24 +228,29 @@ impl<'a> Iterator for RecordViews<'a> {
                 encoded_len: body.len(),
             }));
         }
-        let record = match self.refs.next()? {
-            Ok(record) => record,
-            Err(error) => return Some(Err(error)),
-        };
-        let offset = header.base_offset.plus(u64::from(record.offset_delta));
-        if offset >= self.batch.end {
-            self.refs = RecordRefs::new(&[], 0, 0);
-            return None;
+        loop {
+            let record = match self.refs.next()? {
+                Ok(record) => record,
+                Err(error) => return Some(Err(error)),
+            };
+            let offset = header.base_offset.plus(u64::from(record.offset_delta));
+            if offset >= self.batch.end {
+                self.refs = RecordRefs::new(&[], 0, 0);
+                return None;
+            }
+            let timestamp_ms = header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms);
+            if self.batch.shows_time(timestamp_ms) {
+                return Some(Ok(RecordView {
+                    offset,
+                    timestamp_ms,
+                    span: 1,
+                    key: record.key,
+                    value: record.value,
+                    headers: record.headers,
+                    encoded_len: record.bytes.len(),
+                }));
+            }
         }
-        Some(Ok(RecordView {
-            offset,
-            timestamp_ms: header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms),
-            span: 1,
-            key: record.key,
-            value: record.value,
-            headers: record.headers,
-            encoded_len: record.bytes.len(),
-        }))
     }
 }
 

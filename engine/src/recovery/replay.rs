@@ -145,7 +145,8 @@ impl Found<'_> {
                 let epochs = replica.epochs.clone();
                 state.replica_changes.push(ReplicaChange::Replica { partition: id, epochs });
             }
-            partition.replica = Some(ReplicaState::new(partition.compacted_to, replica.epochs));
+            let replica = partition.replica.insert(ReplicaState::new(partition.compacted_to, replica.epochs));
+            replica.is_watermark_unknown = partition.flushed > partition.log_start;
         }
     }
 

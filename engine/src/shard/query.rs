@@ -93,7 +93,7 @@ fn upgrade(core: Rc<Core>, reply: ReplyGuard<std::io::Result<()>>) {
 fn raise_high_watermark(core: &Rc<Core>, id: PartitionId, offset: Offset) -> Option<Offset> {
     let mut state = core.state_mut();
     let partition = state.partitions.get_mut(id)?;
-    partition.commit(offset);
+    partition.set_high_watermark(offset);
     let high_watermark = partition.high_watermark();
     drop(state);
     wake_readers(core, id);

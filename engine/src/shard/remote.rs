@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::ids::{Offset, PartitionId};
-use crate::mailbox::fetch::{FetchError, Found};
+use crate::mailbox::fetch::{Compacted, FetchError, Found};
 use crate::mailbox::query::ReplyGuard;
 use crate::mailbox::remote::{RemoteRange, StoreListing, StoredPartition, UploadBacklog};
 use crate::mailbox::slot::Slot;
@@ -86,8 +86,20 @@ pub(crate) fn pass_answer(
     found: Found,
     slot: &Slot<Result<Found, FetchError>>,
 ) {
-    let end = core.state().partitions.get(id).map(|it| it.flushed.max(found.end));
-    slot.fill(end.map(|end| Found { end, ..found }).ok_or(FetchError::NoSuchPartition(id)));
+    let state = core.state();
+    let found = state.partitions.get(id).map(|partition| {
+        let end = partition.high_watermark().max(found.end);
+        // Only the process that compacts the store knows how far it has come.
+        let successors_end =
+            state.remote_ranges.get(&id).filter(|_| !core.is_read_only).map_or(end, |it| it.range.end);
+        Found {
+            end,
+            compacted: Compacted { tombstones_end: partition.tombstones_end, successors_end },
+            ..found
+        }
+    });
+    drop(state);
+    slot.fill(found.ok_or(FetchError::NoSuchPartition(id)));
 }
 
 /// Responds with the records that tiered partitions have not uploaded. The walk yields between partitions.

@@ -15,6 +15,8 @@ type Clip = (FileNumber, Offset);
 pub(crate) struct ReplicaState {
     /// The high watermark follows the flushed end up to here.
     pub committed: Offset,
+    /// Whether the log was opened, and the replica's owner has not set the high watermark since.
+    pub is_watermark_unknown: bool,
     /// Writes from earlier epochs are refused.
     pub fence: LeaderEpoch,
     pub version: u64,
@@ -28,7 +30,15 @@ pub(crate) struct ReplicaState {
 impl ReplicaState {
     pub(crate) fn new(committed: Offset, epochs: EpochTable) -> Box<ReplicaState> {
         let fence = epochs.last();
-        Box::new(ReplicaState { committed, fence, version: 0, epochs, truncating: None, truncated_to: None })
+        Box::new(ReplicaState {
+            committed,
+            is_watermark_unknown: false,
+            fence,
+            version: 0,
+            epochs,
+            truncating: None,
+            truncated_to: None,
+        })
     }
 }
 
@@ -47,6 +57,12 @@ impl Partition {
             replica.committed = replica.committed.max(offset);
             self.show();
         }
+    }
+
+    /// As [`commit`](Self::commit), for the replica's owner, which knows all that is committed.
+    pub(crate) fn set_high_watermark(&mut self, offset: Offset) {
+        self.replica.iter_mut().for_each(|replica| replica.is_watermark_unknown = false);
+        self.commit(offset);
     }
 
     /// Whether a truncation is not durable yet.

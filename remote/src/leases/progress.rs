@@ -10,8 +10,7 @@ use super::{Condition, Entry, Metadata, MetadataError, Put, keys};
 pub struct Progress {
     /// The next offset to be read: all before it are done with.
     pub offset: u64,
-    /// How far tombstones were dropped when `offset` was stored, if that is further. The subscription is not
-    /// told of those.
+    /// The subscription is not told of the tombstones that were dropped before this offset, if it is further.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
 }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use thalweg::internal::{Tombstones, storing_position};
 use thalweg::{AppendError, FetchError, FetchOptions, Offset, Partition, ReadFrom, Reader};
 use thalweg_io::fork::Origin;
 
@@ -32,14 +33,19 @@ impl Subscription {
 
     /// A reader from the position, or from the start of the partition. It fails if records after the position
     /// were trimmed. To go on without them, [`seek`](Self::seek), or use [`Reader::skip_trimmed`].
+    ///
+    /// # Errors
+    /// [`LogError::MissedTombstones`] if compaction has dropped a tombstone after the position.
     pub fn reader(&self) -> Operation<Reader> {
         let this = self.clone();
         Operation::new(async move {
-            let Some(position) = this.apply(Move::Resume).await? else {
-                return Ok(this.partition.read(ReadFrom::Earliest));
-            };
-            this.check_within(position).await?;
-            Ok(this.partition.read(ReadFrom::Offset(position)))
+            // First, so that the cursor's check covers every tombstone that the reader is not told of.
+            let info = this.partition.describe().await;
+            let position = this.apply(Move::Resume).await?;
+            this.check_within(position.unwrap_or_default()).await?;
+            let tombstones = Tombstones::resumed(info.map_or(Offset(0), |info| info.tombstones_end));
+            let reader = this.partition.read(position.map_or(ReadFrom::Earliest, ReadFrom::Offset));
+            Ok(storing_position(reader, tombstones))
         })
     }
 

@@ -189,7 +189,7 @@ impl ReadOnlyTier {
     }
 
     /// Returns a fetch that needs the store's objects, and answers any other.
-    async fn admit(&self, mut fetch: RemoteFetch) -> Option<RemoteFetch> {
+    async fn admit(&self, fetch: RemoteFetch) -> Option<RemoteFetch> {
         let (number, owner) = {
             let catalog = self.catalog();
             (catalog.number, catalog.owner)
@@ -220,9 +220,6 @@ impl ReadOnlyTier {
         // The partition has become tiered after its last trim, or has been deleted.
         let Some((meta, end)) = entry else { return leave_to_disk(fetch) };
         let (Range { start: local_start, end: log_end }, name) = (fetch.on_disk(), &meta.name);
-        if meta.config.compact {
-            fetch.refresh_before_answer();
-        }
         // A view is refreshed once for each read. Compaction may have removed a value whose successor the
         // view lacks, so then it has to keep up with the store.
         let checks_end =

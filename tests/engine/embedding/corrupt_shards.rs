@@ -83,7 +83,7 @@ fn an_intact_shard_is_read_and_nothing_of_the_corrupt_one_is_called_missing() {
             view.partition("unknown").err(),
             view.partitions().err(),
             view.stats(bad.shard()).err(),
-            SharedReader::partitions(directory.path()).err(),
+            thalweg::LogView::open(directory.path()).and_then(|view| view.partitions()).err(),
             SharedReader::open(directory.path(), bad.name(), ReadFrom::Earliest).err(),
         ];
         for error in errors {

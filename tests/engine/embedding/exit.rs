@@ -27,7 +27,10 @@ fn an_exiting_thread_appends_reads_trims_and_closes() {
             engine.close().unwrap();
         }
     });
-    assert_eq!(SharedReader::partitions(directory.path()).unwrap()[0].flushed, Offset(8));
+    assert_eq!(
+        thalweg::LogView::open(directory.path()).and_then(|view| view.partitions()).unwrap()[0].flushed,
+        Offset(8)
+    );
 }
 
 #[test]
@@ -44,5 +47,8 @@ fn an_exiting_thread_drives_its_own_shard_and_does_not_wait_for_itself() {
             shard.close().unwrap();
         }
     });
-    assert_eq!(SharedReader::partitions(directory.path()).unwrap()[0].flushed, Offset(2));
+    assert_eq!(
+        thalweg::LogView::open(directory.path()).and_then(|view| view.partitions()).unwrap()[0].flushed,
+        Offset(2)
+    );
 }

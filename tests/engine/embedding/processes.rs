@@ -25,7 +25,7 @@ fn value(offset: u64) -> Vec<u8> {
 fn be_reader() -> bool {
     let Some(directory) = std::env::var_os(DIRECTORY) else { return false };
     let mut next = std::env::var(FROM).unwrap().parse().unwrap();
-    let mut reader = SharedReader::attach(directory, "p", ReadFrom::Offset(Offset(next))).unwrap().strict();
+    let mut reader = SharedReader::attach(directory, "p", ReadFrom::Offset(Offset(next))).unwrap();
     let mut told = None;
     loop {
         let Some(batch) = reader.try_next().unwrap() else {

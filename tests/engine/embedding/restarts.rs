@@ -33,7 +33,7 @@ fn read_to(reader: &mut SharedReader, end: u64) -> Result<Vec<Vec<u8>>, AttachEr
         assert!(Instant::now() < timeout, "{reader:?} does not reach {end}");
         match reader.try_next()? {
             Some(batch) => read.extend(values(&batch)),
-            None => std::thread::sleep(reader.poll_interval()),
+            None => std::thread::sleep(Duration::from_micros(200)),
         }
     }
     Ok(read)
@@ -114,7 +114,10 @@ fn writers_restart_beside_a_reader_which_gets_the_last_record_of_each() {
     let mut reader = open(&directory);
     for end in 2..5 {
         let _idle = write(&directory, 1);
-        assert_eq!(SharedReader::partitions(directory.path()).unwrap()[0].flushed, Offset(end));
+        assert_eq!(
+            thalweg::LogView::open(directory.path()).and_then(|view| view.partitions()).unwrap()[0].flushed,
+            Offset(end)
+        );
         read_to(&mut reader, end).unwrap();
         assert!(reader.try_next().unwrap().is_none());
     }
@@ -270,6 +273,6 @@ fn a_missing_wal_file_is_not_taken_for_the_end() {
             std::fs::remove_file(path).unwrap();
         }
     }
-    let error = SharedReader::partitions(directory.path()).unwrap_err();
+    let error = thalweg::LogView::open(directory.path()).and_then(|view| view.partitions()).unwrap_err();
     assert!(error.to_string().contains("shard-0"), "{error}");
 }

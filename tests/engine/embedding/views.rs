@@ -100,7 +100,7 @@ fn a_follower_of_a_closed_log_with_many_shards_makes_few_reads() {
         let (before, began) = (io_counter("syscr"), Instant::now());
         while began.elapsed() < Duration::from_secs(1) {
             assert!(reader.try_next().unwrap().is_none());
-            std::thread::sleep(reader.poll_interval());
+            std::thread::sleep(Duration::from_micros(200));
         }
         let reads = io_counter("syscr") - before;
         println!("{reads} reads in a second");
@@ -137,7 +137,10 @@ fn readers_that_open_one_after_the_other_share_one_pass_over_the_wal_and_leave_n
         reader.to_end().map(|batch| batch.unwrap().records().count()).sum::<usize>()
     };
     let before = bytes_read();
-    assert_eq!(SharedReader::partitions(directory.path()).unwrap().len(), partitions.len());
+    assert_eq!(
+        thalweg::LogView::open(directory.path()).and_then(|view| view.partitions()).unwrap().len(),
+        partitions.len()
+    );
     for partition in &partitions {
         assert_eq!(count(partition.name()), 100);
     }

@@ -4,6 +4,7 @@ use thalweg::internal::superblock::SUPERBLOCK_NAME;
 use thalweg_remote::Archive;
 use thalweg_remote::internal::archive::Source;
 
+use crate::commands::log::store::StoreArgs;
 use crate::global::Global;
 use crate::open;
 
@@ -20,6 +21,11 @@ impl ArchiveArgs {
     /// Lets every view of this process read the store.
     pub(super) fn read_through(&self) {
         self.store.as_deref().map_or(Source::Recorded, Source::at).make_default();
+    }
+
+    /// The store, for a command that reads through an engine that may write.
+    pub(super) fn for_writer(&self) -> StoreArgs {
+        StoreArgs { store: self.store.clone() }
     }
 
     /// Opens the store alone if no data directory is named, and the default one does not exist. Otherwise as

@@ -8,6 +8,7 @@ use thalweg::{BatchView, Config, Engine, Offset, Partition, PartitionInfo, ReadF
 use thalweg_remote::Archive;
 
 use crate::commands::log::decoder::{Decoder, Hidden, Uncommitted};
+use crate::commands::log::store;
 use crate::open;
 use crate::records::entry::Visit;
 use crate::records::reading::{IsolationLevel, Place, Printer, Start};
@@ -166,7 +167,7 @@ impl Origin {
 
     pub(crate) fn close(self) -> anyhow::Result<()> {
         match self.access {
-            Access::Engine(engine, _) => Ok(engine.close()?),
+            Access::Engine(engine, _) => Ok(store::close(*engine)?),
             Access::Shared(_) => Ok(()),
             Access::Archive(archive, _) => {
                 drop(archive);

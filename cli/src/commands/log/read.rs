@@ -52,7 +52,10 @@ pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> 
     let mut printer = Printer::new(RecordFormat::chosen(args.format, global.json), args.max)?;
     if args.cursor.subscription.is_some() {
         args.archive.read_through();
-        return args.cursor.read(config, &args.name, args.trimmed, &mut printer).map(|()| ExitCode::SUCCESS);
+        return args
+            .cursor
+            .read(config, &args.archive.for_writer(), &args.name, args.trimmed, &mut printer)
+            .map(|()| ExitCode::SUCCESS);
     }
     let mut origin = Origin::open(config, args.archive.open(global)?, &args.name, args.trimmed)?;
     origin.isolation = args.isolation;

@@ -13,7 +13,7 @@ pub(super) struct StoreArgs {
     /// The object store of tiered partitions: a directory, s3://bucket/prefix, gs://bucket/prefix or
     /// azblob://container/prefix [default: the one that the data directory has recorded]
     #[arg(long, value_name = "URL")]
-    store: Option<String>,
+    pub store: Option<String>,
 }
 
 impl StoreArgs {

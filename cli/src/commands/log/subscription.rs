@@ -1,13 +1,15 @@
 //! `thalweg log read --subscription`.
 
 use thalweg::{AttachError, Config, Engine, Offset};
-use thalweg_remote::subscriptions::Cursors;
+use thalweg_remote::subscriptions::{Cursors, LogError};
 
 use crate::commands::log::origin::Origin;
+use crate::commands::log::store::StoreArgs;
 use crate::open;
 use crate::records::reading::{Printer, Start};
-use crate::records::trimmed::Trimmed;
+use crate::records::trimmed::{HOW_TO_SKIP, Trimmed};
 use crate::terminal::errors::WithHint;
+use crate::terminal::output::remark;
 
 /// A command that is killed prints at most this many records again.
 const CHECKPOINT_RECORDS: u64 = 10_000;
@@ -28,6 +30,7 @@ impl SubscriptionArgs {
     pub(super) fn read(
         &self,
         config: Config,
+        store: &StoreArgs,
         name: &str,
         trimmed: Trimmed,
         printer: &mut Printer,
@@ -43,7 +46,7 @@ impl SubscriptionArgs {
             let cursors = cursors_in_store(std::sync::Arc::new(etcd), runtime.handle().clone());
             return read(open::open_read_only(config)?, name, &cursors, subscription, trimmed, printer);
         }
-        let engine = open::open_existing(config)?;
+        let engine = store.attach(open::open_existing(config)?)?;
         // A mistyped name must not create the partition of the cursors.
         open::partition(&engine, name)?;
         let cursors = Cursors::in_log(&engine)?;
@@ -64,13 +67,19 @@ fn read(
     let subscription = cursors.subscription(subscription, &partition);
     let mut origin = Origin::of(engine, partition, trimmed)?;
     let position = subscription.position().wait()?;
-    origin
-        .reach(position.unwrap_or(Offset(0)))
-        .hint("read the subscription in the program that runs tiered storage")?;
+    origin.reach(position.unwrap_or(Offset(0)))?;
     let (mut next, end) = (position.unwrap_or(origin.info.log_start), origin.info.flushed);
     if next > end {
         let error = anyhow::anyhow!("the subscription is at offset {next}, but {name:?} ends at {end}");
         return Err(error).hint("it belongs to another log; use a new name");
+    }
+    match subscription.reader().wait() {
+        Err(error @ LogError::MissedTombstones { .. }) if trimmed.skip_trimmed => {
+            remark(format_args!("warning: {error}"));
+            subscription.seek(next).wait()?;
+        }
+        Err(error @ LogError::MissedTombstones { .. }) => return Err(error).hint(HOW_TO_SKIP),
+        opened => drop(opened?),
     }
     // Only what has reached the output counts as read.
     let checkpoint = |printer: &mut Printer, next: Offset| {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 
-use super::{GROWTH, Reader};
+use super::{Direct, GROWTH, Reader, Source};
 use crate::ids::Offset;
 use crate::mailbox::fetch::FetchError;
 use crate::mailbox::slot::block_on;
@@ -26,8 +26,8 @@ use crate::record::{BatchView, Record};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Debug)]
-pub struct Records {
-    reader: Reader,
+pub struct Records<S = Direct> {
+    pub(in crate::api) reader: Reader<S>,
     copied: VecDeque<Result<(Offset, Record), FetchError>>,
     /// The part of a batch that is not copied yet.
     rest: Option<BatchView>,
@@ -46,14 +46,14 @@ pub(in crate::api) fn copy_records(
     })
 }
 
-impl Records {
-    pub(super) fn new(reader: Reader) -> Records {
+impl<S: Source> Records<S> {
+    pub(super) fn new(reader: Reader<S>) -> Self {
         Records { reader, copied: VecDeque::new(), rest: None, portion: 1 }
     }
 
     /// The records as a [`Stream`].
     #[must_use]
-    pub fn stream(self) -> Streaming<Records> {
+    pub fn stream(self) -> Streaming<Self> {
         Streaming(self)
     }
 
@@ -75,17 +75,14 @@ impl Records {
         self.rest.take_if(|_| self.copied.back().is_some_and(Result::is_err));
     }
 
-    fn poll_record(
-        &mut self,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<(Offset, Record), FetchError>>> {
+    fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<(Offset, Record), S::Error>>> {
         loop {
             if let Some(record) = self.copied.pop_front() {
-                return Poll::Ready(Some(record));
+                return Poll::Ready(Some(record.map_err(|error| self.reader.source.explain(error))));
             }
             let batch = match self.rest.take() {
                 Some(rest) => rest,
-                None => match ready!(self.reader.poll_batch(context)?) {
+                None => match ready!(self.reader.poll_until_error(context)?) {
                     Some(batch) => batch,
                     None => return Poll::Ready(None),
                 },
@@ -95,8 +92,8 @@ impl Records {
     }
 }
 
-impl Iterator for Records {
-    type Item = Result<(Offset, Record), FetchError>;
+impl<S: Source> Iterator for Records<S> {
+    type Item = Result<(Offset, Record), S::Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
         block_on(poll_fn(|context| self.poll_record(context)))
@@ -117,22 +114,27 @@ impl Iterator for Records {
 pub struct Streaming<T>(pub(super) T);
 
 impl<T> Streaming<T> {
+    /// The wrapped reader, for example to store its position.
+    pub fn get_mut(&mut self) -> &mut T {
+        &mut self.0
+    }
+
     /// Returns the wrapped reader.
     pub fn into_inner(self) -> T {
         self.0
     }
 }
 
-impl Stream for Streaming<Reader> {
-    type Item = Result<BatchView, FetchError>;
+impl<S: Source> Stream for Streaming<Reader<S>> {
+    type Item = Result<BatchView, S::Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.0.poll_batch(context)
+        self.0.poll_until_error(context)
     }
 }
 
-impl Stream for Streaming<Records> {
-    type Item = Result<(Offset, Record), FetchError>;
+impl<S: Source> Stream for Streaming<Records<S>> {
+    type Item = Result<(Offset, Record), S::Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         self.0.poll_record(context)

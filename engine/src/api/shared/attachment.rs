@@ -1,28 +1,23 @@
 //! Connects a reader to its partition in the view, and to the ring of the current writer.
 
 use std::path::Path;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::Waker;
 use std::time::Duration;
 
-use thalweg_io::fork::ProcessLocal;
 use thalweg_io::progress::Seen;
 use thalweg_io::shared::RingReader;
 use thalweg_io::{Nanos, monotonic};
 
 use super::AttachError;
 use super::directory::DataDirectory;
-use super::pace::{POLL_US_MAX, POLL_US_MIN};
+use super::pace::POLL_US_MAX;
 use super::ring_tail::RingTail;
 use super::server::{Described, Server};
 use super::view::LogView;
-use crate::api::fetching::{FetchKind, FetchOptions, Fetched, Fetching};
 use crate::ids::{Offset, ShardId};
 use crate::mailbox::fetch::FetchError;
-use crate::mailbox::remote::RemoteFrom;
-use crate::mailbox::slot::block_on;
 use crate::recovery::host::Host;
 use crate::recovery::shard_failure::fetch_error;
 
@@ -51,14 +46,7 @@ pub(super) struct Attachment {
     pub is_for_one_writer: bool,
     /// The position after the last batch that the reader returned from the ring, durable or not.
     pub returned_to: u64,
-    /// The next fetch, which the view serves while the caller processes the previous fetch, or which waits
-    /// for the writer.
-    ahead: Option<(Offset, ProcessLocal<Fetching>)>,
-    /// Whether `ahead` may be a fetch that waits.
-    is_waiting: bool,
     key: u64,
-    /// Where the reader ends, so that tiered storage does not read further ahead.
-    pub until: Option<RemoteFrom>,
 }
 
 fn is_running(ring: &RingReader) -> bool {
@@ -100,10 +88,7 @@ impl Attachment {
             check_ring_at: monotonic().plus_us(RING_CHECK_US),
             is_for_one_writer,
             returned_to: 0,
-            ahead: None,
-            is_waiting: false,
             key: new_watch_key(),
-            until: None,
         };
         if attachment.ring.is_some() {
             attachment.refresh(Offset(0))?;
@@ -140,7 +125,6 @@ impl Attachment {
         if self.ring_tail.is_none() && self.is_ahead() {
             return Err(self.stopped());
         }
-        self.ahead = None;
         self.refresh_view().map_err(|error| self.explain(error))?;
         if self.end() < end_min { Err(self.explain(self.view.replaced())) } else { Ok(()) }
     }
@@ -161,23 +145,12 @@ impl Attachment {
         Ok(())
     }
 
-    /// Looks up the partition again if it may have been deleted or compacted. Returns whether it looked.
-    pub(super) fn revise(&mut self) -> Result<bool, AttachError> {
-        let has_changed = self.view.running.revision() != self.found.revision;
-        if has_changed {
+    /// Looks up the partition again if it may have been deleted, or the view may have replaced its state.
+    pub(super) fn revise(&mut self) -> Result<(), AttachError> {
+        if self.view.running.revision() != self.found.revision {
             self.found = self.view.find_readable(&self.found.info.name, Some(self.found.info.id))?;
         }
-        Ok(has_changed)
-    }
-
-    /// How long a caller that cannot be woken should sleep.
-    pub(super) fn until_next_poll(&self) -> Duration {
-        let (running, shortest) = (&self.view.running, Duration::from_micros(POLL_US_MIN));
-        if running.is_inherited() {
-            return shortest;
-        }
-        let pause = Duration::from_nanos(running.poll_at().since(monotonic()));
-        if running.directory.seen().is_some() { pause.min(shortest) } else { pause }
+        Ok(())
     }
 
     /// Reads the WAL's new records, unless there can be none, or the view has just done so for any reader.
@@ -201,43 +174,9 @@ impl Attachment {
         is_due && self.view.running.directory.usable_ring(self.shard).is_some()
     }
 
-    /// Whether a new fetch at `from` goes to the store, which may take half a minute during an outage.
+    /// Whether a fetch at `from` goes to the store, which may take half a minute during an outage.
     pub(super) fn needs_store(&self, from: Offset) -> bool {
-        self.found.may_be_stored && !self.is_waiting && from < self.found.watermarks.local_start()
-    }
-
-    /// The batches at `from`, which the view has.
-    pub(super) fn fetch(&mut self, from: Offset) -> Result<Fetched, FetchError> {
-        // If compaction has removed these records, a fetch that waits would wait for the next append.
-        if self.is_waiting {
-            match self.poll_fetch(from, false, &mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(fetched) => return fetched,
-                Poll::Pending => self.ahead = None,
-            }
-        }
-        block_on(std::future::poll_fn(|context| self.poll_fetch(from, false, context)))
-    }
-
-    /// The batches at `from`. If the fetch `waits` for them, the view follows the writer meanwhile.
-    pub(super) fn poll_fetch(
-        &mut self,
-        from: Offset,
-        waits: bool,
-        context: &mut Context<'_>,
-    ) -> Poll<Result<Fetched, FetchError>> {
-        let partition = &self.found.partition;
-        let kind = self.until.map_or(FetchKind::Continuing, FetchKind::ContinuingTo);
-        let start = |from, wait| {
-            let (link, options) = (partition.link.clone(), FetchOptions { wait, ..FetchOptions::default() });
-            (from, ProcessLocal::new(Fetching::new(partition.id, link, from, options, kind)))
-        };
-        self.ahead.take_if(|(at, _)| *at != from);
-        let (_, fetching) = self.ahead.get_or_insert_with(|| start(from, waits));
-        self.is_waiting = waits;
-        let fetched = ready!(Pin::new(&mut **fetching).poll(context));
-        self.is_waiting = false;
-        self.ahead = fetched.as_ref().ok().filter(|it| it.next < it.end).map(|it| start(it.next, false));
-        Poll::Ready(fetched)
+        self.found.may_be_stored && from < self.found.watermarks.local_start()
     }
 
     pub(super) fn fetch_error(&self, error: FetchError) -> AttachError {

@@ -78,7 +78,8 @@ pub enum PositionError {
     /// Another reader has this name.
     #[error("another reader is using the position {0:?}; stop it, or choose another name")]
     InUse(PathBuf),
-    /// The log or the partition was replaced or rolled back, so the offset may mean other records.
+    /// The log or the partition was replaced, or has lost records before the position, so the offset may
+    /// mean other records.
     #[error(
         "the position {path:?}, at offset {offset}, belongs to {reason}; \
          reset the reader to the offset from which it should go on, or delete that file"

@@ -12,6 +12,7 @@
 
 mod attachment;
 pub(super) mod changes;
+pub(crate) mod checkpoint;
 mod directory;
 mod error;
 mod named;
@@ -29,8 +30,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
 pub use error::{AttachError, PositionError};
-pub use named::NamedReader;
-pub use reader::SharedReader;
+pub use named::{Named, NamedReader};
+pub use reader::{Shared, SharedReader};
 use thalweg_io::shared::{RingWriter, remove_abandoned};
 pub use view::{LogView, ViewExt};
 

@@ -1,28 +1,24 @@
 //! A reader in another process that stores its position under a name, and resumes there.
 
-use std::io::ErrorKind;
 use std::path::Path;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use thalweg_io::small_file;
-
+use super::attachment::Attachment;
+use super::checkpoint::{Checkpoint, Discontinuity, Witness};
 use super::error::{AttachError, PositionError};
-use super::position::{Position, PositionFile, Witness};
-use super::reader::SharedReader;
-use super::view::ViewExt;
-use crate::api::fetching::FetchOptions;
+use super::position::{Position, PositionFile};
+use super::reader::{Shared, SharedReader};
 use crate::api::lookup::PartitionError;
-use crate::api::partition::Partition;
-use crate::backup::{MARKER_NAME, Marker};
+use crate::api::reader::scan::Scan;
+use crate::api::reader::tombstones::Tombstones;
+use crate::api::reader::{Reader, Records, Source, storing_position};
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
-use crate::mailbox::slot::block_on;
-use crate::manifest::HistoryPoint;
 use crate::record::BatchView;
 
-/// A [`SharedReader`] that resumes where it last called [`store`](Self::store). Its position is a small file
-/// in a directory of the reader's choice, so it writes nothing in the log, and does not hold back retention.
+/// A [`SharedReader`] that resumes where it last called [`store`](Reader::store). Its position is a small
+/// file in a directory of the reader's choice, so it writes nothing in the log, and does not hold back
+/// retention.
 ///
 /// One reader at a time has a name, until it is dropped or its process ends. A forked child does not inherit
 /// the name.
@@ -42,20 +38,21 @@ use crate::record::BatchView;
 /// # assert_eq!(reader.stored().0, 1);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct NamedReader {
-    reader: SharedReader,
+pub type NamedReader = Reader<Named>;
+
+/// The [`Source`] of a [`NamedReader`].
+pub struct Named {
+    shared: Shared,
     file: PositionFile,
-    /// The stored offset, with the evidence for the last record that was read.
+    /// What was last stored.
     position: Position,
     /// The position's point in the log's history holds for the records before this offset.
     covered: Offset,
-    /// While the reader runs, tombstones before this offset may be dropped unread. A reader that begins among
-    /// compacted records would otherwise fail whenever compaction drops one whose value is long gone.
-    first_scan_end: Offset,
-    has_failed: bool,
+    /// The last record that was read.
+    last: Option<Witness>,
 }
 
-impl NamedReader {
+impl Reader<Named> {
     /// Opens `partition` of the log in `data_dir`, at the position that the directory `positions` has for
     /// `name`. A new name starts at `from`. The directory is created if necessary. A name belongs to one
     /// partition.
@@ -71,13 +68,16 @@ impl NamedReader {
         from: ReadFrom,
     ) -> Result<NamedReader, PositionError> {
         let file = PositionFile::open(positions.as_ref(), name)?;
-        match file.stored()? {
-            Some(stored) => NamedReader::resume(data_dir.as_ref(), partition, file, stored),
-            None => NamedReader::start(data_dir.as_ref(), partition, file, from),
-        }
+        let Some(mut stored) = file.stored()? else {
+            return NamedReader::start(data_dir.as_ref(), partition, file, from);
+        };
+        let attachment = Attachment::open(data_dir.as_ref(), partition, false)?;
+        let tombstones = check(&attachment, &file, &mut stored)?;
+        let reader = SharedReader::at(attachment, ReadFrom::Offset(stored.checkpoint.next()))?;
+        Ok(NamedReader::new_named(reader, file, stored, tombstones))
     }
 
-    /// As [`open`](Self::open), but it durably replaces any stored position with `from`.
+    /// As `open`, but it durably replaces any stored position with `from`.
     ///
     /// # Errors
     /// [`PositionError`].
@@ -97,59 +97,33 @@ impl NamedReader {
         mut file: PositionFile,
         from: ReadFrom,
     ) -> Result<NamedReader, PositionError> {
-        let mut reader = SharedReader::open(data_dir, partition, from)?;
-        let witness = witness_from(&reader, reader.position() - 1)?;
-        let present = position_of(&reader, data_dir)?;
-        let point = reader.view().history_point(present.partition, present.offset)?;
-        let position = Position { witness, point, ..present };
-        check_kept(&mut reader, &file, position.offset)?;
-        file.replace(position)?;
-        let first_scan_end = reader.info().flushed;
-        Ok(NamedReader { reader, file, position, covered: Offset(0), first_scan_end, has_failed: false })
-    }
-
-    fn resume(
-        data_dir: &Path,
-        partition: &str,
-        file: PositionFile,
-        stored: Position,
-    ) -> Result<NamedReader, PositionError> {
-        let mut reader = SharedReader::open(data_dir, partition, ReadFrom::Latest)?;
-        let present = position_of(&reader, data_dir)?;
-        let mismatch = if stored.directory != present.directory {
-            Some("another log, or to one that was replaced")
-        } else if stored.backup_ms != present.backup_ms {
-            Some("the log as it was before a restore from a backup")
-        } else if stored.partition != present.partition {
-            Some("another partition, or to one that was deleted and created again")
-        } else if is_rolled_back(&mut reader, &stored)? {
-            Some("records that the log has since lost in a restore, rollback or repair")
-        } else {
-            None
+        let reader = SharedReader::open(data_dir, partition, from)?;
+        let (id, offset, tombstones) = (reader.info().id, reader.position(), reader.scan.tombstones);
+        let (point, _) = reader.source.history_point(offset)?;
+        let point =
+            reader.view().exact_point(&reader.source.attachment.found.partition, offset)?.unwrap_or(point);
+        let checkpoint = Checkpoint {
+            partition: id,
+            offset: Some(offset),
+            witness: None,
+            point,
+            since: tombstones.since(),
         };
-        if let Some(reason) = mismatch {
-            return Err(PositionError::Mismatch { path: file.path.clone(), offset: stored.offset, reason });
-        }
-        check_kept(&mut reader, &file, stored.offset)?;
-        check_tombstones(&reader, &file, &stored)?;
-        reader.seek(ReadFrom::Offset(stored.offset))?;
-        let is_first_scan = stored.offset == Offset(0) || stored.offset < stored.since;
-        let first_scan_end = if is_first_scan { reader.info().flushed } else { Offset(0) };
-        Ok(NamedReader {
-            reader,
-            file,
-            position: stored,
-            covered: Offset(0),
-            first_scan_end,
-            has_failed: false,
-        })
+        let mut position = Position { directory: reader.view().identity(), checkpoint };
+        check(&reader.source.attachment, &file, &mut position)?;
+        file.replace(position)?;
+        Ok(NamedReader::new_named(reader, file, position, tombstones))
     }
 
-    /// As [`SharedReader::to_end`].
-    #[must_use]
-    pub fn to_end(mut self) -> NamedReader {
-        self.reader = self.reader.to_end();
-        self
+    fn new_named(
+        reader: SharedReader,
+        file: PositionFile,
+        position: Position,
+        tombstones: Tombstones,
+    ) -> Self {
+        let (covered, last) = (position.checkpoint.next(), position.checkpoint.witness);
+        let named = Named { shared: reader.source, file, position, covered, last };
+        storing_position(Reader::of(reader.scan, named), tombstones)
     }
 
     /// Records that everything before `offset` is processed. It is cheap enough to follow each batch.
@@ -160,19 +134,22 @@ impl NamedReader {
     /// # Errors
     /// [`PositionError::Unread`] for an offset that the reader has not reached; `Io`; `Attach`; `Forked`.
     pub fn store(&mut self, offset: Offset) -> Result<(), PositionError> {
-        let reached = self.reader.position();
+        let (reached, named) = (self.scan.position(), &mut self.source);
         if offset > reached {
             return Err(PositionError::Unread { offset, reached });
         }
-        if offset > self.covered {
-            self.file.check_process()?;
-            let (point, covered) = self.reader.history_point()?;
-            self.position.point = std::cmp::max_by_key(self.position.point, point, |it| it.group);
-            self.covered = covered;
+        let (stored, since) = (named.position.checkpoint, self.scan.tombstones.since());
+        let witness = [named.last, stored.witness].into_iter().flatten().find(|it| it.offset < offset);
+        let (mut checkpoint, mut covered) =
+            (Checkpoint { offset: Some(offset), witness, since, ..stored }, named.covered);
+        if offset > covered {
+            named.file.check_process()?;
+            let point;
+            (point, covered) = named.shared.history_point(reached)?;
+            checkpoint.point = std::cmp::max_by_key(stored.point, point, |it| it.group);
         }
-        self.file.write(Position { offset, ..self.position })?;
-        self.position.offset = offset;
-        self.file.sync_if_due()
+        named.write(checkpoint, covered)?;
+        named.sync_if_due()
     }
 
     /// Waits until the stored position survives a power cut.
@@ -180,176 +157,155 @@ impl NamedReader {
     /// # Errors
     /// [`PositionError::Io`]; `Forked`.
     pub fn sync(&mut self) -> Result<(), PositionError> {
-        self.file.sync()
+        self.source.sync()
     }
 
     /// The offset at which the next reader of this name would start.
     #[must_use]
     pub fn stored(&self) -> Offset {
-        self.position.offset
+        self.source.position.checkpoint.next()
     }
+}
 
-    /// As [`SharedReader::poll_interval`].
-    #[must_use]
-    pub fn poll_interval(&self) -> Duration {
-        self.reader.poll_interval()
-    }
-
-    /// As [`SharedReader::try_next`].
+impl Records<Named> {
+    /// As [`Reader::store`].
     ///
     /// # Errors
-    /// [`PositionError::Attach`] if the read fails, as when retention overtakes it; those of
-    /// [`sync`](Self::sync).
-    pub fn try_next(&mut self) -> Result<Option<BatchView>, PositionError> {
-        self.next_at_hand(true)
+    /// [`PositionError`].
+    pub fn store(&mut self, offset: Offset) -> Result<(), PositionError> {
+        self.reader.store(offset)
+    }
+}
+
+impl Named {
+    fn write(&mut self, checkpoint: Checkpoint, covered: Offset) -> Result<(), PositionError> {
+        assert!(checkpoint.next() <= covered, "a stored point holds for all records before the position");
+        self.file.write(Position { checkpoint, ..self.position })?;
+        self.position.checkpoint = checkpoint;
+        self.covered = covered;
+        Ok(())
     }
 
-    fn next_at_hand(&mut self, waits_for_store: bool) -> Result<Option<BatchView>, PositionError> {
-        self.file.sync_if_due()?;
-        let (offset, batch) = (self.reader.position(), self.reader.next_at_hand(waits_for_store)?);
-        if offset == Offset(0) {
-            self.first_scan_end = self.first_scan_end.max(self.reader.tombstones_end());
+    /// A store takes the point of all that the view has, because that is cheap. This narrows it to the stored
+    /// records, so that the loss of later ones does not refuse the position.
+    fn narrow_point(&mut self) -> Result<(), PositionError> {
+        let (stored, attachment) = (self.position.checkpoint, &self.shared.attachment);
+        if !self.file.is_dirty() || stored.next() == self.covered {
+            return Ok(());
         }
-        let before = Position { offset, since: self.first_scan_end, ..self.position };
-        if let Err(error) = check_tombstones(&self.reader, &self.file, &before) {
-            // Return to before the batch, so that the next call fails too.
-            self.reader.seek(ReadFrom::Offset(before.offset))?;
-            return Err(error);
+        self.file.check_process()?;
+        // The wider point still holds if the view fails.
+        match attachment.view.exact_point(&attachment.found.partition, stored.next()) {
+            Ok(Some(point)) if point.group < stored.point.group => {
+                self.write(Checkpoint { point, ..stored }, stored.next())
+            }
+            _ => Ok(()),
         }
-        self.position.since = self.reader.tombstones_end();
-        let Some(batch) = batch else { return Ok(None) };
-        if let Some(last) = batch.records().map_while(Result::ok).last() {
-            self.position.witness = Some(Witness::of(&last));
-        }
-        Ok(Some(batch))
     }
 
-    /// As [`SharedReader::poll_next`], with the errors of [`try_next`](Self::try_next).
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<BatchView, PositionError>>> {
-        loop {
-            let next = self.next_at_hand(false).transpose();
-            if next.is_some() || self.reader.is_at_end() {
-                return Poll::Ready(next);
+    fn sync(&mut self) -> Result<(), PositionError> {
+        self.narrow_point()?;
+        self.file.sync()
+    }
+
+    fn sync_if_due(&mut self) -> Result<(), PositionError> {
+        if self.file.is_sync_due() { self.sync() } else { self.file.check_process() }
+    }
+
+    /// Notes the last record of a read's batch, or gives its error the name that an opening would.
+    fn note(
+        &mut self,
+        next: Result<Option<BatchView>, AttachError>,
+    ) -> Result<Option<BatchView>, PositionError> {
+        match next {
+            Ok(Some(batch)) => {
+                let last = batch.records().map_while(Result::ok).last();
+                self.last = last.as_ref().map(Witness::of).or(self.last);
+                Ok(Some(batch))
             }
-            match self.reader.poll_writer(context) {
-                Poll::Ready(Ok(())) => {}
-                Poll::Ready(Err(error)) => return Poll::Ready(Some(Err(error.into()))),
-                Poll::Pending => break,
-            }
+            Err(AttachError::Fetch(PartitionError {
+                source: FetchError::MissedTombstones { offset, end, .. },
+                ..
+            })) => Err(PositionError::MissedTombstones { path: self.file.path.clone(), offset, end }),
+            next => Ok(next?),
         }
+    }
+}
+
+impl Source for Named {
+    type Error = PositionError;
+
+    fn try_batch(&mut self, scan: &mut Scan) -> Result<Option<BatchView>, PositionError> {
+        self.sync_if_due()?;
+        let next = self.shared.try_batch(scan);
+        self.note(next)
+    }
+
+    fn poll_batch(
+        &mut self,
+        scan: &mut Scan,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<BatchView>, PositionError>> {
+        self.sync_if_due()?;
+        let next = self.shared.poll_batch(scan, context);
         // A later call has to sync the position.
-        if self.file.is_dirty() {
-            self.reader.wake_soon(context.waker());
+        if next.is_pending() && self.file.is_dirty() {
+            self.shared.wake_soon(context.waker());
         }
-        Poll::Pending
+        next.map(|next| self.note(next))
+    }
+
+    fn can_spin(&self, scan: &Scan) -> bool {
+        self.shared.can_spin(scan)
+    }
+
+    fn seek(&mut self, scan: &mut Scan, from: ReadFrom) -> Result<(), PositionError> {
+        self.file.check_process()?;
+        Ok(self.shared.seek(scan, from)?)
+    }
+
+    fn explain(&self, error: FetchError) -> PositionError {
+        self.shared.explain(error).into()
     }
 }
 
-/// Waits for each batch. It ends after an error.
-impl Iterator for NamedReader {
-    type Item = Result<BatchView, PositionError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.has_failed {
-            return None;
+impl Drop for Named {
+    fn drop(&mut self) {
+        // The view's own thread may drop its last reader, and cannot ask itself. The file reports a failure.
+        if !self.shared.attachment.view.running.is_current_thread() {
+            let _ = self.narrow_point();
         }
-        let next = block_on(std::future::poll_fn(|context| self.poll_next(context)));
-        self.has_failed = matches!(next, Some(Err(_)));
-        next
     }
 }
 
-impl std::fmt::Debug for NamedReader {
+impl std::fmt::Debug for Named {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "NamedReader({:?}, stored {})", self.file.path, self.stored())
+        write!(f, "Named({:?}, stored {})", self.file.path, self.position.checkpoint.next())
     }
 }
 
-/// Where `reader` is, without any evidence.
-fn position_of(reader: &SharedReader, data_dir: &Path) -> Result<Position, PositionError> {
-    let backup_ms = match small_file::read(data_dir, MARKER_NAME) {
-        Ok(bytes) => Marker::decode(&bytes).started_ms,
-        Err(error) if error.kind() == ErrorKind::NotFound => 0,
-        Err(source) => return Err(PositionError::Io { path: data_dir.join(MARKER_NAME), source }),
-    };
-    let (partition, directory) = (reader.info().id, reader.view().identity());
-    let (offset, point) = (reader.position(), HistoryPoint::default());
-    Ok(Position {
-        partition,
-        directory,
-        backup_ms,
-        offset,
-        witness: None,
-        point,
-        since: reader.tombstones_end(),
-    })
-}
-
-fn check_kept(reader: &mut SharedReader, file: &PositionFile, offset: Offset) -> Result<(), PositionError> {
-    let log_start = reader.start_for(offset).map_err(|source| {
-        AttachError::Fetch(PartitionError { partition: reader.info().name[..].into(), source })
-    })?;
-    if offset < log_start {
-        return Err(PositionError::Overtaken { path: file.path.clone(), offset, log_start });
+/// Fails unless the log continues from `position`.
+fn check(
+    attachment: &Attachment,
+    file: &PositionFile,
+    position: &mut Position,
+) -> Result<Tombstones, PositionError> {
+    let (path, offset) = (file.path.clone(), position.checkpoint.next());
+    if position.directory != attachment.view.identity() {
+        let reason = "another log, or to one that was replaced";
+        return Err(PositionError::Mismatch { path, offset, reason });
     }
-    Ok(())
-}
-
-/// Whether a reader at `offset` has missed one of the tombstones that were dropped before `end`. It knows of
-/// the drops before `since`.
-pub(super) fn misses_tombstones(offset: Offset, since: Offset, end: Offset) -> bool {
-    // A reader at offset 0 has no key that a tombstone could delete.
-    offset > Offset(0) && end > offset.max(since)
-}
-
-fn check_tombstones(reader: &SharedReader, file: &PositionFile, at: &Position) -> Result<(), PositionError> {
-    let (offset, end) = (at.offset, reader.tombstones_end());
-    if misses_tombstones(offset, at.since, end) {
-        return Err(PositionError::MissedTombstones { path: file.path.clone(), offset, end });
-    }
-    Ok(())
-}
-
-/// Whether the log has lost what an earlier reader has seen, as after a return to a file system's snapshot.
-/// The witness is for positions and logs without a history. It moves `reader`.
-fn is_rolled_back(reader: &mut SharedReader, stored: &Position) -> Result<bool, AttachError> {
-    if reader.view().was_rolled_back(stored.partition, stored.point)? {
-        return Ok(true);
-    }
-    let seen_end = stored.witness.map_or(stored.offset, |seen| stored.offset.max(seen.offset + 1));
-    match reader.seek(ReadFrom::Offset(seen_end)) {
-        Err(AttachError::Fetch(PartitionError { source: FetchError::BeyondEnd { .. }, .. })) => {
-            return Ok(true);
+    let checked = position.checkpoint.check(&attachment.view, &attachment.found, Witness::checksum)?;
+    checked.map_err(|discontinuity| match discontinuity {
+        Discontinuity::OtherPartition => {
+            let reason = "another partition, or to one that was deleted and created again";
+            PositionError::Mismatch { path, offset, reason }
         }
-        sought => sought?,
-    }
-    let Some(seen) = stored.witness else { return Ok(false) };
-    Ok(witness_from(reader, seen.offset)?.is_some_and(|found| found.replaces(seen)))
-}
-
-/// The record that covers `offset`, or else the next. None if it has left the disk or is corrupt, or if it
-/// is an opaque batch that compaction has rewritten.
-fn witness_from(reader: &SharedReader, offset: Offset) -> Result<Option<Witness>, AttachError> {
-    // A reader that needs only the disk must not depend on the store.
-    if offset < reader.info().local_start {
-        return Ok(None);
-    }
-    witness_in(&reader.view().partition(&reader.info().name)?, offset)
-}
-
-pub(super) fn witness_in(partition: &Partition, offset: Offset) -> Result<Option<Witness>, AttachError> {
-    let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
-    let batches = match partition.fetch(offset, options).wait() {
-        Ok(fetched) => fetched.batches,
-        Err(FetchError::BelowLogStart { .. } | FetchError::NotOnDisk { .. }) => return Ok(None),
-        // The reader may not need this record, and a reset is its only way past one that is corrupt.
-        Err(error) if error.is_corrupt() => return Ok(None),
-        Err(error) => return Err(partition.named(error).into()),
-    };
-    let is_rewritten =
-        |batch: &BatchView| batch.is_opaque() && batch.header().record_count < batch.header().offset_span;
-    let Some(batch) = batches.first().filter(|batch| !is_rewritten(batch)) else { return Ok(None) };
-    let batch = batch.clone().for_reader(offset, true);
-    let first = batch.records().next().and_then(Result::ok);
-    Ok(first.as_ref().map(Witness::of))
+        Discontinuity::RolledBack => {
+            let reason = "records that the log has since lost in a restore, rollback or repair";
+            PositionError::Mismatch { path, offset, reason }
+        }
+        Discontinuity::Trimmed(log_start) => PositionError::Overtaken { path, offset, log_start },
+        Discontinuity::MissedTombstones(end) => PositionError::MissedTombstones { path, offset, end },
+    })
 }

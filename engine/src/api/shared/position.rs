@@ -13,10 +13,10 @@ use thalweg_io::fork::Origin;
 use thalweg_io::locked_file::LockedFile;
 use thalweg_io::{BLOCK, Nanos, monotonic};
 
+use super::checkpoint::{Checkpoint, Witness};
 use super::error::PositionError;
 use crate::ids::{Offset, PartitionId};
 use crate::manifest::HistoryPoint;
-use crate::record::RecordView;
 use crate::wire::{Fields, Malformed, check_crc};
 
 const MAGIC: &[u8] = b"TLWPOS\0";
@@ -27,40 +27,11 @@ const FILE_NAME_BYTES_MAX: usize = 255;
 /// The time from the end of one sync to the next, so that even a slow disk leaves the reader time to read.
 pub(super) const SYNC_US: u64 = 100_000;
 
-/// A record that the reader has seen. A log that has another one at this offset was rolled back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Witness {
-    pub offset: Offset,
-    pub checksum: u32,
-}
-
-impl Witness {
-    /// A batch's own checksum would not do, because compaction changes it.
-    pub(super) fn of(record: &RecordView<'_>) -> Witness {
-        let start = crc32c::crc32c(&record.timestamp_ms.to_le_bytes());
-        let parts = [record.key(), record.value()].into_iter().flatten();
-        Witness { offset: record.offset, checksum: parts.fold(start, crc32c::crc32c_append) }
-    }
-
-    /// Whether this record, which a read at the offset of `seen` has found, has taken its place.
-    pub(super) fn replaces(self, seen: Witness) -> bool {
-        // A later record means that compaction has removed the witness.
-        self.offset <= seen.offset && self != seen
-    }
-}
-
-/// An offset, and what identifies the records before it.
+/// A named reader's position in the log with the identity `directory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
-    pub partition: PartitionId,
     pub directory: u128,
-    /// When the backup started from which the log was restored; 0 if it never was.
-    pub backup_ms: i64,
-    pub offset: Offset,
-    pub witness: Option<Witness>,
-    pub point: HistoryPoint,
-    /// How far tombstones were dropped when the reader last read. It is not told of those again.
-    pub since: Offset,
+    pub checkpoint: Checkpoint,
 }
 
 /// Source: `docs/internals/format.md`, "Named position".
@@ -72,13 +43,14 @@ struct Slot {
 
 impl Slot {
     fn encode(&self) -> Vec<u8> {
-        let Position { partition, directory, backup_ms, offset, witness, point, since } = self.position;
+        let Position { directory, checkpoint } = self.position;
+        let Checkpoint { partition, witness, point, since, .. } = checkpoint;
         let fields: [&[u8]; 10] = [
             &partition.0.to_le_bytes(),
             &directory.to_le_bytes(),
-            &backup_ms.to_le_bytes(),
+            &[0; 8],
             &self.sequence.to_le_bytes(),
-            &offset.0.to_le_bytes(),
+            &checkpoint.next().0.to_le_bytes(),
             &witness.map_or(u64::MAX, |witness| witness.offset.0).to_le_bytes(),
             &witness.map_or(0, |witness| witness.checksum).to_le_bytes(),
             &point.opening.to_le_bytes(),
@@ -105,22 +77,15 @@ impl Slot {
         let mut fields = Fields::new(body);
         let partition = PartitionId(fields.u32("partition")?);
         let directory = u128::from(fields.u64("directory")?) | (u128::from(fields.u64("directory")?) << 64);
-        let (backup_ms, sequence) = (fields.i64("backup_ms")?, fields.u64("sequence")?);
-        let offset = Offset(fields.u64("offset")?);
+        fields.take(8, "unused")?;
+        let sequence = fields.u64("sequence")?;
+        let offset = Some(Offset(fields.u64("offset")?));
         let witness = Witness { offset: Offset(fields.u64("witness")?), checksum: fields.u32("checksum")? };
         let witness = (witness.offset.0 != u64::MAX).then_some(witness);
         let mut added = |name| if version == 1 { Ok(0) } else { fields.u64(name) };
         let point = HistoryPoint { opening: added("opening")?, group: added("group")? };
-        let position = Position {
-            partition,
-            directory,
-            backup_ms,
-            offset,
-            witness,
-            point,
-            since: Offset(added("since")?),
-        };
-        Ok(Slot { sequence, position })
+        let checkpoint = Checkpoint { partition, offset, witness, point, since: Offset(added("since")?) };
+        Ok(Slot { sequence, position: Position { directory, checkpoint } })
     }
 }
 
@@ -223,8 +188,8 @@ impl PositionFile {
         self.is_dirty
     }
 
-    pub(super) fn sync_if_due(&mut self) -> Result<(), PositionError> {
-        if self.is_dirty && monotonic() >= self.sync_at { self.sync() } else { self.check_process() }
+    pub(super) fn is_sync_due(&self) -> bool {
+        self.is_dirty && monotonic() >= self.sync_at
     }
 
     pub(super) fn sync(&mut self) -> Result<(), PositionError> {
@@ -264,20 +229,19 @@ mod tests {
     use super::*;
 
     fn at(offset: u64) -> Position {
-        Position {
+        let checkpoint = Checkpoint {
             partition: PartitionId(3),
-            directory: 0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100,
-            backup_ms: 1_700_000_000_000,
-            offset: Offset(offset),
+            offset: Some(Offset(offset)),
             witness: (offset > 0).then_some(Witness { offset: Offset(41), checksum: 0xe306_9283 }),
             point: HistoryPoint { opening: 0x1817_1615_1413_1211, group: offset / 2 },
             since: Offset(9),
-        }
+        };
+        Position { directory: 0x0f0e_0d0c_0b0a_0908_0706_0504_0302_0100, checkpoint }
     }
 
     #[test]
     fn a_position_has_the_documented_bytes() {
-        let golden: &[u8] = include_bytes!("../../../golden/position_v2.bin");
+        let golden: &[u8] = include_bytes!("../../../golden/position_v2_plain.bin");
         let dir = tempfile::tempdir().unwrap();
         let mut file = PositionFile::open(dir.path(), "a/b%").unwrap();
         file.replace(at(0)).unwrap();
@@ -285,11 +249,14 @@ mod tests {
         assert_eq!(std::fs::read(dir.path().join("a%2Fb%25.position")).unwrap(), golden);
         assert_eq!(newest(golden), Ok(Some((0, Slot { sequence: 2, position: at(40) }))));
         assert_eq!(Slot::decode(&golden[BLOCK..]), Ok(Slot { sequence: 1, position: at(0) }));
+        // Earlier releases have stored a backup's time in the unused bytes.
+        assert_eq!(newest(include_bytes!("../../../golden/position_v2.bin")), newest(golden));
     }
 
     #[test]
     fn a_position_of_version_1_precedes_every_history() {
-        let position = Position { point: HistoryPoint::default(), since: Offset(0), ..at(40) };
+        let checkpoint = Checkpoint { point: HistoryPoint::default(), since: Offset(0), ..at(40).checkpoint };
+        let position = Position { checkpoint, ..at(40) };
         let golden = include_bytes!("../../../golden/position_v1.bin");
         assert_eq!(newest(golden), Ok(Some((0, Slot { sequence: 2, position }))));
     }
@@ -303,7 +270,7 @@ mod tests {
             let synced = std::fs::read(&file.path).unwrap();
             (1..=10).for_each(|step| file.write(at(10 * round + step)).unwrap());
             let written = std::fs::read(&file.path).unwrap();
-            let offset_in = |bytes: &[u8]| newest(bytes).unwrap().unwrap().1.position.offset.0;
+            let offset_in = |bytes: &[u8]| newest(bytes).unwrap().unwrap().1.position.checkpoint.next().0;
             assert_eq!(offset_in(&written), 10 * round + 10);
             let mut torn = written.clone();
             for (block, before) in torn.chunks_mut(BLOCK).zip(synced.chunks(BLOCK)) {

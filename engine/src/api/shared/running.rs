@@ -153,6 +153,10 @@ impl Running {
         answered.recv().map_err(|_| ended(&running.directory))
     }
 
+    pub(super) fn is_current_thread(&self) -> bool {
+        self.thread.as_ref().is_some_and(|it| it.thread().id() == std::thread::current().id())
+    }
+
     /// Makes the view's thread check again whether it has to follow the writer.
     pub(super) fn wake(&self) {
         // The thread looks for a job, but not for a waiting feed, once it has decided to sleep.
@@ -178,7 +182,7 @@ impl Drop for Running {
         self.jobs = None;
         self.wake.notify();
         // The waker of a fetch may own the last reader, which the view's own thread then drops.
-        let thread = self.thread.take().filter(|it| it.thread().id() != std::thread::current().id());
+        let thread = if self.is_current_thread() { None } else { self.thread.take() };
         // A panic there has been reported by its own thread.
         let _ = thread.map(JoinHandle::join);
         let mut views = VIEWS.lock();

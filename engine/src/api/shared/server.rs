@@ -44,7 +44,6 @@ pub(in crate::api) struct Described {
     pub info: PartitionInfo,
     pub watermarks: Watermarks,
     pub is_replica: bool,
-    pub is_compacted: bool,
     pub may_be_stored: bool,
     /// Why the partition may have more records than the view shows.
     pub shortfall: Option<FetchError>,
@@ -370,7 +369,6 @@ impl Server {
                 info,
                 watermarks: found.extent(),
                 is_replica: found.replica.is_some(),
-                is_compacted: found.is_compacted(),
                 may_be_stored,
                 shortfall,
                 history: self.history(id),

@@ -6,12 +6,14 @@ use std::sync::{Arc, PoisonError};
 use thalweg_io::fork::ProcessLocal;
 
 use super::AttachError;
+use super::checkpoint::{Checkpoint, Checksum, Discontinuity};
 use super::directory::DataDirectory;
 use super::running::Running;
 use super::server::{Described, Server};
 use crate::api::archive::{OpenArchive, cover, default_archive, probe};
 use crate::api::lookup::PartitionError;
 use crate::api::partition::Partition;
+use crate::api::reader::tombstones::Tombstones;
 use crate::config::Config;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::query::PartitionInfo;
@@ -88,7 +90,7 @@ impl LogView {
 
     /// As [`Log::identity`](crate::Log::identity). A backup has the identity of its log. An open view fails
     /// with `Replaced` after a restore. A [`NamedReader`](crate::NamedReader) also notices one between two
-    /// runs.
+    /// runs, if it has lost records before the reader's position.
     #[must_use]
     pub fn identity(&self) -> u128 {
         self.running.directory.superblock.directory
@@ -260,11 +262,17 @@ pub trait ViewExt {
     fn check_config(&self, config: &Config) -> Result<(), OpenError>;
 
     /// The point in the log's history at which a partition had its records before `end`. The view must have
-    /// them. A reader stores it with its position, for [`was_rolled_back`](Self::was_rolled_back).
+    /// them. A reader stores it with its position, for [`check_position`](Self::check_position).
     fn history_point(&self, partition: PartitionId, end: Offset) -> Result<HistoryPoint, AttachError>;
 
-    /// Whether the log has returned to a state before `point`, and was opened for writing since.
-    fn was_rolled_back(&self, partition: PartitionId, point: HistoryPoint) -> Result<bool, AttachError>;
+    /// Refreshes the view, and checks that the partition `name` continues from a stored position, whose
+    /// witness has this `checksum`. Returns the rule for the reads from there.
+    fn check_position(
+        &self,
+        name: &str,
+        stored: &mut Checkpoint,
+        checksum: Checksum,
+    ) -> Result<Result<Tombstones, Discontinuity>, AttachError>;
 }
 
 impl ViewExt for LogView {
@@ -305,7 +313,13 @@ impl ViewExt for LogView {
         self.ask(move |server| server.history_point(partition, end))
     }
 
-    fn was_rolled_back(&self, partition: PartitionId, point: HistoryPoint) -> Result<bool, AttachError> {
-        self.ask(move |server| Ok(server.history(partition).has_replaced(point)))
+    fn check_position(
+        &self,
+        name: &str,
+        stored: &mut Checkpoint,
+        checksum: Checksum,
+    ) -> Result<Result<Tombstones, Discontinuity>, AttachError> {
+        self.ask(Server::refresh)?;
+        stored.check(self, &self.find_readable(name, None)?, checksum)
     }
 }

@@ -120,13 +120,12 @@ fn a_position_from_before_a_restore_is_refused_also_once_the_log_has_grown_past_
     site.write(|engine| _ = engine.backup(site.path("backup")).wait().unwrap());
     site.append("lost", 2);
     site.consume("billing");
-    // The second restore leaves the same mark as the first.
-    for (word, reason) in [("first", "before a restore"), ("second", "since lost")] {
+    for word in ["first", "second"] {
         fs::remove_dir_all(site.path("data")).unwrap();
         restore(site.path("backup"), site.path("data")).unwrap();
-        site.refuses(reason);
+        site.refuses("since lost");
         site.append(word, 6);
-        site.refuses(reason);
+        site.refuses("since lost");
         site.goes_on_until(9);
     }
 }

@@ -334,7 +334,7 @@ impl Forwarder {
                 "choose another --id; if the group was reset, {}",
                 self.shared.how_to_restart("OFFSET")
             ))?;
-        source.check(&position).await?;
+        source.check(&position)?;
         self.shared.set_next(position.next);
         Ok(Some((position, found.offset)))
     }

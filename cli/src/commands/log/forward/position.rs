@@ -20,7 +20,7 @@ pub(super) struct Position {
     /// Releases up to 0.1.4 do not store it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub point: Option<HistoryPoint>,
-    /// How far tombstones were dropped at the commit, if that is past `next`. Those stop no later run.
+    /// Tombstones that were dropped before this offset stop no later run. None unless it is past `next`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<u64>,
     /// The last record that was forwarded. It tells the same, as long as the log keeps that record.
@@ -43,7 +43,7 @@ pub(super) const OFFSET_HEADER: &[u8] = b"thalweg-offset";
 pub(super) struct Fingerprint {
     pub offset: u64,
     /// Of the timestamp, the key, the value and the headers.
-    crc32c: u32,
+    pub crc32c: u32,
 }
 
 impl From<&RecordView<'_>> for Fingerprint {

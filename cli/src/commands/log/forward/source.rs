@@ -1,13 +1,15 @@
 //! The partition that a route reads, through a view of its log.
 
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail, ensure};
 use thalweg::internal::manifest::HistoryPoint;
-use thalweg::internal::{PartitionExt, ViewExt};
-use thalweg::{AttachError, BatchView, FetchError, FetchOptions, LogView, Offset, Partition, PartitionInfo};
+use thalweg::internal::{Checkpoint, Discontinuity, PartitionExt, Tombstones, ViewExt, Witness};
+use thalweg::{
+    AttachError, BatchView, FetchError, FetchOptions, LogView, Offset, Partition, PartitionId, PartitionInfo,
+};
+use thalweg_io::mutex::lock;
 
 use crate::commands::log::decoder::kafka_header;
 use crate::commands::log::forward::position::{Fingerprint, Position};
@@ -31,8 +33,6 @@ pub(super) enum Mismatch {
         "it was forwarded up to offset {next}, but now ends at {end}: the log was restored or rolled back"
     )]
     Shorter { next: u64, end: Offset },
-    #[error("the record at offset {0} is not the one that was forwarded: the log was restored or repaired")]
-    OtherRecord(u64),
     #[error(
         "the records before offset {0} are not those that were forwarded: the log was restored or rolled back"
     )]
@@ -57,15 +57,13 @@ pub(super) struct Source {
     view: LogView,
     partition: Partition,
     pub is_compacted: bool,
-    /// Tombstones before this offset may be dropped unread during this run. A route that begins among
-    /// compacted records would otherwise stop whenever compaction drops one whose value is long gone.
-    first_scan_end: AtomicU64,
+    tombstones: Mutex<Tombstones>,
 }
 
 impl Source {
     pub(super) fn open(view: &LogView, name: &str) -> Result<Source, AttachError> {
         let (partition, is_compacted) = (view.partition(name)?, view.describe_local(name)?.config.compact);
-        Ok(Source { view: view.clone(), partition, is_compacted, first_scan_end: 0.into() })
+        Ok(Source { view: view.clone(), partition, is_compacted, tombstones: Mutex::default() })
     }
 
     /// The partition with all that has been acknowledged. Its start is the disk's.
@@ -102,65 +100,57 @@ impl Source {
     pub(super) fn position_at(&self, place: Place) -> anyhow::Result<Position> {
         let mut info = self.describe()?;
         let next = place.resolve(&self.partition, &mut info)?.0;
-        self.first_scan_end.store(info.flushed.0, Relaxed);
+        *lock(&self.tombstones) = Tombstones::default();
+        let since = self.check_tombstones(&info, next)?;
         Ok(Position {
             log: self.identity(),
             partition: self.partition.id().0.into(),
             next,
             point: Some(self.point_at(next)?),
-            since: dropped_past(&info, next),
+            since,
             last: None,
             batch: None,
         })
     }
 
     /// Fails unless this partition is the one that `position` was taken of, and still has what follows it.
-    pub(super) async fn check(&self, position: &Position) -> anyhow::Result<()> {
+    pub(super) fn check(&self, position: &Position) -> anyhow::Result<()> {
         let (info, next) = (self.describe()?, position.next);
         ensure!(position.log == self.identity(), Mismatch::OtherLog(position.log.clone()));
-        ensure!(position.partition == u64::from(info.id.0), Mismatch::Recreated);
-        ensure!(next <= info.flushed.0, Mismatch::Shorter { next, end: info.flushed });
-        self.check_start(&info, next)?;
-        check_tombstones(&info, next, position.since.unwrap_or_default())?;
-        if next == 0 || position.since.is_some() {
-            self.first_scan_end.store(info.flushed.0, Relaxed);
-        }
-        self.check_last(position, &info).await?;
-        ensure!(
-            !self.view.was_rolled_back(info.id, position.point.unwrap_or_default())?,
-            Mismatch::RolledBack(next)
-        );
+        let mut stored = Checkpoint {
+            partition: PartitionId(u32::try_from(position.partition).map_err(|_| Mismatch::Recreated)?),
+            offset: Some(Offset(next)),
+            witness: position.last.map(|last| Witness { offset: Offset(last.offset), checksum: last.crc32c }),
+            point: position.point.unwrap_or_default(),
+            since: Offset(position.since.unwrap_or_default()),
+        };
+        let checked = self.view.check_position(&info.name, &mut stored, |it| Fingerprint::from(it).crc32c);
+        let checked = checked.or_else(|error| self.check_start(&info, next).and(Err(error.into())))?;
+        *lock(&self.tombstones) = checked.map_err(|discontinuity| match discontinuity {
+            Discontinuity::OtherPartition => Mismatch::Recreated,
+            Discontinuity::RolledBack if next > info.flushed.0 => {
+                Mismatch::Shorter { next, end: info.flushed }
+            }
+            Discontinuity::RolledBack => Mismatch::RolledBack(next),
+            Discontinuity::Trimmed(start) => Mismatch::Trimmed { next, start },
+            Discontinuity::MissedTombstones(end) => Mismatch::MissedTombstones { next, end },
+        })?;
         Ok(())
     }
 
     /// Fails if compaction has dropped a tombstone after `position`. Call it after reading from there.
     /// Returns the position's new `since`.
     pub(super) async fn check_read(&self, position: &Position) -> anyhow::Result<Option<u64>> {
-        let info = self.known().await?;
-        if position.next == 0 {
-            self.first_scan_end.fetch_max(info.tombstones_end.0, Relaxed);
-        }
-        check_tombstones(&info, position.next, self.first_scan_end.load(Relaxed))?;
-        Ok(dropped_past(&info, position.next))
+        self.check_tombstones(&self.known().await?, position.next)
     }
 
-    async fn check_last(&self, position: &Position, info: &PartitionInfo) -> anyhow::Result<()> {
-        // A route that needs only the disk must not depend on the store.
-        let Some(last) = position.last.filter(|last| last.offset >= info.local_start.0) else {
-            return Ok(());
-        };
-        let options = FetchOptions { bytes_max: 1, ..FetchOptions::default() };
-        let batches = match self.partition.fetch(Offset(last.offset), options).await {
-            // Retention has taken the evidence.
-            Err(FetchError::BelowLogStart { .. } | FetchError::NotOnDisk { .. }) => return Ok(()),
-            fetched => fetched?.batches,
-        };
-        let found =
-            batches.iter().flat_map(BatchView::records).flatten().find(|it| it.offset.0 == last.offset);
-        // So may compaction.
-        let is_same = found.map_or(info.config.compact, |record| Fingerprint::from(&record) == last);
-        ensure!(is_same, Mismatch::OtherRecord(last.offset));
-        Ok(())
+    fn check_tombstones(&self, info: &PartitionInfo, next: u64) -> anyhow::Result<Option<u64>> {
+        let (mut tombstones, end) = (lock(&self.tombstones), info.tombstones_end);
+        // A route that starts at the partition's start has no key that a tombstone could delete.
+        let is_at_start = *tombstones == Tombstones::default() && next <= info.log_start.0;
+        let offset = Offset(if is_at_start { 0 } else { next });
+        ensure!(tombstones.check(offset, end, info.flushed), Mismatch::MissedTombstones { next, end });
+        Ok(Some(tombstones.since().0).filter(|since| *since > next))
     }
 
     /// The batches from `from` on, of which there may be none after a short wait. The last one may exceed
@@ -228,17 +218,6 @@ impl Source {
         }
         Ok(())
     }
-}
-
-fn dropped_past(info: &PartitionInfo, next: u64) -> Option<u64> {
-    Some(info.tombstones_end.0).filter(|end| *end > next)
-}
-
-fn check_tombstones(info: &PartitionInfo, next: u64, since: u64) -> anyhow::Result<()> {
-    let end = info.tombstones_end;
-    let has_missed = next > 0 && end.0 > next.max(since);
-    ensure!(!has_missed, Mismatch::MissedTombstones { next, end });
-    Ok(())
 }
 
 /// Names the record in an error of its decoding. Boxed, so that a task can keep it across an `await`.

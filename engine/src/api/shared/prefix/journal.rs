@@ -17,7 +17,8 @@ use thalweg_io::locked_file::LockedFile;
 use thalweg_io::{BLOCK, Nanos, monotonic};
 
 use crate::api::shared::PositionError;
-use crate::api::shared::position::{SYNC_US, Witness, lock_file};
+use crate::api::shared::checkpoint::{Checkpoint, Witness};
+use crate::api::shared::position::{SYNC_US, lock_file};
 use crate::ids::{Offset, PartitionId};
 use crate::manifest::HistoryPoint;
 use crate::wire::{Fields, Malformed, check_crc, push_prefixed, push_uvarint};
@@ -28,31 +29,19 @@ const AREA_BYTES_MIN: usize = 256 << 10;
 /// How long a deleted partition's name may stay in the file. Removing it takes a snapshot.
 const PURGE_US: u64 = 10_000_000;
 
-/// A reader's position in one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub partition: PartitionId,
-    /// None for the first offset that tiered storage has when it is first read.
-    pub offset: Option<Offset>,
-    pub witness: Option<Witness>,
-    pub point: HistoryPoint,
-    /// How far tombstones were dropped when the reader last read. It is not told of those again.
-    pub since: Offset,
-}
-
 /// New entries by their partitions' names. None removes an entry.
-pub(super) type Updates = BTreeMap<Arc<str>, Option<Entry>>;
+pub(super) type Updates = BTreeMap<Arc<str>, Option<Checkpoint>>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Positions {
     pub directory: u128,
     pub prefix: String,
-    pub entries: BTreeMap<Arc<str>, Entry>,
+    pub entries: BTreeMap<Arc<str>, Checkpoint>,
 }
 
-fn push_update(out: &mut Vec<u8>, name: &str, entry: Option<&Entry>) {
+fn push_update(out: &mut Vec<u8>, name: &str, entry: Option<&Checkpoint>) {
     push_prefixed(out, name.as_bytes());
-    let Some(&Entry { partition, offset, witness, point, since }) = entry else { return out.push(0) };
+    let Some(&Checkpoint { partition, offset, witness, point, since }) = entry else { return out.push(0) };
     let optional = |offset: Option<Offset>| offset.map_or(0, |offset| offset.0 + 1);
     let (id, witnessed) = (u64::from(partition.0) + 1, witness.map(|witness| witness.offset));
     for number in [id, optional(offset), since.0, point.group, optional(witnessed)] {
@@ -67,7 +56,10 @@ fn read_text<'a>(fields: &mut Fields<'a>) -> Result<&'a str, Malformed> {
     text.map_err(|error| Malformed::Short { field: "name's UTF-8", at: error.valid_up_to() })
 }
 
-fn apply_updates(mut fields: Fields<'_>, entries: &mut BTreeMap<Arc<str>, Entry>) -> Result<(), Malformed> {
+fn apply_updates(
+    mut fields: Fields<'_>,
+    entries: &mut BTreeMap<Arc<str>, Checkpoint>,
+) -> Result<(), Malformed> {
     while fields.remaining() > 0 {
         let name = read_text(&mut fields)?;
         let Some(id) = fields.uvarint("partition")?.checked_sub(1) else {
@@ -80,7 +72,7 @@ fn apply_updates(mut fields: Fields<'_>, entries: &mut BTreeMap<Arc<str>, Entry>
         let (witnessed, checksum) = (fields.uvarint("witness")?.checked_sub(1), fields.u32("checksum")?);
         let witness = witnessed.map(|offset| Witness { offset: Offset(offset), checksum });
         let point = HistoryPoint { opening: fields.u64("opening")?, group };
-        entries.insert(name.into(), Entry { partition: PartitionId(id), offset, witness, point, since });
+        entries.insert(name.into(), Checkpoint { partition: PartitionId(id), offset, witness, point, since });
     }
     Ok(())
 }
@@ -256,8 +248,8 @@ impl Journal {
     }
 
     /// Writes `first`, unless the file has an offset for `name`, or the entry of an earlier partition.
-    pub(super) fn write_first(&mut self, name: &Arc<str>, first: Entry) -> Result<(), PositionError> {
-        let stays = |it: &&Entry| it.offset.is_some() || it.partition != first.partition;
+    pub(super) fn write_first(&mut self, name: &Arc<str>, first: Checkpoint) -> Result<(), PositionError> {
+        let stays = |it: &&Checkpoint| it.offset.is_some() || it.partition != first.partition;
         match self.positions.entries.get(name).filter(stays).copied() {
             Some(_) if self.capacity > 0 => Ok(()),
             stored => self.write(&Updates::from([(name.clone(), stored.or(Some(first)))])),

@@ -11,21 +11,21 @@ use std::time::Duration;
 use rustc_hash::FxHashMap;
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::monotonic;
-use thalweg_io::parker::Parker;
 
 use super::cursor::{Cursor, is_deletion};
 use super::error::PrefixError;
-use super::journal::{Entry, Journal, Positions, Updates};
+use super::journal::{Journal, Positions, Updates};
 use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::log::Log;
 use crate::api::partition::Partition;
 use crate::api::shared::attachment::new_watch_key;
 use crate::api::shared::changes::{ChangeFeed, Summary};
+use crate::api::shared::checkpoint::Checkpoint;
 use crate::api::shared::{AttachError, LogView, PositionError};
 use crate::ids::PartitionId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
-use crate::mailbox::slot::block_on;
+use crate::mailbox::slot::{block_on, poll_for};
 use crate::manifest::History;
 use crate::record::BatchView;
 
@@ -94,7 +94,7 @@ pub struct PrefixReader {
     queue: VecDeque<PartitionId>,
     fetches: ProcessLocal<Vec<(Partition, Fetching)>>,
     /// What to return next. A batch comes with the entry that stores the place after it.
-    ready: VecDeque<Result<(Event, Option<Entry>), PrefixError>>,
+    ready: VecDeque<Result<(Event, Option<Checkpoint>), PrefixError>>,
     journal: Option<Journal>,
     /// What was returned since the last store.
     unstored: Updates,
@@ -196,7 +196,7 @@ impl PrefixReader {
         Ok((reader, histories))
     }
 
-    fn start(&mut self, from: ReadFrom) -> Result<BTreeMap<Arc<str>, Entry>, PrefixError> {
+    fn start(&mut self, from: ReadFrom) -> Result<BTreeMap<Arc<str>, Checkpoint>, PrefixError> {
         self.apply(self.feed.take().partitions);
         let mut entries = BTreeMap::new();
         for (id, cursor) in &mut self.cursors {
@@ -210,7 +210,7 @@ impl PrefixReader {
         Ok(entries)
     }
 
-    fn resume(&mut self, stored: &BTreeMap<Arc<str>, Entry>, histories: &[History]) {
+    fn resume(&mut self, stored: &BTreeMap<Arc<str>, Checkpoint>, histories: &[History]) {
         let mut partitions = self.feed.take().partitions;
         for (name, entry) in stored {
             // After a rollback, another partition may have the id.
@@ -296,15 +296,9 @@ impl PrefixReader {
     /// # Errors
     /// [`PrefixError`].
     pub fn next_timeout(&mut self, timeout: Duration) -> Result<Option<Event>, PrefixError> {
-        let (start, parker) = (monotonic(), Arc::new(Parker::default()));
-        let waker = Waker::from(parker.clone());
-        loop {
-            let left = timeout.saturating_sub(Duration::from_nanos(monotonic().since(start)));
-            match self.poll_next(&mut Context::from_waker(&waker)) {
-                Poll::Ready(next) => return next.transpose(),
-                Poll::Pending if left.is_zero() => return Ok(None),
-                Poll::Pending => parker.park(Some(left)),
-            }
+        match poll_for(timeout, |context| self.poll_next(context)) {
+            Poll::Ready(next) => next.transpose(),
+            Poll::Pending => Ok(None),
         }
     }
 
@@ -344,7 +338,7 @@ impl PrefixReader {
         // a trim.
         if let (Event::Batch { partition, batch }, Some(entry)) = (&event, entry)
             && let Err(error) =
-                journal.write_first(partition, Entry { offset: Some(batch.shown().start), ..entry })
+                journal.write_first(partition, Checkpoint { offset: Some(batch.shown().start), ..entry })
         {
             self.ready.push_front(Ok((event, Some(entry))));
             return Poll::Ready(Some(Err(error.into())));
@@ -447,7 +441,7 @@ impl PrefixReader {
                 continue;
             }
             let partition = partition_of(&self.log, id, cursor);
-            if let Err(error) = cursor.verify(&partition) {
+            if let Err(error) = cursor.verify(&self.view, &partition) {
                 self.ready.push_back(Err(error));
                 self.queue.push_back(id);
                 break;

@@ -4,8 +4,8 @@ use std::fs;
 
 use super::*;
 
-fn at(offset: u64) -> Entry {
-    Entry {
+fn at(offset: u64) -> Checkpoint {
+    Checkpoint {
         partition: PartitionId(3),
         offset: Some(Offset(offset)),
         witness: (offset > 0).then_some(Witness { offset: Offset(41), checksum: 0xe306_9283 }),
@@ -24,7 +24,7 @@ fn create(dir: &Path, count: u64) -> Journal {
     journal
 }
 
-fn set(journal: &mut Journal, name: &str, entry: Option<Entry>) {
+fn set(journal: &mut Journal, name: &str, entry: Option<Checkpoint>) {
     journal.write(&Updates::from([(name.into(), entry)])).unwrap();
 }
 
@@ -50,7 +50,7 @@ fn a_position_has_the_documented_bytes() {
     set(&mut journal, "a/0", Some(at(400)));
     journal.sync().unwrap();
     set(&mut journal, "a/1", None);
-    set(&mut journal, "a/tiered", Some(Entry { offset: None, ..at(0) }));
+    set(&mut journal, "a/tiered", Some(Checkpoint { offset: None, ..at(0) }));
     let bytes = bytes_of(&journal);
     // The golden file leaves out the zeros at the end.
     let golden: &[u8] = include_bytes!("../../../../../golden/position_set_v1.bin");
@@ -161,7 +161,7 @@ fn a_frame_whose_last_zeros_begin_a_block_is_read() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = create(dir.path(), 0);
     // An empty partition's entry ends in 15 zeros, and a removal in one.
-    let empty = Entry { point: HistoryPoint::default(), since: Offset(0), ..at(0) };
+    let empty = Checkpoint { point: HistoryPoint::default(), since: Offset(0), ..at(0) };
     journal.positions.entries.insert("a/0".into(), empty);
     journal.positions.prefix = "a".repeat(200);
     let fill = BLOCK + 1 - journal.positions.snapshot(0).0.len();
@@ -181,8 +181,8 @@ fn a_frame_whose_last_zeros_begin_a_block_is_read() {
 fn a_first_batch_fixes_an_unknown_start_and_moves_no_other_entry() {
     let dir = tempfile::tempdir().unwrap();
     let mut journal = create(dir.path(), 1);
-    let unknown = Entry { offset: None, ..at(0) };
-    let earlier = Entry { partition: PartitionId(2), ..unknown };
+    let unknown = Checkpoint { offset: None, ..at(0) };
+    let earlier = Checkpoint { partition: PartitionId(2), ..unknown };
     set(&mut journal, "a/1", Some(unknown));
     set(&mut journal, "a/2", Some(earlier));
     (0..4).for_each(|n| journal.write_first(&format!("a/{n}").into(), at(7)).unwrap());
