@@ -3,6 +3,7 @@
 pub use thalweg_io::Clock;
 pub use thalweg_io::lock::LockError;
 
+pub use crate::api::flush::Resumed;
 pub use crate::api::log::{AtomicAppendResult, Creating};
 pub use crate::api::reader::{Backward, Direct, Source};
 pub use crate::api::replica::OpeningReplica;
@@ -10,6 +11,7 @@ pub use crate::api::shared::{Named, Shared};
 pub use crate::config::commit_choice::CommitChoice;
 pub use crate::ids::{FileNumber, GroupNumber, ShardId};
 pub use crate::mailbox::erase::{EraseError, EraseOptions, Erased, Remains};
+pub use crate::mailbox::loss::Mark;
 pub use crate::mailbox::prepare::PrepareError;
 pub use crate::mailbox::priority::Priority;
 pub use crate::mailbox::progress::ShardProgress;

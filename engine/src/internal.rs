@@ -26,8 +26,7 @@ pub use crate::mailbox::burst::{burst, burst_blocking};
 pub use crate::mailbox::erase::ErasedPart;
 pub use crate::mailbox::feed::FeedItem;
 pub use crate::mailbox::hold::{RetentionHold, RetentionHolds};
-pub use crate::mailbox::loss::{Cause, Losses, RefusedBy, Unread};
-pub use crate::mailbox::owners::{Caller, HandleId};
+pub use crate::mailbox::loss::{Cause, Losses, RefusedBy, Unread, mark_from_bits, mark_to_bits};
 pub use crate::mailbox::query::{CheckedSegment, DamagedSegment};
 pub use crate::mailbox::remote::{
     RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim, StoredPartition, UploadBacklog,

@@ -95,7 +95,6 @@ impl Letter {
             reply,
             budget,
             loss_epoch: 0,
-            owner: crate::mailbox::owners::HandleId::default().caller(),
         }))
     }
 }

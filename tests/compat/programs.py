@@ -52,6 +52,7 @@ C_RUNS = {
 #: The changelog's upgrade steps that these programs need: a file, its former text, and the new text.
 UPGRADE_STEPS = [
     ("remote/examples/outbox.rs", ".strict()", ""),
+    ("docs/embed/rust.md", "orders.resume().wait()?.0", "orders.resume().wait()?.end.0"),
 ]
 #: The outbox ends with its input, maybe before it listens. This keeps the input open until its first line.
 UNTIL_A_LINE = ["bash", "-c", 'coproc "$@" 2>&1; head -n 1 <&"${COPROC[0]}"; exec {COPROC[1]}>&-; wait $!']

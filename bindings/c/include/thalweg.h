@@ -90,7 +90,7 @@ typedef enum {
   // The append would miss its deadline. Nothing was stored.
   THALWEG_STATUS_TOO_SLOW = -10,
   // An earlier append was refused, and the program has not taken its completion. A retry does not store
-  // the missing records: call `thalweg_resume`, and append them again.
+  // the missing records: call `thalweg_resume_with_mark`, and append them again.
   THALWEG_STATUS_LOST = -11,
   // A read or the object store has failed for a reason that may pass, such as a lack of file descriptors
   // or an outage. Retry a read with a new reader.

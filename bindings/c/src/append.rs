@@ -3,8 +3,8 @@
 use std::mem::MaybeUninit;
 
 use thalweg::detail::AtomicAppendResult;
-use thalweg::internal::burst_blocking;
-use thalweg::{AppendOptions, Lookup, Offset, Partition, Ticket};
+use thalweg::internal::{burst_blocking, mark_from_bits, mark_to_bits};
+use thalweg::{AppendOptions, Offset, Ticket};
 
 use crate::log::{ThalwegLog, ThalwegPartition};
 use crate::pointers::{Out, required, slice};
@@ -120,13 +120,35 @@ pub unsafe extern "C" fn thalweg_append_atomic(
     })
 }
 
-fn wait_for_end(
+/// The moment from which a flush covers appends. It is a plain value, which holds for all partitions of its
+/// log until the log is closed. A zeroed mark is the opening.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct ThalwegMark {
+    pub opaque: u64,
+}
+
+/// Waits until the partition's earlier appends are durable, those of all queues included. `end` gets the
+/// offset after them, and may be null. `THALWEG_STATUS_LOST` if one since the opening was refused: while its
+/// completion is in its queue, and for good if it was freed with it.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_flush(
     partition: Option<&ThalwegPartition>,
-    start: fn(&Partition) -> Lookup<Offset>,
-    end: Out<'_, u64>,
+    end: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    thalweg_flush_since(partition, ThalwegMark { opaque: 0 }, end)
+}
+
+/// As `thalweg_flush`, but it fails only for refusals after `mark`.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_flush_since(
+    partition: Option<&ThalwegPartition>,
+    mark: ThalwegMark,
+    end: Option<&mut MaybeUninit<u64>>,
 ) -> Status {
     guard(|| {
-        let offset = start(required(partition, "partition")?.0.writer()?).wait()?;
+        let partition = required(partition, "partition")?.0.writer()?;
+        let offset = partition.flush_since(mark_from_bits(mark.opaque)).wait()?;
         if let Some(end) = end {
             end.write(offset.0);
         }
@@ -134,24 +156,45 @@ fn wait_for_end(
     })
 }
 
-/// Waits until the partition's earlier appends are durable, those of all queues included. `end` gets the
-/// offset after them, and may be null. `THALWEG_STATUS_LOST` if one was refused, and its completion is still
-/// in its queue or was freed with it.
+/// Takes a mark for the appends from now on. It does not wait, and accepts no loss.
 #[unsafe(no_mangle)]
-pub extern "C" fn thalweg_flush(
+pub extern "C" fn thalweg_mark(
     partition: Option<&ThalwegPartition>,
-    end: Option<&mut MaybeUninit<u64>>,
+    mark: Option<&mut MaybeUninit<ThalwegMark>>,
 ) -> Status {
-    wait_for_end(partition, Partition::flush, end)
+    guard(|| {
+        let opaque = mark_to_bits(required(partition, "partition")?.0.writer()?.mark());
+        required(mark, "mark")?.write(ThalwegMark { opaque });
+        Ok(Status::Ok)
+    })
 }
 
-/// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It counts only for this
-/// thread and handle. It waits for the earlier appends. `end` gets the offset after those that were stored,
-/// and may be null.
+/// Goes on after `THALWEG_STATUS_LOST`, so that appends and `thalweg_close` succeed again; first take the
+/// completions that are left. It waits for the earlier appends. `end` gets the offset after those that were
+/// stored, and `mark` a new mark for `thalweg_flush_since`. Both may be null.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_resume_with_mark(
+    partition: Option<&ThalwegPartition>,
+    mark: Option<&mut MaybeUninit<ThalwegMark>>,
+    end: Option<&mut MaybeUninit<u64>>,
+) -> Status {
+    guard(|| {
+        let resumed = required(partition, "partition")?.0.writer()?.resume().wait()?;
+        if let Some(mark) = mark {
+            mark.write(ThalwegMark { opaque: mark_to_bits(resumed.mark) });
+        }
+        if let Some(end) = end {
+            end.write(resumed.end.0);
+        }
+        Ok(Status::Ok)
+    })
+}
+
+/// As `thalweg_resume_with_mark`, for a program that does not flush. `thalweg_flush` goes on failing.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_resume(
     partition: Option<&ThalwegPartition>,
     end: Option<&mut MaybeUninit<u64>>,
 ) -> Status {
-    wait_for_end(partition, Partition::resume, end)
+    thalweg_resume_with_mark(partition, None, end)
 }

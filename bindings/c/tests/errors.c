@@ -66,16 +66,22 @@ int main(int argc, char **argv) {
     IS(thalweg_submit_atomic(queue, log, refused, 2, 2), OK);
     thalweg_queue_free(queue);
     FAILS(thalweg_flush(orders, NULL), LOST, "resume");
-    /* Another handle resumes only for itself. */
-    ThalwegPartition *other_handle;
-    IS(thalweg_create(log, "orders", &other_handle), OK);
-    IS(thalweg_resume(other_handle, NULL), OK);
-    IS(thalweg_flush(other_handle, NULL), OK);
-    thalweg_partition_free(other_handle);
-    FAILS(thalweg_flush(orders, NULL), LOST, "resume");
-    IS(thalweg_resume(orders, &offset), OK);
+    /* The opening fails for good, and a new mark until the next loss. */
+    ThalwegMark resumed, taken, unknown = {UINT64_MAX};
+    IS(thalweg_resume_with_mark(orders, &resumed, &offset), OK);
     assert(offset == 2);
-    IS(thalweg_flush(orders, NULL), OK);
+    IS(thalweg_flush_since(orders, resumed, NULL), OK);
+    FAILS(thalweg_flush(orders, NULL), LOST, "thalweg_flush_since");
+    IS(thalweg_queue_new(&queue), OK);
+    IS(thalweg_submit_atomic(queue, log, refused, 2, 3), OK);
+    thalweg_queue_free(queue);
+    IS(thalweg_resume(orders, NULL), OK);
+    FAILS(thalweg_flush_since(orders, resumed, NULL), LOST, "resume");
+    IS(thalweg_mark(orders, &taken), OK);
+    IS(thalweg_flush_since(orders, taken, &offset), OK);
+    assert(offset == 2);
+    FAILS(thalweg_flush_since(orders, unknown, NULL), INVALID, "mark");
+    FAILS(thalweg_mark(orders, NULL), INVALID, "mark");
 
     IS(thalweg_close(log), OK);
     FAILS(thalweg_append(orders, two, 1, NULL), CLOSED, "closed");

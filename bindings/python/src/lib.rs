@@ -32,7 +32,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<log::Log>()?;
     module.add_class::<operation::Notifier>()?;
     module.add_class::<operation::Operation>()?;
-    module.add_class::<partition::Caller>()?;
+    module.add_class::<partition::Mark>()?;
     module.add_class::<partition::Partition>()?;
     module.add_class::<prefix::PrefixReader>()?;
     module.add_class::<reader::Batch>()?;

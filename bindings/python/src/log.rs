@@ -14,7 +14,7 @@ use thalweg_c::status::Failure;
 use crate::background::{Transfer, spawn};
 use crate::operation::Operation;
 use crate::owner::Owner;
-use crate::partition::{Caller, Partition};
+use crate::partition::Partition;
 use crate::values::{Fields, raise, to_batch, to_texts};
 
 #[pyfunction]
@@ -95,13 +95,11 @@ impl Log {
         py: Python<'_>,
         batches: Vec<(Bound<'_, Partition>, Option<u64>, Vec<Fields<'_>>)>,
         blocks: bool,
-        caller: &Caller,
     ) -> PyResult<Operation> {
         let log = self.handle.writer().map_err(raise)?;
         let (mut partitions, mut parts) = (Vec::new(), Vec::new());
         for (partition, expected, records) in batches {
-            let partition = partition.get().writer(caller)?;
-            // The engine counts a lost atomic append for the handle that this one was cloned from.
+            let partition = partition.get().writer()?.clone();
             parts.push((partition.clone(), expected.map(Offset), to_batch(records)));
             partitions.push(partition);
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use pyo3::prelude::*;
-use thalweg::internal::{HandleId, PartitionExt, block_on, burst_blocking};
+use thalweg::internal::{block_on, burst_blocking};
 use thalweg::{AppendOptions, Offset};
 use thalweg_c::handles::PartitionHandle;
 use thalweg_c::status::Failure;
@@ -23,21 +23,13 @@ pub(crate) struct Partition {
     pub(crate) owner: Arc<Owner>,
 }
 
-/// Identifies an asyncio task or a thread, which has to resume after its own lost appends.
-#[pyclass(frozen)]
-pub(crate) struct Caller(HandleId);
-
-#[pymethods]
-impl Caller {
-    #[new]
-    fn new() -> Caller {
-        Caller(HandleId::default())
-    }
-}
+/// The moment from which a flush covers appends. Get one from `Partition.mark` or `Partition.resume`.
+#[pyclass(frozen, module = "thalweg")]
+pub(crate) struct Mark(thalweg::detail::Mark);
 
 impl Partition {
-    pub(crate) fn writer(&self, caller: &Caller) -> PyResult<thalweg::Partition> {
-        Ok(self.handle.writer().map_err(raise)?.as_handle(&caller.0))
+    pub(crate) fn writer(&self) -> PyResult<&thalweg::Partition> {
+        self.handle.writer().map_err(raise)
     }
 
     /// The requests of a read-only log wait for files, so they get a thread.
@@ -61,9 +53,8 @@ impl Partition {
         records: Vec<Fields<'_>>,
         expected: Option<u64>,
         blocks: bool,
-        caller: &Caller,
     ) -> PyResult<Operation> {
-        let partition = self.writer(caller)?;
+        let partition = self.writer()?.clone();
         let batch = to_batch(records);
         let options = AppendOptions { expected_offset: expected.map(Offset), ..AppendOptions::default() };
         let append = || partition.prepare(batch).with_options(options).submit();
@@ -71,20 +62,24 @@ impl Partition {
         Ok(Operation::start_deferred(operations::appended(partition, ticket)))
     }
 
-    fn appender(&self, py: Python<'_>, buffer_bytes: Option<usize>, caller: &Caller) -> PyResult<Operation> {
-        let opening = Appender::open(self.writer(caller)?, buffer_bytes, self.owner.clone());
+    fn appender(&self, py: Python<'_>, buffer_bytes: Option<usize>) -> PyResult<Operation> {
+        let opening = Appender::open(self.writer()?.clone(), buffer_bytes, self.owner.clone());
         // The first poll faults in the buffer.
         Ok(py.detach(|| Operation::start(opening)))
     }
 
-    fn flush(&self, caller: &Caller) -> PyResult<Operation> {
-        let flushing = self.writer(caller)?.flush();
+    fn flush(&self, since: Option<&Mark>) -> PyResult<Operation> {
+        let flushing = self.writer()?.flush_since(since.map(|mark| mark.0).unwrap_or_default());
         Ok(Operation::start(async { Ok(flushing.await?.0) }))
     }
 
-    fn resume(&self, caller: &Caller) -> PyResult<Operation> {
-        let resuming = self.writer(caller)?.resume();
-        Ok(Operation::start(async { Ok(resuming.await?.0) }))
+    fn mark(&self) -> PyResult<Mark> {
+        Ok(Mark(self.writer()?.mark()))
+    }
+
+    fn resume(&self) -> PyResult<Operation> {
+        let resuming = self.writer()?.resume();
+        Ok(Operation::start(async { Ok(resuming.await.map(|it| (it.end.0, Mark(it.mark)))?) }))
     }
 
     fn read(&self, start: Place, until: Option<Place>, follow: bool, reverse: bool) -> PyResult<Operation> {
@@ -136,7 +131,7 @@ impl Partition {
     }
 
     fn trim(&self, offset: u64) -> PyResult<Operation> {
-        Ok(Operation::start(operations::trim(self.handle.writer().map_err(raise)?, offset)))
+        Ok(Operation::start(operations::trim(self.writer()?, offset)))
     }
 
     fn subscription(&self, name: String) -> Operation {

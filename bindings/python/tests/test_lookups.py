@@ -121,7 +121,7 @@ class Atomic(Case):
             events.append("c", expected_offset=0)
         self.assertEqual(events.append("c", expected_offset=caught.exception.actual_offset), 2)
 
-    def test_a_cancelled_append_that_was_refused_fails_each_flush_until_a_resume(self):
+    def test_a_cancelled_append_that_was_refused_fails_the_flushes_of_all_its_partitions(self):
         log, events, other = self.partitions(shards=1)
         other.configure({"compact": True})
 
@@ -132,10 +132,11 @@ class Atomic(Case):
             # The refusal may come before the cancellation.
             [result] = await asyncio.gather(append, return_exceptions=True)
             is_lost = isinstance(result, asyncio.CancelledError)
+            mark = None
             for partition in (other, events) if is_lost else ():
                 with self.assertRaises(thalweg.LostError):
                     await partition.flush_async()
-                await partition.resume_async()
-            self.assertEqual((await events.flush_async(), await other.flush_async()), (0, 0))
+                mark = (await partition.resume_async()).mark
+            self.assertEqual((await events.flush_async(mark), await other.flush_async(mark)), (0, 0))
 
         asyncio.run(main())

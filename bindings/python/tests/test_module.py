@@ -3,7 +3,6 @@
 import ast
 import asyncio
 import gc
-import inspect
 import os
 import signal
 import subprocess
@@ -239,9 +238,13 @@ class Asyncio(Case):
             for _ in range(2):
                 with self.assertRaisesRegex(thalweg.LostError, "needs a key.*resume"):
                     await events.flush_async()
-            self.assertEqual(await events.resume_async(), 0)
+            resumed = await events.resume_async()
+            self.assertEqual(resumed.end, 0)
             self.assertEqual(await events.append_async(thalweg.NewRecord("a", key="k")), 0)
-            self.assertEqual((events.flush(), events.resume()), (1, 1))
+            self.assertEqual((events.flush(since=resumed.mark), events.resume().end), (1, 1))
+            self.assertRaisesRegex(thalweg.LostError, r"flush\(since=mark\)", events.flush)
+            for as_offset in (lambda: resumed == 0, lambda: resumed - 1, lambda: range(resumed, 9)):
+                self.assertRaisesRegex(TypeError, "`end`.*`mark`", as_offset)
 
         asyncio.run(main())
 
@@ -250,26 +253,24 @@ class Asyncio(Case):
         events.configure({"compact": True})
 
         async def heartbeat():
-            await asyncio.wait_for(events.resume_async(), 60)
+            resumed = await events.resume_async()
             await events.append_async(thalweg.NewRecord("alive", key="k"))
-            return await events.flush_async()
+            return await events.flush_async(resumed.mark)
 
         async def handler():
+            mark = events.mark()
             append = asyncio.create_task(events.append_async("no key"))
             await asyncio.sleep(0)
             append.cancel()
             await asyncio.wait([append])
             for end in (1, 2):
-                self.assertEqual(await asyncio.create_task(heartbeat()), end)
+                self.assertEqual(await heartbeat(), end)
                 with self.assertRaises(thalweg.LostError):
-                    await asyncio.wait_for(events.flush_async(), 60)
-            await asyncio.wait_for(events.resume_async(), 60)
-            self.assertEqual(await events.flush_async(), 2)
+                    await events.flush_async(mark)
 
         asyncio.run(handler())
-        self.assertEqual(events.flush(), 2)
-        # Otherwise a framework would call it on a thread, and never await the result.
-        self.assertTrue(inspect.iscoroutinefunction(events.append_async))
+        self.assertEqual(events.flush(since=events.mark()), 2)
+        self.assertRaises(TypeError, events.flush, since=2)
 
     def test_a_cancelled_wait_loses_no_record_and_closing_ends_a_wait(self):
         events = self.open(share_tail=True)

@@ -15,10 +15,11 @@ from ._log import (
     open_async,
     restore,
 )
-from ._native import __version__
+from ._native import Mark, __version__
 from ._prefix import PrefixEvent, PrefixReader, open_prefix_reader
 from ._reader import Batch, NamedReader, Reader, Start, attach, open_named_reader, open_reader
 from ._records import Appendable, NewRecord, Record
+from ._resumed import Resumed
 from .errors import (
     ClosedError,
     ConflictError,
@@ -50,6 +51,7 @@ __all__ = [
     "LockedError",
     "Log",
     "LostError",
+    "Mark",
     "NamedReader",
     "NewRecord",
     "NotFoundError",
@@ -60,6 +62,7 @@ __all__ = [
     "PrefixReader",
     "Reader",
     "Record",
+    "Resumed",
     "Settings",
     "Start",
     "StoppedError",

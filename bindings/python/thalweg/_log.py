@@ -11,10 +11,11 @@ from typing import Any, NamedTuple
 
 from . import _native, _warnings
 from ._appender import Appender
-from ._callers import current_caller, keeps_caller
+from ._native import Mark
 from ._paths import to_path
 from ._reader import Reader, Start, to_end, to_place
 from ._records import Appendable, Record, to_batch, to_fields, to_record
+from ._resumed import Resumed
 from ._wait import finish, finish_async, gevent_hub, wait, wait_async
 from .errors import Error, InvalidError
 
@@ -229,7 +230,6 @@ class Log:
         appending = self._append_atomic(batches, expected_offsets or {}, gevent_hub() is None)
         return dict(zip([*batches], finish(appending), strict=True))
 
-    @keeps_caller
     async def append_atomic_async(
         self,
         batches: Mapping[Partition, Appendable | Sequence[Appendable]],
@@ -256,7 +256,7 @@ class Log:
         parts = [(it._native, expected.pop(it.name, None), to_batch(batch)) for it, batch in batches.items()]
         if expected:
             raise InvalidError(f"the partition {min(expected)!r} has an expected offset, but no records")
-        return self._native.append_atomic(parts, blocks, current_caller())
+        return self._native.append_atomic(parts, blocks)
 
     def delete(self, name: str) -> None:
         """Durably deletes a partition with its records."""
@@ -378,13 +378,12 @@ class Partition:
         """
         # A commit on this thread would stop the other greenlets, and keep them from sharing its sync.
         fields, blocks = [*map(to_fields, records)], gevent_hub() is None
-        return finish(self._native.append(fields, expected_offset, blocks, current_caller()))
+        return finish(self._native.append(fields, expected_offset, blocks))
 
-    @keeps_caller
     async def append_async(self, *records: Appendable, expected_offset: int | None = None) -> int:
         """As `append`. Concurrent appends share their syncs. One that has started cannot be taken back."""
         fields = [*map(to_fields, records)]
-        return await finish_async(self._native.append(fields, expected_offset, False, current_caller()))
+        return await finish_async(self._native.append(fields, expected_offset, False))
 
     def appender(self, buffer_bytes: int | None = None) -> Appender:
         """Opens the partition's only writer. Until it is closed, other appends raise LockedError.
@@ -392,36 +391,35 @@ class Partition:
         It waits for earlier appends. The buffer has from 4 KiB to 1 GiB, and by default 4 MiB. It is rounded
         up to a power of two, and a record may take half of it.
         """
-        return Appender(finish(self._native.appender(buffer_bytes, current_caller())))
+        return Appender(finish(self._native.appender(buffer_bytes)))
 
-    @keeps_caller
     async def appender_async(self, buffer_bytes: int | None = None) -> Appender:
         """As `appender`."""
-        return Appender(await finish_async(self._native.appender(buffer_bytes, current_caller())))
+        return Appender(await finish_async(self._native.appender(buffer_bytes)))
 
-    def flush(self) -> int:
+    def flush(self, since: Mark | None = None) -> int:
         """Waits until the appends that have started are durable, and returns the offset after them.
 
-        If one was refused and its caller has not seen that, it raises LostError until you call `resume`.
+        It covers those since a mark, by default the opening. If one was refused and its caller has not seen
+        that, this mark raises LostError for good. `resume` gives a new one.
         """
-        return wait(self._native.flush(current_caller()))
+        return wait(self._native.flush(since))
 
-    @keeps_caller
-    async def flush_async(self) -> int:
+    async def flush_async(self, since: Mark | None = None) -> int:
         """As `flush`."""
-        return await wait_async(self._native.flush(current_caller()))
+        return await wait_async(self._native.flush(since))
 
-    def resume(self) -> int:
-        """Goes on after a LostError. Returns the offset after the earlier appends that were stored.
+    def mark(self) -> Mark:
+        """A mark for the appends from now on, to pass to `flush`. It does not wait, and accepts no loss."""
+        return self._native.mark()
 
-        It counts only for the calling task or thread.
-        """
-        return wait(self._native.resume(current_caller()))
+    def resume(self) -> Resumed:
+        """Goes on after a LostError, so that appends and `close` succeed again. It waits as `flush` does."""
+        return Resumed(*wait(self._native.resume()))
 
-    @keeps_caller
-    async def resume_async(self) -> int:
+    async def resume_async(self) -> Resumed:
         """As `resume`."""
-        return await wait_async(self._native.resume(current_caller()))
+        return Resumed(*await wait_async(self._native.resume()))
 
     def read(
         self, start: Start | None = None, *, until: Start | None = None, reverse: bool = False

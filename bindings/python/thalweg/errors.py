@@ -27,7 +27,10 @@ class FullError(Error):
 
 
 class LostError(Error):
-    """An append that was cancelled or interrupted was refused. Call `resume`, and append it again."""
+    """An append that was cancelled or interrupted was refused.
+
+    Call `resume`, append it again, and pass the result's `mark` to later flushes.
+    """
 
 
 class StoppedError(Error):

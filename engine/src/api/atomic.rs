@@ -58,9 +58,7 @@ impl Log {
         let split = |(partition, expected, batch)| (partition, (expected, batch));
         let (partitions, batches): (Vec<_>, Vec<_>) = batches.into_iter().map(split).unzip();
         let with_records = partitions.iter().zip(&batches).filter(|(_, (_, batch))| batch.count() > 0);
-        // The call consumes its handles, so the program goes on with those that they were cloned from.
-        let destinations = with_records.map(|(to, _)| to.destination(to.handle.original().caller()));
-        let destinations = Vec::from_iter(destinations);
+        let destinations = Vec::from_iter(with_records.map(|(to, _)| to.destination()));
         if let Some(foreign) = partitions.iter().find(|partition| !self.owns(partition)) {
             // Ids begin at 0 in each log, so this error must not excuse one of our partitions.
             let error = AppendError::NoSuchPartition(foreign.id);
@@ -229,9 +227,9 @@ impl Log {
         let mut waiting = Vec::new();
         for ShardParts { shard, indexes, parts } in by_shard {
             let budget = parts.iter().map(|part| part.bytes_max).sum();
-            let Destination { epoch: loss_epoch, owner, .. } = destinations[indexes[0]];
+            let loss_epoch = destinations[indexes[0]].epoch;
             let reply = AppendReply::Atomic(AtomicPart { atomic: atomic.clone(), indexes: indexes.into() });
-            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch, owner };
+            let request = AppendRequest { parts, ack: Ack::Flushed, reply, budget, loss_epoch };
             match link(shard).mailbox.send(Request::Append(request)) {
                 Ok(waiter) => waiting.extend(waiter),
                 Err((request, error)) => request.refuse(error),

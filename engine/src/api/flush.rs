@@ -6,17 +6,36 @@ use crate::api::fetching::FetchOptions;
 use crate::api::log::Log;
 use crate::api::lookup::Lookup;
 use crate::api::partition::Partition;
-use crate::api::partition_ext::PartitionExt;
 use crate::ids::Offset;
 use crate::mailbox::fetch::FetchError;
+use crate::mailbox::loss::Mark;
+
+/// Where a partition goes on after a [`resume`](Partition::resume).
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let detail::Resumed { end, mark } = orders.resume().wait()?;
+/// assert_eq!(orders.flush_since(mark).wait()?, end);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use = "after a loss, `flush` fails for good: pass this `mark` to `flush_since`"]
+pub struct Resumed {
+    /// The offset after the earlier appends that were stored.
+    pub end: Offset,
+    /// The mark to pass to later flushes.
+    pub mark: Mark,
+}
 
 impl Partition {
     /// Waits until the earlier appends are durable, also those with [`Ack::Accepted`], and returns the offset
     /// after them. For a replica it returns the high watermark.
     ///
-    /// If an append is refused and nobody reads its ticket, `flush` and `close` fail until you call
-    /// [`resume`], and a `resume` on another thread or through another handle does not count for your flush.
-    /// Appends fail too, until a `resume` or until one of them has returned the error.
+    /// It covers every append since the log was opened. If one is refused and its ticket is dropped unread,
+    /// that is a *loss*, and `flush` fails for good. To go on, call [`resume`], and pass the mark that it
+    /// returns to [`flush_since`](Self::flush_since).
     ///
     /// ```
     /// # let dir = tempfile::tempdir().unwrap();
@@ -26,15 +45,17 @@ impl Partition {
     /// drop(events.append(vec![0; 100 << 20])); // too large
     /// drop(events.append("refused, so that there is no gap"));
     /// assert!(events.flush().wait().is_err());
-    /// assert_eq!(events.resume().wait()?.0, 1); // append again from here
+    /// let resumed = events.resume().wait()?;
+    /// assert_eq!(resumed.end.0, 1); // append again from here
+    /// drop(events.append("smaller"));
+    /// events.flush_since(resumed.mark).wait()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
-    /// - A refusal in a ticket that is still held needs no `resume`, but fails flushes until it is read.
+    /// - After a loss, appends fail too, until a `resume` or until one of them has returned the error.
+    /// - `close` fails for a loss that nobody has resumed.
+    /// - A refusal in a ticket that is still held fails flushes until it is read, and is then no loss.
     /// - A partition loses nothing by its own empty batch, failed [`at`] condition or deletion.
-    /// - Async tasks are told apart by their handles, so give each its own clone. A task that moves between
-    ///   threads may have to resume once on each.
-    /// - A flush may also fail for another caller's loss. Its own `resume` ends that too.
     ///
     /// # Errors
     /// [`FetchError::Ended`] with [`EarlierAppendLost`], or with the reason why the shard has ended. Do not
@@ -45,27 +66,43 @@ impl Partition {
     /// [`EarlierAppendLost`]: crate::AppendError::EarlierAppendLost
     /// [`resume`]: Self::resume
     pub fn flush(&self) -> Lookup<Offset> {
-        let this = self.as_handle(&self.handle);
+        self.flush_since(Mark::default())
+    }
+
+    /// As [`flush`](Self::flush), but it fails only for refusals after `mark`. Those may be of any caller's
+    /// appends to this partition, and no `resume` hides them.
+    ///
+    /// # Errors
+    /// As `flush`, and with [`StaleMark`](crate::AppendError::StaleMark) for a mark of an earlier opening.
+    pub fn flush_since(&self, mark: Mark) -> Lookup<Offset> {
+        let this = self.clone();
         Lookup::new(self.clone(), async move {
             let end = this.earlier_appends().await?;
-            this.link.mailbox.losses().check_flush(&this.id, this.handle.caller())?;
+            this.link.mailbox.losses().check_flush(&this.id, mark)?;
             Ok(end)
         })
     }
 
-    /// Accepts that earlier appends were [lost](Self::flush), so that appends and the flushes of this thread
-    /// and handle succeed again. Like a flush, it waits for the earlier appends, and returns the offset after
-    /// those that were stored. After atomic appends, use [`Log::resume`].
+    /// A mark for the appends from now on, such as those of one request. It costs one atomic load, and unlike
+    /// [`resume`](Self::resume) it accepts no loss.
+    #[must_use]
+    pub fn mark(&self) -> Mark {
+        self.link.mailbox.losses().mark()
+    }
+
+    /// Accepts that earlier appends were [lost](Self::flush), so that appends and `close` succeed again. Like
+    /// a flush, it waits for the earlier appends. It returns where they end, and a mark for the appends that
+    /// are made after it has returned. After atomic appends, use [`Log::resume`].
     ///
     /// # Errors
     /// [`FetchError`], if the partition was deleted or its shard has ended.
-    pub fn resume(&self) -> Lookup<Offset> {
-        let (this, caller) = (self.clone(), self.handle.caller());
-        Lookup::new(self.clone(), async move {
-            let end = this.earlier_appends().await?;
-            this.link.mailbox.losses().resume(&this.id, caller);
-            Ok(end)
-        })
+    pub fn resume(&self) -> Lookup<Resumed> {
+        let this = self.clone();
+        Lookup::new(self.clone(), async move { Ok(this.resume_at(this.earlier_appends().await?)) })
+    }
+
+    fn resume_at(&self, end: Offset) -> Resumed {
+        Resumed { end, mark: self.link.mailbox.losses().resume(&self.id) }
     }
 
     /// Waits until each earlier append is durable or refused. Returns the offset after them.
@@ -90,24 +127,19 @@ impl Partition {
 impl Log {
     /// As [`Partition::resume`], for several partitions at one moment. Resuming them one by one fails while
     /// another thread drops the tickets of atomic appends, because each is then lost in all its partitions.
-    /// It also counts for the handles that `partitions` were cloned from.
     ///
     /// # Errors
     /// [`FetchError`], if a partition was deleted or its shard has ended.
-    pub fn resume(&self, partitions: &[Partition]) -> Lookup<Vec<Offset>> {
-        let callers = partitions.iter().map(|it| [it.handle.caller(), it.handle.original().caller()]);
-        let (log, partitions, callers) = (self.clone(), partitions.to_vec(), Vec::from_iter(callers));
+    pub fn resume(&self, partitions: &[Partition]) -> Lookup<Vec<Resumed>> {
+        let log = self.clone();
+        let partitions = partitions.to_vec();
         Lookup(Box::pin(async move {
             let mut ends = Vec::new();
             for partition in &partitions {
                 ends.push(partition.earlier_appends().await.map_err(|error| partition.named(error))?);
             }
             let _between_atomics = log.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
-            for (partition, callers) in partitions.iter().zip(callers) {
-                let losses = partition.link.mailbox.losses();
-                callers.into_iter().for_each(|caller| losses.resume(&partition.id, caller));
-            }
-            Ok(ends)
+            Ok(partitions.iter().zip(ends).map(|(partition, end)| partition.resume_at(end)).collect())
         }))
     }
 }

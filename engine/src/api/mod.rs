@@ -12,7 +12,7 @@ pub(crate) mod engine;
 pub(crate) mod erase;
 pub(crate) mod feed;
 pub(crate) mod fetching;
-mod flush;
+pub(crate) mod flush;
 mod in_memory;
 pub(crate) mod log;
 pub(crate) mod log_ext;

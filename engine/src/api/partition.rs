@@ -15,7 +15,6 @@ use crate::mailbox::burst::{burst_blocking, burst_here};
 use crate::mailbox::content::Content;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::{ReadFrom, ReadLevel};
-use crate::mailbox::owners::{Caller, HandleId};
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::request::{
@@ -95,8 +94,7 @@ pub struct AppendOptions {
     pub expected_offset: Option<Offset>,
 }
 
-/// A partition of an open engine. Cheap to clone, and threads may share it. Give each async task that
-/// [flushes](Self::flush) a clone of its own.
+/// A partition of an open engine. Cheap to clone, and threads and tasks may share it.
 ///
 /// ```
 /// # use thalweg::*;
@@ -112,12 +110,11 @@ pub struct Partition {
     pub(crate) id: PartitionId,
     pub(crate) name: Arc<str>,
     pub(crate) link: ShardLink,
-    pub(super) handle: HandleId,
 }
 
 impl Partition {
     pub(crate) fn new(id: PartitionId, name: Arc<str>, link: ShardLink) -> Partition {
-        Partition { id, name, link, handle: HandleId::default() }
+        Partition { id, name, link }
     }
 
     /// The partition's id.
@@ -241,20 +238,19 @@ impl Partition {
             reply: AppendReply::One(slot.clone()),
             budget: bytes_max,
             loss_epoch,
-            owner: self.handle.caller(),
         };
         Ok((request, slot))
     }
 
     pub(super) fn refusal(&self, error: &AppendError) -> Refusal {
         let has_records = *error != AppendError::EmptyBatch(self.id);
-        Refusal::by_caller(error, has_records.then(|| self.destination(self.handle.caller())).as_slice())
+        Refusal::by_caller(error, has_records.then(|| self.destination()).as_slice())
     }
 
-    /// This partition, as the destination of an append that `owner` makes now.
-    pub(super) fn destination(&self, owner: Caller) -> Destination {
+    /// This partition, as the destination of an append that is made now.
+    pub(super) fn destination(&self) -> Destination {
         let (losses, shard) = (self.link.mailbox.losses().clone(), self.link.mailbox.shard());
-        Destination { epoch: losses.epoch(), losses, shard, partition: self.id, owner }
+        Destination { epoch: losses.epoch(), losses, shard, partition: self.id }
     }
 
     /// Reads durable records starting at `from`, and waits at the end for more.

@@ -9,7 +9,6 @@ use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::FetchError;
-use crate::mailbox::owners::HandleId;
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
 use crate::mailbox::remote::{RemoteLog, RemoteRange};
 use crate::mailbox::request::ControlError;
@@ -18,11 +17,6 @@ use crate::record::DerivedState;
 
 /// The internal methods of a [`Partition`].
 pub trait PartitionExt {
-    /// A copy that counts as `handle` for [`flush`](Partition::flush). A binding that knows its caller's task
-    /// keeps one id for each.
-    #[must_use]
-    fn as_handle(&self, handle: &HandleId) -> Partition;
-
     /// As [`fetch`](Partition::fetch), but `bytes_max` also limits the first batch, so that a server can
     /// reserve memory before it reads. With a limit of 0 it only reports the size, which it takes from an
     /// index.
@@ -73,10 +67,6 @@ pub trait PartitionExt {
 }
 
 impl PartitionExt for Partition {
-    fn as_handle(&self, handle: &HandleId) -> Partition {
-        Partition { id: self.id, name: self.name.clone(), link: self.link.clone(), handle: handle.same() }
-    }
-
     fn fetch_within(&self, from: Offset, options: FetchOptions) -> Fetching {
         Fetching::new(self.id, self.link.clone(), from, options, FetchKind::Strict)
     }

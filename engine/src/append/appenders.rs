@@ -42,9 +42,9 @@ impl Pipeline {
         }
         partition.has_appender = true;
         status.set_needs_keys(partition.config.compact);
-        let (next_offset, owner) = (partition.log_end, destination.owner);
+        let next_offset = partition.log_end;
         let batch_bytes_max = MERGED_BYTES_MAX.min(self.config.limits.batch_bytes_max) as usize;
-        state.appenders.insert(Source { status, buffer, next_offset, batch_bytes_max, owner });
+        state.appenders.insert(Source { status, buffer, next_offset, batch_bytes_max });
         Ok(next_offset)
     }
 

@@ -136,8 +136,10 @@ pub enum AppendError {
     /// [`Partition::flush`](crate::Partition::flush) says which calls return it.
     #[error(
         "partition {partition}: records are missing, because an append whose ticket was dropped or not read \
-         was refused ({cause}); to go on, read any held tickets, call `resume` on this thread and handle for \
-         the partitions of the lost appends, and append the missing records again"
+         was refused ({cause}); to go on, read any held tickets, call `resume` for the partitions of the lost \
+         appends, append the missing records again, and pass the mark that `resume` returns to later \
+         flushes (Rust: `flush_since(mark)`; Python: `flush(since=mark)`; C: `thalweg_resume_with_mark`, \
+         then `thalweg_flush_since`)"
     )]
     EarlierAppendLost {
         /// The partition.
@@ -145,6 +147,9 @@ pub enum AppendError {
         /// Why the first lost append was refused.
         cause: Arc<AppendError>,
     },
+    /// A flush was given a [`Mark`](crate::detail::Mark) from before the log was opened.
+    #[error("the mark was not taken since this log was opened; get a new one from `mark` or `resume`")]
+    StaleMark,
     /// Too many appends whose tickets were dropped are waiting for room in the shard's queue.
     #[error(
         "shard {shard}: appends whose tickets were dropped hold more than {limit} B while they wait for the \

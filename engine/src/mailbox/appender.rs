@@ -13,7 +13,6 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::burst;
 use crate::mailbox::doorbell::Doorbell;
-use crate::mailbox::owners::Caller;
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::slot::{Driver, Receipt, Slot};
 
@@ -73,8 +72,8 @@ pub(crate) struct AppenderStatus {
 struct Outcome {
     /// No record from this offset on will become durable.
     stop: Option<(Offset, AppendError)>,
-    /// The receipt and the cause of a refusal that no caller has received.
-    unread: Option<(Refusal, AppendError)>,
+    /// The receipt of a refusal that no caller has received.
+    unread: Option<Refusal>,
     destination: Destination,
     is_dropped: bool,
 }
@@ -171,7 +170,7 @@ impl AppenderStatus {
         }
         self.stop_with(lock(&self.outcome), from, |outcome| {
             let refusal = Refusal::by_shard(cause, std::slice::from_ref(&outcome.destination));
-            outcome.unread = (!outcome.is_dropped).then_some((refusal, cause.clone()));
+            outcome.unread = (!outcome.is_dropped).then_some(refusal);
             let (partition, cause) = (self.partition, Arc::new(cause.clone()));
             AppendError::AppenderStopped { partition, missing_from: from, cause }
         });
@@ -192,11 +191,12 @@ impl AppenderStatus {
         from: Offset,
         error: impl FnOnce(&mut Outcome) -> AppendError,
     ) {
+        // Before a refusal gets its number: an append after a later mark must fail, as no flush covers it.
+        self.is_stopped.store(true, Ordering::Release);
         if outcome.stop.as_ref().is_none_or(|(earlier, _)| from < *earlier) {
             outcome.stop = Some((from, error(&mut outcome)));
         }
         drop(outcome);
-        self.is_stopped.store(true, Ordering::Release);
         self.notify();
     }
 
@@ -206,18 +206,15 @@ impl AppenderStatus {
         let mut outcome = lock(&self.outcome);
         let (_, error) = outcome.stop.clone().expect("the appender has stopped");
         // A later failure of the shard replaces the refusal, and fails every flush anyway.
-        outcome.unread.take().into_iter().for_each(|(mut refusal, _)| refusal.received());
+        outcome.unread.take().into_iter().for_each(|mut refusal| refusal.received());
         error
     }
 
-    /// Records that `owner` has dropped the appender, so that any refusal is now that caller's loss.
-    pub(crate) fn abandon(&self, owner: Caller) {
+    /// Records that the appender was dropped, so that a refusal which it has not returned is a loss.
+    pub(crate) fn abandon(&self) {
         let mut outcome = lock(&self.outcome);
-        (outcome.is_dropped, outcome.destination.owner) = (true, owner);
-        if let Some((mut unread, cause)) = outcome.unread.take() {
-            drop(Refusal::by_shard(&cause, std::slice::from_ref(&outcome.destination)));
-            unread.received();
-        }
+        outcome.is_dropped = true;
+        outcome.unread = None;
     }
 
     /// Whether the records before `end` are durable, once that is decided for each of them. A caller that

@@ -4,7 +4,9 @@
 //!
 //! A refusal is [`Unread`] while it waits in its ticket. If the ticket is dropped, it becomes a *loss*:
 //!
-//! - Flushes fail until their callers resume, as [`Owners`] describes.
+//! - Refusals are numbered, and a [`Mark`] is the latest number at some moment. A flush fails if a refusal
+//!   after its mark is unread or lost. So a partition keeps one number for all its losses, and nothing for a
+//!   mark.
 //! - A *fence* refuses later appends, so that the partition gets no unnoticed gap. It is lifted by a
 //!   `resume`, or when a caller receives such a refusal. Otherwise one cancelled append on a full disk would
 //!   stop a program that never flushes for good.
@@ -16,8 +18,45 @@ use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use crate::mailbox::owners::{Caller, Owners};
 use crate::planted::{Planted, planted};
+
+/// The number of the latest refusal or opening. All logs share it, so that a mark means the same moment to
+/// each partition of an atomic append, and a mark from before a reopening is recognised.
+static LATEST: AtomicU64 = AtomicU64::new(0);
+
+fn next_number() -> u64 {
+    LATEST.fetch_add(1, Ordering::AcqRel) + 1
+}
+
+/// The moment from which a [flush](crate::Partition::flush_since) covers appends.
+///
+/// Get one from [`Partition::mark`](crate::Partition::mark) or [`resume`](crate::Partition::resume). It is a
+/// plain value, which holds for all partitions of its log until the log is closed. The default is the
+/// opening.
+///
+/// ```
+/// # use thalweg::*;
+/// # let engine = Engine::open_in_memory(Config::small("unused"))?;
+/// # let orders = engine.create("orders", Default::default())?;
+/// let mark: detail::Mark = orders.mark();
+/// drop(orders.append("buy 5"));
+/// orders.flush_since(mark).wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mark(u64);
+
+/// A mark as a number, for C. The opening is 0.
+#[must_use]
+pub fn mark_to_bits(mark: Mark) -> u64 {
+    mark.0
+}
+
+/// The inverse of [`mark_to_bits`].
+#[must_use]
+pub fn mark_from_bits(bits: u64) -> Mark {
+    Mark(bits)
+}
 
 /// A log's error for a refused append.
 pub trait Cause: Clone + Display {
@@ -29,10 +68,14 @@ pub trait Cause: Clone + Display {
 
     /// The arguments of [`lost`](Self::lost), if that made this error.
     fn as_lost(&self) -> Option<(&Self::Partition, &Arc<Self>)>;
+
+    /// The error for a mark that was not taken since the opening.
+    fn stale_mark() -> Self;
 }
 
 /// The unread refusals and the losses of some partitions.
 pub struct Losses<E: Cause> {
+    opening: Mark,
     /// Grows with every loss. Each append records the value at the time it is made.
     epoch: AtomicU64,
     /// The number of fenced partitions.
@@ -41,8 +84,8 @@ pub struct Losses<E: Cause> {
 }
 
 struct Partitions<E: Cause> {
-    /// How many refusals are unread, and the cause of the latest.
-    unread: BTreeMap<E::Partition, (usize, Arc<E>)>,
+    /// The cause of each unread refusal, by its partition and number.
+    unread: BTreeMap<(E::Partition, u64), Arc<E>>,
     lost: BTreeMap<E::Partition, Loss<E>>,
 }
 
@@ -54,7 +97,10 @@ struct Loss<E> {
     fence: Option<u64>,
     /// Queued appends made under an earlier epoch come after a lost one, even if the fence has been lifted.
     fences_before: u64,
-    owners: Owners,
+    /// The highest number of a lost refusal. Every mark below it fails for good.
+    latest: u64,
+    /// Whether a caller has resumed since the last loss.
+    is_resumed: bool,
 }
 
 /// Where an append was refused.
@@ -71,7 +117,8 @@ pub enum RefusedBy {
 impl<E: Cause> Default for Losses<E> {
     fn default() -> Self {
         let partitions = Mutex::new(Partitions { unread: BTreeMap::new(), lost: BTreeMap::new() });
-        Losses { epoch: AtomicU64::new(0), fences: AtomicUsize::new(0), partitions }
+        let opening = Mark(next_number());
+        Losses { opening, epoch: AtomicU64::new(0), fences: AtomicUsize::new(0), partitions }
     }
 }
 
@@ -103,74 +150,89 @@ impl<E: Cause> Losses<E> {
         self.lock().fail_if(partition, |loss| epoch < loss.fences_before)
     }
 
-    /// The result of a flush whose earlier appends have all been stored or refused. Call it on the thread
-    /// that gets the result: a task that has moved while it waited will resume there.
-    pub fn check_flush(&self, partition: &E::Partition, caller: Caller) -> Result<(), E> {
-        let mut partitions = self.lock();
-        partitions.fail_if(partition, |loss| loss.owners.fails_flush(caller))?;
-        partitions.unread.get(partition).map_or(Ok(()), |(_, cause)| Err(lost(partition, cause)))
+    /// A mark after all refusals so far. It takes no lock.
+    pub fn mark(&self) -> Mark {
+        Mark(LATEST.load(Ordering::Acquire))
     }
 
-    /// The result of closing the log on this thread.
+    /// The result of a flush whose earlier appends have all been stored or refused.
+    pub fn check_flush(&self, partition: &E::Partition, since: Mark) -> Result<(), E> {
+        // The losses of an earlier opening are unknown, so its marks confirm nothing.
+        if since != Mark::default() && !(self.opening.0..=self.mark().0).contains(&since.0) {
+            return Err(E::stale_mark());
+        }
+        let partitions = self.lock();
+        partitions.fail_if(partition, |loss| loss.latest > since.0)?;
+        let later = (partition.clone(), since.0 + 1)..=(partition.clone(), u64::MAX);
+        partitions.unread.range(later).next().map_or(Ok(()), |(_, cause)| Err(lost(partition, cause)))
+    }
+
+    /// The result of closing the log.
     pub fn check_close(&self) -> Result<(), E> {
         let partitions = self.lock();
-        let unresumed = partitions.lost.iter().filter(|(_, loss)| loss.owners.fails_close());
-        let unread = partitions.unread.iter().map(|(partition, (_, cause))| lost(partition, cause));
+        let unresumed = partitions.lost.iter().filter(|(_, loss)| !loss.is_resumed);
+        let unread = partitions.unread.iter().map(|((partition, _), cause)| lost(partition, cause));
         let mut errors = unresumed.map(|(partition, loss)| lost(partition, &loss.cause)).chain(unread);
         errors.next().map_or(Ok(()), Err)
     }
 
-    /// Records that `caller` knows of the partition's losses, and lifts the fence.
-    pub fn resume(&self, partition: &E::Partition, caller: Caller) {
-        if let Some(loss) = self.lock().lost.get_mut(partition) {
-            loss.owners.resume(caller);
+    /// Accepts the partition's losses and lifts its fence. Returns a mark after them.
+    pub fn resume(&self, partition: &E::Partition) -> Mark {
+        let mut partitions = self.lock();
+        let mark = self.mark();
+        if let Some(loss) = partitions.lost.get_mut(partition) {
+            assert!(loss.latest <= mark.0, "a new mark has not failed");
+            loss.is_resumed = true;
             self.lift_fence(loss);
         }
+        mark
     }
 
-    /// Forgets the losses of a deleted partition, which nobody can resume.
+    /// Forgets the refusals and the losses of a deleted partition, which nobody can resume.
     pub(crate) fn forget(&self, partition: &E::Partition) {
-        if let Some(mut loss) = self.lock().lost.remove(partition) {
+        let mut partitions = self.lock();
+        let own = (partition.clone(), 0)..=(partition.clone(), u64::MAX);
+        partitions.unread.extract_if(own, |_, _| true).for_each(drop);
+        if let Some(mut loss) = partitions.lost.remove(partition) {
             self.lift_fence(&mut loss);
         }
     }
 
     fn lift_fence(&self, loss: &mut Loss<E>) {
         if loss.fence.take().is_some() {
-            self.fences.fetch_sub(1, Ordering::Release);
+            let fences = self.fences.fetch_sub(1, Ordering::Release);
+            assert!(fences > 0, "each fence is counted");
         }
     }
 
-    /// Records that `error` has left the partition without the records of an append of `owner`.
-    pub fn refuse(
-        self: &Arc<Self>,
-        partition: E::Partition,
-        owner: Caller,
-        error: &E,
-        by: RefusedBy,
-    ) -> Unread<E> {
+    /// Records that `error` has left the partition without the records of an append.
+    pub fn refuse(self: &Arc<Self>, partition: E::Partition, error: &E, by: RefusedBy) -> Unread<E> {
         let reported = error.as_lost();
         let cause = reported.map_or_else(|| Arc::new(error.clone()), |(_, cause)| cause.clone());
         let mut partitions = self.lock();
-        let (count, latest) = partitions.unread.entry(partition.clone()).or_insert((0, cause.clone()));
-        (*count, *latest) = (*count + 1, cause.clone());
+        let number = next_number();
+        partitions.unread.insert((partition.clone(), number), cause);
         let earlier = partitions.lost.get(&partition).filter(|_| reported.is_some());
         let is_behind_fence = earlier.is_some_and(|loss| match by {
             RefusedBy::Caller => loss.fence.is_some() || reported.is_some_and(|(of, _)| *of == partition),
             RefusedBy::Shard(epoch) => epoch < loss.fences_before,
         });
-        let (losses, reports_fence) = (self.clone(), earlier.and_then(|loss| loss.fence));
-        Unread { losses, partition, owner, cause, by, reports_fence, is_behind_fence, is_received: false }
+        let reports_fence = earlier.and_then(|loss| loss.fence);
+        Unread {
+            losses: self.clone(),
+            partition,
+            number,
+            by,
+            reports_fence,
+            is_behind_fence,
+            is_received: false,
+        }
     }
 }
 
 impl<E: Cause> Partitions<E> {
-    fn fail_if(
-        &mut self,
-        partition: &E::Partition,
-        fails: impl FnOnce(&mut Loss<E>) -> bool,
-    ) -> Result<(), E> {
-        let Some(loss) = self.lost.get_mut(partition) else { return Ok(()) };
+    fn fail_if(&self, partition: &E::Partition, fails: impl FnOnce(&Loss<E>) -> bool) -> Result<(), E> {
+        let Some(loss) = self.lost.get(partition) else { return Ok(()) };
         if fails(loss) { Err(lost(partition, &loss.cause)) } else { Ok(()) }
     }
 }
@@ -183,8 +245,7 @@ fn lost<E: Cause>(partition: &E::Partition, cause: &Arc<E>) -> E {
 pub struct Unread<E: Cause> {
     losses: Arc<Losses<E>>,
     partition: E::Partition,
-    owner: Caller,
-    cause: Arc<E>,
+    number: u64,
     by: RefusedBy,
     /// The fence that is lifted if a caller receives the refusal.
     pub(super) reports_fence: Option<u64>,
@@ -200,18 +261,22 @@ impl<E: Cause> Unread<E> {
     }
 
     /// Records the loss. Returns whether it has raised a fence.
-    fn lose(&self, partitions: &mut Partitions<E>) -> bool {
-        let (losses, epoch) = (&self.losses, self.losses.epoch() + 1);
+    fn lose(&self, partitions: &mut Partitions<E>, cause: &Arc<E>) -> bool {
+        let losses = &self.losses;
+        let epoch = losses.epoch() + 1;
         let loss = partitions.lost.entry(self.partition.clone()).or_insert_with(|| Loss {
-            cause: self.cause.clone(),
+            cause: cause.clone(),
             fence: None,
             fences_before: 0,
-            owners: Owners::default(),
+            latest: 0,
+            is_resumed: false,
         });
-        loss.owners.lose(self.owner);
+        loss.latest = loss.latest.max(self.number);
+        loss.is_resumed = false;
         let raises_fence = !self.is_behind_fence && loss.fence.is_none();
         if raises_fence {
-            (loss.fence, loss.cause) = (Some(epoch), self.cause.clone());
+            loss.fence = Some(epoch);
+            loss.cause = cause.clone();
             losses.fences.fetch_add(1, Ordering::Release);
         }
         if !self.is_behind_fence && self.by != RefusedBy::Caller {
@@ -225,25 +290,45 @@ impl<E: Cause> Unread<E> {
 impl<E: Cause> Drop for Unread<E> {
     fn drop(&mut self) {
         let mut partitions = self.losses.lock();
-        match partitions.unread.get_mut(&self.partition) {
-            Some((count @ 2.., _)) => *count -= 1,
-            _ => _ = partitions.unread.remove(&self.partition),
-        }
+        // The entry is gone if the partition was deleted.
+        let Some(cause) = partitions.unread.remove(&(self.partition.clone(), self.number)) else { return };
         if self.is_received {
             let is_reported = |loss: &&mut Loss<E>| loss.fence.is_some() && loss.fence == self.reports_fence;
             if let Some(loss) = partitions.lost.get_mut(&self.partition).filter(is_reported) {
                 self.losses.lift_fence(loss);
                 if planted(Planted::AppendHidesLossFromFlush) {
-                    loss.owners.resume(self.owner);
+                    loss.latest = 0;
                 }
             }
-        } else if self.lose(&mut partitions) {
+        } else if self.lose(&mut partitions, &cause) {
             drop(partitions);
             tracing::warn!(
-                partition = %self.partition, cause = %self.cause,
+                partition = %self.partition, %cause,
                 "an append whose ticket was dropped was refused; later appends to the partition are refused \
                  until a caller has received the error"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::PartitionId;
+    use crate::mailbox::append::AppendError;
+
+    #[test]
+    fn any_number_of_losses_and_marks_takes_one_entry() {
+        let losses = Arc::new(Losses::<AppendError>::default());
+        let id = PartitionId(1);
+        let mut failed = Vec::new();
+        for _ in 0..10_000 {
+            failed.push(losses.resume(&id));
+            drop(losses.refuse(id, &AppendError::KeyRequired(id), RefusedBy::Caller));
+        }
+        assert_eq!(losses.check_flush(&id, losses.resume(&id)), Ok(()));
+        assert!(failed.into_iter().all(|mark| losses.check_flush(&id, mark).is_err()));
+        let partitions = losses.lock();
+        assert!(partitions.lost.len() == 1 && partitions.unread.is_empty());
     }
 }

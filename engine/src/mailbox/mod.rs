@@ -23,7 +23,6 @@ mod format;
 pub(crate) mod gate;
 pub(crate) mod hold;
 pub(crate) mod loss;
-pub(crate) mod owners;
 pub(crate) mod prepare;
 pub(crate) mod priority;
 pub(crate) mod progress;

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use crate::ids::{PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::loss::{Cause, Losses, RefusedBy, Unread};
-use crate::mailbox::owners::Caller;
 use crate::mailbox::slot::{Receipt, Slot};
 use crate::planted::{Planted, planted};
 
@@ -23,6 +22,10 @@ impl Cause for AppendError {
         let AppendError::EarlierAppendLost { partition, cause } = self else { return None };
         Some((partition, cause))
     }
+
+    fn stale_mark() -> AppendError {
+        AppendError::StaleMark
+    }
 }
 
 /// A partition for which an append has records.
@@ -33,7 +36,6 @@ pub(crate) struct Destination {
     pub partition: PartitionId,
     /// [`Losses::epoch`] when the append was made.
     pub epoch: u64,
-    pub owner: Caller,
 }
 
 impl Destination {
@@ -54,7 +56,7 @@ impl Destination {
     }
 
     fn refuse(&self, error: &AppendError, by: RefusedBy) -> Unread<AppendError> {
-        self.losses.refuse(self.partition, self.owner, error, by)
+        self.losses.refuse(self.partition, error, by)
     }
 }
 

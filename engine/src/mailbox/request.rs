@@ -13,7 +13,6 @@ use crate::mailbox::atomic::AtomicPart;
 use crate::mailbox::content::Content;
 use crate::mailbox::directory::Naming;
 use crate::mailbox::fetch::FetchRequest;
-use crate::mailbox::owners::Caller;
 use crate::mailbox::query::QueryRequest;
 use crate::mailbox::refusal::{Destination, ErrorReply, Refusal, ShardLosses};
 use crate::mailbox::slot::Slot;
@@ -77,7 +76,6 @@ pub(crate) struct AppendRequest {
     pub budget: u64,
     /// [`ShardLosses::epoch`] when the caller made it.
     pub loss_epoch: u64,
-    pub owner: Caller,
 }
 
 impl AppendRequest {
@@ -96,7 +94,6 @@ impl AppendRequest {
                     shard: mailbox.shard(),
                     partition: self.parts[0].partition,
                     epoch: self.loss_epoch,
-                    owner: self.owner,
                 };
                 slot.track(Refusal::by_shard(error, &[destination]));
                 Some(ErrorReply::to(slot))

@@ -9,7 +9,6 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::{Ack, AppendError};
 use crate::mailbox::appender::AppenderStatus;
 use crate::mailbox::content::Content;
-use crate::mailbox::owners::Caller;
 use crate::mailbox::request::{AppendReply, AppendRequest, Arrival, Part};
 use crate::record::entries::Entries;
 use crate::state::State;
@@ -21,7 +20,6 @@ pub(crate) struct Source {
     /// The offset of the first record that is not queued.
     pub next_offset: Offset,
     pub batch_bytes_max: usize,
-    pub owner: Caller,
 }
 
 impl Source {
@@ -37,7 +35,6 @@ impl Source {
             reply: AppendReply::Appender(self.status.clone()),
             budget: 0,
             loss_epoch: 0,
-            owner: self.owner,
         }))
     }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use thalweg::internal::HandleId;
 use thalweg::{Config, Engine, Retention};
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
@@ -374,7 +373,6 @@ impl Inner {
             runtime: Spawner::new(Handle::current()),
             timeout: self.timeout,
             outcomes: before.unwrap_or_else(|| Outcomes::new(name)),
-            handle: HandleId::default(),
         };
         self.partitions().insert(name.to_owned(), Known { entry, open: Some(open.clone()) });
         Ok(open)

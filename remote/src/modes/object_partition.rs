@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use thalweg::internal::HandleId;
+use thalweg::detail::{Mark, Resumed};
 use thalweg::{Batch, Offset, ReadFrom, Reader};
 
 use super::object_cursors::ObjectCursors;
@@ -27,7 +27,6 @@ pub struct ObjectPartition {
     pub(super) runtime: Spawner,
     pub(super) timeout: Duration,
     pub(super) outcomes: Outcomes,
-    pub(super) handle: HandleId,
 }
 
 impl std::fmt::Debug for ObjectPartition {
@@ -59,10 +58,11 @@ impl ObjectPartition {
         if self.runtime.origin.is_inherited() {
             return Pending::forked();
         }
-        let (outcomes, owner, timeout) = (&self.outcomes, self.handle.caller(), self.timeout);
+        let outcomes = &self.outcomes;
+        let timeout = self.timeout;
         let appending = match self.start_append(batch.into(), until) {
-            Ok(appending) => outcomes.track(owner, appending),
-            Err(error) => return Pending::refused(outcomes.refuse(owner, error)),
+            Ok(appending) => outcomes.track(appending),
+            Err(error) => return Pending::refused(outcomes.refuse(error)),
         };
         Pending::spawn_tracked(&self.runtime, async move {
             let mut appending = Box::pin(appending);
@@ -103,28 +103,43 @@ impl ObjectPartition {
     /// Commits the earlier appends without waiting for their batch timeout.
     ///
     /// It follows the [engine's rule](thalweg::Partition::flush), with a [`Pending`] for a ticket: after a
-    /// refusal that nobody has read, it fails until you call [`resume`](Self::resume).
+    /// refusal that nobody has read, it fails for good. [`resume`](Self::resume), and use its mark.
     ///
     /// # Errors
     /// [`WalError::EarlierAppendLost`], which a retry does not end. After [`WalError::Timeout`], retry.
     pub fn flush(&self) -> Pending<()> {
-        let (Outcomes { name, losses, .. }, handle) = (self.outcomes.clone(), self.handle.same());
-        let flushing = self.after_earlier_appends(async { Ok(()) });
-        flushing.finish_with(move || losses.check_flush(&name, handle.caller()))
+        self.flush_since(Mark::default())
     }
 
-    /// Accepts that earlier appends were [lost](Self::flush), so that appends and the flushes of this thread
-    /// and handle succeed again. It commits the earlier appends, and resolves to the offset after those that
-    /// were stored. Wait for it: a dropped `resume` does not count.
+    /// As [`flush`](Self::flush), but it fails only for refusals after `mark`.
+    ///
+    /// # Errors
+    /// As `flush`, and [`WalError::Invalid`] for a mark from before the partition was opened.
+    pub fn flush_since(&self, mark: Mark) -> Pending<()> {
+        let Outcomes { name, losses, .. } = self.outcomes.clone();
+        self.after_earlier_appends(async { Ok(()) }).finish_with(move |()| losses.check_flush(&name, mark))
+    }
+
+    /// A mark for the appends from now on. Unlike [`resume`](Self::resume), it accepts no loss.
+    #[must_use]
+    pub fn mark(&self) -> Mark {
+        self.outcomes.losses.mark()
+    }
+
+    /// Accepts that earlier appends were [lost](Self::flush), so that appends and `close` succeed again. It
+    /// commits the earlier appends, and resolves to the offset after those that were stored, and to a mark
+    /// for [`flush_since`](Self::flush_since). Wait for it: a dropped `resume` does not count.
     ///
     /// A full buffer or a batch that is too large leaves no gap before that offset. After another refusal,
     /// such as a full disk, appends that were already in flight may have been stored.
-    pub fn resume(&self) -> Pending<Offset> {
-        let (Outcomes { name, losses, .. }, caller) = (self.outcomes.clone(), self.handle.caller());
+    pub fn resume(&self) -> Pending<Resumed> {
+        let Outcomes { name, losses, .. } = self.outcomes.clone();
         let Components { wal, segments, .. } = self.components.clone();
-        let end = async move { Ok(segments.offsets(wal.partition()).await?.end) };
-        self.after_earlier_appends(end).finish_with(move || {
-            losses.resume(&name, caller);
+        let resuming = async move {
+            Ok(Resumed { end: segments.offsets(wal.partition()).await?.end, mark: Mark::default() })
+        };
+        self.after_earlier_appends(resuming).finish_with(move |resumed| {
+            resumed.mark = losses.resume(&name);
             Ok(())
         })
     }
@@ -172,13 +187,21 @@ impl DurableLog for ObjectPartition {
     }
 
     fn flush(&self) -> Operation<()> {
-        let flushing = ObjectPartition::flush(self);
+        DurableLog::flush_since(self, Mark::default())
+    }
+
+    fn flush_since(&self, mark: Mark) -> Operation<()> {
+        let flushing = ObjectPartition::flush_since(self, mark);
         Operation::new(async move { Ok(flushing.await?) })
     }
 
-    fn resume(&self) -> Operation<()> {
+    fn mark(&self) -> Mark {
+        ObjectPartition::mark(self)
+    }
+
+    fn resume(&self) -> Operation<Mark> {
         let resuming = ObjectPartition::resume(self);
-        Operation::new(async move { Ok(resuming.await.map(drop)?) })
+        Operation::new(async move { Ok(resuming.await?.mark) })
     }
 
     fn subscription(&self, name: &str) -> Subscription {

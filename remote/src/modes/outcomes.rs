@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use thalweg::internal::{Caller, Cause, Losses, RefusedBy, Unread};
+use thalweg::internal::{Cause, Losses, RefusedBy, Unread};
 use thalweg::{AppendError, ReplicaError};
 use tokio::sync::watch;
 
@@ -20,6 +20,11 @@ impl Cause for WalError {
     fn as_lost(&self) -> Option<(&Arc<str>, &Arc<WalError>)> {
         let WalError::EarlierAppendLost { partition, cause } = self else { return None };
         Some((partition, cause))
+    }
+
+    fn stale_mark() -> WalError {
+        let why = "the mark was not taken since this partition was opened";
+        WalError::Invalid(format!("{why}; get a new one from `mark` or `resume`"))
     }
 }
 
@@ -56,18 +61,17 @@ impl Outcomes {
         Outcomes { name: name.into(), losses: Arc::default(), running: watch::Sender::default() }
     }
 
-    /// Records that an append of `owner` has failed.
-    pub(super) fn refuse(&self, owner: Caller, error: WalError) -> Failure {
+    /// Records that an append has failed.
+    pub(super) fn refuse(&self, error: WalError) -> Failure {
         let has_records =
             !matches!(error, WalError::Engine(ReplicaError::Append(AppendError::EmptyBatch(_))));
-        let refuse = || self.losses.refuse(self.name.clone(), owner, &error, RefusedBy::Caller);
+        let refuse = || self.losses.refuse(self.name.clone(), &error, RefusedBy::Caller);
         Failure { unread: has_records.then(refuse).map(Box::new), error }
     }
 
     /// Tracks an append from this call on.
     pub(super) fn track<T, F: Future<Output = Result<T, WalError>>>(
         &self,
-        owner: Caller,
         append: F,
     ) -> impl Future<Output = Result<T, Failure>> + use<T, F> {
         let mut entry = Entry { outcomes: self.clone(), id: 0 };
@@ -76,7 +80,7 @@ impl Outcomes {
             running.ids.insert(entry.id);
         });
         async move {
-            let result = append.await.map_err(|error| entry.outcomes.refuse(owner, error));
+            let result = append.await.map_err(|error| entry.outcomes.refuse(error));
             // Only now may a flush go on, because it must find the refusal.
             drop(entry);
             result

@@ -31,10 +31,10 @@ impl Spawner {
 pub struct Pending<T> {
     /// None in a forked child.
     state: Option<ProcessLocal<State<T>>>,
-    last_step: Option<LastStep>,
+    last_step: Option<LastStep<T>>,
 }
 
-type LastStep = Box<dyn FnOnce() -> Result<(), WalError> + Send + Sync>;
+type LastStep<T> = Box<dyn FnOnce(&mut T) -> Result<(), WalError> + Send + Sync>;
 
 enum State<T> {
     Running(JoinHandle<Result<T, Failure>>),
@@ -72,10 +72,10 @@ impl<T: Send + 'static> Pending<T> {
         Pending { state: Some(ProcessLocal::new(State::Refused(Some(Box::new(failure))))), last_step: None }
     }
 
-    /// Runs `step` when a caller takes a successful result, on that caller's thread.
+    /// Runs `step` on a successful result when a caller takes it.
     pub(super) fn finish_with(
         self,
-        step: impl FnOnce() -> Result<(), WalError> + Send + Sync + 'static,
+        step: impl FnOnce(&mut T) -> Result<(), WalError> + Send + Sync + 'static,
     ) -> Self {
         Pending { last_step: Some(Box::new(step)), ..self }
     }
@@ -105,7 +105,7 @@ impl<T> Future for Pending<T> {
             State::Running(task) => ready!(Pin::new(task).poll(context)).map_err(|_| WalError::Closed)?,
             State::Refused(failure) => Err(*failure.take().expect("it is not polled after it has resolved")),
         };
-        let value = result.map_err(Failure::receive)?;
-        Poll::Ready(self.last_step.take().map_or(Ok(()), |step| step()).map(|()| value))
+        let mut value = result.map_err(Failure::receive)?;
+        Poll::Ready(self.last_step.take().map_or(Ok(()), |step| step(&mut value)).map(|()| value))
     }
 }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use thalweg::detail::Mark;
 use thalweg::{Batch, Offset, Partition, Reader};
 
 use super::{Cursors, Operation, Subscription};
@@ -15,14 +16,25 @@ pub trait DurableLog: Send + Sync {
     fn append(&self, batch: Batch) -> Operation<Range<Offset>>;
 
     /// Resolves when the earlier appends are as durable as this log can make them: on the disk of a local
-    /// log, and otherwise in the object store. After a refusal that nobody has read, it fails until you call
-    /// [`resume`](Self::resume), as [`Partition::flush`] describes.
+    /// log, and otherwise in the object store. After a refusal that nobody has read, it fails for good, as
+    /// [`Partition::flush`] describes.
     fn flush(&self) -> Operation<()>;
 
-    /// Accepts that earlier appends were lost, as [`Partition::resume`] does. The default only flushes, which
-    /// suits a log that remembers no losses.
-    fn resume(&self) -> Operation<()> {
+    /// As [`flush`](Self::flush), but it fails only for refusals after `mark`. This default and the next two
+    /// suit a log that remembers no losses.
+    fn flush_since(&self, _mark: Mark) -> Operation<()> {
         self.flush()
+    }
+
+    /// A mark for the appends from now on, as from [`Partition::mark`].
+    fn mark(&self) -> Mark {
+        Mark::default()
+    }
+
+    /// Accepts that earlier appends were lost, as [`Partition::resume`] does, and resolves to a new mark.
+    fn resume(&self) -> Operation<Mark> {
+        let flushing = self.flush();
+        Operation::new(async move { flushing.await.map(|()| Mark::default()) })
     }
 
     /// The subscription of that name.
@@ -64,13 +76,21 @@ impl DurableLog for LocalLog {
     }
 
     fn flush(&self) -> Operation<()> {
-        let flushing = self.partition.flush();
+        self.flush_since(Mark::default())
+    }
+
+    fn flush_since(&self, mark: Mark) -> Operation<()> {
+        let flushing = self.partition.flush_since(mark);
         Operation::new(async move { Ok(flushing.await.map(drop)?) })
     }
 
-    fn resume(&self) -> Operation<()> {
+    fn mark(&self) -> Mark {
+        self.partition.mark()
+    }
+
+    fn resume(&self) -> Operation<Mark> {
         let resuming = self.partition.resume();
-        Operation::new(async move { Ok(resuming.await.map(drop)?) })
+        Operation::new(async move { Ok(resuming.await?.mark) })
     }
 
     fn subscription(&self, name: &str) -> Subscription {
@@ -99,14 +119,23 @@ impl DurableLog for TieredLog {
     }
 
     fn flush(&self) -> Operation<()> {
-        let (flushing, tier) = (self.local.flush(), self.tier.clone());
+        self.flush_since(Mark::default())
+    }
+
+    fn flush_since(&self, mark: Mark) -> Operation<()> {
+        let flushing = self.local.flush_since(mark);
+        let tier = self.tier.clone();
         Operation::new(async move {
             flushing.await?;
             Ok(tier.flush().await?)
         })
     }
 
-    fn resume(&self) -> Operation<()> {
+    fn mark(&self) -> Mark {
+        self.local.mark()
+    }
+
+    fn resume(&self) -> Operation<Mark> {
         self.local.resume()
     }
 

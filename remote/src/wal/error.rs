@@ -43,8 +43,8 @@ pub enum WalError {
     /// the missing records: [`resume`](crate::modes::ObjectPartition::resume), and append them again.
     #[error(
         "partition {partition:?}: records are missing, because an append whose result was dropped or not \
-         read was refused ({cause}); to go on, read any held results, call `resume` on this thread and \
-         handle, and append the missing records again"
+         read was refused ({cause}); to go on, read any held results, call `resume`, append the missing \
+         records again, and pass the mark that `resume` returns to `flush_since` in place of `flush`"
     )]
     EarlierAppendLost {
         /// The partition's name.

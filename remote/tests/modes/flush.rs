@@ -1,8 +1,6 @@
 //! Runs the engine's flush model on an `ObjectLog`: the same callers, judged by the same contract. The log
 //! has real threads, so a seed repeats the calls, but not which of them find the buffer full.
 
-#[path = "../../../tests/engine/model/actors.rs"]
-mod actors;
 #[expect(dead_code, reason = "no shard stops here")]
 #[path = "../../../tests/engine/model/history.rs"]
 mod history;
@@ -12,8 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::{Actors, Who};
-use history::{Append, Fate, History, Outcome, Refusal, Wait};
+use history::{Append, Fate, History, Outcome, Refusal, Since};
 use thalweg::{Batch, Offset, ReadFrom, Record};
 use thalweg_io::sim::SimRandom;
 use thalweg_remote::modes::{
@@ -37,7 +34,7 @@ fn look_up(log: &ObjectLog) -> Vec<ObjectPartition> {
 
 struct World {
     random: SimRandom,
-    actors: Actors<ObjectPartition>,
+    partitions: Vec<ObjectPartition>,
     /// By the index of their append in the history.
     held: BTreeMap<usize, Pending<Range<Offset>>>,
     history: History,
@@ -45,13 +42,12 @@ struct World {
 
 impl World {
     /// Makes an append with a value of `bytes`, or an empty one. Holds its result, and returns its index.
-    fn append(&mut self, who: Who, partition: usize, bytes: Option<usize>) -> usize {
+    fn append(&mut self, partition: usize, bytes: Option<usize>) -> usize {
         let (index, made) = (self.history.appends.len(), self.history.tick());
         let records = Vec::from_iter(bytes.map(|bytes| Record::new(index.to_string() + &" ".repeat(bytes))));
         let (to, partitions) = (vec![partition], vec![partition; records.len()]);
-        self.held
-            .insert(index, self.actors.call(who, move |all| all[partition].append(Batch::Many(records))));
-        self.history.appends.push(Append { who, made, to, partitions, conditional: None, fate: Fate::Held });
+        self.held.insert(index, self.partitions[partition].append(Batch::Many(records)));
+        self.history.appends.push(Append { made, to, partitions, conditional: None, fate: Fate::Held });
         index
     }
 
@@ -68,32 +64,31 @@ impl World {
         self.history.appends[index].fate = Fate::Read { at: self.history.tick(), error };
     }
 
-    /// Flushes or resumes, and returns whether that has succeeded.
-    fn wait(&mut self, who: Who, partition: usize, is_resume: bool) -> bool {
-        let (who, began) = (if is_resume { who.lasting() } else { who }, self.history.tick());
-        let result = self.actors.call(who, move |all| match (&all[partition], is_resume) {
-            (handle, true) => handle.resume().wait().map(|_| Outcome::Resumed),
-            (handle, false) => {
-                handle.flush().wait().map(|()| Outcome::Flushed(handle.offsets().wait().unwrap().end))
-            }
-        });
+    /// Flushes since a mark, or without one resumes. Returns whether that has succeeded.
+    fn wait(&mut self, partition: usize, since: Option<Since>) -> bool {
+        let began = self.history.tick();
+        let handle = &self.partitions[partition];
+        let flushed = |()| Outcome::Flushed(handle.offsets().wait().unwrap().end);
+        let result = match since {
+            Some(since) => handle.flush_since(since.mark).wait().map(flushed),
+            None => handle.resume().wait().map(|resumed| Outcome::Resumed(resumed.mark)),
+        };
         let has_succeeded = result.is_ok();
         let outcome = result.unwrap_or_else(|error| match error {
             WalError::EarlierAppendLost { cause, .. } => Outcome::lost(&cause, false),
             error => panic!("{error}"),
         });
-        let ended = self.history.tick();
-        self.history.waits.push(Wait { who, partition, began, ended, outcome });
+        self.history.add_wait(partition, since.unwrap_or_default(), began, outcome);
         has_succeeded
     }
 
     fn step(&mut self) {
-        let (who, partition) = (Who::draw(&mut self.random), self.random.below(3) as usize);
+        let partition = self.random.below(3) as usize;
         let held = self.held.keys().nth(self.random.below(self.held.len().max(1) as u64) as usize).copied();
         match self.random.below(100) {
             kind @ 0..45 => {
                 let bytes = if kind < 5 { BATCH_BYTES_MAX as usize } else { 100 };
-                let index = self.append(who, partition, (kind > 0).then_some(bytes));
+                let index = self.append(partition, (kind > 0).then_some(bytes));
                 match self.random.below(5) {
                     0 => {}
                     1 => self.read_result(index),
@@ -102,27 +97,31 @@ impl World {
             }
             45..55 => held.into_iter().for_each(|index| self.read_result(index)),
             55..60 => held.into_iter().for_each(|index| self.drop_result(index)),
-            60..82 => _ = self.wait(who, partition, false),
-            82..93 => _ = self.wait(who, partition, true),
+            60..80 => {
+                let since = self.history.draw_mark(partition, &mut self.random);
+                self.wait(partition, Some(since));
+            }
+            80..82 => self.history.add_mark(partition, self.partitions[partition].mark(), 0),
+            82..93 => _ = self.wait(partition, None),
             93..96 => {
                 // More than the write buffer holds.
-                let burst = Vec::from_iter((0..20).map(|_| self.append(who, partition, Some(30_000))));
+                let burst = Vec::from_iter((0..20).map(|_| self.append(partition, Some(30_000))));
                 burst.into_iter().for_each(|index| self.drop_result(index));
             }
-            _ => self.go_on(who, partition),
+            _ => self.go_on(partition),
         }
     }
 
     /// Does what the guide says. An append must then be stored and confirmed.
-    fn go_on(&mut self, who: Who, partition: usize) {
+    fn go_on(&mut self, partition: usize) {
         Vec::from_iter(self.held.keys().copied()).into_iter().for_each(|index| self.read_result(index));
         // The partitions share the write buffer.
-        (0..PARTITIONS.len()).for_each(|partition| _ = self.wait(who, partition, false));
-        self.wait(who, partition, true);
-        self.actors.call(who, move |all| all[partition].ready().wait().unwrap());
-        let index = self.append(who, partition, Some(0));
+        (0..PARTITIONS.len()).for_each(|partition| _ = self.wait(partition, Some(Since::default())));
+        self.wait(partition, None);
+        self.partitions[partition].ready().wait().unwrap();
+        let index = self.append(partition, Some(0));
         self.drop_result(index);
-        assert!(self.wait(who, partition, false), "{who:?} cannot go on");
+        assert!(self.wait(partition, Some(self.history.mark(partition, 0))), "the new mark fails");
     }
 }
 
@@ -132,14 +131,13 @@ fn run(seed: u64) -> History {
     (config.data_dir, config.engine) = (Some(directory.path().into()), crate::modes::small_engine());
     (config.engine.limits.batch_bytes_max, config.limits.buffer_bytes_max) = (BATCH_BYTES_MAX, 100_000);
     let open = || ObjectLog::open(Arc::new(bucket.clone()), config.clone()).unwrap();
-    let log = Arc::new(open());
-    let (shared, (held, history)) = (log.clone(), Default::default());
-    let actors = Actors::new(move || look_up(&shared));
-    let mut world = World { random: SimRandom::new(seed, "flush"), actors, held, history };
+    let log = open();
+    let (held, history) = Default::default();
+    let mut world = World { random: SimRandom::new(seed, "flush"), partitions: look_up(&log), held, history };
     (0..STEPS).for_each(|_| world.step());
-    let World { actors, mut history, held: _held, .. } = world;
-    drop(actors);
-    history.closed = Arc::into_inner(log).unwrap().close().is_ok().then(|| history.tick());
+    let World { partitions, mut history, held: _held, .. } = world;
+    drop(partitions);
+    history.closed = log.close().is_ok().then(|| history.tick());
     let log = open();
     for (partition, handle) in look_up(&log).into_iter().enumerate() {
         for (offset, record) in handle.read(ReadFrom::Earliest).to_end().records().map(Result::unwrap) {

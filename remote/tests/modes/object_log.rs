@@ -150,12 +150,13 @@ fn flush_and_close_report_a_refused_append_that_no_caller_has_seen() {
     drop(partition.append("refused"));
     let log_of_any_kind: &dyn DurableLog = &partition;
     log_of_any_kind.flush().wait().unwrap_err();
-    log_of_any_kind.resume().wait().unwrap();
-    partition.flush().wait().unwrap();
+    let mark = log_of_any_kind.resume().wait().unwrap();
+    log_of_any_kind.flush_since(mark).wait().unwrap();
+    assert!(partition.flush().wait().unwrap_err().to_string().contains("`flush_since`"));
     assert_eq!(values(&partition), ["stored"]);
 
     drop(partition.append(too_large));
-    partition.flush().wait().unwrap_err();
+    partition.flush_since(mark).wait().unwrap_err();
     assert!(matches!(log.close(), Err(WalError::EarlierAppendLost { .. })));
 }
 
@@ -174,8 +175,9 @@ fn a_repeated_flush_confirms_no_record_that_found_the_buffer_full() {
         assert!(matches!(*cause, WalError::Full), "{cause}");
     }
     partition.ready().wait().unwrap();
-    (partition.resume().wait().unwrap().0..15).for_each(append);
-    partition.flush().wait().unwrap();
+    let resumed = partition.resume().wait().unwrap();
+    (resumed.end.0..15).for_each(append);
+    partition.flush_since(resumed.mark).wait().unwrap();
     assert_eq!(values(&partition), Vec::from_iter((0..15).map(|number| format!("{number:>10000}"))));
     log.close().unwrap();
 }

@@ -217,9 +217,11 @@ fn an_appender_that_is_dropped_with_an_unread_refusal_is_a_loss() {
         let opened = host.drive(p.start_appender(None)).await;
         assert!(matches!(opened, Err(AppendError::EarlierAppendLost { .. })));
         assert!(host.drive(p.flush()).await.is_err());
-        assert_eq!(host.drive(p.resume()).await, Ok(stored));
+        let resumed = host.drive(p.resume()).await.unwrap();
+        assert_eq!(resumed.end, stored);
         assert_eq!(open(&mut host, &p).await.end(), stored);
-        assert_eq!(host.drive(p.flush()).await, Ok(stored));
+        assert!(host.drive(p.flush()).await.is_err());
+        assert_eq!(host.drive(p.flush_since(resumed.mark)).await, Ok(stored));
     });
 }
 

@@ -1,5 +1,6 @@
 //! An append whose ticket is dropped is stored, or the loss is reported and nothing is stored after it.
 
+use thalweg::detail::Mark;
 use thalweg::{AppendError, Batch, FetchError, Offset, PartitionConfig, Record, TryAppendError};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::{Host, HostExt, Sim, block_on, simulated, small};
@@ -57,7 +58,7 @@ pub(crate) async fn a_dropped_refusal_is_reported_and_leaves_no_gap(mut host: im
         assert_eq!(host.append(&p, keyed(50)).await, 50);
         assert_eq!(host.values(&p).await.1, (0..=50).map(|n| n.to_string()).collect::<Vec<_>>());
         host.drive(p.flush()).await.unwrap_err();
-        assert_eq!(host.drive(p.resume()).await, Ok(Offset(51)));
+        assert_eq!(host.drive(p.resume()).await.unwrap().end, Offset(51));
     }
     host.close().await;
 }
@@ -124,11 +125,12 @@ pub(crate) async fn flush_fails_until_a_caller_has_read_the_refusal(mut host: im
             assert_eq!(host.describe(&p).await.flushed, Offset(stored));
             host.drive(other.flush()).await.unwrap();
             host.drive(held.unwrap_or_else(|| p.append(keyed("reports")))).await.unwrap_err();
+            let mut mark = Mark::default();
             if is_dropped {
                 host.drive(p.flush()).await.unwrap_err();
-                host.drive(p.resume()).await.unwrap();
+                mark = host.drive(p.resume()).await.unwrap().mark;
             }
-            assert_eq!(host.drive(p.flush()).await, Ok(Offset(stored)));
+            assert_eq!(host.drive(p.flush_since(mark)).await, Ok(Offset(stored)));
         }
     }
     host.close().await;
@@ -137,25 +139,57 @@ pub(crate) async fn flush_fails_until_a_caller_has_read_the_refusal(mut host: im
 pub(crate) async fn another_task_does_not_resume_for_the_one_that_lost_a_record(mut host: impl Host) {
     host.open().await;
     let p = host.create("p").await;
-    let (handler, heartbeat) = (p.clone(), p.clone());
-    [keyed(0), too_large(), keyed(2)].into_iter().for_each(|record| drop(handler.append(record)));
+    let handler = p.mark();
+    [keyed(0), too_large(), keyed(2)].into_iter().for_each(|record| drop(p.append(record)));
     for end in [2, 3] {
-        host.drive(heartbeat.resume()).await.unwrap();
-        host.append(&heartbeat, "alive").await;
-        assert_eq!(host.drive(heartbeat.flush()).await, Ok(Offset(end)));
-        host.drive(handler.flush()).await.unwrap_err();
-    }
-    host.drive(handler.resume()).await.unwrap();
-    for handle in [handler, heartbeat, p] {
-        assert_eq!(host.drive(handle.flush()).await, Ok(Offset(3)));
+        let heartbeat = host.drive(p.resume()).await.unwrap().mark;
+        host.append(&p, "alive").await;
+        assert_eq!(host.drive(p.flush_since(heartbeat)).await, Ok(Offset(end)));
+        host.drive(p.flush_since(handler)).await.unwrap_err();
+        let error = host.drive(p.flush()).await.unwrap_err();
+        assert!(error.to_string().contains("`flush_since(mark)`"), "{error}");
     }
     host.close().await;
 }
 
+pub(crate) async fn a_mark_covers_no_earlier_refusal_and_accepts_no_loss(mut host: impl Host) {
+    host.open().await;
+    let p = host.create("p").await;
+    let held = p.append(too_large());
+    let mark = p.mark();
+    assert_eq!(host.drive(p.flush_since(mark)).await, Ok(Offset(0)));
+    drop(held);
+    assert_eq!(host.drive(p.flush_since(mark)).await, Ok(Offset(0)));
+    let mark = p.mark();
+    drop(p.append("refused, because nobody has resumed"));
+    host.drive(p.flush_since(mark)).await.unwrap_err();
+    _ = host.drive(p.resume()).await.unwrap();
+    host.close().await;
+}
+
+pub(crate) async fn a_mark_holds_for_all_partitions_until_the_log_is_closed(mut host: impl Host) {
+    host.open().await;
+    let a = host.create("a").await;
+    let mark = a.mark();
+    let b = host.create("b").await;
+    drop(b.append(too_large()));
+    host.drive(a.flush_since(mark)).await.unwrap();
+    host.drive(b.flush_since(mark)).await.unwrap_err();
+    _ = host.drive(b.resume()).await.unwrap();
+    host.reopen().await;
+    let b = host.partition("b");
+    let error = host.drive(b.flush_since(mark)).await.unwrap_err();
+    assert_eq!(error.source, FetchError::Ended(AppendError::StaleMark));
+    host.drive(b.flush()).await.unwrap();
+}
+
 pub(crate) async fn deleting_a_partition_ends_its_losses(mut host: impl Host) {
     host.open().await;
-    drop(host.create("p").await.append(too_large()));
+    let p = host.create("p").await;
+    let held = p.append(too_large());
+    drop(p.append(too_large()));
     host.delete("p").await.unwrap();
+    drop(held);
     host.close().await;
 }
 

@@ -149,6 +149,8 @@ macro_rules! contract {
                 dropping::a_partition_of_another_log_fails_the_flushes_of_an_atomic_append
                 dropping::flush_fails_until_a_caller_has_read_the_refusal
                 dropping::another_task_does_not_resume_for_the_one_that_lost_a_record
+                dropping::a_mark_covers_no_earlier_refusal_and_accepts_no_loss
+                dropping::a_mark_holds_for_all_partitions_until_the_log_is_closed
                 dropping::deleting_a_partition_ends_its_losses
                 conflicts::a_retry_finds_the_record_that_it_conflicts_with
                 conflicts::a_replica_reports_a_conflict_once_its_end_is_flushed

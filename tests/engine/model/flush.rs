@@ -1,9 +1,9 @@
 //! Checks the contract that `Partition::flush` states, in seeded runs.
 //!
-//! Threads and tasks append to two shards, and hold, read or drop their tickets, while the disk fills and a
-//! shard stops. They take turns, so a seed repeats its run. [`History`] judges the calls afterwards, by what
-//! the reopened log holds. `THALWEG_FLUSH_SEEDS=from..to` runs other seeds. `remote/tests/modes/flush.rs`
-//! does the same for `ObjectLog`.
+//! Callers append to two shards, hold, read or drop their tickets, and flush since old and new marks, while
+//! the disk fills and a shard stops. [`History`] judges the calls afterwards, by what the reopened log holds.
+//! `THALWEG_FLUSH_SEEDS=from..to` runs other seeds. `remote/tests/modes/flush.rs` does the same for
+//! `ObjectLog`.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -16,8 +16,7 @@ use thalweg::{
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimRandom};
 use thalweg_tests::{Directory, Host, HostExt, Sim, block_on, small};
 
-use crate::model::actors::{Actor, Actors, Who};
-use crate::model::history::{Append, Fate, History, Outcome, Refusal, Wait};
+use crate::model::history::{Append, Fate, History, Outcome, Refusal, Since};
 use crate::simulated::random_faults::run::seeds;
 
 /// The first and the last share a shard, and the last is compacted.
@@ -26,7 +25,7 @@ const STEPS: u32 = 250;
 const DISK_BYTES: u64 = 1 << 40;
 
 type Ticket = Pin<Box<dyn Future<Output = Result<(), AppendError>> + Send>>;
-type Call = Pin<Box<dyn Future<Output = Result<Outcome, PartitionError<FetchError>>> + Send>>;
+type Call = Pin<Box<dyn Future<Output = Result<Vec<Outcome>, PartitionError<FetchError>>> + Send>>;
 
 fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
     future.poll(&mut Context::from_waker(Waker::noop()))
@@ -35,16 +34,14 @@ fn poll<T>(future: Pin<&mut (impl Future<Output = T> + ?Sized)>) -> Poll<T> {
 /// A flush or a `resume` that has not ended.
 struct Waiting {
     call: Call,
-    who: Who,
+    since: Since,
     partitions: Vec<usize>,
-    is_flush: bool,
     began: u64,
 }
 
 struct World {
     host: Sim,
     random: SimRandom,
-    actors: Actors<Partition>,
     partitions: Vec<Partition>,
     /// By the index of their append in the history.
     held: BTreeMap<usize, Ticket>,
@@ -62,10 +59,9 @@ impl World {
             partitions.push(host.create_with(name, config).await.unwrap());
         }
         assert_ne!(partitions[0].shard(), partitions[1].shard());
-        let (random, log) = (SimRandom::new(seed, "flush"), host.log());
-        let actors = Actors::new(move || PARTITIONS.map(|name| log.partition(name).unwrap()).into());
+        let random = SimRandom::new(seed, "flush");
         let (held, waiting, history) = Default::default();
-        World { host, random, actors, partitions, held, waiting, history }
+        World { host, random, partitions, held, waiting, history }
     }
 
     fn below(&mut self, end: usize) -> usize {
@@ -90,7 +86,7 @@ impl World {
     }
 
     /// Makes an append, and holds its ticket. Returns its index in the history.
-    fn append(&mut self, who: Who, to: &[usize], is_valid: bool) -> usize {
+    fn append(&mut self, to: &[usize], is_valid: bool) -> usize {
         let batches = Vec::from_iter(to.iter().map(|_| self.batch(is_valid)));
         let conditional = (!is_valid && self.random.chance(0.05)).then(|| to[self.below(to.len())]);
         let with_records = to.iter().zip(&batches).filter(|(_, batch)| batch.count() > 0);
@@ -98,20 +94,20 @@ impl World {
         let part =
             |(index, batch): (&usize, _)| (*index, (conditional == Some(*index)).then_some(Offset(0)), batch);
         let mut parts = Vec::from_iter(to.iter().zip(batches).map(part));
-        let (log, ack) = (self.host.log(), [Ack::Flushed, Ack::Accepted][self.below(2)]);
-        let ticket = self.actors.call(who, move |all| -> Ticket {
-            if parts.len() > 1 {
-                let parts = parts.into_iter().map(|(index, at, batch)| (all[index].clone(), at, batch));
-                let ticket = log.append_atomic_if(parts);
-                return Box::pin(async { ticket.await.map(drop) });
-            }
+        let ack = [Ack::Flushed, Ack::Accepted][self.below(2)];
+        let all = &self.partitions;
+        let ticket: Ticket = if parts.len() > 1 {
+            let parts = parts.into_iter().map(|(index, at, batch)| (all[index].clone(), at, batch));
+            let ticket = self.host.log().append_atomic_if(parts);
+            Box::pin(async { ticket.await.map(drop) })
+        } else {
             let (partition, expected, batch) = parts.remove(0);
             let prepared = all[partition].prepare(batch).ack(ack);
             let ticket = expected.into_iter().fold(prepared, |prepared, at| prepared.at(at)).submit();
             Box::pin(async { ticket.await.map(drop) })
-        });
+        };
         let (index, made) = (self.history.appends.len(), self.history.tick());
-        let append = Append { who, made, to: to.to_vec(), partitions, conditional, fate: Fate::Held };
+        let append = Append { made, to: to.to_vec(), partitions, conditional, fate: Fate::Held };
         self.history.appends.push(append);
         self.held.insert(index, ticket);
         index
@@ -133,59 +129,62 @@ impl World {
         self.history.appends[index].fate = Fate::Read { at: self.history.tick(), error };
     }
 
-    fn start_flush(&mut self, who: Who, partition: usize) {
-        let flush = self.actors.call(who, move |all| all[partition].flush());
-        self.start_waiting(Box::pin(async { flush.await.map(Outcome::Flushed) }), who, vec![partition], true);
+    fn start_flush(&mut self, partition: usize, since: Since) {
+        let flush = self.partitions[partition].flush_since(since.mark);
+        let call = Box::pin(async { Ok(vec![Outcome::Flushed(flush.await?)]) });
+        self.start_waiting(call, vec![partition], since);
+    }
+
+    /// Flushes each partition since its newest mark.
+    fn flush_all(&mut self) {
+        (0..PARTITIONS.len()).for_each(|it| self.start_flush(it, self.history.mark(it, 0)));
     }
 
     /// Resumes one partition, or all with `Log::resume`.
-    fn start_resume(&mut self, who: Who, partition: Option<usize>) {
-        let (who, log) = (who.lasting(), self.host.log());
-        let call = self.actors.call(who, move |all| -> Call {
-            let Some(partition) = partition else {
-                let resume = log.resume(&[all[0].clone(), all[1].clone(), all[2].clone()]);
-                return Box::pin(async { resume.await.map(|_| Outcome::Resumed) });
-            };
-            let resume = all[partition].resume();
-            Box::pin(async { resume.await.map(|_| Outcome::Resumed) })
-        });
-        self.start_waiting(call, who, partition.map_or(vec![0, 1, 2], |it| vec![it]), false);
+    fn start_resume(&mut self, partition: Option<usize>) {
+        let call: Call = if let Some(partition) = partition {
+            let resume = self.partitions[partition].resume();
+            Box::pin(async { Ok(vec![Outcome::Resumed(resume.await?.mark)]) })
+        } else {
+            let resume = self.host.log().resume(&self.partitions);
+            Box::pin(async { Ok(resume.await?.iter().map(|it| Outcome::Resumed(it.mark)).collect()) })
+        };
+        self.start_waiting(call, partition.map_or(vec![0, 1, 2], |it| vec![it]), Since::default());
     }
 
-    fn start_waiting(&mut self, call: Call, who: Who, partitions: Vec<usize>, is_flush: bool) {
-        self.waiting.push(Waiting { call, who, partitions, is_flush, began: self.history.tick() });
+    fn start_waiting(&mut self, call: Call, partitions: Vec<usize>, since: Since) {
+        self.waiting.push(Waiting { call, since, partitions, began: self.history.tick() });
         self.poll_waiting();
     }
 
     fn poll_waiting(&mut self) {
-        for Waiting { mut call, who, partitions, is_flush, began } in std::mem::take(&mut self.waiting) {
-            let (result, call) = self.actors.on(who.thread, move || (poll(call.as_mut()), call));
-            let Poll::Ready(result) = result else {
-                self.waiting.push(Waiting { call, who, partitions, is_flush, began });
+        for mut waiting in std::mem::take(&mut self.waiting) {
+            let Poll::Ready(result) = poll(waiting.call.as_mut()) else {
+                self.waiting.push(waiting);
                 continue;
             };
-            let outcome = result.unwrap_or_else(|error| match error.source {
+            let outcomes = result.unwrap_or_else(|error| match error.source {
                 FetchError::Ended(AppendError::EarlierAppendLost { cause, .. }) => {
-                    Outcome::lost(&cause, cause.needs_reopen())
+                    vec![Outcome::lost(&cause, cause.needs_reopen())]
                 }
-                FetchError::Ended(error) if error.needs_reopen() => Outcome::Ended,
+                FetchError::Ended(error) if error.needs_reopen() => vec![Outcome::Ended],
                 error => panic!("{error}"),
             });
-            let ended = self.history.tick();
-            let wait = |partition| Wait { who, partition, began, ended, outcome: outcome.clone() };
-            self.history.waits.extend(partitions.into_iter().map(wait));
+            for (partition, outcome) in waiting.partitions.into_iter().zip(outcomes) {
+                self.history.add_wait(partition, waiting.since, waiting.began, outcome);
+            }
         }
     }
 
     async fn step(&mut self, may_stop_a_shard: bool) {
-        let (who, partition) = (Who::draw(&mut self.random), self.below(PARTITIONS.len()));
+        let partition = self.below(PARTITIONS.len());
         let held = self.below(self.held.len().max(1));
         let held = self.held.keys().nth(held).copied();
         match self.below(200) {
             0..100 => {
                 let to = [&[0][..], &[1], &[2], &[0], &[1], &[2], &[0, 2], &[2, 0], &[1, 0], &[2, 1]];
                 let to = to[self.below(to.len())];
-                let index = self.append(who, to, false);
+                let index = self.append(to, false);
                 match self.below(4) {
                     0 => {}
                     1 => self.read_ticket(index),
@@ -194,21 +193,20 @@ impl World {
             }
             100..120 => held.into_iter().for_each(|index| self.read_ticket(index)),
             120..128 => held.into_iter().for_each(|index| self.drop_ticket(index)),
-            128..154 => self.start_flush(who, partition),
-            154..162 => self.start_resume(who, Some(partition)),
-            162..164 => self.start_resume(who, None),
-            164..167 => {
-                let moving =
-                    self.waiting.iter_mut().filter(|it| it.is_flush && it.who.actor == Actor::MovingTask);
-                moving.for_each(|it| it.who.thread = (it.who.thread + 1) % 3);
+            128..154 => {
+                let since = self.history.draw_mark(partition, &mut self.random);
+                self.start_flush(partition, since);
             }
+            154..162 => self.start_resume(Some(partition)),
+            162..164 => self.start_resume(None),
+            164..167 => self.history.add_mark(partition, self.partitions[partition].mark(), 0),
             167..175 => _ = self.host.shard().turn(),
             175..193 => self.pause(20).await,
             193..197 => self.fill_disk().await,
             197 if may_stop_a_shard => {
                 self.host.disk.plan(FaultRule::new(OpKind::Write, Effect::Error(5)).on("shard-1/"));
             }
-            _ => self.go_on(who).await,
+            _ => self.go_on().await,
         }
         self.poll_waiting();
     }
@@ -217,9 +215,9 @@ impl World {
     async fn fill_disk(&mut self) {
         self.host.disk.set_capacity(DISK_BYTES);
         self.host.disk.set_capacity(DISK_BYTES - self.host.disk.free_bytes());
-        let (who, partition) = (Who::draw(&mut self.random), self.below(PARTITIONS.len()));
+        let partition = self.below(PARTITIONS.len());
         for _ in 0..self.below(120) {
-            let index = self.append(who, &[partition], true);
+            let index = self.append(&[partition], true);
             self.drop_ticket(index);
         }
     }
@@ -238,31 +236,31 @@ impl World {
     }
 
     /// Frees the disk, and goes on as the guide says. Appends must then be stored, and flushes succeed.
-    async fn go_on(&mut self, who: Who) {
+    async fn go_on(&mut self) {
         self.host.disk.set_capacity(DISK_BYTES);
         self.pause(3000).await;
         self.finish_calls().await;
         let way = self.below(3);
-        (0..PARTITIONS.len()).for_each(|partition| self.start_flush(who, partition));
+        self.flush_all();
         self.finish_calls().await;
         if way == 0 {
             // A program that never flushes needs no `resume`: one append reports the losses.
-            self.append(who, &[0, 1, 2], true);
+            self.append(&[0, 1, 2], true);
             self.finish_calls().await;
-            let index = self.append(who, &[0, 1, 2], true);
+            let index = self.append(&[0, 1, 2], true);
             self.finish_calls().await;
             let is_stored = matches!(self.history.appends[index].fate, Fate::Read { error: None, .. });
             assert!(is_stored || self.host.log().ended().is_some(), "appends do not go on");
         }
         match way {
-            1 => self.start_resume(who, None),
-            _ => (0..PARTITIONS.len()).for_each(|partition| self.start_resume(who, Some(partition))),
+            1 => self.start_resume(None),
+            _ => (0..PARTITIONS.len()).for_each(|partition| self.start_resume(Some(partition))),
         }
         self.finish_calls().await;
 
-        let (index, waits) = (self.append(who, &[0, 1, 2], true), self.history.waits.len());
+        let (index, waits) = (self.append(&[0, 1, 2], true), self.history.waits.len());
         self.drop_ticket(index);
-        (0..PARTITIONS.len()).for_each(|partition| self.start_flush(who, partition));
+        self.flush_all();
         self.finish_calls().await;
         let outcomes = Vec::from_iter(self.history.waits[waits..].iter().map(|it| it.outcome.name()));
         let have_succeeded = outcomes.iter().all(|name| *name == "Flushed");
@@ -335,7 +333,7 @@ fn partitions_resume_together_while_atomic_appends_are_dropped() {
     });
 }
 
-/// The threads of the seeded runs take turns. These race, and each goes on after its own losses.
+/// Threads race on one handle, and each goes on with its own mark.
 #[test]
 fn no_thread_is_told_that_its_lost_append_is_stored() {
     let directory = Directory::new();
@@ -343,10 +341,11 @@ fn no_thread_is_told_that_its_lost_append_is_stored() {
     let p = engine.create("p", PartitionConfig { compact: true, ..PartitionConfig::default() }).unwrap();
     let write = |thread: u64| {
         let mut random = SimRandom::new(thread, "race");
+        let mut mark = p.mark();
         let is_confirmed = |key: &String| {
             let is_keyed = !random.chance(0.05);
             drop(p.append(Record { key: is_keyed.then(|| key.clone().into()), ..Record::new("value") }));
-            p.flush().wait().inspect_err(|_| _ = p.resume().wait().unwrap()).is_ok()
+            p.flush_since(mark).wait().inspect_err(|_| mark = p.resume().wait().unwrap().mark).is_ok()
         };
         Vec::from_iter((0..300).map(|n| format!("{thread}/{n}")).filter(is_confirmed))
     };

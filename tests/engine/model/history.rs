@@ -6,8 +6,8 @@ use std::fmt::Debug;
 use std::ops::Range;
 
 use thalweg::Offset;
-
-use super::actors::Who;
+use thalweg::detail::Mark;
+use thalweg_io::sim::SimRandom;
 
 #[derive(Debug)]
 pub(super) enum Refusal {
@@ -25,7 +25,6 @@ pub(super) enum Fate {
 
 #[derive(Debug)]
 pub(super) struct Append {
-    pub who: Who,
     pub made: u64,
     /// The partitions that it names, and those for which it has records.
     pub to: Vec<usize>,
@@ -38,7 +37,7 @@ pub(super) struct Append {
 #[derive(Clone, Debug)]
 pub(super) enum Outcome {
     Flushed(Offset),
-    Resumed,
+    Resumed(Mark),
     Lost { cause: String, may_be_stored: bool },
     Ended,
 }
@@ -55,10 +54,19 @@ impl Outcome {
     }
 }
 
+/// A mark of one partition. The default is the opening.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Since {
+    pub mark: Mark,
+    pub taken: u64,
+    /// The appends before this time were stored or refused before the mark was taken.
+    pub settled: u64,
+}
+
 /// A flush or a `resume`.
 #[derive(Debug)]
 pub(super) struct Wait {
-    pub who: Who,
+    pub since: Since,
     pub partition: usize,
     pub began: u64,
     pub ended: u64,
@@ -70,6 +78,8 @@ pub(super) struct History {
     now: u64,
     pub appends: Vec<Append>,
     pub waits: Vec<Wait>,
+    /// Each partition's marks, oldest first.
+    marks: BTreeMap<usize, Vec<Since>>,
     /// When `close` succeeded, if it did.
     pub closed: Option<u64>,
     /// The offsets in the reopened log, by the index of the append and the partition.
@@ -82,16 +92,41 @@ impl History {
         self.now
     }
 
+    /// Records a mark that was taken just now.
+    pub(super) fn add_mark(&mut self, partition: usize, mark: Mark, settled: u64) {
+        let since = Since { mark, taken: self.tick(), settled };
+        self.marks.entry(partition).or_default().push(since);
+    }
+
+    /// Records a call that has just ended.
+    pub(super) fn add_wait(&mut self, partition: usize, since: Since, began: u64, outcome: Outcome) {
+        if let Outcome::Resumed(mark) = outcome {
+            self.add_mark(partition, mark, began);
+        }
+        let ended = self.tick();
+        self.waits.push(Wait { since, partition, began, ended, outcome });
+    }
+
+    /// The partition's mark that has `age` newer ones, or else the opening.
+    pub(super) fn mark(&self, partition: usize, age: usize) -> Since {
+        self.marks.get(&partition).and_then(|marks| marks.iter().nth_back(age)).copied().unwrap_or_default()
+    }
+
+    /// The mark of one of the partition's callers. Most have a recent one.
+    pub(super) fn draw_mark(&self, partition: usize, random: &mut SimRandom) -> Since {
+        self.mark(partition, [0, 0, 0, 0, 1, 1, 2, usize::MAX][random.below(8) as usize])
+    }
+
     pub(super) fn check(&self) {
         for (index, append) in self.appends.iter().enumerate() {
             for &partition in append.partitions.iter().filter(|it| append.conditional != Some(**it)) {
                 let offset = self.stored.get(&(index, partition));
-                let later =
-                    self.waits.iter().filter(|it| it.partition == partition && it.began > append.made);
-                for flush in later {
+                let covers = |it: &&Wait| (it.since.taken..it.began).contains(&append.made);
+                for flush in self.waits.iter().filter(|it| it.partition == partition).filter(covers) {
                     let Outcome::Flushed(end) = flush.outcome else { continue };
-                    let is_right = offset.map_or_else(|| self.was_reported(append, flush), |at| *at < end);
-                    assert!(is_right, "{flush:?} confirms {append:?}");
+                    let was_read =
+                        matches!(append.fate, Fate::Read { at, error: Some(_) } if at < flush.ended);
+                    assert!(offset.map_or(was_read, |at| *at < end), "{flush:?} confirms {append:?}");
                 }
                 match (offset, &append.fate) {
                     (None, Fate::Dropped { at }) => self.check_fence(append, partition, *at),
@@ -106,49 +141,27 @@ impl History {
         }
     }
 
-    /// Whether callers knew enough of an append that was not stored for `flush` to succeed.
-    fn was_reported(&self, append: &Append, flush: &Wait) -> bool {
-        match &append.fate {
-            Fate::Held => false,
-            Fate::Read { at, error } => *at < flush.ended && error.is_some(),
-            Fate::Dropped { at } => {
-                let (partition, period) = (flush.partition, *at..flush.ended);
-                let resumes = |by: &dyn Fn(Who) -> bool| self.resumes(partition, &period, by);
-                if flush.who.actor == append.who.actor {
-                    return resumes(&|who| who.actor == append.who.actor);
-                }
-                // One caller may flush for all, so another thread's `resume` alone is not enough.
-                let has_failed = |it: &Wait| matches!(it.outcome, Outcome::Lost { .. });
-                resumes(&|who| who.thread == append.who.thread || who.actor == flush.who.actor)
-                    || (resumes(&|_| true) && self.ended_in(partition, &period).any(has_failed))
-            }
-        }
-    }
-
     fn ended_in(&self, partition: usize, period: &Range<u64>) -> impl Iterator<Item = &Wait> {
         self.waits.iter().filter(move |it| it.partition == partition && period.contains(&it.ended))
     }
 
-    fn resumes(&self, partition: usize, period: &Range<u64>, by: &dyn Fn(Who) -> bool) -> bool {
-        self.ended_in(partition, period).any(|it| matches!(it.outcome, Outcome::Resumed) && by(it.who))
+    fn resumes(&self, partition: usize, period: &Range<u64>) -> bool {
+        self.ended_in(partition, period).any(|it| matches!(it.outcome, Outcome::Resumed(_)))
     }
 
-    /// A flush that has failed for a loss does not succeed when it is repeated, whoever else resumes.
+    /// A mark that has failed for a loss fails for good, whoever resumes.
     fn check_repeated(&self, failed: &Wait) {
         let was_held = |it: &Append| {
             let is_over =
                 matches!(it.fate, Fate::Read { at, .. } | Fate::Dropped { at } if at < failed.ended);
             it.to.contains(&failed.partition) && it.made < failed.ended && !is_over
         };
-        if failed.who.is_temporary || self.appends.iter().any(was_held) {
+        if self.appends.iter().any(was_held) {
             return;
         }
-        let is_repeated = |it: &&Wait| it.who == failed.who && matches!(it.outcome, Outcome::Flushed(_));
-        if let Some(next) = self.ended_in(failed.partition, &(failed.ended..u64::MAX)).find(is_repeated) {
-            let is_own = |who: Who| who.actor == failed.who.actor;
-            let has_resumed = self.resumes(failed.partition, &(failed.ended..next.ended), &is_own);
-            assert!(has_resumed, "{next:?} only repeats {failed:?}");
-        }
+        let is_repeated = |it: &&Wait| it.since == failed.since && matches!(it.outcome, Outcome::Flushed(_));
+        let next = self.ended_in(failed.partition, &(failed.ended..u64::MAX)).find(is_repeated);
+        assert!(next.is_none(), "{next:?} only repeats {failed:?}");
     }
 
     /// Whether an append returned a loss of the partition in that period, or a caller resumed it.
@@ -159,7 +172,7 @@ impl History {
             }
             _ => false,
         };
-        self.resumes(partition, &period, &|_| true) || self.appends.iter().any(reports)
+        self.resumes(partition, &period) || self.appends.iter().any(reports)
     }
 
     /// After the drop of a lost append, no new append succeeds until a caller knows, and `close` needs a
@@ -173,7 +186,7 @@ impl History {
             assert!(self.lifts(partition, lost.made..success), "the call at {success} hides {lost:?}");
         }
         if let Some(closed) = self.closed {
-            assert!(self.resumes(partition, &(dropped..closed), &|_| true), "close hides {lost:?}");
+            assert!(self.resumes(partition, &(dropped..closed)), "close hides {lost:?}");
         }
     }
 
@@ -183,7 +196,8 @@ impl History {
             // An append that a stopped shard has failed may be stored all the same.
             let may_be_refused = !self.stored.contains_key(&(index, flush.partition))
                 || matches!(flush.outcome, Outcome::Lost { may_be_stored: true, .. });
-            append.to.contains(&flush.partition) && append.made < flush.ended && !is_seen && may_be_refused
+            let is_covered = (flush.since.settled..flush.ended).contains(&append.made);
+            append.to.contains(&flush.partition) && is_covered && !is_seen && may_be_refused
         })
     }
 }

@@ -3,7 +3,6 @@
 //!
 //! `THALWEG_MODEL_SEEDS=from..to` runs other seeds; a failure prints its seed and its last steps.
 
-mod actors;
 pub(crate) mod flush;
 mod history;
 

@@ -32,6 +32,23 @@ fn readme(dir: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+fn dropped_tickets(
+    orders: &thalweg::Partition,
+    order: fn(u64) -> thalweg::Record,
+) -> Result<(), Box<dyn Error>> {
+    let start = orders.flush().wait()?;
+    let mut mark = orders.mark();
+    (0..100).for_each(|n| drop(orders.append(order(n)))); // dropping a ticket does not cancel its append
+    if orders.flush_since(mark).wait().is_err() {
+        let resumed = orders.resume().wait()?;
+        mark = resumed.mark;
+        let stored = resumed.end.0 - start.0; // for the only writer, the rest is missing
+        (stored..100).for_each(|n| drop(orders.append(order(n))));
+        orders.flush_since(mark).wait()?;
+    }
+    Ok(())
+}
+
 fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     use thalweg::{Config, Engine, PartitionConfig, ReadFrom, Record};
 
@@ -48,12 +65,7 @@ fn guide(dir: &Path) -> Result<(), Box<dyn Error>> {
     let both = vec![(orders.clone(), Record::new("paid").into()), (audit, Record::new("seen").into())];
     engine.append_atomic(both).wait()?;
 
-    let start = orders.flush().wait()?;
-    (0..100).for_each(|n| drop(orders.append(order(n)))); // dropping a ticket does not cancel its append
-    if orders.flush().wait().is_err() {
-        let stored = orders.resume().wait()?.0 - start.0; // for the only writer, the rest is missing
-        (stored..100).try_for_each(|n| orders.append_blocking(order(n)).map(drop))?;
-    }
+    dropped_tickets(&orders, order)?;
 
     let mut ticks = open("ticks")?.appender()?;
     for price in 0..1000u64 {

@@ -8,13 +8,11 @@ use thalweg_io::spsc;
 use super::{Appender, Durability};
 use crate::api::memory::Allotment;
 use crate::api::partition::Partition;
-use crate::api::partition_ext::PartitionExt;
 use crate::api::ticket::Ticket;
 use crate::mailbox::Request;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::appender::{AppenderRequest, AppenderStatus, OpenRequest};
 use crate::mailbox::fetch::FetchError;
-use crate::mailbox::owners::HandleId;
 use crate::mailbox::slot::{Receipt, Slot, block_on};
 
 const BUFFER_BYTES: RangeInclusive<usize> = 4 << 10..=1 << 30;
@@ -22,14 +20,13 @@ const BUFFER_BYTES: RangeInclusive<usize> = 4 << 10..=1 << 30;
 /// A partition's exclusive use by an appender. Dropping it ends that, after the appended records.
 pub(super) struct Registration {
     pub durability: Durability,
-    handle: HandleId,
 }
 
 impl Drop for Registration {
     fn drop(&mut self) {
         let Durability { status, link } = &self.durability;
         if link.mailbox.check_process().is_ok() {
-            status.abandon(self.handle.caller());
+            status.abandon();
             // Send it first: the next appender or atomic append must come after it.
             drop(link.mailbox.send_in_order(Request::Appender(AppenderRequest::Close(status.partition))));
             link.mailbox.appenders.remove(status.partition);
@@ -66,7 +63,7 @@ impl Partition {
         &self,
         buffer_bytes: Option<usize>,
     ) -> impl Future<Output = Result<Appender, AppendError>> + Send + use<> {
-        let this = self.as_handle(&self.handle);
+        let this = self.clone();
         async move {
             let opened = this.open_appender(buffer_bytes).await;
             // As for an append, a caller that has learnt of a loss may go on.
@@ -89,7 +86,7 @@ impl Partition {
             // An earlier atomic append that waits would be refused for this appender. Errors recur below.
             drop(self.latest().await);
         }
-        let destination = self.destination(self.handle.caller());
+        let destination = self.destination();
         destination.losses.check_new(&self.id)?;
         let status = Arc::new(AppenderStatus::new(destination.clone()));
         let registration = self.register(&status)?;
@@ -126,6 +123,6 @@ impl Partition {
     fn register(&self, status: &Arc<AppenderStatus>) -> Result<Registration, AppendError> {
         self.link.mailbox.appenders.insert(status)?;
         let durability = Durability { status: status.clone(), link: self.link.clone() };
-        Ok(Registration { durability, handle: self.handle.same() })
+        Ok(Registration { durability })
     }
 }
