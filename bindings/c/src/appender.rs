@@ -159,8 +159,8 @@ unsafe fn claim(
 /// Opens the partition's only writer, and waits for earlier appends. Until it is closed or freed, other
 /// appends and appenders get `THALWEG_STATUS_LOCKED`.
 ///
-/// `buffer_bytes` is from 4 KiB to 1 GiB, or 0 for 4 MiB. It is rounded up to a power of two, and a record
-/// may take half of it.
+/// `buffer_bytes` is from 4 KiB to 1 GiB, or 0 for 4 MiB, and less in a small log or under a memory limit. It
+/// is rounded up to a power of two and resident from the start. A record may take half of it.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_appender_open(
     partition: Option<&ThalwegPartition>,

@@ -388,8 +388,9 @@ class Partition:
     def appender(self, buffer_bytes: int | None = None) -> Appender:
         """Opens the partition's only writer. Until it is closed, other appends raise LockedError.
 
-        It waits for earlier appends. The buffer has from 4 KiB to 1 GiB, and by default 4 MiB. It is rounded
-        up to a power of two, and a record may take half of it.
+        It waits for earlier appends. The buffer has from 4 KiB to 1 GiB, rounded up to a power of two, and
+        is resident from the start. The default is 4 MiB, and less in a small log or under a memory limit. A
+        record may take half of it.
         """
         return Appender(finish(self._native.appender(buffer_bytes)))
 

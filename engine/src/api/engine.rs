@@ -373,6 +373,7 @@ pub(crate) fn make_log(config: &Arc<Config>, opened: &[Opened], next_atomic: u64
     for opened in opened.iter().filter(|_| config.threads.poll_us > 0) {
         opened.mailbox.lookup_spin.get_or_init(|| SpinWait::new(config.threads.poll_us));
     }
+    opened.iter().for_each(|opened| _ = opened.mailbox.appenders.config.set(config.clone()));
     let links = opened.iter().map(|opened| ShardLink {
         mailbox: opened.mailbox.clone(),
         pool: Arc::new(SlotPool::new(SLOTS_KEPT_MAX, config.threads.poll_us)),

@@ -10,6 +10,15 @@ use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 
 /// The memory that the open logs have reserved. It is per process because the limit is.
 static RESERVED: AtomicU64 = AtomicU64::new(0);
+/// The size and the number of the appenders' buffers in all logs.
+static BUFFER_BYTES: AtomicU64 = AtomicU64::new(0);
+static BUFFERS: AtomicU64 = AtomicU64::new(0);
+
+/// A writer's other bounds leave at least one in this many bytes of its half to appenders.
+const APPENDERS_DIVISOR: u64 = 8;
+/// The range of the default size of a buffer.
+const BUFFER_BYTES_MIN: u64 = 64 << 10;
+const USUAL_BUFFER_BYTES: u64 = 4 * MIB;
 
 /// Gives `config` the shard count and the WAL file length of its directory, unless it sets them. A directory
 /// that is new or unreadable changes nothing; opening reports an unreadable one.
@@ -31,17 +40,21 @@ pub struct FittedLog {
     lowered: Vec<String>,
 }
 
-/// Chooses the `auto` sizes of valid settings so that the log takes half of the memory that other logs have
-/// not reserved. The other half is for the program.
+/// Chooses the `auto` sizes of valid settings so that the log and its appenders take half of the memory that
+/// other logs have not reserved. The other half is for the program.
 #[must_use]
 pub fn fit_log(config: &Config, limit: Memory, reserved_bytes: u64) -> FittedLog {
-    fit(config, limit, reserved_bytes, engine_bytes)
+    let half = limit.0.saturating_sub(reserved_bytes) / 2;
+    fit(config, limit, half - half / APPENDERS_DIVISOR, engine_bytes)
 }
 
-/// Adds up the bounds of a log.
-type Bounds = fn(&Config, Memory) -> u64;
+/// As [`fit_log`], for a log that is opened read-only.
+fn fit_reader(config: &Config, limit: Memory, reserved_bytes: u64) -> FittedLog {
+    fit(config, limit, limit.0.saturating_sub(reserved_bytes) / 2, reader_bytes)
+}
 
-fn fit(config: &Config, limit: Memory, reserved_bytes: u64, bounds: Bounds) -> FittedLog {
+/// `bounds` adds up the bounds of a log.
+fn fit(config: &Config, limit: Memory, available: u64, bounds: fn(&Config, Memory) -> u64) -> FittedLog {
     let mut config = config.clone();
     adopt_directory(&mut config);
     let with_budget = |budget| {
@@ -49,11 +62,10 @@ fn fit(config: &Config, limit: Memory, reserved_bytes: u64, bounds: Bounds) -> F
         fit.engine(&mut config);
         FittedLog { bounds_bytes: bounds(&config, limit), config, lowered: fit.lowered }
     };
-    let available = limit.0.saturating_sub(reserved_bytes) / 2;
     with_budget(Memory::largest_budget(available, |budget| with_budget(budget).bounds_bytes))
 }
 
-/// A log's or an appender's part of the memory limit. Dropping it frees that part for later ones.
+/// A log's part of the memory limit. Dropping it frees that part for later ones.
 #[derive(Default)]
 pub(super) struct Allotment {
     bytes: u64,
@@ -62,20 +74,20 @@ pub(super) struct Allotment {
 impl Allotment {
     /// Chooses the `auto` sizes in `config`, if the process has a memory limit.
     pub(super) fn take(config: &mut Config) -> Allotment {
-        Allotment::take_for(config, engine_bytes)
+        Allotment::take_for(config, fit_log)
     }
 
     /// The same for a log that is opened read-only.
     pub(super) fn take_to_read(config: &mut Config) -> Allotment {
-        Allotment::take_for(config, reader_bytes)
+        Allotment::take_for(config, fit_reader)
     }
 
-    fn take_for(config: &mut Config, bounds: Bounds) -> Allotment {
+    fn take_for(config: &mut Config, fit: fn(&Config, Memory, u64) -> FittedLog) -> Allotment {
         let limit = config.validate().ok().and_then(|()| Memory::adopt_limit(config));
         let Some(limit) = limit.map(Memory) else { return Allotment::default() };
         let mut others = RESERVED.load(Ordering::Relaxed);
         let (fitted, bytes) = loop {
-            let fitted = fit(config, limit, others, bounds);
+            let fitted = fit(config, limit, others);
             // A log with an explicit cache reserves nothing: a program may have thousands of small ones,
             // which never reach their bounds together.
             let bytes = if config.cache.bytes == AUTO { fitted.bounds_bytes.min(limit.0) } else { 0 };
@@ -91,31 +103,60 @@ impl Allotment {
         *config = fitted.config;
         Allotment { bytes }
     }
-
-    /// Reserves an appender's buffer, and returns its size. The error is the memory that is left.
-    pub(super) fn take_buffer(wanted: Option<u64>) -> Result<(Allotment, u64), u64> {
-        let (limit, mut bytes) = (Memory::limit(), 0);
-        let reserve = |reserved: u64| {
-            bytes = fit_buffer(wanted, Memory(limit.0.saturating_sub(reserved)))?;
-            Some(reserved + bytes)
-        };
-        match RESERVED.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve) {
-            Ok(_) => Ok((Allotment { bytes }, bytes)),
-            Err(reserved) => Err(limit.0.saturating_sub(reserved)),
-        }
-    }
-}
-
-/// The size of an appender's buffer, a power of two. None if it exceeds the `available` memory, because all
-/// of it is resident from the start. The usual size holds a record of the default `limits.batch_bytes_max`.
-fn fit_buffer(wanted: Option<u64>, available: Memory) -> Option<u64> {
-    let auto = || 1 << available.share(32, 64 << 10, 4 * MIB).ilog2();
-    Some(wanted.map_or_else(auto, u64::next_power_of_two)).filter(|bytes| *bytes <= available.0)
 }
 
 impl Drop for Allotment {
     fn drop(&mut self) {
         RESERVED.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// The memory for all appenders' buffers: what the logs' bounds leave of half the limit, and at least the
+/// part that [`fit_log`] sets aside.
+fn buffer_room(config: &Config, limit: Memory, reserved_bytes: u64) -> u64 {
+    let half = limit.0 / 2;
+    // A log with an explicit cache has reserved nothing.
+    let logs_bytes = reserved_bytes.max(engine_bytes(config, limit));
+    half.saturating_sub(logs_bytes).max(half / APPENDERS_DIVISOR)
+}
+
+/// The size of the next buffer, a power of two. None if it exceeds what is `left`, because all of it is
+/// resident from the start. The default is a share that falls with the number of `open` buffers, so that the
+/// first is large and many still fit.
+fn fit_buffer(config: &Config, wanted: Option<u64>, left: u64, open: u64) -> Option<u64> {
+    // A record may take half of a buffer.
+    let for_largest_record = (2 * u64::from(config.limits.batch_bytes_max)).next_power_of_two();
+    let usual = if config.small { for_largest_record.min(USUAL_BUFFER_BYTES) } else { USUAL_BUFFER_BYTES };
+    let auto = || 1 << Memory(left).share(4 * (open + 1), 0, usual).max(BUFFER_BYTES_MIN).ilog2();
+    Some(wanted.map_or_else(auto, u64::next_power_of_two)).filter(|bytes| *bytes <= left)
+}
+
+/// An appender's part of the memory limit. Dropping it frees that part for later ones.
+pub(super) struct BufferAllotment {
+    pub bytes: u64,
+}
+
+impl BufferAllotment {
+    /// Reserves a buffer in the log that has `config`. The error is the memory that is left for buffers.
+    pub(super) fn take(config: &Config, wanted: Option<u64>) -> Result<BufferAllotment, u64> {
+        let room = buffer_room(config, Memory::limit(), RESERVED.load(Ordering::Relaxed));
+        let mut bytes = 0;
+        let reserve = |taken: u64| {
+            bytes = fit_buffer(config, wanted, room.saturating_sub(taken), BUFFERS.load(Ordering::Relaxed))?;
+            Some(taken + bytes)
+        };
+        let reserved = BUFFER_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, reserve);
+        reserved.map_err(|taken| room.saturating_sub(taken))?;
+        BUFFERS.fetch_add(1, Ordering::Relaxed);
+        Ok(BufferAllotment { bytes })
+    }
+}
+
+impl Drop for BufferAllotment {
+    fn drop(&mut self) {
+        BUFFERS.fetch_sub(1, Ordering::Relaxed);
+        let taken = BUFFER_BYTES.fetch_sub(self.bytes, Ordering::Relaxed);
+        assert!(taken >= self.bytes, "a buffer is freed once");
     }
 }
 
@@ -156,20 +197,31 @@ mod tests {
     fn a_reader_does_not_count_as_a_writer() {
         let mut config = Config::new("/nonexistent");
         config.wal.file_bytes = 32 * MIB;
-        let bounds = |bounds| fit(&config, Memory(64 * MIB), 0, bounds).bounds_bytes;
-        assert!(bounds(reader_bytes) < 64 * MIB && bounds(engine_bytes) > 64 * MIB);
+        assert!(fit_reader(&config, Memory(64 * MIB), 0).bounds_bytes < 64 * MIB);
+        assert!(fit_log(&config, Memory(64 * MIB), 0).bounds_bytes > 64 * MIB);
     }
 
     #[test]
-    fn appenders_never_exceed_the_memory_that_is_left() {
-        assert_eq!(fit_buffer(None, Memory::UNLIMITED), Some(4 * MIB));
-        assert_eq!([33, 65].map(|it| fit_buffer(Some(it * MIB), Memory(64 * MIB))), [Some(64 * MIB), None]);
-        let (mut left, mut count) = (64 * MIB, 0);
-        while let Some(bytes) = fit_buffer(None, Memory(left)) {
-            (left, count) = (left - bytes, count + 1);
-            assert!(count > 24 || left > 32 * MIB, "two dozen leave the program most of its half");
+    fn appenders_fit_into_the_half_of_their_log() {
+        let limit = Memory(256 * MIB);
+        for (config, first) in
+            [(Config::new("/nonexistent"), 4 * MIB), (Config::small("/nonexistent"), MIB / 2)]
+        {
+            let log = fit_log(&config, limit, 0);
+            let fit = |wanted, left, open| fit_buffer(&log.config, wanted, left, open);
+            // The small log reserves nothing, and its bounds count all the same.
+            let mut left = buffer_room(&log.config, limit, if config.small { 0 } else { log.bounds_bytes });
+            assert_eq!(fit(Some(left + 1), left, 0), None);
+            let mut buffers = Vec::new();
+            while let Some(bytes) = fit(None, left, buffers.len() as u64) {
+                left -= bytes;
+                buffers.push(bytes);
+            }
+            assert!(log.bounds_bytes + buffers.iter().sum::<u64>() <= limit.0 / 2);
+            assert!(buffers[0] == first && buffers.len() > 120, "{buffers:?}");
+            assert_eq!(fit(None, buffer_room(&log.config, Memory::UNLIMITED, 0), 100_000), Some(first));
+            assert_eq!(fit(Some(33 * MIB), 64 * MIB, 0), Some(64 * MIB));
         }
-        assert!(count > 150, "{count}");
     }
 
     #[test]

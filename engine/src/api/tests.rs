@@ -5,6 +5,7 @@ mod atomics;
 mod closing;
 mod following;
 mod hanging;
+mod idling;
 mod merging;
 mod polling;
 mod prefixes;

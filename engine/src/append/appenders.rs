@@ -23,7 +23,7 @@ impl Pipeline {
             }
             AppenderRequest::Close(id) => {
                 // The opening may have been cancelled while it was queued.
-                state.appenders.status(id).inspect(|it| it.fail(AppendError::AppenderClosed(id)));
+                state.appenders.end(id, AppendError::AppenderClosed(id));
                 state.partitions.get_mut(id).into_iter().for_each(|partition| partition.has_appender = false);
             }
         }
@@ -44,7 +44,7 @@ impl Pipeline {
         status.set_needs_keys(partition.config.compact);
         let next_offset = partition.log_end;
         let batch_bytes_max = MERGED_BYTES_MAX.min(self.config.limits.batch_bytes_max) as usize;
-        state.appenders.insert(Source { status, buffer, next_offset, batch_bytes_max });
+        state.appenders.insert(Source::new(status, buffer, next_offset, batch_bytes_max));
         Ok(next_offset)
     }
 
@@ -52,7 +52,9 @@ impl Pipeline {
     /// Returns whether they have records already. Call it before the shard sleeps without a write in flight.
     pub(super) fn watch_appenders(&self, state: &State) -> bool {
         let (appenders, doorbell) = (&state.appenders, &self.mailbox.appenders.doorbell.0);
-        !appenders.is_empty() && appenders.queued_bytes() == 0 && doorbell.arm(|| appenders.have_records())
+        !appenders.is_empty()
+            && appenders.queued_bytes() == 0
+            && doorbell.shard.arm(|| appenders.have_records(doorbell))
     }
 }
 
@@ -69,7 +71,7 @@ impl Committer {
             if appenders.is_empty() {
                 return false;
             }
-            self.core.mailbox.appenders.doorbell.0.disarm();
+            self.core.mailbox.appenders.doorbell.0.shard.disarm();
             if appenders.queued_bytes() > 0 {
                 return false;
             }
@@ -92,6 +94,7 @@ impl Committer {
         if state.appenders.is_empty() || is_waiting() {
             return false;
         }
-        state.queue_appended(self.core.config.group.bytes_max.into(), self.core.reactor.now())
+        let doorbell = &self.core.mailbox.appenders.doorbell.0;
+        state.queue_appended(doorbell, self.core.config.group.bytes_max.into(), self.core.reactor.now())
     }
 }

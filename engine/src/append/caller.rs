@@ -107,7 +107,7 @@ impl Loan {
         // In the loan from the start, so that the shard can fail the group if a derived state panics.
         let formed = self.in_flight.insert(pipeline.form(state, now, is_plain)?);
         pipeline.mailbox.forecast.set_busy(true, now);
-        pipeline.mailbox.appenders.doorbell.0.disarm();
+        pipeline.mailbox.appenders.doorbell.0.shard.disarm();
         let write = pipeline.lay_out(state, formed, self.stamp, self.host.wall_ms());
         formed.formed_at = self.host.now();
         self.submitted.push(Submission::of(formed));

@@ -21,7 +21,8 @@ impl Pipeline {
         state.wal.durable = formed.number;
         self.mailbox.progress.committed(now.since(formed.formed_at), formed.bytes);
         let queued = state.arrivals.len() + self.mailbox.arrival_count();
-        self.spacing.commit_ended(queued > 0 || self.open.is_some() || state.appenders.have_records());
+        let has_appended = || state.appenders.have_records(&self.mailbox.appenders.doorbell.0);
+        self.spacing.commit_ended(queued > 0 || self.open.is_some() || has_appended());
         self.gathering.release(formed.callers(), queued, now.since(formed.formed_at), now);
         if let Some(active) = &mut state.wal.active
             && formed.bytes >= state.wal.large_bytes

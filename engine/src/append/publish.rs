@@ -190,10 +190,7 @@ impl Committer {
                 state.compaction.remove(&partition);
                 state.triggers.remove(&partition);
                 state.derived.delete(partition);
-                state
-                    .appenders
-                    .status(partition)
-                    .inspect(|it| it.fail(AppendError::NoSuchPartition(partition)));
+                state.appenders.end(partition, AppendError::NoSuchPartition(partition));
                 self.core.mailbox.losses().forget(&partition);
                 state.remove_partition(partition);
                 if !planted(Planted::DeletionNotInManifest) {

@@ -136,8 +136,8 @@ pub enum AppendError {
     /// [`Partition::flush`](crate::Partition::flush) says which calls return it.
     #[error(
         "partition {partition}: records are missing, because an append whose ticket was dropped or not read \
-         was refused ({cause}); to go on, read any held tickets, call `resume` for the partitions of the lost \
-         appends, append the missing records again, and pass the mark that `resume` returns to later \
+         was refused ({cause}); to go on, read any held tickets, call `resume` for the partitions of the \
+         lost appends, append the missing records again, and pass the mark that `resume` returns to later \
          flushes (Rust: `flush_since(mark)`; Python: `flush(since=mark)`; C: `thalweg_resume_with_mark`, \
          then `thalweg_flush_since`)"
     )]

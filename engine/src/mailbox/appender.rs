@@ -9,10 +9,11 @@ use event_listener::{Event, listener};
 use rustc_hash::FxHashMap;
 use thalweg_io::spsc::{Consumer, Padded};
 
+use crate::config::Config;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::burst;
-use crate::mailbox::doorbell::Doorbell;
+use crate::mailbox::doorbell::{Bell, Doorbell};
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::slot::{Driver, Receipt, Slot};
 
@@ -55,6 +56,8 @@ impl AppenderRequest {
 /// How far an appender has come, and why it has stopped.
 pub(crate) struct AppenderStatus {
     pub partition: PartitionId,
+    /// Armed while the shard does not look at the buffer.
+    pub bell: Bell,
     /// Whether the offsets are set.
     is_open: AtomicBool,
     is_stopped: AtomicBool,
@@ -82,6 +85,7 @@ impl AppenderStatus {
     pub(crate) fn new(destination: Destination) -> AppenderStatus {
         AppenderStatus {
             partition: destination.partition,
+            bell: Bell::default(),
             is_open: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             needs_keys: AtomicBool::new(false),
@@ -254,6 +258,8 @@ pub(crate) struct OpenAppenders {
     pub doorbell: Padded<Doorbell>,
     /// The log's lock under which atomic appends are checked and sent.
     pub atomic_order: OnceLock<Arc<Mutex<()>>>,
+    /// The log's settings, which size the buffers.
+    pub config: OnceLock<Arc<Config>>,
     by_partition: Mutex<FxHashMap<PartitionId, Arc<AppenderStatus>>>,
     /// The length of `by_partition`, readable without the lock.
     count: AtomicUsize,

@@ -11,7 +11,7 @@ pub(crate) mod callers;
 pub(crate) mod clock;
 pub(crate) mod content;
 pub(crate) mod directory;
-mod doorbell;
+pub(crate) mod doorbell;
 #[cfg(test)]
 #[path = "doorbell/tests.rs"]
 mod doorbell_model;
@@ -36,7 +36,7 @@ pub(crate) mod watermarks;
 pub(crate) mod write;
 
 // `doorbell` takes these from here, so that its model can compile it with shuttle's.
-use std::sync::atomic::{AtomicBool, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, fence};
 
 pub(crate) use queue::{Mailbox, Refused, Waiting};
 pub(crate) use request::Request;

@@ -167,7 +167,7 @@ impl Shard {
         if self.core.state().halted.is_some() {
             return true;
         }
-        self.core.state_mut().close_appenders(self.core.reactor.now(), |_| Some(AppendError::Closed));
+        self.core.state_mut().close_appenders(self.core.reactor.now());
         // Queued requests may still need a WAL file, which maintenance prepares.
         if !self.is_quiet() && !planted(Planted::ClosedWhileWriting) {
             if planted(Planted::MaintenanceStoppedEarly) {

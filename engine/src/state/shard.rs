@@ -130,7 +130,7 @@ impl State {
     /// Queues a request for the next commit group.
     pub(crate) fn queue(&mut self, arrival: Arrival, now: Nanos) {
         if let Arrival::Appender(AppenderRequest::Close(closed)) = arrival {
-            self.close_appenders(now, |id| (id == closed).then_some(AppendError::AppenderClosed(id)));
+            self.close_appender(closed, now);
         }
         self.arrival_bytes += arrival.bytes_max();
         self.may_have_accepted |= arrival.is_accepted_append();

@@ -12,7 +12,7 @@ use thalweg_io::spsc::Producer;
 pub use durability::Durability;
 use open::Registration;
 
-use crate::api::memory::Allotment;
+use crate::api::memory::BufferAllotment;
 use crate::ids::Offset;
 use crate::mailbox::Mailbox;
 use crate::mailbox::append::AppendError;
@@ -60,7 +60,7 @@ pub struct Appender {
     /// A thread's own would be allocated in its first wait.
     parker: Arc<Parker>,
     registration: Registration,
-    _memory: Allotment,
+    _memory: BufferAllotment,
 }
 
 /// What a call does when the buffer is full.
@@ -239,7 +239,7 @@ impl Appender {
         // First, so that the end is never below the durable end.
         self.status.set_end(self.end);
         self.buffer.publish(len);
-        if self.mailbox.appenders.doorbell.0.ring() {
+        if self.mailbox.appenders.doorbell.0.ring(&self.status.bell, self.status.partition.0) {
             self.mailbox.wake();
         }
         if self.status.is_stopped() { self.check_taken(offset) } else { Ok(offset) }

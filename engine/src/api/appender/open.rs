@@ -6,7 +6,7 @@ use std::sync::Arc;
 use thalweg_io::spsc;
 
 use super::{Appender, Durability};
-use crate::api::memory::Allotment;
+use crate::api::memory::BufferAllotment;
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
 use crate::mailbox::Request;
@@ -36,8 +36,8 @@ impl Drop for Registration {
 
 impl Partition {
     /// Makes the caller the partition's only writer, once the earlier appends are durable. Until the appender
-    /// is dropped, other appends fail with [`AppendError::HasAppender`]. Its buffer has 4 MiB, or less under
-    /// a tight memory limit.
+    /// is dropped, other appends fail with [`AppendError::HasAppender`]. Its buffer is resident from the
+    /// start. It has 4 MiB, 512 KiB in a [small](crate::Config::small) log, or less under a memory limit.
     ///
     /// # Errors
     /// `HasAppender` if there is one already, [`AppendError::AppenderRefused`] if the buffer does not fit
@@ -90,8 +90,14 @@ impl Partition {
         destination.losses.check_new(&self.id)?;
         let status = Arc::new(AppenderStatus::new(destination.clone()));
         let registration = self.register(&status)?;
-        let (memory, buffer_bytes) = Allotment::take_buffer(wanted_bytes.map(|bytes| bytes as u64))
-            .map_err(|left| refused(format!("the memory limit leaves only {left} B for its buffer")))?;
+        let config = mailbox.appenders.config.get().expect("a log sets it before it gives out partitions");
+        let memory = BufferAllotment::take(config, wanted_bytes.map(|bytes| bytes as u64)).map_err(|left| {
+            refused(format!(
+                "the log's half of the memory limit leaves only {left} B for its buffer; raise the limit, or \
+                 use fewer or smaller buffers"
+            ))
+        })?;
+        let buffer_bytes = memory.bytes;
         let (producer, buffer) = spsc::ring(buffer_bytes as usize)
             .map_err(|error| refused(format!("cannot map a buffer of {buffer_bytes} B: {error}")))?;
         let slot = Arc::new(Slot::new());
