@@ -66,6 +66,7 @@ impl GroupParts {
             position: WalPosition(BLOCK as u64),
             durable: GroupNumber(6),
             shard: ShardId(0),
+            version: crate::wire::NEWEST_VERSION,
             previous: 0,
             now_ms: 1_700_000_000_000,
             arrival_ms: 1_700_000_000_000,
@@ -179,6 +180,8 @@ impl Indexed {
             end_offset: Offset((nth + 1) * records),
             position: nth * 4096,
             max_timestamp_ms: nth as i64,
+            spread: Default::default(),
+            behind_s: 0,
             bytes: 4096,
             batches: 1,
         };

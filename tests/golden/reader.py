@@ -35,7 +35,7 @@ def control(partition, body):
 
 
 def records(body, base_offset, span, count, base_timestamp):
-    fields, least = Fields(body), 0
+    fields, least, times = Fields(body), 0, []
     for _ in range(count):
         record = Fields(fields.prefixed())
         delta = record.uvarint()
@@ -47,29 +47,44 @@ def records(body, base_offset, span, count, base_timestamp):
         record.end()
         show("record", offset=base_offset + delta, timestamp=timestamp, key=text(key), value=text(value),
              headers=headers)
+        times.append(timestamp)
     fields.end()
+    return times
+
+
+def show_times(newest: int, spread: int) -> range:
+    """Shows the times that a spread allows, if there is one, and returns them."""
+    if not spread:
+        return range(-(1 << 63), newest + 1)
+    shift = max((spread - 1 >> 10) - 1, 0)
+    oldest = max(newest - (spread - 1 - 1024 * shift << shift), -(1 << 63))
+    show("times", oldest=oldest, newest=newest)
+    return range(oldest, newest + 1)
 
 
 def batch(data, at):
     """Shows the batch at `at`; returns its place's end, checksum and header."""
     fields = Fields(data[at : at + 64])
     crc, length, partition, epoch, base, span, count, base_ms, max_ms, kind = fields.numbers("IIIIQIIqqB")
-    fields.reserved(15)
+    fields.reserved(13)
+    spread = fields.number("H")
     check(length >= 64 and at + length <= len(data), "batch len")
     check(crc == crc32c(data[at + 4 : at + length]), f"batch checksum at byte {at}")
     check(kind < 3, "batch kind")
     show("batch", position=at, len=length, partition=partition, leader_epoch=epoch, base_offset=base,
          offset_span=span, record_count=count, base_timestamp=base_ms, max_timestamp=max_ms,
          holds=["records", "opaque", "control"][kind])
+    allowed, times = show_times(max_ms, spread), [max_ms]
     body = data[at + 64 : at + length]
     if kind == 0:
-        records(body, base, span, count, base_ms)
+        times = records(body, base, span, count, base_ms)
+        check(all(it in allowed for it in times), "times of the batch")
     elif kind == 1:
         show("opaque", body=text(body))
     else:
         control(partition, body)
     header = {"partition": partition, "base": base, "end": base + span, "max_ms": max_ms, "base_ms": base_ms,
-              "count": count}
+              "count": count, "times": times}
     return at + padded(length, 8), crc, header
 
 
@@ -115,7 +130,7 @@ def wal(data, end):
 def segment(data):
     end = len(data) - 128
     fields = Fields(data[end:])
-    fields.magic(b"TLWSEG")
+    fields.magic(b"TLWSEG", 4)
     check(fields.number("I") == crc32c(data[end + 12 :]), "trailer checksum")
     footer_crc, start, entry_count, run_count, file = fields.numbers("IQIIQ")
     directory, (shard, kind) = fields.u128(), fields.numbers("HB")
@@ -133,9 +148,10 @@ def segment(data):
     entries = []
     for _ in range(entry_count):
         raw = footer.take(48)
-        check(struct.unpack("<I", raw[40:44])[0] == crc32c(raw[:40]), "entry checksum")
-        check(not any(raw[44:]), "entry reserved")
-        entries.append(struct.unpack("<QQQqII", raw[:40]))
+        covered = raw[:40] + (raw[44:] if any(raw[38:40]) else b"")
+        check(struct.unpack("<I", raw[40:44])[0] == crc32c(covered), "entry checksum")
+        check(any(raw[38:40]) or not any(raw[44:]), "entry behind_s")
+        entries.append(struct.unpack("<QQQqIHH4xI", raw))
     runs = [footer.numbers("IIIIQQqqQQ") for _ in range(run_count)]
     check(runs == sorted(runs), "order of the runs")
     check(sum(run[8] for run in runs) == batch_bytes, "batch bytes")
@@ -147,21 +163,23 @@ def segment(data):
 
 def show_run(data, run, entries):
     partition, count, first, flags, base, end, min_ms, max_ms, size, held = run
+    spread, flags = divmod(flags, 1 << 16)
     check(flags < 2, "run flags")
     show("run", partition=partition, entry_count=count, first_entry=first, compacted=flags == 1,
          base_offset=base, end_offset=end, min_timestamp=min_ms, max_timestamp=max_ms, bytes=size,
          records=held)
-    headers, total = [], 0
+    headers, total, of_run = [], 0, show_times(max_ms, spread)
     for entry in entries[first : first + count]:
-        from_offset, to_offset, at, upto_ms, length, batches = entry
+        from_offset, to_offset, at, upto_ms, length, batches, spread, behind_s = entry
         show("entry", base_offset=from_offset, end_offset=to_offset, position=at, max_timestamp=upto_ms,
              bytes=length, batches=batches)
-        next_at, mine = at, []
+        next_at, mine, of_entry = at, [], show_times(upto_ms - 1000 * behind_s, spread)
         for _ in range(batches):
             next_at, _, header = batch(data, next_at)
             mine.append(header)
         check(next_at == at + length, "bytes of the entry")
         check((mine[0]["base"], mine[-1]["end"]) == (from_offset, to_offset), "offsets of the entry")
+        check(all(it in of_entry and it in of_run for one in mine for it in one["times"]), "times in the index")
         headers += mine
         total += length
         check(upto_ms == max(header["max_ms"] for header in headers), "largest timestamp of the entry")

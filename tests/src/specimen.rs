@@ -5,7 +5,7 @@ use thalweg::detail::{FileNumber, GroupNumber, ShardId};
 use thalweg::internal::WalSequence;
 use thalweg::internal::manifest::{Change, Edit, History, Opening, SegmentKind, SegmentMeta, encode_edit};
 use thalweg::internal::record::{
-    BATCH_HEADER_BYTES, BatchHeader, BatchKind, Header, Record, encoded_len_max, write_record,
+    BATCH_HEADER_BYTES, BatchHeader, BatchKind, Header, Record, Spread, encoded_len_max, write_record,
 };
 use thalweg::internal::segment::{Footer, IndexEntry, Run, Trailer, encode_footer};
 use thalweg::internal::superblock::Superblock;
@@ -59,6 +59,7 @@ fn sealed(mut header: BatchHeader, body: &[u8]) -> Vec<u8> {
 
 fn header(partition: u32, base: u64, count: u32, base_ms: i64, max_ms: i64, kind: BatchKind) -> BatchHeader {
     BatchHeader {
+        spread: Default::default(),
         crc: 0,
         len: 0,
         partition: PartitionId(partition),
@@ -174,6 +175,7 @@ fn run(
         max_timestamp_ms: times.1,
         bytes,
         records: end - base,
+        spread: Spread::UNKNOWN,
     });
     footer.entries.push(IndexEntry {
         base_offset: Offset(base),
@@ -182,6 +184,8 @@ fn run(
         max_timestamp_ms: times.1,
         bytes: bytes as u32,
         batches: 1,
+        spread: Spread::UNKNOWN,
+        behind_s: 0,
     });
 }
 
@@ -325,6 +329,29 @@ pub fn version_3() -> Vec<(&'static str, Vec<u8>)> {
         ("manifest_stated", manifest_of_stated()),
         ("manifest_tiered", manifest_of_store_settings()),
     ]
+}
+
+/// A segment of format version 4. Its first batch has a record that is dated a year ahead, so the second
+/// entry lies far behind the run's largest timestamp.
+#[must_use]
+pub fn segment_with_spreads() -> Vec<u8> {
+    const YEAR_MS: i64 = 365 * 86_400_000;
+    let (mut bytes, mut footer) = (Vec::new(), Footer::default());
+    for (base, times, behind_s) in [(0, [MS, MS + YEAR_MS], 0), (2, [MS + 2500, MS + 1200], 31_535_997)] {
+        let mut batch = records(0, base, &times.map(|it| record(None, Some("v"), it)));
+        let (oldest_ms, newest_ms) = (times[0].min(times[1]), times[0].max(times[1]));
+        let spread = Spread::between(oldest_ms, newest_ms);
+        BatchHeader { spread, ..BatchHeader::read(&batch).unwrap() }.seal(&mut batch);
+        run(&mut footer, 0, bytes.len() as u64, base, base + 2, padded(&batch), (MS, MS + YEAR_MS));
+        let entry = footer.entries.last_mut().unwrap();
+        entry.behind_s = behind_s;
+        entry.spread = Spread::between(oldest_ms, entry.newest_ms());
+        bytes.extend_from_slice(&batch);
+        bytes.resize(bytes.len().next_multiple_of(8), 0);
+    }
+    let whole = Run { entry_count: 2, end_offset: Offset(4), records: 4, ..footer.runs[0] };
+    footer.runs = vec![Run { bytes: bytes.len() as u64, spread: Spread::between(0, YEAR_MS), ..whole }];
+    segment(bytes, &footer, 5, SegmentKind::Own, 3).0
 }
 
 /// Partitions with the settings of version 3.

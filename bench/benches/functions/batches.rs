@@ -33,6 +33,7 @@ fn encode_batch(out: &mut [u8], records: &[thalweg::Record]) -> usize {
         at += write_record(&mut out[at..], record, delta as u32, 0);
     }
     let header = BatchHeader {
+        spread: Default::default(),
         crc: 0,
         len: at as u32,
         partition: PartitionId(1),

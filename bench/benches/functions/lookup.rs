@@ -29,6 +29,7 @@ pub(crate) fn index(criterion: &mut Criterion) {
 fn batch_of(len: usize) -> Vec<u8> {
     let mut bytes = vec![0; len];
     let header = BatchHeader {
+        spread: Default::default(),
         crc: 0,
         len: len as u32,
         partition: PartitionId(1),

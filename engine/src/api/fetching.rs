@@ -12,7 +12,7 @@ use crate::mailbox::Request;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
 use crate::mailbox::remote::{RemoteFrom, RemoteHints};
 use crate::mailbox::slot::{Slot, block_on, is_blocking_with};
-use crate::record::BatchView;
+use crate::record::{BatchView, TimeRange};
 use crate::segment::Attempts;
 
 /// The minimum size of a fetch that is skipping gap batches, so that each request skips about a thousand.
@@ -116,13 +116,20 @@ pub(crate) enum FetchKind {
     /// It wants only the records before `until`, and the caller's thread may serve it.
     Lookup {
         until: Offset,
-        continues: bool,
+    },
+    /// A window of a backward read, which wants the records of these times before `until`.
+    Window {
+        until: Offset,
+        times: TimeRange,
     },
 }
 
 impl FetchKind {
     fn until(self) -> Offset {
-        if let FetchKind::Lookup { until, .. } = self { until } else { Offset(u64::MAX) }
+        match self {
+            FetchKind::Lookup { until, .. } | FetchKind::Window { until, .. } => until,
+            _ => Offset(u64::MAX),
+        }
     }
 
     fn hints(self) -> RemoteHints {
@@ -237,16 +244,16 @@ pub(super) fn send(
         partition,
         from,
         until: kind.until(),
-        times: None,
+        times: if let FetchKind::Window { times, .. } = kind { times.limits() } else { None },
         bytes_max,
         batches_max: u32::MAX,
-        is_lookup: matches!(kind, FetchKind::Lookup { .. }),
+        is_lookup: matches!(kind, FetchKind::Lookup { .. } | FetchKind::Window { .. }),
         level,
         past_watermark: kind == FetchKind::PastWatermark,
         is_strict: kind == FetchKind::Strict,
         wait,
         check,
-        continues: matches!(kind, FetchKind::Continuing | FetchKind::Lookup { continues: true, .. }),
+        continues: matches!(kind, FetchKind::Continuing | FetchKind::Window { .. }),
         searched_to: Offset(0),
         remote: kind.hints(),
         for_history,

@@ -100,6 +100,7 @@ impl ReplicaWrite {
             record_count: 0,
             base_timestamp_ms: -1,
             max_timestamp_ms: -1,
+            spread: Default::default(),
             kind: BatchKind::Records,
         };
         self.push_copy(header, Bytes::new())

@@ -12,10 +12,11 @@ use crate::mailbox::content::Content;
 use crate::mailbox::request::Part;
 use crate::mailbox::write::Framing;
 use crate::record::{
-    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BorrowedRecord, Encode, opaque_base_ms,
+    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BorrowedRecord, Encode, Spread, opaque_base_ms,
     records_base_ms, write_encoded,
 };
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
+use crate::wire::NEWEST_VERSION;
 
 /// The most bytes in a batch that holds several appends. A read of one record reads and verifies its whole
 /// batch.
@@ -47,8 +48,15 @@ fn parts_of_next_batch(parts: &[Assigned]) -> usize {
     parts.iter().take_while(fits).count().max(1)
 }
 
-/// Writes one part, or consecutive parts that can share, as a batch at the front of `out`.
-pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, arrival_ms: i64) -> BatchHeader {
+/// Writes one part, or consecutive parts that can share, as a batch at the front of `out`. `version` is the
+/// directory's format version.
+pub(crate) fn write_batch(
+    out: &mut [u8],
+    parts: &[Assigned],
+    now_ms: i64,
+    arrival_ms: i64,
+    version: u8,
+) -> BatchHeader {
     let (first, body) = (&parts[0], &mut out[BATCH_HEADER_BYTES..]);
     let arrival_ms = if let Framing::Shown(_, shown_ms) = first.framing { shown_ms } else { arrival_ms };
     let mut header = BatchHeader {
@@ -61,6 +69,8 @@ pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, arriv
         record_count: 0,
         base_timestamp_ms: 0,
         max_timestamp_ms: 0,
+        // An opaque batch counts as one record.
+        spread: Spread::between(0, 0),
         kind: BatchKind::Records,
     };
     if let Content::Batch(Batch::Opaque { bytes, count, max_timestamp_ms }) = &first.part.batch {
@@ -75,13 +85,16 @@ pub(crate) fn write_batch(out: &mut [u8], parts: &[Assigned], now_ms: i64, arriv
     } else {
         write_records(body, parts, now_ms, arrival_ms, &mut header);
     }
+    if version < NEWEST_VERSION {
+        header.spread = Spread::UNKNOWN;
+    }
     // The copy left the bytes in the L1 cache, so the checksum is cheap here.
     BatchHeader { crc: header.seal(&mut out[..header.len as usize]), ..header }
 }
 
 fn write_records(out: &mut [u8], parts: &[Assigned], now_ms: i64, arrival_ms: i64, header: &mut BatchHeader) {
     let base_ms = records_base_ms(now_ms, arrival_ms);
-    let mut body = Body { out, len: 0, count: 0, arrival_ms, base_ms, max_ms: now_ms };
+    let mut body = Body { out, len: 0, count: 0, arrival_ms, base_ms, min_ms: i64::MAX, max_ms: now_ms };
     for Assigned { part, .. } in parts {
         match &part.batch {
             Content::Batch(batch) => {
@@ -96,6 +109,7 @@ fn write_records(out: &mut [u8], parts: &[Assigned], now_ms: i64, arrival_ms: i6
     header.len += body.len as u32;
     (header.offset_span, header.record_count) = (body.count, body.count);
     (header.base_timestamp_ms, header.max_timestamp_ms) = (body.base_ms, body.max_ms);
+    header.spread = Spread::between(body.min_ms, body.max_ms);
 }
 
 /// The body of a batch of records, while it is written.
@@ -105,6 +119,7 @@ struct Body<'a> {
     count: u32,
     arrival_ms: i64,
     base_ms: i64,
+    min_ms: i64,
     max_ms: i64,
 }
 
@@ -115,6 +130,7 @@ impl Body<'_> {
         if self.count == 0 {
             (self.base_ms, self.max_ms) = (records_base_ms(timestamp_ms, self.arrival_ms), timestamp_ms);
         }
+        self.min_ms = self.min_ms.min(timestamp_ms);
         self.max_ms = self.max_ms.max(timestamp_ms);
         let delta_ms = timestamp_ms.wrapping_sub(self.base_ms);
         self.len += write_encoded(&mut self.out[self.len..], record, self.count, delta_ms);
@@ -141,6 +157,8 @@ pub(crate) struct GroupStart {
     pub directory: u64,
     /// The manifest's last durable revision.
     pub revision: u64,
+    /// The directory's format version.
+    pub version: u8,
 }
 
 /// Encodes one commit group into `out`.
@@ -175,6 +193,7 @@ impl<'a> GroupBuilder<'a> {
                 &parts[from..from + count],
                 self.start.now_ms,
                 self.start.arrival_ms,
+                self.start.version,
             );
             let offsets = parts[from].at.base_offset..parts[from + count - 1].at.end_offset();
             assert_eq!(header.base_offset..header.end_offset(), offsets, "a batch has its callers' offsets");
@@ -186,6 +205,7 @@ impl<'a> GroupBuilder<'a> {
                 position: WalPosition(self.start.position.0 + self.at as u64),
                 len: header.len,
                 max_timestamp_ms: header.max_timestamp_ms,
+                spread: header.spread,
                 arrival_ms: header.arrival_ms(),
             });
             self.finish_batch(header.len as usize, header.crc);

@@ -31,7 +31,13 @@ fn may_join(state: &State) -> bool {
 }
 
 /// Copies a batch for the readers that do not wait for the sync, if there are any.
-fn copy_for_readers(state: &mut State, assigned: &mut Assigned, formed: &mut Formed, now_ms: i64) {
+fn copy_for_readers(
+    state: &mut State,
+    assigned: &mut Assigned,
+    formed: &mut Formed,
+    now_ms: i64,
+    version: u8,
+) {
     let arrival_ms = state.clock.now_at(now_ms);
     let Some(partition) = state.partitions.get_mut(assigned.part.partition) else { return };
     partition.is_in_open_group = true;
@@ -42,7 +48,7 @@ fn copy_for_readers(state: &mut State, assigned: &mut Assigned, formed: &mut For
     // Give the append its own batch, so that a reader finds the same batch once it is written.
     assigned.framing = Framing::Shown(assigned.framing.epoch(), arrival_ms);
     let mut bytes = vec![0; (assigned.part.bytes_max as usize).next_multiple_of(8)];
-    let header = write_batch(&mut bytes, std::slice::from_ref(assigned), now_ms, arrival_ms);
+    let header = write_batch(&mut bytes, std::slice::from_ref(assigned), now_ms, arrival_ms, version);
     let len = header.len as usize;
     if let Some(ring) = ring {
         formed.shared_end = Some(ring.write(&bytes[..len.next_multiple_of(8)]));
@@ -71,7 +77,7 @@ impl Pipeline {
         self.fill(state, &mut formed, Some(room), may_join);
         for assigned in &mut self.assigned[first..] {
             assigned.part.batch.set_missing_timestamps(now_ms);
-            copy_for_readers(state, assigned, &mut formed, now_ms);
+            copy_for_readers(state, assigned, &mut formed, now_ms, self.mailbox.format_version());
         }
         if formed.is_empty() {
             self.formed_pool.push(formed.recycle());

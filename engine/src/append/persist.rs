@@ -106,6 +106,7 @@ impl Pipeline {
             position: WalPosition::new(active.sequence, byte, wal.stride()),
             durable: proven(wal.durable, wal.next_group),
             shard: wal.shard,
+            version: self.mailbox.format_version(),
             previous: wal.previous,
             now_ms,
             arrival_ms,

@@ -274,7 +274,7 @@ impl Pieces<'_> {
                     end_offset: entry.end_offset.0,
                     position: entry.position,
                     bytes: entry.bytes,
-                    batches: entry.batches,
+                    batches: entry.batches.into(),
                 });
                 let mut at = entry.position as usize;
                 for _ in 0..entry.batches {

@@ -190,7 +190,7 @@ pub(super) fn walk_entry(
             }
         }
     }
-    if flaws.is_empty() && (found != entry.batches || next != entry.end_offset) {
+    if flaws.is_empty() && (found != u32::from(entry.batches) || next != entry.end_offset) {
         flaws.push(flaw(0, "the index entry does not match its batches".to_owned()));
     }
     flaws

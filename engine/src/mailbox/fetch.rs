@@ -11,7 +11,7 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::remote::{RemoteFrom, RemoteHints};
 use crate::mailbox::slot::Slot;
 use crate::record::cut::{Bounds, Expected, Flaw, Piece, cut_expected};
-use crate::record::{BATCH_HEADER_BYTES, BatchView};
+use crate::record::{BATCH_HEADER_BYTES, BatchView, TimeRange};
 use crate::scheduler::Class;
 use crate::segment::{Attempts, ENTRY_BYTES_MIN, ReadFault};
 
@@ -405,6 +405,10 @@ impl FetchRequest {
             _ => return None,
         };
         (start < log_start).then_some(from)
+    }
+
+    pub(crate) fn time_range(&self) -> TimeRange {
+        self.times.clone().map(TimeRange::from).unwrap_or_default()
     }
 
     /// The I/O scheduler's class for this fetch's disk reads.

@@ -13,7 +13,7 @@ use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKind};
 use crate::mailbox::slot::Slot;
 use crate::mailbox::{Mailbox, Request};
-use crate::record::BatchView;
+use crate::record::{BatchView, TimeRange};
 use crate::segment::IndexEntry;
 use crate::wal::control::Control;
 
@@ -106,6 +106,18 @@ impl RemoteFetch {
         })
     }
 
+    /// The times of the records that the reader wants. The response may leave out all others.
+    #[must_use]
+    pub fn times(&self) -> TimeRange {
+        self.request.time_range()
+    }
+
+    /// The reader needs no record of tiered storage from this offset on: its read ends, or the disk has them.
+    #[must_use]
+    pub fn until(&self) -> Offset {
+        self.request.until.min(self.local_start)
+    }
+
     /// The approximate size of the response, bytes. It must hold at least one batch, whatever its length.
     #[must_use]
     pub fn bytes_max(&self) -> u32 {
@@ -118,7 +130,7 @@ impl RemoteFetch {
     /// # Errors
     /// [`FetchError::TooLarge`], for [`fail_with`](Self::fail_with).
     pub fn check_size(&self, first: &IndexEntry) -> Result<(), FetchError> {
-        self.request.check_size(first.bytes, first.batches as usize)
+        self.request.check_size(first.bytes, first.batches.into())
     }
 
     /// Whether commits were active on the log's device when the fetch arrived. If so, work for the fetch

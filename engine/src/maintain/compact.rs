@@ -18,7 +18,7 @@ use crate::maintain::transactions::Transactions;
 use crate::planted::{Planted, planted};
 use crate::record::{
     AgeRule, BATCH_HEADER_BYTES, BatchHeader, BatchKind, BatchView, OpaqueBatch, OpaqueRecords,
-    OpaqueTransaction,
+    OpaqueTransaction, Remaining,
 };
 use crate::segment::ReadError;
 
@@ -320,8 +320,7 @@ fn compact_opaque(batch: &BatchView, rule: &Rule, format: &dyn OpaqueRecords) ->
 fn compact_records(batch: &BatchView, rule: &Rule) -> Result<Keep, ReadError> {
     let header = batch.header();
     let mut bytes = vec![0; BATCH_HEADER_BYTES];
-    let mut kept = 0;
-    let mut max_timestamp_ms = i64::MIN;
+    let mut kept = Remaining::NONE;
     let mut rest = batch.body();
     for record in batch.records() {
         let record = record.map_err(|error| ReadError::new(batch.base_offset().0, error))?;
@@ -330,17 +329,16 @@ fn compact_records(batch: &BatchView, rule: &Rule) -> Result<Keep, ReadError> {
         let since_ms = rule.since_ms(header, record.timestamp_ms);
         if rule.keeps(record.key(), record.offset, since_ms, record.value().is_none(), BatchKind::Records) {
             bytes.extend_from_slice(raw);
-            kept += 1;
-            max_timestamp_ms = max_timestamp_ms.max(record.timestamp_ms);
+            kept.add(record.timestamp_ms);
         }
     }
-    if kept == header.record_count {
+    if kept.count == header.record_count {
         return Ok(Keep::Whole);
     }
-    if kept == 0 && batch.end_offset() < rule.log_end {
+    if kept.count == 0 && batch.end_offset() < rule.log_end {
         return Ok(Keep::Nothing);
     }
-    Ok(Keep::Part(header.reseal(kept, max_timestamp_ms, &mut bytes), bytes))
+    Ok(Keep::Part(header.reseal(kept, &mut bytes), bytes))
 }
 
 #[cfg(test)]

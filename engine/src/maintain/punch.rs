@@ -93,7 +93,16 @@ mod tests {
     fn holes_spare_every_block_with_a_live_byte() {
         let entry = |(position, bytes)| {
             let (base_offset, end_offset) = (Offset(0), Offset(1));
-            IndexEntry { base_offset, end_offset, position, max_timestamp_ms: 0, bytes, batches: 1 }
+            IndexEntry {
+                base_offset,
+                end_offset,
+                position,
+                max_timestamp_ms: 0,
+                bytes,
+                batches: 1,
+                spread: Default::default(),
+                behind_s: 0,
+            }
         };
         let live = [(4104, 4096), (12_280, 8), (20_480, 4096)].map(entry);
         assert_eq!(holes(&live, 40_960), [0..4096, 12_288..20_480, 24_576..40_960]);

@@ -384,6 +384,7 @@ mod tests {
             base_offset: Offset(base),
             position: WalPosition(0),
             max_timestamp_ms,
+            spread: Default::default(),
             span: 5,
             len: 100,
         };

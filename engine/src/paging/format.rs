@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
+use crate::record::Spread;
 use crate::state::lifetime::Lifetime;
 use crate::state::runs::{RunKind, RunRef};
 use crate::wire::{Fields, Malformed, check_crc};
@@ -13,6 +14,8 @@ use crate::wire::{Fields, Malformed, check_crc};
 pub(crate) const RECORD_BYTES: usize = 64;
 const BODY_BYTES: usize = RECORD_BYTES - 4;
 const MAGIC: [u8; 8] = *b"TLWIDX\x00\x01";
+/// A run's file number has this many bits, and its spread the rest of the field.
+const FILE_BITS: u32 = 48;
 
 pub(crate) fn index_path(dir: &Path, file: FileNumber) -> PathBuf {
     dir.join(index_name(file))
@@ -136,7 +139,8 @@ impl IndexedSegment {
 /// Appends a run or a page. The entries of a page are the records of its runs, counted from the file's start.
 pub(crate) fn push_run(out: &mut Vec<u8>, partition: PartitionId, run: &RunRef) {
     let times = [run.arrival_ms().unwrap_or(run.oldest_ms), run.max_timestamp_ms].map(i64::to_le_bytes);
-    let wide = [run.file.0, run.base_offset.0, run.end_offset.0, run.bytes].map(u64::to_le_bytes);
+    let file = run.file.0 | u64::from(run.spread.0) << FILE_BITS;
+    let wide = [file, run.base_offset.0, run.end_offset.0, run.bytes].map(u64::to_le_bytes);
     let narrow = [partition.0, run.first_entry, run.entry_count].map(u32::to_le_bytes);
     push_record(out, &[wide.as_flattened(), times.as_flattened(), narrow.as_flattened()]);
 }
@@ -144,7 +148,7 @@ pub(crate) fn push_run(out: &mut Vec<u8>, partition: PartitionId, run: &RunRef) 
 /// Reads a run or a page. The record's place in the file, and a run's segment, tell its `kind`.
 pub(crate) fn read_run(bytes: &[u8], kind: RunKind) -> Result<(PartitionId, RunRef), Malformed> {
     let mut fields = open_record(bytes)?;
-    let file = FileNumber(fields.u64("run file")?);
+    let file = fields.u64("run file")?;
     let (base_offset, end_offset) = (Offset(fields.u64("run base_offset")?), Offset(fields.u64("run end")?));
     let bytes = fields.u64("run bytes")?;
     let (oldest_ms, max_timestamp_ms) = (fields.i64("run oldest_ms")?, fields.i64("run max_timestamp")?);
@@ -156,9 +160,10 @@ pub(crate) fn read_run(bytes: &[u8], kind: RunKind) -> Result<(PartitionId, RunR
     let run = RunRef {
         base_offset,
         end_offset,
-        file,
+        file: FileNumber(file % (1 << FILE_BITS)),
         oldest_ms,
         max_timestamp_ms,
+        spread: Spread((file >> FILE_BITS) as u16),
         late_s: 0,
         bytes,
         first_entry,
@@ -206,6 +211,7 @@ mod tests {
             lifetime: Lifetime::Retained { age_bits: 7, size_bits: 8 },
         };
         let run = RunRef { oldest_ms: 5, first_entry: 8, entry_count: 9, ..RunRef::example(2..3, 1, 4, 6) };
+        let run = RunRef { spread: Spread(10), ..run };
         let mut bytes = Vec::new();
         header.push(&mut bytes);
         segment.push(&mut bytes);
@@ -214,7 +220,7 @@ mod tests {
         let set = |record: &[u8], from| Vec::from_iter((from..BODY_BYTES).filter(|at| record[*at] != 0));
         assert_eq!((&records[0][..8], set(records[0], 8)), (&MAGIC[..], vec![8, 24, 32, 36, 40, 44]));
         assert_eq!(set(records[1], 0), [0, 8, 16, 24, 32, 36, 40, 41, 42]);
-        assert_eq!(set(records[2], 0), [0, 8, 16, 24, 32, 40, 48, 52, 56]);
+        assert_eq!(set(records[2], 0), [0, 6, 8, 16, 24, 32, 40, 48, 52, 56]);
         assert_eq!(Header::read(records[0]), Ok(header));
         assert_eq!(IndexedSegment::read(records[1]), Ok(segment));
         assert_eq!(read_run(records[2], RunKind::Sealed), Ok((PartitionId(7), run)));

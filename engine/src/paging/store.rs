@@ -8,6 +8,7 @@ use crate::ids::{FileNumber, PartitionId};
 use crate::manifest::{ManifestError, SegmentMeta};
 use crate::paging::format::{Header, IndexedSegment, RECORD_BYTES, index_path, push_run};
 use crate::paging::load::{PageError, STEP_RUNS, read_footers};
+use crate::record::Oldest;
 use crate::state::removal::IndexState;
 use crate::state::runs::{RunKind, RunRef};
 use crate::state::segments::{Queue, Segments};
@@ -143,14 +144,19 @@ async fn encode(
 fn summarize(index: FileNumber, first_entry: u32, runs: &[RunRef]) -> RunRef {
     let first =
         RunRef { file: index, first_entry, entry_count: 1, late_s: 0, kind: RunKind::Page, ..runs[0] };
-    runs[1..].iter().fold(first, |page, run| RunRef {
+    let page = runs[1..].iter().fold(first, |page, run| RunRef {
         end_offset: run.end_offset,
         oldest_ms: page.oldest_ms.min(run.oldest_ms),
         max_timestamp_ms: page.max_timestamp_ms.max(run.max_timestamp_ms),
         bytes: page.bytes + run.bytes,
         entry_count: page.entry_count + 1,
         ..page
-    })
+    });
+    let mut oldest = Oldest::default();
+    runs.iter()
+        .filter(|run| run.entry_count > 0)
+        .for_each(|run| oldest.add(run.max_timestamp_ms, run.spread));
+    RunRef { spread: oldest.spread(page.max_timestamp_ms), ..page }
 }
 
 /// Runs that have changed since they were written stay in memory, as if their page had been loaded.

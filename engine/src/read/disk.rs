@@ -11,8 +11,8 @@ use crate::planted::{Planted, planted};
 use crate::read::extents::{Extent, Place, extents};
 use crate::read::locate::{Target, may_reach};
 use crate::read::sharing::Source;
-use crate::record::BatchView;
 use crate::record::cut::{Bounds, Expected, Piece};
+use crate::record::{BatchView, TimeRange};
 use crate::segment::files::OpenSegment;
 use crate::segment::{IndexEntry, ReadFault, SegmentReader, load_trailer};
 use crate::state::Core;
@@ -32,7 +32,7 @@ pub(crate) struct Read {
 }
 
 impl Read {
-    fn empty(next: Offset, file: FileNumber) -> Read {
+    pub(super) fn empty(next: Offset, file: FileNumber) -> Read {
         Read { pieces: Vec::new(), next, file, too_large: None }
     }
 }
@@ -84,7 +84,7 @@ pub(super) async fn read_wal(
     read
 }
 
-/// Reads from consecutive runs, starting at `target` in the first. Only the first can fail the fetch.
+/// Reads from runs, starting at `target` in the first. Only the first can fail the fetch.
 pub(super) async fn read_runs(
     core: &Core,
     request: &FetchRequest,
@@ -111,7 +111,8 @@ pub(super) async fn read_runs(
     };
     let (opened, files): (Vec<_>, Vec<_>) =
         until_failure(join_all(runs.iter().map(open)).await)?.into_iter().unzip();
-    let places = opened.iter().flat_map(|(run, index, _)| places_of(run, index, target));
+    let places =
+        opened.iter().flat_map(|(run, index, _)| places_of(run, index, target, request.time_range()));
     let next = opened.last().map_or(bounds.from, |(run, ..)| run.end_offset);
     let nothing = Read::empty(next, runs[0].file);
     match read_places(core, request, places, &files, bounds, nothing).await {
@@ -135,8 +136,13 @@ async fn check_not_recycled(core: &Core, file: FileNumber, segment: &OpenSegment
     }
 }
 
-/// The entries of a run's index from `target` on.
-fn places_of(run: &RunRef, index: &[IndexEntry], target: Target) -> impl Iterator<Item = Place> {
+/// The entries of a run's index from `target` on that may have records of these times.
+fn places_of(
+    run: &RunRef,
+    index: &[IndexEntry],
+    target: Target,
+    times: TimeRange,
+) -> impl Iterator<Item = Place> {
     // The index cannot be searched by time if it lacks the timestamps of some batches.
     let has_untimed = index.last().is_some_and(|last| last.max_timestamp_ms < run.max_timestamp_ms);
     let target = match target {
@@ -145,7 +151,7 @@ fn places_of(run: &RunRef, index: &[IndexEntry], target: Target) -> impl Iterato
     };
     // A truncation may have shortened the run.
     let index = &index[..index.partition_point(|entry| entry.base_offset < run.end_offset)];
-    (target.first_of(index)..index.len()).map(move |at| {
+    (target.first_of(index)..index.len()).filter(move |at| index[*at].may_overlap(times)).map(move |at| {
         let IndexEntry { end_offset: end, position, bytes, .. } = index[at];
         // Compaction may have removed records after the run's last entry.
         let next = if at + 1 == index.len() { run.end_offset } else { end };

@@ -9,7 +9,7 @@ use crate::paging::{PageError, load_page, read_page};
 use crate::planted::{Planted, planted};
 use crate::read::disk::{Failure, Read, check_pieces, read_runs, read_wal};
 use crate::read::extents::EXTENTS_MAX;
-use crate::read::locate::{Located, Target, locate, visible_end};
+use crate::read::locate::{Located, SKIPPED_MAX, Target, locate, skip, visible_end};
 use crate::read::remote::{fetch_remote, may_be_remote, missing_tier};
 use crate::read::retry::retry_or_fail;
 use crate::read::wait::wait_at_end;
@@ -33,7 +33,7 @@ const LENT_TO_UPLOAD_MAX: usize = 1024;
 enum Plan {
     /// Entries of the tail in one WAL file.
     Wal(Vec<TailEntry>),
-    /// Consecutive runs, at least one, and where to start in the first.
+    /// Runs in offset order, at least one, and where to start in the first.
     Runs(Vec<RunRef>, Target),
     /// A page, whose runs have to be read first.
     Page(RunRef, Target),
@@ -179,6 +179,9 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
         Lookup::Done(Ok(Found { batches, lent, next, ..response(state, partition, request) }))
     };
     let empty = |next| done(Found { next, ..Found::default() });
+    if let Some(next) = skip(partition, located, request.time_range()) {
+        return empty(next.min(bounds.end).max(from));
+    }
     match located {
         Located::Run { index, target } if index < visible_runs.len() => {
             Lookup::Disk(plan_runs(config, request, &visible_runs[index..], target), bounds)
@@ -196,35 +199,48 @@ fn lookup(config: &ReadConfig, state: &State, request: &FetchRequest) -> Lookup 
         Located::Tail { index } if partition.tail[index].base_offset >= request.until => {
             empty(request.until.max(from))
         }
-        Located::Tail { index } => {
-            let first = partition.tail[index];
-            if let Err(error) = request.check_size(first.len, 1) {
-                return Lookup::Done(Err(error));
-            }
-            // The cache still holds records that compaction has removed. If it evicted them in the middle of
-            // an upload, the upload could contain a value without its tombstone.
-            let as_stored = request.for_history && partition.is_compacted() && partition.is_sealed(&first);
-            let is_wanted = |entry: &&TailEntry| entry.base_offset < bounds.end || **entry == first;
-            let entries = partition.tail.range(index..).take_while(is_wanted);
-            if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
-                return done(found);
-            }
-            if as_stored || state.wal.locate(first.position).is_none() {
-                // Sealed and no longer cached: the segment has it.
-                let run = partition.runs.partition_point(|run| run.end_offset <= first.base_offset);
-                if run < partition.runs.len() {
-                    let (runs, target) = (&partition.runs[run..], Target::Offset(first.base_offset));
-                    return Lookup::Disk(plan_runs(config, request, runs, target), bounds);
-                }
-            }
-            // Accepted, evicted from the cache, and not on the disk yet: wait until it is.
-            if first.end_offset() > partition.flushed {
-                return Lookup::Wait;
-            }
-            let entries = entries.take_while(|entry| entry.end_offset() <= partition.flushed);
-            Lookup::Disk(plan_wal(entries, request.bytes_max, state.wal.stride()), bounds)
+        Located::Tail { index } => lookup_tail(config, state, partition, request, index, bounds),
+    }
+}
+
+/// Looks up a fetch that starts at this index of the partition's tail.
+fn lookup_tail(
+    config: &ReadConfig,
+    state: &State,
+    partition: &Partition,
+    request: &FetchRequest,
+    index: usize,
+    bounds: Bounds,
+) -> Lookup {
+    let first = partition.tail[index];
+    let times = request.time_range();
+    if let Err(error) = request.check_size(first.len, 1) {
+        return Lookup::Done(Err(error));
+    }
+    // The cache still holds records that compaction has removed. If it evicted them in the middle of
+    // an upload, the upload could contain a value without its tombstone.
+    let as_stored = request.for_history && partition.is_compacted() && partition.is_sealed(&first);
+    let is_wanted = |entry: &&TailEntry| entry.base_offset < bounds.end || **entry == first;
+    let entries = partition.tail.range(index..).take(LENT_MAX).take_while(is_wanted);
+    let entries = entries.filter(|entry| entry.may_overlap(times));
+    if !as_stored && let Some(found) = lend(&state.cache, entries.clone(), request) {
+        let Found { batches, lent, next, .. } = found;
+        return Lookup::Done(Ok(Found { batches, lent, next, ..response(state, partition, request) }));
+    }
+    if as_stored || state.wal.locate(first.position).is_none() {
+        // Sealed and no longer cached: the segment has it.
+        let run = partition.runs.partition_point(|run| run.end_offset <= first.base_offset);
+        if run < partition.runs.len() {
+            let (runs, target) = (&partition.runs[run..], Target::Offset(first.base_offset));
+            return Lookup::Disk(plan_runs(config, request, runs, target), bounds);
         }
     }
+    // Accepted, evicted from the cache, and not on the disk yet: wait until it is.
+    if first.end_offset() > partition.flushed {
+        return Lookup::Wait;
+    }
+    let entries = entries.take_while(|entry| entry.end_offset() <= partition.flushed);
+    Lookup::Disk(plan_wal(entries, request.bytes_max, state.wal.stride()), bounds)
 }
 
 fn fetch_from_disk(core: &Rc<Core>, request: FetchRequest, plan: Plan, bounds: Bounds) {
@@ -288,6 +304,7 @@ async fn read_plan(core: &Rc<Core>, request: &FetchRequest, mut plan: Plan, boun
             Plan::Wal(entries) => read_wal(core, request, entries, &bounds).await,
             Plan::Runs(runs, target) => read_runs(core, request, runs, *target, &bounds).await,
             Plan::Page(page, target) => match plan_page(core, request, page, *target, &bounds).await {
+                Ok(Some(runs)) if runs.is_empty() => Ok(Read::empty(page.end_offset, page.file)),
                 Ok(Some(runs)) => read_runs(core, request, &runs, *target, &bounds).await,
                 Ok(None) => return Outcome::Moved,
                 Err(PageError { file, source }) => Err((file, source)),
@@ -337,7 +354,11 @@ async fn plan_page(
         return load_page(core, request.class(), id, page).await.map(|()| None);
     };
     let visible = &runs[first..runs.partition_point(|run| run.base_offset < bounds.end)];
-    Ok(Some(take_runs(&core.config.read, request, visible, target)))
+    let skipped = visible.iter().position(|run| run.may_overlap(request.time_range()));
+    Ok(Some(
+        skipped
+            .map_or_else(Vec::new, |count| take_runs(&core.config.read, request, &visible[count..], target)),
+    ))
 }
 
 fn build_response(
@@ -421,7 +442,7 @@ fn lend_open(state: &State, request: &FetchRequest, from: Offset) -> Option<Foun
 fn plan_wal<'a>(entries: impl Iterator<Item = &'a TailEntry>, bytes_max: u32, stride: u64) -> Plan {
     let file = |entry: &TailEntry| entry.position.split(stride).0;
     let (mut taken, mut bytes) = (Vec::<TailEntry>::new(), 0);
-    for entry in entries.take(LENT_MAX) {
+    for entry in entries {
         bytes += u64::from(entry.len);
         if taken.first().is_some_and(|first| bytes > u64::from(bytes_max) || file(first) != file(entry)) {
             break;
@@ -438,7 +459,7 @@ fn plan_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], targe
     }
 }
 
-/// The first of `runs`, and those that follow until the fetch is probably full.
+/// The first of `runs`, and the wanted ones that follow until the fetch is probably full.
 fn take_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], target: Target) -> Vec<RunRef> {
     let (first, mut taken) = (runs[0], vec![runs[0]]);
     // When the shard checks, it is looking for a timestamp or for the file that is corrupt.
@@ -448,7 +469,8 @@ fn take_runs(config: &ReadConfig, request: &FetchRequest, runs: &[RunRef], targe
     let count_max = ((files / config.disk_fetches_max) as usize).min(EXTENTS_MAX);
     let offsets_from = |from: Offset| first.end_offset.0.saturating_sub(from.0).max(1) as f64;
     let mut bytes = (first.bytes as f64 * offsets_from(from) / offsets_from(first.base_offset)) as u64;
-    for run in runs.iter().take(count_max).skip(1) {
+    let later = runs[1..].iter().take(SKIPPED_MAX).filter(|run| run.may_overlap(request.time_range()));
+    for run in later.take(count_max.saturating_sub(1)) {
         if bytes >= u64::from(request.bytes_max) || run.is_page() || run.base_offset >= request.until {
             break;
         }

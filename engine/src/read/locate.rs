@@ -3,9 +3,13 @@
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::{FetchError, FetchRequest, ReadFrom, ReadLevel};
 use crate::planted::{Planted, planted};
+use crate::record::TimeRange;
 use crate::segment::IndexEntry;
 use crate::state::partitions::Partition;
 use crate::state::runs::RunRef;
+
+/// The most runs or batches that one fetch passes over, because that delays the next commit.
+pub(super) const SKIPPED_MAX: usize = 4096;
 
 /// Where a fetch starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +107,23 @@ fn locate_offset(partition: &Partition, wanted: Offset, end: Offset) -> Located 
     if is_visible { Located::Tail { index } } else { Located::End }
 }
 
+/// The offset after the runs or batches from `start` on that have no record of these times, if there are any.
+pub(super) fn skip(partition: &Partition, start: Located, times: TimeRange) -> Option<Offset> {
+    let start_ms = times.limits()?.start;
+    match start {
+        Located::Run { index, .. } => {
+            let runs = partition.runs[index..].iter().take(SKIPPED_MAX);
+            Some(runs.take_while(|run| !run.may_overlap(times)).last()?.end_offset)
+        }
+        Located::Tail { index } => {
+            let older = partition.tail_times.skip(&partition.tail, start_ms);
+            let entries = partition.tail.range(index.max(older.saturating_sub(1))..).take(SKIPPED_MAX);
+            Some(entries.take_while(|entry| !entry.may_overlap(times)).last()?.end_offset())
+        }
+        Located::End => None,
+    }
+}
+
 /// Whether a batch with this largest timestamp may hold a record of time `wanted` or later. A negative
 /// timestamp stands for none, so it rules nothing out.
 pub(super) fn may_reach(max_timestamp_ms: i64, wanted: i64) -> bool {
@@ -148,6 +169,7 @@ mod tests {
             base_offset: Offset(base),
             position: WalPosition(base * 4096),
             max_timestamp_ms,
+            spread: Default::default(),
             span,
             len: 100,
         };

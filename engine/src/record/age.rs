@@ -191,6 +191,7 @@ mod tests {
             record_count: 1,
             base_timestamp_ms,
             max_timestamp_ms,
+            spread: Default::default(),
             kind: BatchKind::Opaque,
         }
     }

@@ -4,6 +4,7 @@
 use thalweg_io::priority::stretches;
 
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
+use crate::record::spread::Spread;
 use crate::wire::{Fields, Malformed, Writer, check_crc};
 
 /// Bytes of a batch's header.
@@ -53,7 +54,8 @@ impl BatchKind {
 /// | 32..40 | `base_timestamp` | ms; records count from it; or an opaque batch's arrival     |
 /// | 40..48 | `max_timestamp`  | the largest timestamp in the batch                          |
 /// | 48     | `kind`           | 0 records, 1 opaque, 2 control                              |
-/// | 49..64 | reserved         | zero                                                        |
+/// | 49..62 | reserved         | zero                                                        |
+/// | 62..64 | `spread`         | back to the oldest timestamp; zero before version 4         |
 ///
 /// Source: `docs/internals/format.md`, "Batch"; golden bytes in `tests/golden`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,8 +78,28 @@ pub struct BatchHeader {
     pub base_timestamp_ms: i64,
     /// The largest timestamp, ms.
     pub max_timestamp_ms: i64,
+    /// How much older than that a record may be.
+    pub spread: Spread,
     /// What the body holds.
     pub kind: BatchKind,
+}
+
+/// The records that a rewrite keeps of a batch.
+#[derive(Clone, Copy)]
+pub(crate) struct Remaining {
+    pub count: u32,
+    oldest_ms: i64,
+    newest_ms: i64,
+}
+
+impl Remaining {
+    pub(crate) const NONE: Remaining = Remaining { count: 0, oldest_ms: i64::MAX, newest_ms: i64::MIN };
+
+    pub(crate) fn add(&mut self, timestamp_ms: i64) {
+        self.count += 1;
+        self.oldest_ms = self.oldest_ms.min(timestamp_ms);
+        self.newest_ms = self.newest_ms.max(timestamp_ms);
+    }
 }
 
 impl BatchHeader {
@@ -110,18 +132,26 @@ impl BatchHeader {
         out.put(&self.base_timestamp_ms.to_le_bytes());
         out.put(&self.max_timestamp_ms.to_le_bytes());
         out.put(&[self.kind.code()]);
-        out.put(&[0; 15]);
+        out.put(&[0; 13]);
+        out.put(&self.spread.0.to_le_bytes());
         let crc = crc32c::crc32c(&batch[4..]);
         batch[..4].copy_from_slice(&crc.to_le_bytes());
         crc
     }
 
-    /// As [`seal`](Self::seal), for a `batch` that has only `record_count` of this one's records. Returns its
+    /// As [`seal`](Self::seal), for a `batch` that has only the `kept` records of this one. Returns its
     /// header. A batch without records is a gap, which has no time.
-    pub(crate) fn reseal(self, record_count: u32, max_timestamp_ms: i64, batch: &mut [u8]) -> BatchHeader {
-        let mut header = BatchHeader { len: batch.len() as u32, record_count, max_timestamp_ms, ..self };
-        if record_count == 0 {
-            (header.base_timestamp_ms, header.max_timestamp_ms) = (-1, -1);
+    pub(crate) fn reseal(self, kept: Remaining, batch: &mut [u8]) -> BatchHeader {
+        let mut header = BatchHeader { len: batch.len() as u32, record_count: kept.count, ..self };
+        if kept.count == 0 {
+            header.base_timestamp_ms = -1;
+            header.max_timestamp_ms = -1;
+            header.spread = Spread::UNKNOWN;
+        } else {
+            header.max_timestamp_ms = kept.newest_ms;
+            if self.spread.is_known() {
+                header.spread = Spread::between(kept.oldest_ms, kept.newest_ms);
+            }
         }
         BatchHeader { crc: header.seal(batch), ..header }
     }
@@ -143,11 +173,8 @@ impl BatchHeader {
             base_timestamp_ms: fields.i64("batch base_timestamp")?,
             max_timestamp_ms: fields.i64("batch max_timestamp")?,
             kind: BatchKind::from_code(fields.u8("batch kind")?)?,
+            spread: read_spread(&mut fields)?,
         };
-        let reserved = fields.take(15, "batch reserved")?;
-        if reserved.iter().any(|byte| *byte != 0) {
-            return Err(Malformed::Impossible { field: "batch reserved", value: u64::from(reserved[0]) });
-        }
         if (header.len as usize) < BATCH_HEADER_BYTES || header.record_count > header.offset_span.max(1) {
             return Err(Malformed::Impossible { field: "batch len", value: u64::from(header.len) });
         }
@@ -159,6 +186,15 @@ impl BatchHeader {
         }
         Ok(header)
     }
+}
+
+/// Reads the last bytes of a header, from the reserved ones on.
+fn read_spread(fields: &mut Fields<'_>) -> Result<Spread, Malformed> {
+    let reserved = fields.take(13, "batch reserved")?;
+    if reserved.iter().any(|byte| *byte != 0) {
+        return Err(Malformed::Impossible { field: "batch reserved", value: u64::from(reserved[0]) });
+    }
+    fields.u16("batch spread").map(Spread)
 }
 
 /// Reads the batch at the front of `bytes` and verifies its checksum.
@@ -189,6 +225,7 @@ mod tests {
             record_count: 2,
             base_timestamp_ms: -5,
             max_timestamp_ms: 9,
+            spread: Spread(15),
             kind: BatchKind::Opaque,
         };
         header.crc = header.seal(&mut bytes);

@@ -9,10 +9,12 @@ mod derived;
 pub(crate) mod entries;
 mod given;
 mod opaque;
+mod spread;
 mod view;
 
 pub use age::{AgeRule, RunTimes, is_ahead};
 pub(crate) use age::{opaque_base_ms, records_base_ms};
+pub(crate) use batch::Remaining;
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub(crate) use body::write_encoded;
 pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
@@ -21,4 +23,5 @@ pub(crate) use borrowed::Encode;
 pub use derived::{DerivedState, MarkerEffect, StateSnapshot};
 pub use given::{Batch, Header, Record};
 pub use opaque::{OpaqueBatch, OpaqueFormat, OpaqueRecord, OpaqueRecords, OpaqueTransaction};
+pub use spread::{Oldest, Spread, TimeRange};
 pub use view::{BatchView, RecordView, cut_before};

@@ -349,14 +349,14 @@ pub fn cut_before(batch: &BatchView, start: Offset) -> Option<BatchView> {
         return None;
     }
     let shift = (start.0 - header.base_offset.0) as u32;
-    let (mut bytes, mut count, mut max_ms) = (vec![0; BATCH_HEADER_BYTES], 0, i64::MIN);
+    let mut bytes = vec![0; BATCH_HEADER_BYTES];
+    let mut kept = super::Remaining::NONE;
     for record in batch.record_refs() {
         let record = record.ok()?;
         if record.push_shifted(&mut bytes, shift).is_some() {
-            count += 1;
-            max_ms = max_ms.max(header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms));
+            kept.add(header.base_timestamp_ms.wrapping_add(record.timestamp_delta_ms));
         }
     }
     let header = BatchHeader { base_offset: start, offset_span: header.offset_span - shift, ..header };
-    Some(BatchView::checked(header.reseal(count, max_ms, &mut bytes), View::copy_of(&bytes)))
+    Some(BatchView::checked(header.reseal(kept, &mut bytes), View::copy_of(&bytes)))
 }

@@ -9,11 +9,12 @@ use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::{SegmentKind, SegmentMeta};
 use crate::planted::{Planted, planted};
 use crate::record::cut::{Bounds, Piece, cut_expected};
-use crate::record::{BatchHeader, RunTimes};
+use crate::record::{BatchHeader, BatchKind, Oldest, RunTimes, Spread};
 use crate::scheduler::{Class, Scheduler};
 use crate::segment::encode::Steps;
+use crate::segment::entry::IndexEntry;
 use crate::segment::fault::ReadFault;
-use crate::segment::footer::{Footer, IndexEntry, Run, Trailer};
+use crate::segment::footer::{Footer, Run, Trailer};
 use crate::segment::read::{SegmentReader, Window, load_trailer};
 
 /// An index entry covers about so many bytes: one read finds a batch. A larger batch gets its own entry, so
@@ -40,6 +41,10 @@ pub(crate) struct IndexBuilder {
     footer: Footer,
     open: bool,
     times: RunTimes,
+    oldest: Oldest,
+    /// The times of the last entry's own batches.
+    entry_oldest: Oldest,
+    entry_newest_ms: i64,
 }
 
 impl IndexBuilder {
@@ -54,10 +59,13 @@ impl IndexBuilder {
             end_offset: base_offset,
             min_timestamp_ms: 0,
             max_timestamp_ms: i64::MIN,
+            spread: Spread::UNKNOWN,
             bytes: 0,
             records: 0,
         });
-        (self.open, self.times) = (false, RunTimes::default());
+        self.open = false;
+        self.times = RunTimes::default();
+        self.oldest = Oldest::default();
     }
 
     /// Adds the next batch of the run, which lies at `position`.
@@ -71,28 +79,39 @@ impl IndexBuilder {
         (run.min_timestamp_ms, run.max_timestamp_ms) = self.times.finish();
         run.bytes += u64::from(stride);
         run.records += u64::from(header.record_count);
-        if let Some(entry) = self.footer.entries.last_mut()
-            && self.open
-            && entry.bytes < ENTRY_BYTES_MIN
-            && stride <= ENTRY_BYTES_MIN
-            && entry.position + u64::from(entry.bytes) == position
-        {
-            entry.end_offset = header.end_offset();
-            entry.max_timestamp_ms = run.max_timestamp_ms;
-            entry.bytes += stride;
-            entry.batches += 1;
-            return;
+        let continues = |entry: &IndexEntry| {
+            entry.bytes < ENTRY_BYTES_MIN
+                && stride <= ENTRY_BYTES_MIN
+                && entry.position + u64::from(entry.bytes) == position
+        };
+        if !self.open || !self.footer.entries.last().is_some_and(continues) {
+            self.open = true;
+            self.entry_oldest = Oldest::default();
+            self.entry_newest_ms = i64::MIN;
+            run.entry_count += 1;
+            self.footer.entries.push(IndexEntry {
+                base_offset: header.base_offset,
+                end_offset: header.base_offset,
+                position,
+                max_timestamp_ms: i64::MIN,
+                bytes: 0,
+                batches: 0,
+                spread: Spread::UNKNOWN,
+                behind_s: 0,
+            });
         }
-        self.open = true;
-        run.entry_count += 1;
-        self.footer.entries.push(IndexEntry {
-            base_offset: header.base_offset,
-            end_offset: header.end_offset(),
-            position,
-            max_timestamp_ms: run.max_timestamp_ms,
-            bytes: stride,
-            batches: 1,
-        });
+        let entry = self.footer.entries.last_mut().expect("the run has an entry");
+        entry.end_offset = header.end_offset();
+        entry.max_timestamp_ms = run.max_timestamp_ms;
+        entry.bytes += stride;
+        entry.batches += 1;
+        if header.record_count > 0 || header.kind == BatchKind::Opaque {
+            self.oldest.add(header.max_timestamp_ms, header.spread);
+            self.entry_oldest.add(header.max_timestamp_ms, header.spread);
+            self.entry_newest_ms = self.entry_newest_ms.max(header.max_timestamp_ms);
+        }
+        run.spread = self.oldest.spread(run.max_timestamp_ms);
+        entry.set_times(self.entry_oldest, self.entry_newest_ms);
     }
 
     pub(crate) fn into_footer(self) -> Footer {

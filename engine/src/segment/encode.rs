@@ -3,7 +3,8 @@
 
 use thalweg_io::BLOCK;
 
-use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES, Trailer};
+use crate::segment::entry::{ENTRY_BYTES, IndexEntry};
+use crate::segment::footer::{Footer, RUN_BYTES, Run, TRAILER_BYTES, Trailer};
 
 /// Bytes of one step.
 const STEP_BYTES: usize = 128 << 10;
@@ -19,6 +20,7 @@ pub(crate) struct Steps<'a> {
     /// The bytes that overflowed the previous step.
     rest: Vec<u8>,
     crc: u32,
+    has_spreads: bool,
     ended: bool,
 }
 
@@ -27,7 +29,7 @@ impl<'a> Steps<'a> {
         trailer.entry_count = footer.entries.len() as u32;
         trailer.run_count = footer.runs.len() as u32;
         let (entries, runs) = (footer.entries.iter(), footer.runs.iter());
-        Steps { entries, runs, trailer, rest: Vec::new(), crc: 0, ended: false }
+        Steps { entries, runs, trailer, rest: Vec::new(), crc: 0, has_spreads: false, ended: false }
     }
 
     /// Appends the next entry or run. Returns false if there is none.
@@ -36,6 +38,7 @@ impl<'a> Steps<'a> {
             entry.push(out);
         } else if let Some(run) = self.runs.next() {
             run.push(out);
+            self.has_spreads |= run.spread.is_known();
         } else {
             return false;
         }
@@ -62,7 +65,7 @@ impl Iterator for Steps<'_> {
         self.trailer.footer_crc = crc32c::crc32c_append(self.crc, &out);
         out.resize((out.len() + TRAILER_BYTES).next_multiple_of(BLOCK), 0);
         let at = out.len() - TRAILER_BYTES;
-        self.trailer.seal(&mut out[at..]);
+        self.trailer.seal(&mut out[at..], self.has_spreads);
         Some(out)
     }
 }
@@ -93,6 +96,7 @@ mod tests {
             max_timestamp_ms: 0,
             bytes: 8,
             records: 1,
+            spread: Default::default(),
         };
         let entry = |_| IndexEntry {
             base_offset: Offset(0),
@@ -101,6 +105,8 @@ mod tests {
             max_timestamp_ms: 0,
             bytes: 8,
             batches: 1,
+            spread: Default::default(),
+            behind_s: 0,
         };
         let footer = Footer { runs: (0..runs).map(run).collect(), entries: (0..runs).map(entry).collect() };
         let mut trailer = trailer();

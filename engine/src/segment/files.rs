@@ -11,8 +11,9 @@ use crate::ids::FileNumber;
 use crate::manifest::SegmentMeta;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, Scheduler};
+use crate::segment::entry::{ENTRY_BYTES, IndexEntry};
 use crate::segment::fault::ReadFault;
-use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Trailer};
+use crate::segment::footer::{Footer, Trailer};
 use crate::segment::read::{RunIndex, SegmentReader, Window, load_trailer};
 
 /// The most index entries cached with open files, at 40 B each. Beyond that, all are evicted.

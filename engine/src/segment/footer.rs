@@ -9,90 +9,16 @@
 
 use crate::ids::{FileNumber, Offset, PartitionId, ShardId};
 use crate::manifest::SegmentKind;
-use crate::planted::{Planted, planted};
-use crate::record::cut::Expected;
-use crate::wire::{Fields, Malformed, check_crc};
+use crate::record::{Spread, TimeRange};
+use crate::segment::entry::{ENTRY_BYTES, IndexEntry};
+use crate::wire::{Fields, Malformed, NEWEST_VERSION, check_crc};
 use thalweg_io::BLOCK;
 
-/// Bytes of an index entry.
-pub const ENTRY_BYTES: usize = 48;
 /// Bytes of a run.
 pub const RUN_BYTES: usize = 64;
 /// Bytes of the trailer.
 pub const TRAILER_BYTES: usize = 128;
 const TRAILER_MAGIC: [u8; 8] = *b"TLWSEG\x00\x01";
-
-/// A contiguous piece of a run: whole batches, one after the other, each padded to 8 bytes.
-///
-/// | bytes  | field           | meaning (little-endian)                        |
-/// |--------|-----------------|------------------------------------------------|
-/// | 0..8   | `base_offset`   | offset of the first batch                      |
-/// | 8..16  | `end_offset`    | offset after the last batch                    |
-/// | 16..24 | `position`      | byte in the file                               |
-/// | 24..32 | `max_timestamp` | largest timestamp up to here in the run, ms    |
-/// | 32..36 | `bytes`         | length, padding included                       |
-/// | 36..40 | `batches`       | batches                                        |
-/// | 40..44 | `crc32c`        | over bytes `0..40`                             |
-/// | 44..48 | reserved        | zero                                           |
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct IndexEntry {
-    /// Offset of the first batch.
-    pub base_offset: Offset,
-    /// Offset after the last batch.
-    pub end_offset: Offset,
-    /// Byte in the file.
-    pub position: u64,
-    /// The run's largest timestamp up to and including this entry, ms. It never decreases, for binary search.
-    pub max_timestamp_ms: i64,
-    /// Length in bytes.
-    pub bytes: u32,
-    /// The number of batches.
-    pub batches: u32,
-}
-
-impl IndexEntry {
-    pub(crate) fn expected(&self) -> Expected {
-        Expected { base: self.base_offset, end: self.end_offset, batches: self.batches as usize }
-    }
-
-    pub(super) fn push(&self, out: &mut Vec<u8>) {
-        let start = out.len();
-        out.extend_from_slice(&self.base_offset.0.to_le_bytes());
-        out.extend_from_slice(&self.end_offset.0.to_le_bytes());
-        out.extend_from_slice(&self.position.to_le_bytes());
-        out.extend_from_slice(&self.max_timestamp_ms.to_le_bytes());
-        out.extend_from_slice(&self.bytes.to_le_bytes());
-        out.extend_from_slice(&self.batches.to_le_bytes());
-        let crc = crc32c::crc32c(&out[start..]);
-        out.extend_from_slice(&crc.to_le_bytes());
-        out.extend_from_slice(&[0; 4]);
-    }
-
-    /// Reads an entry.
-    ///
-    /// # Errors
-    /// [`Malformed`] if it is corrupt.
-    pub fn read(bytes: &[u8]) -> Result<IndexEntry, Malformed> {
-        let mut fields = Fields::new(bytes);
-        let entry = IndexEntry {
-            base_offset: Offset(fields.u64("entry base_offset")?),
-            end_offset: Offset(fields.u64("entry end_offset")?),
-            position: fields.u64("entry position")?,
-            max_timestamp_ms: fields.i64("entry max_timestamp")?,
-            bytes: fields.u32("entry bytes")?,
-            batches: fields.u32("entry batches")?,
-        };
-        let crc = fields.u32("entry crc32c")?;
-        if !planted(Planted::IndexUnchecked) {
-            check_crc("index entry", crc, crc32c::crc32c(&bytes[..40]))?;
-        }
-        fields.u32("entry reserved")?;
-        if entry.end_offset < entry.base_offset {
-            return Err(Malformed::Impossible { field: "entry end_offset", value: entry.end_offset.0 });
-        }
-        Ok(entry)
-    }
-}
 
 /// One partition's part of a segment.
 ///
@@ -101,7 +27,8 @@ impl IndexEntry {
 /// | 0..4   | `partition`     | partition id                                     |
 /// | 4..8   | `entry_count`   | entries of the run                               |
 /// | 8..12  | `first_entry`   | index of its first entry                         |
-/// | 12..16 | `flags`         | 1: compacted by key up to its end |
+/// | 12..14 | `flags`         | 1: compacted by key up to its end                |
+/// | 14..16 | `spread`        | back from `max_timestamp` to its oldest record   |
 /// | 16..24 | `base_offset`   | first offset the run covers                      |
 /// | 24..32 | `end_offset`    | offset after the last one it covers              |
 /// | 32..40 | `min_timestamp` | smallest base timestamp, or latest arrival, ms   |
@@ -126,6 +53,8 @@ pub struct Run {
     pub min_timestamp_ms: i64,
     /// Largest timestamp, ms.
     pub max_timestamp_ms: i64,
+    /// How much older than that a record may be.
+    pub spread: Spread,
     /// Bytes of its batches.
     pub bytes: u64,
     /// Records in its batches.
@@ -133,6 +62,12 @@ pub struct Run {
 }
 
 impl Run {
+    /// Whether it may have a record of these times.
+    #[must_use]
+    pub fn may_overlap(&self, times: TimeRange) -> bool {
+        times.may_overlap(self.max_timestamp_ms, self.spread)
+    }
+
     /// Whether a batch in it has a negative timestamp, which stands for none.
     #[must_use]
     pub fn has_untimed(&self) -> bool {
@@ -160,7 +95,8 @@ impl Run {
         out.extend_from_slice(&self.partition.0.to_le_bytes());
         out.extend_from_slice(&self.entry_count.to_le_bytes());
         out.extend_from_slice(&self.first_entry.to_le_bytes());
-        out.extend_from_slice(&u32::from(self.compacted).to_le_bytes());
+        out.extend_from_slice(&u16::from(self.compacted).to_le_bytes());
+        out.extend_from_slice(&self.spread.0.to_le_bytes());
         out.extend_from_slice(&self.base_offset.0.to_le_bytes());
         out.extend_from_slice(&self.end_offset.0.to_le_bytes());
         out.extend_from_slice(&self.min_timestamp_ms.to_le_bytes());
@@ -174,11 +110,12 @@ impl Run {
             partition: PartitionId(fields.u32("run partition")?),
             entry_count: fields.u32("run entry_count")?,
             first_entry: fields.u32("run first_entry")?,
-            compacted: match fields.u32("run flags")? {
+            compacted: match fields.u16("run flags")? {
                 0 => false,
                 1 => true,
                 flags => return Err(Malformed::Impossible { field: "run flags", value: u64::from(flags) }),
             },
+            spread: Spread(fields.u16("run spread")?),
             base_offset: Offset(fields.u64("run base_offset")?),
             end_offset: Offset(fields.u64("run end_offset")?),
             min_timestamp_ms: fields.i64("run min_timestamp")?,
@@ -197,7 +134,7 @@ impl Run {
 ///
 /// | bytes    | field             | meaning (little-endian)                           |
 /// |----------|-------------------|---------------------------------------------------|
-/// | 0..8     | magic             | `TLWSEG` 0 1 (the last byte is the version)       |
+/// | 0..8     | magic             | `TLWSEG` 0, then 1, or 4 if a run has a spread    |
 /// | 8..12    | `crc32c`          | over bytes `12..128`                              |
 /// | 12..16   | `footer_crc`      | CRC-32C over entries and runs                     |
 /// | 16..24   | `footer_position` | where the entries start                           |
@@ -253,10 +190,13 @@ impl Trailer {
     }
 
     /// Writes it to `out`, [`TRAILER_BYTES`] long.
-    pub(super) fn seal(&self, out: &mut [u8]) {
+    pub(super) fn seal(&self, out: &mut [u8], has_spreads: bool) {
         out[..TRAILER_BYTES].fill(0);
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
         put(0, &TRAILER_MAGIC);
+        if has_spreads {
+            put(7, &[NEWEST_VERSION]);
+        }
         put(12, &self.footer_crc.to_le_bytes());
         put(16, &self.footer_position.to_le_bytes());
         put(24, &self.entry_count.to_le_bytes());
@@ -288,8 +228,9 @@ impl Trailer {
         if magic[..7] != TRAILER_MAGIC[..7] {
             return Err(Malformed::Impossible { field: "segment magic", value: u64::from(magic[0]) });
         }
-        if magic[7] != TRAILER_MAGIC[7] {
-            return Err(Malformed::Version { what: "segment", found: u16::from(magic[7]), known: 1 });
+        if ![TRAILER_MAGIC[7], NEWEST_VERSION].contains(&magic[7]) {
+            let (found, known) = (magic[7].into(), NEWEST_VERSION.into());
+            return Err(Malformed::Version { what: "segment", found, known });
         }
         let crc = fields.u32("segment crc32c")?;
         if bytes.len() < TRAILER_BYTES {
@@ -438,6 +379,8 @@ pub(super) mod tests {
             base_offset: Offset(base),
             end_offset: Offset(base + 10),
             position,
+            spread: Spread(3),
+            behind_s: 2,
             max_timestamp_ms: 5,
             bytes: 1000,
             batches: 2,
@@ -450,6 +393,7 @@ pub(super) mod tests {
             base_offset: Offset(0),
             end_offset: Offset(20),
             min_timestamp_ms: 1,
+            spread: Spread(9),
             max_timestamp_ms: 5,
             bytes: 2000,
             records: 20,

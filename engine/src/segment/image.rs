@@ -9,7 +9,8 @@ use crate::record::BatchView;
 use crate::record::cut::{Bounds, Piece, cut_expected};
 use crate::segment::build::{IndexBuilder, SegmentIdentity};
 use crate::segment::encode::encode_footer;
-use crate::segment::footer::{Footer, IndexEntry, Trailer};
+use crate::segment::entry::IndexEntry;
+use crate::segment::footer::{Footer, Trailer};
 use crate::segment::read::ReadError;
 
 /// A segment under construction. It has the format of a shard's segment files, so the same tools read it.
@@ -126,6 +127,7 @@ mod tests {
             record_count: 1,
             base_timestamp_ms: base as i64,
             max_timestamp_ms: base as i64,
+            spread: crate::record::Spread::between(0, 0),
             kind: BatchKind::Opaque,
         };
         header.crc = header.seal(&mut bytes);

@@ -2,6 +2,7 @@
 
 mod build;
 mod encode;
+mod entry;
 mod fault;
 pub(crate) mod files;
 mod footer;
@@ -13,8 +14,9 @@ pub use build::SegmentIdentity;
 pub use build::{Built, SegmentWriter};
 pub(crate) use build::{ENTRY_BYTES_MIN, IndexBuilder, check_segment, promote};
 pub use encode::encode_footer;
+pub use entry::{ENTRY_BYTES, IndexEntry};
 pub(crate) use fault::{Attempts, Origin, ReadFault, Verdict, is_host_fault};
-pub use footer::{ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
+pub use footer::{Footer, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
 pub use image::{SegmentImage, read_entry};
 pub(crate) use pieces::{Blocks, Pieces};
 pub use read::{ReadError, SegmentReader, read_trailer};

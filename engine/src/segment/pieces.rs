@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use thalweg_io::{AlignedBuf, BLOCK, Reactor, View};
 
+use crate::segment::entry::IndexEntry;
 use crate::segment::fault::ReadFault;
-use crate::segment::footer::IndexEntry;
 use crate::segment::read::SegmentReader;
 
 /// The size of one piece. The kernel takes 20 ms to allocate memory for a whole WAL file, which would stall
@@ -129,6 +129,8 @@ mod tests {
         for (position, bytes) in [(36_864, 4096), (4090, 8), (12_288, 8), (40_952, 16), (u64::MAX, 8)] {
             let (base_offset, end_offset) = (Offset(0), Offset(1));
             blocks.add(&IndexEntry {
+                spread: Default::default(),
+                behind_s: 0,
                 base_offset,
                 end_offset,
                 position,

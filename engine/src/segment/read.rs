@@ -9,8 +9,9 @@ use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Reactor, View};
 use crate::ids::Offset;
 use crate::planted::{Planted, planted};
 use crate::scheduler::{Class, Resource, Scheduler};
+use crate::segment::entry::{ENTRY_BYTES, IndexEntry};
 use crate::segment::fault::ReadFault;
-use crate::segment::footer::{ENTRY_BYTES, Footer, IndexEntry, Run, TRAILER_BYTES, Trailer, decode_footer};
+use crate::segment::footer::{Footer, Run, TRAILER_BYTES, Trailer, decode_footer};
 
 /// A segment is unreadable or corrupt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

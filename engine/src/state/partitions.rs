@@ -12,6 +12,7 @@ use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId, WalPosition, WalSequence};
 use crate::mailbox::hold::RetentionHold;
 use crate::mailbox::watermarks::Watermarks;
+use crate::record::{Spread, TimeRange};
 use crate::state::replica::ReplicaState;
 use crate::state::runs::{RunRef, Runs};
 use crate::state::tail_times::TailTimes;
@@ -23,11 +24,16 @@ pub(crate) struct TailEntry {
     pub base_offset: Offset,
     pub position: WalPosition,
     pub max_timestamp_ms: i64,
+    pub spread: Spread,
     pub span: u32,
     pub len: u32,
 }
 
 impl TailEntry {
+    pub(crate) fn may_overlap(&self, times: TimeRange) -> bool {
+        times.may_overlap(self.max_timestamp_ms, self.spread)
+    }
+
     pub(crate) fn end_offset(&self) -> Offset {
         self.base_offset.plus(u64::from(self.span))
     }
@@ -35,8 +41,8 @@ impl TailEntry {
 
 impl From<&Placed> for TailEntry {
     fn from(placed: &Placed) -> TailEntry {
-        let Placed { base_offset, position, max_timestamp_ms, span, len, .. } = *placed;
-        TailEntry { base_offset, position, max_timestamp_ms, span, len }
+        let Placed { base_offset, position, max_timestamp_ms, spread, span, len, .. } = *placed;
+        TailEntry { base_offset, position, max_timestamp_ms, spread, span, len }
     }
 }
 

@@ -4,6 +4,7 @@ use std::ops::{Deref, Range};
 
 use crate::ids::{FileNumber, Offset};
 use crate::manifest::SegmentKind;
+use crate::record::{Oldest, Spread, TimeRange};
 use crate::segment::{Run, RunIndex};
 
 /// What a [`RunRef`] refers to.
@@ -28,6 +29,8 @@ pub(crate) struct RunRef {
     pub oldest_ms: i64,
     /// See [`Run::newest_ms`].
     pub max_timestamp_ms: i64,
+    /// How much older than that a record may be.
+    pub spread: Spread,
     /// Time from `max_timestamp_ms` to the latest arrival, rounded up to seconds to fit in the padding.
     pub late_s: u32,
     pub bytes: u64,
@@ -36,15 +39,20 @@ pub(crate) struct RunRef {
     pub kind: RunKind,
 }
 
+const _: () = assert!(size_of::<RunRef>() == 64);
+
 impl RunRef {
     /// `kind` and `created_ms` are those of the run's segment.
     pub(crate) fn new(file: FileNumber, run: &Run, kind: SegmentKind, created_ms: i64) -> RunRef {
+        let mut oldest = Oldest::default();
+        oldest.add(run.max_timestamp_ms, run.spread);
         let sealed = RunRef {
             base_offset: run.base_offset,
             end_offset: run.end_offset,
             file,
             oldest_ms: run.min_timestamp_ms.min(created_ms),
             max_timestamp_ms: run.newest_ms(created_ms),
+            spread: oldest.spread(run.newest_ms(created_ms)),
             late_s: 0,
             bytes: run.bytes,
             first_entry: run.first_entry,
@@ -79,6 +87,7 @@ impl RunRef {
             file: FileNumber(file),
             oldest_ms: 0,
             max_timestamp_ms,
+            spread: Spread::UNKNOWN,
             late_s: 0,
             bytes,
             first_entry: 0,
@@ -90,6 +99,10 @@ impl RunRef {
     pub(crate) fn index(&self) -> RunIndex {
         let RunRef { first_entry, entry_count, bytes, .. } = *self;
         RunIndex { first_entry, entry_count, offsets: self.base_offset..self.end_offset, bytes }
+    }
+
+    pub(crate) fn may_overlap(&self, times: TimeRange) -> bool {
+        times.may_overlap(self.max_timestamp_ms, self.spread)
     }
 
     pub(crate) fn is_page(&self) -> bool {

@@ -59,6 +59,7 @@ mod tests {
                     base_offset: Offset(at),
                     position: WalPosition(at),
                     max_timestamp_ms,
+                    spread: Default::default(),
                     span: 1,
                     len: 1,
                 }

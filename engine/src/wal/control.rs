@@ -80,6 +80,7 @@ pub(super) fn control_batch(partition: PartitionId, body: &[u8]) -> Vec<u8> {
         record_count: 0,
         base_timestamp_ms: 0,
         max_timestamp_ms: 0,
+        spread: Default::default(),
         kind: BatchKind::Control,
     };
     header.seal(&mut batch);

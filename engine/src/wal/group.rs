@@ -6,7 +6,7 @@
 //! A group without batches is an idle marker: it only records that the groups before it were durable.
 
 use crate::ids::{GroupNumber, LeaderEpoch, Offset, PartitionId, ShardId, WalPosition, WalSequence};
-use crate::record::{BatchHeader, check_batch};
+use crate::record::{BatchHeader, Spread, check_batch};
 use crate::wire::{Fields, Malformed, Writer, check_crc};
 
 /// Bytes of a group's header.
@@ -30,6 +30,7 @@ pub(crate) struct Placed {
     pub position: WalPosition,
     pub len: u32,
     pub max_timestamp_ms: i64,
+    pub spread: Spread,
     pub arrival_ms: Option<i64>,
 }
 

@@ -447,6 +447,7 @@ pub(crate) fn read_group(
             position: WalPosition(start.0 + position as u64),
             len: batch.len,
             max_timestamp_ms: batch.max_timestamp_ms,
+            spread: batch.spread,
             arrival_ms: batch.arrival_ms(),
         });
     });

@@ -29,6 +29,7 @@ pub(crate) fn old_object(index: u64) -> (ObjectMeta, TieredRun) {
     let (partition, base) = ((index % PARTITIONS) as u32, index / PARTITIONS * RUN_RECORDS);
     let ms = (index / PARTITIONS) as i64 * RUN_MS;
     let run = Run {
+        spread: Default::default(),
         partition: PartitionId(partition),
         first_entry: 0,
         entry_count: 2,
@@ -58,6 +59,7 @@ fn old_bytes(index: u64) -> Bytes {
     let (ObjectMeta { file, created_ms, .. }, TieredRun { run, .. }) = old_object(index);
     let mut bytes = vec![0; BATCH_HEADER_BYTES + 64];
     let header = BatchHeader {
+        spread: Default::default(),
         crc: 0,
         len: bytes.len() as u32,
         partition: run.partition,

@@ -12,6 +12,8 @@ use crate::stretches::{append, checksum};
 pub(crate) const CLAIMS: &str = "wal/claim/";
 const MAGIC: &[u8; 4] = b"TWOW";
 const VERSION: u16 = 1;
+/// That of an object in which a batch has a spread, which releases before format version 4 cannot read.
+const SPREADS_VERSION: u16 = 2;
 /// A fence is a header alone, so a listing tells it from other objects by its length.
 pub(super) const HEADER_BYTES: usize = 28;
 /// A fence with this number says that the whole stream is merged, so that any of its objects may be missing.
@@ -72,10 +74,10 @@ pub(super) struct Progress {
     pub confirmed: u64,
 }
 
-fn header(kind: Kind, progress: Progress, capacity: usize) -> Vec<u8> {
+fn header(version: u16, kind: Kind, progress: Progress, capacity: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES + capacity + CHECKSUM_BYTES);
     out.put_slice(MAGIC);
-    out.put_u16_le(VERSION);
+    out.put_u16_le(version);
     out.put_u16_le(kind as u16);
     out.put_u64_le(progress.floor);
     out.put_u64_le(progress.confirmed);
@@ -94,14 +96,14 @@ fn put_name(out: &mut Vec<u8>, name: &str) {
 }
 
 pub(super) fn encode_fence() -> Bytes {
-    header(Kind::Fence, Progress::default(), 0).into()
+    header(VERSION, Kind::Fence, Progress::default(), 0).into()
 }
 
 /// Partitions by name, with the epoch of the claim on each.
 pub(super) type Claimed = BTreeMap<String, LeaderEpoch>;
 
 pub(super) fn encode_claim(claimed: &Claimed) -> Bytes {
-    let mut out = header(Kind::Claim, Progress::default(), 0);
+    let mut out = header(VERSION, Kind::Claim, Progress::default(), 0);
     for (name, epoch) in claimed {
         put_name(&mut out, name);
         out.put_u32_le(epoch.0);
@@ -112,7 +114,9 @@ pub(super) fn encode_claim(claimed: &Claimed) -> Bytes {
 pub(super) fn encode_records(progress: Progress, runs: &[(&str, &[BatchView])]) -> Bytes {
     let bytes_of = |batches: &[BatchView]| batches.iter().map(|batch| batch.bytes().len()).sum::<usize>();
     let capacity = runs.iter().map(|(name, batches)| 6 + name.len() + bytes_of(batches)).sum();
-    let mut out = header(Kind::Records, progress, capacity);
+    let has_spreads = runs.iter().flat_map(|run| run.1).any(|batch| batch.header().spread.is_known());
+    let mut out =
+        header(if has_spreads { SPREADS_VERSION } else { VERSION }, Kind::Records, progress, capacity);
     for (name, batches) in runs {
         put_name(&mut out, name);
         out.put_u32_le(batches.len() as u32);
@@ -137,11 +141,15 @@ fn decode_header(bytes: &[u8], kind: Kind) -> Result<Progress, String> {
     let header = bytes.get(..HEADER_BYTES).filter(|it| it.starts_with(MAGIC));
     let mut fields = &verified(header.ok_or("this is not a WAL object")?)?[MAGIC.len()..];
     match (fields.get_u16_le(), fields.get_u16_le()) {
-        (VERSION, found) if found == kind as u16 => {
+        (VERSION | SPREADS_VERSION, found) if found == kind as u16 => {
             Ok(Progress { floor: fields.get_u64_le(), confirmed: fields.get_u64_le() })
         }
-        (VERSION, found) => Err(format!("the WAL object is of kind {found}, expected {}", kind as u16)),
-        (version, _) => Err(format!("the WAL object has version {version}; this build reads {VERSION}")),
+        (VERSION | SPREADS_VERSION, found) => {
+            Err(format!("the WAL object is of kind {found}, expected {}", kind as u16))
+        }
+        (version, _) => {
+            Err(format!("the WAL object has version {version}; this build reads up to {SPREADS_VERSION}"))
+        }
     }
 }
 
@@ -209,6 +217,17 @@ mod tests {
         let claimed = Claimed::from([("orders".to_owned(), LeaderEpoch(7))]);
         assert_eq!(decode_claim(&CLAIM.into()).unwrap(), claimed);
         assert_eq!((&encode_claim(&claimed)[..], &encode_fence()[..]), (CLAIM, FENCE));
+    }
+
+    #[test]
+    fn a_batch_with_a_spread_raises_the_version_of_its_object() {
+        let (name, batches) = decode_records(&RECORDS.into()).unwrap().remove(0);
+        let mut bytes = batches[0].bytes.to_vec();
+        let spread = thalweg::internal::record::Spread::between(0, 5);
+        BatchHeader { spread, ..batches[0].header }.seal(&mut bytes);
+        let object = encode_records(Progress::default(), &[(&name, &[BatchView::read(&bytes).unwrap()])]);
+        assert_eq!((RECORDS[4], object[4]), (1, 2));
+        assert_eq!(decode_records(&object).unwrap()[0].1[0].header.spread, spread);
     }
 
     #[test]

@@ -24,7 +24,7 @@ use crate::tier::world::{World, asked, block_on, new_folder, value, wait};
 
 /// Records each request, with the length of its range. A reader must not change the store.
 #[derive(Default)]
-struct Watched(Mutex<Vec<(Operation, String, u64)>>);
+pub(super) struct Watched(Mutex<Vec<(Operation, String, u64)>>);
 
 impl Hook for Watched {
     async fn handle<T: Any + Send>(
@@ -39,12 +39,12 @@ impl Hook for Watched {
 }
 
 impl Watched {
-    fn count(&self, operation: Operation, prefix: &str) -> u64 {
+    pub(super) fn count(&self, operation: Operation, prefix: &str) -> u64 {
         self.0.lock().unwrap().iter().filter(|it| it.0 == operation && it.1.starts_with(prefix)).count()
             as u64
     }
 
-    fn range_bytes(&self) -> u64 {
+    pub(super) fn range_bytes(&self) -> u64 {
         self.0.lock().unwrap().iter().filter(|it| it.0 == Operation::GetRange).map(|it| it.2).sum()
     }
 }
@@ -65,7 +65,7 @@ fn offload(world: &World, from: u64, to: u64, local_start: u64) {
     world.partition("p").trim_local(Offset(local_start)).wait().unwrap();
 }
 
-fn view_of(data_dir: &Path, store: &Arc<dyn ObjectStore>) -> (LogView, Arc<Hooked<Watched>>) {
+pub(super) fn view_of(data_dir: &Path, store: &Arc<dyn ObjectStore>) -> (LogView, Arc<Hooked<Watched>>) {
     let watched = Hooked::new(store.clone(), Watched::default());
     (open_view_of(data_dir, Source::Store(watched.clone())).unwrap(), watched)
 }

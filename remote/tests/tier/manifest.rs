@@ -128,7 +128,8 @@ pub(crate) fn snapshot_of(version: &[u8]) -> u64 {
 impl Manifest {
     /// Applies a snapshot to an empty manifest, or else the next version.
     pub(crate) fn apply(&mut self, number: u64, version: &Bytes) {
-        let mut header = version.strip_prefix(b"TLWHIS\0\x02").expect("a version of format 2");
+        let mut header = version.strip_prefix(b"TLWHIS\0").expect("a version");
+        std::assert_matches!(header.get_u8(), 2 | 3, "its format");
         let (crc, previous) = (header.get_u32_le(), header.get_u32_le());
         assert_eq!((crc, header.get_u64_le()), (crc32c::crc32c(&version[12..]), number));
         let mut reader = Reader { rest: version.slice(HEADER_BYTES..), ..Reader::default() };

@@ -30,6 +30,7 @@ mod sending;
 mod shared;
 mod single;
 mod sizes;
+mod times;
 mod truth;
 mod unreadable;
 mod untimed;

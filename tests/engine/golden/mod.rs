@@ -30,6 +30,7 @@ fn golden(name: &str) -> Vec<u8> {
 /// Every golden file with the bytes it should have.
 fn files() -> impl Iterator<Item = (String, Vec<u8>)> {
     let first = specimen::all().into_iter().map(|(name, bytes)| (format!("{name}_v1.bin"), bytes));
+    let first = first.chain([("segment_v4.bin".to_owned(), specimen::segment_with_spreads())]);
     first.chain(specimen::version_3().into_iter().map(|(name, bytes)| (format!("{name}_v3.bin"), bytes)))
 }
 

@@ -5,7 +5,9 @@ use std::fmt::{Display, Write};
 
 use thalweg::PartitionConfig;
 use thalweg::internal::manifest::{Change, SegmentKind, decode_edit};
-use thalweg::internal::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
+use thalweg::internal::record::{
+    BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, Spread, check_batch,
+};
 use thalweg::internal::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use thalweg::internal::superblock::Superblock;
 use thalweg::internal::wal::control::Control;
@@ -174,6 +176,7 @@ impl Lines {
             max_timestamp = header.max_timestamp_ms,
             holds = quoted(format!("{:?}", header.kind).to_lowercase())
         );
+        self.times(header.max_timestamp_ms, header.spread);
         let body = &bytes[BATCH_HEADER_BYTES..header.len as usize];
         match header.kind {
             BatchKind::Records => self.records(&header, body)?,
@@ -226,6 +229,12 @@ impl Lines {
         self.line("control", &fields);
     }
 
+    fn times(&mut self, newest_ms: i64, spread: Spread) {
+        if spread.is_known() {
+            line!(self, "times", oldest = spread.oldest_ms(newest_ms), newest = newest_ms);
+        }
+    }
+
     fn segment(&mut self, bytes: &[u8]) -> Result<(), Malformed> {
         let trailer = Trailer::read(&bytes[bytes.len() - TRAILER_BYTES..])?;
         assert_eq!(trailer.file_bytes(), bytes.len() as u64);
@@ -259,6 +268,7 @@ impl Lines {
                 bytes = run.bytes,
                 records = run.records
             );
+            self.times(run.max_timestamp_ms, run.spread);
             for entry in &footer.entries[run.first_entry as usize..][..run.entry_count as usize] {
                 line!(
                     self,
@@ -270,6 +280,7 @@ impl Lines {
                     bytes = entry.bytes,
                     batches = entry.batches
                 );
+                self.times(entry.newest_ms(), entry.spread);
                 let mut at = entry.position as usize;
                 for _ in 0..entry.batches {
                     at += self.batch(at, &bytes[at..])?.stride();

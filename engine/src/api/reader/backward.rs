@@ -17,11 +17,12 @@ use crate::api::partition::Partition;
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, ReadFrom};
 use crate::mailbox::slot::block_on;
-use crate::record::{BatchView, Record};
+use crate::record::{BatchView, Record, TimeRange};
 
 impl Partition {
     /// Reads durable records newest first, starting below `before`. A timestamp stands for the first record
-    /// with that time or a later one, and a place beyond the end stands for the end.
+    /// with that time or a later one, unless the read also [ends](Backward::until) at a time. A place beyond
+    /// the end stands for the end.
     ///
     /// ```
     /// # use thalweg::*;
@@ -43,8 +44,15 @@ impl Partition {
             oldest: Offset(0),
             missing: None,
             span: 1,
+            crowded: None,
         };
-        Backward { step: Step::Idle(Box::new(windows)), batches: Vec::new(), copied: Vec::new(), portion: 1 }
+        Backward {
+            step: Step::Idle(Box::new(windows)),
+            batches: Vec::new(),
+            copied: Vec::new(),
+            portion: 1,
+            times: TimeRange::default(),
+        }
     }
 }
 
@@ -62,6 +70,7 @@ pub struct Backward {
     copied: Vec<(Offset, Record)>,
     /// The number of offsets to copy next.
     portion: u64,
+    times: TimeRange,
 }
 
 type Batches = Result<Vec<BatchView>, FetchError>;
@@ -76,9 +85,16 @@ impl Backward {
     /// Ends the read with the record at which a read from `oldest` would start. Call it before the first
     /// read. If an offset was trimmed, the reader fails with [`FetchError::BelowLogStart`] after the records
     /// that are kept.
+    ///
+    /// A read that ends at a time returns exactly the records of that time or a later one, wherever they are.
+    /// If it also starts at a time, it returns only the records that are older than that.
     #[must_use]
-    pub fn until(self, oldest: ReadFrom) -> Backward {
-        self.with(|windows| windows.until = oldest)
+    pub fn until(mut self, oldest: ReadFrom) -> Backward {
+        if let Step::Idle(windows) = &mut self.step {
+            windows.until = oldest;
+            self.times = windows.times();
+        }
+        self
     }
 
     /// Ends without an error if the offset given to [`until`](Self::until) was trimmed.
@@ -143,7 +159,13 @@ impl Backward {
             batch = batch.starting_at(split);
         }
         self.portion = self.portion.saturating_mul(GROWTH.into());
-        copy_records(&batch).try_for_each(|record| record.map(|record| self.copied.push(record)))
+        for record in copy_records(&batch) {
+            let (offset, record) = record?;
+            if record.timestamp_ms.is_none_or(|it| self.times.contains(it)) {
+                self.copied.push((offset, record));
+            }
+        }
+        Ok(())
     }
 
     fn poll_window(&mut self, context: &mut Context<'_>) -> Poll<Result<(), FetchError>> {
@@ -203,9 +225,20 @@ struct Windows {
     missing: Option<FetchError>,
     /// The number of offsets in the next window.
     span: u64,
+    /// The start of the last window that had too many bytes, until some of its batches have been returned.
+    crowded: Option<Offset>,
 }
 
 impl Windows {
+    /// The times of the records to return.
+    fn times(&self) -> TimeRange {
+        match (self.until, self.before) {
+            (ReadFrom::Timestamp(start_ms), ReadFrom::Timestamp(end_ms)) => (start_ms..end_ms).into(),
+            (ReadFrom::Timestamp(start_ms), _) => (start_ms..i64::MAX).into(),
+            _ => TimeRange::default(),
+        }
+    }
+
     /// The batches of the next window that has any, oldest first. Empty at the end of the read.
     async fn next(&mut self) -> Batches {
         let mut left = match self.left.take() {
@@ -218,21 +251,35 @@ impl Windows {
                 Ok(Some((start, batches))) => {
                     let bytes = batches.iter().map(|batch| batch.bytes().len()).sum::<usize>();
                     let growth = (f64::from(self.bytes_wanted()) / bytes as f64).min(GROWTH.into());
-                    self.span = (((left.end.0 - start.0) as f64 * growth) as u64).max(1);
+                    let end = batches.last().map_or(left.end, |last| last.end_offset().min(left.end));
+                    self.span = (((end.0 - start.0) as f64 * growth) as u64).max(1);
                     left.end = start;
                     if !batches.is_empty() {
                         self.left = Some(left);
+                        self.crowded = None;
                         return Ok(batches);
                     }
+                    // Bisect the empty offsets above a range of times, or each wider window would overflow.
+                    if let Some(crowded) = self.crowded.filter(|it| *it < left.end) {
+                        self.span = self.span.min((left.end.0 - crowded.0).div_ceil(2));
+                    }
                 }
-                Ok(None) => self.span = (left.end.0 - from.0).div_ceil(2),
+                Ok(None) => {
+                    self.span = (left.end.0 - from.0).div_ceil(2);
+                    self.crowded = Some(from);
+                }
                 Err(FetchError::BelowLogStart { partition, log_start, .. }) => {
                     let is_error = matches!(self.until, ReadFrom::Offset(_)) && !self.skips_trimmed;
                     let error = FetchError::BelowLogStart { partition, wanted: self.oldest, log_start };
                     (left.start, self.missing) = (log_start, is_error.then_some(error));
                 }
                 Err(error @ FetchError::NotOnDisk { local_start, .. }) => {
-                    (left.start, self.missing) = (local_start, Some(error));
+                    left.start = local_start;
+                    self.missing = match self.until {
+                        // A forward read knows whether the disk's first record rules the store out.
+                        ReadFrom::Timestamp(_) => self.offset_of(self.until, Offset(u64::MAX)).await.err(),
+                        _ => Some(error),
+                    };
                 }
                 Err(error) => return Err(error),
             }
@@ -244,14 +291,19 @@ impl Windows {
     async fn resolve(&mut self) -> Result<Range<Offset>, FetchError> {
         // A fetch beyond the end is refused with the end. One from `Latest` would queue behind appends.
         let (Partition { id, link, .. }, beyond) = (&self.partition, Offset(u64::MAX));
-        let kind = FetchKind::Lookup { until: beyond, continues: false };
+        let kind = FetchKind::Lookup { until: beyond };
         let end = match send(*id, link, ReadFrom::Offset(beyond), FetchOptions::default(), kind, false).await
         {
             Err(FetchError::BeyondEnd { end, .. }) => end,
             found => found?.end,
         };
-        let end = self.offset_of(self.before, end).await?;
-        self.oldest = self.offset_of(self.until, end).await?;
+        let end = match (self.until, self.before) {
+            (ReadFrom::Timestamp(_), ReadFrom::Timestamp(_)) => end,
+            _ => self.offset_of(self.before, end).await?,
+        };
+        if !matches!(self.until, ReadFrom::Timestamp(_)) {
+            self.oldest = self.offset_of(self.until, end).await?;
+        }
         Ok(self.oldest..end)
     }
 
@@ -278,7 +330,7 @@ impl Windows {
     /// the wanted size.
     async fn fetch(&self, window: Range<Offset>) -> Result<Option<(Offset, Vec<BatchView>)>, FetchError> {
         let options = FetchOptions { bytes_max: self.bytes_wanted(), ..FetchOptions::default() };
-        let kind = FetchKind::Lookup { until: window.end, continues: true };
+        let kind = FetchKind::Window { until: window.end, times: self.times() };
         let (mut batches, mut bytes, mut start, mut next) = (Vec::new(), 0, window.start, window.start);
         while next < window.end {
             if bytes >= 2 * u64::from(options.bytes_max) {

@@ -25,6 +25,7 @@ fn batch(base_offset: u64, records: u32) -> BatchView {
         record_count: records,
         base_timestamp_ms: 0,
         max_timestamp_ms: 0,
+        spread: Default::default(),
         kind: BatchKind::Records,
     };
     BatchView::checked(header, View::of(AlignedBuf::padded(&bytes), bytes.len()))
@@ -76,6 +77,7 @@ fn letters(base_offset: u64, body: &str, span: u32) -> BatchView {
         offset_span: span,
         record_count: span,
         max_timestamp_ms: i64::from(span) - 1,
+        spread: Default::default(),
         kind: BatchKind::Opaque,
         ..*batch(base_offset, 1).header()
     };

@@ -56,6 +56,7 @@ fn batch(base_offset: u64, body: &[u8]) -> BatchView {
         record_count: body.len() as u32 / 2 - 1,
         base_timestamp_ms: 1,
         max_timestamp_ms: 1,
+        spread: Default::default(),
         kind: BatchKind::Opaque,
     };
     header.crc = header.seal(&mut bytes);

@@ -33,7 +33,7 @@ impl Tier {
         partition: PartitionId,
         offset: Offset,
     ) -> Result<Option<Located>, StoreError> {
-        self.index.locate(partition, RemoteFrom::Offset(offset)).await
+        self.index.locate(partition, RemoteFrom::Offset(offset), Default::default()).await
     }
 
     /// The offsets that the store has of a partition.

@@ -38,6 +38,7 @@ pub(super) struct LostPages {
 /// An entry for an object of which only the length is known. A dead page's runs go to no partition.
 fn placeholder(file: FileNumber, bytes: u64) -> PagedRun {
     let run = Run {
+        spread: Default::default(),
         partition: PartitionId(0),
         first_entry: 0,
         entry_count: 0,

@@ -1,11 +1,12 @@
-//! The parts of format 2 of the remote manifest. A number is stored as its difference from a similar one,
-//! so a run takes about 17 bytes.
+//! The parts of formats 2 and 3 of the remote manifest. A number is stored as its difference from a similar
+//! one, so a run takes about 17 bytes, and 5 more with a spread.
 //!
 //! Source: `docs/internals/format.md`, "Tiered storage in an object store".
 
 use std::ops::Range;
 
 use thalweg::detail::FileNumber;
+use thalweg::internal::record::Spread;
 use thalweg::internal::segment::Run;
 use thalweg::internal::wire::{Fields, Malformed, push_uvarint, zigzag};
 use thalweg::{Offset, PartitionId};
@@ -29,6 +30,8 @@ struct Previous {
 #[derive(Default)]
 pub(super) struct Encoder {
     pub out: Vec<u8>,
+    /// Whether a run has a spread, which needs format 3.
+    pub has_spreads: bool,
     previous: Previous,
 }
 
@@ -77,7 +80,8 @@ impl Encoder {
         let offsets = run.end_offset.0 - run.base_offset.0;
         self.previous.written_as = self.difference(run.partition.0.into(), self.previous.written_as);
         self.difference(run.first_entry.into(), self.previous.entry_end);
-        self.number(run.entry_count);
+        self.number(u64::from(run.spread.0) << 32 | u64::from(run.entry_count));
+        self.has_spreads |= run.spread.is_known();
         self.difference(run.base_offset.0, self.previous.offset_end);
         self.number(offsets);
         self.difference(min, self.previous.timestamp);
@@ -249,7 +253,11 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn run(&mut self) -> Result<Run, Malformed> {
         self.previous.written_as = self.difference(self.previous.written_as)?;
-        let (first_entry, entry_count) = (narrow(self.difference(self.previous.entry_end)?)?, self.small()?);
+        let first_entry = narrow(self.difference(self.previous.entry_end)?)?;
+        let packed = self.number()?;
+        let entry_count = packed as u32;
+        let spread = u16::try_from(packed >> 32);
+        let spread = spread.map_err(|_| Malformed::Impossible { field: "run spread", value: packed })?;
         let (base, offsets) = (self.difference(self.previous.offset_end)?, self.number()?);
         let min = self.difference(self.previous.timestamp)?;
         self.previous.timestamp = self.difference(min)?;
@@ -264,6 +272,7 @@ impl<'a> Decoder<'a> {
             end_offset: Offset(self.previous.offset_end),
             min_timestamp_ms: min.cast_signed(),
             max_timestamp_ms: self.previous.timestamp.cast_signed(),
+            spread: Spread(spread),
             bytes: self.number()?,
             records: self.difference(offsets)?,
         })

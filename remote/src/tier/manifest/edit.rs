@@ -175,6 +175,7 @@ const RUN_BYTES: usize = 64;
 fn read_run(fields: &mut Fields<'_>) -> Result<TieredRun, Malformed> {
     let partition = fields.u32("run partition")?;
     let run = Run {
+        spread: Default::default(),
         partition: PartitionId(fields.u32("run written_as")?),
         first_entry: fields.u32("run first_entry")?,
         entry_count: fields.u32("run entry_count")?,
@@ -286,6 +287,7 @@ pub(crate) mod tests {
     /// A run of a partition with so many offsets.
     pub(in crate::tier) fn run(partition: u32, base: u64, end: u64) -> TieredRun {
         let run = Run {
+            spread: Default::default(),
             partition: PartitionId(partition + 100),
             entry_count: 2,
             first_entry: 1,

@@ -7,6 +7,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 use thalweg::detail::FileNumber;
 use thalweg::internal::RemoteFrom;
+use thalweg::internal::record::TimeRange;
 use thalweg::{Offset, PartitionId};
 
 use super::catalog::{Catalog, Object, Placed};
@@ -108,6 +109,7 @@ impl Index {
         &self,
         id: PartitionId,
         from: RemoteFrom,
+        times: TimeRange,
         runs_of: impl Fn(FileNumber) -> Option<PageRuns>,
     ) -> Step {
         let catalog = self.catalog.read();
@@ -117,14 +119,15 @@ impl Index {
             RemoteFrom::Timestamp(ms) => (kept.meta.start, ms),
         };
         let later = &kept.runs[kept.runs.partition_point(|it| it.run.end_offset <= after)..];
-        for &placed in later.iter().filter(|placed| catalog.newest_ms(placed) >= since_ms) {
+        let later = later.iter().filter(|placed| placed.run.may_overlap(times));
+        for &placed in later.filter(|placed| catalog.newest_ms(placed) >= since_ms) {
             let Some(page) = catalog.pages.get(&placed.file) else {
                 return Step::Done(
                     catalog.objects.get(&placed.file).map(|&object| Located { placed, object }),
                 );
             };
             let Some(runs) = runs_of(placed.file) else { return Step::Needs(*page) };
-            let mut live = runs.iter().skip(page.first as usize);
+            let mut live = runs.iter().skip(page.first as usize).filter(|it| it.run.may_overlap(times));
             // A trim may have passed the page's newest record.
             if let Some(found) = live.find(|it| it.run.end_offset > after && it.newest_ms() >= since_ms) {
                 let alone = Object { meta: found.object, live_runs: 1, live_bytes: found.run.bytes };
@@ -140,12 +143,13 @@ impl Index {
         &self,
         id: PartitionId,
         from: RemoteFrom,
+        times: TimeRange,
     ) -> Result<Option<Located>, StoreError> {
         // The cache may drop a page before the next search.
         let mut read: Vec<(FileNumber, PageRuns)> = Vec::new();
         loop {
             let runs_of = |file| read.iter().find(|it| it.0 == file).map(|it| it.1.clone());
-            let page = match self.search(id, from, runs_of) {
+            let page = match self.search(id, from, times, runs_of) {
                 Step::Done(found) => return Ok(found),
                 Step::Needs(page) => page,
             };
@@ -159,8 +163,8 @@ impl Index {
     }
 
     /// As [`locate`](Self::locate), but none if that would need a request.
-    pub(crate) fn locate_cached(&self, id: PartitionId, offset: Offset) -> Option<Located> {
-        match self.search(id, RemoteFrom::Offset(offset), |file| self.cache.get(&file)) {
+    pub(crate) fn locate_cached(&self, id: PartitionId, offset: Offset, times: TimeRange) -> Option<Located> {
+        match self.search(id, RemoteFrom::Offset(offset), times, |file| self.cache.get(&file)) {
             Step::Done(found) => found,
             Step::Needs(_) => None,
         }

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use thalweg::PartitionId;
 use thalweg::detail::FileNumber;
+use thalweg::internal::record::Oldest;
 use thalweg::internal::segment::Run;
 use thalweg::internal::wire::{Malformed, check_crc};
 
@@ -17,6 +18,8 @@ pub(crate) const PAGE_RUNS_MAX: usize = 1024;
 /// The prefix of the pages' objects.
 pub(crate) const PAGES: &str = "index/";
 const MAGIC: [u8; 8] = *b"TLWPAG\x00\x01";
+/// That of a page in which a run has a spread.
+const SPREADS_MAGIC: [u8; 8] = *b"TLWPAG\x00\x02";
 
 pub(crate) fn page_name(file: FileNumber) -> String {
     format!("{PAGES}{:016x}", file.0)
@@ -78,6 +81,10 @@ impl PagedRun {
 /// that of the newest record, unless the first has a later arrival to record.
 pub(crate) fn summarize(runs: &[PagedRun]) -> Option<Run> {
     let newest_ms = runs.iter().map(PagedRun::newest_ms).max()?.max(0);
+    let mut oldest = Oldest::default();
+    for run in runs.iter().map(|it| it.run).filter(|run| run.entry_count > 0) {
+        oldest.add(run.max_timestamp_ms, run.spread);
+    }
     Some(Run {
         partition: PartitionId(0),
         first_entry: 0,
@@ -87,6 +94,7 @@ pub(crate) fn summarize(runs: &[PagedRun]) -> Option<Run> {
         end_offset: runs.last()?.run.end_offset,
         min_timestamp_ms: runs.iter().filter_map(|it| it.run.arrival_ms()).fold(newest_ms, i64::max),
         max_timestamp_ms: newest_ms,
+        spread: oldest.spread(newest_ms),
         bytes: runs.iter().map(|it| it.run.bytes).sum(),
         records: runs.iter().map(|it| it.run.records).sum(),
     })
@@ -96,13 +104,16 @@ pub(crate) fn encode(file: FileNumber, runs: &[PagedRun]) -> (PageMeta, Bytes) {
     let mut encoder = Encoder::default();
     encoder.out.extend_from_slice(&MAGIC);
     encoder.list(runs.iter(), Encoder::paged_run);
-    let bytes = encoder.out;
+    let mut bytes = encoder.out;
+    if encoder.has_spreads {
+        bytes[..MAGIC.len()].copy_from_slice(&SPREADS_MAGIC);
+    }
     (PageMeta { file, bytes: bytes.len() as u64, crc: crc32c::crc32c(&bytes) }, bytes.into())
 }
 
 pub(crate) fn decode(meta: &PageMeta, bytes: &[u8]) -> Result<Vec<PagedRun>, Malformed> {
     check_crc("index page", meta.crc, crc32c::crc32c(bytes))?;
-    let body =
-        bytes.strip_prefix(&MAGIC).ok_or(Malformed::Impossible { field: "index page magic", value: 0 })?;
+    let body = bytes.strip_prefix(&MAGIC).or(bytes.strip_prefix(&SPREADS_MAGIC));
+    let body = body.ok_or(Malformed::Impossible { field: "index page magic", value: 0 })?;
     Decoder::all(body, |it| it.list(Decoder::paged_run))
 }

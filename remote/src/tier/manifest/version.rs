@@ -1,5 +1,6 @@
-//! One version of the root, in either format. Format 2 has the header of [format 1](super::edit), with
-//! `first_epoch` in place of `count`.
+//! One version of the root, in any format. Format 2 has the header of [format 1](super::edit), with
+//! `first_epoch` in place of `count`. A version has format 3 if one of its runs has a spread: its objects
+//! then have bytes of format version 4, which earlier releases must not read.
 
 use thalweg::internal::wire::{Fields, Malformed, check_crc};
 
@@ -11,6 +12,7 @@ use super::snapshot;
 
 /// The last byte is the format.
 const MAGIC: [u8; 8] = *b"TLWHIS\x00\x02";
+const SPREADS_FORMAT: u8 = 3;
 
 /// The fields are those of [`Edit`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,11 +47,11 @@ impl Header {
         let magic = fields.take(8, "remote manifest magic")?;
         if magic[..7] != MAGIC[..7] {
             return Err(Malformed::Impossible { field: "remote manifest magic", value: magic[0].into() });
-        } else if !(1..=MAGIC[7]).contains(&magic[7]) {
+        } else if !(1..=SPREADS_FORMAT).contains(&magic[7]) {
             return Err(Malformed::Version {
                 what: "remote manifest",
                 found: magic[7].into(),
-                known: MAGIC[7].into(),
+                known: SPREADS_FORMAT.into(),
             });
         }
         let crc = fields.u32("remote manifest crc32c")?;
@@ -61,7 +63,7 @@ impl Header {
             number: fields.u64("remote manifest number")?,
             snapshot: fields.u64("remote manifest snapshot")?,
             epoch: fields.u32("remote manifest epoch")?,
-            first_epoch: (magic[7] == MAGIC[7]).then_some(fields.u32("remote manifest first_epoch")?),
+            first_epoch: (magic[7] >= MAGIC[7]).then_some(fields.u32("remote manifest first_epoch")?),
             owner: wide(&mut fields, "remote manifest owner")?,
             attempt: wide(&mut fields, "remote manifest attempt")?,
         };
@@ -105,6 +107,9 @@ impl Version {
             Body::Changes(ops) => encoder.list(ops.iter(), Encoder::op),
         }
         let mut out = encoder.out;
+        if encoder.has_spreads {
+            out[7] = SPREADS_FORMAT;
+        }
         let crc = crc32c::crc32c(&out[12..]);
         out[8..12].copy_from_slice(&crc.to_le_bytes());
         (out, crc)

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use thalweg::detail::FileNumber;
 use thalweg::internal::RemoteFrom;
+use thalweg::internal::record::TimeRange;
 use thalweg::{Offset, PartitionId};
 use tokio::time::Instant;
 
@@ -28,6 +29,8 @@ pub(super) struct Ahead {
     pub window: u64,
     /// A place in the last batch that the reader needs.
     pub last: Option<RemoteFrom>,
+    /// The times of the records that it needs.
+    pub times: TimeRange,
 }
 
 #[derive(Default)]

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use thalweg::internal::record::TimeRange;
 use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run};
 use thalweg::internal::{RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim};
 use thalweg::{BatchView, Offset, PartitionId};
@@ -78,6 +79,18 @@ fn in_pieces(entries: &[IndexEntry], bytes_max: u64) -> impl Iterator<Item = &[I
         bytes *= u64::from(fits);
         fits
     })
+}
+
+/// The part of each piece that may have records of these times, without the pieces that have none.
+fn overlapping(index: Index, times: TimeRange) -> Index {
+    if times.limits().is_none() {
+        return index;
+    }
+    let part = |piece: &Vec<IndexEntry>| {
+        let first = piece.iter().position(|entry| entry.may_overlap(times))?;
+        Some(piece[first..=piece.iter().rposition(|entry| entry.may_overlap(times))?].to_vec())
+    };
+    index.iter().filter_map(part).collect()
 }
 
 /// The first batches from `from` on that fit into `bytes_max`, and at least one.
@@ -197,17 +210,29 @@ impl Reader {
     /// The run in which a fetch begins. If there is none, the fetch has been answered.
     async fn locate(&self, mut fetch: RemoteFetch) -> Option<(RemoteFetch, Result<Located, StoreError>)> {
         let (id, mut start) = (fetch.partition(), self.start_of(fetch.partition()));
+        let stored_end = self.0.runs.catalog.read().of_id(id).map_or(Offset(0), PartitionEntry::end);
         let found = loop {
             // The log learns of a trim after the manifest. A fetch of trimmed offsets must fail instead of
             // getting the first remaining run.
             fetch = fetch.trimmed_to(start.unwrap_or(Offset(0)))?;
-            let found = self.0.runs.locate(id, fetch.from()).await;
+            let found = self.0.runs.locate(id, fetch.from(), fetch.times()).await;
             if std::mem::replace(&mut start, self.start_of(id)) == start {
                 break found;
             }
         };
+        let end = stored_end.min(fetch.until());
+        let is_ranged = fetch.times().limits().is_some();
+        // Whether no run before `end` may have a record of the wanted times.
+        let is_skipped = |found: &Option<Result<Located, StoreError>>| match found {
+            Some(found) => is_ranged && found.as_ref().is_ok_and(|it| it.placed.run.base_offset >= end),
+            None => is_ranged,
+        };
         match (found.transpose(), fetch.from()) {
             (_, RemoteFrom::Offset(offset)) if fetch.is_left_to_disk(offset) => fetch.pass_on(),
+            (found, RemoteFrom::Offset(offset)) if is_skipped(&found) && offset < end => {
+                fetch.answer(Vec::new(), end);
+            }
+            (found, RemoteFrom::Timestamp(_)) if is_skipped(&found) => fetch.pass_on(),
             (Some(Ok(found)), RemoteFrom::Timestamp(_))
                 if fetch.is_left_to_disk(found.placed.run.base_offset) =>
             {
@@ -239,11 +264,12 @@ impl Reader {
         &Located { placed, object }: &Located,
         fetch: &RemoteFetch,
     ) -> Result<(Vec<BatchView>, Offset), ReadError> {
+        let start = || RemoteFrom::Offset(self.start_of(fetch.partition()).unwrap_or(placed.run.base_offset));
         let from = match fetch.from() {
             // The index is no guide to time if it lacks the timestamps of some batches.
-            RemoteFrom::Timestamp(_) if placed.run.has_untimed() => {
-                RemoteFrom::Offset(self.start_of(fetch.partition()).unwrap_or(placed.run.base_offset))
-            }
+            RemoteFrom::Timestamp(_) if placed.run.has_untimed() => start(),
+            // The entries that overlap a range may lack the first record from its start on.
+            RemoteFrom::Timestamp(_) if fetch.times().limits().is_some() => start(),
             from => from,
         };
         let id = fetch.partition();
@@ -252,6 +278,7 @@ impl Reader {
         let position = if let RemoteFrom::Offset(offset) = fetch.from() { Some(offset) } else { None };
         let need = Need { is_wanted: &|| fetch.is_wanted(), is_limited: position.is_some() };
         let (part, index) = self.index_around(Located { placed, object }, from, need).await?;
+        let index = overlapping(index, fetch.times());
         let has_start = |entries: &[IndexEntry]| entries.iter().any(|each| reaches(each, from));
         let at = index.partition_point(|entries| !has_start(entries));
         if let Some(first) = index.get(at).and_then(|piece| piece.iter().find(|each| reaches(each, from))) {
@@ -264,6 +291,7 @@ impl Reader {
         };
         if let Some(ahead) = ahead.as_mut().filter(|_| !ends_read(piece, fetch.last())) {
             ahead.last = fetch.last();
+            ahead.times = fetch.times();
             self.read_ahead(id, (&object, &part), &index, at + 1, ahead);
         }
         let small = in_pieces(piece, SMALL_BYTES_MAX).find(|entries| has_start(entries)).unwrap_or(piece);

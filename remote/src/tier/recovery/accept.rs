@@ -170,7 +170,8 @@ impl Acceptance {
     ) -> Result<bool, TierError> {
         let last = Offset(end.0 - 1);
         let reading = async {
-            let Some(found) = index.locate(info.id, RemoteFrom::Offset(last)).await? else {
+            let Some(found) = index.locate(info.id, RemoteFrom::Offset(last), Default::default()).await?
+            else {
                 return Ok(Vec::new());
             };
             batches_before(&*self.store, &found.object.meta, &found.placed.run, end).await

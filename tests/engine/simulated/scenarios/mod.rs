@@ -27,6 +27,7 @@ mod replaying;
 mod scheduling;
 mod scrub;
 mod space;
+mod times;
 mod upkeep;
 mod volumes;
 

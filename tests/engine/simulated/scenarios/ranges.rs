@@ -103,16 +103,23 @@ async fn compare(host: &mut Sim, p: &Partition, random: &mut SimRandom, model: &
         let (from, to) = (place(low.min(high)), place(low.max(high)));
         let first = index_of(model, 0, from);
 
-        // An opaque batch in which the reader starts is not returned, but its time counts.
-        let is_inside = matches!(from, ReadFrom::Offset(from) if first > 0 && model[first - 1].end > from.0);
-        let want = between(first, index_of(model, first - usize::from(is_inside), to));
-        let mut reader = p.read(from).until(to);
-        if matches!(to, ReadFrom::Timestamp(_)) {
-            reader = reader.to_end();
-        }
-        assert_eq!(drain(host, reader.records().stream()).await, (want, None), "{from:?} to {to:?}");
+        // A read that ends at a time applies its times to each record. Otherwise they are positions.
+        let by_time = || {
+            let first = if let ReadFrom::Timestamp(_) = from { 0 } else { first };
+            let end = if let ReadFrom::Timestamp(_) = to { model.len() } else { index_of(model, 0, to) };
+            let is_wanted = |it: &&Stored| {
+                !matches!(from, ReadFrom::Timestamp(ms) if it.ms < ms)
+                    && !matches!(to, ReadFrom::Timestamp(ms) if it.ms >= ms)
+            };
+            Vec::from_iter(model[first..end.max(first)].iter().filter(is_wanted).map(|it| it.offset))
+        };
+        let ending_at = |end| {
+            if let ReadFrom::Timestamp(_) = end { by_time() } else { between(first, index_of(model, 0, to)) }
+        };
+        let found = drain(host, p.read(from).until(to).records().stream()).await;
+        assert_eq!(found, (ending_at(to), None), "{from:?} to {to:?}");
 
-        let want = Vec::from_iter(between(first, index_of(model, 0, to)).into_iter().rev());
+        let want = Vec::from_iter(ending_at(from).into_iter().rev());
         let found = drain(host, p.read_backward(to).until(from).stream()).await;
         assert_eq!(found, (want, None), "{to:?} back to {from:?}");
 
@@ -219,7 +226,8 @@ fn a_reader_waits_for_its_end_and_no_longer() {
         host.open().await;
         let p = host.create("p").await;
         let never = ReadFrom::Timestamp(9000);
-        let mut readers = [(at(0), at(3), 3), (at(0), ReadFrom::Timestamp(1002), 2), (never, at(3), 0)]
+        assert!(host.next(&mut p.read(at(0)).until(never)).await.is_none(), "it waits for no time");
+        let mut readers = [(at(0), at(3), 3), (never, at(3), 0)]
             .map(|(from, to, count)| (p.read(from).until(to).records().stream().collect::<Vec<_>>(), count));
         for offset in 0..3 {
             for (reader, _) in &mut readers {

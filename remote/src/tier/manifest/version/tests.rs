@@ -1,6 +1,7 @@
-//! The bytes of format 2.
+//! The bytes of formats 2 and 3.
 
 use thalweg::detail::FileNumber;
+use thalweg::internal::record::Spread;
 
 use super::*;
 use crate::tier::manifest::edit::Change;
@@ -56,12 +57,19 @@ fn the_bytes_are_the_golden_ones() {
     let trim = Change::Partition(partition(0)).into();
     let proposals = vec![model.propose(vec![trim, model.paged_in(*file, 1)])];
     let response = Response { head: (8, 9), verdicts: vec![Some(2), None] };
+    let mut spread_runs = runs.to_vec();
+    spread_runs[1].run.spread = Spread(0x1234);
+    let (spread_meta, spread_page) = page::encode(*file, &spread_runs);
+    let page_in = Op::PageIn { page: *file, first: 0, runs: spread_runs.clone(), rest: None };
+    let with_spreads = Version { header: version.header, body: Body::Changes(vec![page_in]) };
     let all = [
         ("manifest-changes", version.encode().0),
         ("manifest-snapshot", model.snapshot()),
         ("index-page", page.to_vec()),
         ("commit-request", Request::encode(1 << 100, (7, 9), &proposals).to_vec()),
         ("commit-response", response.encode().to_vec()),
+        ("manifest-spreads", with_spreads.encode().0),
+        ("index-page-spreads", spread_page.to_vec()),
     ];
     let blesses = std::env::var_os("THALWEG_BLESS").is_some_and(|value| value == "1");
     for (name, bytes) in &all {
@@ -76,6 +84,9 @@ fn the_bytes_are_the_golden_ones() {
     assert_eq!(&page::decode(&meta, &all[2].1).unwrap(), runs);
     assert_eq!(Request::decode(&all[3].1).unwrap().proposals[0].ops, proposals[0].ops);
     assert_eq!(Response::decode(&all[4].1), Ok(response));
+    assert_eq!(Version::decode(&all[5].1).unwrap().0, with_spreads);
+    assert_eq!(page::decode(&spread_meta, &all[6].1).unwrap(), spread_runs);
+    assert_eq!([0, 5, 2, 6].map(|at| all[at].1[7]), [2, 3, 1, 2], "only a spread raises the format");
 }
 
 #[test]

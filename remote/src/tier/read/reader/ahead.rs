@@ -7,8 +7,9 @@ use thalweg::internal::RemoteFrom;
 use thalweg::internal::segment::{IndexEntry, Run};
 use thalweg::{Offset, PartitionId};
 
-use super::{Reader, reaches};
+use super::{Reader, overlapping, reaches};
 use crate::tier::manifest::catalog::{Object, Placed};
+use crate::tier::manifest::index::Located;
 use crate::tier::read::cache::{Index, Need};
 use crate::tier::read::demand::Ahead;
 use crate::tier::read::ranges::bytes_of;
@@ -68,30 +69,33 @@ impl Reader {
             let (run, at) = ahead.requested.max((from, unread.start));
             if run == from && at < to {
                 ahead.requested = (from, to);
-                self.0.runtime.spawn(self.clone().read_pieces(
-                    id,
-                    from,
-                    at..to,
-                    2 * ahead.window,
-                    ahead.last,
-                ));
+                self.0.runtime.spawn(self.clone().read_pieces(id, from, at..to, *ahead));
             }
             left -= to - unread.start;
-            let next = self.0.runs.locate_cached(id, offsets.end).filter(|_| !is_last);
+            let next = self.next_run(id, offsets.end, ahead).filter(|_| !is_last);
             let Some(run) = next.map(|it| it.placed.run) else { return };
             if left == 0 {
                 return self.read_indexes_ahead(id, offsets.end, ahead);
             }
-            (offsets, unread, is_last) =
-                (offsets.end..run.end_offset, 0..run.bytes, has_last(&run, ahead.last));
+            offsets = offsets.end.max(run.base_offset)..run.end_offset;
+            unread = 0..run.bytes;
+            is_last = has_last(&run, ahead.last);
         }
+    }
+
+    /// The first run from `from` on that the reader may need, unless finding it takes a request.
+    fn next_run(&self, id: PartitionId, from: Offset, ahead: &Ahead) -> Option<Located> {
+        let found = self.0.runs.locate_cached(id, from, ahead.times)?;
+        let is_past =
+            matches!(ahead.last, Some(RemoteFrom::Offset(last)) if last < found.placed.run.base_offset);
+        (!is_past).then_some(found)
     }
 
     /// Requests the indexes of the long runs in a second window, so that their records take one round trip.
     fn read_indexes_ahead(&self, id: PartitionId, mut from: Offset, ahead: &mut Ahead) {
         let mut bytes = 0;
         while bytes < ahead.window {
-            let next = self.0.runs.locate_cached(id, from);
+            let next = self.next_run(id, from, ahead);
             let Some(found) = next.filter(|it| it.placed.run.bytes >= self.piece_bytes()) else { return };
             if ahead.indexed < from {
                 ahead.indexed = from;
@@ -105,24 +109,20 @@ impl Reader {
         }
     }
 
-    /// Brings the pieces into the cache that begin within these bytes of the run at `from`. It leaves
-    /// a batch over `piece_max` to its fetch, which has reserved memory for it.
-    async fn read_pieces(
-        self,
-        id: PartitionId,
-        from: Offset,
-        bytes: Range<u64>,
-        piece_max: u64,
-        last: Option<RemoteFrom>,
-    ) -> Option<()> {
-        let found = self.0.runs.locate_cached(id, from)?;
+    /// Brings the pieces into the cache that begin within these of the wanted bytes of the run at `from`. It
+    /// leaves a batch that far exceeds the window to its fetch, which has reserved memory for it.
+    async fn read_pieces(self, id: PartitionId, from: Offset, bytes: Range<u64>, ahead: Ahead) -> Option<()> {
+        let found = self.next_run(id, from, &ahead)?;
         self.demand().note(id, found.placed.file);
         let (part, index) = self.index_around(found, RemoteFrom::Offset(from), READ_AHEAD).await.ok()?;
-        let (object, start) = (found.object, index.first()?[0].position);
-        let count = index.iter().position(|piece| ends_read(piece, last)).map_or(index.len(), |at| at + 1);
-        let pieces =
-            index[..count].iter().filter(|piece| bytes.contains(&piece[0].position.saturating_sub(start)));
-        let pieces = pieces.filter(|piece| bytes_of(piece) <= piece_max);
+        let (object, index) = (found.object, overlapping(index, ahead.times));
+        let last = index.iter().position(|piece| ends_read(piece, ahead.last));
+        let mut before = 0;
+        let pieces = index[..last.map_or(index.len(), |at| at + 1)].iter().filter(|piece| {
+            let start = before;
+            before += bytes_of(piece);
+            bytes.contains(&start) && bytes_of(piece) <= 2 * ahead.window
+        });
         let mut requests = Vec::from_iter(pieces.map(|piece| self.requests_for(&object, &part.run, piece)));
         requests.retain(|ranges| !self.0.cache.has(part.file, ranges));
         join_all(Vec::from_iter(
