@@ -1,7 +1,7 @@
 """Single records, reads with an end or newest first, and atomic appends."""
 
 import asyncio
-from datetime import datetime, timezone
+from datetime import date, datetime, timezone
 
 import thalweg
 from case import Case, guide, values
@@ -45,6 +45,18 @@ class Lookups(Case):
             partition.log.close()
             self.assertRaises(thalweg.ClosedError, partition.get, 7)
             self.assertRaises(thalweg.ClosedError, partition.last, 1)
+
+    def test_a_range_of_times_has_its_late_records_and_survives_one_from_the_future(self) -> None:
+        events = self.open()
+        days = [datetime(2026, 3, day, 12) for day in (1, 31, 2, 3, 2, 1)]
+        events.append(*(NewRecord("tick", timestamp_ms=int(it.timestamp()) * 1000) for it in days))
+        for start, end in (datetime(2026, 3, 2), datetime(2026, 3, 3, 12)), (date(2026, 3, 2), date(2026, 3, 3)):
+            self.assertEqual(offsets(events.read(start, until=end)), [2, 4])
+            self.assertEqual(offsets(events.tail(start, until=end)), [2, 4])
+            self.assertEqual(offsets(events.read(end, until=start, reverse=True)), [4, 2])
+        self.assertEqual(offsets(events.read(date(2026, 3, 2))), [1, 2, 3, 4, 5])
+        with self.assertWarnsRegex(UserWarning, "pass a datetime"):
+            events.read(until=int(datetime.now().timestamp()) * 1000)
 
     def test_a_read_ends_at_an_offset_or_time_in_either_direction(self):
         async def collect(reader):

@@ -427,15 +427,17 @@ class Partition:
     ) -> Reader:
         """Reads from `start`, by default the earliest record, and ends before `until` or at the end.
 
-        A datetime stands for the first record with that time or a later one. With `reverse`, it reads newest
-        first: from below `start`, by default the end, down to and including `until`.
+        If `until` is a datetime, it returns exactly the records in that range of times. Otherwise a datetime
+        stands for the first record with that time or a later one. A date is its local midnight. With
+        `reverse`, it reads newest first: from below `start`, by default the end, down to and including
+        `until`.
         """
         if start is None:
             start = "latest" if reverse else "earliest"
         return Reader(wait(self._native.read(to_place(start), to_end(until), False, reverse)))
 
     def tail(self, start: Start = "latest", *, until: Start | None = None) -> Reader:
-        """Reads, and waits for more at the partition's end, until a record would be at or past `until`."""
+        """Reads, and waits for more up to the offset `until`. With a datetime for that, it does not wait."""
         return Reader(wait(self._native.read(to_place(start), to_end(until), True, False)))
 
     def get(self, offset: int) -> Record | None:

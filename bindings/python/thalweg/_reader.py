@@ -5,8 +5,9 @@ from __future__ import annotations
 import operator
 import sys
 import time
+import warnings
 from collections.abc import Callable
-from datetime import datetime
+from datetime import date, datetime
 from os import PathLike
 from typing import Literal, TypeVar
 
@@ -16,14 +17,18 @@ from ._records import Record, to_record
 from ._wait import T, finish, wait, wait_async
 from .errors import InvalidError
 
-Start = int | datetime | Literal["earliest", "latest"]
+Start = int | datetime | date | Literal["earliest", "latest"]
 #: With records at hand no wait suspends, so a reader yields to the event loop this often.
 YIELD_SECONDS = 0.002
+#: An end this close to the present time in milliseconds is hardly meant as an offset.
+TEN_YEARS_MS = 3653 * 86_400_000
 
 AnyReader = TypeVar("AnyReader", bound="BaseReader")
 
 
 def to_place(place: Start) -> tuple[str, int]:
+    if isinstance(place, date) and not isinstance(place, datetime):
+        place = datetime(place.year, place.month, place.day)
     if isinstance(place, datetime):
         return "time", round(place.timestamp() * 1_000_000) // 1000
     if not isinstance(place, str):
@@ -34,6 +39,8 @@ def to_place(place: Start) -> tuple[str, int]:
 
 
 def to_end(until: Start | None) -> tuple[str, int] | None:
+    if isinstance(until, int) and abs(until - time.time() * 1000) < TEN_YEARS_MS:
+        warnings.warn(f"until={until} is an offset; to end at a time, pass a datetime", stacklevel=3)
     return None if until is None else to_place(until)
 
 

@@ -124,10 +124,13 @@ pub(crate) enum Start {
 }
 
 impl Start {
-    pub(crate) fn shows(&mut self, record: &Entry<'_>) -> bool {
+    /// In a read that has an end time, a start time is no position, and applies to every record.
+    pub(crate) fn shows(&mut self, record: &Entry<'_>, end_ms: Option<i64>) -> bool {
         match *self {
+            _ if end_ms.is_some_and(|end_ms| record.timestamp_ms >= end_ms) => false,
             Start::Offset(offset) => record.offset >= offset,
             Start::Timestamp(timestamp_ms) if record.timestamp_ms < timestamp_ms => false,
+            Start::Timestamp(_) if end_ms.is_some() => true,
             Start::Timestamp(_) => {
                 *self = Start::Offset(record.offset);
                 true

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::json;
 
-use crate::home::{Home, wait_for};
+use crate::home::{Home, Ran, wait_for};
 
 /// Three records at 1000, 2000 and 3000 ms.
 fn three() -> Home {
@@ -107,6 +107,43 @@ fn reading_starts_where_it_is_told_to() {
     ] {
         assert_eq!(home.run(&format!("log read p {args}")).quiet(), want, "{args}");
     }
+}
+
+#[test]
+fn a_range_of_times_has_exactly_its_records_in_a_directory_and_in_a_store() {
+    let home = Home::new();
+    home.write("config.toml", "");
+    let url = format!("file://{}", home.path("bucket").display());
+    let engine = thalweg_remote::open(thalweg::Config::small(home.path("data")), &url).unwrap();
+    let p = engine.create("p", thalweg::PartitionConfig { tiered: true, ..Default::default() }).unwrap();
+    for times in [[1000, 9_000_000], [2000, 500], [3000, 2500]] {
+        p.append_blocking(times.map(|ms| thalweg::Record::new(ms.to_string()).at_ms(ms))).unwrap();
+    }
+    thalweg_remote::upload(&engine).unwrap();
+    p.trim_local(thalweg::Offset(4)).wait().unwrap();
+    engine.close().unwrap();
+    for has_directory in [true, false] {
+        for (args, want) in [
+            ("--from-timestamp @2 --to-timestamp 1970-01-01T00:00:03Z", "2000\n2500\n"),
+            ("--to-timestamp 2000", "1000\n500\n"),
+            ("--from 1 --to-timestamp 2001", "2000\n500\n"),
+            ("--from-timestamp 4000 --to-timestamp 5000", ""),
+            ("--from-timestamp 2000", "9000000\n2000\n500\n3000\n2500\n"),
+        ] {
+            for command in ["read p", "export p -"] {
+                let line = format!("log {command} {args} --store {url}");
+                let mut command = home.command(line.split(' '));
+                if !has_directory {
+                    command.env_remove("THALWEG_DATA_DIR").env_remove("THALWEG_CONFIG");
+                }
+                assert_eq!(Ran::from(command.output().unwrap()).quiet(), want, "{line}");
+            }
+        }
+    }
+    let summary = home.run("log export p out --from-timestamp 2000 --to-timestamp 3000 --json").json();
+    assert_eq!(["from", "to", "records", "missing"].map(|it| summary[0][it].as_u64().unwrap()), [2, 6, 2, 0]);
+    home.run("log read p --from-timestamp 2 --to-timestamp 1").fails(1, &["is after --to-timestamp"]);
+    home.run("log read p --to-timestamp 1 --subscription s").fails(2, &["--to-timestamp"]);
 }
 
 #[test]

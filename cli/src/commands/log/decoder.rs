@@ -64,6 +64,8 @@ pub(super) struct Decoder {
     start: Start,
     /// A trim may have cut a Kafka batch, which is still stored whole.
     wanted: Range<Offset>,
+    /// Only records before this time are shown.
+    pub end_ms: Option<i64>,
     /// The transactions to hide. Without it all records are shown.
     pub uncommitted: Option<Uncommitted>,
     pub hidden: Hidden,
@@ -77,6 +79,7 @@ impl Decoder {
             name: info.name.clone(),
             start,
             wanted: first..end,
+            end_ms: None,
             uncommitted: None,
             hidden: Hidden::default(),
         }
@@ -102,7 +105,7 @@ impl Decoder {
         if base >= end {
             return Ok(ControlFlow::Break(()));
         }
-        let mut show = |record: &Entry<'_>| match record.offset < end && start.shows(record) {
+        let mut show = |record: &Entry<'_>| match record.offset < end && start.shows(record, self.end_ms) {
             true => visit(record),
             false => Ok(ControlFlow::Continue(())),
         };

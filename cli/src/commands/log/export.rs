@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 use std::io::{self, Write};
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
@@ -15,6 +15,7 @@ use crate::commands::log::archive::ArchiveArgs;
 use crate::commands::log::decoder::Hidden;
 use crate::commands::log::origin::Origin;
 use crate::commands::log::sink::Sink;
+use crate::commands::log::times::TimeArgs;
 use crate::global::Global;
 use crate::open;
 use crate::records::entry::{Entry, JsonRecord};
@@ -60,6 +61,8 @@ pub(crate) struct ExportArgs {
         value_parser = Place::parse
     )]
     to: Place,
+    #[command(flatten)]
+    times: TimeArgs,
     /// Which records of a topic's transactions to write
     #[arg(long, value_name = "LEVEL", value_enum, default_value_t)]
     isolation: IsolationLevel,
@@ -84,6 +87,9 @@ struct Written {
     /// The last line came without a newline. One is written if there is another record.
     #[serde(skip)]
     newline_due: bool,
+    /// From the first record to the last.
+    #[serde(skip)]
+    offsets: Option<Range<Offset>>,
     /// Reused for each line of JSON.
     #[serde(skip)]
     json: Vec<u8>,
@@ -109,7 +115,9 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
         Origin::open(open::config(global)?, args.archive.open(global)?, &args.name, args.trimmed)?;
     origin.isolation = args.isolation;
     let info = origin.info.clone();
-    let (from, to) = (origin.resolve(args.from)?, origin.resolve(args.to)?);
+    let first = args.times.apply(&mut origin, args.from)?;
+    let to = origin.resolve(args.to)?;
+    let from = if let Start::Offset(from) = first { from } else { origin.info.log_start.min(to) };
     ensure!(from <= to, "--from {from} is after --to {to}");
     let start = Instant::now();
     let (mut sink, interrupt) = Sink::open(&args.file)?;
@@ -118,16 +126,17 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
     let (mut written, mut hidden) = (Written::default(), Hidden::default());
     let (to_stdout, mut head, mut progress_at) = (sink.is_stdout(), Head::default(), 0);
     if from < to {
-        hidden = origin.visit_before(Start::Offset(from), to, &mut |record| {
+        hidden = origin.visit_before(first, to, &mut |record| {
             if stopped() {
                 return Ok(ControlFlow::Break(()));
             }
             args.check(record, &mut head)?;
+            written.offsets.get_or_insert(record.offset..to).end = record.offset.plus(1);
             let format = args.format.unwrap_or_default();
             written.write(&mut sink, format, record).map_err(|error| cannot_write(error, &args.file))?;
             if written.bytes >= progress_at {
                 progress_at = written.bytes + PROGRESS_STEP_BYTES;
-                progress.show(record.offset.0 - from.0, || progress_line(&written));
+                progress.show(record.offset.0.saturating_sub(from.0), || progress_line(&written));
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -140,13 +149,10 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
         return Ok(interrupt.exit_code());
     }
     sink.finish().map_err(|error| cannot_write(error, &args.file))?;
-    let missing = to.0 - from.0 - written.records - hidden.markers - hidden.uncommitted;
-    if missing > 0 {
-        remark(format_args!(
-            "warning: {missing} of the offsets {from}..{to} have no record: they were compacted, trimmed \
-             during the export, or lost in a repair"
-        ));
-    }
+    // Offsets that the times have left out are not missing.
+    let by_time = args.times.is_given().then(|| written.offsets.clone().unwrap_or(to..to));
+    let missing = if by_time.is_some() { 0 } else { count_missing(from..to, &written, hidden) };
+    let Range { start: from, end: to } = by_time.unwrap_or(from..to);
     let seconds = start.elapsed().as_secs_f64();
     let id = info.id;
     let summary = Summary { partition: &args.name, id, from, to, written, missing, seconds };
@@ -160,6 +166,19 @@ pub(crate) fn run(global: &Global, args: &ExportArgs) -> anyhow::Result<ExitCode
         (_, false) => say(global, &summary)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Counts the offsets that have no record, and warns of them.
+fn count_missing(offsets: Range<Offset>, written: &Written, hidden: Hidden) -> u64 {
+    let Range { start: from, end: to } = offsets;
+    let missing = to.0 - from.0 - written.records - hidden.markers - hidden.uncommitted;
+    if missing > 0 {
+        remark(format_args!(
+            "warning: {missing} of the offsets {from}..{to} have no record: they were compacted, trimmed \
+             during the export, or lost in a repair"
+        ));
+    }
+    missing
 }
 
 impl ExportArgs {

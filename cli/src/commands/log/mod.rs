@@ -22,6 +22,7 @@ mod sink;
 mod store;
 mod subscription;
 mod tail;
+mod times;
 mod trim;
 mod window;
 

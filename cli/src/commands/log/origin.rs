@@ -8,6 +8,7 @@ use thalweg::{BatchView, Config, Engine, Offset, Partition, PartitionInfo, ReadF
 use thalweg_remote::Archive;
 
 use crate::commands::log::decoder::{Decoder, Hidden, Uncommitted};
+use crate::commands::log::ownership::is_topic;
 use crate::commands::log::store;
 use crate::open;
 use crate::records::entry::Visit;
@@ -26,6 +27,8 @@ pub(crate) struct Origin {
     pub info: PartitionInfo,
     /// Which records of a topic are shown; at first all.
     pub isolation: IsolationLevel,
+    /// Only records before this time are shown.
+    pub end_ms: Option<i64>,
     trimmed: Trimmed,
     access: Access,
 }
@@ -37,8 +40,9 @@ impl Origin {
         name: &str,
         trimmed: Trimmed,
     ) -> anyhow::Result<Origin> {
-        let new =
-            |info, access| Ok(Origin { info, isolation: IsolationLevel::ReadUncommitted, trimmed, access });
+        let new = |info, access| {
+            Ok(Origin { info, isolation: IsolationLevel::ReadUncommitted, end_ms: None, trimmed, access })
+        };
         if let Some(archive) = archive {
             let partition = archive.partition(name)?;
             return new(partition.info().wait()?, Access::Archive(archive, partition));
@@ -58,6 +62,7 @@ impl Origin {
         Ok(Origin {
             info,
             isolation: IsolationLevel::ReadUncommitted,
+            end_ms: None,
             trimmed,
             access: Access::Engine(Box::new(engine), partition),
         })
@@ -112,6 +117,7 @@ impl Origin {
         visit: &mut Visit<'_>,
     ) -> anyhow::Result<Hidden> {
         let (name, mut decoder) = (self.info.name.clone(), Decoder::new(&self.info, start, end));
+        decoder.end_ms = self.end_ms;
         let (hides, mut first_transaction) = (self.isolation == IsolationLevel::ReadCommitted, None);
         let mut skipped = self.batches(start.into(), &mut |batch| {
             if hides && decoder.is_transactional(batch) {
@@ -147,22 +153,20 @@ impl Origin {
     /// Returns how many offsets were trimmed before they were read.
     fn batches(&mut self, from: ReadFrom, visit: &mut VisitBatch<'_>) -> anyhow::Result<u64> {
         let name = &self.info.name;
-        match &mut self.access {
-            Access::Engine(_, partition) | Access::Archive(_, partition) => {
-                // Later uploads extend an archive's partition.
-                let end = if self.info.config.compact { Offset(u64::MAX) } else { self.info.flushed };
-                let reader = partition.read(from).until(ReadFrom::Offset(end)).to_end();
-                let mut reader = if self.trimmed.skip_trimmed { reader.skip_trimmed() } else { reader };
-                visit_all(name, &mut reader, visit)?;
-                Ok(reader.skipped())
-            }
-            Access::Shared(reader) => {
-                let before = reader.skipped();
-                reader.seek(from).map_err(|error| trimmed::explain(error.into()))?;
-                visit_all(name, &mut *reader, visit)?;
-                Ok(reader.skipped() - before)
-            }
+        // The engine sees only the newest time in a Kafka batch, so a topic is filtered by the decoder alone.
+        let end_time = self.end_ms.filter(|_| !is_topic(name)).map(ReadFrom::Timestamp);
+        if let (Access::Shared(reader), None) = (&mut self.access, end_time) {
+            let before = reader.skipped();
+            reader.seek(from).map_err(|error| trimmed::explain(error.into()))?;
+            visit_all(name, &mut *reader, visit)?;
+            return Ok(reader.skipped() - before);
         }
+        // Later uploads extend an archive's partition.
+        let end = if self.info.config.compact { Offset(u64::MAX) } else { self.info.flushed };
+        let reader = self.partition()?.read(from).until(end_time.unwrap_or(ReadFrom::Offset(end))).to_end();
+        let mut reader = if self.trimmed.skip_trimmed { reader.skip_trimmed() } else { reader };
+        visit_all(name, &mut reader, visit)?;
+        Ok(reader.skipped())
     }
 
     pub(crate) fn close(self) -> anyhow::Result<()> {

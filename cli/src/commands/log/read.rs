@@ -5,11 +5,12 @@ use std::process::ExitCode;
 use crate::commands::log::archive::ArchiveArgs;
 use crate::commands::log::origin::Origin;
 use crate::commands::log::subscription::SubscriptionArgs;
+use crate::commands::log::times::TimeArgs;
 use crate::global::Global;
 use crate::open;
-use crate::records::reading::{IsolationLevel, Place, Printer, RecordFormat, Start};
+use crate::records::reading::{IsolationLevel, Place, Printer, RecordFormat};
 use crate::records::trimmed::Trimmed;
-use crate::values::{number, time};
+use crate::values::number;
 
 /// Arguments of `thalweg log read`.
 #[derive(Debug, clap::Args)]
@@ -22,13 +23,8 @@ pub(crate) struct ReadArgs {
         value_parser = Place::parse
     )]
     from: Place,
-    /// Start at the first record with this time or later: RFC 3339, the output of `date`, @SECONDS, "2h ago",
-    /// or milliseconds since 1970
-    #[arg(
-        long, value_name = "TIME", allow_hyphen_values = true,
-        value_parser = time::timestamp_ms, conflicts_with = "from"
-    )]
-    from_timestamp: Option<i64>,
+    #[command(flatten)]
+    times: TimeArgs,
     /// Stop after this many records
     #[arg(long, value_name = "N", value_parser = number::count::<u64>)]
     max: Option<u64>,
@@ -59,10 +55,7 @@ pub(crate) fn run(global: &Global, args: &ReadArgs) -> anyhow::Result<ExitCode> 
     }
     let mut origin = Origin::open(config, args.archive.open(global)?, &args.name, args.trimmed)?;
     origin.isolation = args.isolation;
-    let start = match args.from_timestamp {
-        Some(timestamp_ms) => Start::Timestamp(timestamp_ms),
-        None => Start::Offset(origin.resolve(args.from)?),
-    };
+    let start = args.times.apply(&mut origin, args.from)?;
     origin.print(&mut printer, start)?;
     origin.close()?;
     Ok(ExitCode::SUCCESS)

@@ -18,7 +18,7 @@ const CHECKPOINT_RECORDS: u64 = 10_000;
 #[derive(Debug, clap::Args)]
 pub(crate) struct SubscriptionArgs {
     /// Start where this subscription stopped, and advance it past the printed records
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["from", "from_timestamp"])]
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["from", "from_timestamp", "to_timestamp"])]
     pub subscription: Option<String>,
     /// Keep the subscription in etcd instead of the data directory; repeat for each member
     #[cfg(feature = "etcd")]
