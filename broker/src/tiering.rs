@@ -336,7 +336,7 @@ async fn leave_metadata(log: &Log) -> Result<(), ControlError> {
         // The store may be set again, and has what they delete.
         let config =
             PartitionConfig { compact: true, tombstone_age_ms: u64::MAX, ..PartitionConfig::default() };
-        partition.configure(config).await?;
+        partition.configure(config.with_all_stated()).await?;
     }
     Ok(())
 }
@@ -345,7 +345,7 @@ async fn leave_metadata(log: &Log) -> Result<(), ControlError> {
 async fn keep_metadata(log: &Log) -> Result<(), ControlError> {
     let config = PartitionConfig { compact: true, tiered: true, ..PartitionConfig::default() };
     match log.partition(PARTITION) {
-        Ok(partition) => drop(partition.configure(config).await?),
+        Ok(partition) => drop(partition.configure(config.with_all_stated()).await?),
         Err(_) => drop(log.start_create(PARTITION, config).await?),
     }
     Ok(())

@@ -19,7 +19,7 @@ pub use crate::api::simulated::{simulate_backup, simulate_restore};
 pub use crate::api::ticket::finished;
 pub use crate::api::tiering::{OwnedTier, STORE_NAME, store_url};
 pub use crate::backup::restore_with_progress;
-pub use crate::config::stated::{stated_limits, stated_of};
+pub use crate::config::stated::{Statement, last_statement, stating, unapplied, with_own_statement};
 pub use crate::config::stored::with_format_version;
 pub use crate::ids::{WalPosition, WalSequence};
 pub use crate::mailbox::burst::{burst, burst_blocking};

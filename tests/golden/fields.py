@@ -109,9 +109,14 @@ def settings(fields):
     later = {8: "compact_lag_ms", 16: "segment_age_max_ms", 32: "segment_bytes_max"}
     found |= {name: fields.number("Q") for flag, name in later.items() if flags & flag}
     more = fields.number("B") if flags & 128 else 0
-    check(more < 32 and bool(more) == bool(flags & 128), "settings flags")
+    check(more < 64 and bool(more) == bool(flags & 128), "settings flags")
     found |= {name: True for name, flag in [("tiered", flags & 64), ("expire_by_timestamp", more & 1)] if flag}
     found |= {"stated": [fields.number("Q") for _ in range(4)]} if more & 2 else {}
     in_store = {4: "store_bytes_max", 8: "store_age_max_ms"}
     found |= {name: fields.number("Q") for flag, name in in_store.items() if more & flag}
-    return found | ({"stated_store": [fields.number("Q") for _ in range(3)]} if more & 16 else {})
+    found |= {"stated_store": [fields.number("Q") for _ in range(3)]} if more & 16 else {}
+    if more & 32:
+        known = fields.number("H")
+        check(known < 1 << 11 and not more & 18, "settings statement")
+        found["statement"] = [fields.number("Q") if known >> at & 1 else None for at in range(11)]
+    return found

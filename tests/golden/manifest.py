@@ -52,7 +52,7 @@ def manifest(data):
     at, before = 0, None
     while at < len(data) and any(data[at : at + BLOCK]):
         header = Fields(data[at : at + 52])
-        header.magic(b"TLWMAN", 3)
+        header.magic(b"TLWMAN", 4)
         crc, length, revision, previous, shard, snapshot = header.numbers("IIQIHB")
         header.reserved(1)
         directory, count = header.u128(), header.number("I")

@@ -12,6 +12,7 @@ use thalweg::internal::superblock::Superblock;
 use thalweg::internal::wal::control::Control;
 use thalweg::internal::wal::file_header::FileHeader;
 use thalweg::internal::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader};
+use thalweg::internal::with_own_statement;
 use thalweg::{LeaderEpoch, Offset, PartitionId};
 use thalweg::{PartitionConfig, Retention};
 use thalweg_io::BLOCK;
@@ -357,7 +358,8 @@ pub fn segment_with_spreads() -> Vec<u8> {
 /// Partitions with the settings of version 3.
 fn manifest_of_stated() -> Vec<u8> {
     let retention = Retention { bytes_max: None, age_max_ms: Some(3000) };
-    let stated = thalweg::internal::stated_of(&PartitionConfig { retention, ..PartitionConfig::default() });
+    let stated =
+        with_own_statement(PartitionConfig { retention, ..PartitionConfig::default() }, false).stated;
     let created = |id: u32, expire_by_timestamp, stated| Change::PartitionCreated {
         partition: PartitionId(id),
         config: PartitionConfig { expire_by_timestamp, stated, ..PartitionConfig::default() },
@@ -376,10 +378,28 @@ fn manifest_of_stated() -> Vec<u8> {
 fn manifest_of_store_settings() -> Vec<u8> {
     let store_retention = Retention { bytes_max: Some(4000), age_max_ms: Some(5000) };
     let config = PartitionConfig { tiered: true, store_retention, ..PartitionConfig::default() };
-    let config = PartitionConfig { stated: thalweg::internal::stated_of(&config), ..config };
+    let config = with_own_statement(config, false);
     let (partition, name) = (PartitionId(0), "p0".into());
     let created = Change::PartitionCreated { partition, config, log_start: Offset(0), name };
     let changes = vec![Change::NextPartition(PartitionId(1)), created];
+    block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
+}
+
+/// A manifest of version 4: partitions with an empty statement, and with one that an operator has overridden.
+#[must_use]
+pub fn manifest_of_statements() -> Vec<u8> {
+    let nothing = PartitionConfig::default();
+    let stated = nothing.with_retention_age_max_ms(Some(3000)).with_tiered(false).with_compact(true);
+    let mut overridden = with_own_statement(stated.with_segment_bytes_max(None), true);
+    overridden.retention.age_max_ms = Some(9000);
+    let created = |id: u32, config| Change::PartitionCreated {
+        partition: PartitionId(id),
+        config,
+        log_start: Offset(0),
+        name: format!("p{id}").into(),
+    };
+    let empty = with_own_statement(nothing, true);
+    let changes = vec![Change::NextPartition(PartitionId(2)), created(0, empty), created(1, overridden)];
     block(&encode_edit(&Edit { revision: 1, snapshot: true, changes }, SHARD, DIRECTORY, 0).0)
 }
 

@@ -189,7 +189,7 @@ impl Hot {
 impl Stage {
     /// Runs one turn. Its upload covers `backlog` and the appends made during the previous upload.
     fn turn(&self, appends: &mut Appends, hot: &Hot, backlog: &Partition) -> Result<()> {
-        backlog.configure(tiered()).wait()?;
+        backlog.configure(tiered().with_all_stated()).wait()?;
         for company in order(appends.seen[0].p99.len()) {
             let (time, is_upload) = (appends.time, matches!(company, Company::Upload));
             let partition = if is_upload { &hot.tiered } else { &hot.local };

@@ -446,7 +446,8 @@ ThalwegStatus thalweg_close(ThalwegLog *log);
 ThalwegStatus thalweg_create(const ThalwegLog *log, const char *name, ThalwegPartition **partition);
 
 // As `thalweg_create`, with settings as `thalweg_configure` takes them. A new partition gets them all.
-// An existing one takes only those that keep more than the program has asked for before.
+// An existing one takes each value that differs from the one that the program last stated, and keeps
+// the omitted settings. `shard=N` chooses the shard of a new partition.
 //
 // # Safety
 // `name` and `settings` are C strings.
@@ -491,7 +492,7 @@ ThalwegStatus thalweg_delete(const ThalwegLog *log, const char *name);
 ThalwegStatus thalweg_describe(const ThalwegPartition *partition, ThalwegPartitionInfo *info);
 
 // Durably changes some of a partition's settings: `"retention.bytes_max=1000000 retention.age_max_ms=null"`.
-// Of two concurrent calls on one partition, one may undo the other.
+// The others stay.
 //
 // # Safety
 // `settings` is a C string.

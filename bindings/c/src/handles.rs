@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use serde_json::Value;
 use thalweg::internal::block_on;
 use thalweg::{
-    AppendError, AttachError, Engine, Log, Offset, Partition, PartitionConfig, PartitionId, PartitionInfo,
-    ReadFrom, Record, SharedReader,
+    AppendError, AttachError, Engine, Log, Offset, Partition, PartitionId, PartitionInfo, ReadFrom, Record,
+    SharedReader,
 };
 
 use crate::open::Request;
@@ -79,7 +79,7 @@ impl LogHandle {
 
     /// As [`Log::open_or_create`].
     pub fn create(&self, name: &str, settings: &str) -> Result<PartitionHandle, Failure> {
-        let config = settings::apply(PartitionConfig::default(), settings)?;
+        let config = settings::of_partition(settings)?;
         let log = self.writer()?;
         // A log that has ended has no store either.
         log.ended().filter(|_| config.tiered).map_or(Ok(()), Err)?;

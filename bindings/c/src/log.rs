@@ -86,7 +86,8 @@ pub unsafe extern "C" fn thalweg_create(
 }
 
 /// As `thalweg_create`, with settings as `thalweg_configure` takes them. A new partition gets them all.
-/// An existing one takes only those that keep more than the program has asked for before.
+/// An existing one takes each value that differs from the one that the program last stated, and keeps
+/// the omitted settings. `shard=N` chooses the shard of a new partition.
 ///
 /// # Safety
 /// `name` and `settings` are C strings.

@@ -77,7 +77,7 @@ pub extern "C" fn thalweg_describe(
 }
 
 /// Durably changes some of a partition's settings: `"retention.bytes_max=1000000 retention.age_max_ms=null"`.
-/// Of two concurrent calls on one partition, one may undo the other.
+/// The others stay.
 ///
 /// # Safety
 /// `settings` is a C string.

@@ -86,9 +86,10 @@ pub(crate) fn check_tiered(is_tiered: bool, has_store: impl FnOnce() -> bool) ->
 
 /// Changes the named settings, and keeps the others.
 pub async fn configure(partition: &Partition, settings: &str) -> Result<(), Failure> {
-    let before = describe(partition).await?.config;
-    let config = settings::apply(before, settings)?;
-    check_tiered(config.tiered && !before.tiered, || partition.has_store())?;
+    let config = settings::of_partition(settings)?;
+    if config.tiered {
+        check_tiered(!describe(partition).await?.config.tiered, || partition.has_store())?;
+    }
     partition.configure(config).await.map_err(|error| partition.named(error))?;
     Ok(())
 }

@@ -3,6 +3,8 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use thalweg::PartitionConfig;
+use thalweg::internal::stating;
 
 use crate::status::{Failure, Status};
 
@@ -35,6 +37,19 @@ pub fn apply<T: Serialize + DeserializeOwned>(mut config: T, settings: &str) -> 
         config = serde_json::from_value(tree).map_err(|error| invalid(&error.to_string()))?;
     }
     Ok(config)
+}
+
+/// A partition's settings, which state exactly what `settings` names. `shard=N` chooses its shard.
+pub fn of_partition(settings: &str) -> Result<PartitionConfig, Failure> {
+    settings.split_whitespace().try_fold(stating(PartitionConfig::default(), []), |config, setting| {
+        let (name, value) = setting.split_once('=').unzip();
+        if name == Some("shard") {
+            let shard = value.and_then(|value| value.parse().ok());
+            let invalid = || Failure::new(Status::Invalid, "shard: expected a number from 0");
+            return Ok(config.with_shard(shard.ok_or_else(invalid)?));
+        }
+        Ok(stating(PartitionConfig { stated: config.stated, ..apply(config, setting)? }, name))
+    })
 }
 
 /// The fields of `value`, with names as [`apply`] takes them.

@@ -46,6 +46,20 @@ class Blocking(Case):
         self.assertEqual([next(events.read(start)).offset for start in starts], [2, 0, 1])
         self.assertRaisesRegex(thalweg.InvalidError, "read-only", events.append, "x")
 
+    def test_stated_settings_are_applied_and_omitted_ones_stay(self) -> None:
+        def run(stated: dict[str, object], configured: dict[str, object] | None = None) -> list[object]:
+            with thalweg.open(self.data, small=True) as log:
+                events = log.partition("events", create=True, settings=stated)
+                events.configure(configured or {})
+                return [events.describe().settings[name] for name in ("retention.bytes_max", "compact")]
+
+        self.assertEqual(run({}), [None, False])
+        self.assertEqual(run({"retention.bytes_max": 1000, "compact": True}), [1000, True])
+        self.assertEqual(run({}, {"retention.bytes_max": 5000}), [5000, True])
+        self.assertEqual(run({"retention.bytes_max": 1000, "compact": False}), [5000, False])
+        self.assertEqual(run({"retention.bytes_max": None, "shard": 0}), [None, False])
+        self.assertRaisesRegex(thalweg.InvalidError, "cannot move to shard 1", run, {"shard": 1})
+
     def test_errors_have_types_and_name_their_cause(self):
         events = self.open()
         events.append("a", "b")

@@ -203,8 +203,8 @@ class Log:
     def partition(self, name: str, *, create: bool = False, settings: Settings | None = None) -> Partition:
         """The partition of that name. With `create`, it need not exist yet.
 
-        A new partition gets `settings`. An existing one takes only those that keep more than the program has
-        asked for before, so use `configure` to keep less.
+        A new partition gets `settings`. An existing one takes each value that differs from the one that the
+        program last stated, and keeps the omitted settings. `"shard"` chooses the shard of a new partition.
         """
         if not settings:
             return Partition(self, name, finish(self._native.partition(name, create)))

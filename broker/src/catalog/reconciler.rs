@@ -189,7 +189,8 @@ impl Reconciler {
         }
         let triggering = (open.trigger != trigger).then(|| open.partition.set_compaction_trigger(trigger));
         let is_retry = std::mem::take(&mut open.is_misconfigured);
-        let configuring = (open.config != config || is_retry).then(|| open.partition.configure(config));
+        let configuring =
+            (open.config != config || is_retry).then(|| open.partition.configure(config.with_all_stated()));
         (open.config, open.trigger) = (config, trigger);
         let reconciler = (triggering.is_some() || configuring.is_some()).then(|| self.clone())?;
         Some(Box::pin(async move {

@@ -211,24 +211,24 @@ fn a_partition_is_made_once() {
     assert_eq!(home.run("log create p --compact").quiet(), "created \"p\", partition 0\n");
     home.run("log create p").fails(1, &["a partition named \"p\" already exists", "--if-not-exists"]);
     assert_eq!(home.run("log create p --compact --if-not-exists").quiet(), "\"p\" exists, partition 0\n");
-    let ran = home.run("log create p --if-not-exists");
-    assert_eq!(ran.code, Some(0));
-    assert!(ran.stderr.contains("different settings"), "{}", ran.stderr);
+    assert_eq!(home.run("log create p --if-not-exists").quiet(), "\"p\" exists, partition 0\n");
+    home.run("log create q --shard 1").fails(1, &["there is no shard 1"]);
 }
 
 #[test]
-fn creating_a_partition_again_raises_only_a_limit_that_has_changed() {
+fn creating_a_partition_again_applies_only_a_setting_that_has_changed() {
     let home = Home::new();
     let config = |args: &str| home.run(&format!("log {args} --json")).json().remove(0)["config"].clone();
-    let days = |args: &str| config(args)["retention"]["age_max_ms"].as_u64().unwrap() / 86_400_000;
-    assert_eq!(days("create p --retention-age 7d"), 7);
-    assert_eq!(days("create p --retention-age 30d --if-not-exists"), 30);
-    assert_eq!(days("configure p --retention-age 2d"), 2);
-    for args in ["--retention-age 30d", "--retention-age 1d"] {
-        let ran = home.run(&format!("log create p {args} --if-not-exists"));
-        assert!(ran.code == Some(0) && ran.stderr.contains("different settings"), "{}", ran.stderr);
-        assert_eq!(days("describe p"), 2);
-    }
+    let days = |args: &str| config(args)["retention"]["age_max_ms"].as_u64().map(|ms| ms / 86_400_000);
+    assert_eq!(days("create p --retention-age 7d"), Some(7));
+    assert_eq!(days("create p --retention-age 30d --if-not-exists"), Some(30));
+    assert_eq!(days("configure p --retention-age 2d"), Some(2));
+    let ran = home.run("log create p --retention-age 30d --if-not-exists");
+    assert!(ran.code == Some(0) && ran.stderr.contains("different settings"), "{}", ran.stderr);
+    assert_eq!(days("describe p"), Some(2));
+    assert_eq!(days("create p --retention-age 1d --if-not-exists"), Some(1));
+    assert_eq!(days("create p --compact --if-not-exists"), Some(1));
+    assert_eq!(days("create p --retention-age none --if-not-exists"), None);
     assert_eq!(config("configure p --expire-by-timestamp true")["expire_by_timestamp"], true);
     assert_eq!(config("configure p --retention-age 3d")["expire_by_timestamp"], true);
 }

@@ -138,7 +138,12 @@ impl Host {
 
     fn configure(&mut self, key: PartitionKey, config: PartitionConfig) {
         let (replica, _) = self.replica(key).unwrap();
-        self.running.as_mut().unwrap().shard.block_on(replica.partition().configure(config)).unwrap();
+        self.running
+            .as_mut()
+            .unwrap()
+            .shard
+            .block_on(replica.partition().configure(config.with_all_stated()))
+            .unwrap();
     }
 
     pub(crate) fn take_snapshot(&mut self) {

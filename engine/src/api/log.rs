@@ -10,19 +10,19 @@ use thalweg_io::fork::ProcessLocal;
 
 use crate::api::backup::BackupSource;
 use crate::api::partition::{Partition, ShardLink};
+use crate::api::partition_ext::PartitionExt;
 use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
-use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, PartitionConfig, Stated};
+use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, PartitionConfig};
 use crate::ids::PartitionId;
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::progress::ShardProgress;
-use crate::mailbox::query::{PartitionInfo, QueryRequest};
+use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::ControlError;
 use crate::mailbox::slot::Driver;
-use crate::mailbox::write::ReplicaError;
 use crate::metrics::ShardStats;
 use crate::record::OpaqueFormat;
 use crate::scheduler::IoPolicy;
@@ -68,10 +68,6 @@ pub(super) struct Inner {
 
 /// The result of an atomic append: the offsets of each batch, in the order given.
 pub type AtomicAppendResult = Result<Vec<Appended>, AppendError>;
-
-fn check_settings(config: &PartitionConfig) -> Result<(), ControlError> {
-    if config.lacks_tiered() { Err(ControlError::NotTiered) } else { Ok(()) }
-}
 
 impl Log {
     pub(crate) fn new(
@@ -222,7 +218,8 @@ impl Log {
         self.inner.links.len()
     }
 
-    /// Creates a partition, and waits until the creation is durable.
+    /// Creates a partition, and waits until the creation is durable. [`PartitionConfig::with_shard`] chooses
+    /// its shard.
     ///
     /// # Errors
     /// [`ControlError::NameTaken`], [`ControlError::BadName`], and those of an append;
@@ -234,44 +231,30 @@ impl Log {
 
     /// The partition of that name, which is created with `config` if it does not exist.
     ///
-    /// An existing partition keeps its settings, unless `config` keeps more. A limit of `retention`,
-    /// `store_retention`, `tombstone_age_ms` or `compact_lag_ms` is raised, and `tiered` is turned on, if it
-    /// also differs from that of the last call, so a restart does not undo an operator's change. A lower
-    /// limit is logged as a warning, and only [`Partition::configure`] applies it. A default `config` changes
-    /// nothing.
+    /// An existing partition takes each [stated](PartitionConfig) value that differs from the one that the
+    /// program last stated, so a restart does not undo an operator's [`configure`](Partition::configure).
+    /// The first statement to a partition from a release before 0.3.0, or from a recovery, applies nothing
+    /// that keeps less, and logs a warning instead.
     ///
     /// # Errors
-    /// As [`create`](Self::create). On the thread of an [`OwnedShard`](crate::OwnedShard), a limit is raised
-    /// in the next turns, and a failure of that is not reported.
+    /// As [`create`](Self::create) and `configure`. On the thread of an [`OwnedShard`](crate::OwnedShard),
+    /// the settings change in the next turns, and a failure of that is not reported.
     pub fn open_or_create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
-        check_settings(&config)?;
-        let stated = Stated::of(&config);
         let partition = self.partition(name).or_else(|_| {
             self.check_may_wait()?;
             let _one_at_a_time = self.inner.creating.lock().unwrap_or_else(PoisonError::into_inner);
-            let created = self.create(name, PartitionConfig { stated, ..config });
-            created.or_else(|error| self.partition(name).map_err(|_| error))
+            self.create(name, config).or_else(|error| self.partition(name).map_err(|_| error))
         })?;
-        if stated.is_nothing() {
-            return Ok(partition);
-        }
-        let restating =
-            Ticket::query(&partition.link.mailbox, |it| QueryRequest::Restate(partition.id, stated, it));
-        // A full disk must not refuse an opening that had only its statement to store.
-        let raises_nothing =
-            |info: PartitionInfo| stated.apply(info.config) == PartitionConfig { stated, ..info.config };
-        if self.check_may_wait().is_ok()
-            && let Err(error) = restating.wait()
-            && !partition.describe().wait().is_some_and(raises_nothing)
-        {
-            return Err(error);
+        let restating = partition.restate(config);
+        if self.check_may_wait().is_ok() || restating.is_ready() {
+            restating.wait()?;
         }
         Ok(partition)
     }
 
     /// Starts to create a partition. Many creations can be in flight at once.
     pub fn start_create(&self, name: &str, config: PartitionConfig) -> Creating {
-        self.start_create_on(name, config, |shard| self.inner.links[shard].mailbox.refusal().is_none())
+        self.start_create_as(name, config.for_opening())
     }
 
     /// Creates a partition on `shard`, or else on the shard with the fewest partitions, and turns it into a
@@ -283,14 +266,8 @@ impl Log {
         config: PartitionConfig,
         shard: Option<usize>,
     ) -> OpeningReplica {
-        let creating = match shard {
-            None => Ok(self.start_create(name, config)),
-            Some(wanted) if wanted < self.shards() => {
-                Ok(self.start_create_on(name, config, |shard| shard == wanted))
-            }
-            Some(wanted) => Err(format!("there is no shard {wanted}; the log has {}", self.shards())),
-        };
-        OpeningReplica::new(async { Ok(creating.map_err(ReplicaError::Invalid)?.await?) })
+        let creating = self.start_create(name, shard.map_or(config, |shard| config.with_shard(shard)));
+        OpeningReplica::new(async { Ok(creating.await?) })
     }
 
     /// The log's limits on batches, names and queues.
@@ -299,14 +276,23 @@ impl Log {
         &self.inner.limits
     }
 
-    fn start_create_on(
-        &self,
-        name: &str,
-        config: PartitionConfig,
-        serves: impl Fn(usize) -> bool,
-    ) -> Creating {
+    fn check_settings(&self, config: &PartitionConfig) -> Result<(), ControlError> {
+        match config.shard() {
+            Some(wanted) if wanted >= self.shards() => {
+                Err(ControlError::NoSuchShard { wanted, shards: self.shards() })
+            }
+            _ => (!config.lacks_tiered()).ok_or(ControlError::NotTiered),
+        }
+    }
+
+    /// Starts to create a partition that stores `config` as it is, with or without a statement.
+    pub(super) fn start_create_as(&self, name: &str, config: PartitionConfig) -> Creating {
+        let serves = |shard: usize| match config.shard() {
+            Some(wanted) => shard == wanted,
+            None => self.inner.links[shard].mailbox.refusal().is_none(),
+        };
         let reserved = check_name(name, self.inner.limits.name_bytes_max)
-            .and_then(|()| check_settings(&config))
+            .and_then(|()| self.check_settings(&config))
             .and_then(|()| Ok(self.check_process()?))
             .and_then(|()| self.inner.directory.reserve(name, serves));
         let started = reserved.map(|(naming, shard)| {

@@ -7,8 +7,9 @@ use std::sync::{Arc, PoisonError};
 use thalweg_io::priority;
 
 use crate::api::feed::Feed;
-use crate::api::log::Log;
+use crate::api::log::{Creating, Log};
 use crate::api::ticket::Ticket;
+use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::priority::Priority;
@@ -23,6 +24,10 @@ pub trait LogExt {
     /// The marker of a transaction gets a higher priority than `classify` gives it.
     /// Only the first call has an effect, and it is not stored.
     fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority);
+
+    /// As [`Log::start_create`], for a partition whose program's last statement is lost. Its next one then
+    /// applies nothing that keeps less, because that may undo an operator's change.
+    fn start_recreate(&self, name: &str, config: PartitionConfig) -> Creating;
 
     /// This open log's one value of type `T`, in which another crate records what it has opened on the log.
     /// The value must not own the log, or neither is ever freed.
@@ -77,6 +82,10 @@ pub trait LogExt {
 }
 
 impl LogExt for Log {
+    fn start_recreate(&self, name: &str, config: PartitionConfig) -> Creating {
+        self.start_create_as(name, config.without_statement())
+    }
+
     fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority) {
         self.inner.links.iter().for_each(|link| _ = link.mailbox.classify.set(classify));
     }

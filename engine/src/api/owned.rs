@@ -18,7 +18,7 @@ use crate::api::memory::Allotment;
 use crate::api::together::Together;
 use crate::append::progress::ProgressPage;
 use crate::config::commit_choice::CommitChoice;
-use crate::config::{BackendSetting, Config};
+use crate::config::{BackendSetting, Config, ConfigError};
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::slot::block_on;
@@ -120,14 +120,24 @@ pub struct OwnedShard {
     memory: Allotment,
 }
 
+fn take_one_shard(config: &mut Config) -> Result<(), ConfigError> {
+    let shards = *config.shards.get_or_insert(1);
+    (shards == 1).ok_or_else(|| ConfigError {
+        key: "shards",
+        value: shards.to_string(),
+        rule: "an `OwnedShard` has one shard; open an `Engine`, or a directory for each thread".to_owned(),
+    })
+}
+
 impl OwnedShard {
     /// Opens a data directory of one shard on this thread, and creates it if it does not exist. A loop that
     /// never sleeps or yields its core may starve the threads that complete its commits.
     ///
     /// # Errors
-    /// [`OpenError`]; [`OpenError::Shards`] if the directory has more than one shard.
+    /// [`OpenError`]; [`OpenError::Config`] if `shards` asks for more than one shard, and
+    /// [`OpenError::Shards`] if the directory has more.
     pub fn open(mut config: Config) -> Result<OwnedShard, OpenError> {
-        config.shards = Some(1);
+        take_one_shard(&mut config)?;
         config.validate()?;
         let root = config.data_dir.clone();
         let io = |source| OpenError::Io { path: root.clone(), source };
@@ -200,7 +210,7 @@ impl OwnedShard {
     /// # Errors
     /// [`OpenError`].
     pub async fn open_within(mut backend: impl Backend, mut config: Config) -> Result<OwnedShard, OpenError> {
-        config.shards = Some(1);
+        take_one_shard(&mut config)?;
         let root = config.data_dir.clone();
         let io = |source| OpenError::Io { path: root.clone(), source };
         let lock = DirLock::acquire(&root, Duration::ZERO)?;

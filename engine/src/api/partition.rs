@@ -310,13 +310,22 @@ impl Partition {
         self.link.send_control(control, TrimKind::Begin, None)
     }
 
-    /// Replaces all of the partition's settings. To change only some, start from those of
-    /// [`info`](Self::info).
+    /// Applies the settings that `config` [states](PartitionConfig), and keeps the others.
     ///
     /// # Errors
-    /// [`ControlError`].
+    /// [`ControlError::UnclearSetting`] for a `config` without a `with_` method, if it states nothing or
+    /// would leave a setting in place that deletes records; and other [`ControlError`]s.
     pub fn configure(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>> {
-        self.link.control(Control::Configure { partition: self.id, config })
+        if let Err(error) = self.check_shard(&config) {
+            return Ticket::ready(Err(error));
+        }
+        self.link.control(Control::Configure { partition: self.id, config: config.without_statement() })
+    }
+
+    pub(super) fn check_shard(&self, config: &PartitionConfig) -> Result<(), ControlError> {
+        let (partition, found) = (self.id, self.shard());
+        let other = config.shard().filter(|wanted| *wanted != found);
+        other.map_or(Ok(()), |wanted| Err(ControlError::OtherShard { partition, wanted, found }))
     }
 
     /// Sets when the partition is compacted, until the engine closes. Resolves to none if the partition was
@@ -364,6 +373,7 @@ impl ShardLink {
     ) -> Ticket<Result<PartitionId, ControlError>> {
         let slot = Arc::new(Slot::new());
         let reply = Some(ControlReply { slot: slot.clone(), naming });
-        Ticket::send(&self.mailbox, slot, None, Request::Control(ControlRequest { control, trim, reply }))
+        let request = ControlRequest { control: control.into(), trim, reply };
+        Ticket::send(&self.mailbox, slot, None, Request::Control(request))
     }
 }

@@ -7,6 +7,7 @@ use crate::api::archive::probe;
 use crate::api::fetching::{FetchKind, FetchOptions, Fetching};
 use crate::api::partition::Partition;
 use crate::api::ticket::Ticket;
+use crate::config::PartitionConfig;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::fetch::FetchError;
 use crate::mailbox::query::{PartitionInfo, QueryRequest};
@@ -40,6 +41,9 @@ pub trait PartitionExt {
     /// # Errors
     /// [`FetchError::NotOnDisk`] if the log was opened without its store, and the failures of the store.
     fn first_offset(&self, info: &PartitionInfo) -> Result<Offset, FetchError>;
+
+    /// What [`open_or_create`](crate::Log::open_or_create) does with an existing partition.
+    fn restate(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>>;
 
     /// Whether its engine [owns a tier](crate::internal::own_tier).
     #[must_use]
@@ -83,6 +87,15 @@ impl PartitionExt for Partition {
 
     fn record_dropped_tombstones(&self, end: Offset) -> Ticket<Option<Result<(), String>>> {
         Ticket::query(&self.link.mailbox, |slot| QueryRequest::TombstonesDropped(self.id, end, slot))
+    }
+
+    fn restate(&self, config: PartitionConfig) -> Ticket<Result<PartitionId, ControlError>> {
+        let checked = self.check_shard(&config);
+        if checked.is_err() || config.states_nothing() {
+            return Ticket::ready(checked.map(|()| self.id));
+        }
+        let stated = Box::new(config.for_opening());
+        Ticket::query(&self.link.mailbox, |slot| QueryRequest::Restate(self.id, stated, slot))
     }
 
     fn has_store(&self) -> bool {

@@ -2,8 +2,8 @@
 
 use crate::append::formed::Formed;
 use crate::append::pipeline::Pipeline;
-use crate::config::codec::needs_version_3;
-use crate::config::{PartitionConfig, Stated};
+use crate::config::PartitionConfig;
+use crate::config::codec::format_version;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::remote::RemoteTrim;
@@ -11,7 +11,6 @@ use crate::mailbox::request::{ControlError, ControlReply, ControlRequest, TrimKi
 use crate::planted::{Planted, planted};
 use crate::state::State;
 use crate::wal::control::Control;
-use crate::wire::HISTORY_VERSION;
 
 pub(super) fn refuse(reply: Option<ControlReply>, error: ControlError) {
     if let Some(reply) = reply {
@@ -19,46 +18,42 @@ pub(super) fn refuse(reply: Option<ControlReply>, error: ControlError) {
     }
 }
 
-/// Keeps the settings of version 3 out of a directory that must stay at an earlier version.
-fn fit_to_format(control: &mut Control, version: u8) -> Result<(), ControlError> {
-    if let Control::Create { config, .. } | Control::Configure { config, .. } = control
-        && version < HISTORY_VERSION
-    {
-        config.stated = Stated::default();
-        if needs_version_3(config) {
-            let reason =
-                "a cluster's node keeps its format; leave expire_by_timestamp and store_retention off";
-            return Err(ControlError::Upgrade(reason.to_owned()));
-        }
-    }
-    Ok(())
+/// Keeps newer settings out of a directory that must stay at an earlier version. It does without statements.
+fn fit_to_format(config: PartitionConfig, version: u8) -> Result<PartitionConfig, ControlError> {
+    let fitting = [config, config.without_statement()].into_iter().find(|it| format_version(it) <= version);
+    fitting.ok_or_else(|| {
+        let reason = "a cluster's node keeps its format; leave expire_by_timestamp and store_retention off";
+        ControlError::Upgrade(reason.to_owned())
+    })
 }
 
-/// Checks a partition's new settings, and carries over what its program has stated.
+/// A partition's settings after a request to change some of them, unless the result is refused.
 fn admit_settings(
     pipeline: &Pipeline,
     state: &State,
     id: PartitionId,
-    config: &mut PartitionConfig,
-) -> Result<(), ControlError> {
+    request: &PartitionConfig,
+) -> Result<PartitionConfig, ControlError> {
     let known = state.partitions.get_open(id).ok_or(AppendError::NoSuchPartition(id))?;
+    let present = state.partitions.config_in_flight(id).unwrap_or(&known.config);
+    if let Some(setting) = request.unclear_setting(present) {
+        return Err(ControlError::UnclearSetting { partition: id, setting });
+    }
+    let config = present.after(request);
     let loses_tombstones = config.compact && config.tombstone_age_ms < u64::MAX;
-    if known.config.tiered && !config.tiered && loses_tombstones {
+    if present.tiered && !config.tiered && loses_tombstones {
         return Err(ControlError::StaysTiered(id));
     }
     // A reader without the store could not tell that it misses records. A broker allows it, as Kafka does.
     let owns_store = pipeline.mailbox.gate.get().is_some();
-    if known.config.tiered && !config.tiered && owns_store && state.has_remote_prefix(id, known) {
+    if present.tiered && !config.tiered && owns_store && state.has_remote_prefix(id, known) {
         return Err(ControlError::OnlyInStore { partition: id, local_start: known.log_start });
     }
     // A partition that was tiered may still have records in the store, which its limits apply to.
-    if config.lacks_tiered() && !known.config.tiered && !known.config.lacks_tiered() {
+    if config.lacks_tiered() && !present.tiered && !present.lacks_tiered() {
         return Err(ControlError::NotTiered);
     }
-    if config.stated.is_nothing() {
-        config.stated = known.config.stated;
-    }
-    Ok(())
+    fit_to_format(config, pipeline.mailbox.format_version())
 }
 
 /// Whether a trim is valid, and tiered storage may have records that it removes. That includes records whose
@@ -100,6 +95,23 @@ fn trim_store_first(
     }
 }
 
+/// Adds a partition, and sets the id and the settings that it is stored with.
+fn create(
+    pipeline: &Pipeline,
+    state: &mut State,
+    id: &mut PartitionId,
+    name: &str,
+    config: &mut PartitionConfig,
+) -> Result<(), ControlError> {
+    *config = fit_to_format(*config, pipeline.mailbox.format_version())?;
+    let limit = pipeline.config.limits.partitions_max;
+    (state.partitions.len() < limit as usize).ok_or(ControlError::TooMany(limit))?;
+    *id = state.take_partition_id(pipeline.shards).ok_or(ControlError::NoIdsLeft)?;
+    state.wal.active.iter_mut().for_each(|file| file.created.push(*id));
+    state.partitions.insert(*id, name.into(), *config, Offset(0));
+    Ok(())
+}
+
 /// Adds a change of the partition table to the commit group, or refuses it.
 pub(super) fn take_control(
     pipeline: &Pipeline,
@@ -108,22 +120,14 @@ pub(super) fn take_control(
     formed: &mut Formed,
 ) {
     let ControlRequest { mut control, trim, mut reply } = request;
-    let fitted = fit_to_format(&mut control, pipeline.config.format_version);
-    if let Err(error) = fitted.and_then(|()| spare_appender(state, &control, trim)) {
+    if let Err(error) = spare_appender(state, &control, trim) {
         return refuse(reply, error);
     }
-    match &mut control {
+    match &mut *control {
         Control::Create { partition, config, name } => {
-            let limit = pipeline.config.limits.partitions_max;
-            if state.partitions.len() >= limit as usize {
-                return refuse(reply, ControlError::TooMany(limit));
+            if let Err(error) = create(pipeline, state, partition, name, config) {
+                return refuse(reply, error);
             }
-            let Some(id) = state.take_partition_id(pipeline.shards) else {
-                return refuse(reply, ControlError::NoIdsLeft);
-            };
-            *partition = id;
-            state.wal.active.iter_mut().for_each(|file| file.created.push(id));
-            state.partitions.insert(*partition, name.as_str().into(), *config, Offset(0));
         }
         Control::Delete { partition } => {
             let known = state.partitions.get_mut(*partition).filter(|known| !known.deleting);
@@ -163,11 +167,13 @@ pub(super) fn take_control(
             }
         }
         Control::Configure { partition, config } => {
-            if let Err(error) = admit_settings(pipeline, state, *partition, config) {
-                return refuse(reply, error);
+            match admit_settings(pipeline, state, *partition, config) {
+                Ok(admitted) => *config = admitted,
+                Err(error) => return refuse(reply, error),
             }
+            state.partitions.start_configuring(*partition, *config);
         }
         Control::Joint { .. } => {}
     }
-    formed.controls.push((control, reply));
+    formed.controls.push((*control, reply));
 }

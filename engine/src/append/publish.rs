@@ -221,6 +221,7 @@ impl Committer {
                 *partition
             }
             Control::Configure { partition, config } => {
+                state.partitions.end_configuring(*partition);
                 state.configure(*partition, *config, self.core.reactor.wall_ms());
                 if !planted(Planted::SettingsNotInManifest) {
                     state.catalog.push(Change::Configured { partition: *partition, config: *config });

@@ -1,10 +1,16 @@
 //! The stored form of a partition's name and settings, shared by the WAL and the manifest.
 
-use crate::config::{PartitionConfig, Retention, Stated};
-use crate::wire::{Fields, Malformed};
+use std::ops::Range;
 
-/// How many of the stated settings come before those of tiered storage.
-const STATED_LOCAL: usize = 4;
+use crate::config::stated::{COUNT, COUNT_0_2_0, Statement, default_number};
+use crate::config::{PartitionConfig, Retention};
+use crate::wire::{Fields, HISTORY_VERSION, Malformed, NEWEST_VERSION};
+
+/// The two groups of settings in which release 0.2.0 stored a statement, with defaults for the omitted ones.
+const STATED_LOCAL: Range<usize> = 0..4;
+const STATED_STORE: Range<usize> = 4..COUNT_0_2_0;
+/// The longest stored form: two bytes of flags, eight numbers, and a statement of every setting.
+pub(crate) const SETTINGS_BYTES_MAX: usize = 2 + 8 * 8 + 2 + COUNT * 8;
 
 /// Reads a partition's name.
 ///
@@ -21,22 +27,23 @@ pub fn read_name(fields: &mut Fields<'_>) -> Result<String, Malformed> {
 
 /// The second byte of flags. It is stored only if it is not 0.
 fn more_flags(config: &PartitionConfig) -> u8 {
-    let (stated, nothing) = (config.stated.0, Stated::default().0);
+    let last = &config.stated.last;
+    let has_group = |mut group: Range<usize>| !last.is_current && group.any(|at| last.get(at).is_some());
     u8::from(config.expire_by_timestamp)
-        | u8::from(stated[..STATED_LOCAL] != nothing[..STATED_LOCAL]) << 1
+        | u8::from(has_group(STATED_LOCAL)) << 1
         | u8::from(config.store_retention.bytes_max.is_some()) << 2
         | u8::from(config.store_retention.age_max_ms.is_some()) << 3
-        | u8::from(stated[STATED_LOCAL..] != nothing[STATED_LOCAL..]) << 4
+        | u8::from(has_group(STATED_STORE)) << 4
+        | u8::from(last.is_current) << 5
 }
 
-/// Whether the stored form of these settings needs format version 3.
-pub(crate) fn needs_version_3(config: &PartitionConfig) -> bool {
-    more_flags(config) != 0
-}
-
-/// The most bytes that version 3 adds to these settings.
-pub(crate) fn more_bytes_max(config: &PartitionConfig) -> usize {
-    if needs_version_3(config) { 1 + size_of::<Stated>() + 2 * size_of::<u64>() } else { 0 }
+/// The first format version that can store these settings.
+pub(crate) fn format_version(config: &PartitionConfig) -> u8 {
+    match more_flags(config) {
+        0 => 1,
+        _ if config.stated.last.is_current => NEWEST_VERSION,
+        _ => HISTORY_VERSION,
+    }
 }
 
 /// Appends a partition's settings.
@@ -47,8 +54,9 @@ pub(crate) fn more_bytes_max(config: &PartitionConfig) -> usize {
 ///             [bytes_max:u64] [age_max_ms:u64] tombstone_age_ms:u64
 ///             [compact_lag_ms:u64] [segment_age_max_ms:u64] [segment_bytes_max:u64]
 ///             [more:u8 (1 expire by timestamp, 2 stated, 4 store bytes, 8 store age,
-///                       16 stated for the store)]
+///                       16 stated for the store, 32 statement)]
 ///             [stated:4*u64] [store_bytes_max:u64] [store_age_max_ms:u64] [stated_store:3*u64]
+///             [statement: settings:u16, and a u64 for each of its bits]
 /// ```
 /// A bracketed field is present only if its flag is set. Booleans are stored only as flags. A
 /// build rejects flags that it does not know.
@@ -60,15 +68,36 @@ pub fn push_settings(out: &mut Vec<u8>, config: &PartitionConfig) {
     let given = before.iter().chain(&behind).zip(1..);
     let flags =
         given.fold(u8::from(config.compact), |flags, (field, bit)| flags | u8::from(field.is_some()) << bit);
-    out.push(flags | u8::from(config.tiered) << 6 | u8::from(needs_version_3(config)) << 7);
+    let more = more_flags(config);
+    out.push(flags | u8::from(config.tiered) << 6 | u8::from(more != 0) << 7);
     let fields = before.into_iter().flatten().chain([config.tombstone_age_ms]);
     fields.chain(behind.into_iter().flatten()).for_each(|field| out.extend_from_slice(&field.to_le_bytes()));
-    let (more, (local, store)) = (more_flags(config), config.stated.0.split_at(STATED_LOCAL));
     out.extend(Some(more).filter(|more| *more != 0));
-    let Retention { bytes_max, age_max_ms } = &config.store_retention;
-    let groups = [(2, local), (4, bytes_max.as_slice()), (8, age_max_ms.as_slice()), (16, store)];
-    let fields = groups.into_iter().filter(|(flag, _)| more & flag != 0).flat_map(|(_, fields)| fields);
-    out.extend(fields.flat_map(|field| field.to_le_bytes()));
+    let last = &config.stated.last;
+    let group = |flag: u8, group: Range<usize>| {
+        group.filter(move |_| more & flag != 0).map(|at| last.get(at).unwrap_or_else(|| default_number(at)))
+    };
+    let Retention { bytes_max, age_max_ms } = config.store_retention;
+    let fields = group(2, STATED_LOCAL).chain(bytes_max).chain(age_max_ms).chain(group(16, STATED_STORE));
+    out.extend(fields.flat_map(u64::to_le_bytes));
+    if last.is_current {
+        let known: u16 = (0..COUNT).map(|at| u16::from(last.get(at).is_some()) << at).sum();
+        out.extend(known.to_le_bytes());
+        out.extend((0..COUNT).filter_map(|at| last.get(at)).flat_map(u64::to_le_bytes));
+    }
+}
+
+fn read_statement(fields: &mut Fields<'_>) -> Result<Statement, Malformed> {
+    let known = fields.u16("settings statement")?;
+    if known >> COUNT != 0 {
+        return Err(Malformed::Impossible { field: "settings statement", value: known.into() });
+    }
+    let mut statement = Statement::default();
+    statement.is_current = true;
+    for at in (0..COUNT).filter(|at| known & 1 << at != 0) {
+        statement.set(at, fields.u64("settings statement")?);
+    }
+    Ok(statement)
 }
 
 /// Reads what [`push_settings`] wrote.
@@ -98,14 +127,18 @@ pub fn read_settings(fields: &mut Fields<'_>) -> Result<PartitionConfig, Malform
     let more = fields.u8("settings flags")?;
     config.expire_by_timestamp = more & 1 != 0;
     let mut given = |flag: u8, field| (more & flag != 0).then(|| fields.u64(field)).transpose();
-    let (local, store) = config.stated.0.split_at_mut(STATED_LOCAL);
-    for limit in local {
-        *limit = given(2, "settings stated")?.unwrap_or(*limit);
+    for at in STATED_LOCAL {
+        let number = given(2, "settings stated")?.filter(|it| *it != default_number(at));
+        number.inspect(|number| config.stated.last.set(at, *number));
     }
     config.store_retention.bytes_max = given(4, "settings store_bytes_max")?;
     config.store_retention.age_max_ms = given(8, "settings store_age_max_ms")?;
-    for limit in store {
-        *limit = given(16, "settings stated_store")?.unwrap_or(*limit);
+    for at in STATED_STORE {
+        let number = given(16, "settings stated_store")?.filter(|it| *it != default_number(at));
+        number.inspect(|number| config.stated.last.set(at, *number));
+    }
+    if more & 32 != 0 {
+        config.stated.last = read_statement(fields)?;
     }
     if more == 0 || more != more_flags(&config) {
         return Err(Malformed::Impossible { field: "settings flags", value: u64::from(more) << 8 | 128 });

@@ -27,14 +27,21 @@ pub struct Retention {
     pub age_max_ms: Option<u64>,
 }
 
-/// A partition's settings.
+/// A partition's settings. What they state is applied, and what they omit stays.
+///
+/// A field is stated if it differs from its default. A `with_` method states any value, and so turns a
+/// setting off again. The settings in a [`PartitionInfo`](crate::PartitionInfo) state every field.
 ///
 /// ```
 /// # use thalweg::*;
 /// # let engine = Engine::open_in_memory(Config::small("unused"))?;
 /// let mut config = PartitionConfig::default();
 /// config.compact = true; // keeps the last record of each key
-/// engine.create("prices", config)?;
+/// config.retention.bytes_max = Some(1 << 30);
+/// let prices = engine.open_or_create("prices", config)?;
+///
+/// prices.configure(PartitionConfig::default().with_retention_bytes_max(None)).wait()?;
+/// assert!(prices.info().wait()?.config.compact);
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -75,8 +82,7 @@ pub struct PartitionConfig {
     /// turn this back on for a compacted partition: trims and retention may have removed tombstones since.
     /// A log with a store refuses to turn it off while some records are only there. Default: false.
     pub tiered: bool,
-    /// The limits of the last [`open_or_create`](crate::Log::open_or_create). The log maintains this field,
-    /// so leave it at its default.
+    /// Which settings are stated. The `with_` methods maintain this field, so leave it at its default.
     #[serde(skip)]
     pub stated: Stated,
 }
@@ -89,7 +95,7 @@ impl PartitionConfig {
 }
 
 /// The default of [`PartitionConfig::tombstone_age_ms`].
-pub(super) const TOMBSTONE_AGE_MS_DEFAULT: u64 = 86_400_000;
+const TOMBSTONE_AGE_MS_DEFAULT: u64 = 86_400_000;
 
 impl Default for PartitionConfig {
     fn default() -> PartitionConfig {

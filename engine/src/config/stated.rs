@@ -1,142 +1,297 @@
-//! What a program's `open_or_create` changes in an existing partition: a pure decision.
+//! Which settings a [`PartitionConfig`] states, and what it therefore changes: pure decisions.
 //!
-//! It only ever keeps more, and only by a limit that the program has changed since it last stated one. So a
-//! restart of the same program does not undo an operator's `configure`.
+//! What is stated is applied, and what is omitted stays. `configure` always applies it. An opening applies a
+//! value only if it differs from the one that the program last stated, which the partition stores. So a
+//! restart does not undo an operator's `configure`.
+//!
+//! Releases before 0.3.0 ignored a stated value that keeps less, and programs may still state such values.
+//! The first statement to a partition of theirs is therefore stored without applying those.
 
-use crate::config::partition::TOMBSTONE_AGE_MS_DEFAULT;
-use crate::config::{PartitionConfig, Retention};
+use std::hash::{Hash, Hasher};
 
-const NAMES: [&str; 7] = [
-    "retention.bytes_max",
-    "retention.age_max_ms",
-    "tombstone_age_ms",
-    "compact_lag_ms",
-    "store_retention.bytes_max",
-    "store_retention.age_max_ms",
-    "tiered",
-];
-const NO_LIMIT: u64 = u64::MAX;
+use crate::config::PartitionConfig;
 
-/// The settings for which a higher value keeps more, as a program has stated them. The default states
-/// nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Stated(pub(crate) [u64; 7]);
+/// The type of a setting.
+trait Value: Copy {
+    /// Its stored form, in which no limit is the highest number.
+    fn number(self) -> u64;
 
-/// What these settings state.
+    /// Its form in the settings of C and Python.
+    fn text(self) -> String;
+}
+
+impl Value for Option<u64> {
+    fn number(self) -> u64 {
+        self.unwrap_or(u64::MAX)
+    }
+
+    fn text(self) -> String {
+        self.map_or_else(|| "null".to_owned(), u64::text)
+    }
+}
+
+impl Value for u64 {
+    fn number(self) -> u64 {
+        self
+    }
+
+    fn text(self) -> String {
+        self.to_string()
+    }
+}
+
+impl Value for bool {
+    fn number(self) -> u64 {
+        self.into()
+    }
+
+    fn text(self) -> String {
+        self.to_string()
+    }
+}
+
+/// One setting of a partition.
+struct Setting {
+    name: &'static str,
+    /// Whether a lower number keeps less. Otherwise a higher one does.
+    lower_keeps_less: bool,
+    number: fn(&PartitionConfig) -> u64,
+    differs: fn(&PartitionConfig, &PartitionConfig) -> bool,
+    copy: fn(from: &PartitionConfig, to: &mut PartitionConfig),
+    text: fn(&PartitionConfig) -> String,
+}
+
+impl Setting {
+    fn keeps_less(&self, config: &PartitionConfig, than: &PartitionConfig) -> bool {
+        let (number, other) = ((self.number)(config), (self.number)(than));
+        if self.lower_keeps_less { number < other } else { number > other }
+    }
+}
+
+/// Defines [`SETTINGS`], and the method that states each of them.
+macro_rules! settings {
+    ($($method:ident($type:ty): $first:ident $(.$second:ident)?, $lower_keeps_less:literal;)*) => {
+        /// All settings, in their stored order.
+        const SETTINGS: [Setting; COUNT] = [$(Setting {
+            name: concat!(stringify!($first) $(, ".", stringify!($second))?),
+            lower_keeps_less: $lower_keeps_less,
+            number: |config| config.$first$(.$second)?.number(),
+            differs: |one, other| one.$first$(.$second)? != other.$first$(.$second)?,
+            copy: |from, to| to.$first$(.$second)? = from.$first$(.$second)?,
+            text: |config| config.$first$(.$second)?.text(),
+        }),*];
+
+        impl PartitionConfig {$(
+            #[doc = concat!("States `", stringify!($first), $(".", stringify!($second),)? "`.")]
+            #[must_use]
+            pub fn $method(mut self, value: $type) -> PartitionConfig {
+                self.$first$(.$second)? = value;
+                stating(self, [concat!(stringify!($first) $(, ".", stringify!($second))?)])
+            }
+        )*}
+    };
+}
+
+/// The number of settings.
+pub(super) const COUNT: usize = 11;
+/// How many of them the statements of release 0.2.0 have.
+pub(super) const COUNT_0_2_0: usize = 7;
+const _: () = assert!(COUNT <= u16::BITS as usize);
+
+settings! {
+    with_retention_bytes_max(Option<u64>): retention.bytes_max, true;
+    with_retention_age_max_ms(Option<u64>): retention.age_max_ms, true;
+    with_tombstone_age_ms(u64): tombstone_age_ms, true;
+    with_compact_lag_ms(u64): compact_lag_ms, true;
+    with_store_retention_bytes_max(Option<u64>): store_retention.bytes_max, true;
+    with_store_retention_age_max_ms(Option<u64>): store_retention.age_max_ms, true;
+    with_tiered(bool): tiered, true;
+    with_compact(bool): compact, false;
+    with_expire_by_timestamp(bool): expire_by_timestamp, false;
+    with_segment_age_max_ms(Option<u64>): segment_age_max_ms, true;
+    with_segment_bytes_max(Option<u64>): segment_bytes_max, true;
+}
+
+/// What the log notes about a [`PartitionConfig`]: which of its settings are stated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Stated {
+    asked: Asked,
+    /// In a partition's settings, what its program last stated. In a request, the statement of an opening.
+    pub(crate) last: Statement,
+}
+
+/// What a caller has asked for through methods. It is not stored, and does not count in comparisons: settings
+/// with the same values are equal.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+struct Asked {
+    /// The settings that it has named, one bit for each. None if it has only assigned fields.
+    named: Option<u16>,
+    shard: Option<usize>,
+}
+
+impl PartialEq for Asked {
+    fn eq(&self, _: &Asked) -> bool {
+        true
+    }
+}
+
+impl Hash for Asked {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
+/// The values that a program has stated for a partition.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Statement {
+    /// Whether the program has made it under the present rule. Otherwise it is empty, or from release 0.2.0.
+    pub is_current: bool,
+    /// The settings that have a value, one bit for each.
+    known: u16,
+    numbers: [u64; COUNT],
+}
+
+impl Statement {
+    /// The value of a setting, by its place in the stored order.
+    #[must_use]
+    pub fn get(&self, at: usize) -> Option<u64> {
+        (self.known & 1 << at != 0).then(|| self.numbers[at])
+    }
+
+    pub(super) fn set(&mut self, at: usize, number: u64) {
+        self.known |= 1 << at;
+        self.numbers[at] = number;
+    }
+}
+
+/// The stored form of a setting's default.
+pub(super) fn default_number(at: usize) -> u64 {
+    (SETTINGS[at].number)(&PartitionConfig::default())
+}
+
+/// These settings, which also state those of the given names. Other names are ignored.
 #[must_use]
-pub fn stated_of(config: &PartitionConfig) -> Stated {
-    Stated::of(config)
+pub fn stating<'a>(mut config: PartitionConfig, names: impl IntoIterator<Item = &'a str>) -> PartitionConfig {
+    let places = names.into_iter().filter_map(|name| SETTINGS.iter().position(|it| it.name == name));
+    let named = config.stated.asked.named.unwrap_or(0);
+    config.stated.asked.named = Some(places.fold(named, |named, at| named | 1 << at));
+    config
 }
 
-/// The limits that a partition's settings remember, in their stored order.
+/// What a partition with these stored settings remembers of its program's statements.
 #[must_use]
-pub fn stated_limits(config: &PartitionConfig) -> [u64; 7] {
-    config.stated.0
+pub fn last_statement(config: &PartitionConfig) -> Statement {
+    config.stated.last
 }
 
-impl Default for Stated {
-    fn default() -> Stated {
-        Stated([NO_LIMIT, NO_LIMIT, TOMBSTONE_AGE_MS_DEFAULT, 0, NO_LIMIT, NO_LIMIT, 0])
+/// These settings as a new partition stores them, or as release 0.2.0 did unless `is_current`.
+#[must_use]
+pub fn with_own_statement(config: PartitionConfig, is_current: bool) -> PartitionConfig {
+    let mut config = config.for_opening();
+    if !is_current {
+        let current = std::mem::take(&mut config.stated.last);
+        let numbers = (0..COUNT_0_2_0).filter_map(|at| Some((at, current.get(at)?)));
+        numbers.for_each(|(at, number)| config.stated.last.set(at, number));
     }
+    config
 }
 
-impl Stated {
-    pub(crate) fn of(config: &PartitionConfig) -> Stated {
-        let limits = |it: Retention| [it.bytes_max, it.age_max_ms].map(|it| it.unwrap_or(NO_LIMIT));
-        let [[bytes, age], [all_bytes, all_age]] = [config.retention, config.store_retention].map(limits);
-        let PartitionConfig { tombstone_age_ms, compact_lag_ms, tiered, .. } = *config;
-        Stated([bytes, age, tombstone_age_ms, compact_lag_ms, all_bytes, all_age, tiered.into()])
+/// The stated settings that differ from `present`, as `name=value`.
+#[must_use]
+pub fn unapplied(stated: &PartitionConfig, present: &PartitionConfig) -> Vec<String> {
+    stated.shown_if(|setting| (setting.differs)(stated, present))
+}
+
+impl PartitionConfig {
+    /// States every setting, so that [`configure`](crate::Partition::configure) replaces them all.
+    #[must_use]
+    pub fn with_all_stated(mut self) -> PartitionConfig {
+        self.stated.asked.named = Some(u16::MAX);
+        self
     }
 
-    pub(crate) fn is_nothing(self) -> bool {
-        self == Stated::default()
+    /// Chooses the shard of a new partition, counted from 0. By default, it is the one with the fewest
+    /// partitions. A partition never moves, so a call that finds it on another shard fails.
+    #[must_use]
+    pub fn with_shard(mut self, shard: usize) -> PartitionConfig {
+        self.stated.asked.shard = Some(shard);
+        self
     }
 
-    /// The settings of a partition after this statement.
-    pub(crate) fn apply(self, mut config: PartitionConfig) -> PartitionConfig {
-        let (present, last, omitted) = (Stated::of(&config).0, config.stated.0, Stated::default().0);
-        let is_new = |at: usize| ![last[at], omitted[at]].contains(&self.0[at]);
-        let raised = |at: usize| Some(self.0[at]).filter(|it| is_new(at) && *it > present[at]);
-        config.retention.bytes_max = raised(0).or(config.retention.bytes_max);
-        config.retention.age_max_ms = raised(1).or(config.retention.age_max_ms);
-        config.tombstone_age_ms = raised(2).unwrap_or(config.tombstone_age_ms);
-        config.compact_lag_ms = raised(3).unwrap_or(config.compact_lag_ms);
-        // Until it is tiered, a partition keeps in all what it keeps on disk.
-        let starts_tiering = raised(6).is_some();
-        let in_all = |at: usize, on_disk: usize| {
-            let keeps_as_much = starts_tiering && is_new(at) && self.0[at] >= present[on_disk];
-            raised(at).or((keeps_as_much && present[at] == NO_LIMIT).then_some(self.0[at]))
+    pub(crate) fn shard(&self) -> Option<usize> {
+        self.stated.asked.shard
+    }
+
+    fn stated_settings(&self) -> impl Iterator<Item = (usize, &'static Setting)> {
+        let is_named = |at: usize| self.stated.asked.named.is_some_and(|named| named & 1 << at != 0);
+        let is_set = |setting: &Setting| (setting.differs)(self, &PartitionConfig::default());
+        SETTINGS.iter().enumerate().filter(move |(at, setting)| is_named(*at) || is_set(setting))
+    }
+
+    pub(crate) fn states_nothing(&self) -> bool {
+        self.stated_settings().next().is_none()
+    }
+
+    /// The request with which a program creates or opens a partition.
+    pub(crate) fn for_opening(mut self) -> PartitionConfig {
+        let mut statement = Statement { is_current: true, ..Statement::default() };
+        self.stated_settings().for_each(|(at, setting)| statement.set(at, (setting.number)(&self)));
+        self.stated.last = statement;
+        self
+    }
+
+    /// The request with which `configure` changes a partition, or its settings without a statement.
+    pub(crate) fn without_statement(mut self) -> PartitionConfig {
+        self.stated.last = Statement::default();
+        self
+    }
+
+    /// The values alone, as callers see those of a partition. They state every setting, so that a caller can
+    /// assign a default to any of them.
+    pub(crate) fn values(&self) -> PartitionConfig {
+        PartitionConfig { stated: Stated::default(), ..*self }.with_all_stated()
+    }
+
+    /// A partition's settings after a request from `configure`, or [from an opening](Self::for_opening).
+    pub(crate) fn after(&self, request: &PartitionConfig) -> PartitionConfig {
+        let (last, is_opening) = (self.stated.last, request.stated.last.is_current);
+        let mut next = *self;
+        for (at, setting) in request.stated_settings() {
+            let number = (setting.number)(request);
+            let is_withheld = !last.is_current && setting.keeps_less(request, self);
+            if !is_opening || (last.get(at) != Some(number) && !is_withheld) {
+                (setting.copy)(request, &mut next);
+            }
+            if is_opening {
+                next.stated.last.set(at, number);
+            }
+        }
+        next.stated.last.is_current |= is_opening;
+        next
+    }
+
+    /// The stated settings that keep less than `present`, as `name=value`.
+    pub(crate) fn keeping_less(&self, present: &PartitionConfig) -> Vec<String> {
+        self.shown_if(|setting| setting.keeps_less(self, present))
+    }
+
+    fn shown_if(&self, is_wanted: impl Fn(&Setting) -> bool) -> Vec<String> {
+        let wanted = self.stated_settings().filter(|(_, setting)| is_wanted(setting));
+        wanted.map(|(_, setting)| format!("{}={}", setting.name, (setting.text)(self))).collect()
+    }
+
+    /// A setting that a caller of `configure` may have meant to reset: a field at its default looks the same
+    /// whether it was assigned or omitted. Keeping the setting is no safe answer if it deletes records, or if
+    /// the call would then do nothing.
+    pub(crate) fn unclear_setting(&self, present: &PartitionConfig) -> Option<&'static str> {
+        if self.stated.asked.named.is_some() || self.stated.last.is_current {
+            return None;
+        }
+        let next = present.after(self);
+        let is_unclear = |it: &&Setting| {
+            it.keeps_less(&next, self) || (self.states_nothing() && (it.differs)(&next, self))
         };
-        config.store_retention.bytes_max = in_all(4, 0).or(config.store_retention.bytes_max);
-        config.store_retention.age_max_ms = in_all(5, 1).or(config.store_retention.age_max_ms);
-        PartitionConfig { tiered: config.tiered || starts_tiering, stated: self, ..config }
-    }
-
-    /// The names and values of the stated settings that keep less than `config` does.
-    pub(crate) fn shorter_than(
-        self,
-        config: &PartitionConfig,
-    ) -> impl Iterator<Item = (&'static str, u64)> + use<> {
-        let (present, omitted) = (Stated::of(config).0, Stated::default().0);
-        let is_shorter = move |at: &usize| self.0[*at] < present[*at] && self.0[*at] != omitted[*at];
-        (0..NAMES.len()).filter(is_shorter).map(move |at| (NAMES[at], self.0[at]))
+        SETTINGS.iter().find(is_unclear).map(|setting| setting.name)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn keeping(bytes_max: Option<u64>, age_max_ms: Option<u64>) -> PartitionConfig {
-        PartitionConfig { retention: Retention { bytes_max, age_max_ms }, ..PartitionConfig::default() }
-    }
-
-    #[track_caller]
-    fn check(present: PartitionConfig, last: PartitionConfig, now: PartitionConfig, want: PartitionConfig) {
-        let stated = Stated::of(&now);
-        let applied = stated.apply(PartitionConfig { stated: Stated::of(&last), ..present });
-        assert_eq!(applied, PartitionConfig { stated, ..want });
-    }
-
-    #[test]
-    fn only_a_limit_that_is_both_new_and_longer_applies() {
-        let (age, nothing) = (|ms| keeping(None, Some(ms)), PartitionConfig::default());
-        assert!(Stated::of(&nothing).is_nothing());
-        check(age(5), age(5), age(30), age(30));
-        check(age(5), nothing, age(30), age(30));
-        check(age(5), age(30), age(30), age(5));
-        check(age(30), age(30), age(5), age(30));
-        check(keeping(Some(9), Some(5)), age(5), age(30), keeping(Some(9), Some(30)));
-        // Otherwise a change from one kind of limit to the other would leave none.
-        check(age(5), age(5), keeping(Some(9), None), age(5));
-        let patient = PartitionConfig { tombstone_age_ms: u64::MAX, compact_lag_ms: 7, ..nothing };
-        check(nothing, nothing, patient, patient);
-        check(patient, patient, age(5), patient);
-    }
-
-    #[test]
-    fn tiering_starts_and_keeps_at_least_as_much_as_before() {
-        let (local, nothing) = (keeping(None, Some(5)), PartitionConfig::default());
-        let tiered = |bytes_max, age_max_ms| PartitionConfig {
-            tiered: true,
-            store_retention: Retention { bytes_max, age_max_ms },
-            ..local
-        };
-        let (days, forever) = (|age| tiered(None, Some(age)), tiered(None, None));
-        check(local, local, days(30), days(30));
-        check(local, local, days(3), forever);
-        check(local, local, tiered(Some(9), None), forever);
-        check(local, days(30), days(30), local);
-        check(days(30), days(30), days(60), days(60));
-        check(days(30), days(30), days(7), days(30));
-        check(days(30), days(30), forever, days(30));
-        check(forever, nothing, local, forever);
-    }
-
-    #[test]
-    fn a_shorter_limit_is_named_unless_it_is_omitted() {
-        let present = PartitionConfig { compact_lag_ms: 7, ..keeping(Some(9), None) };
-        let shorter = Vec::from_iter(Stated::of(&keeping(None, Some(5))).shorter_than(&present));
-        assert_eq!(shorter, [("retention.age_max_ms", 5)]);
-    }
-}
+mod tests;

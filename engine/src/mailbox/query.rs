@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
-use crate::config::{PartitionConfig, Stated};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::backup::{Pins, ShardImage};
@@ -41,7 +41,7 @@ pub(crate) enum QueryRequest {
     Answer(PartitionId, Box<Found>, Arc<Slot<Result<Found, FetchError>>>),
     Trigger(PartitionId, CompactionTrigger, Arc<Slot<Option<()>>>),
     /// Queues the change of settings that a program's statement calls for, if there is one.
-    Restate(PartitionId, Stated, ControlSlot),
+    Restate(PartitionId, Box<PartitionConfig>, ControlSlot),
     /// Sets a partition's derived state, if one is given. The response is its current derived state.
     Derived(PartitionId, Option<Arc<dyn DerivedState>>, Arc<Slot<Option<Arc<dyn DerivedState>>>>),
     UploadBacklog(Arc<Slot<Option<Vec<UploadBacklog>>>>),
@@ -138,7 +138,7 @@ pub struct PartitionInfo {
     pub id: PartitionId,
     /// Its name.
     pub name: String,
-    /// Its settings.
+    /// Its settings. They state every field, so `configure` applies any value that you assign to one.
     pub config: PartitionConfig,
     /// First offset kept, on disk or in tiered storage. In a log that was opened without its store, this is
     /// `local_start`, and the store may have earlier records.

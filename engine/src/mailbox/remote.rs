@@ -337,7 +337,8 @@ impl RemoteTrim {
     /// Lets the shard trim the disk, once the removal is durable and the shard has the new remote range.
     pub fn finish(mut self) {
         let control = Control::Trim { partition: self.partition, log_start: self.log_start };
-        let request = ControlRequest { control, trim: TrimKind::Local, reply: self.reply.take() };
+        let request =
+            ControlRequest { control: control.into(), trim: TrimKind::Local, reply: self.reply.take() };
         if let Err((request, error)) = self.mailbox.send(Request::Control(request)) {
             request.refuse(error);
         }

@@ -162,7 +162,8 @@ pub(crate) enum TrimKind {
 
 /// A request to change the partition table.
 pub(crate) struct ControlRequest {
-    pub control: Control,
+    /// Settings are large, and would make every request so.
+    pub control: Box<Control>,
     /// Other changes than a trim ignore it.
     pub trim: TrimKind,
     pub reply: Option<ControlReply>,
@@ -266,6 +267,40 @@ pub enum ControlError {
     /// The settings have a `store_retention`, but are not `tiered`.
     #[error("store_retention needs `tiered`: without it, no record reaches the object store")]
     NotTiered,
+    /// The settings for `configure` were built from fields alone, and leave a setting at its default that the
+    /// partition has. Releases before 0.3.0 reset it, so the call does not guess.
+    #[error(
+        "partition {partition} has set {setting}, and it is unclear whether to keep that or to reset it: \
+         state each change with a `with_` method of `PartitionConfig`, or call `with_all_stated` to replace \
+         all settings"
+    )]
+    #[non_exhaustive]
+    UnclearSetting {
+        /// The partition.
+        partition: PartitionId,
+        /// The setting's name.
+        setting: &'static str,
+    },
+    /// The chosen shard does not exist.
+    #[error("there is no shard {wanted}; the log has {shards}")]
+    #[non_exhaustive]
+    NoSuchShard {
+        /// The chosen shard.
+        wanted: usize,
+        /// The log's number of shards.
+        shards: usize,
+    },
+    /// The partition exists on another shard than the chosen one.
+    #[error("partition {partition} is on shard {found}, and cannot move to shard {wanted}")]
+    #[non_exhaustive]
+    OtherShard {
+        /// The partition.
+        partition: PartitionId,
+        /// The chosen shard.
+        wanted: usize,
+        /// The partition's shard.
+        found: usize,
+    },
     /// The shard has as many partitions as `limits.partitions_max` allows.
     #[error("the shard already has {0} partitions; delete some or raise limits.partitions_max")]
     TooMany(u32),

@@ -230,8 +230,11 @@ pub(super) async fn request_trims(core: &Core, due: &[(PartitionId, Offset)]) {
 fn request_trim(reactor: &Reactor, state: &StateCell, partition: PartitionId, log_start: Offset) -> TrimSlot {
     let slot = Arc::new(Slot::new());
     let control = Control::Trim { partition, log_start };
-    let arrival =
-        Arrival::Control(ControlRequest { control, trim: TrimKind::Local, reply: Some(slot.clone().into()) });
+    let arrival = Arrival::Control(ControlRequest {
+        control: control.into(),
+        trim: TrimKind::Local,
+        reply: Some(slot.clone().into()),
+    });
     let mut state = state.borrow_mut();
     state.arrival_bytes += arrival.bytes_max();
     state.arrivals.push_back(Queued { arrival, since: reactor.now() });

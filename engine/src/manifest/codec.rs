@@ -16,7 +16,7 @@
 //!
 //! Source: `docs/internals/format.md`, "Manifest"; golden bytes in `tests/golden`.
 
-use crate::config::codec::{needs_version_3, push_settings, read_name, read_settings};
+use crate::config::codec::{format_version, push_settings, read_name, read_settings};
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, ShardId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentKind, SegmentMeta};
 use crate::manifest::history::History;
@@ -163,17 +163,13 @@ fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
 
 /// The lowest version that has all these changes.
 fn version_of(changes: &[Change], replicas: &[ReplicaChange]) -> u8 {
-    let is_version_3 = |change: &Change| match change {
-        Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => {
-            needs_version_3(config)
-        }
-        change => matches!(change, Change::History(_) | Change::TombstonesDropped { .. }),
+    let version = |change: &Change| match change {
+        Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => format_version(config),
+        Change::History(_) | Change::TombstonesDropped { .. } => HISTORY_VERSION,
+        _ => EDIT_MAGIC[7],
     };
-    match changes.iter().any(is_version_3) {
-        true => HISTORY_VERSION,
-        false if replicas.is_empty() => EDIT_MAGIC[7],
-        false => REPLICA_VERSION,
-    }
+    let least = if replicas.is_empty() { EDIT_MAGIC[7] } else { REPLICA_VERSION };
+    changes.iter().map(version).fold(least, u8::max)
 }
 
 /// Encodes an edit; returns its bytes, unpadded, and its checksum.

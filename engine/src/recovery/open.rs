@@ -53,7 +53,8 @@ pub enum OpenError {
     /// The directory was created with a different number of shards.
     #[error(
         "shards={wanted}: {path} was created with {found} shards, which can't be changed; leave \
-     `shards` unset"
+         `shards` unset{}",
+        if *.wanted == 1 { ", and in a program open an `Engine`: an `OwnedShard` has one shard" } else { "" }
     )]
     Shards {
         /// The directory.

@@ -3,8 +3,8 @@
 use std::rc::Rc;
 
 use crate::append::committer::Committer;
+use crate::config::PartitionConfig;
 use crate::config::trigger::CompactionTrigger;
-use crate::config::{PartitionConfig, Stated};
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::query::{PartitionInfo, QueryRequest, ReplyGuard};
@@ -55,7 +55,7 @@ pub(crate) fn serve_query(core: &Rc<Core>, committer: &mut Committer, request: Q
         QueryRequest::TombstonesDropped(id, end, slot) => record_dropped(core, id, end, ReplyGuard(slot)),
         QueryRequest::Answer(id, found, slot) => pass_answer(core, id, *found, &slot),
         QueryRequest::Trigger(id, trigger, slot) => slot.fill(set_trigger(&core.state, id, trigger)),
-        QueryRequest::Restate(id, stated, slot) => restate(core, id, stated, slot),
+        QueryRequest::Restate(id, stated, slot) => restate(core, id, *stated, slot),
         QueryRequest::Derived(id, given, slot) => {
             let mut state = core.state_mut();
             match given {
@@ -108,27 +108,36 @@ fn set_trigger(state: &StateCell, id: PartitionId, trigger: CompactionTrigger) -
 }
 
 /// It is a query because it usually changes nothing, and then must not wait for the disk.
-fn restate(core: &Core, id: PartitionId, stated: Stated, slot: ControlSlot) {
+fn restate(core: &Core, id: PartitionId, stated: PartitionConfig, slot: ControlSlot) {
     let state = &mut *core.state_mut();
     let Some(partition) = state.partitions.get_open(id) else {
         return slot.fill(Err(AppendError::NoSuchPartition(id).into()));
     };
-    for (setting, value) in stated.shorter_than(&stated.apply(*partition.config)) {
+    let next = partition.config.after(&stated);
+    let unapplied = stated.keeping_less(&next);
+    if !unapplied.is_empty() {
         tracing::warn!(
             partition = &*partition.name,
-            setting,
-            value,
-            "the partition keeps more than open_or_create asks for; use `configure` to keep less"
+            settings = unapplied.join(" "),
+            "the partition keeps more than the program states, because it is from an earlier release or was \
+             configured since; to apply these settings, pass them to `configure` or `thalweg log configure`"
         );
     }
-    if stated == partition.config.stated || core.is_read_only {
+    if next == *partition.config || core.is_read_only {
         return slot.fill(Ok(id));
     }
     if let Some(error) = state.halt_error() {
         return slot.fill(Err(error.into()));
     }
-    let control = Control::Configure { partition: id, config: stated.apply(*partition.config) };
-    let request = ControlRequest { control, trim: TrimKind::Local, reply: Some(slot.into()) };
+    // A full disk must not refuse an opening that has only its statement to store.
+    let reply = if next.values() == partition.config.values() {
+        slot.fill(Ok(id));
+        None
+    } else {
+        Some(slot.into())
+    };
+    let control = Box::new(Control::Configure { partition: id, config: stated });
+    let request = ControlRequest { control, trim: TrimKind::Local, reply };
     state.queue(Arrival::Control(request), core.reactor.now());
 }
 
@@ -146,7 +155,7 @@ pub(crate) fn describe(state: &StateCell, id: PartitionId) -> Option<PartitionIn
     Some(PartitionInfo {
         id,
         name: partition.name.to_string(),
-        config: PartitionConfig { stated: Stated::default(), ..*partition.config },
+        config: partition.config.values(),
         log_start: state.first_offset(id, partition),
         local_start: partition.log_start,
         flushed: partition.flushed,

@@ -199,6 +199,15 @@ pub(crate) struct Partitions {
     ids: BTreeSet<PartitionId>,
     /// The distinct configurations. There are few, so partitions share them.
     configs: FxHashSet<Arc<PartitionConfig>>,
+    configuring: FxHashMap<PartitionId, Configuring>,
+}
+
+/// A partition's changes of settings that are admitted, and not durable yet.
+#[derive(Default)]
+struct Configuring {
+    changes: usize,
+    /// The settings after the last of them.
+    config: PartitionConfig,
 }
 
 impl Partitions {
@@ -258,6 +267,25 @@ impl Partitions {
         let config = self.share(config);
         self.ids.insert(id);
         self.by_id.insert(id, Partition::new(name, config, log_start));
+    }
+
+    /// The settings that a further change must build on, if an earlier one is in flight.
+    pub(crate) fn config_in_flight(&self, id: PartitionId) -> Option<&PartitionConfig> {
+        self.configuring.get(&id).map(|it| &it.config)
+    }
+
+    pub(crate) fn start_configuring(&mut self, id: PartitionId, config: PartitionConfig) {
+        let configuring = self.configuring.entry(id).or_default();
+        configuring.changes += 1;
+        configuring.config = config;
+    }
+
+    pub(crate) fn end_configuring(&mut self, id: PartitionId) {
+        let configuring = self.configuring.get_mut(&id).expect("a durable change was admitted before");
+        configuring.changes -= 1;
+        if configuring.changes == 0 {
+            self.configuring.remove(&id);
+        }
     }
 
     pub(crate) fn configure(&mut self, id: PartitionId, config: PartitionConfig) {

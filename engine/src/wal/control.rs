@@ -14,11 +14,11 @@
 //! A *joint* change starts a commit group that holds one shard's part of a cross-shard atomic append.
 
 use crate::config::PartitionConfig;
-use crate::config::codec::{more_bytes_max, needs_version_3};
+use crate::config::codec::{SETTINGS_BYTES_MAX, format_version};
 pub use crate::config::codec::{push_settings, read_name, read_settings};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, ShardId};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind};
-use crate::wire::{Fields, HISTORY_VERSION, Malformed, push_prefixed, push_uvarint};
+use crate::wire::{Fields, Malformed, push_prefixed, push_uvarint};
 
 /// One change to the partition table.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,8 +60,8 @@ pub enum Control {
     },
 }
 
-/// An upper bound on the size of the kind byte and of settings with every field present.
-const FIXED_BYTES_MAX: usize = 64;
+/// An upper bound on the size of the kind byte and of a number.
+const FIXED_BYTES_MAX: usize = 16;
 const VARINT_BYTES_MAX: usize = 10;
 /// The most shards that an atomic append may name. Bounds what a decoder allocates.
 const SHARDS_MAX: u64 = 1 << 16;
@@ -129,8 +129,9 @@ impl Control {
     #[must_use]
     pub fn encoded_len_max(&self) -> usize {
         let variable = match self {
-            Control::Create { name, config, .. } => name.len() + VARINT_BYTES_MAX + more_bytes_max(config),
-            Control::Configure { config, .. } => more_bytes_max(config),
+            Control::Create { name, .. } => name.len() + VARINT_BYTES_MAX + SETTINGS_BYTES_MAX,
+            // The shard adds the partition's other settings to those of a request.
+            Control::Configure { .. } => SETTINGS_BYTES_MAX,
             Control::Joint { shards, .. } => (shards.len() + 1) * VARINT_BYTES_MAX,
             Control::Delete { .. } | Control::Trim { .. } => 0,
         };
@@ -140,9 +141,7 @@ impl Control {
     /// The first format version that can store the change.
     pub(crate) fn format_version(&self) -> u8 {
         match self {
-            Control::Create { config, .. } | Control::Configure { config, .. } if needs_version_3(config) => {
-                HISTORY_VERSION
-            }
+            Control::Create { config, .. } | Control::Configure { config, .. } => format_version(config),
             _ => 1,
         }
     }
@@ -197,6 +196,7 @@ impl Control {
 mod tests {
     use super::*;
     use crate::config::Retention;
+    use crate::config::stated::with_own_statement;
     use crate::record::check_batch;
 
     #[track_caller]
@@ -218,8 +218,7 @@ mod tests {
             ..PartitionConfig::default()
         };
         check(Control::Create { partition: PartitionId(1), config, name: "größe".into() });
-        let stated = crate::config::Stated::of(&config);
-        let config = PartitionConfig { expire_by_timestamp: true, stated, ..config };
+        let config = config.with_expire_by_timestamp(true).with_all_stated().for_opening();
         check(Control::Configure { partition: PartitionId(1), config });
         check(Control::Delete { partition: PartitionId(2) });
         check(Control::Trim { partition: PartitionId(3), log_start: Offset(u64::MAX) });
@@ -248,12 +247,14 @@ mod tests {
         assert_eq!(len(&config), 49, "a flag by itself");
         config.expire_by_timestamp = true;
         assert_eq!(len(&config), 50);
-        config.stated = crate::config::Stated::of(&config);
+        config = with_own_statement(config, false);
         assert_eq!(len(&config), 106);
         config.store_retention = Retention { bytes_max: Some(10), age_max_ms: Some(11) };
         assert_eq!(len(&config), 122);
-        config.stated = crate::config::Stated::of(&PartitionConfig { tiered: true, ..Default::default() });
+        config.stated = with_own_statement(PartitionConfig::default().with_tiered(true), false).stated;
         assert_eq!(len(&config), 90);
+        assert_eq!(len(&config.with_all_stated().for_opening()), SETTINGS_BYTES_MAX);
+        assert_eq!(len(&PartitionConfig::default().for_opening()), 12);
         assert!(read_settings(&mut Fields::new(&[128; 99])).is_err(), "a flag nobody knows yet");
     }
 }

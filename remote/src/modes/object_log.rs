@@ -23,7 +23,7 @@ use super::{
 };
 use crate::mutex::lock;
 use crate::store::{ObjectStore, RetryConfig};
-use crate::tier::TierConfig;
+use crate::tier::{KeyCompaction, TierConfig};
 use crate::wal::{WalError, WalLimits};
 
 /// Its own folders keep a log apart from a broker that has the same store.
@@ -76,9 +76,22 @@ struct Entry {
     id: u64,
     mode: StorageMode,
     retention: Retention,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    expire_by_timestamp: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    compaction: Option<KeyCompaction>,
 }
 
 impl Entry {
+    /// The options with which the log opens the partition before the program does.
+    fn options(&self) -> PartitionOptions {
+        let stated = PartitionOptions::new(self.mode)
+            .with_retention(self.retention)
+            .with_expire_by_timestamp(self.expire_by_timestamp)
+            .with_compaction(self.compaction);
+        stated.or(&stated)
+    }
+
     fn needs_clock(&self) -> bool {
         self.mode == StorageMode::Diskless && self.retention.age_max_ms.is_some()
     }
@@ -185,9 +198,7 @@ impl ObjectLog {
         // Before any retention is registered.
         object_clock::resume(&storage, &table, expires);
         for (name, Known { entry, .. }) in &partitions {
-            let options =
-                PartitionOptions { retention: entry.retention, ..PartitionOptions::new(entry.mode) };
-            storage.register(&entry.stored_name(name), &options);
+            storage.register(&entry.stored_name(name), &entry.options());
         }
         storage.set_complete();
         let inner = Inner { table, partitions: partitions.into(), changing: Default::default(), timeout };
@@ -206,9 +217,7 @@ impl ObjectLog {
             let usable = all.iter().filter(|(_, entry)| has_disk || entry.mode == StorageMode::Diskless);
             let (inner, storage) = (&inner, &storage);
             let opening = Vec::from_iter(usable.map(|(name, entry)| async move {
-                let options =
-                    PartitionOptions { retention: entry.retention, ..PartitionOptions::new(entry.mode) };
-                inner.open(storage, name, entry.clone(), &options).await
+                inner.open(storage, name, entry.clone(), &entry.options()).await
             }));
             try_join_all(opening).await?;
             // The objects of the last hybrid partition may still await their deletion.
@@ -221,7 +230,8 @@ impl ObjectLog {
         })
     }
 
-    /// Opens a partition, and creates it if it does not exist. The options apply from now on.
+    /// Opens a partition, and creates it if it does not exist. An existing one takes the options that are
+    /// [stated](PartitionOptions), and keeps the others.
     ///
     /// # Errors
     /// [`WalError::Invalid`] if it exists in another mode, and others.
@@ -234,7 +244,9 @@ impl ObjectLog {
             check(&name, &options, before.as_ref().map(|(entry, _)| entry), has_disk)?;
             let id =
                 before.as_ref().map_or_else(|| uuid::Uuid::new_v4().as_u64_pair().1, |(entry, _)| entry.id);
-            let entry = Entry { id, mode: options.mode, retention: options.retention };
+            let options = options.or(&before.as_ref().map_or(options, |(entry, _)| entry.options()));
+            let PartitionOptions { mode, retention, expire_by_timestamp, compaction, .. } = options;
+            let entry = Entry { id, mode, retention, expire_by_timestamp, compaction };
             if before.as_ref().is_none_or(|(before, _)| *before != entry) {
                 let value = serde_json::to_vec(&entry).expect("an entry serializes to JSON");
                 let mut changes = vec![(format!("{KEYS}{name}"), Some(value.into()))];

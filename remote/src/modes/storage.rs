@@ -359,7 +359,7 @@ impl Storage {
         partition.set_buffer(options.buffer());
         partition.tier().retain(partition.partition().id(), options.retention);
         partition.tier().set_compaction(partition.partition().id(), options.compaction);
-        Ok(partition.partition().configure(options.in_engine()).await.map(drop)?)
+        Ok(options.apply(partition.partition()).await?)
     }
 
     /// Deletes a partition. Its records leave the store in the background.
@@ -450,10 +450,9 @@ async fn open_or_create(
     name: &str,
     options: &PartitionOptions,
 ) -> Result<thalweg::Partition, WalError> {
-    let config = options.in_engine();
-    let Ok(partition) = log.partition(name) else { return Ok(log.start_create(name, config).await?) };
-    if partition.describe().await.is_some_and(|info| info.config != config) {
-        partition.configure(config).await?;
-    }
+    let Ok(partition) = log.partition(name) else {
+        return Ok(log.start_create(name, options.in_engine()).await?);
+    };
+    options.apply(&partition).await?;
     Ok(partition)
 }

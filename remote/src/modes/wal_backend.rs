@@ -8,9 +8,10 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use thalweg::detail::WriteResult;
 use thalweg::internal::PartitionExt;
+use thalweg::internal::stating;
 use thalweg::{
-    AppendOptions, AppendResult, Batch, FetchError, FetchOptions, LeaderEpoch, Offset, Partition, Replica,
-    ReplicaError, Ticket,
+    AppendOptions, AppendResult, Batch, FetchError, FetchOptions, LeaderEpoch, Offset, Partition,
+    PartitionConfig, Replica, ReplicaError, Ticket,
 };
 use tokio::sync::Mutex;
 
@@ -195,8 +196,7 @@ impl WalBackend for Partition {
     fn flush(&self) -> BoxFuture<'_, Result<(), WalError>> {
         Box::pin(async {
             // A change of settings is ordered with the appends, and resolves when it is durable.
-            let config = self.describe().await.ok_or(WalError::Closed)?.config;
-            Ok(self.configure(config).await.map(drop)?)
+            Ok(self.configure(stating(PartitionConfig::default(), [])).await.map(drop)?)
         })
     }
 }

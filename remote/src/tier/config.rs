@@ -142,7 +142,8 @@ pub fn tier_bytes(config: &TierConfig) -> u64 {
 }
 
 /// When a partition is compacted by key in the store. The names in brackets are Kafka's.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct KeyCompaction {
     /// How long readers can see a tombstone, in ms (`delete.retention.ms`). Default: a day.

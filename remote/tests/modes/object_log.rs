@@ -52,6 +52,36 @@ pub(super) fn eventually(what: &str, holds: impl Fn() -> bool) {
 }
 
 #[test]
+fn an_omitted_option_stays_and_a_stated_default_resets_it() {
+    let (bucket, config) = (Memory::default(), config());
+    let run = |options: PartitionOptions| {
+        let log = ObjectLog::open(Arc::new(bucket.clone()), config.clone()).unwrap();
+        log.partition("p", options).wait().unwrap();
+        log.close().unwrap();
+        block_on(async {
+            let mut storage = StorageConfig::new(Arc::new(bucket.clone()));
+            storage.folders[1] = "embedded/diskless".to_owned();
+            storage.engine = config.engine.clone();
+            let table = Table::open(&Storage::new(storage), "partitions").await.unwrap();
+            let entry = String::from_utf8(table.values()["partition/p"].to_vec()).unwrap();
+            entry.split_once(r#""retention":"#).unwrap().1.to_owned()
+        })
+    };
+    let mut options = diskless().with_compaction(Some(Default::default())).with_expire_by_timestamp(true);
+    options.retention.bytes_max = Some(7);
+    let stored = run(options);
+    let want = concat!(
+        r#"{"bytes_max":7,"age_max_ms":null},"expire_by_timestamp":true,"#,
+        r#""compaction":{"tombstone_age_ms":86400000,"lag_ms":0,"dirty_percent_min":50,"#,
+        r#""dirty_age_min_ms":3600000,"dirty_age_max_ms":18446744073709551615}}"#
+    );
+    assert_eq!(stored, want);
+    assert_eq!(run(diskless()), stored);
+    let reset = diskless().with_retention(Default::default()).with_expire_by_timestamp(false);
+    assert_eq!(run(reset.with_compaction(None)), r#"{"bytes_max":null,"age_max_ms":null}}"#);
+}
+
+#[test]
 fn a_second_process_fences_the_first() {
     let bucket = Memory::default();
     let first = open(&bucket);

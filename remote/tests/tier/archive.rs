@@ -242,7 +242,9 @@ fn a_deleted_partitions_records_are_not_its_successors() {
     let p = world.log().create("p", PartitionConfig::default()).unwrap();
     world.fill("p", 0, 40);
     p.trim(Offset(20)).wait().unwrap();
-    p.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }).wait().unwrap();
+    p.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }.with_all_stated())
+        .wait()
+        .unwrap();
     let (view, _) = view_of(&world.folder(), &world.store);
     expect(view.partition("p").unwrap().read(ReadFrom::Earliest), 20..40);
     world.flush();
@@ -375,10 +377,10 @@ fn a_partition_stays_tiered_while_some_records_are_only_in_the_store() {
     let dir = new_folder();
     let engine = embedded(dir.path(), "store");
     let p = offloaded(&engine, "p");
-    let error = p.configure(PartitionConfig::default()).wait().unwrap_err();
+    let error = p.configure(PartitionConfig::default().with_all_stated()).wait().unwrap_err();
     assert_eq!(error, ControlError::OnlyInStore { partition: p.id(), local_start: Offset(2) });
     p.trim(Offset(2)).wait().unwrap();
-    p.configure(PartitionConfig::default()).wait().unwrap();
+    p.configure(PartitionConfig::default().with_all_stated()).wait().unwrap();
 }
 
 #[test]
@@ -417,7 +419,7 @@ fn a_view_reads_the_stored_records_of_a_partition_that_is_no_longer_tiered() {
     world.log().create("p", PartitionConfig { tiered: true, ..PartitionConfig::default() }).unwrap();
     offload(&world, 0, 300, 200);
     let untiered = PartitionConfig { tiered: false, ..world.info("p").config };
-    world.partition("p").configure(untiered).wait().unwrap();
+    world.partition("p").configure(untiered.with_all_stated()).wait().unwrap();
     let local = world.log().create("local", PartitionConfig::default()).unwrap();
     world.fill("local", 0, 20);
     local.trim(Offset(10)).wait().unwrap();

@@ -182,6 +182,24 @@ fn short_runs_apply_the_retention_and_delete_objects_after_the_grace_period() {
 }
 
 #[test]
+fn a_program_adopts_tiering_and_a_later_retention_keeps_it() {
+    let dir = new_folder();
+    let engine = opened(dir.path());
+    fill(&engine.create("p", PartitionConfig::default()).unwrap(), 0..100);
+    engine.close().unwrap();
+
+    let engine = opened(dir.path());
+    let p = engine.open_or_create("p", PartitionConfig::default().with_tiered(true)).unwrap();
+    let retention = Retention { bytes_max: Some(1), age_max_ms: None };
+    p.configure(PartitionConfig { retention, ..Default::default() }).wait().unwrap();
+    fill(&p, 100..200);
+    upload(&engine).unwrap();
+    let info = p.info().wait().unwrap();
+    assert_eq!((info.config.retention, info.store_end), (retention, Some(Offset(200))));
+    assert_eq!(offsets(&p), Vec::from_iter(0..200));
+}
+
+#[test]
 fn the_store_follows_the_retention_that_a_partition_has_now() {
     let dir = new_folder();
     let keeping = |bytes_max| PartitionConfig {
@@ -203,7 +221,7 @@ fn the_store_follows_the_retention_that_a_partition_has_now() {
     engine.open_or_create("p", tiered()).unwrap();
     maintain(&engine).unwrap();
     assert_eq!(offsets(&p), Vec::from_iter(100..300));
-    p.configure(keeping(None)).wait().unwrap();
+    p.configure(keeping(None).with_all_stated()).wait().unwrap();
     for at in [300, 400, 500] {
         fill(&p, at..at + 100);
         upload(&engine).unwrap();

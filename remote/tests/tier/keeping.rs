@@ -253,7 +253,9 @@ fn offsets_without_records_are_covered_by_what_follows_them() {
         let mut reader = a.read(ReadFrom::Earliest).to_end();
         reader.next().unwrap().unwrap().base_offset() > Offset(0)
     });
-    a.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }).wait().unwrap();
+    a.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }.with_all_stated())
+        .wait()
+        .unwrap();
     world.flush();
     let kept = world.tier().remote_range(a.id());
     assert_eq!(kept, Some(Offset(0)..Offset(3000)));

@@ -101,7 +101,9 @@ fn a_partition_that_was_trimmed_before_its_first_upload_is_read_whole() {
     let a = world.log().create("a", PartitionConfig::default()).unwrap();
     world.fill("a", 0, 200);
     a.trim(Offset(100)).wait().unwrap();
-    a.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }).wait().unwrap();
+    a.configure(PartitionConfig { tiered: true, ..PartitionConfig::default() }.with_all_stated())
+        .wait()
+        .unwrap();
     assert_eq!(count(&a, ReadFrom::Earliest), Ok(100));
     a.trim(Offset(150)).wait().unwrap();
     world.reopen();

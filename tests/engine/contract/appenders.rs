@@ -73,7 +73,7 @@ pub(crate) async fn an_invalid_record_takes_no_offset(mut host: impl Host) {
     appender.claim(keyed, 4).unwrap();
     assert_eq!(appender.append(keyed), Ok(Offset(0)));
     assert!(appender.publish(1).is_err(), "the append has cancelled the claim");
-    host.drive(p.configure(PartitionConfig::default())).await.unwrap();
+    host.drive(p.configure(PartitionConfig::default().with_all_stated())).await.unwrap();
     assert_eq!(appender.append("1"), Ok(Offset(1)));
     assert_eq!(host.drive(p.flush()).await, Ok(Offset(2)));
     assert_eq!(host.values(&p).await.1, numbers(0..2));

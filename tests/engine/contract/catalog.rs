@@ -91,7 +91,7 @@ pub(crate) async fn nothing_goes_to_a_deleted_partition(mut host: impl Host) {
     let read = host.try_read(&p, ReadFrom::Earliest).await;
     assert_eq!(read, Err(FetchError::NoSuchPartition(p.id())));
     assert!(host.drive(p.trim(Offset(0))).await.is_err());
-    assert!(host.drive(p.configure(PartitionConfig::default())).await.is_err());
+    assert!(host.drive(p.configure(PartitionConfig::default().with_all_stated())).await.is_err());
     assert_eq!(host.drive(p.describe()).await, None);
 }
 
@@ -128,7 +128,7 @@ pub(crate) async fn settings_survive_and_can_be_changed(mut host: impl Host) {
         retention: Retention { bytes_max: None, age_max_ms: Some(u64::MAX) },
         ..PartitionConfig::default()
     };
-    host.drive(p.configure(changed)).await.unwrap();
+    host.drive(p.configure(changed.with_all_stated())).await.unwrap();
     assert_eq!(host.describe(&p).await.config, changed);
     assert_eq!(host.append(&p, "no key is needed any more").await, 0);
     for clean in [true, false] {

@@ -30,13 +30,15 @@ pub(crate) async fn a_partition_is_sealed_at_an_age_of_its_own(mut host: impl Ho
     host.until("sealed", |stats| stats.files_sealed > 0).await;
     assert_eq!(host.describe(&p).await.segments, 1);
     // Told later, it goes for what is in the WAL already; also for what recovery finds there.
-    host.drive(p.configure(PartitionConfig::default())).await.unwrap();
+    host.drive(p.configure(PartitionConfig::default().with_all_stated())).await.unwrap();
     host.append(&p, "two").await;
     host.pause(300).await;
     assert_eq!(host.describe(&p).await.segments, 1);
-    host.drive(p.configure(PartitionConfig { segment_age_max_ms: Some(0), ..Default::default() }))
-        .await
-        .unwrap();
+    host.drive(
+        p.configure(PartitionConfig { segment_age_max_ms: Some(0), ..Default::default() }.with_all_stated()),
+    )
+    .await
+    .unwrap();
     host.reopen().await;
     let p = host.partition("p");
     host.until("sealed", |stats| stats.segments > 1).await;
@@ -49,7 +51,9 @@ pub(crate) async fn retention_drops_pieces_of_the_length_that_is_told(mut host: 
     let config = PartitionConfig { retention, segment_bytes_max: Some(piece), ..Default::default() };
     let p = with(&mut host, config).await;
     fill(&mut host, std::slice::from_ref(&p), 0, 200).await;
-    host.drive(p.configure(PartitionConfig { segment_age_max_ms: Some(0), ..config })).await.unwrap();
+    host.drive(p.configure(PartitionConfig { segment_age_max_ms: Some(0), ..config }.with_all_stated()))
+        .await
+        .unwrap();
     // All of it is sealed; what is kept is more than was told by less than two pieces.
     for _ in 0..3000 {
         if host.describe(&p).await.bytes < 6 * piece {
@@ -113,7 +117,7 @@ pub(crate) async fn compaction_leaves_young_records_alone(mut host: impl Host) {
     assert!((5..60).contains(&old), "{old} of 100 old records are left");
     assert_eq!(offsets[old..], (100..500).collect::<Vec<_>>(), "each of the young ones is there");
     // Without the lag only the newest are left of them.
-    host.drive(p.configure(PartitionConfig { compact_lag_ms: 0, ..config })).await.unwrap();
+    host.drive(p.configure(PartitionConfig { compact_lag_ms: 0, ..config }.with_all_stated())).await.unwrap();
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     host.settled().await;
     host.reopen().await;
@@ -153,9 +157,11 @@ pub(crate) async fn retention_acts_on_compacted_partitions_too(mut host: impl Ho
     host.until("compacted", |stats| stats.segments_merged > 0).await;
     host.settled().await;
     assert_eq!(host.values(&p).await.1.len(), 3);
-    host.drive(p.configure(PartitionConfig { retention, expire_by_timestamp: true, ..config }))
-        .await
-        .unwrap();
+    host.drive(
+        p.configure(PartitionConfig { retention, expire_by_timestamp: true, ..config }.with_all_stated()),
+    )
+    .await
+    .unwrap();
     let before = host.stats().await.segments_merged;
     write(&mut host, &p, 50, None).await;
     host.until("compacted", |stats| stats.segments_merged > before).await;

@@ -281,9 +281,12 @@ async fn compact_again<H: Host>(host: &mut H, p: &Partition) {
 /// Lets it be tiered no longer. While it compacts it can't be, so it does that again only then.
 async fn leave<H: Host>(host: &mut H, p: &Partition, tombstone_age_ms: u64) {
     let config = PartitionConfig { tiered: false, tombstone_age_ms, ..host.describe(p).await.config };
-    assert_eq!(host.drive(p.configure(config)).await, Err(ControlError::StaysTiered(p.id())));
+    assert_eq!(
+        host.drive(p.configure(config.with_all_stated())).await,
+        Err(ControlError::StaysTiered(p.id()))
+    );
     for compact in [false, true] {
-        host.drive(p.configure(PartitionConfig { compact, ..config })).await.unwrap();
+        host.drive(p.configure(PartitionConfig { compact, ..config }.with_all_stated())).await.unwrap();
     }
 }
 
@@ -371,7 +374,7 @@ pub(crate) async fn what_was_deleted_stays_so_when_the_disk_lets_go_of_it_later(
     let info = host.describe(&p).await;
     assert!(info.segments > 1, "{info:?}");
     let retention = Retention { bytes_max: Some(info.bytes / 2), age_max_ms: None };
-    host.drive(p.configure(PartitionConfig { retention, ..config })).await.unwrap();
+    host.drive(p.configure(PartitionConfig { retention, ..config }.with_all_stated())).await.unwrap();
     dropped(&mut host, &p, 0).await;
     let rows = host.read(&p, ReadFrom::Earliest).await;
     let last = rows.iter().rfind(of_gone).map(|row| row.record.value.clone());

@@ -174,7 +174,7 @@ pub(crate) async fn retention_by_bytes_deletes_whole_segments(mut host: impl Hos
 pub(crate) async fn retention_by_age_can_go_by_the_records_timestamps(mut host: impl Host) {
     let p = with_retention(&mut host, Retention { bytes_max: None, age_max_ms: Some(3_600_000) }).await;
     let config = PartitionConfig { expire_by_timestamp: true, ..host.describe(&p).await.config };
-    host.drive(p.configure(config)).await.unwrap();
+    host.drive(p.configure(config.with_all_stated())).await.unwrap();
     for n in 0..60 {
         let batch: Vec<Record> = (0..10).map(|at| Record::new(vec![n; 2000]).at_ms(1000 + at)).collect();
         host.append(&p, batch).await;

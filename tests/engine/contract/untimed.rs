@@ -23,7 +23,7 @@ pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host:
         for batch in batches {
             host.drive(partition.append(batch)).await.unwrap();
         }
-        host.drive(partition.configure(keeping(3_600_000))).await.unwrap();
+        host.drive(partition.configure(keeping(3_600_000).with_all_stated())).await.unwrap();
     }
     for round in 0..2 {
         // When this partition's record of 1970 is gone, retention has looked at the others too.
@@ -31,7 +31,7 @@ pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host:
         let old = host.create(&format!("old-{round}")).await;
         host.drive(old.append(opaque(1000))).await.unwrap();
         host.until("sealed", |stats| stats.files_sealed > sealed).await;
-        host.drive(old.configure(keeping(3_600_000))).await.unwrap();
+        host.drive(old.configure(keeping(3_600_000).with_all_stated())).await.unwrap();
         until_empty(&mut host, &old).await;
         for name in names {
             let partition = host.partition(name);
@@ -42,7 +42,7 @@ pub(crate) async fn batches_without_a_timestamp_age_from_their_arrival(mut host:
     }
     for name in names {
         let partition = host.partition(name);
-        host.drive(partition.configure(keeping(1))).await.unwrap();
+        host.drive(partition.configure(keeping(1).with_all_stated())).await.unwrap();
         until_empty(&mut host, &partition).await;
     }
 }

@@ -25,6 +25,16 @@ use thalweg_io::pin;
 use thalweg_tests::Directory;
 
 #[test]
+fn an_owned_shard_refuses_another_number_of_shards() {
+    let directory = Directory::new();
+    let config = || Config::small(directory.path());
+    let refusal = |config| thalweg::OwnedShard::open(config).map(drop).unwrap_err().to_string();
+    assert!(refusal(config().with_shards(2)).contains("an `OwnedShard` has one shard"));
+    Engine::open(config().with_shards(2)).unwrap().close().unwrap();
+    assert!(refusal(config()).contains("an `OwnedShard` has one shard"));
+}
+
+#[test]
 fn waiting_on_the_shards_own_thread_fails_and_the_request_goes_on() {
     let directory = Directory::new();
     let mut shard = OwnedShard::open(Config::small(directory.path())).unwrap();

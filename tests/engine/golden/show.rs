@@ -68,14 +68,19 @@ fn settings(config: &PartitionConfig) -> Vec<(&'static str, String)> {
     said.extend(later.into_iter().filter_map(|(name, value)| Some((name, value?.to_string()))));
     said.extend(config.tiered.then(|| ("tiered", true.to_string())));
     said.extend(config.expire_by_timestamp.then(|| ("expire_by_timestamp", true.to_string())));
-    let [stated, nothing] = [config, &Default::default()].map(thalweg::internal::stated_limits);
-    let limits = |name, at: std::ops::Range<usize>| {
-        (stated[at.clone()] != nothing[at.clone()]).then(|| (name, format!("{:?}", &stated[at])))
+    let last = thalweg::internal::last_statement(config);
+    // Version 3 stores the default of a setting that is not stated.
+    let defaults = [u64::MAX, u64::MAX, 86_400_000, 0, u64::MAX, u64::MAX, 0];
+    let limits = |name, group: std::ops::Range<usize>| {
+        let numbers = Vec::from_iter(group.clone().map(|at| last.get(at).unwrap_or(defaults[at])));
+        (!last.is_current && numbers != defaults[group]).then(|| (name, format!("{numbers:?}")))
     };
     said.extend(limits("stated", 0..4));
     said.extend(config.store_retention.bytes_max.map(|it| ("store_bytes_max", it.to_string())));
     said.extend(config.store_retention.age_max_ms.map(|it| ("store_age_max_ms", it.to_string())));
     said.extend(limits("stated_store", 4..7));
+    let statement = Vec::from_iter((0..11).map(|at| or_null(last.get(at)))).join(", ");
+    said.extend(last.is_current.then(|| ("statement", format!("[{statement}]"))));
     said
 }
 

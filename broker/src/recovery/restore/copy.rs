@@ -40,7 +40,7 @@ pub(super) async fn copy(log: &Log, name: &str, source: &Source<'_>) -> Result<C
     } else if end <= stored_end {
         return Ok(Copied::Whole);
     }
-    partition.configure(config).await.map_err(ReplicaError::from)?;
+    partition.configure(config.with_all_stated()).await.map_err(ReplicaError::from)?;
     let mut writer = Writer { replica: partition.to_replica().await?, source, end: stored_end };
     if start > stored_end {
         // DeleteRecords may have put the start inside a batch.

@@ -8,7 +8,7 @@ use thalweg::PartitionConfig;
 
 use crate::commands::log::describe::show;
 use crate::commands::log::ownership::{self, Change};
-use crate::commands::log::settings::Bound;
+use crate::commands::log::settings::{Bound, Stating};
 use crate::commands::log::store::{self, StoreArgs};
 use crate::global::Global;
 use crate::open;
@@ -53,20 +53,17 @@ pub(crate) struct ConfigureArgs {
 }
 
 impl ConfigureArgs {
-    fn change(&self, mut config: PartitionConfig) -> PartitionConfig {
-        for (given, limit) in [
-            (self.retention_bytes, &mut config.retention.bytes_max),
-            (self.retention_age, &mut config.retention.age_max_ms),
-            (self.store_retention_bytes, &mut config.store_retention.bytes_max),
-            (self.store_retention_age, &mut config.store_retention.age_max_ms),
-        ] {
-            *limit = given.map_or(*limit, |bound| bound.0);
-        }
-        config.tiered = self.tiered.unwrap_or(config.tiered);
-        config.expire_by_timestamp = self.expire_by_timestamp.unwrap_or(config.expire_by_timestamp);
-        config.compact = self.compact.unwrap_or(config.compact);
-        config.tombstone_age_ms = self.tombstone_age.unwrap_or(config.tombstone_age_ms);
-        config
+    fn config(&self) -> PartitionConfig {
+        Stating::default()
+            .limit(self.retention_bytes, PartitionConfig::with_retention_bytes_max)
+            .limit(self.retention_age, PartitionConfig::with_retention_age_max_ms)
+            .limit(self.store_retention_bytes, PartitionConfig::with_store_retention_bytes_max)
+            .limit(self.store_retention_age, PartitionConfig::with_store_retention_age_max_ms)
+            .given(self.tiered, PartitionConfig::with_tiered)
+            .given(self.expire_by_timestamp, PartitionConfig::with_expire_by_timestamp)
+            .given(self.compact, PartitionConfig::with_compact)
+            .given(self.tombstone_age, PartitionConfig::with_tombstone_age_ms)
+            .0
     }
 }
 
@@ -84,13 +81,13 @@ pub(crate) fn run(global: &Global, args: &ConfigureArgs) -> anyhow::Result<ExitC
         if args.expire_by_timestamp == Some(true) || sets_store { Change::Write } else { Change::Shrink };
     ownership::check(&engine, &config.data_dir, &args.name, change)?;
     let partition = open::partition(&engine, &args.name)?;
-    let config = args.change(open::describe(&engine, &partition)?.config);
+    let is_compacted = args.compact.unwrap_or(open::describe(&engine, &partition)?.config.compact);
     ensure!(
-        config.compact || args.tombstone_age.is_none(),
+        is_compacted || args.tombstone_age.is_none(),
         "{:?} is not compacted, so --tombstone-age does not apply; add --compact true",
         args.name
     );
-    let configured = partition.configure(config).wait();
+    let configured = partition.configure(args.config()).wait();
     configured.with_context(|| format!("{:?} was not changed", args.name))?;
     let info = open::describe(&engine, &partition)?;
     store::close(engine)?;

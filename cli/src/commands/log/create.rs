@@ -5,11 +5,12 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use serde::Serialize;
-use thalweg::{ControlError, PartitionConfig, Retention};
+use thalweg::internal::unapplied;
+use thalweg::{ControlError, PartitionConfig};
 
 use crate::commands::log::info::JsonPartition;
 use crate::commands::log::ownership::{self, Change};
-use crate::commands::log::settings::Bound;
+use crate::commands::log::settings::{Bound, Stating};
 use crate::commands::log::store::{self, StoreArgs};
 use crate::global::Global;
 use crate::open;
@@ -48,7 +49,10 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms,
           requires = "tiered")]
     store_retention_age: Option<Bound>,
-    /// Succeed if the partition already exists, and change only limits that are new and keep more
+    /// The partition's shard, counted from 0 [default: the one with the fewest partitions]
+    #[arg(long, value_name = "N")]
+    shard: Option<usize>,
+    /// Succeed if the partition already exists, and apply the settings that differ from those last given
     #[arg(long)]
     if_not_exists: bool,
     #[command(flatten)]
@@ -65,22 +69,17 @@ struct Created<'a> {
 
 impl CreateArgs {
     fn config(&self) -> PartitionConfig {
-        let defaults = PartitionConfig::default();
-        PartitionConfig {
-            retention: Retention {
-                bytes_max: self.retention_bytes.unwrap_or_default().0,
-                age_max_ms: self.retention_age.unwrap_or_default().0,
-            },
-            store_retention: Retention {
-                bytes_max: self.store_retention_bytes.unwrap_or_default().0,
-                age_max_ms: self.store_retention_age.unwrap_or_default().0,
-            },
-            tiered: self.tiered,
-            expire_by_timestamp: self.expire_by_timestamp,
-            compact: self.compact,
-            tombstone_age_ms: self.tombstone_age.unwrap_or(defaults.tombstone_age_ms),
-            ..defaults
-        }
+        Stating::default()
+            .limit(self.retention_bytes, PartitionConfig::with_retention_bytes_max)
+            .limit(self.retention_age, PartitionConfig::with_retention_age_max_ms)
+            .limit(self.store_retention_bytes, PartitionConfig::with_store_retention_bytes_max)
+            .limit(self.store_retention_age, PartitionConfig::with_store_retention_age_max_ms)
+            .given(self.tiered.then_some(true), PartitionConfig::with_tiered)
+            .given(self.expire_by_timestamp.then_some(true), PartitionConfig::with_expire_by_timestamp)
+            .given(self.compact.then_some(true), PartitionConfig::with_compact)
+            .given(self.tombstone_age, PartitionConfig::with_tombstone_age_ms)
+            .given(self.shard, PartitionConfig::with_shard)
+            .0
     }
 }
 
@@ -112,9 +111,10 @@ pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode
     } else {
         out.line(format_args!("{:?} exists, partition {}", info.name, info.id))?;
     }
-    if !made && info.config != args.config() {
+    let unapplied = unapplied(&args.config(), &info.config).join(" ");
+    if !unapplied.is_empty() {
         remark(format_args!(
-            "warning: {:?} exists with different settings; `thalweg log configure` changes them",
+            "warning: {:?} exists with different settings; `thalweg log configure` applies {unapplied}",
             info.name
         ));
     }

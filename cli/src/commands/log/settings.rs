@@ -1,6 +1,28 @@
 //! Settings of a partition as arguments.
 
+use thalweg::PartitionConfig;
+
 use crate::values::{duration, number, size};
+
+/// Collects the settings that a command's options state.
+#[derive(Default)]
+pub(crate) struct Stating(pub PartitionConfig);
+
+impl Stating {
+    /// States the value of an option, if that was given.
+    pub(crate) fn given<T>(self, value: Option<T>, state: fn(PartitionConfig, T) -> PartitionConfig) -> Self {
+        Stating(value.map_or(self.0, |value| state(self.0, value)))
+    }
+
+    /// States a limit, or its absence, if the option was given.
+    pub(crate) fn limit(
+        self,
+        bound: Option<Bound>,
+        state: fn(PartitionConfig, Option<u64>) -> PartitionConfig,
+    ) -> Self {
+        self.given(bound.map(|bound| bound.0), state)
+    }
+}
 
 /// A retention limit, or none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

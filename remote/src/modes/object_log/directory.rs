@@ -52,11 +52,13 @@ fn entries_on_disk(disk: &Engine) -> Vec<(String, Entry)> {
     let entry = |partition: thalweg::Partition| {
         let (name, id) = partition.name().rsplit_once('/')?;
         let (id, config) = (u64::from_str_radix(id, 16).ok()?, partition.describe().wait()?.config);
-        let entry = match config.tiered && partition.as_replica().is_some() {
-            // Its total retention was only in the table.
-            true => Entry { id, mode: StorageMode::Hybrid, retention: Default::default() },
-            false => Entry { id, mode: StorageMode::Local, retention: config.retention },
+        let (mode, retention) = match config.tiered && partition.as_replica().is_some() {
+            // Its total retention and its compaction were only in the table.
+            true => (StorageMode::Hybrid, Default::default()),
+            false => (StorageMode::Local, config.retention),
         };
+        let expire_by_timestamp = config.expire_by_timestamp;
+        let entry = Entry { id, mode, retention, expire_by_timestamp, compaction: None };
         (entry.stored_name(name) == partition.name()).then(|| (name.to_owned(), entry))
     };
     disk.partitions().into_iter().filter_map(entry).collect()

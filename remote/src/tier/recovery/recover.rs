@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use thalweg::internal::LogExt;
 use thalweg::{ControlError, Log, Retention};
 
 use crate::store::ObjectStore;
@@ -103,7 +104,7 @@ pub(super) async fn create_partition(log: &Log, entry: &PartitionEntry) -> Resul
         // A new partition cannot have one.
         config.store_retention = Retention::default();
     }
-    let partition = log.start_create(name, config).await.map_err(failed)?;
+    let partition = log.start_recreate(name, config).await.map_err(failed)?;
     if entry.end().0 > 0 {
         partition.begin_at(entry.end()).await.map_err(failed)?;
     }

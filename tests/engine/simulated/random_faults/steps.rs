@@ -206,7 +206,7 @@ impl World<'_> {
     pub(crate) fn configure(&mut self, name: String, config: PartitionConfig) {
         self.events.note(format!("configure {name}: {config:?}"));
         self.oracle.there.get_mut(&name).expect("it is there").ask(config);
-        let ticket = self.log().partition(&name).expect("it is there").configure(config);
+        let ticket = self.log().partition(&name).expect("it is there").configure(config.with_all_stated());
         self.ask(Asked::Configure { name, config, ticket });
     }
 

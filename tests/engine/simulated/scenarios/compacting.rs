@@ -22,7 +22,7 @@ fn a_deleted_key_stays_deleted_however_many_keys_are_between() {
         // Only now, so that all of it is compacted at once.
         let settings =
             PartitionConfig { compact: true, tombstone_age_ms: 1000, ..PartitionConfig::default() };
-        host.drive(p.configure(settings)).await.unwrap();
+        host.drive(p.configure(settings.with_all_stated())).await.unwrap();
         // More than once: what was behind the point where memory was full may come later.
         for _ in 0..3 {
             host.pause(60_000).await;

@@ -75,33 +75,6 @@ fn old_events_are_exempt_from_compaction_for_their_lag() {
     });
 }
 
-/// Restarts the program, which opens its partition with `config`. Returns the retention by age.
-async fn run(host: &mut Sim, config: PartitionConfig) -> Option<u64> {
-    host.end_and_open(false).await;
-    let p = host.log().open_or_create("p", config).unwrap();
-    host.pause(100).await;
-    host.describe(&p).await.config.retention.age_max_ms
-}
-
-#[test]
-fn open_or_create_applies_a_longer_retention_once() {
-    block_on(async {
-        let mut host = open(50).await;
-        host.create_with("p", keeping(5000)).await.unwrap();
-        assert_eq!(run(&mut host, PartitionConfig::default()).await, Some(5000));
-        assert_eq!(run(&mut host, keeping(30_000)).await, Some(30_000));
-        let p = host.partition("p");
-        assert_eq!(host.describe(&p).await.config, keeping(30_000));
-        host.drive(p.configure(keeping(7000))).await.unwrap();
-        // Sealing moves the settings from the WAL to the manifest.
-        host.append(&p, "v").await;
-        for config in [keeping(30_000), PartitionConfig::default(), keeping(30_000), keeping(6000)] {
-            assert_eq!(run(&mut host, config).await, Some(7000));
-        }
-        assert_eq!(run(&mut host, keeping(30_000)).await, Some(30_000));
-    });
-}
-
 #[test]
 fn retention_waits_for_a_program_that_is_about_to_raise_it() {
     for (age_ms, want) in [(3_600_000, 0), (5000, 1)] {
@@ -118,21 +91,4 @@ fn retention_waits_for_a_program_that_is_about_to_raise_it() {
             assert_eq!(host.describe(&p).await.log_start, Offset(want));
         });
     }
-}
-
-#[test]
-fn a_directory_that_keeps_format_2_gets_none_of_the_newer_settings() {
-    block_on(async {
-        let mut host = Sim::new(thalweg::internal::with_format_version(small(), 2), 1);
-        host.open().await;
-        let refused =
-            host.create_with("p", PartitionConfig { expire_by_timestamp: true, ..keeping(5000) }).await;
-        assert!(matches!(refused, Err(thalweg::ControlError::Upgrade(_))), "{refused:?}");
-        host.create_with("p", keeping(5000)).await.unwrap();
-        assert_eq!(run(&mut host, keeping(30_000)).await, Some(30_000));
-        // Nothing has recorded the statement, so it applies again.
-        let p = host.partition("p");
-        host.drive(p.configure(keeping(5000))).await.unwrap();
-        assert_eq!(run(&mut host, keeping(30_000)).await, Some(30_000));
-    });
 }

@@ -26,6 +26,7 @@ mod regrouping;
 mod replaying;
 mod scheduling;
 mod scrub;
+mod settings;
 mod space;
 mod times;
 mod upkeep;

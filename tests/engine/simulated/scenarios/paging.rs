@@ -70,7 +70,11 @@ fn trims_retention_and_deletions_reach_into_index_files() {
         let p = host.partition("p");
         let bytes_max = Some(host.describe(&p).await.bytes / 250 * 100);
         let retention = Retention { bytes_max, age_max_ms: None };
-        host.drive(p.configure(PartitionConfig { retention, ..PartitionConfig::default() })).await.unwrap();
+        host.drive(
+            p.configure(PartitionConfig { retention, ..PartitionConfig::default() }.with_all_stated()),
+        )
+        .await
+        .unwrap();
         host.settled().await;
         let stats = host.stats().await;
         assert_eq!((stats.segments, stats.index_files), (100, index_files(&host).len() as u64));
@@ -109,7 +113,7 @@ fn compaction_that_is_turned_on_reaches_into_index_files() {
         let mut host = aged().await;
         let (p, settings) =
             (host.partition("p"), PartitionConfig { compact: true, ..PartitionConfig::default() });
-        host.drive(p.configure(settings)).await.unwrap();
+        host.drive(p.configure(settings.with_all_stated())).await.unwrap();
         host.settled().await;
         assert!(host.describe(&p).await.segments < 30);
         host.reopen().await;

@@ -118,7 +118,7 @@ fn a_segment_that_dies_goes_one_way_only() {
                 if n == 600 {
                     let retention = Retention { bytes_max: Some(600 << 10), ..Retention::default() };
                     let config = PartitionConfig { retention, ..PartitionConfig::default() };
-                    host.drive(p.configure(config)).await.unwrap();
+                    host.drive(p.configure(config.with_all_stated())).await.unwrap();
                 }
                 let tickets: Vec<_> = (0..4).map(|_| p.append(vec![b'x'; 4000])).collect();
                 for ticket in tickets {

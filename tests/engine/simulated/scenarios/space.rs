@@ -153,7 +153,7 @@ fn a_closed_log_opens_on_a_full_disk_with_many_settings_to_replay() {
         let partition = host.create("p").await;
         for _ in 0..40 {
             let settings = (0..100).map(|n| PartitionConfig { compact: n % 2 == 0, ..Default::default() });
-            for ticket in Vec::from_iter(settings.map(|it| partition.configure(it))) {
+            for ticket in Vec::from_iter(settings.map(|it| partition.configure(it.with_all_stated()))) {
                 host.drive(ticket).await.unwrap();
             }
         }

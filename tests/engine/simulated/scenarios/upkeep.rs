@@ -90,7 +90,7 @@ fn a_merge_that_does_not_fit_on_the_disk_waits_and_appends_go_on() {
         let used = (1 << 40) - host.disk.free_bytes();
         host.disk.set_capacity(used + (3 << 20));
         let before = host.stats().await;
-        host.drive(p.configure(compacted())).await.unwrap();
+        host.drive(p.configure(compacted().with_all_stated())).await.unwrap();
         for n in 0..200 {
             host.append(&p, Record::new(vec![b'v'; 1000]).with_key(format!("{n}"))).await;
             host.pause(10).await;
@@ -128,7 +128,7 @@ fn a_damaged_segment_holds_no_other_up_and_is_tried_less_and_less_often() {
         host.settled().await;
         damage(&host, b"to be damaged");
         for p in [&bad, &good] {
-            host.drive(p.configure(compacted())).await.unwrap();
+            host.drive(p.configure(compacted().with_all_stated())).await.unwrap();
         }
         host.until("compacted", |stats| stats.segments_merged > 0).await;
         host.pause(60_000).await;
@@ -146,7 +146,7 @@ async fn merging(host: &mut Sim) -> Partition {
     let p = host.create("p").await;
     write_keys(host, &p, 3000, 3000).await;
     host.settled().await;
-    host.drive(p.configure(compacted())).await.unwrap();
+    host.drive(p.configure(compacted().with_all_stated())).await.unwrap();
     let clock = host.create("clock").await;
     let written = |host: &Sim| {
         host.files().iter().any(|(name, len)| name.ends_with(".tmp") && (1 << 18..1 << 19).contains(len))
@@ -166,7 +166,7 @@ async fn merging(host: &mut Sim) -> Partition {
 fn retention_acts_while_a_merge_is_under_way() {
     on_disks(async |mut host| {
         let clock = merging(&mut host).await;
-        host.drive(clock.configure(expiring(100))).await.unwrap();
+        host.drive(clock.configure(expiring(100).with_all_stated())).await.unwrap();
         while host.describe(&clock).await.log_start == Offset(0) {
             host.append(&clock, "tick").await;
             host.pause(1).await;
@@ -256,7 +256,11 @@ struct Interrupting(Arc<Mutex<Option<Partition>>>);
 impl OpaqueRecords for Interrupting {
     fn visit(&self, batch: &OpaqueBatch<'_>, each: &mut dyn FnMut(OpaqueRecord<'_>)) -> Result<(), String> {
         if let Some(partition) = self.0.lock().unwrap().take() {
-            drop(partition.configure(PartitionConfig { tombstone_age_ms: u64::MAX, ..compacted() }));
+            drop(
+                partition.configure(
+                    PartitionConfig { tombstone_age_ms: u64::MAX, ..compacted() }.with_all_stated(),
+                ),
+            );
         }
         Letters.visit(batch, each)
     }
@@ -307,7 +311,9 @@ fn what_was_deleted_stays_deleted_though_a_life_without_its_format_lay_between()
         for letters in ["AB", "a", "C"] {
             host.append(&p, batch(letters)).await;
         }
-        host.drive(p.configure(PartitionConfig { tombstone_age_ms: 0, ..compacted() })).await.unwrap();
+        host.drive(p.configure(PartitionConfig { tombstone_age_ms: 0, ..compacted() }.with_all_stated()))
+            .await
+            .unwrap();
         host.until("compacted", |stats| stats.segments_merged > 0).await;
         host.settled().await;
         host.close().await;

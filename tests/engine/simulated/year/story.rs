@@ -170,7 +170,10 @@ impl Story {
             4 | 18 => self.fill_the_disk(day % 20 == 18).await,
             7 | 12 => {
                 let config = retaining(Some((1 + self.random.below(4)) * DAY_MS / 2), None);
-                self.host.drive(self.host.partition("busy").configure(config)).await.unwrap();
+                self.host
+                    .drive(self.host.partition("busy").configure(config.with_all_stated()))
+                    .await
+                    .unwrap();
                 // A longer retention keeps what has expired and is still there.
                 let busy = self.model.topics.get_mut("busy").expect("it exists");
                 (busy.config, busy.expired_to) = (config, busy.log_start);
