@@ -26,10 +26,8 @@ pub(crate) use listener::host_and_port;
 pub(crate) use memory::{CONNECTION_BYTES, FRAME_BYTES_DEFAULT, PARTITION_BYTES, PRODUCER_BYTES, Shares};
 pub use security::FirstUser;
 pub(crate) use security::{OAuthConfig, SecurityConfig};
+pub use thalweg::config::BATCH_BYTES_DEFAULT;
 pub(crate) use transactions::TransactionsConfig;
-
-/// A broker's `auto` batch limit: a value of 64 MiB, and 1 MiB for its key, headers and framing.
-pub const BATCH_BYTES_DEFAULT: u32 = 65 << 20;
 
 /// A setting that cannot work, named by its path in the tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

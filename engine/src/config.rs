@@ -255,14 +255,17 @@ impl Default for CacheConfig {
     }
 }
 
+/// The default batch limit: a value of 64 MiB, and 1 MiB for its key, headers and framing.
+pub const BATCH_BYTES_DEFAULT: u32 = 65 << 20;
+
 /// Limits on requests, queues and partitions, per shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct LimitsConfig {
-    /// The largest batch, and the largest atomic append, as encoded. `auto` is 65 MiB in a broker, and 1 MiB
-    /// in a program. A high limit reserves nothing: a large batch gets its memory and WAL space when it
-    /// arrives. Give all nodes of a cluster the same value.
+    /// The largest batch, and the largest atomic append, as encoded. `auto` is 65 MiB. A high limit reserves
+    /// nothing: a large batch gets its memory and WAL space when it arrives. Give all nodes of a cluster the
+    /// same value.
     #[serde(with = "auto")]
     pub batch_bytes_max: u32,
     /// The most requests that a shard's mailbox holds before backpressure starts.
@@ -280,7 +283,7 @@ pub struct LimitsConfig {
 impl Default for LimitsConfig {
     fn default() -> LimitsConfig {
         LimitsConfig {
-            batch_bytes_max: 1 << 20,
+            batch_bytes_max: BATCH_BYTES_DEFAULT,
             queue_requests_max: 8192,
             queue_bytes_max: AUTO,
             partitions_max: 1 << 20,

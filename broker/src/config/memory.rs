@@ -35,6 +35,10 @@ impl BrokerConfig {
         let batch_limit = engine.limits.batch_bytes_max.explicit();
         limits.fit_requests(fit, topic_defaults.batch_bytes_max().max(batch_limit.unwrap_or(0)));
         engine.limits.batch_bytes_max = batch_limit.unwrap_or(BATCH_BYTES_DEFAULT);
+        if limit != Memory::UNLIMITED {
+            // Consumers fetch into the pool of responses, which needs the memory more.
+            engine.read.ahead_bytes_max = engine.read.ahead_bytes_max.explicit().unwrap_or(0);
+        }
         fit.bytes("limits.responses_bytes_max", &mut limits.responses_bytes_max, 8, 4 * MIB..=512 * MIB);
         fit.count("limits.connections_max", &mut limits.connections_max, 8 * CONNECTION_BYTES, 128..=20_000);
         fit.bytes("groups.bytes_max", &mut groups.bytes_max, 16, 2 * MIB..=512 * MIB);

@@ -52,6 +52,7 @@ fn millisecond_timestamps_are_imported_and_losses_are_reported() {
 #[test]
 fn a_json_array_of_any_size_gets_the_command_that_converts_it() {
     let (home, array) = (Home::new(), json!([{"value": "a"}, {"value": "b"}]));
+    home.write("config.toml", "limits.batch_bytes_max = \"1MiB\"");
     let longer_than_any_line = format!("[{}{{}}]", r#"{"value":"a"},"#.repeat(1 << 20));
     for input in [format!("{array}"), format!("\u{feff}{array:#}"), longer_than_any_line] {
         home.feed(IMPORT, input.as_bytes()).fails(1, &["line 1", "JSON array", "jq -c '.[]'"]);

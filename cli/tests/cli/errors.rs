@@ -48,6 +48,7 @@ fn an_unknown_setting_is_refused_with_its_place() {
 #[test]
 fn a_line_that_is_too_long_is_named_and_what_was_before_it_stays() {
     let home = Home::new();
+    home.write("config.toml", "limits.batch_bytes_max = \"1MiB\"");
     let long = "x".repeat(2_000_000);
     home.write("in", format!("one\ntwo\n{long}\nfour\n"));
     let ran = home.run("log import p in");
@@ -72,6 +73,7 @@ fn a_line_that_is_too_long_is_named_and_what_was_before_it_stays() {
 #[test]
 fn the_longest_line_that_fits_is_the_one_the_message_names() {
     let home = Home::new();
+    home.write("config.toml", "limits.batch_bytes_max = \"1MiB\"");
     let ran = home.feed("log import p -", &[b'x'; 1 << 20]);
     ran.fails(1, &["line 1"]);
     let room: usize =

@@ -9,8 +9,8 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::config::Config;
 use crate::config::auto::Auto;
+use crate::config::{BATCH_BYTES_DEFAULT, Config};
 
 /// One mebibyte.
 pub const MIB: u64 = 1 << 20;
@@ -136,7 +136,7 @@ impl Fit {
         let cache = config.cache_bytes_min()..=128 * MIB;
         let queue = 2 * u64::from(config.group.bytes_max)..=64 * MIB;
         let Config { wal, limits, read, segment, maintenance, .. } = config;
-        limits.batch_bytes_max = limits.batch_bytes_max.explicit().unwrap_or(1 << 20);
+        limits.batch_bytes_max = limits.batch_bytes_max.explicit().unwrap_or(BATCH_BYTES_DEFAULT);
         self.bytes("wal.file_bytes", &mut wal.file_bytes, 8 * shards, file);
         self.bytes("cache.bytes", &mut config.cache.bytes, 4 * shards, cache);
         self.bytes("limits.queue_bytes_max", &mut limits.queue_bytes_max, 16 * shards, queue);
@@ -169,8 +169,8 @@ pub fn engine_bytes(config: &Config, limit: Memory) -> u64 {
     let cached_files = (cache.bytes / wal.file_bytes.max(1)).saturating_sub(1);
     let sealing = cached_files.min(segment.seal_files_max.into()).max(1).saturating_mul(wal.file_bytes);
     let merging = sealing.max((u64::from(segment.merge_fan_in) + 4) * MIB);
-    // A reader reads ahead only if five of the largest batches fit.
-    let reads_ahead = read.ahead_bytes_max >= 5 * u64::from(limits.batch_bytes_max);
+    // A reader reads ahead only if its share of five fetches fits.
+    let reads_ahead = read.ahead_bytes_max >= 5 * u64::from(read.fetch_bytes_max).max(MIB);
     let ahead = if reads_ahead { read.ahead_bytes_max } else { 0 };
     let buffers = total([cache.bytes, limits.queue_bytes_max, ahead, sealing, merging]);
     let (shard, shards) = (total([SHARD_BYTES, buffers, maintenance.index_bytes_max]), shard_count(config));

@@ -86,9 +86,8 @@ impl Config {
             ),
         )?;
         // An append that is larger than the queue is still accepted when the queue is empty.
-        let (queue, least) = (self.limits.queue_bytes_max, group.min(self.limits.batch_bytes_max.into()));
-        let words =
-            format!("must be at least {least}, the smaller of group.bytes_max and limits.batch_bytes_max");
-        rule(queue >= least, "limits.queue_bytes_max", queue, words)
+        let queue = self.limits.queue_bytes_max;
+        let least = group.min(self.limits.batch_bytes_max.into()).min(1 << 20);
+        rule(queue >= least, "limits.queue_bytes_max", queue, format!("must be at least {least}"))
     }
 }

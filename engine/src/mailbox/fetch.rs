@@ -416,13 +416,6 @@ impl FetchRequest {
         if self.for_history { Class::Upload } else { Class::Read }
     }
 
-    /// Tells the reader where the next fetch will start.
-    pub(crate) fn promise(&self, next: Offset) {
-        if let Some(promise) = &self.promise {
-            promise.set(next);
-        }
-    }
-
     /// Whether the reader still waits for the response.
     pub(crate) fn is_wanted(&self) -> bool {
         Arc::strong_count(&self.slot) > 1

@@ -153,12 +153,6 @@ impl RemoteFetch {
         self.request.is_wanted()
     }
 
-    /// Tells the reader where the next fetch begins, before this fetch has its batches. A lagging reader can
-    /// then send the next fetch at once.
-    pub fn promise(&self, next: Offset) {
-        self.request.promise(next);
-    }
-
     /// Applies a trim to `start` that the log may not have been told of yet. A fetch of an earlier offset is
     /// answered with [`FetchError::BelowLogStart`], and any other is returned.
     #[must_use]

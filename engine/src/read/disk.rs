@@ -181,8 +181,11 @@ async fn read_places(
     {
         return Ok(Read { too_large: Some(error), ..read });
     }
-    if let Some(last) = extents.last().and_then(|extent| extent.places.last()) {
-        request.promise(last.next.min(bounds.end));
+    if let Some(promise) = &request.promise
+        && let Some(last) = extents.last().and_then(|extent| extent.places.last())
+    {
+        let bytes = extents.iter().flat_map(|it| &it.places).map(|place| u64::from(place.len)).sum();
+        promise.set(last.next.min(bounds.end), bytes, &core.ahead);
     }
     let read_extent = async |extent: &Extent| {
         source(extent.file).read(core, request, extent).await.map_err(|fault| (extent.file, fault))

@@ -422,8 +422,7 @@ pub(crate) fn new_core(
     }
     let files_max = config.read.open_files_max as usize;
     let revision = pair.manifest.revision;
-    let fetch_bytes = config.read.fetch_bytes_max.max(config.limits.batch_bytes_max);
-    let ahead = AheadBudget::new(config.read.ahead_bytes_max, fetch_bytes);
+    let ahead = AheadBudget::new(config.read.ahead_bytes_max, config.read.fetch_bytes_max);
     Core {
         shard: place.shard,
         shards: place.superblock.shards,

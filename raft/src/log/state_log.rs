@@ -18,6 +18,8 @@ use crate::wait::wait;
 
 /// A checkpoint is due when this many times the live bytes were written since the last.
 const GROWTH_MAX: u64 = 4;
+/// A state log of this size is quick to replay, and needs no checkpoint.
+const SMALL_BYTES: u64 = 1 << 20;
 
 /// One group's part of a write.
 pub(super) struct Part {
@@ -149,7 +151,8 @@ impl StateLog {
             // If it is refused, the next checkpoint's trim covers it.
             drop(self.replica.partition().trim(Offset(start)));
         }
-        if self.checkpoint.is_some() || self.written_bytes < (GROWTH_MAX * self.live_bytes).max(self.limit) {
+        let due_bytes = (GROWTH_MAX * self.live_bytes).max(self.limit.min(SMALL_BYTES));
+        if self.checkpoint.is_some() || self.written_bytes < due_bytes {
             return;
         }
         let (start, mut records, mut bytes) = (self.end, Vec::new(), 0);

@@ -12,5 +12,6 @@ mod subscriptions;
 fn small_engine() -> thalweg::Config {
     let mut config = thalweg::Config::default();
     (config.wal.file_bytes, config.cache.bytes, config.threads.pin) = (4 << 20, 16 << 20, false);
+    config.limits.batch_bytes_max = 1 << 20;
     config
 }

@@ -306,7 +306,9 @@ fn a_deletion_that_has_timed_out_takes_effect_in_the_open_log_too() {
 async fn a_table_keeps_its_values_through_checkpoints_and_stays_small() {
     let (bucket, mut expected) = (Memory::default(), std::collections::BTreeMap::new());
     for round in 0..3u8 {
-        let storage = Storage::new(StorageConfig::new(Arc::new(bucket.clone())));
+        let mut config = StorageConfig::new(Arc::new(bucket.clone()));
+        config.engine.limits.batch_bytes_max = 1 << 20;
+        let storage = Storage::new(config);
         let table = Table::open(&storage, "table").await.unwrap();
         assert_eq!(table.values(), expected);
         assert!(table.write(vec![("large".to_owned(), Some(vec![0; 2 << 20].into()))]).await.is_err());

@@ -101,6 +101,32 @@ fn a_segment_is_read_ahead_for_the_next_partitions_but_not_for_lookups() {
 }
 
 #[test]
+fn a_high_batch_limit_does_not_turn_off_the_shared_blocks() {
+    block_on(async {
+        let mut host = open(|config| config.limits.batch_bytes_max = 1 << 30).await;
+        append(&mut host, 0..20).await;
+        seal(&mut host).await;
+        let (reads, _) = replay(&mut host, 20).await;
+        assert!(reads <= PARTITIONS / 4, "{reads} reads");
+    });
+}
+
+#[test]
+fn a_directory_with_short_wal_files_takes_and_replays_large_batches_by_default() {
+    block_on(async {
+        let mut host = open(|_| {}).await;
+        host.config().limits.batch_bytes_max = Config::default().limits.batch_bytes_max;
+        host.reopen().await;
+        let large = |offset: u64| offset.to_string().repeat(3_000_000);
+        for offset in 0..6 {
+            host.append(&host.partition("0"), large(offset)).await;
+        }
+        host.end_and_open(false).await;
+        assert!(host.values(&host.partition("0")).await == (0, Vec::from_iter((0..6).map(large))));
+    });
+}
+
+#[test]
 fn a_failed_read_after_a_shared_block_skips_no_record() {
     block_on(async {
         let mut host = open(|_| {}).await;
