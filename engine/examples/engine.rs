@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     });
 
     // The same ticket is a future: await it in tokio, smol, or anything that polls.
-    let end = sensors.describe().wait().map_or_else(Default::default, |info| info.log_end);
+    let end = sensors.info().wait()?.log_end;
     let next = sensors.prepare("only if nobody was faster").at(end).wait()?;
     println!("appended at {}", next.base_offset);
 

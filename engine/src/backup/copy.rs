@@ -9,7 +9,7 @@ use crate::backup::check::ShardCheck;
 use crate::backup::{BackupError, Status, Tree};
 use crate::ids::GroupNumber;
 use crate::inspect::Depth;
-use crate::manifest::{BACKUP_GENERATION, Manifest, Replicas, SegmentMeta, encode_any_edit, manifest_name};
+use crate::manifest::{BACKUP_GENERATION, Manifest, SegmentMeta, encode_edit, manifest_name};
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::ShardPlace;
 use crate::scheduler::{Class, REQUEST_BYTES_MAX, Scheduler};
@@ -66,11 +66,9 @@ impl<B: Backend> Copier<'_, B> {
         &self,
         place: &ShardPlace,
         manifest: &Manifest,
-        replicas: &Replicas,
     ) -> Result<(), BackupError> {
         let (dir, identity) = (self.dir.join(&place.dir), place.superblock.directory);
-        let (bytes, _) =
-            encode_any_edit(&manifest.snapshot(), &replicas.snapshot(), place.shard, identity, 0);
+        let (bytes, _) = encode_edit(&manifest.snapshot(), place.shard, identity, 0);
         self.target.write(&dir.join(manifest_name(BACKUP_GENERATION)), &bytes).await?;
         if planted(Planted::BackupNamesNotSynced) {
             return Ok(());

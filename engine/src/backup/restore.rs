@@ -207,7 +207,7 @@ async fn fill<B: StagingBackend>(copier: Copier<'_, B>) -> Result<(), BackupErro
         for meta in stored.manifest.segments.values() {
             copier.copy_segment(&file_path(&place.dir, meta.file), meta, &check).await?;
         }
-        copier.finish_shard(place, &stored.manifest, &stored.replicas).await?;
+        copier.finish_shard(place, &stored.manifest).await?;
     }
     // Reset the fields that opening the backup may have set: they do not apply to this new copy.
     let marker = Marker::decode(&source.last_block(MARKER_NAME.as_ref()).await?);

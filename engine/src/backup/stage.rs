@@ -73,7 +73,7 @@ impl<B: StagingBackend> Stager<'_, B> {
                 self.add_segment(&file_path(&place.dir, meta.file), meta, &check, depth).await?;
                 pins.unpin(meta.file);
             }
-            copier.finish_shard(&place, &image.manifest, &image.replicas).await?;
+            copier.finish_shard(&place, &image.manifest).await?;
         }
         self.snapshot.check()?;
         target.write(&dir.join(MARKER_NAME), &marker.encode()).await?;

@@ -146,9 +146,10 @@ pub enum DumpedChange {
     },
 }
 
-impl From<&Change> for DumpedChange {
-    fn from(change: &Change) -> DumpedChange {
-        match change {
+impl DumpedChange {
+    /// None for a change of a replica, which has an entry of its own.
+    pub(super) fn of(change: &Change) -> Option<DumpedChange> {
+        Some(match change {
             Change::WalFileAdded(file) => DumpedChange::WalFileAdded { file: file.0 },
             Change::WalFileRemoved(file) => DumpedChange::WalFileRemoved { file: file.0 },
             Change::Floor { sequence, group } => DumpedChange::Floor { sequence: sequence.0, group: group.0 },
@@ -186,7 +187,8 @@ impl From<&Change> for DumpedChange {
             Change::History(history) => DumpedChange::History {
                 openings: history.openings().iter().map(|it| (it.id, it.first_group.0)).collect(),
             },
-        }
+            Change::Replica(_) => return None,
+        })
     }
 }
 

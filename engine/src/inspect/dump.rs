@@ -8,7 +8,7 @@ use thalweg_io::{AlignedBuf, BLOCK, Op, OpenMode, Reactor};
 use crate::inspect::changes::{DumpedChange, DumpedControl, segment_kind};
 use crate::inspect::piece::{DumpedPiece, DumpedReplica};
 use crate::inspect::{Access, InspectError, open};
-use crate::manifest::decode_any_edit;
+use crate::manifest::{Change, decode_edit};
 use crate::record::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, RecordRefs, check_batch};
 use crate::segment::{TRAILER_BYTES, Trailer, decode_footer};
 use crate::superblock::{SUPERBLOCK_NAME, Superblock};
@@ -221,12 +221,15 @@ impl Pieces<'_> {
     fn manifest(&mut self, bytes: &[u8]) {
         let mut at = 0;
         while at < bytes.len() && bytes[at..].iter().any(|byte| *byte != 0) {
-            match decode_any_edit(&bytes[at..]) {
-                Ok((frame, edit, replicas)) => {
-                    let changes = edit.changes.iter().map(DumpedChange::from).collect();
+            match decode_edit(&bytes[at..]) {
+                Ok((frame, edit)) => {
+                    let changes = edit.changes.iter().filter_map(DumpedChange::of).collect();
                     let (revision, snapshot) = (edit.revision, edit.snapshot);
                     self.piece(Dumped::Edit { position: at as u64, revision, snapshot, changes });
-                    replicas.iter().for_each(|change| self.replica_piece(DumpedReplica::of_change(change)));
+                    for change in &edit.changes {
+                        let Change::Replica(change) = change else { continue };
+                        self.replica_piece(DumpedReplica::of_change(change));
+                    }
                     at += (frame.len as usize).next_multiple_of(BLOCK);
                 }
                 Err(error) => return self.damage(at, &error),

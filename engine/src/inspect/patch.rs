@@ -77,9 +77,8 @@ impl Work<'_> {
         quarantine.make().await.map_err(io)?;
         self.keep_note(&quarantine).await.map_err(io)?;
         self.keep_wal(&quarantine).await.map_err(io)?;
-        file.commit_with(&mut self.loaded.loaded.manifest, changes, &self.replica_changes)
-            .await
-            .map_err(fail)?;
+        changes.extend(self.replica_changes.iter().cloned().map(Change::Replica));
+        file.commit(&mut self.loaded.loaded.manifest, changes).await.map_err(fail)?;
         for number in &self.damaged_segments {
             match quarantine.take(Kind::Repair, &file_name(*number)).await {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),

@@ -243,7 +243,7 @@ impl<'a> Work<'a> {
 
     /// Combines the contents of the segments and the WAL, leaving out truncated batches.
     fn gather(&mut self) {
-        let stored = &self.loaded.replicas;
+        let stored = &self.loaded.manifest;
         let replicas = RepairedReplicas::new(stored, &self.remains);
         // Every intact batch in the WAL goes to a segment, whether before or after the corruption.
         self.pool.add_wal(&self.remains, &replicas);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::ids::{FileNumber, Offset, PartitionId};
 use crate::inspect::remains::Remains;
-use crate::manifest::{EpochTable, ReplicaChange, Replicas};
+use crate::manifest::{EpochTable, Manifest, ReplicaChange};
 use crate::record::BatchKind;
 use crate::segment::Run;
 use crate::wal::replica::{AnyControl, ReplicaControl};
@@ -18,7 +18,7 @@ pub(super) struct RepairedReplicas {
 }
 
 impl RepairedReplicas {
-    pub(super) fn new(stored: &Replicas, remains: &Remains) -> RepairedReplicas {
+    pub(super) fn new(stored: &Manifest, remains: &Remains) -> RepairedReplicas {
         let mut replicas = RepairedReplicas { epochs: stored.epochs.clone(), sealed_ends: BTreeMap::new() };
         for (group, at, header) in remains.groups().flat_map(|group| group.whole()) {
             match group.any_control(at, header) {
@@ -52,7 +52,7 @@ impl RepairedReplicas {
     }
 
     /// The offset from which the partition's batches in `file` were truncated, if they were.
-    pub(super) fn clip(&self, stored: &Replicas, file: FileNumber, partition: PartitionId) -> Option<Offset> {
+    pub(super) fn clip(&self, stored: &Manifest, file: FileNumber, partition: PartitionId) -> Option<Offset> {
         stored.clip(file, partition).into_iter().chain(self.sealed_ends.get(&partition).copied()).min()
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 
 use crate::ids::{FileNumber, GroupNumber, WalSequence};
-use crate::manifest::{Manifest, Replicas};
+use crate::manifest::Manifest;
 
 /// The files of a shard that a backup still needs, and that the shard must neither change nor remove. It has
 /// no lock, because a shard must not wait for the backup's thread, which yields.
@@ -68,7 +68,6 @@ pub(crate) struct WalImage {
 /// A shard's state at the cut, all of which is durable.
 pub(crate) struct ShardImage {
     pub manifest: Manifest,
-    pub replicas: Replicas,
     pub wal: Vec<WalPrefix>,
     /// The WAL has all groups before this one.
     pub next_group: GroupNumber,

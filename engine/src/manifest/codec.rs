@@ -100,6 +100,7 @@ fn push_change(out: &mut Vec<u8>, change: &Change) {
             tagged(out, TOMBSTONES_TAG, u64::from(partition.0));
             out.extend_from_slice(&end.0.to_le_bytes());
         }
+        Change::Replica(change) => change.push(out),
     }
 }
 
@@ -157,47 +158,38 @@ fn read_change(tag: u8, fields: &mut Fields<'_>) -> Result<Change, Malformed> {
             partition: read_partition(fields)?,
             end: Offset(fields.u64("end of the tombstones")?),
         },
+        tag if ReplicaChange::has_tag(tag) => {
+            Change::Replica(ReplicaChange::read(tag, read_partition(fields)?, fields)?)
+        }
         tag => return Err(Malformed::Impossible { field: "manifest change", value: u64::from(tag) }),
     })
 }
 
 /// The lowest version that has all these changes.
-fn version_of(changes: &[Change], replicas: &[ReplicaChange]) -> u8 {
+fn version_of(changes: &[Change]) -> u8 {
     let version = |change: &Change| match change {
         Change::PartitionCreated { config, .. } | Change::Configured { config, .. } => format_version(config),
         Change::History(_) | Change::TombstonesDropped { .. } => HISTORY_VERSION,
+        Change::Replica(_) => REPLICA_VERSION,
         _ => EDIT_MAGIC[7],
     };
-    let least = if replicas.is_empty() { EDIT_MAGIC[7] } else { REPLICA_VERSION };
-    changes.iter().map(version).fold(least, u8::max)
+    changes.iter().map(version).fold(EDIT_MAGIC[7], u8::max)
 }
 
 /// Encodes an edit; returns its bytes, unpadded, and its checksum.
 #[must_use]
 pub fn encode_edit(edit: &Edit, shard: ShardId, directory: u128, previous: u32) -> (Vec<u8>, u32) {
-    encode_any_edit(edit, &[], shard, directory, previous)
-}
-
-/// As [`encode_edit`], with replica changes.
-pub(crate) fn encode_any_edit(
-    edit: &Edit,
-    replicas: &[ReplicaChange],
-    shard: ShardId,
-    directory: u128,
-    previous: u32,
-) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(EDIT_HEADER_BYTES + 32 * edit.changes.len());
     out.extend_from_slice(&EDIT_MAGIC[..7]);
-    out.push(version_of(&edit.changes, replicas));
+    out.push(version_of(&edit.changes));
     out.extend_from_slice(&[0; 8]);
     out.extend_from_slice(&edit.revision.to_le_bytes());
     out.extend_from_slice(&previous.to_le_bytes());
     out.extend_from_slice(&shard.0.to_le_bytes());
     out.extend_from_slice(&[u8::from(edit.snapshot), 0]);
     out.extend_from_slice(&directory.to_le_bytes());
-    out.extend_from_slice(&((edit.changes.len() + replicas.len()) as u32).to_le_bytes());
+    out.extend_from_slice(&(edit.changes.len() as u32).to_le_bytes());
     edit.changes.iter().for_each(|change| push_change(&mut out, change));
-    replicas.iter().for_each(|change| change.push(&mut out));
     let len = u32::try_from(out.len()).expect("a manifest is smaller than 4 GiB");
     out[12..16].copy_from_slice(&len.to_le_bytes());
     let crc = crc32c::crc32c(&out[12..]);
@@ -205,19 +197,11 @@ pub(crate) fn encode_any_edit(
     (out, crc)
 }
 
-/// Reads the edit at the front of `bytes`, without its replica changes.
+/// Reads the edit at the front of `bytes`.
 ///
 /// # Errors
 /// [`Malformed`] if it is not a complete, intact edit.
 pub fn decode_edit(bytes: &[u8]) -> Result<(EditFrame, Edit), Malformed> {
-    decode_any_edit(bytes).map(|(frame, edit, _)| (frame, edit))
-}
-
-/// An edit with its replica changes.
-pub(crate) type AnyEdit = (EditFrame, Edit, Vec<ReplicaChange>);
-
-/// As [`decode_edit`], with the replica changes.
-pub(crate) fn decode_any_edit(bytes: &[u8]) -> Result<AnyEdit, Malformed> {
     let mut fields = Fields::new(bytes);
     let magic = fields.take(8, "manifest magic")?;
     if magic[..7] != EDIT_MAGIC[..7] {
@@ -252,24 +236,17 @@ pub(crate) fn decode_any_edit(bytes: &[u8]) -> Result<AnyEdit, Malformed> {
     if count as usize > fields.remaining() / 9 {
         return Err(Malformed::Impossible { field: "manifest count", value: u64::from(count) });
     }
-    let (mut changes, mut replicas) = (Vec::new(), Vec::new());
-    for _ in 0..count {
-        match fields.u8("manifest change")? {
-            tag if ReplicaChange::has_tag(tag) => {
-                replicas.push(ReplicaChange::read(tag, read_partition(&mut fields)?, &mut fields)?);
-            }
-            tag => changes.push(read_change(tag, &mut fields)?),
-        }
-    }
+    let changes = (0..count).map(|_| read_change(fields.u8("manifest change")?, &mut fields));
+    let changes = changes.collect::<Result<Vec<_>, _>>()?;
     if fields.remaining() > 0 {
         let value = fields.remaining() as u64;
         return Err(Malformed::Impossible { field: "bytes after the last change", value });
     }
     // The checksum does not cover the version.
-    if magic[7] != version_of(&changes, &replicas) {
+    if magic[7] != version_of(&changes) {
         return Err(Malformed::Impossible { field: "manifest version", value: version.into() });
     }
-    Ok((EditFrame { crc, len, previous, shard, directory }, Edit { revision, snapshot, changes }, replicas))
+    Ok((EditFrame { crc, len, previous, shard, directory }, Edit { revision, snapshot, changes }))
 }
 
 #[cfg(test)]
@@ -331,15 +308,16 @@ mod tests {
     #[test]
     fn replica_changes_need_version_2() {
         let epochs = crate::manifest::EpochTable::new(vec![(crate::LeaderEpoch(3), Offset(7))]).unwrap();
-        let replicas = vec![
+        let replicas = [
             ReplicaChange::Replica { partition: PartitionId(6), epochs },
             ReplicaChange::Clipped { file: FileNumber(9), partition: PartitionId(6), end: Offset(8) },
         ];
-        let (mut bytes, _) = encode_any_edit(&sample(), &replicas, ShardId(2), 99, 5);
-        let (_, edit, decoded) = decode_any_edit(&bytes).unwrap();
-        assert_eq!((edit, decoded), (sample(), replicas));
+        let mut edit = sample();
+        edit.changes.extend(replicas.map(Change::Replica));
+        let (mut bytes, _) = encode_edit(&edit, ShardId(2), 99, 5);
+        assert_eq!((bytes[7], decode_edit(&bytes).unwrap().1), (2, edit));
         bytes[7] = 1;
-        assert!(decode_any_edit(&bytes).is_err());
+        assert!(decode_edit(&bytes).is_err());
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::history::History;
+use crate::manifest::replicas::ReplicaChange;
 
 /// How a segment was created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +99,8 @@ pub enum Change {
         /// The offset after the last of them.
         end: Offset,
     },
+    /// Changes a replica. It needs format version 2, and comes after an edit's other changes.
+    Replica(ReplicaChange),
 }
 
 impl Change {
@@ -108,7 +111,8 @@ impl Change {
     }
 
     pub(crate) fn ends_with_clean_close(changes: &[Change]) -> bool {
-        matches!(changes, [.., Change::Durable(first), Change::Durable(second)] if first == second)
+        let others = changes.partition_point(|change| !matches!(change, Change::Replica(_)));
+        matches!(&changes[..others], [.., Change::Durable(first), Change::Durable(second)] if first == second)
     }
 }
 

@@ -4,7 +4,7 @@ use crate::ids::{LeaderEpoch, Offset};
 
 /// Epochs and their first offsets, both ascending. Epoch 0 is implied before the first entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct EpochTable(Vec<(LeaderEpoch, Offset)>);
+pub struct EpochTable(Vec<(LeaderEpoch, Offset)>);
 
 impl EpochTable {
     /// None unless epochs and offsets both ascend.

@@ -13,12 +13,11 @@ use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Op, OpenMode, R
 
 use crate::files::reread::read_settled;
 use crate::ids::ShardId;
-use crate::manifest::codec::encode_any_edit;
+use crate::manifest::codec::encode_edit;
 use crate::manifest::edit::{Change, Edit};
 use crate::manifest::history::Opening;
 use crate::manifest::load::{Loaded, StoredManifest, parse};
 use crate::manifest::predicate::Conflict;
-use crate::manifest::replicas::{ReplicaChange, Replicas};
 use crate::manifest::snapshot::{Named, write, write_snapshot};
 use crate::manifest::state::Manifest;
 use crate::planted::{Planted, planted};
@@ -98,7 +97,6 @@ pub struct ManifestFile<B: Backend = AnyBackend> {
     snapshot_bytes: u64,
     last_crc: u32,
     poisoned: Option<String>,
-    replicas: Replicas,
     backend: PhantomData<fn() -> B>,
 }
 
@@ -116,7 +114,7 @@ impl<B: Backend> ManifestFile<B> {
         generation: u64,
     ) -> Result<Self, ManifestError> {
         let reactor = &reactor.erased();
-        Self::create_with(reactor, dir, shard, directory, manifest, &Replicas::default(), generation).await
+        Self::create_with(reactor, dir, shard, directory, manifest, generation).await
     }
 
     async fn create_with(
@@ -125,12 +123,11 @@ impl<B: Backend> ManifestFile<B> {
         shard: ShardId,
         directory: u128,
         manifest: &Manifest,
-        replicas: &Replicas,
         generation: u64,
     ) -> Result<Self, ManifestError> {
         let name = manifest_name(generation);
         let path = dir.join(&name);
-        let snapshot = encode_any_edit(&manifest.snapshot(), &replicas.snapshot(), shard, directory, 0);
+        let snapshot = encode_edit(&manifest.snapshot(), shard, directory, 0);
         let written = write_snapshot(reactor, None, dir, &name, snapshot).await;
         let (file, end, last_crc) = written.map_err(|(named, source)| match named {
             Named::No => ManifestError::Io { path, source },
@@ -149,7 +146,6 @@ impl<B: Backend> ManifestFile<B> {
             snapshot_bytes: end,
             last_crc,
             poisoned: None,
-            replicas: replicas.clone(),
             backend: PhantomData,
         })
     }
@@ -172,20 +168,20 @@ impl<B: Backend> ManifestFile<B> {
         proven: u64,
         opening: Option<Opening>,
     ) -> Result<Self, ManifestError> {
-        let StoredManifest { loaded, replicas, .. } = stored;
+        let loaded = &mut stored.loaded;
         let (generation, manifest) = (loaded.generation + 1, &mut loaded.manifest);
         let before = (manifest.revision, manifest.history.clone());
         if let Some(opening) = opening {
             // Each group has the revision, so a reader knows whether its manifest names the group's writer.
             (manifest.revision, manifest.history) = (manifest.revision + 1, manifest.history.with(opening));
         }
-        let created = Self::create_with(reactor, dir, shard, directory, manifest, replicas, generation).await;
+        let created = Self::create_with(reactor, dir, shard, directory, manifest, generation).await;
         let mut next = match created {
             Err(ManifestError::Io { source, .. }) if is_full(&source) => {
                 (manifest.revision, manifest.history) = before;
                 let reopened = Self::reopen(reactor, dir, shard, directory, loaded, proven).await?;
                 reopened.remove_older_generations().await?;
-                return Ok(ManifestFile { replicas: replicas.clone(), ..reopened });
+                return Ok(reopened);
             }
             created => created?,
         };
@@ -254,7 +250,6 @@ impl<B: Backend> ManifestFile<B> {
             snapshot_bytes: loaded.snapshot_bytes,
             last_crc: loaded.last_crc,
             poisoned: None,
-            replicas: Replicas::default(),
             backend: PhantomData,
         })
     }
@@ -269,21 +264,11 @@ impl<B: Backend> ManifestFile<B> {
         manifest: &mut Manifest,
         changes: Vec<Change>,
     ) -> Result<(), ManifestError> {
-        self.commit_with(manifest, changes, &[]).await
-    }
-
-    /// As [`commit`](Self::commit), with replica changes.
-    pub(crate) async fn commit_with(
-        &mut self,
-        manifest: &mut Manifest,
-        changes: Vec<Change>,
-        replicas: &[ReplicaChange],
-    ) -> Result<(), ManifestError> {
         if let Some(reason) = &self.poisoned {
             return Err(ManifestError::Poisoned(reason.clone()));
         }
         let edit = Edit { revision: manifest.revision + 1, snapshot: false, changes };
-        let (bytes, crc) = encode_any_edit(&edit, replicas, self.shard, self.directory, self.last_crc);
+        let (bytes, crc) = encode_edit(&edit, self.shard, self.directory, self.last_crc);
         let buf = AlignedBuf::padded(&bytes);
         let len = buf.len() as u64;
         // The next open has to cancel the mark of a clean close, even if the disk is full by then.
@@ -291,7 +276,6 @@ impl<B: Backend> ManifestFile<B> {
         // Detect a full disk here, before anything depends on the edit.
         self.reserve(self.end + len + room).await?;
         manifest.apply(&edit)?;
-        self.replicas.apply(manifest, &edit.changes, replicas);
         if let Err(source) = self.append(buf).await {
             self.poisoned = Some(source.to_string());
             return Err(ManifestError::Uncertain { path: self.path(), source });
@@ -319,10 +303,6 @@ impl<B: Backend> ManifestFile<B> {
     /// Whether the current generation has edits after its snapshot.
     pub(crate) fn has_edits(&self) -> bool {
         self.end > self.snapshot_bytes
-    }
-
-    pub(crate) fn replicas(&self) -> &Replicas {
-        &self.replicas
     }
 
     pub(crate) fn id(&self) -> FileId {
@@ -357,8 +337,7 @@ impl<B: Backend> ManifestFile<B> {
         let generation = self.generation + 1;
         let name = manifest_name(generation);
         let scheduler = self.scheduler.as_deref();
-        let replicas = self.replicas.snapshot();
-        let snapshot = encode_any_edit(&manifest.snapshot(), &replicas, self.shard, self.directory, 0);
+        let snapshot = encode_edit(&manifest.snapshot(), self.shard, self.directory, 0);
         let written = write_snapshot(&self.reactor, scheduler, &self.dir, &name, snapshot).await;
         let (file, end, last_crc) = match written {
             Ok(written) => written,

@@ -8,10 +8,9 @@ use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::{READS_MAX, Writer, read, settle};
 use crate::ids::ShardId;
-use crate::manifest::codec::decode_any_edit;
+use crate::manifest::codec::decode_edit;
 use crate::manifest::edit::Change;
 use crate::manifest::file::{BACKUP_GENERATION, ManifestError, generation_of, manifest_name};
-use crate::manifest::replicas::Replicas;
 use crate::manifest::state::Manifest;
 
 /// The engine never writes a manifest that is larger than this.
@@ -36,11 +35,10 @@ pub struct Loaded {
     pub torn: Option<(u64, String)>,
 }
 
-/// A manifest of either format version.
+/// A loaded manifest, and how its shard ended.
 #[derive(Clone)]
 pub(crate) struct StoredManifest {
     pub loaded: Loaded,
-    pub replicas: Replicas,
     /// Whether the last edit is that of a [clean close](Change::clean_close).
     pub is_closed: bool,
 }
@@ -57,7 +55,7 @@ impl Deref for StoredManifest {
 ///
 /// # Errors
 /// [`ManifestError::Io`] of kind `NotFound` if there is none; [`ManifestError::Damaged`] if it
-/// can't be trusted; `Io` of kind `Unsupported` if the shard has replicas, which [`Loaded`] can't hold.
+/// can't be trusted.
 pub async fn load<B: Backend>(
     reactor: &Reactor<B>,
     dir: &Path,
@@ -65,17 +63,10 @@ pub async fn load<B: Backend>(
     directory: u128,
     mode: OpenMode,
 ) -> Result<Loaded, ManifestError> {
-    let reactor = &reactor.erased();
-    let StoredManifest { loaded, replicas, .. } = load_stored(reactor, dir, shard, directory, mode).await?;
-    if replicas != Replicas::default() {
-        let reason = "the shard has replicas (format version 2); open it with Engine, or use `inspect`";
-        let source = io::Error::new(io::ErrorKind::Unsupported, reason);
-        return Err(ManifestError::Io { path: dir.join(manifest_name(loaded.generation)), source });
-    }
-    Ok(loaded)
+    Ok(load_stored(&reactor.erased(), dir, shard, directory, mode).await?.loaded)
 }
 
-/// As [`load`], of either format version.
+/// As [`load`], with how the shard ended.
 pub(crate) async fn load_stored(
     reactor: &Reactor,
     dir: &Path,
@@ -194,11 +185,11 @@ pub(super) fn parse(
         position: position as u64,
         reason,
     };
-    let (mut manifest, mut replicas) = (Manifest::default(), Replicas::default());
+    let mut manifest = Manifest::default();
     let (mut at, mut last_edit, mut last_crc, mut snapshot_bytes, mut torn) = (0, 0, 0, 0, None);
     let mut is_closed = false;
     while at < bytes.len() {
-        let (frame, edit, added) = match decode_any_edit(&bytes[at..]) {
+        let (frame, edit) = match decode_edit(&bytes[at..]) {
             Ok(decoded) => decoded,
             Err(error) => {
                 if at == 0 || whole_edit_behind(&bytes[at..]) {
@@ -217,9 +208,8 @@ pub(super) fn parse(
             return Err(damaged(at, "does not follow the edit before it".into()));
         }
         manifest.apply(&edit).map_err(|conflict| damaged(at, conflict.to_string()))?;
-        replicas.apply(&manifest, &edit.changes, &added);
         (last_edit, last_crc) = (at as u64, frame.crc);
-        is_closed = edit.changes.ends_with(&Change::clean_close(manifest.durable));
+        is_closed = Change::ends_with_clean_close(&edit.changes);
         at += (frame.len as usize).next_multiple_of(BLOCK);
         if edit.snapshot {
             snapshot_bytes = at as u64;
@@ -230,10 +220,10 @@ pub(super) fn parse(
     }
     is_closed &= torn.is_none();
     let loaded = Loaded { manifest, generation, end: at as u64, snapshot_bytes, last_edit, last_crc, torn };
-    Ok(StoredManifest { loaded, replicas, is_closed })
+    Ok(StoredManifest { loaded, is_closed })
 }
 
 /// Whether an intact edit starts at a later block. If so, the bad edit before it is corrupt and not torn.
 fn whole_edit_behind(bytes: &[u8]) -> bool {
-    (BLOCK..bytes.len()).step_by(BLOCK).any(|at| decode_any_edit(&bytes[at..]).is_ok())
+    (BLOCK..bytes.len()).step_by(BLOCK).any(|at| decode_edit(&bytes[at..]).is_ok())
 }

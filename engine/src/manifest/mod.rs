@@ -16,9 +16,8 @@ mod snapshot;
 mod state;
 
 pub use codec::{EDIT_HEADER_BYTES, decode_edit, encode_edit};
-pub(crate) use codec::{decode_any_edit, encode_any_edit};
 pub use edit::{Change, Edit, SegmentKind, SegmentMeta};
-pub(crate) use epochs::EpochTable;
+pub use epochs::EpochTable;
 pub(crate) use file::{BACKUP_GENERATION, generation_of, is_full};
 pub use file::{ManifestError, ManifestFile, manifest_name};
 pub use history::{History, HistoryPoint, Opening};
@@ -26,5 +25,5 @@ pub use load::{Loaded, load};
 pub(crate) use load::{StoredManifest, load_live, load_stored};
 pub use predicate::Conflict;
 pub(crate) use refresh::refresh;
-pub(crate) use replicas::{ReplicaChange, Replicas};
+pub use replicas::ReplicaChange;
 pub use state::{Manifest, PartitionMeta};

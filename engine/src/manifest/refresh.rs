@@ -8,7 +8,7 @@ use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::read;
 use crate::ids::ShardId;
-use crate::manifest::codec::decode_any_edit;
+use crate::manifest::codec::decode_edit;
 use crate::manifest::edit::Change;
 use crate::manifest::file::{ManifestError, manifest_name};
 use crate::manifest::load::{StoredManifest, load_live};
@@ -48,7 +48,7 @@ async fn apply_new_edits(
     len: u64,
     stored: &mut StoredManifest,
 ) -> io::Result<bool> {
-    let StoredManifest { loaded, replicas, is_closed, .. } = stored;
+    let StoredManifest { loaded, is_closed } = stored;
     // Most edits take one block, so one request covers the last edit and the place of the next.
     let mut blocks = read(reactor, file, loaded.last_edit, 2 * BLOCK).await?;
     if blocks[CRC_BYTES] != loaded.last_crc.to_le_bytes() {
@@ -62,11 +62,10 @@ async fn apply_new_edits(
     }
     let bytes = read(reactor, file, loaded.end, len.saturating_sub(loaded.end) as usize).await?;
     let mut rest = &bytes[..];
-    while let Ok((frame, edit, added)) = decode_any_edit(rest) {
+    while let Ok((frame, edit)) = decode_edit(rest) {
         if frame.previous != loaded.last_crc || loaded.manifest.apply(&edit).is_err() {
             return Ok(false);
         }
-        replicas.apply(&loaded.manifest, &edit.changes, &added);
         *is_closed = Change::ends_with_clean_close(&edit.changes);
         let padded = (frame.len as usize).next_multiple_of(BLOCK);
         (loaded.last_edit, loaded.last_crc) = (loaded.end, frame.crc);

@@ -1,9 +1,5 @@
 //! What format version 2 adds to the manifest: which partitions are replicas, their epochs, and truncated
 //! runs.
-//!
-//! [`Manifest`] and [`Change`] are public and exhaustive, so this state is kept beside them.
-
-use std::collections::BTreeMap;
 
 use crate::ids::{FileNumber, LeaderEpoch, Offset, PartitionId};
 use crate::manifest::edit::Change;
@@ -18,7 +14,8 @@ const EPOCH_BYTES: usize = 12;
 
 /// A change that only an edit of version 2 may hold.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ReplicaChange {
+#[allow(missing_docs)] // the variants describe their fields
+pub enum ReplicaChange {
     /// The partition is a replica, and this is its whole epoch table.
     Replica { partition: PartitionId, epochs: EpochTable },
     /// A truncation removed the batches from `end` on from the partition's run in `file`.
@@ -71,14 +68,7 @@ impl ReplicaChange {
     }
 }
 
-/// The state that results from all replica changes so far.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Replicas {
-    pub epochs: BTreeMap<PartitionId, EpochTable>,
-    clips: BTreeMap<(FileNumber, PartitionId), Offset>,
-}
-
-impl Replicas {
+impl Manifest {
     /// Where a truncation ended the partition's run in `file`.
     pub(crate) fn clip(&self, file: FileNumber, partition: PartitionId) -> Option<Offset> {
         self.clips.get(&(file, partition)).copied()
@@ -89,50 +79,45 @@ impl Replicas {
         self.clips.range((file, PartitionId(0))..=(file, PartitionId(u32::MAX))).next().is_some()
     }
 
-    /// Applies an edit whose `changes` have led to `manifest`. A replica change for a segment or partition
-    /// that is gone is ignored: it may have been queued before the removal.
-    pub(crate) fn apply(&mut self, manifest: &Manifest, changes: &[Change], added: &[ReplicaChange]) {
-        let removes = |change: &Change| match change {
-            Change::PartitionDeleted(partition) => self.epochs.contains_key(partition),
-            change => matches!(change, Change::SegmentRemoved(_)),
+    /// Completes an edit whose other `changes` are applied. A replica change for a segment or partition that
+    /// is gone is ignored: it may have been queued before the removal.
+    pub(super) fn apply_to_replicas(&mut self, changes: &[Change]) {
+        let Manifest { segments, partitions, epochs, clips, .. } = self;
+        let is_kept = |file: &FileNumber, partition: &PartitionId| {
+            segments.contains_key(file) && partitions.contains_key(partition)
         };
-        if changes.iter().any(removes) {
-            let exists = |partition: &PartitionId| manifest.partitions.contains_key(partition);
-            self.clips
-                .retain(|(file, partition), _| manifest.segments.contains_key(file) && exists(partition));
-            for change in changes {
-                if let Change::PartitionDeleted(partition) = change {
-                    self.epochs.remove(partition);
-                }
-            }
-        }
-        for change in added {
+        let mut may_free_clips = false;
+        for change in changes {
             match change {
-                ReplicaChange::Replica { partition, epochs }
-                    if manifest.partitions.contains_key(partition) =>
+                Change::PartitionDeleted(partition) => may_free_clips |= epochs.remove(partition).is_some(),
+                Change::SegmentRemoved(_) => may_free_clips = true,
+                Change::Replica(ReplicaChange::Replica { partition, epochs: table })
+                    if partitions.contains_key(partition) =>
                 {
-                    self.epochs.insert(*partition, epochs.clone());
+                    epochs.insert(*partition, table.clone());
                 }
-                ReplicaChange::Clipped { file, partition, end }
-                    if manifest.segments.contains_key(file)
-                        && manifest.partitions.contains_key(partition) =>
+                Change::Replica(ReplicaChange::Clipped { file, partition, end })
+                    if is_kept(file, partition) =>
                 {
-                    let clip = self.clips.entry((*file, *partition)).or_insert(*end);
+                    let clip = clips.entry((*file, *partition)).or_insert(*end);
                     *clip = (*clip).min(*end);
                 }
                 _ => {}
             }
         }
+        if may_free_clips {
+            clips.retain(|(file, partition), _| is_kept(file, partition));
+        }
     }
 
-    /// The whole state as changes, for a new manifest file.
-    pub(crate) fn snapshot(&self) -> Vec<ReplicaChange> {
+    /// The replicas' part of a snapshot.
+    pub(super) fn replica_changes(&self) -> impl Iterator<Item = Change> {
         let replica = |(partition, epochs): (&PartitionId, &EpochTable)| ReplicaChange::Replica {
             partition: *partition,
             epochs: epochs.clone(),
         };
         let clips = self.clips.iter();
         let clips = clips.map(|(&(file, partition), &end)| ReplicaChange::Clipped { file, partition, end });
-        self.epochs.iter().map(replica).chain(clips).collect()
+        self.epochs.iter().map(replica).chain(clips).map(Change::Replica)
     }
 }

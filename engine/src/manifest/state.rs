@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::config::PartitionConfig;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalSequence};
 use crate::manifest::edit::{Change, Edit, SegmentMeta};
+use crate::manifest::epochs::EpochTable;
 use crate::manifest::history::History;
 use crate::manifest::predicate::{self, Conflict};
 
@@ -47,6 +48,10 @@ pub struct Manifest {
     pub durable: GroupNumber,
     /// Which opening wrote which groups.
     pub history: History,
+    /// The partitions that are replicas, with their epochs.
+    pub epochs: BTreeMap<PartitionId, EpochTable>,
+    /// Where truncations have ended the runs of replicas.
+    pub clips: BTreeMap<(FileNumber, PartitionId), Offset>,
 }
 
 impl Manifest {
@@ -82,6 +87,7 @@ impl Manifest {
             }
             undo.push(next.change(change));
         }
+        next.apply_to_replicas(&edit.changes);
         next.revision = edit.revision;
         *self = next;
         Ok(())
@@ -142,6 +148,8 @@ impl Manifest {
             Change::JointResolved(last) => Undo::Atomic(std::mem::replace(&mut self.joint_resolved, *last)),
             Change::Durable(group) => Undo::Durable(std::mem::replace(&mut self.durable, *group)),
             Change::History(new) => Undo::History(std::mem::replace(&mut self.history, new.clone())),
+            // It cannot be refused, and is applied once the whole edit is accepted.
+            Change::Replica(_) => Undo::Nothing,
         }
     }
 
@@ -192,7 +200,8 @@ impl Manifest {
             dropped.map(|(id, meta)| Change::TombstonesDropped { partition: *id, end: meta.tombstones_end });
         let changes =
             numbers.into_iter().chain(history).chain(files).chain(segments).chain(partitions).chain(dropped);
-        Edit { revision: self.revision, snapshot: true, changes: changes.collect() }
+        let changes = changes.chain(self.replica_changes()).collect();
+        Edit { revision: self.revision, snapshot: true, changes }
     }
 }
 
@@ -208,6 +217,7 @@ enum Undo {
     Atomic(u64),
     Durable(GroupNumber),
     History(History),
+    Nothing,
 }
 
 impl Undo {
@@ -225,6 +235,7 @@ impl Undo {
             Undo::Atomic(last) => manifest.joint_resolved = last,
             Undo::Durable(group) => manifest.durable = group,
             Undo::History(history) => manifest.history = history,
+            Undo::Nothing => {}
         }
     }
 }

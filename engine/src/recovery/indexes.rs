@@ -61,7 +61,7 @@ impl FoundRuns {
                 let length = lengths.get(&segment.file).copied();
                 meta.is_some_and(|meta| {
                     meta.footer_crc == segment.footer_crc && Some(meta.file_bytes) == length
-                }) && !loaded.replicas.is_clipped(segment.file)
+                }) && !loaded.manifest.is_clipped(segment.file)
                     && !covered.contains(&segment.file)
             };
             match read_summary(reactor, place, file).await {

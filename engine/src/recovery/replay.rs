@@ -141,7 +141,7 @@ impl Found<'_> {
     fn finish_replicas(&self, state: &mut State) {
         for (id, partition) in state.partitions.iter_mut() {
             let Some(replica) = partition.replica.take() else { continue };
-            if self.loaded.replicas.epochs.get(&id) != Some(&replica.epochs) {
+            if self.loaded.manifest.epochs.get(&id) != Some(&replica.epochs) {
                 let epochs = replica.epochs.clone();
                 state.replica_changes.push(ReplicaChange::Replica { partition: id, epochs });
             }
@@ -282,7 +282,7 @@ pub(super) fn sealed_state(
         state.partitions.insert(*id, meta.name.clone(), *meta.config, meta.log_start);
         state.partitions.get_mut(*id).into_iter().for_each(|it| it.tombstones_end = meta.tombstones_end);
     }
-    for (id, epochs) in &loaded.replicas.epochs {
+    for (id, epochs) in &loaded.manifest.epochs {
         if let Some(partition) = state.partitions.get_mut(*id) {
             partition.replica = Some(ReplicaState::new(Offset(0), epochs.clone()));
             state.has_replicas = true;

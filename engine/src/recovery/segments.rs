@@ -48,10 +48,10 @@ fn add_footer(state: &mut State, loaded: &StoredManifest, found: &FoundSegment) 
     let (meta, lifetime) =
         (loaded.manifest.segments[&file].clone(), Lifetime::of_runs(&state.partitions, runs));
     let mut segment = SegmentState::new(meta, created_ms, lifetime, runs);
-    segment.is_clipped = loaded.replicas.is_clipped(file);
+    segment.is_clipped = loaded.manifest.is_clipped(file);
     for run in runs {
         let whole = RunRef::new(file, run, segment.meta.kind, created_ms);
-        let clip = loaded.replicas.clip(file, run.partition);
+        let clip = loaded.manifest.clip(file, run.partition);
         let end_offset = clip.map_or(run.end_offset, |clip| clip.min(run.end_offset));
         let is_clipped_away = clip.is_some_and(|clip| clip <= run.base_offset);
         match state.partitions.get_mut(run.partition) {

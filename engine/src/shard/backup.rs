@@ -52,10 +52,10 @@ async fn take_image(core: &Core, pins: &Pins) -> Option<ShardImage> {
         core.save_for_backup(&pair);
         core.state_mut().backup.capture.take()?
     };
-    let (wal, (manifest, replicas)) = capture.wal.zip(capture.manifest)?;
+    let (wal, manifest) = capture.wal.zip(capture.manifest)?;
     wait_until_durable(core, pins, wal.next_group).await;
     let corrupt = core.state().segments.queue(Queue::Corrupt).map(|segment| segment.meta.file).collect();
-    let image = ShardImage { manifest, replicas, wal: wal.files, next_group: wal.next_group, corrupt };
+    let image = ShardImage { manifest, wal: wal.files, next_group: wal.next_group, corrupt };
     (!pins.is_released()).then_some(image)
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::ids::{FileNumber, GroupNumber};
 use crate::mailbox::backup::{Pins, WalImage, WalPrefix};
-use crate::manifest::{Manifest, Replicas};
+use crate::manifest::Manifest;
 use crate::planted::{Planted, planted};
 use crate::wal::ring::WalRing;
 
@@ -12,7 +12,7 @@ use crate::wal::ring::WalRing;
 #[derive(Default)]
 pub(crate) struct Capture {
     pub wal: Option<WalImage>,
-    pub manifest: Option<(Manifest, Replicas)>,
+    pub manifest: Option<Manifest>,
 }
 
 #[derive(Default)]
@@ -52,9 +52,9 @@ impl BackupState {
     }
 
     /// To be called before the manifest changes.
-    pub(crate) fn save_all(&mut self, wal: &WalRing, manifest: &Manifest, replicas: &Replicas) {
+    pub(crate) fn save_all(&mut self, wal: &WalRing, manifest: &Manifest) {
         if let Some(capture) = self.capture_if_cut(wal) {
-            capture.manifest.get_or_insert_with(|| (manifest.clone(), replicas.clone()));
+            capture.manifest.get_or_insert_with(|| manifest.clone());
         }
     }
 

@@ -134,8 +134,8 @@ impl Core {
     /// Saves the manifest and the WAL's end, if a backup has made its cut since they last changed.
     pub(crate) fn save_for_backup(&self, pair: &ManifestPair) {
         let state = &mut *self.state_mut();
-        if let Some(file) = &pair.file {
-            state.backup.save_all(&state.wal, &pair.manifest, file.replicas());
+        if pair.file.is_some() {
+            state.backup.save_all(&state.wal, &pair.manifest);
         }
     }
 
@@ -160,9 +160,10 @@ impl Core {
         let mut all = vec![Change::NextFile(next_file)];
         all.extend(catalog.iter().cloned());
         all.extend(changes);
+        all.extend(replicas.iter().cloned().map(Change::Replica));
         let pair = &mut *pair;
         let Some(file) = &mut pair.file else { unreachable!("a read-only shard runs no maintenance") };
-        let committed = file.commit_with(&mut pair.manifest, all, &replicas).await;
+        let committed = file.commit(&mut pair.manifest, all).await;
         if committed.is_ok() {
             self.revision.set(pair.manifest.revision);
         } else {

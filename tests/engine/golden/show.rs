@@ -340,6 +340,7 @@ impl Lines {
             Change::TombstonesDropped { partition, .. } => {
                 one("tombstones_dropped", "partition", u64::from(partition.0))
             }
+            Change::Replica(_) => unreachable!("`replicas_v2` has those, and its own test"),
             Change::History(history) => one("history", "count", history.openings().len() as u64),
         };
         match change {
