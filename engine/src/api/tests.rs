@@ -6,6 +6,7 @@ mod closing;
 mod following;
 mod hanging;
 mod idling;
+mod lagging;
 mod merging;
 mod polling;
 mod prefixes;

@@ -3,6 +3,7 @@
 //! A cursor keeps no file open. It reads the new groups, and the places that [`Changes`] selects.
 
 mod checks;
+mod goal;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -10,14 +11,13 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use thalweg_io::{BLOCK, Nanos, Reactor};
 
+use self::goal::Mark;
 use crate::files::names::file_path;
 use crate::ids::{FileNumber, GroupNumber, WalSequence};
 use crate::manifest::{StoredManifest, load_live, manifest_name, refresh};
 use crate::recovery::changes::{Changes, Place, Verdict};
 use crate::recovery::host::Host;
-use crate::recovery::live_files::{
-    check_files, join, next_read_bytes, published_bytes, read_at, read_header,
-};
+use crate::recovery::live_files::{join, next_read_bytes, published_bytes, read_at, read_header};
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{FoundAtomic, RecoverError, ShardPlace, atomics_in, wal_identity};
 use crate::recovery::replay::check_witnessed;
@@ -85,12 +85,9 @@ pub(super) struct Cursor {
     pub keeps_bytes: bool,
     /// The last atomic append among the groups that were released or skipped.
     resolved: u64,
-    /// The newest file at the last [`mark`](Self::mark).
-    newest_at_mark: WalSequence,
-    /// No group from this one on existed at the mark. None until the cursor has read that far.
-    end_at_mark: Option<GroupNumber>,
-    /// The last group that the writer had published at the mark, if the writer shares that number.
-    published: Option<GroupNumber>,
+    /// The first [mark](Self::mark) of the last update.
+    goal: Option<Mark>,
+    last_mark: Mark,
     /// Whether the unused parts of the WAL files have been searched for signs of corruption.
     pub is_checked: bool,
     /// Whether the last group was found in its place after the manifest was read.
@@ -119,9 +116,8 @@ impl Cursor {
             pending_bytes: 0,
             keeps_bytes: true,
             resolved: 0,
-            newest_at_mark: WalSequence(0),
-            end_at_mark: None,
-            published: None,
+            goal: None,
+            last_mark: Mark::default(),
             is_checked: false,
             is_last_checked: false,
             headers: BTreeMap::new(),
@@ -136,28 +132,16 @@ impl Cursor {
     /// Moves to the start of the WAL, according to the last manifest that was read.
     pub(super) fn rewind(&mut self) {
         let manifest = &self.loaded.manifest;
-        (self.file, self.limit, self.end_at_mark) = (None, None, None);
-        (self.next, self.durable) = (manifest.floor_group, manifest.durable_group());
+        self.file = None;
+        self.limit = None;
+        self.next = manifest.floor_group;
+        self.durable = manifest.durable_group();
         self.resolved = self.resolved.max(manifest.joint_resolved);
-        (self.pending, self.pending_bytes) = (VecDeque::new(), 0);
-        (self.headers, self.released_from) = Default::default();
-    }
-
-    /// Sets the goal of [`has_caught_up`](Self::has_caught_up) to all that has been acknowledged by now.
-    pub(super) async fn mark(
-        &mut self,
-        reactor: &Reactor,
-        published: Option<GroupNumber>,
-    ) -> Result<(), RecoverError> {
-        check_files(reactor, &self.place, &self.loaded.manifest).await?;
-        self.read_headers(reactor, None).await?;
-        // A file whose header is gone by now has been sealed, and is below the floor.
-        self.refresh_manifest(reactor).await?;
-        let sequences = self.headers.values().flatten().map(|header| header.sequence);
-        self.newest_at_mark = sequences.fold(self.loaded.manifest.floor, Ord::max);
-        (self.end_at_mark, self.published) = (None, published);
-        self.durable = self.durable.max(published.unwrap_or_default());
-        Ok(())
+        self.pending.clear();
+        self.pending_bytes = 0;
+        self.headers.clear();
+        self.released_from.clear();
+        self.marks().for_each(|mark| mark.end = None);
     }
 
     /// The first group that has not been read.
@@ -174,16 +158,6 @@ impl Cursor {
     /// The first group that has contents and is not known to be durable.
     fn first_unproven(&self) -> Option<&ReadGroup> {
         self.pending.iter().find(|it| it.found.header.number > self.durable && !it.found.header.is_marker())
-    }
-
-    /// Whether all that was written before the mark has been read, and all that was acknowledged is durable.
-    /// If `is_stalled`, the pending groups cannot be released.
-    pub(super) fn has_caught_up(&self, is_stalled: bool) -> bool {
-        self.end_at_mark.is_some_and(|end| match self.published {
-            Some(published) if is_stalled => self.next > published,
-            Some(published) => self.released() >= published,
-            None => self.first_unproven().is_none_or(|it| it.found.header.number >= end),
-        })
     }
 
     /// The groups that were read and not released.
@@ -241,12 +215,10 @@ impl Cursor {
         host: &dyn Host,
         published: Option<GroupNumber>,
     ) -> Result<bool, Interrupted> {
-        self.durable = self.durable.max(published.unwrap_or_default());
+        self.durable = self.durable.max(published.max(self.last_mark.published).unwrap_or_default());
         let has_more = self.read_new_groups(reactor, host).await?
             || !self.is_file_growing() && self.look_ahead(reactor, host).await?;
-        if !has_more || self.file.is_some_and(|file| file.header.sequence > self.newest_at_mark) {
-            self.end_at_mark.get_or_insert(self.next);
-        }
+        self.pass_marks(has_more);
         if !has_more {
             self.sync_if_unproven(reactor).await?;
         }
@@ -265,7 +237,7 @@ impl Cursor {
 
     /// Whether the writer keeps appending to the current file, so that a poll need not look anywhere else.
     fn is_file_growing(&self) -> bool {
-        let is_at_end = self.end_at_mark.is_some() && self.limit.is_none();
+        let is_at_end = self.last_mark.end.is_some() && self.limit.is_none();
         is_at_end && self.next > self.durable && !self.growth.contains(&0) && !self.is_manifest_stale()
     }
 
@@ -277,7 +249,7 @@ impl Cursor {
                 self.changes.check(Place::End, host.change_time(&file_path(&self.place.dir, file.number)));
             // A slow write lands long after it sets the timestamp, and no later write follows the last proof.
             let awaits_proof = self.first_unproven().is_some();
-            let is_behind = self.end_at_mark.is_none() || self.next <= self.durable;
+            let is_behind = self.last_mark.end.is_none() || self.next <= self.durable;
             if verdict != Verdict::Unchanged || awaits_proof || is_behind {
                 has_more = self.read_groups(reactor, None).await?;
             }

@@ -66,6 +66,8 @@ pub(super) struct Follower {
     audited: usize,
     /// The writer whose progress page the last poll has seen.
     writer: Option<u64>,
+    /// The last cross-shard append that each included shard had sealed before the cursors' last marks.
+    sealed_atomics: Vec<u64>,
 }
 
 impl Follower {
@@ -78,6 +80,7 @@ impl Follower {
             audit_at: Nanos(0),
             audited: 0,
             writer: None,
+            sealed_atomics: Vec::new(),
         }
     }
 
@@ -97,6 +100,10 @@ impl Follower {
         self.cursors.iter_mut().zip(is_excluded).filter_map(|(cursor, is)| Some((cursor.as_mut()?, *is)))
     }
 
+    fn included<'a>(&'a mut self, is_excluded: &'a [bool]) -> impl Iterator<Item = &'a mut Cursor> {
+        self.each(is_excluded).filter_map(|(cursor, is_excluded)| (!is_excluded).then_some(cursor))
+    }
+
     fn audit_if_due(&mut self, now: Nanos) {
         if now >= self.audit_at {
             self.audit_at = now.plus_us(AUDIT_EVERY_US);
@@ -106,8 +113,8 @@ impl Follower {
     }
 
     /// Returns whether the writer is a new one. Its recovery may have dropped the pending groups, and reused
-    /// their numbers, so the cursors that have any start over.
-    pub(super) fn meet(&mut self, published: Option<&Published>) -> bool {
+    /// their numbers, so the cursors that have any start over, and all have to read past its cuts.
+    fn meet(&mut self, published: Option<&Published>) -> bool {
         let writer = published.map(|it| it.writer);
         if std::mem::replace(&mut self.writer, writer) == writer {
             return false;
@@ -118,7 +125,38 @@ impl Follower {
                 cursor.rewind();
             }
         }
+        if writer.is_some() {
+            self.forget_goals();
+        }
         writer.is_some()
+    }
+
+    /// Makes the next attempt at an update read all that is acknowledged by then.
+    pub(super) fn forget_goals(&mut self) {
+        self.cursors.iter_mut().flatten().for_each(Cursor::forget_goal);
+    }
+
+    /// Decides how far an attempt reads, after it has read the manifests. Returns whether all goals are new.
+    ///
+    /// A cursor keeps its goal. But if a manifest has sealed a part of a cross-shard append since, the other
+    /// parts may lie after their shards' goals, so those have to read on until they cannot lack one.
+    pub(super) async fn mark(
+        &mut self,
+        reactor: &Reactor,
+        is_excluded: &[bool],
+        published: Option<&Published>,
+    ) -> Result<bool, Setback> {
+        self.meet(published);
+        let sealed = Vec::from_iter(self.included(is_excluded).map(|it| it.loaded.manifest.joint_resolved));
+        let has_sealed_parts = sealed != self.sealed_atomics;
+        let are_all_new = self.included(is_excluded).all(|cursor| !cursor.has_goal());
+        for cursor in self.included(is_excluded).filter(|cursor| has_sealed_parts || !cursor.has_goal()) {
+            let shard = cursor.place.shard;
+            let published = published.map(|it| it.groups[usize::from(shard.0)]);
+            cursor.mark(reactor, published).await.map_err(Setback::of(shard))?;
+        }
+        self.sealed_atomics = sealed;
+        Ok(are_all_new)
     }
 
     /// [`Scope::News`] relies on an update under the same writer, which has read past its recovery's cuts.
@@ -185,11 +223,12 @@ impl Follower {
         Ok(Polled { groups, has_more: has_more || has_more_evidence, has_more_evidence })
     }
 
-    /// Whether each shard that is not excluded has reached its [mark](Cursor::mark), as far as it can.
+    /// Whether each shard that is not excluded has read what [`mark`](Self::mark) asks, as far as it can.
     pub(super) fn has_caught_up(&self, is_excluded: &[bool]) -> bool {
+        let sealed = self.sealed_atomics.iter().copied().max().unwrap_or(0);
         let mut shards = self.cursors.iter().zip(&self.is_stalled).zip(is_excluded);
         shards.all(|((cursor, is_stalled), is_excluded)| {
-            *is_excluded || cursor.as_ref().is_some_and(|cursor| cursor.has_caught_up(*is_stalled))
+            *is_excluded || cursor.as_ref().is_some_and(|cursor| cursor.has_caught_up(sealed, *is_stalled))
         })
     }
 
@@ -199,7 +238,7 @@ impl Follower {
         reactor: &Reactor,
         is_excluded: &[bool],
     ) -> Result<(), Setback> {
-        for (cursor, _) in self.each(is_excluded).filter(|(_, is_excluded)| !is_excluded) {
+        for cursor in self.included(is_excluded) {
             // If this displaces the cursor, the next poll reports it.
             if let Err(Interrupted::Failed(error)) = cursor.check_end(reactor, !cursor.is_checked).await {
                 return Err(Setback::of(cursor.place.shard)(error));

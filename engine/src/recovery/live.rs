@@ -3,11 +3,15 @@
 //! The order of an update is what makes the states consistent:
 //!
 //! 1. Read each shard's manifest. It reflects only groups that are stable by then.
-//! 2. Follow each WAL past all that exists now. So no manifest is ahead of a WAL, of any shard.
+//! 2. Follow each WAL to its goal, and to its parts of the cross-shard appends that any manifest has sealed.
 //! 3. Change the states of all shards together.
 //!
-//! A manifest may be older than its WAL, as after a crash. The writer may then have moved the records that a
-//! state points to. Checksums and offsets reveal that to a fetch, which is retried after an update.
+//! An attempt that sealing overtakes starts over with new manifests, and keeps its goals. So does a poll,
+//! which has reached them long ago: a follower that lags reads each record once, from the WAL or a segment.
+//!
+//! A manifest may therefore be newer than the groups that were read, and show a later trim or deletion. It
+//! may also be older, as after a crash. The writer may then have moved the records that a state points to.
+//! Checksums and offsets reveal that to a fetch, which is retried after an update.
 //!
 //! A shard that keeps failing is excluded, and the others go on without it. Each update tries it again.
 
@@ -23,6 +27,7 @@ use crate::ids::{Offset, PartitionId, ShardId};
 use crate::manifest::{HistoryPoint, Manifest};
 use crate::read::wait::wake_from_memory;
 use crate::recovery::changes::Changes;
+use crate::recovery::cursor::Cursor;
 use crate::recovery::follow::{Follower, Scope, Setback};
 use crate::recovery::host::{Host, Published};
 use crate::recovery::live_shard::{LiveShard, Removals, Sealed, changed_partitions};
@@ -34,7 +39,7 @@ use crate::state::State;
 use crate::state::view::{Outage, ViewState};
 use crate::superblock::Superblock;
 
-/// The most attempts at one update.
+/// The most attempts at one update. Few are needed, unless something keeps giving it new goals.
 const ATTEMPTS_MAX: u32 = 200;
 /// A race with the writer gives a different error on retry, so one that repeats this often is real.
 const REPEATS_MAX: u32 = 3;
@@ -141,8 +146,8 @@ impl LiveLog {
         self.shards.iter().filter_map(|shard| shard.failure.as_ref())
     }
 
-    /// Applies some of the groups that have become stable, without waiting for any. Unless the writer has
-    /// sealed a file or truncated a replica, it reads little more than the new groups.
+    /// Applies some of the groups that have become stable, without waiting for any, and skips those that
+    /// were sealed.
     pub(crate) async fn poll(
         &mut self,
         reactor: &Reactor,
@@ -153,8 +158,13 @@ impl LiveLog {
         match self.try_poll(reactor, host, states, scope).await {
             Ok(Some(activity)) => Ok(activity),
             Err(Setback::Replaced) => Err(UpdateError::Replaced),
+            Err(Setback::Overtaken(_)) => {
+                self.reach_goals(reactor, host, states).await.map(|()| Activity::Behind)
+            }
             // The update reports an error that persists.
-            Ok(None) | Err(_) => self.update(reactor, host, states).await.map(|()| Activity::Grown),
+            Ok(None) | Err(Setback::Failed(_)) => {
+                self.update(reactor, host, states).await.map(|()| Activity::Grown)
+            }
         }
     }
 
@@ -172,13 +182,18 @@ impl LiveLog {
         let published = host.published();
         let news = (published.as_ref(), scope);
         let (activity, _) = read_on(reactor, host, follower, &mut self.shards, states, news).await?;
-        let mut shards = self.shards.iter().zip(&follower.cursors).filter(|(it, _)| it.failure.is_none());
-        let can_follow =
-            shards.all(|(shard, cursor)| cursor.as_ref().is_some_and(|it| shard.can_follow(&it.loaded)));
         // The running writer's groups continue the view's, whatever the path leads to now.
         let is_news = scope == Scope::News && published.is_some();
-        if !can_follow || !is_news && host.is_replaced() {
+        if !is_news && host.is_replaced() {
             return Ok(None);
+        }
+        let is_outdated = |(cursor, shard): &(&Cursor, &LiveShard)| {
+            shard.failure.is_none() && !shard.can_follow(&cursor.loaded)
+        };
+        let mut shards =
+            follower.cursors.iter().zip(&self.shards).filter_map(|(it, shard)| Some((it.as_ref()?, shard)));
+        if let Some((cursor, _)) = shards.find(is_outdated) {
+            return Err(Setback::Overtaken(cursor.place.shard));
         }
         for (shard, state) in self.shards.iter_mut().zip(&mut *states).filter(|(it, _)| it.failure.is_none())
         {
@@ -216,8 +231,19 @@ impl LiveLog {
         Some(Outage::Other(fetch_error(&self.failures().next()?.open_error()), partitions))
     }
 
-    /// Updates all states to one point in time, which includes all that was acknowledged before the call.
+    /// Updates all states with all that was acknowledged before the call, and with whole atomic appends.
     pub(crate) async fn update(
+        &mut self,
+        reactor: &Reactor,
+        host: &dyn Host,
+        states: &mut [&mut State],
+    ) -> Result<(), UpdateError> {
+        self.follower.iter_mut().for_each(Follower::forget_goals);
+        self.reach_goals(reactor, host, states).await
+    }
+
+    /// Updates all states to the present manifests, and to the groups up to the cursors' goals.
+    async fn reach_goals(
         &mut self,
         reactor: &Reactor,
         host: &dyn Host,
@@ -295,15 +321,17 @@ impl LiveLog {
             }
         };
         let mut sealed = read_manifests(reactor, follower, &mut self.shards).await?;
-        catch_up(reactor, host, follower, &mut self.shards, states).await?;
-        let mut built = Vec::new();
-        for (index, (shard, sealed)) in self.shards.iter().zip(&mut sealed).enumerate() {
-            built.push(match sealed {
-                Some(sealed) => Some(shard.build(reactor, sealed, states[index]).await?),
-                None if shard.can_apply() || shard.failure.is_some() => None,
-                None => return Err(Setback::Overtaken(states[index].shard)),
-            });
-        }
+        let published = host.published();
+        let are_goals_new = follower.mark(reactor, &exclusions(&self.shards), published.as_ref()).await?;
+        catch_up(reactor, host, follower, &mut self.shards, states, published).await?;
+        let built = match build_states(reactor, follower, &self.shards, &mut sealed, states).await {
+            // Groups after the goals may explain what looks corrupt or lost, such as a truncated replica.
+            Err(_) if !are_goals_new => {
+                follower.forget_goals();
+                return Err(Setback::Overtaken(ShardId(0)));
+            }
+            built => built?,
+        };
         if host.is_replaced() {
             return Err(Setback::Replaced);
         }
@@ -334,13 +362,17 @@ async fn read_manifests(
         let cursor = follower.cursor(reactor, id).await;
         if shard.failure.is_some() {
             // The cursor gets no mark, but the other shards need all its evidence.
-            cursor.into_iter().for_each(|cursor| cursor.changes = Changes::default());
+            if let Ok(cursor) = cursor {
+                cursor.changes = Changes::default();
+                cursor.forget_goal();
+            }
             all.push(None);
             continue;
         }
         let (cursor, failed) = (cursor?, Setback::of(id));
         cursor.refresh_manifest(reactor).await.map_err(&failed)?;
-        if shard.restart_at(cursor.loaded.manifest.floor_group) {
+        let floor = cursor.loaded.manifest.floor_group;
+        if shard.restart_at(floor) || floor > cursor.released().next() {
             cursor.rewind();
         }
         shard.skip_to(cursor.released().next());
@@ -353,21 +385,16 @@ async fn read_manifests(
     Ok(all)
 }
 
-/// Reads and stores every group that is stable at the time of the call.
+/// Reads and stores the stable groups, until each cursor has caught up.
 async fn catch_up(
     reactor: &Reactor,
     host: &dyn Host,
     follower: &mut Follower,
     shards: &mut [LiveShard],
     states: &mut [&mut State],
+    mut published: Option<Published>,
 ) -> Result<(), Setback> {
-    let (mut published, is_excluded) = (host.published(), exclusions(shards));
-    follower.meet(published.as_ref());
-    for (index, cursor) in follower.cursors.iter_mut().enumerate() {
-        let Some(cursor) = cursor.as_mut().filter(|_| !is_excluded[index]) else { continue };
-        let published = published.as_ref().map(|it| it.groups[index]);
-        cursor.mark(reactor, published).await.map_err(Setback::of(cursor.place.shard))?;
-    }
+    let is_excluded = exclusions(shards);
     loop {
         let news = (published.as_ref(), Scope::All);
         let (activity, has_more_evidence) = read_on(reactor, host, follower, shards, states, news).await?;
@@ -381,10 +408,30 @@ async fn catch_up(
         // One shard may have published its part of an atomic append before the others.
         published = published.and_then(|_| host.published());
     }
-    follower.check_ends(reactor, &is_excluded).await?;
+    follower.check_ends(reactor, &is_excluded).await
+}
+
+/// The new state of each shard that needs one.
+async fn build_states(
+    reactor: &Reactor,
+    follower: &Follower,
+    shards: &[LiveShard],
+    sealed: &mut [Option<Sealed>],
+    states: &[&mut State],
+) -> Result<Vec<Option<State>>, Setback> {
     let mut included = shards.iter().zip(&follower.cursors).filter(|(shard, _)| shard.failure.is_none());
-    let has_lost = included.any(|(shard, cursor)| cursor.as_ref().is_some_and(|it| it.next() < shard.next()));
-    if has_lost { Err(Setback::Replaced) } else { Ok(()) }
+    if included.any(|(shard, cursor)| cursor.as_ref().is_some_and(|it| it.next() < shard.next())) {
+        return Err(Setback::Replaced);
+    }
+    let mut built = Vec::new();
+    for ((shard, sealed), state) in shards.iter().zip(sealed).zip(states) {
+        built.push(match sealed {
+            Some(sealed) => Some(shard.build(reactor, sealed, state).await?),
+            None if shard.can_apply() || shard.failure.is_some() => None,
+            None => return Err(Setback::Overtaken(state.shard)),
+        });
+    }
+    Ok(built)
 }
 
 fn exclusions(shards: &[LiveShard]) -> Vec<bool> {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use thalweg_io::{FileId, Reactor};
+use thalweg_io::{BLOCK, FileId, Reactor};
 
 use crate::config::sizes::Sizes;
 use crate::ids::{FileNumber, GroupNumber, Offset, PartitionId, WalPosition, WalSequence};
@@ -27,6 +27,9 @@ use crate::wal::file_header::FileHeader;
 use crate::wal::group::GroupHeader;
 use crate::wal::ring::WalFile;
 use crate::wal::scan::FoundGroup;
+
+/// A group is cached in pieces of about this size, which leave little of a chunk unused.
+const CACHED_PIECE_BYTES: usize = 32 << 10;
 
 /// A manifest, and the runs of its segments.
 pub(super) struct Sealed {
@@ -190,7 +193,7 @@ impl LiveShard {
             return Err(Setback::Replaced);
         }
         if !bytes.is_empty() {
-            cache_group(&mut state.cache, position, &bytes, header.len as usize);
+            cache_group(&mut state.cache, position, &found, &bytes);
         }
         // A truncation may need runs that the state has only in index files.
         if !found.replica_controls.is_empty() {
@@ -235,7 +238,7 @@ impl LiveShard {
         Ok(Sealed { loaded, runs })
     }
 
-    /// Builds the successor of `old`. The shard has all groups that were stable when `sealed` was read.
+    /// Builds the successor of `old`. It may fail if `sealed` reflects groups that the shard lacks.
     pub(super) async fn build(
         &self,
         reactor: &Reactor,
@@ -318,7 +321,8 @@ impl LiveShard {
         for control in due.iter().map(|(control, _)| control).chain(groups.iter().flat_map(|it| &it.controls))
         {
             match control {
-                Control::Create { partition, name, .. } => {
+                // A manifest that is ahead of the groups may have given the name to a later partition.
+                Control::Create { partition, name, .. } if state.partitions.get(*partition).is_some() => {
                     _ = self.names.insert(name.as_str().into(), *partition)
                 }
                 Control::Trim { partition, .. } => changed.push(*partition),
@@ -326,7 +330,7 @@ impl LiveShard {
                     changed.push(*partition);
                     has_changed_catalog = true;
                 }
-                Control::Joint { .. } => {}
+                Control::Create { .. } | Control::Joint { .. } => {}
             }
         }
         changed.dedup();
@@ -382,13 +386,24 @@ fn controlled_partition(control: &Control) -> Option<PartitionId> {
     }
 }
 
-/// Leaves out the padding after `len`, so that following small commits seldom takes a page fault.
-fn cache_group(cache: &mut TailCache, position: WalPosition, padded: &[u8], len: usize) {
-    if len <= cache.chunk_bytes() {
-        cache.add_recovered(position, &padded[..len]);
-    } else if cache.reserve(position, padded.len()) {
-        cache.spare()[..padded.len()].copy_from_slice(padded);
-        cache.publish(padded.len());
+/// Leaves out the group's padding, so that following small commits seldom takes a page fault. A large group
+/// is cut between its batches, because a buffer of its own would take a fault for each page.
+fn cache_group(cache: &mut TailCache, position: WalPosition, group: &FoundGroup, bytes: &[u8]) {
+    let len = group.header.len as usize;
+    let mut start = 0;
+    for end in group.placed.iter().map(|batch| (batch.position.0 - position.0) as usize).chain([len]) {
+        if end - start < CACHED_PIECE_BYTES && end < len {
+            continue;
+        }
+        let piece = &bytes[start..end];
+        let piece_position = WalPosition(position.0 + start as u64);
+        if piece.len() <= cache.chunk_bytes() {
+            cache.add_recovered(piece_position, piece);
+        } else if cache.reserve(piece_position, piece.len().next_multiple_of(BLOCK)) {
+            cache.spare()[..piece.len()].copy_from_slice(piece);
+            cache.publish(piece.len().next_multiple_of(BLOCK));
+        }
+        start = end;
     }
 }
 

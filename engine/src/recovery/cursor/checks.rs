@@ -39,7 +39,7 @@ impl Cursor {
         is_thorough: bool,
     ) -> Result<(), Interrupted> {
         // A clean close or a published group number already tells how far the WAL is durable.
-        if self.loaded.is_closed || self.published.is_some() {
+        if self.loaded.is_closed || self.last_mark.published.is_some() {
             return Ok(());
         }
         let (next, place) = (self.next, &self.place);
