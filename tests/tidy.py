@@ -78,6 +78,8 @@ ENGINE_BANS = "|".join([  # what passes by the simulator, or makes a seed's seco
 ENGINE_MAY = {  # file: what it may use, and why
     "engine/src/api/engine.rs": (
         "std::thread::Builder::new std::thread::JoinHandle std::thread::scope", "the pinned threads"),
+    "engine/src/api/exit.rs": ("std::thread::Builder::new", "the exiting thread may hold a lock"),
+    "engine/src/api/owned.rs": ("std::thread::panicking", "a shard that panicked is not turned again"),
     "engine/src/api/backup.rs": ("std::thread::Builder::new", "a slow target must not block a shard"),
     "engine/src/inspect/mod.rs": (".try_exists()", "no lock file may be made in a folder that is not ours"),
     "engine/src/maintain/keys.rs": ("RandomState", "no producer may predict a hash, and no result depends on one"),

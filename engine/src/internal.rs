@@ -9,6 +9,7 @@ pub use crate::api::feed::Feed;
 pub use crate::api::fetching::retry_fetch;
 pub use crate::api::log_ext::LogExt;
 pub use crate::api::memory::{FittedLog, adopt_directory, fit_log};
+pub use crate::api::owned::abandon;
 pub use crate::api::partition_ext::PartitionExt;
 pub use crate::api::reader::storing_position;
 pub use crate::api::reader::tombstones::Tombstones;
@@ -23,6 +24,7 @@ pub use crate::config::stated::{Statement, last_statement, stating, unapplied, w
 pub use crate::config::stored::with_format_version;
 pub use crate::ids::{WalPosition, WalSequence};
 pub use crate::mailbox::burst::{burst, burst_blocking};
+pub use crate::mailbox::closing::{CLOSE_WORK_TIME, EXIT_TIMEOUT};
 pub use crate::mailbox::erase::ErasedPart;
 pub use crate::mailbox::feed::FeedItem;
 pub use crate::mailbox::hold::{RetentionHold, RetentionHolds};

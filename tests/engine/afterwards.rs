@@ -53,7 +53,7 @@ pub(crate) fn keeps_working_with(
     let mut shard = open();
     write(&mut shard, replicas, "before the kill", &mut want);
     kill();
-    drop(shard);
+    thalweg::internal::abandon(shard);
     let found = read(&mut open(), replicas);
     assert_eq!(Vec::from_iter(found.keys()), Vec::from_iter(want.keys()));
     for (name, want) in &want {

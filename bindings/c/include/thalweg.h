@@ -435,9 +435,16 @@ ThalwegStatus thalweg_open_with(const char *directory,
 // After `THALWEG_STATUS_FULL` or `THALWEG_STATUS_STORAGE`, the log works as before.
 ThalwegStatus thalweg_prepare(const ThalwegLog *log);
 
-// Finishes the queued appends and the uploads, and frees the log whatever the result. Null is ignored.
-// `THALWEG_STATUS_UNAVAILABLE` means that all records are on disk, but the object store lacks some.
+// Refuses further appends, stores and uploads the earlier ones, and finishes the maintenance that is due.
+// Maintenance gets 10 s, or longer for a rewrite that began within a minute of the opening.
+//
+// It frees the log whatever the result, and ignores null. `THALWEG_STATUS_UNAVAILABLE` means that all
+// records are on disk, but the object store lacks some.
 ThalwegStatus thalweg_close(ThalwegLog *log);
+
+// As `thalweg_close`, but maintenance and uploads get `timeout_ms`, unless that is negative. Queued appends
+// are stored on disk in any case.
+ThalwegStatus thalweg_close_timeout(ThalwegLog *log, int timeout_ms);
 
 // Opens a partition, and creates it if it does not exist.
 //

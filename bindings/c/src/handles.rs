@@ -2,9 +2,10 @@
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use serde_json::Value;
-use thalweg::internal::block_on;
+use thalweg::internal::{LogExt, block_on};
 use thalweg::{
     AppendError, AttachError, Engine, Log, Offset, Partition, PartitionId, PartitionInfo, ReadFrom, Record,
     SharedReader,
@@ -69,6 +70,13 @@ impl LogHandle {
         match self {
             LogHandle::Writer(log) => log.shards(),
             LogHandle::ReadOnly(log) => log.shards,
+        }
+    }
+
+    /// Gives the log's close at most `timeout`, even if it has begun.
+    pub fn limit_close(&self, timeout: Duration) {
+        if let LogHandle::Writer(log) = self {
+            log.limit_close(timeout);
         }
     }
 

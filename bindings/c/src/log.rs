@@ -1,7 +1,8 @@
 //! Opening and closing logs and partitions.
 
-use std::ffi::c_char;
+use std::ffi::{c_char, c_int};
 use std::mem::MaybeUninit;
+use std::time::Duration;
 
 use thalweg::internal::block_on;
 
@@ -61,11 +62,27 @@ pub extern "C" fn thalweg_prepare(log: Option<&ThalwegLog>) -> Status {
     guard(|| block_on(required(log, "log")?.0.handle.prepare()).map(|()| Status::Ok))
 }
 
-/// Finishes the queued appends and the uploads, and frees the log whatever the result. Null is ignored.
-/// `THALWEG_STATUS_UNAVAILABLE` means that all records are on disk, but the object store lacks some.
+/// Refuses further appends, stores and uploads the earlier ones, and finishes the maintenance that is due.
+/// Maintenance gets 10 s, or longer for a rewrite that began within a minute of the opening.
+///
+/// It frees the log whatever the result, and ignores null. `THALWEG_STATUS_UNAVAILABLE` means that all
+/// records are on disk, but the object store lacks some.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_close(log: Option<Box<ThalwegLog>>) -> Status {
-    guard(|| log.map_or(Ok(()), |log| log.0.close()).map(|()| Status::Ok))
+    thalweg_close_timeout(log, -1)
+}
+
+/// As `thalweg_close`, but maintenance and uploads get `timeout_ms`, unless that is negative. Queued appends
+/// are stored on disk in any case.
+#[unsafe(no_mangle)]
+pub extern "C" fn thalweg_close_timeout(log: Option<Box<ThalwegLog>>, timeout_ms: c_int) -> Status {
+    guard(|| {
+        let Some(log) = log else { return Ok(Status::Ok) };
+        if let Ok(timeout_ms) = u64::try_from(timeout_ms) {
+            log.0.handle.limit_close(Duration::from_millis(timeout_ms));
+        }
+        log.0.close().map(|()| Status::Ok)
+    })
 }
 
 /// Opens a partition, and creates it if it does not exist.

@@ -92,6 +92,13 @@ fn a_service_gets_warnings_readers_and_backups_and_appends_while_it_exits() {
 }
 
 #[test]
+fn an_exit_stores_the_buffers_of_appenders_with_either_library() {
+    for is_static in [false, true] {
+        check_under("undefined", "tests/exit.c", is_static, "");
+    }
+}
+
+#[test]
 fn a_program_looks_after_its_log() {
     // It forks only without the address sanitizer.
     for sanitizers in ["address", "undefined"] {

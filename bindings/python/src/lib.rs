@@ -27,6 +27,7 @@ use pyo3::prelude::*;
 #[pymodule]
 fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("__version__", env!("CARGO_PKG_VERSION"))?;
+    module.add("EXIT_SECONDS", thalweg::internal::EXIT_TIMEOUT.as_secs_f64())?;
     module.add_class::<appender::Appender>()?;
     module.add_class::<background::Transfer>()?;
     module.add_class::<log::Log>()?;
@@ -42,6 +43,7 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(log::open, module)?)?;
     module.add_function(wrap_pyfunction!(log::open_archive, module)?)?;
     module.add_function(wrap_pyfunction!(log::restore, module)?)?;
+    module.add_function(wrap_pyfunction!(owner::close_all_logs, module)?)?;
     module.add_function(wrap_pyfunction!(prefix::open_prefix_reader, module)?)?;
     module.add_function(wrap_pyfunction!(reader::open_named_reader, module)?)?;
     module.add_function(wrap_pyfunction!(reader::open_reader, module)?)?;

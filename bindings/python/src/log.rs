@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use pyo3::prelude::*;
 use thalweg::detail::EraseOptions;
@@ -64,7 +65,10 @@ fn named(partitions: &[thalweg::Partition], error: AppendError) -> Failure {
 #[pymethods]
 impl Log {
     /// None in a forked child, which leaves its parent's `with` blocks when it exits.
-    fn close(&self) -> Option<Operation> {
+    fn close(&self, timeout_s: Option<f64>) -> Option<Operation> {
+        if let Some(seconds) = timeout_s {
+            self.handle.limit_close(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX));
+        }
         self.owner.start_close()
     }
 

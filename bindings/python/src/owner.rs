@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use pyo3::exceptions::PyImportError;
 use pyo3::prelude::*;
+use thalweg::internal::EXIT_TIMEOUT;
 use thalweg::{AppendError, Log};
 use thalweg_c::handles::{LogHandle, OpenLog};
 use thalweg_c::open::THALWEG_READ_ONLY;
@@ -68,7 +69,11 @@ struct State {
     failure: Option<Failure>,
 }
 
-pub(crate) struct Owner(ProcessLocal<Mutex<State>>);
+pub(crate) struct Owner {
+    state: ProcessLocal<Mutex<State>>,
+    /// Outside the lock, which a close in progress holds.
+    handle: ProcessLocal<LogHandle>,
+}
 
 pub(crate) fn open_cursors(log: &Log) -> Result<Cursors, Failure> {
     Cursors::in_log(log).map_err(|error| match error {
@@ -95,7 +100,10 @@ impl Owner {
         let handle = log.handle.clone();
         WRITTEN.lock().extend(written);
         let state = State { open: Some(Open { cursors: None, log, written }), failure: None };
-        let owner = Arc::new(Owner(ProcessLocal::new(Mutex::new(state))));
+        let owner = Arc::new(Owner {
+            state: ProcessLocal::new(Mutex::new(state)),
+            handle: ProcessLocal::new(handle.clone()),
+        });
         let mut owners = OWNERS.lock();
         owners.retain(|owner| owner.strong_count() > 0);
         owners.push(Arc::downgrade(&owner));
@@ -103,10 +111,10 @@ impl Owner {
     }
 
     pub(crate) fn cursors(&self) -> Result<(Cursors, Log), Failure> {
-        if self.0.is_inherited() {
+        if self.state.is_inherited() {
             return Err(AppendError::Forked.into());
         }
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         let Open { cursors, log, .. } = state.open.as_mut().ok_or(AppendError::Closed)?;
         let log = log.handle.writer()?;
         let opened = cursors.take().map_or_else(|| open_cursors(log), Ok)?;
@@ -114,7 +122,7 @@ impl Owner {
     }
 
     pub(crate) fn start_close(self: &Arc<Self>) -> Option<Operation> {
-        if self.0.is_inherited() {
+        if self.state.is_inherited() {
             return None;
         }
         let (owner, closer) = (self.clone(), self.clone());
@@ -130,7 +138,7 @@ impl Owner {
     }
 
     fn shut_down(&self) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         if let Some(open) = state.open.take() {
             WRITTEN.lock().retain(|id| Some(*id) != open.written);
             state.failure = catch_panic(|| open.log.close()).err();
@@ -138,15 +146,16 @@ impl Owner {
     }
 
     fn close(&self) -> Result<(), Failure> {
-        if self.0.is_inherited() {
+        if self.state.is_inherited() {
             return Ok(());
         }
         self.shut_down();
-        lock(&self.0).failure.take().map_or(Ok(()), Err)
+        lock(&self.state).failure.take().map_or(Ok(()), Err)
     }
 
-    /// For a close that has no caller to raise an error to.
+    /// For a close that the program has not asked for, and that has no caller to raise an error to.
     fn close_or_report(&self) {
+        self.handle.limit_close(EXIT_TIMEOUT);
         if let Err(Failure { message, .. }) = self.close() {
             let _ = writeln!(std::io::stderr(), "thalweg: error while closing a log: {message}");
         }
@@ -162,6 +171,12 @@ impl Drop for Owner {
 extern "C" fn close_all() {
     let owners = std::mem::take(&mut *OWNERS.lock());
     owners.iter().filter_map(Weak::upgrade).for_each(|owner| owner.close_or_report());
+}
+
+/// For a process that ends without finalizing its interpreter.
+#[pyfunction]
+pub(crate) fn close_all_logs(py: Python<'_>) {
+    py.detach(|| close_all());
 }
 
 #[allow(unsafe_code, reason = "pyo3 has no wrapper for Py_AtExit")]

@@ -9,7 +9,7 @@ from contextlib import suppress
 from os import PathLike
 from typing import Any, NamedTuple
 
-from . import _native, _warnings
+from . import _native, _warnings, _workers
 from ._appender import Appender
 from ._native import Mark
 from ._paths import to_path
@@ -48,6 +48,17 @@ def _natural(number: int, meaning: str) -> int:
     return number
 
 
+def _close_timeout(seconds: float | None) -> float | None:
+    if seconds is not None and not seconds >= 0:
+        raise InvalidError(f"{seconds} is not a timeout")
+    return seconds
+
+
+def _exit_timeout(exception: tuple[object, ...]) -> float | None:
+    """After Ctrl-C, the user waits for the program to end."""
+    return _native.EXIT_SECONDS if any(isinstance(it, KeyboardInterrupt) for it in exception) else None
+
+
 def _opening(
     directory: str | PathLike[str],
     store: str | PathLike[str] | None,
@@ -58,6 +69,7 @@ def _opening(
 ) -> _native.Operation[_native.Log]:
     # Now, because a destructor at the interpreter's exit can import nothing.
     _json()
+    _workers.close_logs_at_exit()
     if store is not None:
         # JSON would hide that a path is not valid UTF-8.
         settings = {**(settings or {}), "store": to_path(store).encode().decode()}
@@ -172,30 +184,33 @@ class Log:
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self.close()
+        self.close(_exit_timeout(exception))
 
     async def __aenter__(self) -> Log:
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        await self.close_async()
+        await self.close_async(_exit_timeout(exception))
 
-    def close(self) -> None:
-        """Finishes the queued appends and the uploads, and unlocks the directory. A second call does nothing.
+    def close(self, timeout: float | None = None) -> None:
+        """Stops appends, stores and uploads the earlier ones, and finishes the maintenance that is due.
 
-        A close that is interrupted goes on, and the next call waits for it. UnavailableError means that all
-        records are on disk, but the object store lacks some.
+        `timeout` limits maintenance and uploads, in seconds. Without it, maintenance gets 10 s, or longer for
+        a rewrite that began within a minute of the opening, and uploads go on while they make progress.
+
+        A second call does nothing. A close that is interrupted goes on, and the next call waits for it.
+        UnavailableError means that all records are on disk, but the object store lacks some.
         """
         try:
-            if (closing := self._native.close()) is not None:
+            if (closing := self._native.close(_close_timeout(timeout))) is not None:
                 finish(closing)
         finally:
             _warnings.forward()
 
-    async def close_async(self) -> None:
+    async def close_async(self, timeout: float | None = None) -> None:
         """As `close`."""
         try:
-            if (closing := self._native.close()) is not None:
+            if (closing := self._native.close(_close_timeout(timeout))) is not None:
                 await finish_async(closing)
         finally:
             _warnings.forward()

@@ -197,7 +197,9 @@ impl Running {
             admin.end().await;
         }
         drop(broker);
-        let closing = thalweg_remote::internal::threads::spawn_blocking(move || engine.close());
+        // A broker runs long enough for its maintenance, and clients wait for its restart.
+        let close = move || engine.close_timeout(Duration::ZERO);
+        let closing = thalweg_remote::internal::threads::spawn_blocking(close);
         match closing.await {
             // The broker drops the ticket of a cancelled request, for which no client has an acknowledgement.
             Ok(Err(AppendError::EarlierAppendLost { .. })) => cause.map_or(Ok(()), Err),

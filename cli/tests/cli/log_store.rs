@@ -68,3 +68,15 @@ fn erase_clears_the_files_and_the_store() {
     assert_eq!(has_alice(), [false, false]);
     assert_eq!(home.run("log append p d").quiet(), "3\n");
 }
+
+#[test]
+fn a_series_of_commands_gets_its_partition_compacted() {
+    let home = Home::new();
+    let config = home.write("eager.toml", "[segment]\nseal_age_max_ms = 1\n");
+    home.run("log create p --compact").quiet();
+    for value in 0..12 {
+        home.run(&format!("log append p {value} --key k --config {config}")).quiet();
+    }
+    let read = home.run("log read p");
+    assert!(read.quiet().lines().count() <= 4 && read.quiet().ends_with("11\n"), "{read:?}");
+}

@@ -14,17 +14,19 @@ use thalweg_io::{BlockingBackend, DirLock, OpenMode, Reactor, pin, signals};
 
 use crate::api::archive::{attach_archive, default_archive};
 use crate::api::cores::claim_cores;
-use crate::api::in_memory;
 use crate::api::log::Log;
+use crate::api::log_ext::LogExt;
 use crate::api::memory::Allotment;
 use crate::api::partition::ShardLink;
 use crate::api::tiering::OwnedTier;
+use crate::api::{exit, in_memory};
 use crate::append::progress::ProgressPage;
 use crate::config::commit_choice::CommitChoice;
 use crate::config::memory::resolved;
 use crate::config::{Config, ConfigError};
 use crate::ids::{GroupNumber, ShardId};
 use crate::mailbox::append::AppendError;
+use crate::mailbox::closing::{EXIT_TIMEOUT, Phase};
 use crate::mailbox::slot::{SlotPool, block_on};
 use crate::recovery::open::{
     AtomicsOfShard, OpenError, decide_atomics, existing_superblock, fixed_config, next_atomic, superblock,
@@ -38,8 +40,9 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An open data directory, with a pinned thread for each shard.
 ///
-/// It dereferences to a [`Log`], so it has all of the log's methods. Dropping it closes it, but only
-/// [`close`](Self::close) reports errors.
+/// It dereferences to a [`Log`], so it has all of the log's methods. Dropping it closes it with a timeout of
+/// 3 s, but only [`close`](Self::close) reports errors. If the process exits while it is open, the exit waits
+/// as long for the appends to become durable.
 ///
 /// ```
 /// # let dir = tempfile::tempdir().unwrap();
@@ -150,6 +153,10 @@ impl Engine {
         threads: Vec<JoinHandle<()>>,
         reports: Vec<RecoveryReport>,
     ) -> Engine {
+        if log.inner.in_memory.get().is_some() {
+            // Maintenance would not outlast the log.
+            log.limit_close(Duration::ZERO);
+        }
         let chosen = Chosen { kind: BackendKind::Blocking, reason: Some("in memory".to_owned()) };
         let commit = CommitChoice::unused("the log is in memory", false);
         let (threads, tier) = (ProcessLocal::new(threads), ProcessLocal::new(None));
@@ -219,6 +226,7 @@ impl Engine {
         if writes {
             page.announce(&lock);
             engine.owns_directory(&config);
+            exit::register(&engine);
             block_on(engine.warm_up(config.prefault_cache, config.prepare_log));
         } else if let Some(open) = default_archive() {
             attach_archive(&engine, &root, open);
@@ -246,7 +254,10 @@ impl Engine {
             }
             Err(error) => {
                 // Close the shards that did open, because they hold the directory's lock.
-                opened.iter().for_each(|opened| opened.mailbox.close());
+                for Opened { mailbox, .. } in &opened {
+                    mailbox.limit_close(Duration::ZERO);
+                    mailbox.advance_to(Phase::Closed);
+                }
                 threads.for_each(|thread| drop(thread.join()));
                 Err(error)
             }
@@ -278,12 +289,11 @@ impl Engine {
         &self.commit
     }
 
-    /// Completes the queued requests, proves them durable, and stops the shards' threads. Dropping the engine
-    /// does the same, but reports no error.
+    /// Refuses further appends, stores the earlier ones, finishes the maintenance that is due, and stops the
+    /// shards' threads. A log that was opened with an object store also uploads all its records.
     ///
-    /// A log that was opened with an object store first uploads its records. It gives up after 10 s without
-    /// progress, and a drop after a second in all. Records that other threads append meanwhile are stored on
-    /// disk, and may wait there until the next opening.
+    /// Maintenance gets 10 s. A rewrite that began within a minute of the opening is completed even if it
+    /// takes longer, so that short runs catch up. Uploads go on until none has made progress for 10 s.
     ///
     /// # Errors
     /// [`AppendError::Halted`] if a shard had stopped: appends that it had accepted may not be stored.
@@ -291,17 +301,41 @@ impl Engine {
     /// [`Partition::flush`](crate::Partition::flush). [`AppendError::BackgroundFailed`] if a background job
     /// is failing. [`AppendError::NotUploaded`] if the object store lacks records, which stay on disk.
     pub fn close(mut self) -> Result<(), AppendError> {
-        let log = self.log.clone();
-        let uploaded = self.take_tier().map_or(Ok(()), OwnedTier::close);
-        drop(self);
-        log.how_it_ended().and(uploaded.map_err(AppendError::NotUploaded))
+        let uploaded = self.shut_down();
+        self.log.how_it_ended().and(uploaded.map_err(AppendError::NotUploaded))
     }
 
-    /// Also lets the appends go on that wait for uploads, so that they are stored.
-    fn take_tier(&mut self) -> Option<Box<dyn OwnedTier>> {
-        let gate = self.log.links()[0].mailbox.gate.get().filter(|_| !self.tier.is_inherited())?;
-        gate.end(self.log.links().iter().map(|link| &link.mailbox));
-        self.tier.take()
+    /// As [`close`](Self::close), but maintenance and uploads get `timeout`, and the next opening goes on
+    /// with what is left. Queued appends are stored on disk in any case, so a zero timeout loses nothing.
+    ///
+    /// # Errors
+    /// As [`close`](Self::close). Maintenance that is left is no error.
+    pub fn close_timeout(self, timeout: Duration) -> Result<(), AppendError> {
+        self.log.limit_close(timeout);
+        self.close()
+    }
+
+    /// Returns why the object store is not up to date. A second call does nothing.
+    fn shut_down(&mut self) -> Result<(), Arc<str>> {
+        if self.threads.is_inherited() {
+            return Ok(());
+        }
+        let uploaded = self.tier.take().map_or(Ok(()), |tier| {
+            self.log.release_held_appends();
+            self.log.advance_to(Phase::Uploading);
+            self.log.links().iter().for_each(|link| block_on(link.mailbox.closing.drained()));
+            tier.close()
+        });
+        self.log.advance_to(Phase::Closed);
+        if let Some(process) = Process::current() {
+            process.join_shards(self.log.identity());
+        }
+        for thread in self.threads.drain(..) {
+            // A shard that panicked has already reported the panic and failed its callers.
+            let _ = thread.join();
+        }
+        exit::unregister(&self.log);
+        uploaded
     }
 }
 
@@ -322,17 +356,9 @@ impl Deref for Engine {
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        if self.threads.is_inherited() {
-            return;
-        }
-        drop(self.take_tier());
-        self.log.stop_taking();
-        if let Some(process) = Process::current() {
-            process.join_shards(self.log.identity());
-        }
-        for thread in self.threads.drain(..) {
-            // A shard that panicked has already reported the panic and failed its callers.
-            let _ = thread.join();
+        self.log.limit_close(EXIT_TIMEOUT);
+        if let Err(reason) = self.shut_down() {
+            tracing::warn!(%reason, "dropped without `close`: the next opening brings the store up to date");
         }
     }
 }

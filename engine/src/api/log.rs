@@ -18,6 +18,7 @@ use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, 
 use crate::ids::PartitionId;
 use crate::mailbox::append::{AppendError, Appended};
 use crate::mailbox::clock::ClockGuard;
+use crate::mailbox::closing::Phase;
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::progress::ShardProgress;
 use crate::mailbox::query::QueryRequest;
@@ -171,10 +172,17 @@ impl Log {
         self.inner.directory.add(name, id)
     }
 
-    /// Stops accepting requests on all shards. An atomic append has either all its parts queued or none.
-    pub(crate) fn stop_taking(&self) {
+    /// Lets the appends go on that wait for uploads, now and later, so that they are stored.
+    pub(super) fn release_held_appends(&self) {
+        if let Some(gate) = self.links()[0].mailbox.gate.get() {
+            gate.end(self.links().iter().map(|link| &link.mailbox));
+        }
+    }
+
+    /// Takes all shards to a later phase of closing. An atomic append has all its parts queued, or none.
+    pub(super) fn advance_to(&self, phase: Phase) {
         let _between_atomics = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
-        self.inner.links.iter().for_each(|link| link.mailbox.close());
+        self.inner.links.iter().for_each(|link| link.mailbox.advance_to(phase));
     }
 
     pub(crate) fn links(&self) -> &[ShardLink] {

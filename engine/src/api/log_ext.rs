@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::path::Path;
 use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 use thalweg_io::priority;
 
@@ -67,6 +68,13 @@ pub trait LogExt {
     /// # Errors
     /// If the superblock cannot be replaced, or the log is read-only or closed. A later call may succeed.
     fn upgrade_format(&self) -> impl Future<Output = std::io::Result<()>> + Send;
+
+    /// Gives the log's close at most `timeout`, even if that close has begun on another thread.
+    fn limit_close(&self, timeout: Duration);
+
+    /// The shortest of those timeouts. It counts from when the close first sees it.
+    #[must_use]
+    fn close_limit(&self) -> Option<Duration>;
 
     /// The absolute path of the data directory, if an engine has it open for writing.
     #[must_use]
@@ -144,6 +152,16 @@ impl LogExt for Log {
             upgraded.ok_or_else(|| std::io::Error::other("the log is not open for writing"))??;
         }
         Ok(())
+    }
+
+    fn limit_close(&self, timeout: Duration) {
+        if self.check_process().is_ok() {
+            self.links().iter().for_each(|link| link.mailbox.limit_close(timeout));
+        }
+    }
+
+    fn close_limit(&self) -> Option<Duration> {
+        self.links()[0].mailbox.closing.timeout()
     }
 
     fn data_dir(&self) -> Option<&Path> {

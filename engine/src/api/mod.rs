@@ -10,6 +10,7 @@ pub(crate) mod deadline;
 mod debug;
 pub(crate) mod engine;
 pub(crate) mod erase;
+mod exit;
 pub(crate) mod feed;
 pub(crate) mod fetching;
 pub(crate) mod flush;

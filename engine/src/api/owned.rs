@@ -14,6 +14,7 @@ use thalweg_io::{Backend, Bell, DirLock, Nanos, Reactor};
 
 use crate::api::engine::make_log;
 use crate::api::log::Log;
+use crate::api::log_ext::LogExt;
 use crate::api::memory::Allotment;
 use crate::api::together::Together;
 use crate::append::progress::ProgressPage;
@@ -21,6 +22,7 @@ use crate::config::commit_choice::CommitChoice;
 use crate::config::{BackendSetting, Config, ConfigError};
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
+use crate::mailbox::closing::{EXIT_TIMEOUT, Phase};
 use crate::mailbox::slot::block_on;
 use crate::recovery::open::{OpenError, decide_atomics, fixed_config, next_atomic, superblock};
 use crate::recovery::recover::{Recovering, RecoveryReport, ShardPlace};
@@ -116,8 +118,10 @@ pub struct OwnedShard {
     log: Log,
     reports: Vec<RecoveryReport>,
     commit: Option<CommitChoice>,
-    _lock: Option<DirLock>,
+    lock: Option<DirLock>,
     memory: Allotment,
+    /// A drop cannot wait for a backend that the caller's executor or simulator drives.
+    closes_on_drop: bool,
 }
 
 fn take_one_shard(config: &mut Config) -> Result<(), ConfigError> {
@@ -174,7 +178,9 @@ impl OwnedShard {
             }
         };
         let mut opened = OwnedShard::start(reactor, config, Some(lock), device)?;
-        (opened.commit, opened.memory) = (Some(commit), memory);
+        opened.commit = Some(commit);
+        opened.memory = memory;
+        opened.closes_on_drop = true;
         Ok(opened)
     }
 
@@ -283,7 +289,7 @@ impl OwnedShard {
         };
         let reports = opened.into_iter().map(|opened| opened.report).collect();
         let (shard, memory) = (ProcessLocal::new(shard), Allotment::default());
-        Ok(OwnedShard { shard, log, reports, commit: None, _lock: lock, memory })
+        Ok(OwnedShard { shard, log, reports, commit: None, lock, memory, closes_on_drop: false })
     }
 
     /// The log of this shard.
@@ -375,14 +381,36 @@ impl OwnedShard {
         }
     }
 
-    /// Completes the queued requests and proves them durable. Dropping the shard does neither: it ends like a
-    /// killed process, and appends that were not acknowledged may be lost.
+    /// As [`Engine::close`](crate::Engine::close).
+    ///
+    /// Dropping a shard from [`open`](Self::open) closes it with a timeout of 3 s. Any other shard then ends
+    /// like a killed process, and appends that were not acknowledged may be lost. So does every shard at
+    /// [`std::process::exit`], because nothing turns it.
     ///
     /// # Errors
     /// As [`Engine::close`](crate::Engine::close).
     pub fn close(mut self) -> Result<(), AppendError> {
+        self.shut_down()
+    }
+
+    /// As [`Engine::close_timeout`](crate::Engine::close_timeout).
+    ///
+    /// # Errors
+    /// As [`close`](Self::close).
+    pub fn close_timeout(self, timeout: Duration) -> Result<(), AppendError> {
+        self.log.limit_close(timeout);
+        self.close()
+    }
+
+    fn begin_closing(&mut self) -> Result<(), AppendError> {
+        self.closes_on_drop = false;
         self.log.check_process()?;
-        self.log.links().iter().for_each(|link| link.mailbox.close());
+        self.log.advance_to(Phase::Closed);
+        Ok(())
+    }
+
+    fn shut_down(&mut self) -> Result<(), AppendError> {
+        self.begin_closing()?;
         while !self.shard.wind_down() {
             if !self.turn() {
                 self.park();
@@ -397,16 +425,41 @@ impl OwnedShard {
     /// # Errors
     /// As [`close`](Self::close).
     pub async fn close_within(mut self) -> Result<(), AppendError> {
-        self.log.check_process()?;
-        self.log.links().iter().for_each(|link| link.mailbox.close());
+        self.begin_closing()?;
         while !self.shard.wind_down() {
             let busy = self.turn();
             self.shard.idle_unless(&|| busy).await;
         }
         // A halted shard may have writes in flight. Fail its callers now, but hold the lock until they end.
         let settled = self.shard.settled();
-        drop(self.shard);
+        let log = self.log.clone();
+        let _lock = self.lock.take();
+        drop(self);
         settled.await;
-        self.log.how_it_ended()
+        log.how_it_ended()
     }
+
+    /// As [`close_timeout`](Self::close_timeout), in an executor whose thread must not block.
+    ///
+    /// # Errors
+    /// As [`close`](Self::close).
+    pub async fn close_within_timeout(self, timeout: Duration) -> Result<(), AppendError> {
+        self.log.limit_close(timeout);
+        self.close_within().await
+    }
+}
+
+impl Drop for OwnedShard {
+    fn drop(&mut self) {
+        // A panic may have come from the middle of a turn.
+        if self.closes_on_drop && !std::thread::panicking() {
+            self.log.limit_close(EXIT_TIMEOUT);
+            drop(self.shut_down());
+        }
+    }
+}
+
+/// For tests: ends a shard as a kill would.
+pub fn abandon(mut shard: OwnedShard) {
+    shard.closes_on_drop = false;
 }

@@ -2,6 +2,7 @@
 
 mod accepting;
 mod atomics;
+mod catching_up;
 mod closing;
 mod following;
 mod hanging;

@@ -9,9 +9,10 @@ use thalweg_io::small_file;
 /// The file in a data directory whose first line is the URL of its object store.
 pub const STORE_NAME: &str = "STORE";
 
-/// Tiered storage that an [`Engine`](crate::Engine) owns. Dropping it stops it, without a long wait.
+/// Tiered storage that an [`Engine`](crate::Engine) owns.
 pub trait OwnedTier: Send + Sync {
-    /// Uploads the log's records, and stops. The shards still run.
+    /// Uploads the log's records, does the store's maintenance that is due, and stops. It keeps to the log's
+    /// [limit](crate::internal::LogExt::close_limit). The shards serve reads, and have no append left.
     ///
     /// # Errors
     /// Why the store lacks some of them.

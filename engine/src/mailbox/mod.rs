@@ -9,6 +9,7 @@ pub(crate) mod backup;
 pub(crate) mod burst;
 pub(crate) mod callers;
 pub(crate) mod clock;
+pub(crate) mod closing;
 pub(crate) mod content;
 pub(crate) mod directory;
 pub(crate) mod doorbell;

@@ -16,6 +16,7 @@ use crate::mailbox::appender::OpenAppenders;
 use crate::mailbox::burst;
 use crate::mailbox::callers::Callers;
 use crate::mailbox::clock::ClockGuard;
+use crate::mailbox::closing::Closing;
 use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::forecast::Forecast;
 use crate::mailbox::gate::UploadGate;
@@ -138,8 +139,7 @@ pub(crate) struct Mailbox {
     ended: OnceLock<AppendError>,
     /// Why the shard currently has no space for appends.
     full: Mutex<Option<AppendError>>,
-    /// Whether the engine is closing. Queued requests are still processed.
-    closing: AtomicBool,
+    pub closing: Closing,
     /// Bytes of waiting appends whose tickets were dropped.
     abandoned_bytes: Arc<AtomicU64>,
     losses: Arc<ShardLosses>,
@@ -180,7 +180,7 @@ impl Mailbox {
             wake,
             ended: OnceLock::new(),
             full: Mutex::new(None),
-            closing: AtomicBool::new(false),
+            closing: Closing::default(),
             abandoned_bytes: Arc::default(),
             losses: Arc::default(),
             failed_at_close: OnceLock::new(),
@@ -221,8 +221,8 @@ impl Mailbox {
 
     /// Queues a request if there is space and no earlier request is waiting. Otherwise returns it.
     pub(crate) fn try_send(self: &Arc<Self>, request: Request) -> Result<(), Refused> {
-        if let Some(error) = self.refusal() {
-            return Err(Refused::Ended(request, error));
+        if self.ended().is_some() || !self.closing.admits(&request) {
+            return Err(Refused::Ended(request, self.ended().cloned().unwrap_or(AppendError::Closed)));
         }
         let request = match request {
             // A query that was sent before a fetch takes effect before it.
@@ -281,11 +281,6 @@ impl Mailbox {
         self.wake();
         self.refuse_if_ended();
         Ok(Some(waiting))
-    }
-
-    /// Why the mailbox no longer accepts requests, or `None` if it does.
-    pub(crate) fn refusal(&self) -> Option<AppendError> {
-        self.ended().cloned().or_else(|| self.is_closing().then_some(AppendError::Closed))
     }
 
     fn lane(&self, request: &Request) -> &Lane {
@@ -368,6 +363,11 @@ impl Mailbox {
         !self.arrivals.queue.is_empty()
     }
 
+    /// The same, with the requests that wait for space in that lane.
+    pub(crate) fn has_queued_changes(&self) -> bool {
+        !self.arrivals.is_empty()
+    }
+
     pub(crate) fn arrival_count(&self) -> usize {
         self.arrivals.queue.len()
     }
@@ -433,16 +433,7 @@ impl Mailbox {
         // Pairs with the fence after a push: either this thread sees the request, or the sender sees `ended`.
         fence(Ordering::SeqCst);
         self.refuse_all(error);
-    }
-
-    /// Stops accepting requests. Queued requests are still processed.
-    pub(crate) fn close(&self) {
-        self.closing.store(true, Ordering::SeqCst);
-        self.wake.notify();
-    }
-
-    pub(crate) fn is_closing(&self) -> bool {
-        self.closing.load(Ordering::SeqCst)
+        self.closing.set_drained();
     }
 
     /// Why the shard ended, if it has.

@@ -20,6 +20,8 @@ use crate::state::{Core, SegmentState, State};
 /// The most bytes of dirty runs that one compaction takes, unless the partition has more clean bytes than
 /// that. It also limits how much the compaction copies of other partitions.
 pub(super) const NEW_BYTES_MAX: u64 = 1 << 30;
+/// The same for a run that may be about to end, so that even a short one completes a step.
+const SHORT_RUN_NEW_BYTES_MAX: u64 = 32 << 20;
 
 /// The leading runs that compaction may process. They end before the first run that has a record younger than
 /// the compaction lag, or that must not change yet, as when it still awaits upload.
@@ -151,6 +153,8 @@ pub(super) struct Compaction {
     due_bytes: u64,
     /// See [`patience_ms`].
     patience_ms: u64,
+    /// The most dirty bytes of a partition, unless it has more clean ones.
+    new_bytes_max: u64,
     /// Whether any partition is due, and whether one was left out for lack of space.
     pub is_due: bool,
     pub lacks_space: bool,
@@ -164,6 +168,9 @@ impl Compaction {
         if core.state().partitions.has_compacted() {
             let now_ms = core.reactor.wall_ms();
             compaction.patience_ms = patience_ms(core);
+            let may_end = core.is_closing() || core.state().ending.is_early(core.reactor.now());
+            let is_short = may_end && !core.state().erasure.is_running;
+            compaction.new_bytes_max = if is_short { SHORT_RUN_NEW_BYTES_MAX } else { NEW_BYTES_MAX };
             walk_partitions(core, |id, it| compaction.add(&core.state(), id, it, space, now_ms)).await;
         }
         compaction
@@ -184,7 +191,7 @@ impl Compaction {
             || state.triggers.get(&id).is_some_and(|trigger| trigger.dirty_age_max_ms.is_some());
         let may_copy = state.segments.compaction_credit >= 0 || has_deadline || state.erasure.is_running;
         // Clean runs are rewritten each time, so take as many dirty bytes, if there is space for both.
-        for new_bytes_max in [NEW_BYTES_MAX.max(backlog.clean_bytes), NEW_BYTES_MAX] {
+        for new_bytes_max in [self.new_bytes_max.max(backlog.clean_bytes), self.new_bytes_max] {
             let runs = taken_at_once(runs, dirty_from(state, id, partition), new_bytes_max);
             let new = runs.iter().filter(|run| !self.inputs.contains(&run.file));
             let available = |run: &RunRef| available(state, run.file, now_ms);

@@ -36,7 +36,7 @@ pub(crate) const RECHECK_US: u64 = 5000;
 /// Fails if the log is closing, or the shard has stopped.
 pub(crate) fn check_running(core: &Core) -> Result<(), EraseError> {
     let error = || core.state().halt_error().unwrap_or(AppendError::Closed).into();
-    if core.is_stopping() { Err(error()) } else { Ok(()) }
+    if core.is_closing() { Err(error()) } else { Ok(()) }
 }
 
 fn failure(core: &Core, error: impl Into<MaintainError>) -> EraseError {

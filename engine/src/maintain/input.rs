@@ -115,7 +115,7 @@ pub(super) async fn for_each_batch(
         cut_expected(&piece, &entry.expected(), &bounds, &mut batches)
             .map_err(|flaw| in_partition(ReadFault::from(flaw)))?;
         for batch in batches {
-            if core.is_stopping() {
+            if core.abandons_rewrite() {
                 return Err(MaintainError::Closing);
             }
             let visited = visit(batch).await.map_err(|error| match error {

@@ -200,9 +200,9 @@ async fn write_merged(
     Ok(())
 }
 
-/// Finishes a segment, which reads all of it back. Abandons it if the log is closing, to not delay that.
+/// Finishes a segment, which reads all of it back. Abandons it if a close has no time for that.
 async fn finish_segment(core: &Core, writer: SegmentWriter<'_>) -> Result<Built, MaintainError> {
-    if core.is_stopping() {
+    if core.abandons_rewrite() {
         writer.abandon().await;
         return Err(MaintainError::Closing);
     }

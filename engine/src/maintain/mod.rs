@@ -11,6 +11,7 @@
 //!   group's uncommitted entry would keep a whole shared segment on disk.
 //! - No periodic job looks at all segments or runs. `state/segments.rs` keeps totals and queues of work.
 //! - A job that keeps failing is reported to the appends that wait for it, and by `close`.
+//! - A task without work, or whose job has failed, sleeps in `wait_for_work`. A close waits until all do.
 
 mod adopt;
 mod ages;
@@ -137,6 +138,7 @@ pub(crate) fn start_maintenance(core: &Rc<Core>, clock_file: ClockFile) {
     core.state_mut().derived.prefix = core.config.derived_prefix();
     core.state_mut().derived.counts_arrival = core.config.opaque.as_ref().is_some_and(|it| it.counts_arrival);
     core.state_mut().clock = core.clock();
+    core.state_mut().ending.started_at = core.reactor.now();
     core.maintenance_tasks.set(7);
     tick(core);
     core.reactor.spawn(keep_spares(core.clone()));

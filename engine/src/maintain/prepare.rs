@@ -155,7 +155,7 @@ fn may_fill(core: &Core) -> bool {
     // Only a commit rolls early, so on an idle shard a preparation would wait for that in vain.
     let yields = !core.state().preparation.is_running() && should_roll_early(core);
     let is_replacing = core.state().erasure.is_running && !core.state().wal.retiring.is_empty();
-    should_prewrite(core) && !is_wanted && !yields && !is_replacing
+    should_prewrite(core) && !is_wanted && !yields && !is_replacing && !core.is_closing()
 }
 
 /// The next step for the spare files, if the ring needs one.
@@ -172,6 +172,10 @@ pub(super) fn wanted_spare(core: &Core) -> Option<Spare> {
     }
     if let Some(dead) = state.segments.recyclable().filter(|_| takes_dead(core)) {
         return Some(Spare::Recycled(dead));
+    }
+    if core.is_closing() {
+        // The last appends may need a file, and so does sealing the active one.
+        return state.wal.spares.is_empty().then_some(Spare::New);
     }
     // Keep a second spare while the WAL fills quickly.
     let wanted = 1 + usize::from(!should_prewrite(core) || !state.wal.full.is_empty());
@@ -290,7 +294,7 @@ async fn write_zeros(core: &Core, spare: SpareFile) -> io::Result<()> {
         core.scheduler.pace_prewriting(len - at, core.state().wal.prewritten_bytes().saturating_sub(at));
         let want = (REQUEST_BYTES_MAX as u64).min(len - at) as usize;
         let permit = core.scheduler.permit(Class::Prewrite, want).await;
-        if core.is_stopping() || !set_writing(&core.state, number, true) {
+        if core.is_closing() || !set_writing(&core.state, number, true) {
             return Ok(());
         }
         assert!(core.state().wal.spares.iter().any(|it| it.number == number), "zeros go only to a spare");

@@ -214,8 +214,8 @@ pub(super) async fn enforce_retention(core: &Core, kept: &mut RetentionState) {
 /// Trims partitions, and waits until that is done or refused.
 pub(super) async fn request_trims(core: &Core, due: &[(PartitionId, Offset)]) {
     for some in due.chunks(TRIMS_MAX) {
-        // Closing waits for the queued requests, so don't add more.
-        if core.is_stopping() || core.mailbox.is_closing() {
+        // A close waits for the queued requests, also after its timeout.
+        if core.is_stopping() || core.state().ending.is_out_of_time {
             return;
         }
         let asked: Vec<_> =

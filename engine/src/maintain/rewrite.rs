@@ -45,7 +45,7 @@ pub(super) async fn keep_rewriting(core: Rc<Core>) {
         let (done, inputs) = match job {
             policy::Job::Punch(file) => (punch_segment(&core, file).await, Vec::new()),
             policy::Job::Rewrite(inputs, reason) => {
-                let done = merge_segments(&core, &inputs, reason).await;
+                let done = rewrite(&core, &inputs, reason).await;
                 if let (Ok(()), Reason::Compact { bystander_bytes: bytes @ 1.. }) = (&done, reason) {
                     let credit = &mut core.state_mut().segments.compaction_credit;
                     (*credit, last_compaction_ms) =
@@ -75,6 +75,21 @@ pub(super) async fn keep_rewriting(core: Rc<Core>) {
         }
     }
     core.task_ended();
+}
+
+async fn rewrite(core: &Rc<Core>, inputs: &[FileNumber], reason: Reason) -> Result<(), MaintainError> {
+    let is_early = core.state().ending.is_early(core.reactor.now());
+    core.state_mut().ending.is_rewrite_early = is_early;
+    let done = merge_segments(core, inputs, reason).await;
+    core.state_mut().ending.is_rewrite_early = false;
+    if is_early && matches!(done, Err(MaintainError::Closing)) {
+        tracing::info!(
+            shard = core.shard.0,
+            ?reason,
+            "the close had no time to complete a rewrite; a close without a timeout completes it"
+        );
+    }
+    done
 }
 
 /// The caller must take the job's segments before it yields.

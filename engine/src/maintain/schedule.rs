@@ -82,13 +82,13 @@ pub(super) async fn keep_schedule(core: Rc<Core>, mut clock_file: ClockFile) {
         wal_replaced_ms: opened_ms,
         corrupt: Vec::new(),
     });
-    for file in std::mem::take(&mut schedule.corrupt).into_iter().take_while(|_| !core.is_stopping()) {
+    for file in std::mem::take(&mut schedule.corrupt).into_iter().take_while(|_| !core.is_closing()) {
         if scrub_segment(&core, file).await.is_none() {
             core.state_mut().segments.update(file, |segment| segment.is_corrupt = true);
         }
     }
     // Closing may have cut short the check of a segment that is still corrupt.
-    let has_rechecked = !core.is_stopping() || stored.is_none();
+    let has_rechecked = !core.is_closing() || stored.is_none();
     let (mut stored_at, mut pause_max_ms) = (core.reactor.now(), FIRST_STORE_MS);
     let (mut scrub, mut activity) = (ScrubPace::default(), None);
     while !core.is_stopping() {
@@ -188,7 +188,8 @@ impl ScrubPace {
     async fn step(&mut self, core: &Core, schedule: &mut Schedule, period_ms: u64) -> bool {
         let (now_ms, started_ms) = (core.reactor.wall_ms(), schedule.scrub_started_ms);
         let terms = (period_ms, started_ms);
-        if period_ms == 0 || self.pause.is_some_and(|(until_ms, known)| known == terms && now_ms < until_ms) {
+        let is_paused = self.pause.is_some_and(|(until_ms, known)| known == terms && now_ms < until_ms);
+        if period_ms == 0 || is_paused || core.is_closing() {
             return false;
         }
         let due_ms = schedule.scrub_time_ms(&core.state().segments, period_ms);
@@ -208,7 +209,7 @@ impl ScrubPace {
                 }
                 // Closing cuts a check short.
                 schedule.scrub_next =
-                    if core.is_stopping() { file } else { FileNumber(file.0.saturating_add(1)) };
+                    if core.is_closing() { file } else { FileNumber(file.0.saturating_add(1)) };
             }
             None => {
                 (schedule.scrub_started_ms, schedule.scrub_next) = (now_ms, FileNumber(0));

@@ -42,7 +42,7 @@ pub(super) async fn scrub_segment(core: &Core, file: FileNumber) -> Option<Check
     let checked = loop {
         let verified = verify_segment(core, &meta, |_| true).await;
         // A segment that was removed meanwhile is not corrupt.
-        if core.is_stopping() || live_segment(&core.state, file).as_ref() != Some(&meta) {
+        if core.is_closing() || live_segment(&core.state, file).as_ref() != Some(&meta) {
             return Some(Ok(file));
         }
         let Err(fault) = verified else {
@@ -65,7 +65,7 @@ pub(super) async fn scrub_segment(core: &Core, file: FileNumber) -> Option<Check
 pub(super) async fn is_run_corrupt(core: &Core, file: FileNumber, partition: Option<PartitionId>) -> bool {
     let mut attempts = Attempts::default();
     while let Some(meta) = live_segment(&core.state, file)
-        && !core.is_stopping()
+        && !core.is_closing()
     {
         let verified = verify_segment(core, &meta, |id| Some(id) == partition).await;
         let Err(fault) = verified else { return false };

@@ -265,7 +265,7 @@ pub(crate) fn empty_state(
         borrows_reserve: false,
         failures: Failures::default(),
         roll_wanted: false,
-        closing: false,
+        ending: Default::default(),
     }
 }
 

@@ -1,6 +1,7 @@
 //! A shard: one thread, one ring, one WAL, a set of partitions.
 
 mod backup;
+mod close;
 mod erase;
 mod open;
 mod prepare;

@@ -9,13 +9,14 @@ use crate::maintain::clock::ClockFile;
 use crate::maintain::start_maintenance;
 use crate::planted::{Planted, planted};
 use crate::recovery::recover::{RecoverError, Recovered, RecoveryReport, Truncation, WalTail};
+use crate::shard::close::CatchUp;
 use crate::shard::turn::{Lifecycle, Shard};
 use crate::state::Core;
 
 impl Shard {
     pub(crate) fn read_only(core: Rc<Core>) -> Shard {
         let committer = Committer::new(core.clone(), Proof::Recorded);
-        Shard { core, committer, lifecycle: Lifecycle::ReadOnly }
+        Shard { core, committer, lifecycle: Lifecycle::ReadOnly, catch_up: CatchUp::default() }
     }
 
     /// Call it before the first turn.
@@ -34,7 +35,12 @@ impl Shard {
         // The last group may have been acknowledged, so it needs an idle marker unless it is one.
         let proof = if marked { Proof::Recorded } else { Proof::Missing };
         let committer = Committer::new(core.clone(), proof);
-        let mut shard = Shard { core: core.clone(), committer, lifecycle: Lifecycle::Writable };
+        let mut shard = Shard {
+            core: core.clone(),
+            committer,
+            lifecycle: Lifecycle::Writable,
+            catch_up: CatchUp::default(),
+        };
         if truncation != Truncation::None && !planted(Planted::CutNotRecorded) {
             let io = |source| RecoverError::Io { path: core.dir.clone(), source };
             let recorded = shard.committer.record_truncation().await.map_err(io)?;

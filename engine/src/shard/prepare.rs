@@ -81,7 +81,7 @@ async fn await_ring(core: &Core) -> Result<(), PrepareError> {
     // Appends may use files up as fast as they are written. After a whole ring, they meet no first-use cost.
     let last_sequence = core.state().wal.next_sequence.0 + ring_files(core) as u64;
     loop {
-        if core.is_stopping() {
+        if core.is_closing() {
             return Err(core.state().halt_error().unwrap_or(AppendError::Closed).into());
         }
         if advance_ring(core)? || core.state().wal.next_sequence.0 > last_sequence {

@@ -14,6 +14,7 @@ use crate::config::{BackendSetting, Config};
 use crate::ids::{GroupNumber, PartitionId, ShardId};
 use crate::mailbox::Mailbox;
 use crate::mailbox::ahead::AheadBudget;
+use crate::mailbox::closing::Phase;
 use crate::mailbox::forecast::Forecast;
 use crate::recovery::open::AtomicsOfShard;
 use crate::recovery::recover::{RecoverError, Recovering, RecoveryReport, ShardPlace};
@@ -185,13 +186,13 @@ pub(crate) fn live(mut shard: Shard) {
     loop {
         // Wind down before the turn, so that the turn runs the tasks that winding down has woken. Otherwise a
         // shard that does not poll would sleep until its next timer.
-        let closing = mailbox.is_closing();
-        if closing && shard.wind_down() {
+        let phase = mailbox.closing.phase();
+        if phase != Phase::Open && shard.wind_down() {
             return;
         }
         if !shard.turn() {
             // `close` wakes the shard only once, and the shard may have been awake at that moment.
-            shard.lend_unless(|| mailbox.is_closing() != closing);
+            shard.lend_unless(|| mailbox.closing.phase() != phase);
         }
     }
 }

@@ -10,10 +10,9 @@ use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::request::Arrival;
 use crate::mailbox::{Mailbox, Request};
-use crate::maintain::watch::check_before_close;
-use crate::planted::{Planted, planted};
 use crate::read::fetch::{serve_cached, serve_fetch};
 use crate::read::wait::resolve_latest;
+use crate::shard::close::CatchUp;
 use crate::shard::query::serve_query;
 use crate::state::Core;
 
@@ -37,6 +36,7 @@ pub(crate) struct Shard {
     pub(crate) core: Rc<Core>,
     pub(super) committer: Committer,
     pub(super) lifecycle: Lifecycle,
+    pub(super) catch_up: CatchUp,
 }
 
 impl Shard {
@@ -70,7 +70,7 @@ impl Shard {
         busy |= self.core.reactor.poll_io();
         self.committer.fail_open();
         self.committer.stop_sharing_if_halted();
-        busy
+        busy || self.catch_up()
     }
 
     /// Takes requests from the mailbox, and serves or queues each. Returns whether there were any.
@@ -143,10 +143,13 @@ impl Shard {
         true
     }
 
-    /// Queues a request for the next commit group, or refuses it if the shard is halted or read-only.
+    /// Queues a request for the next commit group, or refuses it if the shard is halted, closed or read-only.
     pub(crate) fn arrive(&mut self, arrival: Arrival, now: Nanos) {
         let mut state = self.core.state_mut();
-        if let Some(error) = state.halt_error() {
+        // A sender may have found the mailbox open just before it closed. The last upload would miss this.
+        let has_records = matches!(arrival, Arrival::Append(_) | Arrival::Write(_));
+        let is_late = has_records && self.core.mailbox.closing.is_drained();
+        if let Some(error) = state.halt_error().or_else(|| is_late.then_some(AppendError::Closed)) {
             drop(state);
             let budget = arrival.refuse(error);
             self.core.mailbox.release(budget);
@@ -161,49 +164,6 @@ impl Shard {
         state.queue(arrival, now);
     }
 
-    /// Stops background work at its next step, and proves the last group durable. Returns whether the
-    /// shutdown is complete, so that the shard can be dropped.
-    pub(crate) fn wind_down(&mut self) -> bool {
-        if self.core.state().halted.is_some() {
-            return true;
-        }
-        self.core.state_mut().close_appenders(self.core.reactor.now());
-        // Queued requests may still need a WAL file, which maintenance prepares.
-        if !self.is_quiet() && !planted(Planted::ClosedWhileWriting) {
-            if planted(Planted::MaintenanceStoppedEarly) {
-                self.core.state_mut().closing = true;
-            }
-            return false;
-        }
-        if !self.core.state().closing {
-            self.core.state_mut().closing = true;
-            self.core.maintain.notify(usize::MAX);
-        }
-        if self.core.maintenance_tasks.get() > 0 {
-            return false;
-        }
-        if self.committer.needs_marker() {
-            self.committer.last_durable = Nanos(0);
-            self.committer.mark_if_idle();
-        }
-        self.committer.in_flight.is_empty() && self.record_close()
-    }
-
-    /// Records the durable end of the log in the manifest, so that recovery does not mistake a later loss of
-    /// that end for a torn write. Returns whether that is done.
-    fn record_close(&mut self) -> bool {
-        if self.lifecycle != Lifecycle::Writable {
-            return true; // all maintenance tasks have ended, including this edit's
-        }
-        self.lifecycle = Lifecycle::CloseRecorded;
-        check_before_close(&self.core);
-        if self.core.state().halted.is_some() || planted(Planted::ClosedNoteSkipped) {
-            return true;
-        }
-        self.committer.record_close();
-        false
-    }
-
     pub(crate) fn mailbox(&self) -> &Arc<Mailbox> {
         &self.core.mailbox
     }
@@ -213,7 +173,7 @@ impl Shard {
         !self.has_commits() && self.core.mailbox.is_empty()
     }
 
-    fn has_commits(&self) -> bool {
+    pub(super) fn has_commits(&self) -> bool {
         !(self.committer.in_flight.is_empty()
             && self.committer.durable.is_empty()
             && !self.committer.has_open_group()

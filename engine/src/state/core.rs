@@ -208,7 +208,22 @@ impl Core {
     /// Whether background tasks should end.
     pub(crate) fn is_stopping(&self) -> bool {
         let state = self.state();
-        state.closing || state.halted.is_some()
+        state.ending.is_stopping || state.halted.is_some()
+    }
+
+    /// Whether to end the work that a close does not wait for: prewriting, the scrub, and what callers have
+    /// asked for, such as an erasure.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.mailbox.is_closing() || self.is_stopping()
+    }
+
+    /// Whether to abandon the rewrite in progress. A close without a timeout completes one that began soon
+    /// after the opening, or a series of short runs would begin it again for ever. A later one can wait for
+    /// the next run, in which it is early.
+    pub(crate) fn abandons_rewrite(&self) -> bool {
+        let state = self.state();
+        let completes = || state.ending.is_rewrite_early && self.mailbox.closing.timeout().is_none();
+        state.halted.is_some() || state.ending.is_stopping && !completes()
     }
 
     pub(crate) fn task_ended(&self) {

@@ -23,6 +23,7 @@ use crate::state::appenders::Appenders;
 use crate::state::backup::BackupState;
 use crate::state::cache::TailCache;
 use crate::state::derived::DerivedStates;
+use crate::state::ending::Ending;
 use crate::state::erasure::Erasure;
 use crate::state::failures::{Failures, Job};
 use crate::state::grace::CompactionState;
@@ -116,8 +117,7 @@ pub(crate) struct State {
     pub failures: Failures,
     /// The active WAL file should be replaced before it is full, as when it has reached its age limit.
     pub roll_wanted: bool,
-    /// The engine is closing: nothing new is started in the background.
-    pub closing: bool,
+    pub ending: Ending,
 }
 
 impl State {

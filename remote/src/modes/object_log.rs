@@ -4,11 +4,12 @@ pub(crate) mod directory;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
+use thalweg::internal::LogExt;
 use thalweg::{Config, Engine, Retention};
 use thalweg_io::fork::ProcessLocal;
 use tokio::runtime::Handle;
@@ -112,6 +113,8 @@ struct Inner {
     /// One partition is opened or deleted at a time.
     changing: tokio::sync::Mutex<()>,
     timeout: Duration,
+    /// An append holds it while it starts, so a close finds every append that it does not refuse.
+    is_closing: Arc<RwLock<bool>>,
 }
 
 /// A log whose partitions commit to an object store, each in its own [`StorageMode`].
@@ -201,7 +204,13 @@ impl ObjectLog {
             storage.register(&entry.stored_name(name), &entry.options());
         }
         storage.set_complete();
-        let inner = Inner { table, partitions: partitions.into(), changing: Default::default(), timeout };
+        let inner = Inner {
+            table,
+            partitions: partitions.into(),
+            changing: Default::default(),
+            timeout,
+            is_closing: Arc::default(),
+        };
         let (inner, storage) = (ProcessLocal::new(Arc::new(inner)), ProcessLocal::new(storage));
         let log = ObjectLog { inner, runtime, storage, disk };
         log.open_all().wait().map(|()| log)
@@ -316,14 +325,32 @@ impl ObjectLog {
         self.storage.stats()
     }
 
-    /// Commits all appends, and merges the WAL objects so that the next start is quick. It blocks.
+    /// Refuses further appends, commits the earlier ones, and merges the WAL objects so that the next start
+    /// is quick. That may take the log's `timeout`. It then closes the `data_dir` as [`Engine::close`] does.
     ///
     /// # Errors
     /// [`WalError`]: appends that were not acknowledged may be lost. [`WalError::EarlierAppendLost`] as for a
     /// [flush](ObjectPartition::flush).
     pub fn close(self) -> Result<(), WalError> {
+        let timeout = self.inner.timeout;
+        self.finish_appends(timeout).inspect(|()| self.close_disk(None))
+    }
+
+    /// As [`close`](Self::close), within `timeout` in all.
+    ///
+    /// # Errors
+    /// As [`close`](Self::close).
+    pub fn close_timeout(self, timeout: Duration) -> Result<(), WalError> {
+        let started_at = Instant::now();
+        let finished = self.finish_appends(timeout);
+        self.close_disk(Some(timeout.saturating_sub(started_at.elapsed())));
+        finished
+    }
+
+    fn finish_appends(&self, timeout: Duration) -> Result<(), WalError> {
         let (inner, storage) = (self.inner.clone(), self.storage.clone());
         let closing = async move {
+            *inner.is_closing.write().unwrap_or_else(PoisonError::into_inner) = true;
             let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
             let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
             flushed.into_iter().collect::<Result<(), _>>()?;
@@ -332,8 +359,16 @@ impl ObjectLog {
             join_all(Vec::from_iter(open.iter().map(|it| it.outcomes.earlier_appends()))).await;
             Ok(Vec::from_iter(open.into_iter().map(|it| it.outcomes.losses)))
         };
-        let losses = Pending::spawn(&self.runtime, within(self.inner.timeout, closing)).wait()?;
+        let losses = Pending::spawn(&self.runtime, within(timeout, closing)).wait()?;
         losses.iter().try_for_each(|losses| losses.check_close())
+    }
+
+    fn close_disk(mut self, timeout: Option<Duration>) {
+        let Some(disk) = self.disk.take() else { return };
+        drop(self);
+        timeout.inspect(|timeout| disk.limit_close(*timeout));
+        // The flushes have reported whatever concerns the program's records.
+        drop(disk.close());
     }
 }
 
@@ -384,6 +419,7 @@ impl Inner {
             table: self.table.clone(),
             runtime: Spawner::new(Handle::current()),
             timeout: self.timeout,
+            is_closing: self.is_closing.clone(),
             outcomes: before.unwrap_or_else(|| Outcomes::new(name)),
         };
         self.partitions().insert(name.to_owned(), Known { entry, open: Some(open.clone()) });

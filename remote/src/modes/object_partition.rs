@@ -1,7 +1,7 @@
 //! The handle of a partition in an object store: append to it, flush it, read from it.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -26,6 +26,7 @@ pub struct ObjectPartition {
     pub(super) table: Table,
     pub(super) runtime: Spawner,
     pub(super) timeout: Duration,
+    pub(super) is_closing: Arc<RwLock<bool>>,
     pub(super) outcomes: Outcomes,
 }
 
@@ -57,6 +58,10 @@ impl ObjectPartition {
     pub fn append_until(&self, batch: impl Into<Batch>, until: Durability) -> Pending<Range<Offset>> {
         if self.runtime.origin.is_inherited() {
             return Pending::forked();
+        }
+        let is_closing = self.is_closing.read().unwrap_or_else(PoisonError::into_inner);
+        if *is_closing {
+            return Pending::refused(WalError::Closed.into());
         }
         let outcomes = &self.outcomes;
         let timeout = self.timeout;

@@ -1,9 +1,9 @@
 //! The public handle, which controls and stops tiered storage for one log.
 
+mod closing;
 mod contents;
 mod embedded;
 mod ext;
-mod short_runs;
 mod start;
 
 use std::sync::{Arc, Weak};

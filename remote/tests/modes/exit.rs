@@ -28,3 +28,22 @@ fn an_exiting_thread_appends_checkpoints_and_closes() {
     assert_eq!(p.offsets().wait().unwrap().end, Offset(2));
     assert_eq!(p.subscription("s").lag().wait().unwrap(), 0);
 }
+
+#[test]
+fn a_close_refuses_the_appends_that_it_would_not_commit() {
+    let bucket = std::sync::Arc::new(store::Memory::default());
+    let open = || {
+        let log = ObjectLog::open(bucket.clone(), ObjectLogConfig::default()).unwrap();
+        (log.partition("p", PartitionOptions::new(StorageMode::Diskless)).wait().unwrap(), log)
+    };
+    let (p, log) = open();
+    let append = || p.append_until("x", thalweg_remote::modes::Durability::Local).wait().ok();
+    append().unwrap();
+    let acknowledged = std::thread::scope(|scope| {
+        let worker = scope.spawn(|| std::iter::from_fn(append).take(10_000).count() as u64);
+        log.close_timeout(std::time::Duration::from_mins(10)).unwrap();
+        worker.join().unwrap()
+    });
+    let (p, _log) = open();
+    assert_eq!(p.offsets().wait().unwrap().end, Offset(1 + acknowledged));
+}

@@ -14,6 +14,8 @@ use thalweg::{
     PartitionConfig, ReadFrom, Record, Retention, TryAppendError,
 };
 use thalweg_io::exiting::run_then_at_exit;
+use thalweg_io::isolation::ran_in_child;
+use thalweg_io::slow_disk;
 use thalweg_remote::internal::store::{Hook, Hooked, Request};
 use thalweg_remote::internal::tier::read_catalog_root;
 use thalweg_remote::internal::tiered::{absolute_url, attach_store};
@@ -429,4 +431,56 @@ fn a_kill_around_any_write_to_the_store_loses_nothing() {
         engine.close().unwrap();
     }
     assert_eq!(stored_partitions(dir.path()), 1);
+}
+
+/// Where the store's copy of `p` ends, without uploading anything.
+fn store_end(root: &Path) -> Offset {
+    let outage = Outage::default();
+    outage.set(true);
+    let engine = hooked(root, outage, asked());
+    let end = engine.partition("p").unwrap().info().wait().unwrap().store_end;
+    drop(engine.close_timeout(Duration::ZERO));
+    end.unwrap_or_default()
+}
+
+#[test]
+fn close_uploads_every_append_that_races_with_it() {
+    let dir = new_folder();
+    for _ in 0..5 {
+        let engine = opened(dir.path());
+        let p = engine.open_or_create("p", tiered()).unwrap();
+        let start = p.append_blocking("first").unwrap().base_offset;
+        let acknowledged = std::thread::scope(|scope| {
+            let work = || std::iter::from_fn(|| p.append_blocking("racing").ok()).count() as u64;
+            let workers = [scope.spawn(work), scope.spawn(work)];
+            p.read(ReadFrom::Offset(start.plus(1))).next().unwrap().unwrap();
+            engine.close().unwrap();
+            workers.map(|worker| worker.join().unwrap())
+        });
+        assert_eq!(store_end(dir.path()), start.plus(1 + acknowledged.iter().sum::<u64>()));
+    }
+}
+
+#[test]
+fn close_waits_for_a_stalled_disk_and_fails_if_the_store_then_lacks_the_last_appends() {
+    if ran_in_child() {
+        return;
+    }
+    let (dir, outage) = (new_folder(), Outage::default());
+    let close_stalled = |is_down, timeout| {
+        outage.set(false);
+        let engine = hooked(dir.path(), outage.clone(), asked());
+        let p = engine.open_or_create("p", tiered()).unwrap();
+        outage.set(is_down);
+        slow_disk::set_write_delay_ms(100);
+        let last = p.append("last");
+        let closed = engine.close_timeout(timeout);
+        slow_disk::set_write_delay_ms(0);
+        last.wait().expect("no timeout loses an append");
+        closed
+    };
+    assert_eq!(close_stalled(false, PATIENCE), Ok(()));
+    assert_eq!(store_end(dir.path()), Offset(1));
+    assert!(matches!(close_stalled(true, Duration::ZERO), Err(AppendError::NotUploaded(_))));
+    assert_eq!(store_end(dir.path()), Offset(1));
 }

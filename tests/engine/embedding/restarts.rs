@@ -155,7 +155,7 @@ fn a_reader_changes_to_a_ring_and_ends_if_it_took_a_record_from_there_that_is_no
         shard.turn();
     }
     assert!(!ticket.is_ready());
-    drop(shard);
+    thalweg::internal::abandon(shard);
     assert!(matches!(read_to(&mut reader, 2), Err(AttachError::WriterStopped(_))));
 }
 

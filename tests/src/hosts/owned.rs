@@ -76,7 +76,7 @@ impl Host for Owned {
     }
 
     async fn crash(&mut self) {
-        self.shard = None;
+        self.shard.take().into_iter().for_each(thalweg::internal::abandon);
     }
 
     fn files(&self) -> Vec<(String, u64)> {

@@ -115,7 +115,7 @@ impl Host for Sim {
 
     async fn crash(&mut self) {
         self.disk.crash();
-        self.shard = None;
+        self.shard.take().into_iter().for_each(thalweg::internal::abandon);
     }
 
     fn files(&self) -> Vec<(String, u64)> {

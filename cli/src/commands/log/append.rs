@@ -92,12 +92,12 @@ pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode>
     let log_end = open::describe(&engine, &partition)?.log_end;
     let printer = Printer { out: Out::new()?, printed: log_end.0, json: global.json, failed: None };
     let mut appending = Appending { window: Window::new(&partition, log_end), printer, permission };
-    let mut code = ExitCode::SUCCESS;
-    if args.reads_stdin() {
-        code = appending.lines(&args, limit)?;
-    } else {
-        appending.values(&args)?;
+    let interrupt = args.reads_stdin().then(Interrupt::install).transpose()?;
+    match &interrupt {
+        Some(interrupt) => appending.lines(&args, limit, interrupt)?,
+        None => appending.values(&args)?,
     }
+    let code = interrupt.as_ref().map_or(ExitCode::SUCCESS, Interrupt::exit_code);
     let acked = appending.window.acked();
     match appending.printer.failed {
         Some(error) if !is_reader_gone(&error) => Err(error.context(format!(
@@ -105,7 +105,10 @@ pub(crate) fn run(global: &Global, args: AppendArgs) -> anyhow::Result<ExitCode>
             acked.base, acked.end
         ))),
         _ => {
-            store::close(engine)?;
+            match &interrupt {
+                Some(interrupt) => store::close_until(engine, interrupt)?,
+                None => store::close(engine)?,
+            }
             Ok(code)
         }
     }
@@ -134,8 +137,7 @@ impl Appending<'_> {
     }
 
     /// Appends the lines of stdin, until it is interrupted.
-    fn lines(&mut self, args: &AppendArgs, limit: u32) -> anyhow::Result<ExitCode> {
-        let interrupt = Interrupt::install()?;
+    fn lines(&mut self, args: &AppendArgs, limit: u32, interrupt: &Interrupt) -> anyhow::Result<()> {
         let shape = BatchShape {
             framing: Framing::Lines,
             binary: args.text.binary,
@@ -165,8 +167,7 @@ impl Appending<'_> {
                 }
             }
         }
-        self.finish()?;
-        Ok(interrupt.exit_code())
+        self.finish()
     }
 
     fn send(&mut self, batch: Batch, source_bytes: u64) -> anyhow::Result<()> {

@@ -91,7 +91,7 @@ pub(crate) fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<ExitCode
     let progress = Progress::start(args.progress, Unit::Bytes, source.len);
     let batches = input::start(source, shape, interrupt.clone())?;
     let (stored, done) = match batches.recv() {
-        Ok(Ok(first)) => store(config, args, first, batches, acks, progress)?,
+        Ok(Ok(first)) => store(config, args, first, batches, acks, progress, &interrupt)?,
         nothing => {
             progress.finish(|| progress_line(&NOTHING.acked));
             (NOTHING, nothing.map_or(Ok(()), |failed| failed.map(drop).map_err(Into::into)))
@@ -104,7 +104,7 @@ pub(crate) fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<ExitCode
         bytes: stored.acked.source_bytes,
         last_acknowledged_offset: stored.acked.last().map(|last| last.0),
         seconds: start.elapsed().as_secs_f64(),
-        complete: done.is_ok() && !interrupt.is_set(),
+        complete: done.is_ok() && (stored.is_whole || !interrupt.is_set()),
     };
     // What was acknowledged stays, so it is said also when the rest failed.
     let said = say(global, &summary);
@@ -120,10 +120,12 @@ pub(crate) fn run(global: &Global, args: &ImportArgs) -> anyhow::Result<ExitCode
 struct Stored {
     id: Option<PartitionId>,
     acked: Acked,
+    /// Whether the input had ended before any signal, such as one that only shortened the close.
+    is_whole: bool,
 }
 
 const NOTHING: Stored =
-    Stored { id: None, acked: Acked { base: Offset(0), end: Offset(0), source_bytes: 0 } };
+    Stored { id: None, acked: Acked { base: Offset(0), end: Offset(0), source_bytes: 0 }, is_whole: false };
 
 /// Appends `first` and the batches after it. Returns what was acknowledged, and why that is not all.
 fn store(
@@ -133,6 +135,7 @@ fn store(
     batches: Batches,
     acks: Option<File>,
     progress: Progress,
+    interrupt: &Interrupt,
 ) -> anyhow::Result<(Stored, anyhow::Result<()>)> {
     let engine = args.store.attach(open::open_or_make(config.clone())?)?;
     ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
@@ -144,8 +147,9 @@ fn store(
     let done = import.run();
     let acked = import.window.acked();
     import.progress.finish(|| progress_line(&acked));
-    let closed = store::close(engine);
-    Ok((Stored { id: Some(partition.id()), acked }, done.and_then(|()| Ok(closed?))))
+    let is_whole = !interrupt.is_set();
+    let closed = store::close_until(engine, interrupt);
+    Ok((Stored { id: Some(partition.id()), acked, is_whole }, done.and_then(|()| Ok(closed?))))
 }
 
 fn open_acks(path: &PathBuf) -> anyhow::Result<File> {

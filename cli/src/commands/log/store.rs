@@ -1,11 +1,19 @@
 //! Gives the commands that write a log its object store.
 
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
 use anyhow::{Context, anyhow};
+use thalweg::internal::{EXIT_TIMEOUT, LogExt};
 use thalweg::{AppendError, Engine};
 use thalweg_remote::tier::TierConfig;
 
 use crate::terminal::errors::WithHint;
+use crate::terminal::interrupt::Interrupt;
 use crate::terminal::output::remark;
+
+/// How often a close looks for a signal.
+const SIGNAL_CHECK: Duration = Duration::from_millis(50);
 
 /// The flag that names the store.
 #[derive(Debug, clap::Args)]
@@ -45,4 +53,24 @@ pub(super) fn close(engine: Engine) -> Result<(), AppendError> {
         }
         closed => closed,
     }
+}
+
+/// As [`close`], for a command that handles signals. One leaves it a few seconds, whenever it comes.
+pub(super) fn close_until(engine: Engine, interrupt: &Interrupt) -> Result<(), AppendError> {
+    let log = engine.log().clone();
+    let (closing, closed) = mpsc::channel::<()>();
+    let watch = move || {
+        while !interrupt.is_set() {
+            if closed.recv_timeout(SIGNAL_CHECK) != Err(RecvTimeoutError::Timeout) {
+                return;
+            }
+        }
+        log.limit_close(EXIT_TIMEOUT);
+    };
+    std::thread::scope(|scope| {
+        let _closing = closing;
+        // Without the thread, a second signal still ends the command.
+        drop(std::thread::Builder::new().spawn_scoped(scope, watch));
+        close(engine)
+    })
 }

@@ -1,7 +1,7 @@
 //! Garbage collection: unreferenced objects become garbage in the manifest, and are deleted after a grace
 //! period. The manifest lists them until then, so another process can continue.
 //!
-//! A restart begins the grace period again, except in a program's short runs (`handle/short_runs.rs`).
+//! A restart begins the grace period again, except in a program's short runs (`handle/closing.rs`).
 //! While a cluster's controller is new, the voters that have run longer delete the garbage. An upload that a
 //! crash left uncommitted is found only by a controller that outlasts the period.
 

@@ -27,6 +27,10 @@ use crate::tier::panics::catch_panic;
 /// retention.
 const STEPS_MAX: u32 = 8;
 
+fn is_within_pass(step: u32) -> bool {
+    step < STEPS_MAX
+}
+
 /// The long jobs. One runs at a time.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Job {
@@ -38,8 +42,9 @@ pub(crate) enum Job {
     SingleObjects,
     /// Remove the bytes of all removed records from the store now.
     Erase(EraseOptions),
-    /// Delete the garbage of earlier processes, and run the periodic jobs, for a log that is closing.
-    Closing,
+    /// Delete the garbage of earlier processes, and run the periodic jobs, for a log that is closing. After
+    /// the first step of rewriting, it begins further ones for this long.
+    Closing { rewrites_for: Duration },
 }
 
 /// The failures of one pass. The remaining jobs still run after a failure.
@@ -106,7 +111,7 @@ impl Maintainer {
                 catch_panic(self.execute(command.job)).await
             } else if rest.is_zero() {
                 passed_at = Instant::now();
-                catch_panic(self.pass(false)).await
+                catch_panic(self.pass(false, is_within_pass)).await
             } else if self.is_rewriting {
                 catch_panic(self.rewrite_step()).await
             } else {
@@ -131,11 +136,11 @@ impl Maintainer {
             self.cx.catch_up(true).await?;
             upgrade_format(&self.cx).await?;
             let done = match job {
-                Job::Pass => self.pass(true).await,
+                Job::Pass => self.pass(true, is_within_pass).await,
                 Job::CompactObjects => self.compact_objects().await,
                 Job::SingleObjects => single_object::make_singles(&self.cx).await,
                 Job::Erase(options) => self.erase(options).await,
-                Job::Closing => self.closing_pass().await,
+                Job::Closing { rewrites_for } => self.closing_pass(rewrites_for).await,
             };
             if !done.as_ref().is_err_and(is_outdated) || retries.next().is_none() {
                 return done;
@@ -144,8 +149,8 @@ impl Maintainer {
     }
 
     /// Runs each job once. A pass that `is_requested` also looks for garbage that no commit has announced,
-    /// waits for the deletions, and scrubs ahead of the schedule.
-    async fn pass(&mut self, is_requested: bool) -> Result<(), TierError> {
+    /// waits for the deletions, and scrubs ahead of the schedule. `may_take` limits the steps of rewriting.
+    async fn pass(&mut self, is_requested: bool, may_take: impl Fn(u32) -> bool) -> Result<(), TierError> {
         let (cx, mut failures) = (&*self.cx.clone(), Failures::default());
         cx.shared.forget_deleted(|| {
             let local = cx.log.partitions().into_iter().map(|partition| partition.id());
@@ -171,10 +176,10 @@ impl Maintainer {
         failures.note(cx, self.rewrites.begin_pass(cx).await).await?;
         self.compactions.find_due(cx, &self.scrub.corrupt);
         self.is_rewriting = true;
-        for _ in 0..STEPS_MAX {
-            if self.is_rewriting {
-                failures.note(cx, self.rewrite_step().await).await?;
-            }
+        let mut step = 0;
+        while self.is_rewriting && may_take(step) {
+            failures.note(cx, self.rewrite_step().await).await?;
+            step += 1;
         }
         failures.note(cx, from_disk::replace_large(cx, &mut self.compactions).await).await?;
         self.tombstones.trim(cx).await;
@@ -188,12 +193,13 @@ impl Maintainer {
         failures.0.map_or(Ok(()), Err)
     }
 
-    async fn closing_pass(&mut self) -> Result<(), TierError> {
+    async fn closing_pass(&mut self, rewrites_for: Duration) -> Result<(), TierError> {
         let cx = &*self.cx.clone();
+        let started_at = Instant::now();
         cx.take_ownership().await?;
         // The deletions come first, because the pass may be cut short.
         let collected = self.collector.collect_ripe(cx).await;
-        self.pass(false).await.and(collected)
+        self.pass(false, |step| step == 0 || started_at.elapsed() < rewrites_for).await.and(collected)
     }
 
     /// Takes one step of key compaction, and rewrites some objects.

@@ -176,7 +176,7 @@ fn retention_acts_while_a_merge_is_under_way() {
 }
 
 #[test]
-fn closing_does_not_wait_for_a_merge() {
+fn a_close_without_time_does_not_wait_for_a_merge() {
     on_disks(async |mut host| {
         merging(&mut host).await;
         let segments = |host: &Sim| {
@@ -184,7 +184,7 @@ fn closing_does_not_wait_for_a_merge() {
             files.filter(|(name, len)| name.ends_with(".log") && *len != 512 << 10).collect::<Vec<_>>()
         };
         let before = segments(&host);
-        host.close().await;
+        host.take().unwrap().close_timeout(std::time::Duration::ZERO).unwrap();
         let after = segments(&host);
         assert!(before.iter().all(|segment| after.contains(segment)), "{before:?} {after:?}");
         assert!(host.files().iter().all(|(name, _)| !name.ends_with(".tmp")));

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use thalweg::{AppendError, ControlError, OwnedShard};
 use thalweg_io::Nanos;
@@ -26,7 +27,15 @@ pub(crate) fn in_time(world: &World<'_>, since: Nanos) {
 /// Closes a shard: that is a call too.
 pub(crate) fn closes(world: &World<'_>, shard: OwnedShard) -> Result<(), AppendError> {
     let (since, mut off) = (world.host.disk.now(), 0);
-    let mut closing = pin!(shard.close_within());
+    // Not from the world's dice, which would change what the known seeds do afterwards.
+    let timeout =
+        [None, None, Some(0), Some(2)][world.counted.restarts as usize % 4].map(Duration::from_millis);
+    let mut closing = pin!(async {
+        match timeout {
+            Some(timeout) => shard.close_within_timeout(timeout).await,
+            None => shard.close_within().await,
+        }
+    });
     for _ in 0..TURNS_MAX {
         if let Poll::Ready(closed) = closing.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return closed;
