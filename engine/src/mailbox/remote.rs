@@ -275,6 +275,11 @@ impl RemoteFetch {
         self.request.slot.fill(Ok(Found { log_start, stored, ..Found::default() }));
     }
 
+    /// Tells the reader that the store has dropped tombstones before `end`.
+    pub fn note_dropped_tombstones(&mut self, end: Offset) {
+        self.compacted.tombstones_end = self.compacted.tombstones_end.max(end);
+    }
+
     /// Has the log look for the records before `stored_end`, and then repeat the fetch. Returns the fetch if
     /// the log has done that already, and still lacks them.
     #[must_use]

@@ -94,7 +94,10 @@ pub(crate) fn pass_answer(
             state.remote_ranges.get(&id).filter(|_| !core.is_read_only).map_or(end, |it| it.range.end);
         Found {
             end,
-            compacted: Compacted { tombstones_end: partition.tombstones_end, successors_end },
+            compacted: Compacted {
+                tombstones_end: partition.tombstones_end.max(found.compacted.tombstones_end),
+                successors_end,
+            },
             ..found
         }
     });

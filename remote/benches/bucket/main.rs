@@ -64,7 +64,15 @@ fn tiered() -> PartitionConfig {
 async fn write_format_1(bucket: &Bucket, runs: u64) {
     let entry = |number: u32| {
         let (id, name, retention) = (PartitionId(number), name(number.into()), Retention::default());
-        TieredPartition { number, id, name, config: tiered(), retention, start: Offset(0) }
+        TieredPartition {
+            number,
+            id,
+            name,
+            config: tiered(),
+            retention,
+            start: Offset(0),
+            tombstones_end: Offset(0),
+        }
     };
     let (mut partitions, mut previous) = (Vec::from_iter((0..PARTITIONS as u32).map(entry)), 0);
     let steps = (0..runs).step_by(64).map(|run| run * PARTITIONS..runs.min(run + 64) * PARTITIONS);

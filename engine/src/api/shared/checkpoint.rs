@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::view::{LogView, ViewExt};
+use super::view::LogView;
 use crate::api::fetching::FetchOptions;
 use crate::api::partition::Partition;
 use crate::api::partition_ext::PartitionExt;
@@ -166,11 +166,25 @@ impl LogView {
         partition: &Partition,
         end: Offset,
     ) -> Result<Option<HistoryPoint>, AttachError> {
-        let point = self.history_point(partition.id, end)?;
-        // Afterwards, because a trim may come at any time.
-        let info = self.find(&partition.name, Some(partition.id))?.info;
-        let is_known = end == Offset(0) || info.local_start < end && end <= info.flushed;
-        Ok(is_known.then_some(point))
+        Ok(self.exact_points(partition, vec![end])?[0])
+    }
+
+    /// As [`exact_point`](Self::exact_point), for several ends at once.
+    pub(super) fn exact_points(
+        &self,
+        partition: &Partition,
+        ends: Vec<Offset>,
+    ) -> Result<Vec<Option<HistoryPoint>>, AttachError> {
+        let (id, name) = (partition.id, partition.name.clone());
+        self.ask(move |server| {
+            let points: Vec<_> =
+                ends.iter().map(|end| server.history_point(id, *end)).collect::<Result<_, _>>()?;
+            // Afterwards, because a lookup may have refreshed the view.
+            let on_disk = server.find(&name, Some(id)).map(|it| it.info.local_start..it.info.flushed);
+            let is_known =
+                |end: Offset| end == Offset(0) || on_disk.as_ref().is_some_and(|it| it.contains(&(end - 1)));
+            Ok(ends.into_iter().zip(points).map(|(end, point)| is_known(end).then_some(point)).collect())
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use thalweg::detail::ShardId;
 use thalweg::internal::UploadBacklog;
 use thalweg::internal::manifest::SegmentKind;
 
-use super::key_compaction::Compactions;
+use super::key_compaction::{Compactions, note_dropped};
 use crate::tier::commands::Job;
 use crate::tier::context::Context;
 use crate::tier::error::TierError;
@@ -91,7 +91,8 @@ pub(super) async fn replace(
             runs: it.runs.iter().map(|&run| TieredRun { partition: kept.meta.number, run }).collect(),
             replaces: kept.runs.iter().map(|placed| placed.file).collect(),
         });
-        added.collect()
+        let dropped = note_dropped(catalog, id, info.tombstones_end).filter(|_| !cx.is_shared());
+        dropped.into_iter().chain(added).collect()
     };
     cx.commit(changes).await
 }

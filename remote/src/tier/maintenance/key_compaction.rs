@@ -29,7 +29,7 @@ use crate::tier::config::KeyCompaction;
 use crate::tier::context::Context;
 use crate::tier::error::{TierError, corrupt};
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry, Placed};
-use crate::tier::manifest::edit::{TieredPartition, object_name};
+use crate::tier::manifest::edit::{Change, TieredPartition, object_name};
 
 /// Fewer new bytes wait for `KeyCompaction::dirty_age_min_ms`: each compaction costs a dozen requests.
 const DIRTY_BYTES_MIN: u64 = 1 << 20;
@@ -223,7 +223,15 @@ async fn warn_readers(cx: &Context, id: PartitionId, end: Offset) -> bool {
     if let Some(Err(reason)) = &recorded {
         cx.shared.failed(&std::io::Error::other(format!("cannot record dropped tombstones: {reason}")));
     }
-    recorded == Some(Ok(()))
+    // For the readers that have only the store.
+    let note = |catalog: &Catalog| Vec::from_iter(note_dropped(catalog, id, end));
+    recorded == Some(Ok(())) && cx.commit(note).await.inspect_err(|error| cx.shared.failed(error)).is_ok()
+}
+
+/// The change that records tombstones which were dropped before `end`, unless the manifest knows of them.
+pub(super) fn note_dropped(catalog: &Catalog, id: PartitionId, end: Offset) -> Option<Change> {
+    let kept = catalog.of_id(id).filter(|kept| kept.meta.tombstones_end < end)?;
+    Some(Change::Partition(TieredPartition { tombstones_end: end, ..kept.meta.clone() }))
 }
 
 impl Compactions {

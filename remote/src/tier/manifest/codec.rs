@@ -30,8 +30,8 @@ struct Previous {
 #[derive(Default)]
 pub(super) struct Encoder {
     pub out: Vec<u8>,
-    /// Whether a run has a spread, which needs format 3.
-    pub has_spreads: bool,
+    /// Whether a run has a spread, or a partition has dropped tombstones.
+    pub needs_format_3: bool,
     previous: Previous,
 }
 
@@ -72,6 +72,7 @@ impl Encoder {
     }
 
     pub(super) fn partition(&mut self, meta: &TieredPartition) {
+        self.needs_format_3 |= meta.tombstones_end > Offset(0);
         edit::push_partition(&mut self.out, meta);
     }
 
@@ -81,7 +82,7 @@ impl Encoder {
         self.previous.written_as = self.difference(run.partition.0.into(), self.previous.written_as);
         self.difference(run.first_entry.into(), self.previous.entry_end);
         self.number(u64::from(run.spread.0) << 32 | u64::from(run.entry_count));
-        self.has_spreads |= run.spread.is_known();
+        self.needs_format_3 |= run.spread.is_known();
         self.difference(run.base_offset.0, self.previous.offset_end);
         self.number(offsets);
         self.difference(min, self.previous.timestamp);

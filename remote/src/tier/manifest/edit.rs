@@ -41,6 +41,8 @@ pub struct TieredPartition {
     pub retention: Retention,
     /// Its first offset in the store.
     pub start: Offset,
+    /// The offset after the last tombstone that was dropped from the store. A cluster records none.
+    pub tombstones_end: Offset,
 }
 
 /// An object that holds a segment.
@@ -152,13 +154,21 @@ fn read_retention(fields: &mut Fields<'_>) -> Result<Retention, Malformed> {
     Ok(Retention { bytes_max: bound()?, age_max_ms: bound()? })
 }
 
+/// In a partition's number: its `tombstones_end` follows its name. Only format 3 has it.
+const HAS_TOMBSTONES_END: u32 = 1 << 31;
+
 pub(super) fn push_partition(out: &mut Vec<u8>, partition: &TieredPartition) {
-    out.extend_from_slice(&partition.number.to_le_bytes());
+    assert!(partition.number < HAS_TOMBSTONES_END, "a partition's number leaves its top bit free");
+    let flag = if partition.tombstones_end > Offset(0) { HAS_TOMBSTONES_END } else { 0 };
+    out.extend_from_slice(&(partition.number | flag).to_le_bytes());
     out.extend_from_slice(&partition.id.0.to_le_bytes());
     out.extend_from_slice(&partition.start.0.to_le_bytes());
     push_settings(out, &partition.config);
     push_retention(out, &partition.retention);
     push_prefixed(out, partition.name.as_bytes());
+    if flag != 0 {
+        out.extend_from_slice(&partition.tombstones_end.0.to_le_bytes());
+    }
 }
 
 pub(super) fn read_partition(fields: &mut Fields<'_>) -> Result<TieredPartition, Malformed> {
@@ -166,7 +176,17 @@ pub(super) fn read_partition(fields: &mut Fields<'_>) -> Result<TieredPartition,
     let start = Offset(fields.u64("partition start")?);
     let (config, retention) = (read_settings(fields)?, read_retention(fields)?);
     let name = read_name(fields)?;
-    Ok(TieredPartition { number, id, name, config, retention, start })
+    let tombstones_end =
+        Offset(if number & HAS_TOMBSTONES_END == 0 { 0 } else { fields.u64("tombstones end")? });
+    Ok(TieredPartition {
+        number: number & !HAS_TOMBSTONES_END,
+        id,
+        name,
+        config,
+        retention,
+        start,
+        tombstones_end,
+    })
 }
 
 /// Bytes of a run.
@@ -310,6 +330,7 @@ pub(crate) mod tests {
             config: PartitionConfig { tiered: true, ..PartitionConfig::default() },
             retention: Retention { bytes_max: None, age_max_ms: Some(5) },
             start: Offset(0),
+            tombstones_end: Offset(0),
         }
     }
 

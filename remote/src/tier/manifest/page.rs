@@ -105,7 +105,7 @@ pub(crate) fn encode(file: FileNumber, runs: &[PagedRun]) -> (PageMeta, Bytes) {
     encoder.out.extend_from_slice(&MAGIC);
     encoder.list(runs.iter(), Encoder::paged_run);
     let mut bytes = encoder.out;
-    if encoder.has_spreads {
+    if encoder.needs_format_3 {
         bytes[..MAGIC.len()].copy_from_slice(&SPREADS_MAGIC);
     }
     (PageMeta { file, bytes: bytes.len() as u64, crc: crc32c::crc32c(&bytes) }, bytes.into())

@@ -62,6 +62,7 @@ fn merge(now: &TieredPartition, seen: &TieredPartition, wanted: &TieredPartition
         config: if wanted.config == seen.config { now.config } else { wanted.config },
         retention: if wanted.retention == seen.retention { now.retention } else { wanted.retention },
         start: now.start.max(wanted.start),
+        tombstones_end: now.tombstones_end.max(wanted.tombstones_end),
         ..now.clone()
     }
 }

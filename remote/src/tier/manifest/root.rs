@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use thalweg::{Log, Partition, PartitionId};
+use thalweg::{Log, Offset, Partition, PartitionId};
 
 use super::catalog::{Catalog, Conflict};
 use super::edit::{Change, TieredPartition};
@@ -34,6 +34,11 @@ impl SharedCatalog {
     /// The stored ids may change with the owner, and in a cluster they are not unique.
     pub(crate) fn numbered() -> SharedCatalog {
         SharedCatalog { is_numbered: true, ..SharedCatalog::default() }
+    }
+
+    /// How far a partition's tombstones are dropped, for a reader that has no log. A log knows that itself.
+    pub(crate) fn tombstones_end(&self, id: PartitionId) -> Option<Offset> {
+        self.read().of_id(id).filter(|_| self.is_numbered).map(|kept| kept.meta.tombstones_end)
     }
 
     /// The id of a partition in this process. It is an unused one if a node lacks the partition.

@@ -1,6 +1,7 @@
 //! One version of the root, in any format. Format 2 has the header of [format 1](super::edit), with
 //! `first_epoch` in place of `count`. A version has format 3 if one of its runs has a spread: its objects
-//! then have bytes of format version 4, which earlier releases must not read.
+//! then have bytes of format version 4, which earlier releases must not read. So has one that records dropped
+//! tombstones.
 
 use thalweg::internal::wire::{Fields, Malformed, check_crc};
 
@@ -107,7 +108,7 @@ impl Version {
             Body::Changes(ops) => encoder.list(ops.iter(), Encoder::op),
         }
         let mut out = encoder.out;
-        if encoder.has_spreads {
+        if encoder.needs_format_3 {
             out[7] = SPREADS_FORMAT;
         }
         let crc = crc32c::crc32c(&out[12..]);

@@ -198,6 +198,10 @@ impl Reader {
                 Err(error) => read = Err(error.into()),
             }
         }
+        // After the read, because compaction may have replaced the records meanwhile.
+        if let Some(end) = self.0.runs.catalog.tombstones_end(fetch.partition()) {
+            fetch.note_dropped_tombstones(end);
+        }
         match read {
             Ok((batches, next)) => fetch.answer(batches, next),
             Err(ReadError::Store(error)) => return Some((fetch, error)),

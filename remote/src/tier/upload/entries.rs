@@ -82,9 +82,9 @@ impl Entries<'_> {
                 let retention = cx.shared.retention(id).or(stored).unwrap_or(config.store_retention);
                 let (name, start) = (each.name.to_string(), each.from);
                 known.insert(id, RemoteEnd { number, end: start, is_empty: true });
-                ops.push(
-                    Change::Partition(TieredPartition { number, id, name, config, retention, start }).into(),
-                );
+                let tombstones_end = kept.map_or(Offset(0), |kept| kept.meta.tombstones_end);
+                let meta = TieredPartition { number, id, name, config, retention, start, tombstones_end };
+                ops.push(Change::Partition(meta).into());
             }
         }
         for Uploaded { object, runs, written_runs } in uploaded {

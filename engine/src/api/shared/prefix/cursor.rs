@@ -21,6 +21,8 @@ pub(super) struct Cursor {
     tombstones: Tombstones,
     /// A stored position to compare with the log before the first fetch, and the history of its shard.
     unverified: Option<Box<(Checkpoint, History)>>,
+    /// The opening of the log that has written the last record that was read, or 0 if that is unknown.
+    opening: u64,
     /// Whether it waits for its turn, or for a fetch.
     pub is_queued: bool,
 }
@@ -29,7 +31,15 @@ impl Cursor {
     /// At the first offset of a partition that was created after the reader.
     pub(super) fn new(summary: Summary) -> Cursor {
         let (next, tombstones) = (Offset(0), Tombstones::default());
-        Cursor { summary, next, awaits_earliest: false, tombstones, unverified: None, is_queued: false }
+        Cursor {
+            summary,
+            next,
+            awaits_earliest: false,
+            tombstones,
+            unverified: None,
+            opening: 0,
+            is_queued: false,
+        }
     }
 
     /// At a stored position. `history` is that of the partition's shard.
@@ -70,6 +80,7 @@ impl Cursor {
         self.next = offset.unwrap_or_default();
         self.awaits_earliest = from == ReadFrom::Earliest && self.next < end;
         self.unverified = None;
+        self.opening = 0;
         self.tombstones = Tombstones::default();
         assert!(self.check_tombstones(), "a new position has missed nothing");
         Ok(self.entry(partition.id, offset, None))
@@ -105,10 +116,11 @@ impl Cursor {
     }
 
     /// Takes the result of a fetch at `next`, which is no newer than the summary. It passes each batch to
-    /// `deliver`, with the entry that stores the place after it.
+    /// `deliver`, with the entry that stores the place after it. A reader that stores those gives its `view`.
     pub(super) fn accept(
         &mut self,
         source: &Partition,
+        view: Option<&LogView>,
         fetched: Result<Fetched, FetchError>,
         mut deliver: impl FnMut(BatchView, Checkpoint),
     ) -> Result<(), PrefixError> {
@@ -129,7 +141,14 @@ impl Cursor {
         if !self.check_tombstones() {
             return Err(PrefixError::MissedTombstones { partition, offset, end: tombstones_end });
         }
-        for batch in fetched.batches.into_iter().take_while(|batch| batch.base_offset() < end) {
+        // The summary's point serves for all records of its own opening. Earlier ones need their own, or the
+        // loss of that opening would refuse their position.
+        let ends = || fetched.batches.iter().map(BatchView::end_offset).collect();
+        let view = view.filter(|_| self.opening != self.summary.point.opening);
+        let points = view.and_then(|view| view.exact_points(source, ends()).ok()).unwrap_or_default();
+        let points = points.into_iter().chain(std::iter::repeat(None));
+        for (batch, point) in fetched.batches.into_iter().take_while(|it| it.base_offset() < end).zip(points)
+        {
             let batch = batch.for_reader(self.next, std::mem::take(&mut self.awaits_earliest));
             let last = batch.records().try_fold(None, |_, record| record.map(Some)).map_err(|error| {
                 let (offset, reason) = (batch.base_offset(), error.to_string());
@@ -137,7 +156,9 @@ impl Cursor {
             })?;
             self.next = batch.end_offset();
             if let Some(witness) = last.as_ref().map(Witness::of) {
-                deliver(batch, self.entry(source.id, Some(self.next), Some(witness)));
+                let entry = self.entry(source.id, Some(self.next), Some(witness));
+                self.opening = point.map_or(self.opening, |it| it.opening);
+                deliver(batch, Checkpoint { point: point.unwrap_or(entry.point), ..entry });
             }
         }
         (self.next, self.awaits_earliest) = (self.next.max(fetched.next.min(end)), false);

@@ -369,7 +369,8 @@ impl PrefixReader {
             self.take_changes(context.waker());
             for (source, fetched) in results {
                 let Some(cursor) = self.cursors.get_mut(&source.id) else { continue };
-                let accepted = cursor.accept(&source, fetched, |batch, entry| {
+                let view = self.journal.is_some().then_some(&self.view);
+                let accepted = cursor.accept(&source, view, fetched, |batch, entry| {
                     let partition = source.name.clone();
                     self.ready.push_back(Ok((Event::Batch { partition, batch }, Some(entry))));
                 });

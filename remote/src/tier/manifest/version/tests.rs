@@ -4,8 +4,8 @@ use thalweg::detail::FileNumber;
 use thalweg::internal::record::Spread;
 
 use super::*;
-use crate::tier::manifest::edit::Change;
 use crate::tier::manifest::edit::tests::{partition, run};
+use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::forward::{Request, Response};
 use crate::tier::manifest::model::Model;
 use crate::tier::manifest::op::Garbage;
@@ -62,6 +62,9 @@ fn the_bytes_are_the_golden_ones() {
     let (spread_meta, spread_page) = page::encode(*file, &spread_runs);
     let page_in = Op::PageIn { page: *file, first: 0, runs: spread_runs.clone(), rest: None };
     let with_spreads = Version { header: version.header, body: Body::Changes(vec![page_in]) };
+    let erased = TieredPartition { tombstones_end: Offset(77), ..partition(1) };
+    let with_tombstones =
+        Version { header: version.header, body: Body::Changes(vec![Change::Partition(erased).into()]) };
     let all = [
         ("manifest-changes", version.encode().0),
         ("manifest-snapshot", model.snapshot()),
@@ -70,6 +73,7 @@ fn the_bytes_are_the_golden_ones() {
         ("commit-response", response.encode().to_vec()),
         ("manifest-spreads", with_spreads.encode().0),
         ("index-page-spreads", spread_page.to_vec()),
+        ("manifest-tombstones", with_tombstones.encode().0),
     ];
     let blesses = std::env::var_os("THALWEG_BLESS").is_some_and(|value| value == "1");
     for (name, bytes) in &all {
@@ -86,7 +90,8 @@ fn the_bytes_are_the_golden_ones() {
     assert_eq!(Response::decode(&all[4].1), Ok(response));
     assert_eq!(Version::decode(&all[5].1).unwrap().0, with_spreads);
     assert_eq!(page::decode(&spread_meta, &all[6].1).unwrap(), spread_runs);
-    assert_eq!([0, 5, 2, 6].map(|at| all[at].1[7]), [2, 3, 1, 2], "only a spread raises the format");
+    assert_eq!(Version::decode(&all[7].1).unwrap().0, with_tombstones);
+    assert_eq!([0, 5, 7, 2, 6].map(|at| all[at].1[7]), [2, 3, 3, 1, 2], "only new bytes raise the format");
 }
 
 #[test]
