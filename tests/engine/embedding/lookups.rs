@@ -38,13 +38,14 @@ fn a_shared_reader_ends_inside_a_batch() {
     let directory = Directory::new();
     let _engine = written(&directory);
     let from = ReadFrom::Offset(Offset(2));
-    for (end, count) in
-        [(ReadFrom::Offset(Offset(5)), 3), (ReadFrom::Timestamp(1004), 2), (ReadFrom::Latest, 8)]
+    // A range of times may have records up to the partition's end.
+    for (end, count, position) in
+        [(ReadFrom::Offset(Offset(5)), 3, 5), (ReadFrom::Timestamp(1004), 2, 10), (ReadFrom::Latest, 8, 10)]
     {
         let mut reader = SharedReader::open(directory.path(), "p", from).unwrap().until(end);
         for _ in 0..2 {
             assert_eq!(reader.by_ref().map(|batch| batch.unwrap().records().count()).sum::<usize>(), count);
-            assert_eq!(reader.position(), Offset(2 + count as u64));
+            assert_eq!(reader.position(), Offset(position));
             reader.seek(from).unwrap();
         }
     }
