@@ -31,8 +31,8 @@ MAY_IMPORT = {  # a folder, and the folders whose crates its crates may depend o
     "cli": {"bench", "broker", "cluster", "remote", "engine", "io", "tuning"}, "tests": TOP,
 }
 ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import only those before it
-    "ids", "wire", "planted", "record", "files", "scheduler", "config", "superblock", "manifest", "segment", "wal",
-    "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "inspect", "backup",
+    "ids", "wire", "planted", "record", "clock", "files", "scheduler", "config", "superblock", "manifest", "segment",
+    "wal", "metrics", "mailbox", "state", "paging", "read", "maintain", "append", "recovery", "inspect", "backup",
     "shard", "probe", "api", "stages", "detail", "internal",
 ]
 BROKER_LAYERS = [  # the same for broker/src

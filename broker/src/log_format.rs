@@ -1,8 +1,7 @@
 //! What the engine is told about topics: how to read their batches, and when their records may go.
 
-use thalweg::detail::Clock;
-use thalweg::internal::OpaqueFormat;
 use thalweg::internal::auto::Auto;
+use thalweg::internal::{ClockGuard, OpaqueFormat, with_clock};
 
 use crate::batch::{KafkaRecords, TOPICS_PREFIX};
 use crate::config::{BATCH_BYTES_DEFAULT, BrokerConfig};
@@ -15,14 +14,13 @@ impl KafkaRecords {
     pub fn of_broker() -> OpaqueFormat {
         OpaqueFormat::new(KafkaRecords)
             .with_derived_state(TOPICS_PREFIX)
-            .with_age_from_arrival()
             .with_open_transactions(|snapshot| Producers::decode(snapshot).ok()?.first_open())
     }
 }
 
-pub(crate) fn engine_config(config: &BrokerConfig, clock: Clock) -> thalweg::Config {
-    let mut engine = config.engine.clone();
+pub(crate) fn engine_config(config: &BrokerConfig, clock: Option<ClockGuard>) -> thalweg::Config {
+    let mut engine = with_clock(config.engine.clone(), clock);
     engine.limits.batch_bytes_max = engine.limits.batch_bytes_max.explicit().unwrap_or(BATCH_BYTES_DEFAULT);
-    engine.opaque = Some(KafkaRecords::of_broker().with_clock(clock));
+    engine.opaque = Some(KafkaRecords::of_broker());
     engine
 }

@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use thalweg::detail::Clock;
+use thalweg::internal::AgeExt;
 use thalweg::{ControlError, Log, Offset, Partition, PartitionConfig, PartitionId, Retention};
 #[cfg(feature = "etcd")]
 use thalweg_remote::internal::leases::{Etcd, EtcdOptions};
@@ -100,15 +100,11 @@ pub(crate) fn open_raw_store(config: &BrokerConfig) -> Result<Option<Arc<dyn Obj
     opened.map(Some).map_err(|error| ConfigError::new("store.url", url, error.to_string()))
 }
 
-/// What hybrid and diskless topics take from the broker's settings.
-pub(crate) fn storage_config(
-    config: &BrokerConfig,
-    store: Arc<dyn ObjectStore>,
-    clock: Clock,
-) -> StorageConfig {
+/// What hybrid and diskless topics take from the broker's settings. They share the clock of `log`.
+pub(crate) fn storage_config(config: &BrokerConfig, store: Arc<dyn ObjectStore>, log: &Log) -> StorageConfig {
     let mut storage = StorageConfig::new(store);
     (storage.requests, storage.tier) = (config.store.requests.clone(), config.tier.clone());
-    storage.engine = engine_config(config, clock);
+    storage.engine = engine_config(config, log.shared_clock().cloned());
     storage
 }
 
@@ -226,7 +222,7 @@ impl History {
 
     /// Hybrid and diskless topics in the same store. `roles` are those of a cluster's node.
     pub(crate) fn storage(&self, config: &BrokerConfig, log: &Log, roles: Option<Arc<dyn Roles>>) -> Storage {
-        let mut storage = storage_config(config, self.store.inner(), log.clock());
+        let mut storage = storage_config(config, self.store.inner(), log);
         (storage.disk, storage.disk_tier, storage.roles) =
             (Some(log.clone()), Some(self.tier.clone()), roles);
         storage.data_dir = Some(config.engine.data_dir.clone());

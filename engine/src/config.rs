@@ -24,10 +24,11 @@ pub use maintenance::MaintenanceConfig;
 pub use partition::{PartitionConfig, Retention};
 use serde::{Deserialize, Serialize};
 pub use stated::Stated;
+use thalweg_io::BLOCK;
 use thalweg_io::boot::BackendChoice;
-use thalweg_io::{BLOCK, Clock};
 pub use trigger::CompactionTrigger;
 
+use crate::clock::ClockGuard;
 use crate::record::OpaqueFormat;
 use crate::scheduler::{IoPolicy, PERCENT_MIN};
 
@@ -111,6 +112,9 @@ pub struct Config {
     /// it can return to the previous release until its cluster's feature level is raised.
     #[serde(skip)]
     pub(crate) format_version: u8,
+    /// A broker's guard of the clock. Without it, each shard has its own.
+    #[serde(skip)]
+    pub(crate) clock: Option<ClockGuard>,
     /// Whether `auto` means the short WAL files and commit groups of [`Config::small`].
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) small: bool,
@@ -136,6 +140,7 @@ impl Default for Config {
             prepare_log: false,
             opaque: None,
             format_version: crate::wire::NEWEST_VERSION,
+            clock: None,
             small: false,
         }
     }
@@ -393,10 +398,6 @@ const CACHE_CHUNKS_SPARE: u64 = 4;
 impl Config {
     pub(crate) fn derived_prefix(&self) -> Option<&'static str> {
         self.opaque.as_ref()?.derived_prefix
-    }
-
-    pub(crate) fn clock(&self) -> Clock {
-        self.opaque.as_ref().map(|format| format.clock.clone()).unwrap_or_default()
     }
 
     /// The defaults, in `data_dir`.

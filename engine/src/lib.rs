@@ -65,6 +65,7 @@
 mod api;
 mod append;
 mod backup;
+mod clock;
 pub mod config;
 pub mod detail;
 mod files;

@@ -73,7 +73,7 @@ impl GroupParts {
             directory: 2,
             revision: 3,
         };
-        let mut builder = GroupBuilder::new(out, start);
+        let mut builder = GroupBuilder::new(out, start, None);
         for parts in self.assigned.chunk_by(|a, b| a.part.partition == b.part.partition) {
             builder.add_partition(parts, &mut self.placed);
         }

@@ -23,8 +23,6 @@ struct Reference {
     origin: Option<Instant>,
     origin_ms: AtomicI64,
     is_confirmed: AtomicBool,
-    /// Whether it was set while the program ran. Until then, it may lack the time that the program was down.
-    is_current: AtomicBool,
     expiry_ms_max: AtomicI64,
 }
 
@@ -60,43 +58,19 @@ impl Clock {
         Clock::new(None, reference_ms)
     }
 
-    /// Whether it trusts the host without any check.
-    #[must_use]
-    pub fn is_unchecked(&self) -> bool {
-        self.0.is_none()
-    }
-
     fn new(origin: Option<Instant>, reference_ms: i64) -> Clock {
         Clock(Some(Arc::new(Reference {
             origin,
             origin_ms: reference_ms.into(),
             is_confirmed: false.into(),
-            is_current: false.into(),
             expiry_ms_max: 0.into(),
         })))
     }
 
-    /// The time to store with something that will expire.
+    /// The latest time that it may be, from which the age of something new counts. It is not for showing.
     #[must_use]
     pub fn now_ms(&self) -> i64 {
         self.now_at(wall_ms()).max(0)
-    }
-
-    /// As [`now_ms`](Self::now_ms), but it ignores a jump of the host's clock until the reference follows.
-    /// It suits a record's timestamp, which can't be corrected later.
-    #[must_use]
-    pub fn trusted_ms(&self) -> i64 {
-        let host_ms = wall_ms();
-        let reference_ms = self.0.as_ref().map(|it| it.now_ms());
-        reference_ms.filter(|it| it.abs_diff(host_ms) > Clock::TOLERANCE_MS).unwrap_or(host_ms).max(0)
-    }
-
-    /// The time to show to users. It is the [trusted](Self::trusted_ms) one, except after a long downtime,
-    /// when the host is more likely to be right than the reference.
-    #[must_use]
-    pub fn likely_ms(&self) -> i64 {
-        let is_current = self.0.as_ref().is_some_and(|it| it.is_current.load(SeqCst));
-        if is_current { self.trusted_ms() } else { self.now_ms() }
     }
 
     /// A time that has certainly passed, and so is safe for expiring data. It is 0 while none is known.
@@ -138,13 +112,7 @@ impl Clock {
     pub fn set_reference(&self, reference_ms: i64) {
         if let Some(reference) = &self.0 {
             reference.origin_ms.store(reference_ms.saturating_sub(reference.elapsed_ms()), SeqCst);
-            reference.is_current.store(true, SeqCst);
         }
-    }
-
-    /// Replaces the reference that the clock was created with by a stored one, which may lack some downtime.
-    pub fn recall_reference(&self, reference_ms: i64) {
-        self.0.iter().for_each(|it| it.origin_ms.store(reference_ms.saturating_sub(it.elapsed_ms()), SeqCst));
     }
 
     /// Sets whether other machines confirm the reference. If so, it overrides even a fast host clock.

@@ -41,4 +41,12 @@ impl OpaqueRecords for KafkaRecords {
     fn transaction(&self, batch: &OpaqueBatch<'_>) -> Option<OpaqueTransaction> {
         transaction_part(batch.body)
     }
+
+    /// The broker stamps markers and batches with `LogAppendTime`. It also dates records without a timestamp,
+    /// but leaves their batch unchanged.
+    fn is_stamped(&self, body: &[u8], max_timestamp_ms: i64) -> bool {
+        BatchHeader::read(body).is_ok_and(|header| {
+            header.is_control() || header.has_append_time() || header.max_timestamp_ms < max_timestamp_ms
+        })
+    }
 }

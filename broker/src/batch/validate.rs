@@ -3,7 +3,6 @@
 
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
-use thalweg::detail::Clock;
 use thalweg::internal::memory::Memory;
 
 use crate::batch::check::{BatchLimits, Rejected, check_header};
@@ -78,51 +77,12 @@ impl From<RecordsError> for Invalid {
     }
 }
 
-/// The times that validation reads. They differ only while the broker doubts its clock.
-pub(crate) trait Time {
-    /// The time against which the producer's timestamps are checked.
-    fn now_ms(&self) -> i64;
-    /// The timestamp of records with `LogAppendTime`.
-    fn append_ms(&self) -> i64;
-    /// The time that the log stores for records without a timestamp.
-    fn untimed_ms(&self) -> i64;
-}
-
-impl Time for i64 {
-    fn now_ms(&self) -> i64 {
-        *self
-    }
-
-    fn append_ms(&self) -> i64 {
-        *self
-    }
-
-    fn untimed_ms(&self) -> i64 {
-        *self
-    }
-}
-
-/// Retention honours a timestamp in the future, so the broker must not make one from a clock that has jumped.
-impl Time for &Clock {
-    fn now_ms(&self) -> i64 {
-        Clock::now_ms(self)
-    }
-
-    fn append_ms(&self) -> i64 {
-        self.likely_ms()
-    }
-
-    fn untimed_ms(&self) -> i64 {
-        self.trusted_ms()
-    }
-}
-
 /// Validates a batch. `budget` is the work that the caller can afford, in decompressed bytes, and is reduced
 /// by the work done. Returns none if it does not suffice, which `usize::MAX` always does.
 pub(crate) fn validate(
     bytes: &Bytes,
     policy: &Policy,
-    time: impl Time,
+    now_ms: i64,
     budget: &mut usize,
 ) -> Result<Option<Validated>, Invalid> {
     let header = check_header(bytes, &policy.limits)?;
@@ -143,7 +103,7 @@ pub(crate) fn validate(
     if source != Compression::None {
         *budget -= records.body().len();
     }
-    let summary = check_records(&records, policy, time.now_ms())?;
+    let summary = check_records(&records, policy, now_ms)?;
 
     let (target, level) = policy.compression.unwrap_or((source, None));
     let mut stored = if target != source || !summary.in_order || !source.is_portable(&bytes[HEADER_BYTES..]) {
@@ -159,13 +119,13 @@ pub(crate) fn validate(
         bytes.clone()
     };
     if policy.append_time {
-        stored = stamp(stored, time.append_ms());
+        stored = stamp(stored, now_ms);
     } else if header.max_timestamp_ms != summary.max_timestamp_ms {
         stored = set_max_timestamp(stored, summary.max_timestamp_ms);
     }
     let mut header = BatchHeader::read(&stored).map_err(Rejected::from)?;
     if summary.has_untimed {
-        header.max_timestamp_ms = header.max_timestamp_ms.max(time.untimed_ms());
+        header.max_timestamp_ms = header.max_timestamp_ms.max(now_ms);
     }
     Ok(Some(Validated { header, bytes: stored }))
 }

@@ -125,7 +125,7 @@ pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> 
         let rule = "was left incomplete by `thalweg cluster restore`: empty it, and run that command again";
         return Err(ConfigError::new("engine.data_dir", data_dir.display(), rule).into());
     }
-    let mut engine = engine_config(config, clock::load(data_dir));
+    let mut engine = engine_config(config, Some(clock::load(data_dir)));
     if is_node(data_dir) || config.cluster.feature_level_max == Some(3) {
         // As a node does, so that it can still be rolled back. A cluster that is founded on a directory of
         // the newest version starts at the highest level.

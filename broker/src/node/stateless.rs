@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use thalweg::detail::Clock;
+use thalweg::internal::ClockGuard;
 use thalweg_remote::internal::modes::{Storage, Table};
 use thalweg_remote::modes::{StorageMode, WalError};
 use thalweg_remote::store::{ObjectStore, RetryingStore};
@@ -54,17 +54,18 @@ async fn start_broker(config: BrokerConfig) -> Result<Running, BrokerError> {
     let ports = Ports::bind(&config).await?;
     check_store(&config, store.clone()).await?;
     let started_ms = now_ms();
-    let like = engine_config(&config, Clock::with_reference(started_ms));
+    let guard = ClockGuard::shared();
+    let like = engine_config(&config, Some(guard.clone()));
     let engine = blocking(move || Ok(Storage::open_memory_engine(&like)?)).await?;
     engine.set_io_policy(config.engine.io_policy);
-    let mut storage = storage_config(&config, store, engine.clock());
+    let mut storage = storage_config(&config, store, &engine);
     (storage.folders[1], storage.memory) = (STATELESS.to_owned(), Some(engine.log().clone()));
     let modes = Modes::new(Storage::new(storage), None);
     let table = Table::open(&modes.storage, PARTITION).await;
     let table = table.map_err(|error| refused(&config, format!("cannot load the metadata: {error}")))?;
     let policy = TopicPolicy { has_disk: false, ..TopicPolicy::of(&config, config.topic_defaults.clone()) };
     let (log, (metadata, mut found)) = (engine.log().clone(), Journal::of_table(table));
-    timekeeping::recall(&log.clock(), &modes.storage, (&metadata, &mut found), started_ms);
+    timekeeping::recall(&guard, &modes.storage, (&metadata, &mut found), started_ms);
     let producers = ProducerStates::open(&log).await;
     let parts = Parts { config, policy, log, metadata, producers, tiering: None, modes: Some(modes) };
     Ok(Running::new(single::open(parts, found).await?, engine, ports, None))

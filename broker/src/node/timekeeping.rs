@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thalweg::detail::Clock;
+use thalweg::internal::{AgeExt, ClockGuard, SecondOpinion};
 use thalweg_remote::internal::modes::Storage;
 use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::StorageMode;
@@ -11,12 +12,12 @@ use thalweg_remote::store::{ObjectStore, StoreError};
 use tokio::time::{Instant, sleep, timeout};
 use uuid::Uuid;
 
-use crate::clock::{self, Known, now_ms};
+use crate::clock::{self, StoredTime, now_ms};
 use crate::metadata::{Change, Found, Journal};
 use crate::services::Broker;
 use crate::tiering::open_raw_store;
 
-/// The key of [`Known`] in a stateless broker's metadata.
+/// The key of [`StoredTime`] in a stateless broker's metadata.
 const KEY: &str = "clock";
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const STORE_EVERY: Duration = Duration::from_secs(600);
@@ -27,10 +28,10 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How S3 refuses every request of a client whose clock is wrong.
 const SKEW_CODE: &str = "RequestTimeTooSkewed";
 
-/// Gives a stateless broker's clock the time that its predecessors have believed. `started_ms` is the host's
+/// Gives a stateless broker's guard the time that its predecessors have believed. `started_ms` is the host's
 /// time before this broker wrote to the store.
 pub(super) fn recall(
-    clock: &Clock,
+    guard: &ClockGuard,
     storage: &Storage,
     (metadata, found): (&Journal, &mut Found),
     started_ms: i64,
@@ -40,10 +41,10 @@ pub(super) fn recall(
     let of_objects = || {
         let catalog = storage.tier(StorageMode::Diskless)?.catalog_root();
         let times = catalog.objects.values().map(|it| it.meta.created_ms);
-        times.filter(|it| *it < started_ms).max().map(Known::trusting)
+        times.filter(|it| *it < started_ms).max().map(StoredTime::trusting)
     };
-    if let Some(known) = metadata.get::<Known>(KEY).or_else(of_objects) {
-        clock.recall_reference(known.reference_at(now_ms()));
+    if let Some(stored) = metadata.get::<StoredTime>(KEY).or_else(of_objects) {
+        stored.recall(guard);
     }
 }
 
@@ -60,25 +61,31 @@ async fn time_of(store: &dyn ObjectStore) -> Result<Option<i64>, StoreError> {
     Ok(info.unwrap_or(Ok(None))?.map(|it| it.modified_ms))
 }
 
-/// Whether the store contradicts the host's clock, in which case the broker takes its time. None if unknown.
-async fn ask(store: &dyn ObjectStore, clock: &Clock) -> Option<bool> {
+/// The store's opinion on the host's clock. None if it does not tell its time.
+async fn ask(store: &dyn ObjectStore, clock: &Clock) -> Option<SecondOpinion> {
     let store_ms = match time_of(store).await {
         Ok(store_ms) => store_ms?,
-        Err(error) => return error.reason.contains(SKEW_CODE).then_some(true),
+        Err(error) => {
+            return error
+                .reason
+                .contains(SKEW_CODE)
+                .then_some(SecondOpinion::Contradicted { store_ms: None });
+        }
     };
-    let is_contradicted = store_ms > 0 && clock::contradicts(store_ms, now_ms(), clock.reference_ms());
-    if is_contradicted && store_ms.abs_diff(clock.reference_ms()) > Clock::TOLERANCE_MS {
-        clock.set_reference(store_ms);
+    let believed_ms = clock.reference_ms();
+    if store_ms <= 0 || !clock::contradicts(store_ms, now_ms(), believed_ms) {
+        return Some(SecondOpinion::Unopposed);
     }
-    Some(is_contradicted)
+    let store_ms = Some(store_ms).filter(|it| it.abs_diff(believed_ms) > Clock::TOLERANCE_MS);
+    Some(SecondOpinion::Contradicted { store_ms })
 }
 
-async fn store(broker: &Broker, known: Known) {
+async fn store(broker: &Broker, time: StoredTime) {
     let stored = if broker.is_stateless() {
-        broker.metadata.write(vec![Change::put(KEY, &known)]).await.map_err(|error| error.to_string())
+        broker.metadata.write(vec![Change::put(KEY, &time)]).await.map_err(|error| error.to_string())
     } else {
         let data_dir = broker.config.engine.data_dir.clone();
-        let written = thalweg_remote::internal::threads::spawn_blocking(move || known.write(&data_dir)).await;
+        let written = thalweg_remote::internal::threads::spawn_blocking(move || time.write(&data_dir)).await;
         written.unwrap_or(Ok(())).map_err(|error| error.to_string())
     };
     // An older time only delays expiry after the next start.
@@ -89,35 +96,41 @@ async fn store(broker: &Broker, known: Known) {
 
 /// It never ends.
 pub(super) async fn keep_time(broker: &Broker) {
-    let (clock, is_stateless) = (broker.log.clock(), broker.is_stateless());
+    let guard = broker.log.shared_clock().expect("a broker opens its log with a guard");
+    let clock = guard.clock();
     let witness = match &broker.history {
         Some(tiering) => Some(tiering.raw_store()),
         None => open_raw_store(&broker.config).ok().flatten(),
     };
-    let before =
-        if is_stateless { broker.metadata.get(KEY) } else { Known::read(&broker.config.engine.data_dir) };
-    let (mut doubted_ms, period) =
-        (before.and_then(|it| it.doubted_ms), if is_stateless { UPLOAD_EVERY } else { STORE_EVERY });
-    let (unasked, offset_ms) = (witness.is_none().then_some(false), || now_ms() - clock.reference_ms());
-    let (mut ask_at, mut store_at, mut verdict, mut judged_ms) = (Instant::now(), Instant::now(), unasked, 0);
+    let period = if broker.is_stateless() { UPLOAD_EVERY } else { STORE_EVERY };
+    let unasked = if witness.is_some() { SecondOpinion::Awaited } else { SecondOpinion::Unopposed };
+    let offset_ms = || now_ms() - clock.reference_ms();
+    let (mut ask_at, mut store_at) = (Instant::now(), Instant::now());
+    let mut opinion = unasked;
+    let mut judged_ms = 0;
+    let mut stored_doubt_ms = None;
     loop {
         let is_in_doubt = offset_ms().unsigned_abs() > Clock::TOLERANCE_MS;
-        // A verdict holds only for the jump that it was given for.
+        // An opinion holds only for the jump that it was given for.
         if !is_in_doubt || offset_ms().abs_diff(judged_ms) > Clock::TOLERANCE_MS {
-            (verdict, ask_at, judged_ms) = (unasked, Instant::now(), offset_ms());
-            broker.monitor.set_clock_contradicted(verdict);
+            opinion = unasked;
+            ask_at = Instant::now();
+            judged_ms = offset_ms();
+            broker.monitor.set_store_opinion(opinion);
         }
         if let Some(witness) = witness.as_ref().filter(|_| is_in_doubt && Instant::now() >= ask_at) {
-            let told = ask(&**witness, &clock).await;
-            verdict = told.or(verdict);
-            broker.monitor.set_clock_contradicted(verdict);
+            let told = ask(&**witness, clock).await;
+            if let Some(told) = told {
+                opinion = told;
+                broker.monitor.set_store_opinion(opinion);
+            }
             ask_at = Instant::now() + if told.is_some() { ASK_EVERY } else { ASK_TIMEOUT };
         }
         // A start believes a stored doubt without asking the store.
-        let doubted_now =
-            (is_in_doubt && verdict == Some(false)).then(|| clock::doubted_since(doubted_ms, now_ms()));
-        if std::mem::replace(&mut doubted_ms, doubted_now) != doubted_now || Instant::now() >= store_at {
-            store(broker, Known { trusted_ms: clock.reference_ms(), doubted_ms }).await;
+        let doubted_ms = guard.doubted_ms().filter(|_| is_in_doubt && opinion == SecondOpinion::Unopposed);
+        if doubted_ms != stored_doubt_ms || Instant::now() >= store_at {
+            store(broker, StoredTime { trusted_ms: clock.reference_ms(), doubted_ms }).await;
+            stored_doubt_ms = doubted_ms;
             store_at = Instant::now() + period;
         }
         sleep(CHECK_EVERY).await;

@@ -38,18 +38,17 @@ impl Leader {
 
     /// None while the partition is sealed.
     fn submit_marker(self: &Arc<Self>, marker: &Marker) -> Result<Option<Guarded>, ResponseError> {
-        let (Marker { producer, is_commit, stamp }, now) = (*marker, self.clock.now_ms());
-        // Retention would wait for a timestamp from a clock that has jumped ahead.
-        let (shown_ms, stored_ms) = (self.clock.likely_ms(), self.clock.trusted_ms());
-        let bytes =
-            batch::marker((producer.id, producer.epoch), is_commit, stamp.coordinator_epoch, shown_ms);
+        let Marker { producer, is_commit, stamp } = *marker;
+        let host_ms = crate::clock::now_ms();
+        let bytes = batch::marker((producer.id, producer.epoch), is_commit, stamp.coordinator_epoch, host_ms);
         let mut producers = self.producers()?;
         if self.is_sealed() {
             return Ok(None);
         }
         // Only consumers would otherwise drop the transactions that have ended.
         producers.stable_offset(self.high_watermark() as u64);
-        Ok(Some(self.submit(producers.begin_marker(marker, now)?, bytes, (1, stored_ms), Ack::Flushed)))
+        let ticket = producers.begin_marker(marker, self.clock.now_ms())?;
+        Ok(Some(self.submit(ticket, bytes, (1, host_ms), Ack::Flushed)))
     }
 
     /// Aborts a transaction that no coordinator will end (KIP-664).

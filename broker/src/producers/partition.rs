@@ -77,6 +77,11 @@ pub(super) struct Producer {
     pub seen_ms: i64,
 }
 
+/// The time that the response to a batch carries. If the batch was stamped, it must be that stamp.
+fn appended_ms(header: &BatchHeader, now_ms: i64) -> i64 {
+    if header.has_append_time() { header.max_timestamp_ms } else { now_ms }
+}
+
 /// The idempotent producers of one partition. Knows no clock, no disk and no client.
 #[derive(Debug, Default)]
 pub(crate) struct Producers {
@@ -110,7 +115,8 @@ impl Producers {
         {
             return verdict;
         }
-        Verdict::Append(self.issue(header.producer_id, header.count.unsigned_abs().into(), now_ms, follows))
+        let count = header.count.unsigned_abs().into();
+        Verdict::Append(self.issue(header.producer_id, count, appended_ms(header, now_ms), follows))
     }
 
     /// Begins an append. If it `follows` others of its producer, it must get the expected offset.
@@ -192,7 +198,7 @@ impl Producers {
             return;
         }
         let BatchHeader { producer_epoch: epoch, base_sequence: first, .. } = *header;
-        let appended_ms = if header.has_append_time() { header.max_timestamp_ms } else { now_ms };
+        let appended_ms = appended_ms(header, now_ms);
         let fresh = || Producer { epoch, batches: Batches::new(first), seen_ms: now_ms };
         let known = self.producers.entry(header.producer_id).or_insert_with(fresh);
         let last = known.batches.appended().last().map(|(_, _, appended)| appended.base_offset);

@@ -18,6 +18,7 @@ pub(crate) use self::response::Response;
 use self::response::Slot;
 use crate::batch::{BatchHeader, Compression, Invalid, Policy, Validated, same_contents, validate};
 use crate::catalog::Topic;
+use crate::clock::now_ms;
 use crate::metrics::Load;
 use crate::partition::{Confirmation, Guarded, Leader, Placed};
 use crate::producers::{Arrival, Boundary, Decision, ProducerEpoch, Stamp};
@@ -222,8 +223,7 @@ async fn offload<T: Send + 'static>(call: &Call, work: impl FnOnce() -> T + Send
 
 /// Validates a batch, however much work that is.
 async fn validate_blocking(call: &Call, bytes: Bytes, policy: Policy) -> Result<Validated, Invalid> {
-    let clock = call.broker.log.clock();
-    let validating = offload(call, move || validate(&bytes, &policy, &clock, &mut { usize::MAX }));
+    let validating = offload(call, move || validate(&bytes, &policy, now_ms(), &mut { usize::MAX }));
     validating.await.and_then(Result::transpose).unwrap_or_else(|| {
         let message = "batch validation was interrupted; send the batch again".to_owned();
         Err(Invalid { code: ResponseError::UnknownServerError, message, records: Vec::new() })
@@ -259,7 +259,7 @@ impl Producing {
                 bytes: bytes.clone(),
             })),
             None if self.needs_turn => Ok(None),
-            None => validate(&bytes, &policy, &partition.clock, budget),
+            None => validate(&bytes, &policy, now_ms(), budget),
         };
         match validated {
             Ok(Some(batch)) => {
@@ -336,9 +336,7 @@ impl Producing {
         let (room, origin) = (&call.broker.topics.producers.room, &call.origin);
         let arrival = Arrival { partition, refused, room, origin, has_turn, verified, bumps_epoch };
         let ack = if self.acks == 0 { Ack::Accepted } else { Ack::Flushed };
-        // The response must carry the time that the batch was stamped with.
-        let now = if header.has_append_time() { header.max_timestamp_ms } else { leader.clock.now_ms() };
-        leader.append(header, bytes, ack, now, Some(arrival))
+        leader.append(header, bytes, ack, leader.clock.now_ms(), Some(arrival))
     }
 
     /// Whether every batch is submitted. If not, none of a later request may be: it could overtake one.

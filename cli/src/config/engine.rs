@@ -7,7 +7,7 @@ use anyhow::anyhow;
 use thalweg::Config;
 use thalweg::config::AUTO;
 use thalweg::internal::auto::Auto;
-use thalweg::internal::with_format_version;
+use thalweg::internal::{ClockGuard, with_clock, with_format_version};
 use thalweg_broker::batch::KafkaRecords;
 use thalweg_broker::config::{BATCH_BYTES_DEFAULT, BrokerConfig};
 
@@ -34,14 +34,13 @@ pub(crate) fn for_data_dir(global: &Global) -> anyhow::Result<Config> {
     stored::adopt(&mut config, &mut layers, "");
     use_small_cache(&mut config);
     // An open log is also compacted, and the directory may be a broker's.
-    let mut format = KafkaRecords::of_broker();
+    config.opaque = Some(KafkaRecords::of_broker());
     if thalweg_cluster::node::is_node(&config.data_dir) {
         // No peer confirms the time, so nothing expires.
-        format = format.with_clock(thalweg::detail::Clock::with_reference(0));
+        config = with_clock(config, Some(ClockGuard::shared()));
         // As the node itself does, so that it can still be rolled back.
         config = with_format_version(config, thalweg::internal::wire::REPLICA_VERSION);
     }
-    config.opaque = Some(format);
     validated(config, &layers)
 }
 

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `heartbeats`, `peers` | Exchanges heartbeats; keeps each peer's link and last response. |
 //! | `link` | Whether a peer that responds also gets frames and Raft's connections. |
-//! | `clocks` | Which time this process believes. |
+//! | `clocks` | The peers' opinion on this host's clock. |
 //! | `lease` | How long this node may assume that it is not fenced. |
 //! | `monitor` | The problems of this process. |
 //! | `vitals`, `triage` | Compares the nodes' problems; decides who should be demoted. |

@@ -1,13 +1,17 @@
 //! What keeps this process from making progress. A single broker has a monitor too.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use thalweg::detail::ShardProgress;
+use thalweg::internal::{AgeExt, SecondOpinion};
 use thalweg::{AppendError, Log};
+use thalweg_io::mutex::lock;
+use tokio::time::Instant;
 
-use crate::health::clocks::{Reading, Timekeeper};
+use crate::health::clocks::{self, Reading};
 use crate::messages::Problem;
 
 /// A disk has stalled when writes have waited this long without any progress.
@@ -26,7 +30,9 @@ pub struct Monitor {
     problems: Mutex<BTreeMap<Problem, String>>,
     unchecked: Mutex<BTreeSet<Problem>>,
     disk: Mutex<Disk>,
-    timekeeper: Mutex<Timekeeper>,
+    /// What the object store has last said about the host's clock, and when. None before it has been asked.
+    store_opinion: Mutex<Option<(SecondOpinion, Instant)>>,
+    has_checked_clock: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -35,10 +41,6 @@ struct Disk {
     shards: Vec<(ShardProgress, Duration)>,
     /// For each sample, the latency of a commit since the one before, µs.
     commits_us: VecDeque<Option<u64>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Monitor {
@@ -93,21 +95,36 @@ impl Monitor {
         self.set(Problem::DiskFailing, shortages().find(|it| !is_full(it)).map(ToString::to_string));
     }
 
-    /// Checks the host's clock for jumps, and lets data expire by the [log's clock](Log::clock). A broker
-    /// that is not a node calls it about once a second.
+    /// Checks the host's clock with the object store's opinion, and lets data expire by the [log's
+    /// clock](Log::clock). A broker that is not a node calls it about once a second.
     pub fn check_clock(&self, log: &Log) {
-        self.set(Problem::Clock, lock(&self.timekeeper).check_alone(&log.clock(), Reading::of_host()));
+        let opinion = match *lock(&self.store_opinion) {
+            Some((SecondOpinion::Contradicted { store_ms: Some(shown_ms) }, at)) => {
+                let store_ms = Reading { shown_ms, at }.advanced_to(Instant::now());
+                SecondOpinion::Contradicted { store_ms: Some(store_ms) }
+            }
+            Some((opinion, _)) => opinion,
+            None => SecondOpinion::Awaited,
+        };
+        let doubt = log.shared_clock().and_then(|guard| guard.check(opinion));
+        let is_first = !self.has_checked_clock.swap(true, Ordering::Relaxed);
+        let explained = doubt.map(|doubt| clocks::explain(doubt, opinion));
+        if is_first && let Some((reason, false)) = &explained {
+            tracing::warn!(reason, "either this broker was down for long, or its clock is wrong");
+        }
+        self.set(Problem::Clock, explained.and_then(|(reason, is_unhealthy)| is_unhealthy.then_some(reason)));
     }
 
-    /// Sets whether the object store's clock contradicts the host's, or none if the store has not told. A
-    /// jump is believed only with `Some(false)`, which also suits a broker without a store.
-    pub fn set_clock_contradicted(&self, verdict: Option<bool>) {
-        let mut timekeeper = lock(&self.timekeeper);
-        (timekeeper.is_contradicted, timekeeper.awaits_store) = (verdict == Some(true), verdict.is_none());
+    /// Sets what the object store says about the host's clock. It counts while the broker has no peers.
+    pub fn set_store_opinion(&self, opinion: SecondOpinion) {
+        *lock(&self.store_opinion) = Some((opinion, Instant::now()));
     }
 
+    /// Checks the host's clock with the opinion of the running peers.
     pub(super) fn compare_clocks(&self, log: &Log, peers: &[Option<Reading>]) {
-        self.set(Problem::Clock, lock(&self.timekeeper).check_with(&log.clock(), Reading::of_host(), peers));
+        let (opinion, problem) = clocks::poll(Reading::of_host(), peers);
+        _ = log.shared_clock().and_then(|guard| guard.check(opinion));
+        self.set(Problem::Clock, problem);
     }
 
     /// The median latency of recent commits, µs, if at least so many were sampled.

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use thalweg::internal::{AgeExt, SecondOpinion};
+
 use crate::health::monitor::median;
 use crate::health::triage::{Triage, View, broken_links, cut_off_from};
 use crate::health::{Health, Liveness, Monitor, TICK};
@@ -97,7 +99,7 @@ impl Health {
     pub(super) fn check_clock(&self) {
         let (log, peers) = (&self.local.log, self.peers.clocks());
         if self.is_isolated() {
-            log.clock().limit_expiry(0);
+            _ = log.shared_clock().and_then(|guard| guard.check(SecondOpinion::ISOLATED));
         } else if !peers.is_empty() {
             self.monitor().compare_clocks(log, &peers);
         } else if self.local.applied.is_registered() {

@@ -1,10 +1,10 @@
 //! What tiered storage needs to expire and compact records by the same rules as the log.
 
 use crate::api::log::Log;
+use crate::clock::{Belief, ClockGuard};
 use crate::config::memory::Memory;
 use crate::config::{PartitionConfig, Retention};
 use crate::ids::Offset;
-use crate::mailbox::clock::Belief;
 use crate::maintain::expire::ExpiryScan;
 use crate::maintain::scan::KeyScan;
 use crate::record::{AgeRule, StateSnapshot};
@@ -23,6 +23,10 @@ pub trait AgeExt {
     /// The time by which records with this retention expire, when the [clock](Log::clock) allows `now_ms`.
     #[must_use]
     fn expiry_ms(&self, retention: &Retention, now_ms: i64) -> i64;
+
+    /// The guard that the log was [opened with](crate::internal::with_clock), which its owner checks.
+    #[must_use]
+    fn shared_clock(&self) -> Option<&ClockGuard>;
 
     /// What the clock must remember, for the owner of a log in memory to store.
     #[must_use]
@@ -48,8 +52,7 @@ pub trait AgeExt {
 
 impl AgeExt for Log {
     fn age_rule(&self, name: &str, config: &PartitionConfig) -> AgeRule {
-        let is_topic = self.format().is_some_and(|it| it.counts_arrival) && self.has_derived_state(name);
-        AgeRule::of(is_topic, config.expire_by_timestamp)
+        AgeRule::of(self.has_derived_state(name), config.expire_by_timestamp)
     }
 
     fn has_derived_state(&self, name: &str) -> bool {
@@ -58,7 +61,11 @@ impl AgeExt for Log {
     }
 
     fn expiry_ms(&self, retention: &Retention, now_ms: i64) -> i64 {
-        self.clock_guard().map_or(now_ms, |guard| guard.jump().discount(retention, now_ms))
+        self.clock_guard().map_or(now_ms, |guard| guard.jump().discount(retention.age_max_ms, now_ms))
+    }
+
+    fn shared_clock(&self) -> Option<&ClockGuard> {
+        self.clock_guard().filter(|guard| guard.is_shared())
     }
 
     fn clock_state(&self) -> Option<Vec<u8>> {

@@ -14,10 +14,10 @@ use crate::api::partition_ext::PartitionExt;
 use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
+use crate::clock::ClockGuard;
 use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, PartitionConfig};
 use crate::ids::PartitionId;
 use crate::mailbox::append::{AppendError, Appended};
-use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::closing::Phase;
 use crate::mailbox::directory::{Directory, Naming, check_name};
 use crate::mailbox::progress::ShardProgress;
@@ -204,14 +204,13 @@ impl Log {
     }
 
     /// The clock by which records expire. It follows the host's clock, except that it doubts a jump for a
-    /// while.
+    /// while. Records' timestamps always have the host's time.
     #[must_use]
     pub fn clock(&self) -> Clock {
-        let configured = || self.format().map(|format| format.clock.clone()).unwrap_or_default();
-        self.clock_guard().map_or_else(configured, |guard| guard.clock().clone())
+        self.clock_guard().map(|guard| guard.clock().clone()).unwrap_or_default()
     }
 
-    /// That of the first shard, unless the log was given a clock.
+    /// That of the first shard. A read-only log has none.
     pub(super) fn clock_guard(&self) -> Option<&ClockGuard> {
         self.links().first()?.mailbox.clock_guard.get()
     }

@@ -12,8 +12,8 @@ use crate::mailbox::content::Content;
 use crate::mailbox::request::Part;
 use crate::mailbox::write::Framing;
 use crate::record::{
-    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BorrowedRecord, Encode, Spread, opaque_base_ms,
-    records_base_ms, write_encoded,
+    BATCH_HEADER_BYTES, Batch, BatchHeader, BatchKind, BorrowedRecord, Encode, OpaqueFormat, Spread,
+    opaque_base_ms, records_base_ms, write_encoded,
 };
 use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, Placed};
 use crate::wire::NEWEST_VERSION;
@@ -53,6 +53,7 @@ fn parts_of_next_batch(parts: &[Assigned]) -> usize {
 pub(crate) fn write_batch(
     out: &mut [u8],
     parts: &[Assigned],
+    format: Option<&OpaqueFormat>,
     now_ms: i64,
     arrival_ms: i64,
     version: u8,
@@ -77,8 +78,9 @@ pub(crate) fn write_batch(
         body[..bytes.len()].copy_from_slice(bytes);
         (header.kind, header.len) = (BatchKind::Opaque, header.len + bytes.len() as u32);
         (header.offset_span, header.record_count) = (*count, *count);
-        (header.base_timestamp_ms, header.max_timestamp_ms) =
-            (opaque_base_ms(*max_timestamp_ms, arrival_ms), *max_timestamp_ms);
+        let is_stamped = format.is_some_and(|it| it.records().is_stamped(bytes, *max_timestamp_ms));
+        header.base_timestamp_ms = opaque_base_ms(*max_timestamp_ms, is_stamped, arrival_ms);
+        header.max_timestamp_ms = *max_timestamp_ms;
         if let Framing::Copied(copied) = &first.framing {
             header = BatchHeader { partition: header.partition, ..**copied };
         }
@@ -166,14 +168,26 @@ pub(crate) struct GroupBuilder<'a> {
     out: &'a mut [u8],
     at: usize,
     start: GroupStart,
+    format: Option<&'a OpaqueFormat>,
     digest: BatchDigest,
     batches: u32,
 }
 
 impl<'a> GroupBuilder<'a> {
     /// Starts a group at the front of `out`, which must fit the group's maximum size.
-    pub(crate) fn new(out: &'a mut [u8], start: GroupStart) -> GroupBuilder<'a> {
-        GroupBuilder { out, at: GROUP_HEADER_BYTES, start, digest: BatchDigest::default(), batches: 0 }
+    pub(crate) fn new(
+        out: &'a mut [u8],
+        start: GroupStart,
+        format: Option<&'a OpaqueFormat>,
+    ) -> GroupBuilder<'a> {
+        GroupBuilder {
+            out,
+            at: GROUP_HEADER_BYTES,
+            start,
+            format,
+            digest: BatchDigest::default(),
+            batches: 0,
+        }
     }
 
     /// Adds a batch that is already encoded.
@@ -191,6 +205,7 @@ impl<'a> GroupBuilder<'a> {
             let header = write_batch(
                 &mut self.out[self.at..],
                 &parts[from..from + count],
+                self.format,
                 self.start.now_ms,
                 self.start.arrival_ms,
                 self.start.version,

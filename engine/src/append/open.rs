@@ -16,7 +16,7 @@ use crate::config::GROUP_OVERHEAD;
 use crate::mailbox::request::{AppendReply, Arrival};
 use crate::mailbox::write::Framing;
 use crate::read::fetch::serve_from_memory;
-use crate::record::BatchView;
+use crate::record::{BatchView, OpaqueFormat};
 use crate::state::State;
 
 /// Whether the first queued request is an append to one partition. Replicas are left out, because their feeds
@@ -35,6 +35,7 @@ fn copy_for_readers(
     state: &mut State,
     assigned: &mut Assigned,
     formed: &mut Formed,
+    format: Option<&OpaqueFormat>,
     now_ms: i64,
     version: u8,
 ) {
@@ -48,7 +49,7 @@ fn copy_for_readers(
     // Give the append its own batch, so that a reader finds the same batch once it is written.
     assigned.framing = Framing::Shown(assigned.framing.epoch(), arrival_ms);
     let mut bytes = vec![0; (assigned.part.bytes_max as usize).next_multiple_of(8)];
-    let header = write_batch(&mut bytes, std::slice::from_ref(assigned), now_ms, arrival_ms, version);
+    let header = write_batch(&mut bytes, std::slice::from_ref(assigned), format, now_ms, arrival_ms, version);
     let len = header.len as usize;
     if let Some(ring) = ring {
         formed.shared_end = Some(ring.write(&bytes[..len.next_multiple_of(8)]));
@@ -77,7 +78,8 @@ impl Pipeline {
         self.fill(state, &mut formed, Some(room), may_join);
         for assigned in &mut self.assigned[first..] {
             assigned.part.batch.set_missing_timestamps(now_ms);
-            copy_for_readers(state, assigned, &mut formed, now_ms, self.mailbox.format_version());
+            let format = self.config.opaque.as_ref();
+            copy_for_readers(state, assigned, &mut formed, format, now_ms, self.mailbox.format_version());
         }
         if formed.is_empty() {
             self.formed_pool.push(formed.recycle());

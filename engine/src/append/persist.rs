@@ -113,7 +113,7 @@ impl Pipeline {
             directory: wal.directory as u64,
             revision: stamp.revision,
         };
-        let mut builder = GroupBuilder::new(&mut out[lead..], start);
+        let mut builder = GroupBuilder::new(&mut out[lead..], start, self.config.opaque.as_ref());
         add_batches(&mut builder, &mut self.assigned, formed);
         let (padded, crc) = builder.finish(BLOCK);
         formed.bytes = (lead + padded) as u64;

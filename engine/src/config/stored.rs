@@ -1,5 +1,6 @@
 //! Adapts the `auto` settings to what a data directory fixed when it was created.
 
+use crate::clock::ClockGuard;
 use crate::config::auto::Auto;
 use crate::config::{Config, ConfigError};
 
@@ -7,6 +8,18 @@ use crate::config::{Config, ConfigError};
 #[must_use]
 pub fn with_format_version(config: Config, format_version: u8) -> Config {
     Config { format_version, ..config }
+}
+
+/// These settings with a [shared guard](ClockGuard::shared), in place of one for each shard.
+#[must_use]
+pub fn with_clock(config: Config, clock: Option<ClockGuard>) -> Config {
+    Config { clock, ..config }
+}
+
+/// The guard that [`with_clock`] has set.
+#[must_use]
+pub fn clock_of(config: &Config) -> Option<ClockGuard> {
+    config.clock.clone()
 }
 
 impl Config {

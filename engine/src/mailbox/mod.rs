@@ -8,7 +8,6 @@ pub(crate) mod atomic;
 pub(crate) mod backup;
 pub(crate) mod burst;
 pub(crate) mod callers;
-pub(crate) mod clock;
 pub(crate) mod closing;
 pub(crate) mod content;
 pub(crate) mod directory;

@@ -9,13 +9,13 @@ use thalweg_io::Wake;
 use thalweg_io::fork::Origin;
 use thalweg_io::spin::SpinWait;
 
+use crate::clock::ClockGuard;
 use crate::config::MaintenanceConfig;
 use crate::ids::ShardId;
 use crate::mailbox::append::AppendError;
 use crate::mailbox::appender::OpenAppenders;
 use crate::mailbox::burst;
 use crate::mailbox::callers::Callers;
-use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::closing::Closing;
 use crate::mailbox::fetch::ReadFrom;
 use crate::mailbox::forecast::Forecast;

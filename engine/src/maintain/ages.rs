@@ -7,9 +7,9 @@ use thalweg_io::{Clock, Nanos};
 
 use crate::ids::Offset;
 use crate::planted::{Planted, planted};
-use crate::record::{AgeRule, is_ahead};
+use crate::record::{AgeRule, is_ahead, is_misdated};
 use crate::state::State;
-use crate::state::partitions::Partition;
+use crate::state::partitions::{Partition, TailEntry};
 use crate::state::runs::RunRef;
 
 /// How many runs are searched for a segment that a right clock has dated.
@@ -89,8 +89,12 @@ impl<'a> Ages<'a> {
         }
     }
 
-    /// As [`of_local_run`](Self::of_local_run), for an unsealed batch with this timestamp.
-    pub(super) fn of_unsealed(&self, timestamp_ms: i64) -> i64 {
+    /// As [`of_local_run`](Self::of_local_run), for an unsealed batch.
+    pub(super) fn of_unsealed(&self, entry: &TailEntry) -> i64 {
+        // A stamp from a clock that was ahead gives way to the last arrival, which is not before its own.
+        let highest_ms = self.partition.highest_arrival.since(entry).filter(|_| self.rule == AgeRule::Topic);
+        let is_wrong = highest_ms.is_some_and(|it| is_misdated(entry.max_timestamp_ms, it, self.now_ms));
+        let timestamp_ms = if is_wrong { 0 } else { entry.max_timestamp_ms };
         let seen_ms = || self.first_seen_ms(self.partition.flushed);
         // The last recorded arrival may be that of an earlier batch, so it can only delay this one.
         let arrival_ms = Some(self.partition.arrival_ms).filter(|it| *it > timestamp_ms);

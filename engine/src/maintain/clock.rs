@@ -2,8 +2,8 @@
 
 use thalweg_io::Clock;
 
+use crate::clock::{Belief, ClockGuard};
 use crate::ids::FileNumber;
-use crate::mailbox::clock::{Belief, ClockGuard};
 use crate::maintain::schedule::read_block;
 use crate::maintain::space::Space;
 use crate::state::{Core, State};
@@ -21,7 +21,8 @@ impl ClockFile {
     /// Starts the shard's clock. It must precede the first append, whose time could mislead the next start.
     pub(crate) async fn open(core: &Core) -> ClockFile {
         let mut file = ClockFile::default();
-        if !core.config.clock().is_unchecked() {
+        if let Some(shared) = &core.config.clock {
+            core.mailbox.clock_guard.get_or_init(|| shared.clone());
             return file;
         }
         let has_partitions = core.state().partitions.len() > 0 || keeps_time_for_others(core);
@@ -31,7 +32,7 @@ impl ClockFile {
         let guard = core
             .mailbox
             .clock_guard
-            .get_or_init(|| ClockGuard::new(core.reactor.now(), core.reactor.wall_ms()));
+            .get_or_init(|| ClockGuard::of_shard(core.reactor.now(), core.reactor.wall_ms()));
         if has_partitions {
             guard.resume(file.stored.unwrap_or_else(|| Belief::new(last_write_ms(&core.state()))));
             file.store_if(core, |_, _| true).await;
@@ -45,7 +46,7 @@ impl ClockFile {
     }
 
     async fn store_if(&mut self, core: &Core, is_due: fn(&Belief, &Belief) -> bool) {
-        let Some(belief) = core.mailbox.clock_guard.get().map(ClockGuard::belief) else { return };
+        let Some(belief) = own_guard(core).map(ClockGuard::belief) else { return };
         let is_wanted = match &self.stored {
             Some(stored) => is_due(&belief, stored),
             None => core.state().partitions.may_expire_by_age() || keeps_time_for_others(core),
@@ -56,6 +57,11 @@ impl ClockFile {
             let _ = core.scheduler.write_file(core.dir.join(CLOCK_NAME), &belief.encode()).await;
         }
     }
+}
+
+/// The guard that this shard checks and stores, unless a broker does that.
+fn own_guard(core: &Core) -> Option<&ClockGuard> {
+    core.mailbox.clock_guard.get().filter(|guard| !guard.is_shared())
 }
 
 /// Tiered storage expires the records of all shards by the first one's clock. A young log has no time to
@@ -74,7 +80,7 @@ fn last_write_ms(state: &State) -> i64 {
 
 /// Lets the guard compare the host's clock with the monotonic one.
 pub(super) fn tick_clock(core: &Core) {
-    if let Some(guard) = core.mailbox.clock_guard.get() {
+    if let Some(guard) = own_guard(core) {
         guard.tick(core.reactor.now(), core.reactor.wall_ms(), || Space::measure(core).is_short);
     }
 }

@@ -136,7 +136,6 @@ impl MaintainError {
 /// Starts the background tasks.
 pub(crate) fn start_maintenance(core: &Rc<Core>, clock_file: ClockFile) {
     core.state_mut().derived.prefix = core.config.derived_prefix();
-    core.state_mut().derived.counts_arrival = core.config.opaque.as_ref().is_some_and(|it| it.counts_arrival);
     core.state_mut().clock = core.clock();
     core.state_mut().ending.started_at = core.reactor.now();
     core.maintenance_tasks.set(7);

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use thalweg_io::{Op, OpenMode, Reactor};
 
+use crate::clock::ClockGuard;
 use crate::config::Retention;
 use crate::ids::{FileNumber, Offset, PartitionId};
-use crate::mailbox::clock::ClockGuard;
 use crate::mailbox::hold::{RetentionHold, RetentionHolds};
 use crate::mailbox::request::{Arrival, ControlError, ControlRequest, Queued, TrimKind};
 use crate::mailbox::slot::Slot;
@@ -21,7 +21,7 @@ use crate::maintain::walk::walk_partitions;
 use crate::manifest::{Change, SegmentKind};
 use crate::planted::{Planted, planted};
 use crate::record::is_ahead;
-use crate::state::partitions::Partition;
+use crate::state::partitions::{Partition, TailEntry};
 use crate::state::runs::{RunRef, Runs};
 use crate::state::segments::Queue;
 use crate::state::{Core, State, StateCell};
@@ -73,13 +73,13 @@ pub(super) fn is_expired(retention: &Retention, timestamp_ms: i64, now_ms: i64) 
 
 /// The new log start offset that a partition's retention allows. If its newest record has expired, that
 /// includes the unsealed records, because an idle partition may not be sealed for a long time.
-/// `since_ms` gives the time of an unsealed batch from its timestamp.
+/// `since_ms` gives the time of an unsealed batch.
 fn allowed_start(
     partition: &Partition,
     retention_limit: Offset,
     now_ms: i64,
     newest_ms: impl Fn(&RunRef) -> i64,
-    since_ms: impl Fn(i64) -> i64,
+    since_ms: impl Fn(&TailEntry) -> i64,
 ) -> Option<Offset> {
     let retention = &partition.config.retention;
     let start = retained_start(retention, &partition.runs, retention_limit, now_ms, newest_ms);
@@ -90,9 +90,10 @@ fn allowed_start(
         && partition.flushed <= retention_limit;
     let runs_go = start.unwrap_or(partition.log_start) >= sealed_end;
     // A batch without a timestamp has no age until it is sealed.
-    let expired = |timestamp_ms| timestamp_ms >= 0 && is_expired(retention, since_ms(timestamp_ms), now_ms);
+    let expired =
+        |entry: &TailEntry| entry.max_timestamp_ms >= 0 && is_expired(retention, since_ms(entry), now_ms);
     // Newest first, so that one check suffices for a partition with recent records.
-    let all_go = idle && runs_go && rest.all(|entry| expired(entry.max_timestamp_ms));
+    let all_go = idle && runs_go && rest.all(expired);
     if all_go { Some(partition.flushed) } else { start }
 }
 
@@ -109,7 +110,7 @@ impl Review<'_> {
     /// The later log start offset that the retention allows at `now_ms`, at most `limit`.
     fn start(&self, limit: Offset, now_ms: i64) -> Option<Offset> {
         let (partition, ages) = (self.partition, &self.ages);
-        allowed_start(partition, limit, now_ms, |run| ages.of_local_run(run), |ms| ages.of_unsealed(ms))
+        allowed_start(partition, limit, now_ms, |run| ages.of_local_run(run), |it| ages.of_unsealed(it))
             .filter(|start| *start > partition.log_start)
     }
 
@@ -141,7 +142,7 @@ impl Review<'_> {
             Some(run) => (Some(ages.of_local_run(run)), ages.sealed_ms(run)),
             None => {
                 let unsealed = partition.tail.iter().rev().take_while(|entry| entry.end_offset() > start);
-                let mut times = unsealed.map(|entry| ages.of_unsealed(entry.max_timestamp_ms));
+                let mut times = unsealed.map(|entry| ages.of_unsealed(entry));
                 (times.find(|it| *it < 0 || !is_expired(retention, *it, *expiry_ms)), None)
             }
         };
@@ -185,7 +186,7 @@ pub(super) async fn enforce_retention(core: &Core, kept: &mut RetentionState) {
         if partition.config.retention == Retention::default() || !is_allowed() {
             return partition.show_retention_hold(None);
         }
-        let expiry_ms = jump.discount(&partition.config.retention, now_ms);
+        let expiry_ms = jump.discount(partition.config.retention.age_max_ms, now_ms);
         overdue.extend(overdue_run(partition, expiry_ms, purge_within_ms).map(|run| (id, run, expiry_ms)));
         let ages = Ages::new(state, partition, host_ms).resume(first_seen.get(&id).copied(), now);
         let review = Review { state, id, partition, ages, expiry_ms };
@@ -335,7 +336,6 @@ mod tests {
     use super::*;
     use crate::config::PartitionConfig;
     use crate::ids::WalPosition;
-    use crate::state::partitions::TailEntry;
 
     fn runs(spec: &[(u64, u64, i64)]) -> Runs {
         let mut end = 0;
@@ -395,7 +395,7 @@ mod tests {
         partition.tail = [entry(15, 2000), entry(20, 9000), entry(25, 3000)].into();
         (partition.flushed, partition.log_end) = (Offset(30), Offset(30));
         let start_of = |partition: &Partition, retention_limit, now_ms| {
-            let since_ms = |timestamp_ms: i64| timestamp_ms.max(partition.arrival_ms);
+            let since_ms = |entry: &TailEntry| entry.max_timestamp_ms.max(partition.arrival_ms);
             allowed_start(partition, Offset(retention_limit), now_ms, |run| run.max_timestamp_ms, since_ms)
                 .map(|start| start.0)
         };

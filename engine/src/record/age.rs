@@ -6,12 +6,16 @@
 //! uploads and rewrites copy the header, so they never reset an age. `max_timestamp_ms` remains the records'
 //! own timestamp, and searches by time use it.
 //!
-//! Two kinds of stored time are *unusable*, and are replaced by a time by which the records had arrived:
+//! A batch that the broker has stamped itself always stores an arrival that is after the stamp.
+//!
+//! Three kinds of stored time are *unusable*, and are replaced by a time by which the records had arrived:
 //!
 //! - A timestamp more than ten years ahead, which has the wrong unit. Its batch stores its arrival too.
 //! - An arrival that lies ahead of the clock. While a broker doubts its clock, it can't know whether the
 //!   clock has jumped or has just been set right. The earlier time could expire the records at once, so it
 //!   stores the later one, and that counts only when the trusted time has reached it.
+//! - A timestamp that lies ahead of the clock, and closer to such an arrival than to the clock. That is how a
+//!   broker's own stamp looks once its clock has been corrected.
 //!
 //! While such an arrival lies ahead, the record counts from its segment or object, from later records, or
 //! from when the running broker first found it. Offsets, producers and transactional ids that are dated
@@ -34,6 +38,12 @@ pub fn is_ahead(stored_ms: i64, now_ms: i64) -> bool {
     stored_ms > now_ms.saturating_add_unsigned(Clock::TOLERANCE_MS)
 }
 
+/// Whether a timestamp is from the wrong clock that has recorded `arrival_ms`. The arrival may be that of a
+/// later batch in the same run, so the two need not be equal.
+pub(crate) fn is_misdated(timestamp_ms: i64, arrival_ms: i64, now_ms: i64) -> bool {
+    is_ahead(timestamp_ms, now_ms) && (now_ms.midpoint(arrival_ms)..arrival_ms).contains(&timestamp_ms)
+}
+
 fn has_wrong_unit(timestamp_ms: i64, now_ms: i64) -> bool {
     timestamp_ms > now_ms.saturating_add(WRONG_UNIT_MS) && !planted(Planted::FutureTimesBelieved)
 }
@@ -52,10 +62,14 @@ pub enum AgeRule {
     Topic,
 }
 
-/// The `base_timestamp_ms` of an opaque batch that arrives now.
-pub(crate) fn opaque_base_ms(max_timestamp_ms: i64, now_ms: i64) -> i64 {
+/// The `base_timestamp_ms` of an opaque batch that arrives now. It `is_stamped` if its timestamp is from this
+/// host's clock.
+pub(crate) fn opaque_base_ms(max_timestamp_ms: i64, is_stamped: bool, now_ms: i64) -> i64 {
     let is_late = (0..now_ms.saturating_sub(LATE_MS)).contains(&max_timestamp_ms);
-    if is_late || has_wrong_unit(max_timestamp_ms, now_ms) { now_ms } else { max_timestamp_ms }
+    if is_late || has_wrong_unit(max_timestamp_ms, now_ms) {
+        return now_ms;
+    }
+    max_timestamp_ms.saturating_add(is_stamped.into())
 }
 
 /// The `base_timestamp_ms` of records that arrive now. It is never long before their arrival, so that stays
@@ -93,8 +107,10 @@ impl AgeRule {
         if planted(Planted::FutureTimesBelieved) {
             return self.since_ms(timestamp_ms, arrival_ms);
         }
-        let timestamp_ms = Some(timestamp_ms).filter(|it| !has_wrong_unit(*it, now_ms));
-        let arrival_ms = match (arrival_ms.filter(|_| self != AgeRule::Timestamp), timestamp_ms) {
+        let arrival_ms = arrival_ms.filter(|_| self != AgeRule::Timestamp);
+        let is_misdated = arrival_ms.is_some_and(|it| is_misdated(timestamp_ms, it, now_ms));
+        let timestamp_ms = Some(timestamp_ms).filter(|it| !is_misdated && !has_wrong_unit(*it, now_ms));
+        let arrival_ms = match (arrival_ms, timestamp_ms) {
             (Some(arrival_ms), _) if !is_ahead(arrival_ms, now_ms) => arrival_ms,
             (None, Some(timestamp_ms)) => timestamp_ms,
             _ => arrived_by_ms(),
@@ -199,13 +215,24 @@ mod tests {
     #[test]
     fn a_batch_counts_from_the_later_of_its_timestamp_and_its_arrival() {
         let since = |rule: AgeRule, timestamp_ms| {
-            let arrival_ms = header(opaque_base_ms(timestamp_ms, 50_000), timestamp_ms).arrival_ms();
+            let arrival_ms = header(opaque_base_ms(timestamp_ms, false, 50_000), timestamp_ms).arrival_ms();
             rule.known_since_ms(timestamp_ms, arrival_ms, 50_000).unwrap()
         };
         let last_ms = 50_000 + WRONG_UNIT_MS;
         assert_eq!([last_ms, last_ms + 1, i64::MAX].map(|it| since(RULE, it)), [last_ms, 50_000, 50_000]);
         assert_eq!([0, 48_999, 49_000, 90_000].map(|it| since(RULE, it)), [50_000, 50_000, 49_000, 90_000]);
         assert_eq!(since(AgeRule::Timestamp, 7), 7);
+    }
+
+    #[test]
+    fn a_stamp_counts_only_once_the_clock_has_reached_it() {
+        let mut run = RunTimes::default();
+        run.add(&header(opaque_base_ms(900_000, true, 900_000), 900_000));
+        run.add(&header(50_000, 50_000));
+        let (arrival_ms, timestamp_ms) = run.finish();
+        assert_eq!(timestamp_ms, 900_000, "searches by time find it");
+        let since = |now_ms| RULE.since_or(timestamp_ms, Some(arrival_ms), now_ms, || 50_000);
+        assert_eq!([60_000, 950_000].map(since), [50_000, 900_001]);
     }
 
     #[test]
@@ -225,6 +252,8 @@ mod tests {
         assert_eq!(since(7, Some(60_000)), 60_000, "clocks may differ by this much");
         assert_eq!(since(7, Some(60_001)), 40_000);
         assert_eq!(since(90_000, Some(900_000)), 90_000, "the timestamp still counts");
+        assert_eq!(since(890_000, Some(900_000)), 40_000, "the same clock has stamped it");
+        assert_eq!(since(890_000, None), 890_000, "a producer has set it");
         assert_eq!(since(i64::MAX, None), 40_000, "release 0.1.3 stored no arrival with it");
         assert_eq!(since(i64::MAX, Some(900_000)), 40_000);
         assert_eq!(AgeRule::Timestamp.known_since_ms(i64::MAX, None, 50_000), None);

@@ -13,7 +13,7 @@ mod spread;
 mod view;
 
 pub use age::{AgeRule, RunTimes, is_ahead};
-pub(crate) use age::{opaque_base_ms, records_base_ms};
+pub(crate) use age::{is_misdated, opaque_base_ms, records_base_ms};
 pub(crate) use batch::Remaining;
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub(crate) use body::write_encoded;

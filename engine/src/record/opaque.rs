@@ -3,8 +3,6 @@
 use std::fmt;
 use std::sync::Arc;
 
-use thalweg_io::Clock;
-
 use crate::ids::{Offset, PartitionId};
 use crate::record::StateSnapshot;
 
@@ -80,6 +78,12 @@ pub trait OpaqueRecords: Send + Sync {
     fn transaction(&self, _batch: &OpaqueBatch<'_>) -> Option<OpaqueTransaction> {
         None
     }
+
+    /// Whether `max_timestamp_ms`, with which `body` is appended, is the time of this host's clock rather
+    /// than a producer's. Such a timestamp never holds retention back, even if that clock is wrong.
+    fn is_stamped(&self, _body: &[u8], _max_timestamp_ms: i64) -> bool {
+        false
+    }
 }
 
 /// A format of opaque batches, as a part of the configuration.
@@ -87,40 +91,21 @@ pub trait OpaqueRecords: Send + Sync {
 pub struct OpaqueFormat {
     records: Arc<dyn OpaqueRecords>,
     pub(crate) derived_prefix: Option<&'static str>,
-    pub(crate) clock: Clock,
-    pub(crate) counts_arrival: bool,
     pub(crate) first_open_in: Option<fn(&StateSnapshot) -> Option<Offset>>,
 }
 
 impl OpaqueFormat {
     /// A format whose batches are read by `records`.
     pub fn new(records: impl OpaqueRecords + 'static) -> OpaqueFormat {
-        OpaqueFormat {
-            records: Arc::new(records),
-            derived_prefix: None,
-            clock: Clock::default(),
-            counts_arrival: false,
-            first_open_in: None,
-        }
+        OpaqueFormat { records: Arc::new(records), derived_prefix: None, first_open_in: None }
     }
 
     /// Announces a [`DerivedState`](crate::internal::DerivedState) for each partition whose name starts with
-    /// `prefix`. Retention and compaction skip such a partition until it has one.
+    /// `prefix`. Retention and compaction skip such a partition until it has one. Its records age by
+    /// [`AgeRule::Topic`](crate::record::AgeRule::Topic).
     #[must_use]
     pub fn with_derived_state(self, prefix: &'static str) -> OpaqueFormat {
         OpaqueFormat { derived_prefix: Some(prefix), ..self }
-    }
-
-    /// Makes the log and its tiered storage use `clock` to timestamp files and expire records.
-    #[must_use]
-    pub fn with_clock(self, clock: Clock) -> OpaqueFormat {
-        OpaqueFormat { clock, ..self }
-    }
-
-    /// Makes partitions with a derived state follow [`AgeRule::Topic`](crate::record::AgeRule::Topic).
-    #[must_use]
-    pub fn with_age_from_arrival(self) -> OpaqueFormat {
-        OpaqueFormat { counts_arrival: true, ..self }
     }
 
     /// Tells tiered storage how to find [the oldest open

@@ -74,9 +74,9 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    /// The guarded clock, or else the configured one.
+    /// The guarded clock. A read-only shard, which expires nothing, has the host's.
     pub(crate) fn clock(&self) -> Clock {
-        self.mailbox.clock_guard.get().map_or_else(|| self.config.clock(), |guard| guard.clock().clone())
+        self.mailbox.clock_guard.get().map(|guard| guard.clock().clone()).unwrap_or_default()
     }
 
     /// The latest time that it may be now.

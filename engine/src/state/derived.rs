@@ -12,8 +12,6 @@ pub(crate) struct DerivedStates {
     by_id: FxHashMap<PartitionId, Arc<dyn DerivedState>>,
     /// The name prefix of the partitions that will get a derived state.
     pub prefix: Option<&'static str>,
-    /// Whether those partitions follow the age rule of topics.
-    pub counts_arrival: bool,
 }
 
 impl DerivedStates {

@@ -29,6 +29,21 @@ pub(crate) struct TailEntry {
     pub len: u32,
 }
 
+/// The highest arrival that an unsealed batch has recorded. A [`TailEntry`] has no room for its own.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HighestArrival {
+    ms: i64,
+    /// Where that batch starts.
+    offset: Offset,
+}
+
+impl HighestArrival {
+    /// Its time, unless `entry` has arrived later.
+    pub(crate) fn since(&self, entry: &TailEntry) -> Option<i64> {
+        (entry.base_offset <= self.offset).then_some(self.ms)
+    }
+}
+
 impl TailEntry {
     pub(crate) fn may_overlap(&self, times: TimeRange) -> bool {
         times.may_overlap(self.max_timestamp_ms, self.spread)
@@ -62,6 +77,7 @@ pub(crate) struct Partition {
     pub tail_times: TailTimes,
     /// The last recorded arrival among the batches that have entered the tail, ms, or 0.
     pub arrival_ms: i64,
+    pub highest_arrival: HighestArrival,
     pub runs: Runs,
     /// The last WAL file that lists this partition in its own `touched`.
     pub touched: WalSequence,
@@ -93,6 +109,7 @@ impl Partition {
             tail: VecDeque::new(),
             tail_times: TailTimes::default(),
             arrival_ms: 0,
+            highest_arrival: HighestArrival::default(),
             runs: Runs::default(),
             touched: WalSequence(0),
             compacted_to: Offset(0),
@@ -114,6 +131,14 @@ impl Partition {
         self.tail.push_back(TailEntry::from(placed));
         // The last one, not the largest, so that a time from a wrong clock does not stay.
         self.arrival_ms = placed.arrival_ms.unwrap_or(self.arrival_ms);
+        let highest = self.highest_arrival;
+        if highest.ms > 0 && (highest.offset < self.sealed_end() || highest.offset >= placed.base_offset) {
+            // Its batch was sealed or truncated.
+            self.highest_arrival = HighestArrival::default();
+        }
+        if let Some(ms) = placed.arrival_ms.filter(|it| *it >= self.highest_arrival.ms) {
+            self.highest_arrival = HighestArrival { ms, offset: placed.base_offset };
+        }
     }
 
     /// Offset after the last run.

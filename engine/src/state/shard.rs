@@ -158,8 +158,7 @@ impl State {
 
     /// What the age of a partition's records counts from.
     pub(crate) fn age_rule(&self, partition: &Partition) -> AgeRule {
-        let is_topic = self.derived.counts_arrival && self.derived.is_announced(&partition.name);
-        AgeRule::of(is_topic, partition.config.expire_by_timestamp)
+        AgeRule::of(self.derived.is_announced(&partition.name), partition.config.expire_by_timestamp)
     }
 
     /// Asserts that a change of the manifest agrees with the WAL, because recovery will trust it.

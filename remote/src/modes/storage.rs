@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use thalweg::internal::LogExt;
 use thalweg::internal::memory::{MIB, Memory, resolved};
 use thalweg::internal::wire::NEWEST_VERSION;
+use thalweg::internal::{LogExt, clock_of, with_clock};
 use thalweg::{Config, Engine, LeaderEpoch, Log, Offset, PartitionConfig};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::{OnceCell, Semaphore};
@@ -143,7 +143,7 @@ fn invalid(error: impl ToString) -> WalError {
 
 /// The settings of the engine for diskless partitions.
 fn memory_config(like: &Config, limit: Memory) -> Config {
-    let mut config = Config::default();
+    let mut config = with_clock(Config::default(), clock_of(like));
     (config.limits, config.opaque) = (like.limits.clone(), like.opaque.clone());
     (config.maintenance, config.prefault_cache) = (like.maintenance, like.prefault_cache);
     (config.maintenance.disk_iops, config.maintenance.disk_bytes_per_s) = (0, 0);

@@ -125,6 +125,56 @@ fn a_broker_that_cannot_compare_clocks_believes_a_jump_only_once_it_has_lasted()
 }
 
 #[test]
+fn a_jump_that_a_broker_has_seen_does_not_age_the_records_from_before_it() {
+    simulate(Setup::single(), async |sim| {
+        create(&sim).await;
+        sim.produce("t", 0, &["kept"]).await;
+        sim.shift_clock(1, MONTH_MS);
+        pass(2000).await;
+        for hours in [1, 6 * 24] {
+            sim.skip_hours(hours).await;
+            sweep(&sim).await;
+            assert_eq!(sim.read("t", 0, Committed).await, ["kept"]);
+        }
+        sim.skip_hours(25).await;
+        until("the record has expired", async || sim.start_offset("t", 0).await == 1).await;
+    });
+}
+
+#[test]
+fn a_broker_stamps_the_hosts_time_while_it_distrusts_its_clock() {
+    const SLEEP_MS: i64 = 8 * 3_600_000;
+    for setup in [Setup::single(), Setup::stateless(), Setup::cluster(1)] {
+        simulate(setup, async |sim| {
+            create(&sim).await;
+            sim.produce("t", 0, &["before"]).await;
+            // Each record is the first one at or after its time.
+            for (offset, shift_ms) in [(1, SLEEP_MS), (2, 2 * SLEEP_MS)] {
+                sim.shift_clock(1, SLEEP_MS);
+                pass(2000).await;
+                let before_ms = thalweg_io::wall_ms() + shift_ms;
+                sim.produce("t", 0, &["awake"]).await;
+                let found = sim.list_offset_at(1, ("t", 0), before_ms, Committed).await.unwrap();
+                assert_eq!(found.offset, offset);
+                assert!(found.timestamp <= thalweg_io::wall_ms() + shift_ms);
+            }
+        });
+    }
+}
+
+#[test]
+fn a_clock_that_was_set_back_does_not_refuse_producers_that_agree_with_it() {
+    simulate(Setup::single(), async |sim| {
+        sim.create_topic("t", 1, &[("message.timestamp.before.max.ms", "60000")]).await;
+        sim.shift_clock(1, -MONTH_MS);
+        pass(2000).await;
+        let mut producer = Producer::plain(&sim);
+        producer.shift_ms = -MONTH_MS;
+        producer.send("t", 0, &["accepted"]).await.unwrap();
+    });
+}
+
+#[test]
 fn a_wrong_clock_is_never_believed_while_the_store_contradicts_it() {
     for setup in [with_bucket(Setup::single()), Setup::stateless(), with_bucket(Setup::cluster(1))] {
         simulate(setup, async |sim| {

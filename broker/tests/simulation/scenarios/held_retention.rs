@@ -75,6 +75,79 @@ fn what_arrives_during_a_brief_jump_of_the_clock_expires_on_time() {
     }
 }
 
+/// Writes one of each kind of batch that a broker stamps, and returns the topics.
+async fn write_stamped(sim: &Sim, settings: &[(&'static str, &'static str)]) -> Vec<String> {
+    let append_time = [settings, &[("message.timestamp.type", "LogAppendTime")]].concat();
+    let dated = create_all(sim, "dated", &append_time).await;
+    let untimed = create_all(sim, "untimed", settings).await;
+    let marked = create_all(sim, "marked", settings).await;
+    let mut producer = Producer::transactional(sim, "job").await;
+    sim.shift_clock(1, YEAR_MS);
+    write(sim, &dated, 0, "ahead").await;
+    write(sim, &untimed, i64::MIN, "ahead").await;
+    for topic in &marked {
+        producer.send(topic, 0, &["ahead"]).await.unwrap();
+    }
+    producer.commit().await.unwrap();
+    pass(2000).await;
+    // This arrival is the latest of its run, and well after the marker's stamp.
+    write(sim, &marked, 0, "late").await;
+    sim.shift_clock(1, -YEAR_MS);
+    [dated, untimed, marked].concat()
+}
+
+#[test]
+fn stamps_from_a_wrong_clock_expire_with_the_records_after_them() {
+    for (settings, restarts) in
+        [(&[RETENTION][..], false), (&[RETENTION], true), (&[RETENTION, SEALED_SOON], true)]
+    {
+        simulate(with_bucket(Setup::single()), async move |sim| {
+            let topics = write_stamped(&sim, settings).await;
+            let start = Instant::now();
+            write(&sim, &topics, OLD_MS, "right").await;
+            if restarts {
+                sim.restart(1).await;
+            }
+            pass(7000).await;
+            check_all(&sim, &topics, "ahead", true).await;
+            await_empty(&sim, &topics, start, 20).await;
+        });
+    }
+}
+
+#[test]
+fn a_stamp_from_a_wrong_clock_that_was_believed_does_not_hold_retention_back() {
+    crate::world::run(0, async || {
+        let sim = Sim::new(Setup::single());
+        sim.shift_clock(1, YEAR_MS);
+        sim.start(1).await;
+        let settings = [("retention.ms", "3600000"), ("message.timestamp.type", "LogAppendTime")];
+        sim.create_topic("t", 1, &settings).await;
+        sim.produce("t", 0, &["ahead"]).await;
+        sim.shift_clock(1, -YEAR_MS);
+        for (seconds, start) in [(1500, 0), (1500, 0), (3600, 1)] {
+            pass(3000).await;
+            sim.skip_seconds(seconds).await;
+            pass(3000).await;
+            assert_eq!(sim.start_offset("t", 0).await, start);
+        }
+    });
+}
+
+#[test]
+fn a_producers_future_timestamp_keeps_its_record_after_a_jump_of_the_clock_has_ended() {
+    simulate(Setup::single(), async |sim| {
+        let topics = ["t".to_owned()];
+        sim.create_topic("t", 1, &[RETENTION]).await;
+        sim.shift_clock(1, YEAR_MS);
+        write(&sim, &topics, 0, "ahead").await;
+        sim.shift_clock(1, -YEAR_MS);
+        write(&sim, &topics, 3_600_000, "future").await;
+        pass(40_000).await;
+        check_all(&sim, &topics, "future", true).await;
+    });
+}
+
 #[test]
 fn old_events_stay_whether_the_clock_was_behind_or_has_just_been_set_right() {
     for stays_shifted in [false, true] {

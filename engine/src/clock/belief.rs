@@ -1,22 +1,16 @@
-//! Decides which time a shard believes, unless the log was given a clock, as a broker's is.
+//! The rule for one host: which times of its clock are believed.
 //!
-//! The rule is that of a single broker: a time that neither the monotonic clock nor a short downtime explains
-//! is in *doubt* until it has lasted, and records meanwhile expire by the believed time. A program may never
-//! run for that long, so a doubt is stored, and a later start confirms or refutes it. A program that runs
-//! briefly and rarely therefore expires records by the time of its previous start.
+//! A time that neither the monotonic clock nor a short downtime explains is in *doubt* until it has lasted,
+//! and data meanwhile expires by the believed time. A process may never run for that long, so a doubt is
+//! stored, and a later start confirms or refutes it. A program that runs briefly and rarely therefore expires
+//! records by the time of its previous start.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use thalweg_io::Clock;
 
-use thalweg_io::{Clock, Nanos};
-
-use crate::config::Retention;
 use crate::record::is_ahead;
 use crate::wire::Fields;
 
 const MAGIC: [u8; 8] = *b"TLWCLK\x00\x01";
-/// For this long after an opening, records expire only by the time of the previous run, ms. The program may
-/// be about to state a longer retention.
-const OPENING_MS: i64 = 5000;
 /// While nothing else changes, the believed time is stored this often, ms.
 const STORE_EVERY_MS: u64 = 600_000;
 /// A jump of less than these three days may be a suspend, ms.
@@ -24,12 +18,28 @@ const SUSPEND_MS_MAX: i64 = 3 * 86_400_000;
 
 /// A time of the host's clock that is not believed yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Doubt {
+pub(super) struct Doubt {
     /// What that clock should show now.
     shown_ms: i64,
     lasted_ms: i64,
     /// Whether the clock was seen to move, so that a downtime does not explain it.
     is_jump: bool,
+}
+
+impl Doubt {
+    pub(super) fn has_lasted(&self) -> bool {
+        self.lasted_ms >= Clock::BELIEVE_AFTER_MS
+    }
+
+    /// Whether the clock, which now shows `host_ms`, was seen to move when the doubt began or since.
+    pub(super) fn has_jumped(&self, host_ms: i64) -> bool {
+        self.is_jump || is_ahead(host_ms, self.shown_ms)
+    }
+
+    /// What the clock showed when the doubt began.
+    pub(super) fn began_ms(&self) -> i64 {
+        self.shown_ms.saturating_sub(self.lasted_ms)
+    }
 }
 
 /// The last jump ahead that was believed. The clock was wrong before it or is wrong since, so the records
@@ -43,9 +53,9 @@ pub(crate) struct Jump {
 impl Jump {
     /// Takes the jump off `now_ms` while records from before it may be within the retention. No later record
     /// can have expired by then.
-    pub(crate) fn discount(self, retention: &Retention, now_ms: i64) -> i64 {
+    pub(crate) fn discount(self, age_max_ms: Option<u64>, now_ms: i64) -> i64 {
         let since_ms = u64::try_from(now_ms.saturating_sub(self.believed_ms)).ok();
-        let is_recent = since_ms.zip(retention.age_max_ms).is_some_and(|(since, age)| since <= age);
+        let is_recent = since_ms.zip(age_max_ms).is_some_and(|(since, age)| since <= age);
         if is_recent { now_ms.saturating_sub(self.by_ms) } else { now_ms }
     }
 }
@@ -63,18 +73,56 @@ impl Belief {
         Belief { now_ms, ..Belief::default() }
     }
 
-    /// Follows the host's clock after `elapsed_ms` of the monotonic one.
-    fn advance(&mut self, elapsed_ms: i64, host_ms: i64) {
+    /// A belief whose doubt, if it has one, began when the host's clock showed `doubted_ms`.
+    pub(super) fn doubting(now_ms: i64, doubted_ms: Option<i64>) -> Belief {
+        let doubt = doubted_ms.map(|shown_ms| Doubt { shown_ms, lasted_ms: 0, is_jump: false });
+        Belief { doubt, ..Belief::new(now_ms) }
+    }
+
+    pub(super) fn now_ms(&self) -> i64 {
+        self.now_ms
+    }
+
+    pub(super) fn doubt(&self) -> Option<Doubt> {
+        self.doubt
+    }
+
+    pub(super) fn jump(&self) -> Jump {
+        self.jump
+    }
+
+    pub(super) fn delays_expiry(&self) -> bool {
+        self.doubt.is_some() || self.jump.by_ms > 0
+    }
+
+    /// When this stored belief's process last ran, given the time that the next start believes.
+    pub(super) fn last_run_ms(&self, next_ms: i64) -> i64 {
+        let confirmed_ms = self.doubt.map(|it| it.shown_ms).filter(|it| *it <= next_ms);
+        confirmed_ms.map_or(self.now_ms, |it| it.max(self.now_ms))
+    }
+
+    /// Follows the monotonic clock.
+    pub(super) fn elapse(&mut self, elapsed_ms: i64) {
         self.now_ms = self.now_ms.saturating_add(elapsed_ms);
         if let Some(doubt) = &mut self.doubt {
             doubt.shown_ms = doubt.shown_ms.saturating_add(elapsed_ms);
             doubt.lasted_ms = doubt.lasted_ms.saturating_add(elapsed_ms);
         }
-        self.compare(host_ms, true);
+    }
+
+    /// Lets other machines decide: their time is believed, if they tell one, and a doubt has to last anew.
+    pub(super) fn overrule(&mut self, their_ms: Option<i64>) {
+        self.now_ms = their_ms.unwrap_or(self.now_ms);
+        self.doubt.iter_mut().for_each(|it| it.lasted_ms = 0);
+    }
+
+    /// Takes a reading of the host's clock. A doubt that has lasted ends only if it `may_believe`.
+    pub(super) fn observe(&mut self, host_ms: i64, may_believe: bool) {
+        self.compare(host_ms, may_believe, true);
     }
 
     /// Follows the host's clock after a downtime of unknown length.
-    fn restart(&mut self, host_ms: i64) {
+    pub(super) fn restart(&mut self, host_ms: i64) {
         let was_behind = self.doubt.is_some_and(|it| it.shown_ms < self.now_ms);
         let follow = |ms: &mut i64| {
             if (0..=Clock::DOWNTIME_MS_MAX).contains(&host_ms.saturating_sub(*ms)) {
@@ -86,17 +134,18 @@ impl Belief {
             doubt.lasted_ms = doubt.lasted_ms.saturating_add(host_ms.saturating_sub(doubt.shown_ms).max(0));
             follow(&mut doubt.shown_ms);
         }
-        self.compare(host_ms, was_behind);
+        self.compare(host_ms, true, was_behind);
     }
 
-    fn compare(&mut self, host_ms: i64, is_jump: bool) {
-        // The host's clock refutes a doubted time by going back, or by passing the believed one.
+    fn compare(&mut self, host_ms: i64, may_believe: bool, is_jump: bool) {
+        // The host's clock refutes a doubted time by going back, or by reaching or passing the believed one.
         let believed_ms = self.now_ms;
+        let agrees_with = |ms: i64| host_ms.abs_diff(ms) <= Clock::TOLERANCE_MS;
         let stands = |it: &Doubt| {
             !is_ahead(it.shown_ms, host_ms) && (it.shown_ms > believed_ms) == (host_ms > believed_ms)
         };
-        self.doubt = self.doubt.filter(stands);
-        if let Some(doubt) = self.doubt.take_if(|it| it.lasted_ms >= Clock::BELIEVE_AFTER_MS) {
+        self.doubt = self.doubt.filter(|it| stands(it) && !agrees_with(believed_ms));
+        if let Some(doubt) = self.doubt.take_if(|it| may_believe && it.has_lasted()) {
             self.now_ms = doubt.shown_ms;
             let by_ms = self.now_ms.saturating_sub(believed_ms).max(0);
             // A suspend must not end the discount of a larger jump.
@@ -105,16 +154,18 @@ impl Belief {
                 self.jump = Jump { believed_ms: self.now_ms, by_ms };
             }
         }
-        if host_ms.abs_diff(self.now_ms) <= Clock::TOLERANCE_MS {
-            (self.now_ms, self.doubt) = (host_ms, None);
+        if agrees_with(self.now_ms) {
+            self.now_ms = host_ms;
+            self.doubt = None;
         } else {
             self.doubt.get_or_insert(Doubt { shown_ms: host_ms, lasted_ms: 0, is_jump });
         }
+        assert!(self.doubt.is_some() || self.now_ms == host_ms, "the host's time is believed or in doubt");
     }
 
     /// Whether the next start would be misled by `stored`.
     pub(crate) fn outdates(&self, stored: &Belief) -> bool {
-        let events = |it: &Belief| (it.doubt.map(|it| it.shown_ms.saturating_sub(it.lasted_ms)), it.jump);
+        let events = |it: &Belief| (it.doubt.map(|it| it.began_ms()), it.jump);
         events(self) != events(stored) || self.now_ms.abs_diff(stored.now_ms) >= STORE_EVERY_MS
     }
 
@@ -136,92 +187,19 @@ impl Belief {
     }
 }
 
-struct Readings {
-    belief: Belief,
-    /// What the monotonic clock and the host's clock showed last.
-    monotonic_ms: i64,
-    host_ms: i64,
-    /// The time of the previous run, and the monotonic time until which it limits expiry.
-    opening: Option<(i64, i64)>,
-    /// Whether the disk is full. Keeping records for a doubt is then worse than the risk.
-    is_overruled: bool,
-}
-
-/// Sets a shard's [`Clock`].
-pub(crate) struct ClockGuard {
-    clock: Clock,
-    readings: Mutex<Readings>,
-}
-
-fn millis(now: Nanos) -> i64 {
-    (now.0 / 1_000_000) as i64
-}
-
-impl ClockGuard {
-    /// A guard that knows no earlier time, and believes the host's.
-    pub(crate) fn new(now: Nanos, host_ms: i64) -> ClockGuard {
-        let (belief, monotonic_ms) = (Belief::new(host_ms), millis(now));
-        let readings = Readings { belief, monotonic_ms, host_ms, opening: None, is_overruled: false };
-        let guard = ClockGuard { clock: Clock::stepped(host_ms), readings: Mutex::new(readings) };
-        guard.publish(&guard.lock());
-        guard
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Readings> {
-        self.readings.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(crate) fn clock(&self) -> &Clock {
-        &self.clock
-    }
-
-    pub(crate) fn belief(&self) -> Belief {
-        self.lock().belief
-    }
-
-    pub(crate) fn jump(&self) -> Jump {
-        let readings = self.lock();
-        if readings.is_overruled { Jump::default() } else { readings.belief.jump }
-    }
-
-    /// Continues from what the previous run has stored.
-    pub(crate) fn resume(&self, stored: Belief) {
-        let readings = &mut *self.lock();
-        readings.belief = stored;
-        readings.belief.restart(readings.host_ms);
-        let confirmed_ms = stored.doubt.map(|it| it.shown_ms).filter(|it| *it <= readings.belief.now_ms);
-        let previous_ms = confirmed_ms.map_or(stored.now_ms, |it| it.max(stored.now_ms));
-        readings.opening = Some((previous_ms, readings.monotonic_ms + OPENING_MS));
-        self.publish(readings);
-    }
-
-    /// Takes new readings of both clocks. `is_full` is asked only while the guard delays expiry.
-    pub(crate) fn tick(&self, now: Nanos, host_ms: i64, is_full: impl FnOnce() -> bool) {
-        let (readings, monotonic_ms) = (&mut *self.lock(), millis(now));
-        readings.belief.advance(monotonic_ms - readings.monotonic_ms, host_ms);
-        (readings.monotonic_ms, readings.host_ms) = (monotonic_ms, host_ms);
-        readings.opening.take_if(|(_, until_ms)| monotonic_ms >= *until_ms);
-        let Belief { doubt, jump, .. } = readings.belief;
-        readings.is_overruled =
-            (doubt.is_some() || readings.opening.is_some() || jump.by_ms > 0) && is_full();
-        self.publish(readings);
-    }
-
-    fn publish(&self, readings: &Readings) {
-        let Readings { belief, host_ms, opening, is_overruled, .. } = *readings;
-        let limit_ms = opening.map_or(belief.now_ms, |(previous_ms, _)| previous_ms.min(belief.now_ms));
-        // The limit alone decides on expiry, so other threads may read between these two steps.
-        self.clock.limit_expiry(if is_overruled { host_ms } else { limit_ms });
-        self.clock.set_reference(if is_overruled { host_ms.max(belief.now_ms) } else { belief.now_ms });
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const MINUTE: i64 = 60_000;
     const DAY: i64 = 1440 * MINUTE;
+
+    impl Belief {
+        fn advance(&mut self, elapsed_ms: i64, host_ms: i64) {
+            self.elapse(elapsed_ms);
+            self.observe(host_ms, true);
+        }
+    }
 
     /// The believed day after each of these brief starts of a log that was last used on day 100.
     fn believed<const N: usize>(starts: [i64; N]) -> [i64; N] {
@@ -247,6 +225,18 @@ mod tests {
     }
 
     #[test]
+    fn a_start_believes_a_time_that_is_recent_or_was_doubted_for_long_enough() {
+        let believed = |doubted: Option<i64>, host: i64| {
+            let mut belief = Belief::doubting(1000 * MINUTE, doubted.map(|it| it * MINUTE));
+            belief.restart(host * MINUTE);
+            belief.now_ms / MINUTE
+        };
+        assert_eq!([999, 1060, 1061].map(|host| believed(None, host)), [1000, 1060, 1000]);
+        assert_eq!([5019, 5020, 9000].map(|host| believed(Some(5000), host)), [1000, 5020, 5000]);
+        assert_eq!([5000, 5].map(|doubted| believed(Some(doubted), 1030)), [1030, 1030], "it was corrected");
+    }
+
+    #[test]
     fn a_clock_that_keeps_jumping_does_not_stop_the_time() {
         let mut belief = Belief::new(0);
         (1..=100).for_each(|it| belief.advance(MINUTE, it * DAY));
@@ -255,11 +245,10 @@ mod tests {
 
     #[test]
     fn a_jump_does_not_age_the_records_from_before_it() {
-        let (mut belief, retention) =
-            (Belief::new(0), Retention { bytes_max: None, age_max_ms: Some(DAY as u64) });
+        let mut belief = Belief::new(0);
         belief.advance(0, 100 * DAY);
         belief.advance(20 * MINUTE, 100 * DAY + 20 * MINUTE);
-        let expiry_ms = |days: i64| belief.jump.discount(&retention, belief.now_ms + days * DAY);
+        let expiry_ms = |days: i64| belief.jump.discount(Some(DAY as u64), belief.now_ms + days * DAY);
         assert_eq!([0, 1, 2].map(expiry_ms), [0, 1, 102].map(|days| days * DAY + 20 * MINUTE));
         let (jump, resumed_ms) = (belief.jump, belief.now_ms + 60 * MINUTE);
         belief.advance(0, resumed_ms);
