@@ -8,6 +8,7 @@ use thalweg_io::Nanos;
 use crate::append::committer::{Admission, Committer};
 use crate::mailbox::append::AppendError;
 use crate::mailbox::fetch::ReadFrom;
+use crate::mailbox::query::QueryRequest;
 use crate::mailbox::request::Arrival;
 use crate::mailbox::{Mailbox, Request};
 use crate::read::fetch::{serve_cached, serve_fetch};
@@ -138,7 +139,11 @@ impl Shard {
                 let for_history = request.for_history;
                 return serve_fetch(&self.core, request) && !for_history;
             }
-            Request::Query(request) => serve_query(&self.core, &mut self.committer, request),
+            Request::Query(request) => {
+                let is_from_store = matches!(request, QueryRequest::Answer(..));
+                serve_query(&self.core, &mut self.committer, request);
+                return !is_from_store;
+            }
         }
         true
     }
