@@ -260,7 +260,7 @@ impl Manifest {
     /// Replaces the summary of a page with the runs in its bytes.
     pub(crate) fn expand(&mut self, page: u64, bytes: &Bytes) {
         assert_eq!(Stored::of(bytes), self.files[&page], "page {page:x}");
-        assert!(bytes.starts_with(b"TLWPAG\0\x01"));
+        assert!(bytes.starts_with(b"TLWPAG\0") && matches!(bytes[7], 1 | 2));
         let runs = self.read_paged_runs(&mut Reader { rest: bytes.slice(8..), ..Reader::default() });
         self.replace_page(page, &runs[self.pages[&page]..]);
     }

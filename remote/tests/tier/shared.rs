@@ -59,9 +59,20 @@ struct Node {
 
 /// A node with these partitions, whose ids follow from their order.
 fn node(store: &Arc<dyn ObjectStore>, config: TierConfig, names: &[&str], leads: &[&'static str]) -> Node {
+    adjusted_node(store, config, names, leads, |_| {})
+}
+
+fn adjusted_node(
+    store: &Arc<dyn ObjectStore>,
+    config: TierConfig,
+    names: &[&str],
+    leads: &[&'static str],
+    adjust: fn(&mut thalweg::Config),
+) -> Node {
     let (dir, roles) = (new_folder(), Arc::new(Chosen::default()));
     roles.leads.lock().unwrap().extend(leads);
     let mut world = World::closed(dir.path(), store.clone());
+    world.adjust = adjust;
     world.open_log();
     let (copy, ownership) = (Some(world.copy()), Ownership::Shared(7, roles.clone()));
     world.tier =
@@ -263,7 +274,9 @@ fn a_manifest_of_format_1_moves_to_pages_without_a_rewrite_and_is_purged_later()
     // The partitions of one shard share each object.
     let (config, all) = (TierConfig { object_bytes_max: 64 << 10, ..asked() }, ["a", "b", "c", "d"]);
     let start = || node(&store, config.clone(), &all, &all);
-    let old = start();
+    let old = adjusted_node(&store, config.clone(), &all, &all, |config| {
+        *config = thalweg::internal::with_format_version(config.clone(), 2);
+    });
     for base in (0..400).step_by(10) {
         all.iter().for_each(|name| old.world.fill(name, base, base + 10));
         old.world.flush();

@@ -178,6 +178,8 @@ impl Encoder {
 
 pub(super) struct Decoder<'a> {
     fields: Fields<'a>,
+    /// Whether a run has had a spread so far.
+    pub has_spreads: bool,
     previous: Previous,
 }
 
@@ -195,7 +197,8 @@ impl<'a> Decoder<'a> {
         bytes: &'a [u8],
         decode: impl FnOnce(&mut Self) -> Result<T, Malformed>,
     ) -> Result<T, Malformed> {
-        let mut decoder = Decoder { fields: Fields::new(bytes), previous: Previous::default() };
+        let mut decoder =
+            Decoder { fields: Fields::new(bytes), has_spreads: false, previous: Previous::default() };
         let decoded = decode(&mut decoder)?;
         match decoder.fields.remaining() {
             0 => Ok(decoded),
@@ -259,6 +262,7 @@ impl<'a> Decoder<'a> {
         let entry_count = packed as u32;
         let spread = u16::try_from(packed >> 32);
         let spread = spread.map_err(|_| Malformed::Impossible { field: "run spread", value: packed })?;
+        self.has_spreads |= Spread(spread).is_known();
         let (base, offsets) = (self.difference(self.previous.offset_end)?, self.number()?);
         let min = self.difference(self.previous.timestamp)?;
         self.previous.timestamp = self.difference(min)?;

@@ -122,9 +122,18 @@ impl Version {
         if header.first_epoch.is_none() {
             return Ok((Version::of(Edit::decode(bytes)?.0)?, crc));
         }
-        let body = Decoder::all(&bytes[EDIT_HEADER_BYTES..], |it| match header.snapshot == header.number {
-            true => Ok(Body::Snapshot(Box::new(snapshot::decode(it)?))),
-            false => it.list(Decoder::op).map(Body::Changes),
+        let body = Decoder::all(&bytes[EDIT_HEADER_BYTES..], |it| {
+            let body = match header.snapshot == header.number {
+                true => Body::Snapshot(Box::new(snapshot::decode(it)?)),
+                false => Body::Changes(it.list(Decoder::op)?),
+            };
+            // The checksum does not cover the format.
+            match it.has_spreads == (bytes[7] == SPREADS_FORMAT) {
+                true => Ok(body),
+                false => {
+                    Err(Malformed::Impossible { field: "remote manifest format", value: bytes[7].into() })
+                }
+            }
         })?;
         Ok((Version { header, body }, crc))
     }

@@ -1,7 +1,8 @@
 //! A write that the disk has put at the wrong place has a valid checksum.
 
 use thalweg::internal::segment::{ENTRY_BYTES, TRAILER_BYTES, Trailer};
-use thalweg::{FetchError, ReadFrom};
+use thalweg::internal::with_format_version;
+use thalweg::{Config, FetchError, ReadFrom};
 use thalweg_io::sim::SimDisk;
 use thalweg_tests::files::{groups, logs};
 use thalweg_tests::{Host, HostExt, Sim, block_on, small};
@@ -30,8 +31,21 @@ fn misplace_index<const FROM: usize>(disk: &SimDisk) {
 
 /// Reads promoted segments `after_ms` after a misplaced write. Returns the number of records.
 fn read_after(misplace: fn(&SimDisk), after_ms: u64) -> Result<usize, FetchError> {
+    read_in(small(), misplace, after_ms)
+}
+
+/// Before format version 4, misplaced entries leave the footer's checksum as it is.
+#[track_caller]
+fn check_index_is_reported(misplace: fn(&SimDisk), after_ms: u64) {
+    for (version, reason) in [(3, "run entries"), (4, "segment footer: checksum")] {
+        let error = read_in(with_format_version(small(), version), misplace, after_ms).unwrap_err();
+        assert!(error.to_string().contains(reason), "{error}");
+    }
+}
+
+fn read_in(config: Config, misplace: fn(&SimDisk), after_ms: u64) -> Result<usize, FetchError> {
     block_on(async {
-        let mut host = Sim::new(small(), 1);
+        let mut host = Sim::new(config, 1);
         host.maintenance.scrub_period_ms = SCRUB_PERIOD_MS;
         host.open().await;
         let p = host.create("p").await;
@@ -61,15 +75,12 @@ fn a_group_at_the_place_of_another_is_reported() {
 
 #[test]
 fn the_index_of_another_segment_is_reported() {
-    let error = read_after(misplace_index::<0>, 0).unwrap_err();
-    assert!(error.to_string().contains("run entries"), "{error}");
+    check_index_is_reported(misplace_index::<0>, 0);
 }
 
 #[test]
 fn the_rewrite_after_a_scrub_does_not_hide_a_misplaced_write() {
-    let read =
-        [misplace_group, misplace_index::<5>].map(|misplace| read_after(misplace, 3 * SCRUB_PERIOD_MS));
-    let [Err(group), Err(index)] = &read else { panic!("{read:?}") };
+    let group = read_after(misplace_group, 3 * SCRUB_PERIOD_MS).unwrap_err();
     assert!(group.to_string().contains("does not hold the expected batches"), "{group}");
-    assert!(index.to_string().contains("run entries"), "{index}");
+    check_index_is_reported(misplace_index::<5>, 3 * SCRUB_PERIOD_MS);
 }

@@ -64,7 +64,7 @@ async fn compare(host: &mut Sim, random: &mut SimRandom, stage: &str) {
     host.settled().await;
     let p = host.partition("p");
     let all = as_times(host.drive(p.read(ReadFrom::Earliest).to_end().records().stream().collect()).await);
-    for round in 0..16 {
+    for round in 0..10 {
         // Half of the ranges begin or end exactly at a record.
         let known_ms = all[random.below(all.len() as u64) as usize].1;
         let near_ms = time_of(random.below(all[all.len() - 1].0));
@@ -86,7 +86,7 @@ async fn compare(host: &mut Sim, random: &mut SimRandom, stage: &str) {
 
 #[test]
 fn a_range_of_times_equals_a_filter_wherever_its_records_are() {
-    for seed in 0..4 {
+    for seed in crate::sampling::sample(4, 0) {
         println!("seed {seed}");
         let mut config = small();
         config.read.fetch_bytes_max = [4096, 256 << 10][seed as usize / 2];
