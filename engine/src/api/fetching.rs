@@ -10,7 +10,7 @@ use crate::api::ticket::Ticket;
 use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel};
-use crate::mailbox::remote::{RemoteFrom, RemoteHints};
+use crate::mailbox::remote::RemoteHints;
 use crate::mailbox::slot::{Slot, block_on, is_blocking_with};
 use crate::record::{BatchView, TimeRange};
 use crate::segment::Attempts;
@@ -131,11 +131,6 @@ impl FetchKind {
             _ => Offset(u64::MAX),
         }
     }
-
-    fn hints(self) -> RemoteHints {
-        let end = RemoteFrom::Offset(self.until());
-        RemoteHints { is_probe: self == FetchKind::Probe, ..RemoteHints::ending_at(Some(end)) }
-    }
 }
 
 /// A fetch in flight: a future that needs no runtime, and can be waited for. Resolves once; dropping it
@@ -255,7 +250,7 @@ pub(super) fn send(
         check,
         continues: matches!(kind, FetchKind::Continuing | FetchKind::Window { .. }),
         searched_to: Offset(0),
-        remote: kind.hints(),
+        remote: RemoteHints { is_probe: kind == FetchKind::Probe, ..RemoteHints::default() },
         for_history,
         promise: None,
         attempts: Attempts::default(),

@@ -56,18 +56,10 @@ pub enum RemoteFrom {
 /// What only tiered storage needs to know of a fetch.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RemoteHints {
-    /// Where the read ends, so that nothing beyond is read ahead.
-    pub end: Option<RemoteFrom>,
     /// Above 0 if the store has records up to there that the view lacked. The view is then refreshed.
     pub stored_end: Offset,
     /// Whether it asks only where the partition starts, and what the store has of it.
     pub is_probe: bool,
-}
-
-impl RemoteHints {
-    pub(crate) fn ending_at(end: Option<RemoteFrom>) -> RemoteHints {
-        RemoteHints { end, ..RemoteHints::default() }
-    }
 }
 
 /// A fetch of records in tiered storage. Dropping it tells the reader that tiered storage has stopped.
@@ -95,15 +87,6 @@ impl RemoteFetch {
     #[must_use]
     pub fn from(&self) -> RemoteFrom {
         self.from
-    }
-
-    /// A place in the last batch that the reader needs, if it has an end.
-    #[must_use]
-    pub fn last(&self) -> Option<RemoteFrom> {
-        self.request.remote.end.map(|end| match end {
-            RemoteFrom::Offset(end) => RemoteFrom::Offset(end - 1),
-            time @ RemoteFrom::Timestamp(_) => time,
-        })
     }
 
     /// The times of the records that the reader wants. The response may leave out all others.

@@ -13,7 +13,7 @@ use crate::ids::{Offset, PartitionId};
 use crate::mailbox::Request;
 use crate::mailbox::ahead::{AHEAD_FETCH_BYTES, AHEAD_FETCHES_MAX, Ahead, Promise};
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom, ReadLevel, Unchecked};
-use crate::mailbox::remote::{RemoteFrom, RemoteHints};
+use crate::mailbox::remote::RemoteHints;
 use crate::mailbox::slot::Slot;
 use crate::record::BatchView;
 use crate::segment::Attempts;
@@ -154,7 +154,7 @@ impl Fetcher {
             check: self.careful || wanted.is_seeking || !matches!(from, ReadFrom::Offset(_)),
             continues: self.fetches > 1,
             searched_to: wanted.offsets.start,
-            remote: RemoteHints::ending_at((until.0 < u64::MAX).then_some(RemoteFrom::Offset(until))),
+            remote: RemoteHints::default(),
             for_history: false,
             promise: promise.clone(),
             attempts: Attempts::default(),

@@ -4,7 +4,6 @@ use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
 use thalweg::detail::FileNumber;
-use thalweg::internal::RemoteFrom;
 use thalweg::internal::record::TimeRange;
 use thalweg::{Offset, PartitionId};
 use tokio::time::Instant;
@@ -27,8 +26,8 @@ pub(super) struct Ahead {
     pub indexed: Offset,
     /// How many bytes the requests may be ahead of the reader.
     pub window: u64,
-    /// A place in the last batch that the reader needs.
-    pub last: Option<RemoteFrom>,
+    /// The reader needs no record from this offset on.
+    pub until: Offset,
     /// The times of the records that it needs.
     pub times: TimeRange,
 }

@@ -293,8 +293,8 @@ impl Reader {
             self.demand().remember(id, part.run.end_offset, ahead.unwrap_or_default());
             return Ok((Vec::new(), part.run.end_offset));
         };
-        if let Some(ahead) = ahead.as_mut().filter(|_| !ends_read(piece, fetch.last())) {
-            ahead.last = fetch.last();
+        if let Some(ahead) = ahead.as_mut().filter(|_| !ends_read(piece, fetch.until())) {
+            ahead.until = fetch.until();
             ahead.times = fetch.times();
             self.read_ahead(id, (&object, &part), &index, at + 1, ahead);
         }

@@ -4,10 +4,10 @@ use std::ops::Range;
 
 use futures_util::future::join_all;
 use thalweg::internal::RemoteFrom;
-use thalweg::internal::segment::{IndexEntry, Run};
+use thalweg::internal::segment::IndexEntry;
 use thalweg::{Offset, PartitionId};
 
-use super::{Reader, overlapping, reaches};
+use super::{Reader, overlapping};
 use crate::tier::manifest::catalog::{Object, Placed};
 use crate::tier::manifest::index::Located;
 use crate::tier::read::cache::{Index, Need};
@@ -25,16 +25,8 @@ const AHEAD_RUNS_MAX: usize = 16;
 const READ_AHEAD: Need<'static> = Need { is_wanted: &|| true, is_limited: true };
 
 /// Whether a reader needs nothing after this piece.
-pub(super) fn ends_read(piece: &[IndexEntry], last: Option<RemoteFrom>) -> bool {
-    piece.last().zip(last).is_some_and(|(entry, last)| reaches(entry, last))
-}
-
-/// Whether a reader needs nothing after this run.
-fn has_last(run: &Run, last: Option<RemoteFrom>) -> bool {
-    last.is_some_and(|last| match last {
-        RemoteFrom::Offset(offset) => run.end_offset > offset,
-        RemoteFrom::Timestamp(ms) => run.max_timestamp_ms >= ms,
-    })
+pub(super) fn ends_read(piece: &[IndexEntry], until: Offset) -> bool {
+    piece.last().is_some_and(|entry| entry.end_offset >= until)
 }
 
 impl Reader {
@@ -59,7 +51,6 @@ impl Reader {
         let bytes_in = |pieces: &[Vec<IndexEntry>]| pieces.iter().map(|it| bytes_of(it)).sum::<u64>();
         let (mut offsets, mut left) = (part.run.base_offset..part.run.end_offset, ahead.window);
         let mut unread = bytes_in(&index[..first])..bytes_in(index);
-        let mut is_last = has_last(&part.run, ahead.last);
         for _ in 0..=AHEAD_RUNS_MAX {
             // A piece that is far larger than the window would be evicted before its reader came back.
             if self.piece_bytes().min(unread.end) > 2 * ahead.window {
@@ -72,23 +63,19 @@ impl Reader {
                 self.0.runtime.spawn(self.clone().read_pieces(id, from, at..to, *ahead));
             }
             left -= to - unread.start;
-            let next = self.next_run(id, offsets.end, ahead).filter(|_| !is_last);
-            let Some(run) = next.map(|it| it.placed.run) else { return };
+            let Some(run) = self.next_run(id, offsets.end, ahead).map(|it| it.placed.run) else { return };
             if left == 0 {
                 return self.read_indexes_ahead(id, offsets.end, ahead);
             }
             offsets = offsets.end.max(run.base_offset)..run.end_offset;
             unread = 0..run.bytes;
-            is_last = has_last(&run, ahead.last);
         }
     }
 
     /// The first run from `from` on that the reader may need, unless finding it takes a request.
     fn next_run(&self, id: PartitionId, from: Offset, ahead: &Ahead) -> Option<Located> {
         let found = self.0.runs.locate_cached(id, from, ahead.times)?;
-        let is_past =
-            matches!(ahead.last, Some(RemoteFrom::Offset(last)) if last < found.placed.run.base_offset);
-        (!is_past).then_some(found)
+        (found.placed.run.base_offset.max(from) < ahead.until).then_some(found)
     }
 
     /// Requests the indexes of the long runs in a second window, so that their records take one round trip.
@@ -102,9 +89,6 @@ impl Reader {
                 let (reader, from) = (self.clone(), RemoteFrom::Offset(from));
                 self.0.runtime.spawn(async move { _ = reader.index_around(found, from, READ_AHEAD).await });
             }
-            if has_last(&found.placed.run, ahead.last) {
-                return;
-            }
             (from, bytes) = (found.placed.run.end_offset, bytes + found.placed.run.bytes);
         }
     }
@@ -116,7 +100,7 @@ impl Reader {
         self.demand().note(id, found.placed.file);
         let (part, index) = self.index_around(found, RemoteFrom::Offset(from), READ_AHEAD).await.ok()?;
         let (object, index) = (found.object, overlapping(index, ahead.times));
-        let last = index.iter().position(|piece| ends_read(piece, ahead.last));
+        let last = index.iter().position(|piece| ends_read(piece, ahead.until));
         let mut before = 0;
         let pieces = index[..last.map_or(index.len(), |at| at + 1)].iter().filter(|piece| {
             let start = before;
