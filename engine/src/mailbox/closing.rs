@@ -56,16 +56,13 @@ impl Closing {
     pub(super) fn admits(&self, request: &Request) -> bool {
         match self.phase() {
             Phase::Open => true,
-            Phase::Uploading => matches!(
-                request,
-                Request::Fetch(_)
-                    | Request::Query(_)
-                    | Request::Control(ControlRequest {
-                        control: Control::Trim { .. },
-                        trim: TrimKind::Local,
-                        ..
-                    })
-            ),
+            Phase::Uploading => match request {
+                Request::Fetch(_) | Request::Query(_) => true,
+                Request::Control(ControlRequest { control, trim, .. }) => {
+                    matches!(**control, Control::Trim { .. }) && *trim == TrimKind::Local
+                }
+                _ => false,
+            },
             Phase::Closed => false,
         }
     }
