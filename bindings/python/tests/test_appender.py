@@ -182,6 +182,28 @@ class Ends(Case):
             atexit.register(appender.append, "999")""")
         self.assertEqual(values(self.open().read()), numbers(1000))
 
+    def test_buffers_leave_the_program_its_half_of_the_memory_limit(self):
+        program = """if True:
+            import re, thalweg
+
+            def resident_mib():
+                return int(re.search(r"RssAnon:\\s*(\\d+)", open("/proc/self/status").read())[1]) >> 10
+
+            with thalweg.open("data", settings={"memory_limit_bytes": 256 << 20}) as log:
+                partitions = [log.partition(str(n), create=True) for n in range(101)]
+                before = resident_mib()
+                appenders = [partition.appender() for partition in partitions[:100]]
+                print(resident_mib() - before <= 32)
+                try:
+                    partitions[100].appender(32 << 20)
+                except thalweg.InvalidError as error:
+                    print("half of the memory limit" in str(error))
+                for appender in appenders:
+                    appender.close()
+                del appenders, appender
+                partitions[100].appender(16 << 20).close()"""
+        self.assertEqual(self.python(program), "True\nTrue\n")
+
     def test_a_forked_child_cannot_append_and_exits_cleanly(self):
         program = """if True:
             import os, sys, thalweg

@@ -315,7 +315,8 @@ class Package(Case):
         package = Path(thalweg.__file__).parent
         self.assertTrue((package / "py.typed").exists())
         nodes = ast.parse((package / "_native.pyi").read_text()).body
-        stubs = {it.name: [method.name for method in it.body] for it in nodes if isinstance(it, ast.ClassDef)}
+        bodies = {it.name: it.body for it in nodes if isinstance(it, ast.ClassDef)}
+        stubs = {name: [it.name for it in body if hasattr(it, "name")] for name, body in bodies.items()}
         native = {name: vars(it) for name, it in vars(thalweg._native).items() if isinstance(it, type)}
         stubs, native = (
             {(name, method) for name in classes for method in classes[name] if method[0] != "_"}
