@@ -162,6 +162,12 @@ typedef struct {
   const uint64_t *expected_offset;
 } ThalwegBatch;
 
+// The moment from which a flush covers appends. It is a plain value, which holds for all partitions of its
+// log until the log is closed. A zeroed mark is the opening.
+typedef struct {
+  uint64_t opaque;
+} ThalwegMark;
+
 // How far a backup has got. Once it is complete, the other fields add up to `total_bytes`.
 typedef struct {
   // 0 until it is known.
@@ -260,20 +266,29 @@ ThalwegStatus thalweg_append_atomic(const ThalwegLog *log,
                                     uint64_t *offsets);
 
 // Waits until the partition's earlier appends are durable, those of all queues included. `end` gets the
-// offset after them, and may be null. `THALWEG_STATUS_LOST` if one was refused, and its completion is still
-// in its queue or was freed with it.
+// offset after them, and may be null. `THALWEG_STATUS_LOST` if one since the opening was refused: while its
+// completion is in its queue, and for good if it was freed with it.
 ThalwegStatus thalweg_flush(const ThalwegPartition *partition, uint64_t *end);
 
-// Goes on after `THALWEG_STATUS_LOST`; first take the completions that are left. It counts only for this
-// thread and handle. It waits for the earlier appends. `end` gets the offset after those that were stored,
-// and may be null.
+// As `thalweg_flush`, but it fails only for refusals after `mark`.
+ThalwegStatus thalweg_flush_since(const ThalwegPartition *partition, ThalwegMark mark, uint64_t *end);
+
+// Takes a mark for the appends from now on. It does not wait, and accepts no loss.
+ThalwegStatus thalweg_mark(const ThalwegPartition *partition, ThalwegMark *mark);
+
+// Goes on after `THALWEG_STATUS_LOST`, so that appends and `thalweg_close` succeed again; first take the
+// completions that are left. It waits for the earlier appends. `end` gets the offset after those that were
+// stored, and `mark` a new mark for `thalweg_flush_since`. Both may be null.
+ThalwegStatus thalweg_resume_with_mark(const ThalwegPartition *partition, ThalwegMark *mark, uint64_t *end);
+
+// As `thalweg_resume_with_mark`, for a program that does not flush. `thalweg_flush` goes on failing.
 ThalwegStatus thalweg_resume(const ThalwegPartition *partition, uint64_t *end);
 
 // Opens the partition's only writer, and waits for earlier appends. Until it is closed or freed, other
 // appends and appenders get `THALWEG_STATUS_LOCKED`.
 //
-// `buffer_bytes` is from 4 KiB to 1 GiB, or 0 for 4 MiB. It is rounded up to a power of two, and a record
-// may take half of it.
+// `buffer_bytes` is from 4 KiB to 1 GiB, or 0 for 4 MiB, and less in a small log or under a memory limit. It
+// is rounded up to a power of two and resident from the start. A record may take half of it.
 ThalwegStatus thalweg_appender_open(const ThalwegPartition *partition,
                                     size_t buffer_bytes,
                                     ThalwegAppender **appender);
@@ -633,12 +648,19 @@ ThalwegStatus thalweg_read_backward(const ThalwegPartition *partition,
 
 // Makes a reader end before `offset`, or a backward reader end with it. Call it before the first
 // `thalweg_next`. A reader that follows the log waits for that offset, or with `THALWEG_LATEST` ends at the
-// partition's end. Named readers and those of `thalweg_last` refuse it.
+// partition's end. The readers of `thalweg_last` refuse it.
 ThalwegStatus thalweg_reader_until(ThalwegReader *reader, int64_t offset);
 
-// As `thalweg_reader_until`, for the offset of the first record with this timestamp or a later one. A
-// forward reader looks for that record from its start on.
+// As `thalweg_reader_until`, for a time. The reader then returns exactly the records that are earlier, and
+// never waits for more. If `thalweg_reader_seek_time` has set its start, it returns that range of times. A
+// backward reader returns exactly the records of this time or later. Named readers refuse it.
 ThalwegStatus thalweg_reader_until_time(ThalwegReader *reader, int64_t timestamp_ms);
+
+// Moves a forward reader to the offset `from`, and keeps its end. It goes on after an error.
+ThalwegStatus thalweg_reader_seek(ThalwegReader *reader, int64_t from);
+
+// As `thalweg_reader_seek`, to the first record with this timestamp or a later one.
+ThalwegStatus thalweg_reader_seek_time(ThalwegReader *reader, int64_t timestamp_ms);
 
 // As `thalweg_tail`, from any process and without opening the log. It takes no lock, and goes on whether a
 // writer runs, stops or restarts.
@@ -660,8 +682,9 @@ ThalwegStatus thalweg_attach(const char *directory, const char *name, int64_t fr
 // As `thalweg_reader_open`, at the position that the directory `positions` has for `name`. A new name starts
 // at `from`. One reader at a time has a name; another gets `THALWEG_STATUS_LOCKED`.
 //
-// It returns `THALWEG_STATUS_CONFLICT` if the log or the partition was replaced or restored, and
-// `THALWEG_STATUS_OUT_OF_RANGE` if records after the position were trimmed. See `thalweg_reader_reset`.
+// It returns `THALWEG_STATUS_CONFLICT` if the log or the partition was replaced, or has lost records before
+// the position, and `THALWEG_STATUS_OUT_OF_RANGE` if records or tombstones after it are gone. See
+// `thalweg_reader_reset`.
 //
 // # Safety
 // `directory`, `partition`, `positions` and `name` are C strings.
@@ -697,6 +720,10 @@ ThalwegStatus thalweg_reader_stored(ThalwegReader *reader, uint64_t *offset);
 // Gets the next record, whose pointers are valid until the reader's next call. It returns
 // `THALWEG_STATUS_AGAIN` after `timeout_ms`, unless that is negative, and `THALWEG_STATUS_END` at the end.
 ThalwegStatus thalweg_next(ThalwegReader *reader, int timeout_ms, ThalwegRecord *record);
+
+// As `thalweg_next`, but it returns `THALWEG_STATUS_AGAIN` exactly when the partition has no further record
+// yet. It waits for the disk and the store, but not for an append.
+ThalwegStatus thalweg_try_next(ThalwegReader *reader, ThalwegRecord *record);
 
 // Gets a descriptor that becomes readable when there may be records. Only poll it: then call `thalweg_next`
 // until that returns `THALWEG_STATUS_AGAIN`.
