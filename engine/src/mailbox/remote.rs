@@ -73,6 +73,7 @@ pub struct RemoteFetch {
     rate_min: Option<u64>,
     /// The name of a partition of a read-only log.
     viewed: Option<Arc<str>>,
+    is_end_hidden: bool,
     compacted: Compacted,
 }
 
@@ -164,8 +165,8 @@ impl RemoteFetch {
         let first = if let RemoteFrom::Offset(from) = self.from { first.min(from) } else { first };
         let records: u64 = batches.iter().map(|batch| u64::from(batch.header().record_count)).sum();
         let has_gaps = first.plus(records) < next && self.request.times.is_none();
-        let (log_start, end, compacted) = (self.start, self.end, self.compacted);
-        let found = Found { batches, next, log_start, end, compacted, ..Found::default() };
+        let RemoteFetch { start: log_start, end, is_end_hidden, compacted, .. } = self;
+        let found = Found { batches, next, log_start, end, is_end_hidden, compacted, ..Found::default() };
         if !has_gaps {
             return self.request.slot.fill(Ok(found));
         }
@@ -357,17 +358,17 @@ impl RemoteRange {
         if self.range.end < log_start { log_start } else { self.range.start.min(log_start) }
     }
 
-    /// Turns `request` into a remote fetch if it begins before `log_start`. Otherwise returns it.
+    /// Turns `request` into a remote fetch if it begins before the disk does. Otherwise returns it.
     #[allow(clippy::result_large_err, reason = "the request moves either way")]
     pub(crate) fn take(
         &self,
         request: FetchRequest,
         mailbox: &Arc<Mailbox>,
-        log_start: Offset,
-        (end, tombstones_end): (Offset, Offset),
+        on_disk: &Found,
         rate_min: Option<u64>,
         viewed: Option<Arc<str>>,
     ) -> Result<RemoteFetch, FetchRequest> {
+        let Found { log_start, end, is_end_hidden, compacted, .. } = *on_disk;
         let start = self.first(log_start);
         match request
             .in_tiered_range(start, log_start)
@@ -382,7 +383,9 @@ impl RemoteRange {
                 end,
                 rate_min,
                 viewed,
-                compacted: Compacted { tombstones_end, successors_end: Offset(0) },
+                is_end_hidden,
+                // Compaction on disk has not changed the records in the store.
+                compacted: Compacted { successors_end: Offset(0), ..compacted },
             }),
             None => Err(request),
         }

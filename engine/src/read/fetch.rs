@@ -91,7 +91,7 @@ fn hidden_end(state: &State, request: &FetchRequest) -> Option<FetchError> {
 }
 
 /// A response without records, with the partition's present state.
-fn response(state: &State, partition: &Partition, request: &FetchRequest) -> Found {
+pub(super) fn response(state: &State, partition: &Partition, request: &FetchRequest) -> Found {
     Found {
         log_start: partition.log_start,
         end: visible_end(partition, request),

@@ -3,7 +3,7 @@
 use crate::ids::Offset;
 use crate::mailbox::fetch::{FetchError, FetchRequest, Found, ReadFrom};
 use crate::mailbox::remote::RemoteRange;
-use crate::read::locate::visible_end;
+use crate::read::fetch::response;
 use crate::state::{Core, State};
 
 /// False if [`fetch_remote`] would certainly return the fetch unserved.
@@ -53,7 +53,7 @@ pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRe
     let (Some(kept), Some(partition)) = (kept, state.partitions.get(request.partition)) else {
         return Some(request);
     };
-    let (log_start, first) = (partition.log_start, kept.first(partition.log_start));
+    let first = kept.first(partition.log_start);
     if let ReadFrom::Offset(wanted) = request.from
         && wanted < first
     {
@@ -61,9 +61,9 @@ pub(crate) fn fetch_remote(core: &Core, request: FetchRequest) -> Option<FetchRe
         request.slot.fill(Err(error));
         return None;
     }
-    let ends = (visible_end(partition, &request), partition.tombstones_end);
+    let on_disk = response(&state, partition, &request);
     let viewed = core.is_read_only.then(|| partition.name.clone());
-    match kept.take(request, &core.mailbox, log_start, ends, core.scheduler.read_rate_min(), viewed) {
+    match kept.take(request, &core.mailbox, &on_disk, core.scheduler.read_rate_min(), viewed) {
         Ok(fetch) => {
             let by = kept.by.clone();
             drop(state);

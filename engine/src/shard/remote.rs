@@ -94,6 +94,7 @@ pub(crate) fn pass_answer(
             state.remote_ranges.get(&id).filter(|_| !core.is_read_only).map_or(end, |it| it.range.end);
         Found {
             end,
+            is_end_hidden: found.is_end_hidden || state.view_shortfall(id).is_some(),
             compacted: Compacted {
                 tombstones_end: partition.tombstones_end.max(found.compacted.tombstones_end),
                 successors_end,

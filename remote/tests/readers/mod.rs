@@ -141,6 +141,9 @@ fn ends_at_an_offset(kind: Kind) {
     site.p.append_blocking(Vec::from_iter(ticks(0..6))).unwrap();
     site.publish();
     assert_eq!(site.open(at(1)).until(at(4)).record_offsets(), Ok(vec![1, 2, 3]));
+    let mut reader = site.open(EARLIEST).until(at(2));
+    assert_eq!(take(&mut *reader, 2), Ok(vec![0, 1]));
+    assert_eq!(reader.until(at(4)).record_offsets(), Ok(vec![2, 3]));
     let mut reader = site.open(at(5)).until(at(7));
     assert_eq!(take(&mut *reader, 1), Ok(vec![5]));
     site.append(ticks(6..9));

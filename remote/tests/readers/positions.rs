@@ -4,7 +4,9 @@ use std::assert_matches;
 use std::path::Path;
 
 use thalweg::prefix::{Event, PrefixError, PrefixReader};
-use thalweg::{Config, Engine, FetchError, NamedReader, Offset, PositionError, ReadFrom, Record};
+use thalweg::{
+    Config, Engine, FetchError, NamedReader, Offset, PartitionConfig, PositionError, ReadFrom, Record,
+};
 use thalweg_remote::subscriptions::LogError;
 
 use super::site::{Kind, Site};
@@ -113,4 +115,36 @@ fn a_reopened_replica_is_read_whole_or_fails() {
     assert_eq!(p.read(EARLIEST).to_end().count(), 0);
     replica.set_high_watermark(Offset(100)).wait();
     assert_eq!(follower.next().unwrap().unwrap().records().count(), 100);
+}
+
+#[test]
+fn a_named_reader_stores_what_it_has_read_from_the_shared_tail_of_a_deleted_partition() {
+    let site = Site::new(Kind::SharedTail, false);
+    let mut reader =
+        NamedReader::open(site.path("data"), "p", site.path("positions"), "a", EARLIEST).unwrap();
+    assert!(reader.try_next().unwrap().is_none());
+    site.p.append_blocking("last").unwrap();
+    let end = reader.next().unwrap().unwrap().end_offset();
+    site.engine.delete("p").unwrap();
+    assert!(reader.next().unwrap().is_err());
+    reader.store(end).unwrap();
+}
+
+#[test]
+fn a_reopened_replica_does_not_end_with_its_stored_records() {
+    let root = tempfile::tempdir().unwrap();
+    let store = root.path().join("store");
+    let open =
+        || thalweg_remote::open(Config::small(root.path().join("data")), store.to_str().unwrap()).unwrap();
+    let engine = open();
+    let p = engine.create("p", PartitionConfig::default().with_tiered(true)).unwrap();
+    p.append_blocking("stored").unwrap();
+    thalweg_remote::upload(&engine).unwrap();
+    p.trim_local(Offset(1)).wait().unwrap();
+    p.to_replica().wait().unwrap();
+    p.append_blocking("only its owner knows whether this is committed").unwrap();
+    engine.close().unwrap();
+    let engine = open();
+    let read = Vec::from_iter(engine.partition("p").unwrap().read(EARLIEST).to_end());
+    assert_matches!(read[..], [Ok(_), Err(FetchError::Replica(_))]);
 }

@@ -145,7 +145,7 @@ impl Site {
         Site { kind, p, view, archive: Default::default(), names: AtomicU32::new(0), engine, folder }
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.folder.path().join(name)
     }
 

@@ -79,13 +79,14 @@ pub(super) fn follow_uploads(
 ) -> anyhow::Result<()> {
     let (name, stored) = (&partition.name, archive.partition(&partition.name)?);
     require_same(partition, &stored.info().wait()?)?;
-    let mut reader = stored.read(ReadFrom::Offset(next)).skip_trimmed();
+    let reader = stored.read(ReadFrom::Offset(next));
+    let mut reader = if trimmed.skip_trimmed { reader.skip_trimmed() } else { reader };
     let mut decoder = Decoder::new(partition, Start::Offset(next), Offset(u64::MAX));
     while !printer.is_done() {
         let skipped = reader.skipped();
         let Some(batch) = reader.next() else { break };
         trimmed.check(format_args!("{name:?}"), reader.skipped() - skipped)?;
-        let batch = batch.with_context(|| format!("cannot read {name:?}"))?;
+        let batch = batch.with_context(|| format!("cannot read {name:?}")).map_err(trimmed::explain)?;
         _ = decoder.visit(&batch, &mut |record| printer.record(record))?;
         printer.flush()?;
     }

@@ -203,6 +203,10 @@ impl Scan {
         let (start, until) = (self.position, self.until_offset());
         assert!(start < until, "a reader at its end takes no batch");
         self.position = batch.end_offset().min(until);
+        if batch.end_offset() > until {
+            // The program may set a later end, and then needs the rest of this batch.
+            self.fetcher.restart(ReadFrom::Offset(until));
+        }
         let batch = Some(batch).filter(|batch| batch.base_offset() < until)?;
         let batch = batch.ending_before(until).for_reader(start, std::mem::take(&mut self.is_placed_by_log));
         match self.times() {

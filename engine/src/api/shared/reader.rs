@@ -57,6 +57,9 @@ pub struct Shared {
     /// Whether the view lacks records that the reader cannot get from the ring.
     needs_refresh: bool,
     tail: Option<RingTail>,
+    /// What [`history_point`](Self::history_point) was when the reader left the ring, which the view may not
+    /// have reached.
+    left_ring_at: Option<(HistoryPoint, Offset)>,
 }
 
 impl Reader<Shared> {
@@ -83,7 +86,15 @@ impl Reader<Shared> {
         let info = attachment.found.info.clone();
         let mut scan = Scan::new(info.id, attachment.found.partition.link.clone(), ReadLevel::Flushed);
         let (durable_end, level) = (info.flushed, ReadLevel::Flushed);
-        let mut shared = Shared { attachment, info, durable_end, level, needs_refresh: false, tail: None };
+        let mut shared = Shared {
+            attachment,
+            info,
+            durable_end,
+            level,
+            needs_refresh: false,
+            tail: None,
+            left_ring_at: None,
+        };
         shared.fix_goal(&mut scan);
         shared.seek_in_view(&mut scan, from)?;
         Ok(Reader::of(scan, shared))
@@ -196,12 +207,22 @@ impl Shared {
     /// A point in the log's history at which it had all records that were read, up to `position`, and the
     /// offset up to which that point holds.
     pub(super) fn history_point(&self, position: Offset) -> Result<(HistoryPoint, Offset), AttachError> {
-        let (attachment, end) = (&self.attachment, self.attachment.end());
-        match &self.tail {
-            // The reader has refreshed the view since the ring's writer opened the log.
-            Some(tail) => Ok((attachment.found.history.point_at(tail.group()), position)),
-            None => Ok((attachment.view.history_point(self.info.id, end)?, end)),
+        let end = self.attachment.end().max(position);
+        match self.ring_point(position).or(self.left_ring_at.filter(|(_, end)| position <= *end)) {
+            Some(known) => Ok(known),
+            None => Ok((self.attachment.view.history_point(self.info.id, end)?, end)),
         }
+    }
+
+    fn ring_point(&self, position: Offset) -> Option<(HistoryPoint, Offset)> {
+        // The reader has refreshed the view since the ring's writer opened the log.
+        Some((self.attachment.found.history.point_at(self.tail.as_ref()?.group()), position))
+    }
+
+    fn leave_ring(&mut self, position: Offset) {
+        self.left_ring_at = self.ring_point(position).or(self.left_ring_at);
+        self.tail = None;
+        self.needs_refresh = true;
     }
 
     /// Makes sure that a reader that waits is polled again within the slow poll's interval.
@@ -226,7 +247,7 @@ impl Shared {
         let mut has_polled = false;
         // A forked child needs a view of its own.
         if self.attachment.view.running.is_inherited() {
-            self.tail = None;
+            self.leave_ring(scan.position());
             self.update(scan)?;
         }
         while !scan.is_at_end() {
@@ -241,7 +262,7 @@ impl Shared {
                         return Ok(Some(batch));
                     }
                     Ok(None) => break,
-                    Err(NeedsFiles) => (self.tail, self.needs_refresh) = (None, true),
+                    Err(NeedsFiles) => self.leave_ring(scan.position()),
                 }
             } else if let Some(batch) = scan.take_fetched() {
                 return Ok(Some(batch));
