@@ -55,8 +55,9 @@ def _close_timeout(seconds: float | None) -> float | None:
 
 
 def _exit_timeout(exception: tuple[object, ...]) -> float | None:
-    """After Ctrl-C, the user waits for the program to end."""
-    return _native.EXIT_SECONDS if any(isinstance(it, KeyboardInterrupt) for it in exception) else None
+    """After Ctrl-C, `sys.exit` or a cancellation, somebody waits for the program to end."""
+    is_exit = any(isinstance(it, BaseException) and not isinstance(it, Exception) for it in exception)
+    return _native.EXIT_SECONDS if is_exit else None
 
 
 def _opening(

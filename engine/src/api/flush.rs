@@ -77,7 +77,7 @@ impl Partition {
     pub fn flush_since(&self, mark: Mark) -> Lookup<Offset> {
         let this = self.clone();
         Lookup::new(self.clone(), async move {
-            let end = this.earlier_appends().await?;
+            let end = this.settled_end().await?;
             this.link.mailbox.losses().check_flush(&this.id, mark)?;
             Ok(end)
         })
@@ -98,11 +98,18 @@ impl Partition {
     /// [`FetchError`], if the partition was deleted or its shard has ended.
     pub fn resume(&self) -> Lookup<Resumed> {
         let this = self.clone();
-        Lookup::new(self.clone(), async move { Ok(this.resume_at(this.earlier_appends().await?)) })
+        Lookup::new(self.clone(), async move { Ok(this.resume_at(this.settled_end().await?)) })
     }
 
     fn resume_at(&self, end: Offset) -> Resumed {
         Resumed { end, mark: self.link.mailbox.losses().resume(&self.id) }
+    }
+
+    /// As [`earlier_appends`](Self::earlier_appends), unless the log has begun to close. It then still serves
+    /// reads for its uploads, but no longer records the appends that it refuses.
+    async fn settled_end(&self) -> Result<Offset, FetchError> {
+        self.link.mailbox.refusal().map_or(Ok(()), Err)?;
+        self.earlier_appends().await
     }
 
     /// Waits until each earlier append is durable or refused. Returns the offset after them.
@@ -136,7 +143,7 @@ impl Log {
         Lookup(Box::pin(async move {
             let mut ends = Vec::new();
             for partition in &partitions {
-                ends.push(partition.earlier_appends().await.map_err(|error| partition.named(error))?);
+                ends.push(partition.settled_end().await.map_err(|error| partition.named(error))?);
             }
             let _between_atomics = log.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
             Ok(partitions.iter().zip(ends).map(|(partition, end)| partition.resume_at(end)).collect())

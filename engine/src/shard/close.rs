@@ -53,7 +53,12 @@ impl Shard {
     }
 
     fn check_deadline(&mut self) {
-        let time = self.core.mailbox.closing.timeout().unwrap_or(CLOSE_WORK_TIME);
+        let closing = &self.core.mailbox.closing;
+        // Without a timeout, a long upload must leave retention the time to remove what was uploaded.
+        let Some(time) = closing.timeout().or((closing.phase() == Phase::Closed).then_some(CLOSE_WORK_TIME))
+        else {
+            return;
+        };
         let now = self.core.reactor.now();
         let from_now = now.plus_us(time.as_micros() as u64);
         let deadline = self.catch_up.deadline.map_or(from_now, |known| known.min(from_now));

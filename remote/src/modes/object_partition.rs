@@ -157,6 +157,10 @@ impl ObjectPartition {
         if self.runtime.origin.is_inherited() {
             return Pending::forked();
         }
+        // A closing log no longer records the appends that it refuses.
+        if *thalweg_io::mutex::unpoisoned(self.is_closing.read()) {
+            return Pending::refused(WalError::Closed.into());
+        }
         let (wal, earlier) = (self.components.wal.clone(), self.outcomes.earlier_appends());
         self.run(async move {
             wal.flush().await?;

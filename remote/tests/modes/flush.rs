@@ -32,6 +32,24 @@ fn look_up(log: &ObjectLog) -> Vec<ObjectPartition> {
     PARTITIONS.map(open).into()
 }
 
+#[test]
+fn a_flush_that_races_with_the_close_confirms_only_stored_records() {
+    let store = Arc::new(Memory::default());
+    let open = || ObjectLog::open(store.clone(), ObjectLogConfig::default()).unwrap();
+    let log = open();
+    let partition =
+        |log: &ObjectLog| log.partition("a", PartitionOptions::new(StorageMode::Diskless)).wait().unwrap();
+    let a = partition(&log);
+    let confirmed = std::thread::scope(|scope| {
+        let appends = std::iter::repeat_with(|| drop(a.append("racing")));
+        let worker = scope.spawn(|| appends.take_while(|()| a.flush().wait().is_ok()).count() as u64);
+        a.read(ReadFrom::Earliest).next().unwrap().unwrap();
+        log.close().unwrap();
+        worker.join().unwrap()
+    });
+    assert!(partition(&open()).offsets().wait().unwrap().end >= Offset(confirmed));
+}
+
 struct World {
     random: SimRandom,
     partitions: Vec<ObjectPartition>,

@@ -9,7 +9,24 @@ use thalweg_io::DirLock;
 use thalweg_io::sim::{Effect, FaultRule, OpKind, SimDisk, SimOptions};
 
 use crate::api::owned::OwnedShard;
-use crate::{AppendError, PartitionConfig};
+use crate::internal::{OwnedTier, own_tier};
+use crate::{AppendError, Config, Engine, FetchError, Partition, PartitionConfig};
+
+#[test]
+fn a_flush_during_the_last_upload_does_not_confirm_a_refused_append() {
+    struct Flushing(Partition);
+    impl OwnedTier for Flushing {
+        fn close(self: Box<Self>) -> Result<(), std::sync::Arc<str>> {
+            drop(self.0.append("refused"));
+            assert_eq!(self.0.flush().wait().unwrap_err().source, FetchError::Ended(AppendError::Closed));
+            Err("the test has run".into())
+        }
+    }
+    let mut engine = Engine::open_in_memory(Config::small("unused")).unwrap();
+    let p = engine.create("p", PartitionConfig::default()).unwrap();
+    own_tier(&mut engine, Box::new(Flushing(p)));
+    assert_eq!(engine.close(), Err(AppendError::NotUploaded("the test has run".into())));
+}
 
 #[test]
 fn a_stopped_shard_keeps_the_lock_until_its_last_write_has_ended() {
