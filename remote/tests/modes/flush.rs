@@ -39,10 +39,10 @@ fn a_flush_that_races_with_the_close_confirms_only_stored_records() {
     let log = open();
     let partition =
         |log: &ObjectLog| log.partition("a", PartitionOptions::new(StorageMode::Diskless)).wait().unwrap();
-    let a = partition(&log);
+    let a = &partition(&log);
     let confirmed = std::thread::scope(|scope| {
         let appends = std::iter::repeat_with(|| drop(a.append("racing")));
-        let worker = scope.spawn(|| appends.take_while(|()| a.flush().wait().is_ok()).count() as u64);
+        let worker = scope.spawn(move || appends.take_while(|()| a.flush().wait().is_ok()).count() as u64);
         a.read(ReadFrom::Earliest).next().unwrap().unwrap();
         log.close().unwrap();
         worker.join().unwrap()

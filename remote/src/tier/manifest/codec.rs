@@ -178,8 +178,8 @@ impl Encoder {
 
 pub(super) struct Decoder<'a> {
     fields: Fields<'a>,
-    /// Whether a run has had a spread so far.
-    pub has_spreads: bool,
+    /// As that of an [`Encoder`], for what has been decoded so far.
+    pub needs_format_3: bool,
     previous: Previous,
 }
 
@@ -198,7 +198,7 @@ impl<'a> Decoder<'a> {
         decode: impl FnOnce(&mut Self) -> Result<T, Malformed>,
     ) -> Result<T, Malformed> {
         let mut decoder =
-            Decoder { fields: Fields::new(bytes), has_spreads: false, previous: Previous::default() };
+            Decoder { fields: Fields::new(bytes), needs_format_3: false, previous: Previous::default() };
         let decoded = decode(&mut decoder)?;
         match decoder.fields.remaining() {
             0 => Ok(decoded),
@@ -252,7 +252,9 @@ impl<'a> Decoder<'a> {
     }
 
     pub(super) fn partition(&mut self) -> Result<TieredPartition, Malformed> {
-        edit::read_partition(&mut self.fields)
+        let meta = edit::read_partition(&mut self.fields)?;
+        self.needs_format_3 |= meta.tombstones_end > Offset(0);
+        Ok(meta)
     }
 
     pub(super) fn run(&mut self) -> Result<Run, Malformed> {
@@ -262,7 +264,7 @@ impl<'a> Decoder<'a> {
         let entry_count = packed as u32;
         let spread = u16::try_from(packed >> 32);
         let spread = spread.map_err(|_| Malformed::Impossible { field: "run spread", value: packed })?;
-        self.has_spreads |= Spread(spread).is_known();
+        self.needs_format_3 |= Spread(spread).is_known();
         let (base, offsets) = (self.difference(self.previous.offset_end)?, self.number()?);
         let min = self.difference(self.previous.timestamp)?;
         self.previous.timestamp = self.difference(min)?;

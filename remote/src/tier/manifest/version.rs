@@ -128,7 +128,7 @@ impl Version {
                 false => Body::Changes(it.list(Decoder::op)?),
             };
             // The checksum does not cover the format.
-            match it.has_spreads == (bytes[7] == SPREADS_FORMAT) {
+            match it.needs_format_3 == (bytes[7] == SPREADS_FORMAT) {
                 true => Ok(body),
                 false => {
                     Err(Malformed::Impossible { field: "remote manifest format", value: bytes[7].into() })

@@ -1,5 +1,6 @@
 //! The bytes of formats 2 and 3.
 
+use thalweg::Offset;
 use thalweg::detail::FileNumber;
 use thalweg::internal::record::Spread;
 
