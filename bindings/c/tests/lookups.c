@@ -64,7 +64,7 @@ static void lookups(ThalwegPartition *events) {
 
     ThalwegReader *reader;
     IS(thalweg_last(events, 3, &reader), OK);
-    FAILS(thalweg_reader_until(reader, END), INVALID, "cannot be set");
+    FAILS(thalweg_reader_until(reader, END), INVALID, "takes no end");
     IS(drain(reader, END - 3, END - 1), END);
     IS(thalweg_last(events, SIZE_MAX, &reader), OK);
     IS(drain(reader, START, END - 1), END);
