@@ -12,6 +12,7 @@ import random
 import signal
 import time
 import tracemalloc
+from datetime import datetime, timezone
 
 import duckdb
 import pandas
@@ -70,6 +71,14 @@ class Arrow(Case):
             ]:
                 self.assertTrue(records_of(consume(source)) == expected, (name, source))
         self.assertEqual(pyarrow.record_batch(batch).schema, pyarrow.schema(events))
+
+    def test_a_scan_of_a_range_of_times_has_exactly_its_records(self) -> None:
+        events = self.open()
+        first_s, end_s = 500_000_000, 900_000_000
+        wanted = [it for it in fill(events) if first_s * 1000 <= it.timestamp_ms < end_s * 1000]
+        start, end = (datetime.fromtimestamp(it, timezone.utc) for it in (first_s, end_s))
+        self.assertTrue(records_of(events.read(start, until=end)) == wanted)
+        self.assertTrue(records_of(events.read(end, until=start, reverse=True)) == wanted[::-1])
 
     def test_a_long_stream_gives_aligned_buffers_that_outlive_it(self):
         events = self.open()
