@@ -113,8 +113,8 @@ def numeric_range(rig: Cluster, key: str, largest: int, values: dict[str, str]) 
     def number(*patterns: str) -> int:
         return next((int(found[1]) for pattern in patterns if (found := re.search(pattern, rules))), 0)
 
-    if only := number(r"must be (\d+), the only"):
-        return str(only)
+    if levels := re.search(r"must be (\d+) or (\d+), the levels", rules):
+        return f"{levels[1]} to {levels[2]}"
     step = number(r"multiple of (\d+)") or 1
     least = number(r"(\d+) (?:to|and) \d", r"at least (\d+)", r"(\d+) or more") or step * bool(at_zero)
     below = number(r"less than (\d+)")
