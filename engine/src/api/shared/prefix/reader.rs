@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rustc_hash::FxHashMap;
 use thalweg_io::fork::ProcessLocal;
-use thalweg_io::monotonic;
+use thalweg_io::{Nanos, monotonic};
 
 use super::cursor::{Cursor, is_deletion};
 use super::error::PrefixError;
@@ -21,6 +21,7 @@ use crate::api::partition::Partition;
 use crate::api::shared::attachment::new_watch_key;
 use crate::api::shared::changes::{ChangeFeed, Summary};
 use crate::api::shared::checkpoint::Checkpoint;
+use crate::api::shared::pace::POLL_US_MAX;
 use crate::api::shared::{AttachError, LogView, PositionError};
 use crate::ids::PartitionId;
 use crate::mailbox::append::AppendError;
@@ -100,6 +101,8 @@ pub struct PrefixReader {
     unstored: Updates,
     to_end: bool,
     has_failed: bool,
+    /// When the view follows the writer again, even if the reader has records to read.
+    follow_at: Nanos,
     /// Its key at the view's watcher, which wakes it for the next sync.
     key: u64,
     view: LogView,
@@ -190,6 +193,7 @@ impl PrefixReader {
             unstored: Updates::new(),
             to_end: false,
             has_failed: false,
+            follow_at: Nanos(0),
             key: new_watch_key(),
             view,
         };
@@ -366,7 +370,8 @@ impl PrefixReader {
                 polled.map(|fetched| results.push((partition.clone(), fetched))).is_pending()
             });
             // After the fetches, so that no summary is older than what was fetched.
-            self.take_changes(context.waker());
+            let has_results = !results.is_empty();
+            self.take_changes(context.waker(), has_results);
             for (source, fetched) in results {
                 let Some(cursor) = self.cursors.get_mut(&source.id) else { continue };
                 let view = self.journal.is_some().then_some(&self.view);
@@ -378,14 +383,23 @@ impl PrefixReader {
                 cursor.is_queued = false;
                 self.enqueue(source.id);
             }
-            has_started = self.start_fetches();
+            has_started = self.start_fetches() || has_results;
         }
         Ok(())
     }
 
-    fn take_changes(&mut self, waker: &Waker) {
-        if !self.to_end && self.feed.wait(waker) {
-            self.view.running.wake();
+    /// While the reader has records to read, it seldom lets the view follow the writer. The view would run
+    /// ahead and evict them from its cache, so that they were read from the disk twice.
+    fn take_changes(&mut self, waker: &Waker, has_results: bool) {
+        // A fetch from the store may take long, and must not hold up the other partitions.
+        let is_on_disk = |cursor: &Cursor| cursor.next >= cursor.summary.local_start;
+        let mut fetching = self.fetches.iter().filter_map(|(partition, _)| self.cursors.get(&partition.id));
+        let is_busy = has_results || fetching.any(is_on_disk);
+        if !self.to_end && (!is_busy || monotonic() >= self.follow_at) {
+            self.follow_at = monotonic().plus_us(POLL_US_MAX);
+            if self.feed.wait(waker) {
+                self.view.running.wake();
+            }
         }
         let changes = self.feed.take();
         self.apply(changes.partitions);
