@@ -43,51 +43,85 @@ pub use crate::record::{
 };
 
 pub mod auto {
-    pub use crate::config::auto::*;
+    pub use crate::config::auto::{Auto, BOOLEAN, NUMBER, WORD, deserialize, serialize};
 }
 
 pub mod inspect {
-    pub use crate::inspect::*;
+    pub use crate::inspect::{
+        Damage, Dumped, DumpedChange, DumpedControl, DumpedPiece, DumpedReplica, DumpedSettings,
+        InspectError, Lost, RepairReport, Repaired, VerifyReport, dump, dump_pieces, repair, repair_on,
+        repaired_ms, verify, verify_on,
+    };
 }
 
 pub mod manifest {
-    pub use crate::manifest::*;
+    pub use crate::manifest::{
+        Change, EDIT_HEADER_BYTES, Edit, History, HistoryPoint, Manifest, Opening, SegmentKind, SegmentMeta,
+        decode_edit, encode_edit,
+    };
 }
 
 pub mod memory {
-    pub use crate::config::memory::*;
+    pub use crate::config::memory::{Fit, MIB, Memory, engine_bytes, resolved, shard_count, total};
 }
 
 #[cfg(feature = "planted")]
 pub mod planted {
-    pub use crate::planted::*;
+    pub use crate::planted::{Planted, plant, simulate_callers};
 }
 
 pub mod probe {
-    pub use crate::probe::*;
+    pub use crate::probe::{
+        Blocks, Budget, Doubt, Load, Measurement, Mixed, PROBE_NAME, ProbeError, ProbeReport, READ_BYTES,
+        Sample, Sampler, Setup,
+    };
+
+    pub mod stats {
+        pub use crate::probe::stats::{Estimate, TRIALS_MIN, median};
+    }
 }
 
 pub mod record {
-    pub use crate::record::*;
+    pub use crate::record::{
+        AgeRule, BATCH_HEADER_BYTES, BatchHeader, BatchKind, Header, MarkerEffect, Oldest, Record,
+        RecordRefs, RunTimes, Spread, TimeRange, check_batch, cut_before, encoded_len_max, is_ahead,
+        write_record,
+    };
 }
 
 pub mod segment {
-    pub use crate::segment::*;
+    pub use crate::segment::{
+        ENTRY_BYTES, Footer, IndexEntry, RUN_BYTES, ReadError, Run, SegmentIdentity, SegmentImage,
+        TRAILER_BYTES, Trailer, decode_footer, encode_footer, read_entry,
+    };
 }
 
 #[cfg(feature = "stages")]
 pub mod stages {
-    pub use crate::stages::*;
+    pub use crate::stages::{GroupParts, Indexed, Letter, Letterbox, Tail, open_simulated};
 }
 
 pub mod superblock {
-    pub use crate::superblock::*;
+    pub use crate::superblock::{SUPERBLOCK_NAME, Superblock};
 }
 
 pub mod wal {
-    pub use crate::wal::*;
+    pub mod control {
+        pub use crate::wal::control::{Control, push_settings, read_name, read_settings};
+    }
+
+    pub mod file_header {
+        pub use crate::wal::file_header::{FILE_HEADER_BYTES, FileHeader};
+    }
+
+    pub mod group {
+        pub use crate::wal::group::{BatchDigest, GROUP_HEADER_BYTES, GroupHeader, check_batches};
+    }
 }
 
 pub mod wire {
-    pub use crate::wire::*;
+    pub use crate::wire::{
+        Fields, Malformed, NEWEST_VERSION, REPLICA_VERSION, check_crc, push_prefixed, push_uvarint,
+        uvarint_len, zigzag,
+    };
 }

@@ -96,7 +96,7 @@ impl Superblock {
 ///
 /// # Errors
 /// An I/O error, of kind `InvalidData` if the superblock is corrupt.
-pub async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<Superblock>> {
+pub(crate) async fn read<B: Backend>(reactor: &Reactor<B>) -> io::Result<Option<Superblock>> {
     Ok(read_with_version(&reactor.erased()).await?.map(|(superblock, _)| superblock))
 }
 

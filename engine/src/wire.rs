@@ -6,7 +6,7 @@
 /// The format version of a directory that has, or once had, a [`Replica`](crate::Replica).
 pub const REPLICA_VERSION: u8 = 2;
 /// The format version from which each shard has a [`History`](crate::manifest::History).
-pub const HISTORY_VERSION: u8 = 3;
+pub(crate) const HISTORY_VERSION: u8 = 3;
 /// The format version of this release. `docs/internals/format.md` lists what it adds.
 pub const NEWEST_VERSION: u8 = 4;
 
@@ -218,13 +218,13 @@ pub fn zigzag(value: i64) -> u64 {
 /// The bytes an optional field takes, its length included.
 #[inline]
 #[must_use]
-pub fn optional_len(bytes: Option<&[u8]>) -> usize {
+pub(crate) fn optional_len(bytes: Option<&[u8]>) -> usize {
     bytes.map_or(1, |bytes| uvarint_len(bytes.len() as u64 + 1) + bytes.len())
 }
 
 /// Writes fields into a slice that is known to be large enough.
 #[derive(Debug)]
-pub struct Writer<'a> {
+pub(crate) struct Writer<'a> {
     out: &'a mut [u8],
     at: usize,
 }
@@ -232,13 +232,13 @@ pub struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// Starts at the front of `out`.
     #[inline]
-    pub fn new(out: &'a mut [u8]) -> Writer<'a> {
+    pub(crate) fn new(out: &'a mut [u8]) -> Writer<'a> {
         Writer { out, at: 0 }
     }
 
     /// Bytes written so far.
     #[must_use]
-    pub fn position(&self) -> usize {
+    pub(crate) fn position(&self) -> usize {
         self.at
     }
 
@@ -247,14 +247,14 @@ impl<'a> Writer<'a> {
     /// # Panics
     /// If `out` is too small: callers size it with the `_len` functions first.
     #[inline]
-    pub fn put(&mut self, bytes: &[u8]) {
+    pub(crate) fn put(&mut self, bytes: &[u8]) {
         self.out[self.at..self.at + bytes.len()].copy_from_slice(bytes);
         self.at += bytes.len();
     }
 
     /// Writes an unsigned varint.
     #[inline]
-    pub fn uvarint(&mut self, mut value: u64) {
+    pub(crate) fn uvarint(&mut self, mut value: u64) {
         while value >= 0x80 {
             self.out[self.at] = value as u8 | 0x80;
             self.at += 1;
@@ -266,7 +266,7 @@ impl<'a> Writer<'a> {
 
     /// Writes the length plus one and then the bytes, or 0 for `None`.
     #[inline]
-    pub fn optional(&mut self, bytes: Option<&[u8]>) {
+    pub(crate) fn optional(&mut self, bytes: Option<&[u8]>) {
         match bytes {
             None => self.uvarint(0),
             Some(bytes) => {

@@ -86,19 +86,15 @@ pub fn dump(
     records: bool,
     visit: &mut dyn FnMut(&Path, &Dumped),
 ) -> Result<(), InspectError> {
-    dump_pieces(data_dir, None, records, &mut common_only(visit))
-}
-
-/// Skips the pieces that format version 2 adds, which [`Dumped`] cannot represent.
-fn common_only(visit: &mut dyn FnMut(&Path, &Dumped)) -> impl FnMut(&Path, &DumpedPiece) {
-    move |path, piece| {
+    dump_pieces(data_dir, None, records, &mut |path, piece| {
         if let DumpedPiece::Common(piece) = piece {
             visit(path, piece);
         }
-    }
+    })
 }
 
-/// As [`dump`], or as [`dump_file`] if `file` is given, and also with the pieces of format version 2.
+/// As [`dump`], also with the pieces of format version 2. It dumps only `file`, relative to `data_dir`, if
+/// that is given.
 ///
 /// # Errors
 /// As [`dump`].
@@ -125,19 +121,6 @@ pub fn dump_pieces(
         }
         Ok(())
     })
-}
-
-/// Dumps one file of the data directory at `data_dir`; `path` is relative to it.
-///
-/// # Errors
-/// As [`dump`].
-pub fn dump_file(
-    data_dir: &Path,
-    path: &Path,
-    records: bool,
-    visit: &mut dyn FnMut(&Path, &Dumped),
-) -> Result<(), InspectError> {
-    dump_pieces(data_dir, Some(path), records, &mut common_only(visit))
 }
 
 async fn list(reactor: &Reactor, dir: &Path) -> Result<Vec<thalweg_io::Entry>, InspectError> {

@@ -34,7 +34,7 @@ use crate::superblock::{self, SUPERBLOCK_NAME, Superblock};
 use crate::wal::scan::{Scan, WalFiles, scan};
 
 pub use changes::{DumpedChange, DumpedControl, DumpedSettings};
-pub use dump::{Dumped, dump, dump_file, dump_pieces};
+pub use dump::{Dumped, dump, dump_pieces};
 pub use piece::{DumpedPiece, DumpedReplica};
 pub use repair::{Lost, RepairReport, Repaired, repair, repair_on, repaired_ms};
 pub(crate) use segments::{Depth, Examiner};

@@ -62,7 +62,7 @@ pub enum ManifestError {
 
 /// The name of a generation's file.
 #[must_use]
-pub fn manifest_name(generation: u64) -> String {
+pub(crate) fn manifest_name(generation: u64) -> String {
     format!("MANIFEST-{generation:016x}")
 }
 
@@ -83,7 +83,7 @@ const RESERVE_BYTES: u64 = 64 << 10;
 const EDIT_ROOM_BYTES: u64 = 16 << 10;
 
 /// The open manifest file of a shard.
-pub struct ManifestFile<B: Backend = AnyBackend> {
+pub(crate) struct ManifestFile<B: Backend = AnyBackend> {
     reactor: Reactor,
     /// Throttles the manifest's writes, once the shard is open.
     scheduler: Option<Rc<Scheduler>>,
@@ -105,7 +105,7 @@ impl<B: Backend> ManifestFile<B> {
     ///
     /// # Errors
     /// [`ManifestError::Io`].
-    pub async fn create(
+    pub(crate) async fn create(
         reactor: &Reactor<B>,
         dir: &Path,
         shard: ShardId,
@@ -259,7 +259,7 @@ impl<B: Backend> ManifestFile<B> {
     /// # Errors
     /// [`ManifestError::Conflict`] and [`ManifestError::Io`] leave everything as it was. After
     /// [`ManifestError::Uncertain`] what is on disk is not known, and every later edit fails.
-    pub async fn commit(
+    pub(crate) async fn commit(
         &mut self,
         manifest: &mut Manifest,
         changes: Vec<Change>,

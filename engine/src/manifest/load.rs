@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Deref;
 use std::path::Path;
 
-use thalweg_io::{BLOCK, Backend, FileId, Op, OpenMode, Reactor};
+use thalweg_io::{BLOCK, FileId, Op, OpenMode, Reactor};
 
 use crate::files::reread::{READS_MAX, Writer, read, settle};
 use crate::ids::ShardId;
@@ -18,7 +18,7 @@ const MANIFEST_BYTES_MAX: u64 = 4 << 30;
 
 /// A manifest as it was loaded from its file.
 #[derive(Clone)]
-pub struct Loaded {
+pub(crate) struct Loaded {
     /// The state after the last intact edit.
     pub manifest: Manifest,
     /// Generation of the file.
@@ -56,17 +56,6 @@ impl Deref for StoredManifest {
 /// # Errors
 /// [`ManifestError::Io`] of kind `NotFound` if there is none; [`ManifestError::Damaged`] if it
 /// can't be trusted.
-pub async fn load<B: Backend>(
-    reactor: &Reactor<B>,
-    dir: &Path,
-    shard: ShardId,
-    directory: u128,
-    mode: OpenMode,
-) -> Result<Loaded, ManifestError> {
-    Ok(load_stored(&reactor.erased(), dir, shard, directory, mode).await?.loaded)
-}
-
-/// As [`load`], with how the shard ended.
 pub(crate) async fn load_stored(
     reactor: &Reactor,
     dir: &Path,

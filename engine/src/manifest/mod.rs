@@ -17,13 +17,12 @@ mod state;
 
 pub use codec::{EDIT_HEADER_BYTES, decode_edit, encode_edit};
 pub use edit::{Change, Edit, SegmentKind, SegmentMeta};
-pub use epochs::EpochTable;
-pub(crate) use file::{BACKUP_GENERATION, generation_of, is_full};
-pub use file::{ManifestError, ManifestFile, manifest_name};
+pub(crate) use epochs::EpochTable;
+pub(crate) use file::{
+    BACKUP_GENERATION, ManifestError, ManifestFile, generation_of, is_full, manifest_name,
+};
 pub use history::{History, HistoryPoint, Opening};
-pub use load::{Loaded, load};
-pub(crate) use load::{StoredManifest, load_live, load_stored};
-pub use predicate::Conflict;
+pub(crate) use load::{Loaded, StoredManifest, load_live, load_stored};
 pub(crate) use refresh::refresh;
-pub use replicas::ReplicaChange;
-pub use state::{Manifest, PartitionMeta};
+pub(crate) use replicas::ReplicaChange;
+pub use state::Manifest;

@@ -8,7 +8,7 @@ mod report;
 mod rounds;
 mod sampler;
 mod scratch;
-pub mod stats;
+pub(crate) mod stats;
 
 pub use reads::READ_BYTES;
 pub use report::{Doubt, Measurement, ProbeReport};

@@ -17,7 +17,7 @@ pub(crate) use age::{is_misdated, opaque_base_ms, records_base_ms};
 pub(crate) use batch::Remaining;
 pub use batch::{BATCH_HEADER_BYTES, BatchHeader, BatchKind, check_batch};
 pub(crate) use body::write_encoded;
-pub use body::{RecordRef, RecordRefs, encoded_len_max, write_record};
+pub use body::{RecordRefs, encoded_len_max, write_record};
 pub use borrowed::BorrowedRecord;
 pub(crate) use borrowed::Encode;
 pub use derived::{DerivedState, MarkerEffect, StateSnapshot};

@@ -26,7 +26,7 @@ const STEP_BYTES: usize = 128 << 10;
 
 /// A segment that is complete, durable and verified, but not yet in the manifest.
 #[derive(Clone, Debug)]
-pub struct Built {
+pub(crate) struct Built {
     /// The segment's manifest entry.
     pub meta: SegmentMeta,
     /// When the segment, or the newest input of its merge, was created, ms since the Unix epoch.
@@ -162,7 +162,7 @@ impl SegmentIdentity {
 }
 
 /// Writes a new segment file.
-pub struct SegmentWriter<'a, B: Backend = AnyBackend> {
+pub(crate) struct SegmentWriter<'a, B: Backend = AnyBackend> {
     scheduler: &'a Scheduler,
     identity: SegmentIdentity,
     temporary: PathBuf,

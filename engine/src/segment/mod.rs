@@ -11,13 +11,12 @@ mod pieces;
 mod read;
 
 pub use build::SegmentIdentity;
-pub use build::{Built, SegmentWriter};
-pub(crate) use build::{ENTRY_BYTES_MIN, IndexBuilder, check_segment, promote};
+pub(crate) use build::{Built, ENTRY_BYTES_MIN, IndexBuilder, SegmentWriter, check_segment, promote};
 pub use encode::encode_footer;
 pub use entry::{ENTRY_BYTES, IndexEntry};
 pub(crate) use fault::{Attempts, Origin, ReadFault, Verdict, is_host_fault};
 pub use footer::{Footer, RUN_BYTES, Run, TRAILER_BYTES, Trailer, decode_footer};
 pub use image::{SegmentImage, read_entry};
 pub(crate) use pieces::{Blocks, Pieces};
-pub use read::{ReadError, SegmentReader, read_trailer};
-pub(crate) use read::{RunIndex, WINDOW_BYTES, Window, load_trailer};
+pub use read::ReadError;
+pub(crate) use read::{RunIndex, SegmentReader, WINDOW_BYTES, Window, load_trailer, read_trailer};

@@ -1,10 +1,9 @@
 //! Reads a segment's trailer, index entries and batch bytes. Trailers and entries are verified here.
 
 use std::io;
-use std::marker::PhantomData;
 use std::ops::Range;
 
-use thalweg_io::{AlignedBuf, AnyBackend, BLOCK, Backend, FileId, Reactor, View};
+use thalweg_io::{AlignedBuf, BLOCK, Backend, FileId, Reactor, View};
 
 use crate::ids::Offset;
 use crate::planted::{Planted, planted};
@@ -33,7 +32,7 @@ impl ReadError {
 ///
 /// # Errors
 /// [`ReadError`] if the read fails, or the file does not end with a valid trailer for its length.
-pub async fn read_trailer<B: Backend>(
+pub(crate) async fn read_trailer<B: Backend>(
     reactor: &Reactor<B>,
     file: FileId,
     len: u64,
@@ -101,31 +100,23 @@ impl Window {
 }
 
 /// Reads from one open segment.
-pub struct SegmentReader<'a, B: Backend = AnyBackend> {
+pub(crate) struct SegmentReader<'a> {
     scheduler: &'a Scheduler,
     class: Class,
     file: FileId,
     len: u64,
-    backend: PhantomData<fn() -> B>,
 }
 
 impl<'a> SegmentReader<'a> {
     /// Reads from `file` of `len` bytes, through the scheduler.
     pub(crate) fn new(scheduler: &'a Scheduler, class: Class, file: FileId, len: u64) -> Self {
-        SegmentReader { scheduler, class, file, len, backend: PhantomData }
+        SegmentReader { scheduler, class, file, len }
     }
-}
 
-impl<'a, B: Backend> SegmentReader<'a, B> {
     /// Reads `len` bytes at `position`, in the largest requests that the scheduler allows.
     ///
     /// # Errors
-    /// [`ReadError`] if a read fails or the file is shorter.
-    pub async fn bytes(&self, position: u64, len: usize) -> Result<View, ReadError> {
-        Ok(self.load(position, len).await?)
-    }
-
-    /// As [`bytes`](Self::bytes), with the origin of a failure.
+    /// [`ReadFault`] if a read fails or the file is shorter.
     pub(crate) async fn load(&self, position: u64, len: usize) -> Result<View, ReadFault> {
         let start = position / BLOCK as u64 * BLOCK as u64;
         let lead = (position - start) as usize;
@@ -141,7 +132,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         Ok(View::of(buf, lead + len).slice(lead..lead + len))
     }
 
-    /// As [`bytes`](Self::bytes), from `window` if it has them. Otherwise it reads at least `window_bytes`,
+    /// As [`load`](Self::load), from `window` if it has them. Otherwise it reads at least `window_bytes`,
     /// and keeps them in `window`.
     async fn bytes_near(
         &self,
@@ -178,7 +169,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
     /// up to the first [wide gap](Self::gap_bytes_max).
     ///
     /// # Errors
-    /// As [`bytes`](Self::bytes).
+    /// As [`load`](Self::load).
     pub(crate) async fn entry_bytes(
         &self,
         window: &mut Window,
@@ -201,19 +192,6 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         // The next partition's run follows the last entry, and a merge probably reads it next.
         let ahead = if count == following.len() { ahead.max(WINDOW_BYTES) } else { ahead };
         self.bytes_near(window, ahead, entry.position, entry.bytes as usize).await
-    }
-
-    /// Reads `count` index entries from `first` on, and verifies the checksum of each.
-    ///
-    /// # Errors
-    /// [`ReadError`] if a read fails or an entry is corrupt.
-    pub async fn entries(
-        &self,
-        trailer: &Trailer,
-        first: u32,
-        count: u32,
-    ) -> Result<Vec<IndexEntry>, ReadError> {
-        Ok(self.entries_near(&mut Window::default(), 0, trailer, first, count).await?)
     }
 
     /// Reads a run's entries, and checks that they belong to it. A misdirected read returns entries with
@@ -246,7 +224,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
         }
     }
 
-    /// As [`entries`](Self::entries), through a window of at least `window_bytes`.
+    /// Reads and verifies `count` index entries from `first` on, through a window of at least `window_bytes`.
     async fn entries_near(
         &self,
         window: &mut Window,
@@ -267,12 +245,7 @@ impl<'a, B: Backend> SegmentReader<'a, B> {
     /// The whole footer.
     ///
     /// # Errors
-    /// [`ReadError`] if a read fails or the footer is corrupt.
-    pub async fn footer(&self, trailer: &Trailer) -> Result<Footer, ReadError> {
-        Ok(self.load_footer(trailer).await?)
-    }
-
-    /// As [`footer`](Self::footer), with the origin of a failure.
+    /// [`ReadFault`] if a read fails or the footer is corrupt.
     pub(crate) async fn load_footer(&self, trailer: &Trailer) -> Result<Footer, ReadFault> {
         let len = usize::try_from(trailer.footer_bytes())
             .map_err(|error| ReadFault::data(trailer.footer_position, error))?;

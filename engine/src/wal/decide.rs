@@ -23,7 +23,7 @@ use crate::planted::{Planted, planted};
 
 /// What recovery found after the last group of an unbroken run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tail {
+pub(crate) struct Tail {
     /// The first group that is missing or not intact.
     pub missing: GroupNumber,
     /// The file in which the missing group should start.
@@ -40,7 +40,7 @@ pub struct Tail {
 
 /// The state of the place where the first missing group should start.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TailState {
+pub(crate) enum TailState {
     /// Zeros, or bytes of an earlier generation of the file: nothing was written here.
     Untouched,
     /// Something was written here, but it is not the intact group that belongs here.
@@ -51,7 +51,7 @@ pub enum TailState {
 
 /// A header that proves that earlier groups were durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Proof {
+pub(crate) struct Proof {
     /// The last group known durable when the header was written.
     pub durable: GroupNumber,
     /// The group whose header is the proof.
@@ -64,7 +64,7 @@ pub struct Proof {
 
 /// What recovery does about the tail.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Decision {
+pub(crate) enum Decision {
     /// The log ends before the missing group.
     End,
     /// An unacknowledged write follows the last intact group, and is dropped.
@@ -79,7 +79,7 @@ pub enum Decision {
 
 /// Decides about the tail of a WAL.
 #[must_use]
-pub fn decide(tail: &Tail) -> Decision {
+pub(crate) fn decide(tail: &Tail) -> Decision {
     let missing = tail.missing;
     if let Some(proof) = &tail.later_durable
         && proof.durable >= missing
@@ -111,7 +111,7 @@ pub fn decide(tail: &Tail) -> Decision {
 
 /// Describes what `decision` drops from the end of the WAL. None if there is nothing to report.
 #[must_use]
-pub fn dropped(decision: &Decision, tail: &Tail) -> Option<String> {
+pub(crate) fn dropped(decision: &Decision, tail: &Tail) -> Option<String> {
     let Decision::Cut { .. } = decision else { return None };
     let Tail { missing, position, file, .. } = tail;
     Some(match &tail.state {

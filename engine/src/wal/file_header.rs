@@ -7,7 +7,7 @@ use crate::wire::{Fields, Malformed, Writer, check_crc};
 pub const FILE_HEADER_BYTES: usize = 80;
 
 /// The first bytes of a WAL file.
-pub const FILE_MAGIC: [u8; 8] = *b"TLWWAL\x00\x01";
+pub(crate) const FILE_MAGIC: [u8; 8] = *b"TLWWAL\x00\x01";
 
 /// The header of a WAL file, written together with the first group of each generation of the file.
 ///

@@ -13,7 +13,7 @@ use crate::wire::{Fields, Malformed, Writer, check_crc};
 pub const GROUP_HEADER_BYTES: usize = 96;
 
 /// The first bytes of a group.
-pub const GROUP_MAGIC: [u8; 8] = *b"TLWGRP\x00\x01";
+pub(crate) const GROUP_MAGIC: [u8; 8] = *b"TLWGRP\x00\x01";
 
 /// Whether `bytes` start with the magic of a group, of any version.
 pub(crate) fn has_group_magic(bytes: &[u8]) -> bool {

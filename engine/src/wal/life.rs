@@ -17,7 +17,7 @@ use crate::wal::sweep::{FileBytes, Piece, Sweep};
 
 /// Which WAL to read.
 #[derive(Clone, Copy, Debug)]
-pub struct WalIdentity {
+pub(crate) struct WalIdentity {
     /// The shard.
     pub shard: ShardId,
     /// Identity of the data directory.
@@ -49,7 +49,7 @@ pub(crate) enum Reach {
 
 /// A WAL file that a scan has opened.
 #[derive(Clone, Debug)]
-pub struct FoundFile {
+pub(crate) struct FoundFile {
     /// The file's number.
     pub number: FileNumber,
     /// The handle of the open file.
@@ -67,7 +67,7 @@ pub struct FoundFile {
 
 /// The present generation of a WAL file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Life {
+pub(crate) enum Life {
     /// Free for use: the file holds zeros, or a generation that has been sealed.
     Spare,
     /// In use.
@@ -90,7 +90,7 @@ impl Life {
 ///
 /// # Errors
 /// If the directory can't be listed.
-pub async fn strays<B: Backend>(
+pub(crate) async fn strays<B: Backend>(
     reactor: &Reactor<B>,
     dir: &Path,
     known: impl Fn(FileNumber) -> bool,

@@ -22,7 +22,7 @@ use crate::wal::sweep::FileBytes;
 
 /// An intact group.
 #[derive(Clone, Debug)]
-pub struct FoundGroup {
+pub(crate) struct FoundGroup {
     /// The group's header.
     pub header: GroupHeader,
     /// The index of the group's file in [`Scan::files`].
@@ -38,7 +38,7 @@ pub struct FoundGroup {
 
 /// The result of scanning the WAL.
 #[derive(Debug)]
-pub struct Scan {
+pub(crate) struct Scan {
     /// Files of the ring; live ones in order of use, then spare ones.
     pub files: Vec<FoundFile>,
     /// The intact groups, in order and without a gap.
@@ -55,7 +55,7 @@ pub struct Scan {
 
 /// Evidence from a group header that the manifest had reached a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Witnessed {
+pub(crate) struct Witnessed {
     /// The manifest had at least this revision.
     pub revision: u64,
     /// The group whose header records the revision.
@@ -74,7 +74,7 @@ impl Scan {
     }
 
     /// Live files, in order of use.
-    pub fn live(&self) -> impl Iterator<Item = (usize, &FoundFile, &FileHeader)> {
+    pub(crate) fn live(&self) -> impl Iterator<Item = (usize, &FoundFile, &FileHeader)> {
         self.files
             .iter()
             .enumerate()
