@@ -1,6 +1,7 @@
 """The timeout of a close, its uploads, and the end of a worker process."""
 
 import contextlib
+import sys
 import threading
 
 import thalweg
@@ -42,7 +43,8 @@ class Closing(Case):
     def test_a_worker_process_stores_and_uploads_its_appenders_records(self) -> None:
         (self.folder / "workers.py").write_text(QUIET + WORKERS)
         for method in "fork", "forkserver", "spawn":
-            self.python(f"import subprocess, sys; subprocess.check_call([sys.executable, 'workers.py', {method!r}])")
+            command = [sys.executable, "workers.py", method]
+            self.python(f"import subprocess; subprocess.check_call({command!r})")
             self.assertEqual(uploaded(self.folder / f"{method}-store"), 10_000, method)
             self.assertEqual(uploaded(self.folder / f"{method}-pool-store"), 5000, method)
 

@@ -50,7 +50,8 @@ class Lookups(Case):
         events = self.open()
         days = [datetime(2026, 3, day, 12) for day in (1, 31, 2, 3, 2, 1)]
         events.append(*(NewRecord("tick", timestamp_ms=int(it.timestamp()) * 1000) for it in days))
-        for start, end in (datetime(2026, 3, 2), datetime(2026, 3, 3, 12)), (date(2026, 3, 2), date(2026, 3, 3)):
+        times = datetime(2026, 3, 2), datetime(2026, 3, 3, 12)
+        for start, end in times, (date(2026, 3, 2), date(2026, 3, 3)):
             self.assertEqual(offsets(events.read(start, until=end)), [2, 4])
             self.assertEqual(offsets(events.tail(start, until=end)), [2, 4])
             self.assertEqual(offsets(events.read(end, until=start, reverse=True)), [4, 2])
