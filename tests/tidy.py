@@ -36,7 +36,7 @@ ENGINE_LAYERS = [  # the modules of engine/src, lowest first: each may import on
     "shard", "probe", "api", "stages", "detail", "internal",
 ]
 BROKER_LAYERS = [  # the same for broker/src
-    "fixture", "planted", "clock", "mutex", "re2", "space",
+    "fixture", "planted", "clock", "re2", "space",
     "session", "batch", "protocol", "settings", "config", "metrics", "producers", "log_format",
     "refusal", "transport", "metadata", "errors", "security", "client", "quotas", "topology", "tiering", "partition",
     "fetch_sessions", "groups", "catalog", "spreading", "transactions", "backups", "services", "requests", "server",
@@ -47,7 +47,7 @@ CLUSTER_LAYERS = [  # the same for cluster/src
     "peer", "quorum", "local", "health", "calls", "metadata_log", "membership", "node",
 ]
 REMOTE_LAYERS = [  # and for remote/src
-    "backoff", "mutex", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle",
+    "backoff", "memory", "text_file", "pem", "redact", "reservation", "stretches", "threads", "throttle",
     "names", "store", "leases", "tier", "tiered", "archive", "wal", "subscriptions", "modes", "internal",
 ]
 TIER_LAYERS = [  # and for remote/src/tier

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 use thalweg::{Backup, BackupProgress, Log};
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::Node;
+use thalweg_io::mutex::lock;
 
 use self::cluster::Coordinated;
 pub(crate) use self::part::Host;
 use self::part::Part;
 pub use self::part::SimulatedBackups;
-use crate::mutex::lock;
 use crate::refusal::Refusal;
 
 /// A backup's resource type in the requests for settings. Setting its key `operation` to `start` or `cancel`

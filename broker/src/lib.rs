@@ -105,7 +105,6 @@ pub mod groups;
 mod log_format;
 pub mod metadata;
 mod metrics;
-mod mutex;
 mod node;
 mod partition;
 #[cfg(feature = "planted")]

@@ -9,9 +9,10 @@ use std::mem::ManuallyDrop;
 use std::ops::{Deref, DerefMut};
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicPtr, AtomicU32, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Mutex, MutexGuard, RwLock, RwLockWriteGuard};
 
 use crate::descriptors::reserve_stdio;
+use crate::mutex::{lock, unpoisoned};
 
 /// Incremented in the child at each fork.
 static GENERATION: AtomicU32 = AtomicU32::new(0);
@@ -26,7 +27,7 @@ thread_local! {
 }
 
 fn descriptors() -> MutexGuard<'static, Vec<RawFd>> {
-    DESCRIPTORS.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&DESCRIPTORS)
 }
 
 /// Racing threads may each install the handlers, which is harmless. A `Once` could be left locked in a child.
@@ -40,7 +41,7 @@ fn install_handlers() {
 }
 
 extern "C" fn close_gate() {
-    let close = || ManuallyDrop::new(GATE.write().unwrap_or_else(PoisonError::into_inner));
+    let close = || ManuallyDrop::new(unpoisoned(GATE.write()));
     FORKING.set(Some(FORKING.take().unwrap_or_else(close)));
 }
 
@@ -192,7 +193,7 @@ impl<T: Default + Send> ProcessMutex<T> {
             // SAFETY: the pointer is null, or was published below and is never freed.
             let own = unsafe { known.as_ref() }.filter(|(origin, _)| !origin.is_inherited());
             if let Some((_, mutex)) = own {
-                return mutex.lock().unwrap_or_else(PoisonError::into_inner);
+                return lock(mutex);
             }
             let new = Box::into_raw(Box::new((Origin::current(), Mutex::default())));
             if self.0.compare_exchange(known, new, Ordering::Release, Ordering::Relaxed).is_err() {

@@ -4,8 +4,10 @@
 //! filling them. Buffers for direct I/O need alignment and come from `arena.rs` instead.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use crate::mutex::lock;
 
 /// Holds unused buffers for reuse, and evicts the oldest when it is full.
 ///
@@ -70,7 +72,7 @@ impl BufferPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, FreeList> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::backend::CommitStrategy;
+use crate::mutex::lock;
 use crate::pwrite;
 
 /// A file that any thread can write, one at a time. Clones share it. See
@@ -25,7 +26,7 @@ impl SharedFile {
 
     fn lock(&self) -> MutexGuard<'_, Option<OwnedFd>> {
         // Nothing panics while it holds the lock.
-        self.fd.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.fd)
     }
 
     /// Writes all of `bytes` as a [durable](crate::Durability::Durable) write of a backend does, and blocks

@@ -3,7 +3,6 @@
 use std::cell::RefCell;
 use std::mem::ManuallyDrop;
 use std::rc::Rc;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use thalweg::{OwnedShard, Ticket};
 
@@ -42,9 +41,4 @@ pub(crate) fn block_on<F: Future>(future: F) -> F::Output {
 /// As [`block_on`], but it spins first where the engine finds that worthwhile.
 pub(crate) fn wait<T>(ticket: Ticket<T>) -> T {
     if driven().is_some() { block_on(ticket) } else { ticket.wait() }
-}
-
-/// A panic that poisons a lock is reported by its own thread.
-pub(crate) fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

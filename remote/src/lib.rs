@@ -20,7 +20,6 @@ pub mod internal;
 pub mod leases;
 mod memory;
 pub mod modes;
-mod mutex;
 mod names;
 mod pem;
 mod redact;

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use thalweg::internal::memory::Memory;
+use thalweg_io::mutex::lock;
 use thalweg_io::pool::BufferPool;
-
-use crate::mutex::lock;
 
 /// The allocator reuses smaller buffers by itself.
 const BYTES_MIN: usize = 1 << 20;

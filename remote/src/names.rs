@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use thalweg_io::mutex::lock;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-use crate::mutex::lock;
 use crate::threads::spawn_blocking;
 
 /// A caller that has earlier addresses waits until the lookup is this old.

@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use thalweg::Log;
 use thalweg::internal::LogExt;
-
-use crate::mutex::lock;
+use thalweg_io::mutex::lock;
 
 /// Together, two seconds.
 const ATTEMPTS: u32 = 200;

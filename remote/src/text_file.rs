@@ -6,7 +6,9 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
+
+use thalweg_io::mutex::lock;
 
 /// A path may name a device or a data file by mistake.
 const BYTES_MAX: u64 = 16 << 20;
@@ -34,7 +36,7 @@ pub fn read(path: &Path) -> io::Result<TextFile> {
     if metadata.is_file() {
         return decode(&read_bytes(path)?);
     }
-    let mut pipes = PIPES.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut pipes = lock(&PIPES);
     match pipes.entry((metadata.dev(), metadata.ino())) {
         Entry::Occupied(known) => decode(known.get()),
         Entry::Vacant(new) => decode(new.insert(read_bytes(path)?)),
@@ -65,9 +67,7 @@ pub fn password(path: &Path) -> io::Result<String> {
     if password.is_empty() {
         return Err(io::Error::other("the file is empty"));
     }
-    if password.trim() != password
-        && WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned())
-    {
+    if password.trim() != password && lock(&WARNED).insert(path.to_owned()) {
         tracing::warn!(file = %path.display(), "the spaces around the password count as part of it");
     }
     Ok(password)

@@ -3,9 +3,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use tokio::time::Instant;
-
-use crate::mutex::lock;
 
 /// Shortest time between two lines.
 const INTERVAL: Duration = Duration::from_secs(30);

@@ -1,13 +1,14 @@
 //! librdkafka, on which most clients outside Java are built. It batches records on its own threads.
 
 use std::net::SocketAddr;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer as _, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, ClientContext};
+use thalweg_io::mutex::{lock, unpoisoned};
 
 use crate::Result;
 use crate::bench::{Place, run_at};
@@ -168,7 +169,7 @@ impl Default for Answered {
 
 impl Answers {
     fn lock(&self) -> MutexGuard<'_, Answered> {
-        self.answered.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.answered)
     }
 
     /// Waits until there are more than so many answers, and returns how many.
@@ -178,7 +179,7 @@ impl Answers {
             answered.is_awaited
         };
         let waited = self.more.wait_timeout_while(self.lock(), PATIENCE, nothing_new);
-        let (mut answered, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (mut answered, timeout) = unpoisoned(waited);
         match answered.failed.take() {
             Some(error) => Err(error.into()),
             None if timeout.timed_out() => {

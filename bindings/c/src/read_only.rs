@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use futures_util::task::AtomicWaker;
 use thalweg::internal::ViewExt;
@@ -13,6 +13,7 @@ use thalweg::{
     ShardStats, SharedReader,
 };
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 use thalweg_remote::{Archive, open_view, open_view_with};
 
 use crate::open::{Request, THALWEG_READ_ONLY, THALWEG_SMALL};
@@ -81,7 +82,7 @@ impl ReadOnlyLog {
 
     fn state(&self) -> Result<MutexGuard<'_, State>, Failure> {
         self.check_open()?;
-        Ok(self.state.lock().unwrap_or_else(PoisonError::into_inner))
+        Ok(lock(&self.state))
     }
 
     pub(crate) fn close(&self) -> Result<(), Failure> {

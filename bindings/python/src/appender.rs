@@ -10,9 +10,10 @@ use thalweg::appender::{BorrowedRecord, Durability};
 use thalweg::{AppendError, Offset};
 use thalweg_c::status::{Failure, Status};
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 
 use crate::arguments::built_in_fields;
-use crate::operation::{Operation, lock, own};
+use crate::operation::{Operation, own};
 use crate::owner::Owner;
 use crate::values::{Fields, raise};
 

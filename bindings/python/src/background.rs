@@ -6,10 +6,11 @@ use pyo3::prelude::*;
 use thalweg::BackupProgress;
 use thalweg_c::status::{Failure, Status, catch_panic};
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 use thalweg_io::signals;
 use tokio::sync::oneshot;
 
-use crate::operation::{Operation, lock, own};
+use crate::operation::{Operation, own};
 
 pub(crate) fn start_thread(work: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
     let builder = std::thread::Builder::new().name("thalweg-call".to_owned());

@@ -1,7 +1,7 @@
 //! Results on their way to Python: one of a request, or the many of a reader.
 
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
@@ -11,14 +11,10 @@ use thalweg::AppendError;
 use thalweg_c::status::Failure;
 use thalweg_c::wait::Signal;
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 use thalweg_io::parker::Parker;
 
 use crate::values::raise;
-
-/// No thread asks for the GIL while it holds one of the module's locks.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Fails in a forked child, where a lock may be held for ever.
 pub(crate) fn own<T>(value: &ProcessLocal<T>) -> PyResult<&T> {

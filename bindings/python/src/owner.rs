@@ -17,11 +17,12 @@ use thalweg_c::handles::{LogHandle, OpenLog};
 use thalweg_c::open::THALWEG_READ_ONLY;
 use thalweg_c::status::{Failure, Status, catch_panic};
 use thalweg_io::fork::{ProcessLocal, ProcessMutex};
+use thalweg_io::mutex::lock;
 use thalweg_remote::leases::OpenError;
 use thalweg_remote::subscriptions::Cursors;
 
 use crate::background::spawn;
-use crate::operation::{Operation, lock};
+use crate::operation::Operation;
 
 /// Python never frees what a daemon thread refers to.
 static OWNERS: ProcessMutex<Vec<Weak<Owner>>> = ProcessMutex::new();

@@ -11,9 +11,10 @@ use thalweg::prefix::{self, Event, PrefixError};
 use thalweg_c::prefix::{THALWEG_PREFIX_RESET, THALWEG_PREFIX_TO_END};
 use thalweg_c::status::{Failure, Status};
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 
 use crate::background::spawn;
-use crate::operation::{Operation, Source, lock, own};
+use crate::operation::{Operation, Source, own};
 use crate::reader::{Place, read_from};
 use crate::values::raise;
 

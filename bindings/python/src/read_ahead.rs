@@ -8,9 +8,9 @@ use thalweg_c::columns::Columns;
 use thalweg_c::status::{Failure, Status, catch_panic};
 use thalweg_c::stream::RecordStream;
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 
 use crate::background::start_thread;
-use crate::operation::lock;
 
 /// A reader takes about this much each time it has released the GIL, which is slow to get back.
 const READ_BYTES: usize = 1 << 20;

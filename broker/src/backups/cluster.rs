@@ -16,6 +16,7 @@ use futures_util::future::join_all;
 use thalweg::{BackupError, BackupProgress};
 use thalweg_cluster::image::{NodeId, PartitionKey};
 use thalweg_cluster::node::{ChangeError, Node, Proposal};
+use thalweg_io::mutex::lock;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use uuid::Uuid;
@@ -23,7 +24,6 @@ use uuid::Uuid;
 use crate::backups::BackupStatus;
 use crate::backups::part::{LATEST, Report, Request, Step};
 use crate::metadata::{Change, REPLICATION_TIMEOUT};
-use crate::mutex::lock;
 
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_AFTER: Duration = Duration::from_secs(1);

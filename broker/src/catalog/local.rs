@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use thalweg::{AppendError, ControlError, PartitionConfig};
 use thalweg_cluster::image::PartitionKey;
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::tier::TierExt;
 
 use crate::catalog::{Followed, KEYS, PRODUCERS, Prepared, Reconciler, Topic, TopicRecord, key_of};
 use crate::metadata::{Change, JournalError, View, commit_all, partition_record_key};
-use crate::mutex::lock;
 use crate::partition::TopicPartition;
 use crate::settings::name_in_engine;
 use crate::tiering::History;

@@ -2,10 +2,11 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thalweg::Retention;
 use thalweg_cluster::image::PartitionKey;
+use thalweg_io::mutex::unpoisoned;
 use thalweg_remote::modes::StorageMode;
 use uuid::Uuid;
 
@@ -176,11 +177,11 @@ impl Registry {
     }
 
     pub(super) fn read(&self) -> RwLockReadGuard<'_, Known> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.0.read())
     }
 
     pub(super) fn write(&self) -> RwLockWriteGuard<'_, Known> {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut known = unpoisoned(self.0.write());
         known.version += 1;
         known
     }

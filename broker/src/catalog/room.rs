@@ -6,11 +6,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
 use kafka_protocol::ResponseError;
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::LogThrottle;
 
 use crate::catalog::registry::Registry;
 use crate::config::{BrokerConfig, Shares};
-use crate::mutex::lock;
 use crate::refusal::Refusal;
 
 /// A topic's name, and the number of partitions that it is about to have. It counts until it is dropped.

@@ -13,11 +13,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use thalweg::Offset;
 use thalweg_cluster::node::{Node, SET_ASIDE_PREFIX};
+use thalweg_io::mutex::lock;
 use thalweg_io::small_file;
 use uuid::Uuid;
 
 use crate::catalog::{Followed, Reconciler};
-use crate::mutex::lock;
 use crate::settings::of_replica;
 
 const FILE: &str = "set-aside.json";

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::FetchRequest;
+use thalweg_io::mutex::lock;
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::config::Shares;
 use crate::fetch_sessions::FetchSession;
-use crate::mutex::lock;
 use crate::session::{Principal, Session};
 
 const SESSIONS_MAX: usize = 10_000;

@@ -1,9 +1,10 @@
 //! One alarm for each group with a deadline, and one task that waits for the first.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
@@ -48,7 +49,7 @@ pub(super) struct Alarms {
 
 impl Alarms {
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(u64, Arc<str>)>> {
-        self.set.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.set)
     }
 
     /// Moves a group's alarm; none removes it.

@@ -1,9 +1,10 @@
 //! Which groups this broker coordinates: in a cluster, those of the group partitions that it leads.
 
 use std::collections::BTreeSet;
-use std::sync::{PoisonError, RwLockReadGuard};
+use std::sync::RwLockReadGuard;
 
 use kafka_protocol::ResponseError;
+use thalweg_io::mutex::unpoisoned;
 use uuid::Uuid;
 
 use super::offsets::Committed;
@@ -33,7 +34,7 @@ impl Partition {
 
 impl Shared {
     pub(super) fn partitions(&self) -> RwLockReadGuard<'_, Vec<Partition>> {
-        self.partitions.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.partitions.read())
     }
 
     pub(super) fn check_coordinator(&self, group: &str) -> Result<(), ResponseError> {
@@ -106,11 +107,11 @@ impl Groups {
         let shared = &self.shared;
         let loaded = load(found, shared.config(), &shared.memory, shared.clock.now_ms())?;
         {
-            let mut partitions = shared.partitions.write().unwrap_or_else(PoisonError::into_inner);
+            let mut partitions = unpoisoned(shared.partitions.write());
             if journal.has_ended() {
                 return Ok(());
             }
-            shared.table.write().unwrap_or_else(PoisonError::into_inner).extend(loaded.clone());
+            unpoisoned(shared.table.write()).extend(loaded.clone());
             partitions[index] = Partition::Loaded(journal);
         }
         loaded.values().for_each(|entry| shared.settle(entry, |_, _| ()));
@@ -120,7 +121,7 @@ impl Groups {
     /// Forgets the groups of a partition. Members that wait are told to look for their coordinator.
     pub(crate) fn unload(&self, index: usize, will_load: bool) {
         let state = if will_load { Partition::Loading } else { Partition::Elsewhere };
-        self.shared.partitions.write().unwrap_or_else(PoisonError::into_inner)[index] = state;
+        unpoisoned(self.shared.partitions.write())[index] = state;
         for entry in self.shared.all().iter().filter(|entry| partition_of(&entry.id) == index) {
             self.shared.settle(entry, |kept, now_ms| kept.group.kill(now_ms));
         }

@@ -2,8 +2,9 @@
 //! disk.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
+use thalweg_io::mutex::lock;
 use tokio::sync::oneshot;
 
 use super::any_group::AnyGroup;
@@ -110,7 +111,7 @@ impl Entry {
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Kept> {
         // A panic elsewhere must not take the group from everybody else.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.kept)
     }
 }
 

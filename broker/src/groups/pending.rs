@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use kafka_protocol::ResponseError;
+use thalweg_io::mutex::lock;
 use tokio::time::timeout;
 
 use super::entry::{Forget, Queued, Write};
@@ -165,7 +166,7 @@ impl Pending {
 impl Shared {
     /// By group and producer id. A group's lock is taken before this one.
     pub(super) fn fences(&self) -> MutexGuard<'_, Fences<(String, i64)>> {
-        self.fences.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.fences)
     }
 }
 

@@ -1,9 +1,10 @@
 //! All groups of the broker.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
 use kafka_protocol::ResponseError;
+use thalweg_io::mutex::unpoisoned;
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tracing::warn;
@@ -61,7 +62,7 @@ impl Groups {
 
     /// A group that is loaded keeps its limits, and the memory for all groups stays as it is.
     pub(crate) fn set_config(&self, config: GroupsConfig) {
-        *self.shared.config.write().unwrap_or_else(PoisonError::into_inner) = config;
+        *unpoisoned(self.shared.config.write()) = config;
     }
 
     /// Groups that are stored in so many partitions, none of which is loaded yet.
@@ -95,11 +96,11 @@ impl Groups {
 
     /// Members follow it from their next heartbeat on.
     pub(crate) fn configure(&self, config: ConsumerGroupsConfig) {
-        *self.shared.consumer_config.write().unwrap_or_else(PoisonError::into_inner) = config;
+        *unpoisoned(self.shared.consumer_config.write()) = config;
     }
 
     pub(crate) fn consumer_config(&self) -> ConsumerGroupsConfig {
-        *self.shared.consumer_config.read().unwrap_or_else(PoisonError::into_inner)
+        *unpoisoned(self.shared.consumer_config.read())
     }
 
     /// Drops the committed offsets of a topic that was deleted. To be called when the topic can't be found
@@ -159,7 +160,7 @@ impl Groups {
 
 impl Shared {
     pub(super) fn config(&self) -> GroupsConfig {
-        *self.config.read().unwrap_or_else(PoisonError::into_inner)
+        *unpoisoned(self.config.read())
     }
 
     pub(super) fn topics(&self) -> &dyn Topics {
@@ -168,11 +169,11 @@ impl Shared {
 
     /// All groups at this moment.
     pub(super) fn all(&self) -> Vec<Arc<Entry>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+        unpoisoned(self.table.read()).values().cloned().collect()
     }
 
     pub(super) fn find(&self, id: &str) -> Option<Arc<Entry>> {
-        self.table.read().unwrap_or_else(PoisonError::into_inner).get(id).cloned()
+        unpoisoned(self.table.read()).get(id).cloned()
     }
 
     /// The group of this name, made if there is none.
@@ -186,7 +187,7 @@ impl Shared {
         // Held to the end, so that no group is added to a partition that is being unloaded.
         let partitions = self.partitions();
         Partition::of(&partitions, id)?;
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        let mut table = unpoisoned(self.table.write());
         if !table.contains_key(id) && table.len() >= self.config().groups_max as usize {
             warn!(
                 group = id,
@@ -254,7 +255,7 @@ impl Shared {
         }
         if kept.group.is_dead() {
             self.alarms.reset(&entry.id, kept.alarm_ms.take(), None);
-            let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+            let mut table = unpoisoned(self.table.write());
             if table.get(&entry.id).is_some_and(|current| Arc::ptr_eq(current, entry)) {
                 table.remove(&entry.id);
             }

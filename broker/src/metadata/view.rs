@@ -1,11 +1,12 @@
 //! Applies committed changes to the parts of the broker that follow the metadata log.
 
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use thalweg_cluster::image::{Image, NodeId};
+use thalweg_io::mutex::lock;
 
 use crate::metadata::command::Values;
 use crate::metadata::journal::Target;
@@ -54,7 +55,7 @@ impl Default for State {
 
 impl Applied {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     pub(super) fn views(&self) -> Vec<Arc<dyn View>> {

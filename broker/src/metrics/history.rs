@@ -1,12 +1,13 @@
 //! The last minutes, second by second, so that whoever opens the page sees where things come from.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use thalweg::detail::Latency;
+use thalweg_io::mutex::lock;
 
 use crate::metrics::{Metrics, Totals, requests};
 
@@ -73,7 +74,7 @@ impl Kept {
 
 impl History {
     fn lock(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -1,12 +1,13 @@
 //! Requests by API: how many, how long until their answers, and what errors those carry.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Instant;
 
 use hdrhistogram::Histogram;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiKey, ResponseKind};
 use thalweg::detail::Latency;
+use thalweg_io::mutex::lock;
 
 use crate::metrics::{Counter, Metrics, outcomes};
 use crate::protocol::APIS;
@@ -94,7 +95,7 @@ impl Default for Requests {
 
 impl Answers {
     fn taken(&self) -> MutexGuard<'_, Taken> {
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.taken)
     }
 }
 

@@ -4,9 +4,9 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use thalweg_io::mutex::lock;
 
 use crate::metrics::requests::histogram;
-use crate::mutex::lock;
 
 /// The time from a batch's submission to its commit in the store, which includes the batch timeout.
 #[derive(Debug)]

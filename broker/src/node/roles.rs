@@ -1,7 +1,7 @@
 //! What this node does in the cluster's tiered storage.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use thalweg::{Offset, Retention};
 use thalweg_cluster::image::PartitionKey;
 use thalweg_cluster::node::METADATA_NAME;
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::tier::{Roles, TierExt};
 use thalweg_remote::modes::StorageMode;
 use tokio::sync::watch;
@@ -51,7 +52,7 @@ pub(super) struct Led {
 
 impl Led {
     fn lock(&self) -> MutexGuard<'_, Names> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.names)
     }
 
     /// The broker, once it has applied all metadata that is committed now.
@@ -66,7 +67,7 @@ impl Led {
     async fn retain_obsolete(&self, broker: &Broker, partitions: &mut Vec<String>) {
         let Some(metadata) = broker.modes.as_ref().and_then(|modes| modes.metadata()) else { return };
         let Some(end) = metadata.end().await else { return partitions.clear() };
-        let mut retired_by = self.retired_by.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut retired_by = lock(&self.retired_by);
         partitions.retain(|name| {
             let is_needed = broker.topics.registry.may_be_retired(name)
                 && !metadata.is_stored(*retired_by.entry(name.clone()).or_insert(end));

@@ -8,13 +8,13 @@ use std::time::Instant;
 use kafka_protocol::ResponseError;
 use thalweg::detail::Watermarks;
 use thalweg::{Offset, Partition};
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::tier::TierExt;
 use thalweg_remote::modes::{Components, WalBackend, WalError, WriteGuarantee};
 use tokio::sync::Notify;
 
 use crate::errors;
 use crate::metrics::StoreWaits;
-use crate::mutex::lock;
 use crate::partition::redirects::Redirects;
 use crate::partition::state::{LoadError, ReplicaState, Role};
 use crate::partition::{Deployment, ProducerStates, TierLink};

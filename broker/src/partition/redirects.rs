@@ -8,9 +8,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use thalweg_cluster::image::NodeId;
+use thalweg_io::mutex::lock;
 use tokio::time::Instant;
 
-use crate::mutex::lock;
 use crate::partition::{Deployment, Leader};
 
 /// Redirects of one consumer at one offset, and for how long the leader serves it after those.

@@ -22,9 +22,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Mutex;
 
 use kafka_protocol::ResponseError;
+use thalweg_io::mutex::lock;
 
 use crate::batch::BatchHeader;
-use crate::mutex::lock;
 use crate::producers::batches::after;
 use crate::producers::{Origin, Producers, Room, Stamp, Ticket, Verdict};
 

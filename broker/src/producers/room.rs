@@ -9,8 +9,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicI64, AtomicUsize};
 use std::time::{Duration, Instant};
 
+use thalweg_io::mutex::lock;
+
 use crate::config::LimitsConfig;
-use crate::mutex::lock;
 
 /// What clients and the operator are told.
 pub(crate) const NO_ROOM: &str = "the broker has too many active idempotent producers: retry in a few \

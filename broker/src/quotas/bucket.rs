@@ -3,8 +3,10 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash, RandomState};
 use std::num::NonZeroU64;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
+
+use thalweg_io::mutex::lock;
 
 /// A client may be this far ahead of its rate without a pause. Kafka measures over as long a window.
 pub(super) const BURST: Duration = Duration::from_secs(10);
@@ -21,7 +23,7 @@ pub(super) struct Bucket {
 
 impl Bucket {
     fn drained_at(&self) -> MutexGuard<'_, Instant> {
-        self.drained_at.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.drained_at)
     }
 
     pub(super) fn burst_bytes(&self) -> u64 {

@@ -1,8 +1,10 @@
 //! Measures one connection against its quotas.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
+
+use thalweg_io::mutex::lock;
 
 use super::bucket::Bucket;
 use super::{Quotas, Rate};
@@ -35,7 +37,7 @@ impl Meter {
         if version == 0 {
             return None;
         }
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = lock(&self.buckets);
         if buckets.0 != version {
             *buckets = (version, Rate::ALL.map(|rate| self.quotas.bucket(rate, &self.user, &self.client_id)));
         }

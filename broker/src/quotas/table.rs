@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 use std::time::Instant;
+
+use thalweg_io::mutex::{lock, unpoisoned};
 
 use super::bucket::{Bucket, Buckets};
 use super::entity::{Entity, KEYS, Part, Rate};
@@ -50,7 +52,7 @@ impl Quotas {
     }
 
     pub(super) fn set(&self, entity: Entity, rate: Rate, value: Option<NonZeroU64>) {
-        let mut entities = self.entities.write().unwrap_or_else(PoisonError::into_inner);
+        let mut entities = unpoisoned(self.entities.write());
         let mut rates = entities.remove(&entity).unwrap_or_default();
         rates[rate as usize] = value;
         if rates != Rates::default() {
@@ -61,7 +63,7 @@ impl Quotas {
     }
 
     pub(super) fn entities(&self) -> RwLockReadGuard<'_, BTreeMap<Entity, Rates>> {
-        self.entities.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.entities.read())
     }
 
     pub(crate) fn entity_count(&self) -> usize {
@@ -85,7 +87,7 @@ impl Quotas {
         };
         let user = (entity.user != Part::Absent).then_some(&user.principal);
         let client_id = (entity.client_id != Part::Absent).then_some(client_id);
-        let mut buckets = self.buckets.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut buckets = lock(&self.buckets);
         Some(buckets.of((rate, user, client_id), limit, Instant::now()))
     }
 }

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
+use thalweg_io::mutex::unpoisoned;
 use thalweg_remote::internal::text_file;
 use tokio::sync::Semaphore;
 use tokio_rustls::rustls::ServerConnection;
@@ -186,7 +187,7 @@ impl Security {
     }
 
     pub(super) fn users(&self) -> RwLockReadGuard<'_, Users> {
-        self.users.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.users.read())
     }
 
     pub(super) fn lists(&self) -> &Lists {
@@ -196,7 +197,7 @@ impl Security {
 
 impl View for Security {
     fn apply(&self, changes: &[Change]) -> Result<(), JournalError> {
-        let users = || self.users.write().unwrap_or_else(PoisonError::into_inner);
+        let users = || unpoisoned(self.users.write());
         for change in changes {
             if let Some(name) = change.key.strip_prefix(USERS) {
                 users().set(name.to_owned(), change.parse()?.unwrap_or_default());

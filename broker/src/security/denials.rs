@@ -6,8 +6,10 @@
 use std::collections::HashMap;
 use std::hash::BuildHasher;
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use thalweg_io::mutex::lock;
 
 use super::access::{Operation, Resource};
 use super::acl::ResourceKind;
@@ -50,7 +52,7 @@ impl DenialLog {
 
     /// If a line may be logged now: how many were suppressed since the last one.
     fn admit(&self, user: &str, host: IpAddr, what: impl std::hash::Hash, now: Instant) -> Option<u64> {
-        let window = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let window = &mut *lock(&self.0);
         if window.start.is_none_or(|start| now.duration_since(start) >= WINDOW) {
             window.start = Some(now);
             window.lines.clear();

@@ -1,12 +1,13 @@
 //! The authentication state of one connection: its principal, and when its session ends.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use thalweg_io::mutex::lock;
 
 use super::authority::{Security, random};
 use super::exchange::{Exchange, Mechanism, Step};
@@ -236,7 +237,7 @@ impl Login {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

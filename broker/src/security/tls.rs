@@ -1,10 +1,11 @@
 //! TLS for a listener: its certificate, read again when it is renewed, and what clients' certificates say.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rustls_pki_types::CertificateDer;
 use thalweg_cluster::peer::Reloading;
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::{pem, redact};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
@@ -62,7 +63,7 @@ impl Tls {
     /// invalid, the previous ones stay in use and the log says why.
     #[must_use]
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
-        self.loaded.lock().unwrap_or_else(PoisonError::into_inner).get(|| acceptor(&self.config))
+        lock(&self.loaded).get(|| acceptor(&self.config))
     }
 }
 

@@ -1,8 +1,10 @@
 //! Logs why connections end. A client that reconnects in a loop must not flood the log.
 
 use std::net::SocketAddr;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
+
+use thalweg_io::mutex::lock;
 
 use crate::server::connection::End;
 use crate::transport::frame::FrameError;
@@ -22,9 +24,7 @@ pub(super) struct DisconnectLog {
 impl DisconnectLog {
     /// Logs a connection that the broker closed at a visible level, and any other at debug level.
     pub(super) fn record(&self, peer: SocketAddr, end: &End) {
-        let admit = |limit: &Mutex<RateLimit>| {
-            limit.lock().unwrap_or_else(PoisonError::into_inner).admit(Instant::now())
-        };
+        let admit = |limit: &Mutex<RateLimit>| lock(limit).admit(Instant::now());
         match end {
             End::Refused(_) | End::Slow(_) | End::HoldsMemory | End::Frame(FrameError::Length { .. }) => {
                 if let Some(suppressed) = admit(&self.errors) {

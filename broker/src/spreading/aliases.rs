@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use thalweg_cluster::image::NodeId;
+use thalweg_io::mutex::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use uuid::Uuid;
 
 use crate::catalog::Topic;
-use crate::mutex::lock;
 use crate::session::Session;
 use crate::topology::Topology;
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::{ApiVersionsRequest, BrokerId, MetadataResponse};
+use thalweg_io::mutex::lock;
 
 use crate::batch::BatchHeader;
 use crate::catalog::{Catalog, Topic};
-use crate::mutex::lock;
 use crate::refusal::Refusal;
 use crate::session::Session;
 use crate::spreading::aliases::{Aliases, Movable, PARTITIONS_PER_ALIAS, alias_id};

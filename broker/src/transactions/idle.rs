@@ -5,7 +5,7 @@ use std::ops::Bound::{self, Excluded, Unbounded};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::mutex::lock;
+use thalweg_io::mutex::lock;
 
 /// When an id became idle, and a serial number. The time is monotonic, in ms since the queue was made: after
 /// a wall clock that was ahead, the newest ids would be forgotten first.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kafka_protocol::ResponseError;
+use thalweg_io::mutex::lock;
 
 use crate::catalog::Catalog;
 use crate::config::TransactionsConfig;
@@ -12,7 +13,6 @@ use crate::groups::{Groups, PENDING};
 use crate::metadata::{
     Change, CommitError, Found, IN_USE, Initialize, Journal, JournalError, ProducerIds, View,
 };
-use crate::mutex::lock;
 use crate::producers::{NewestConnection, Stamp};
 use crate::topology::{Topology, partition_of};
 use crate::transactions::idle::Place;

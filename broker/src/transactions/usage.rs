@@ -1,9 +1,10 @@
 //! What the transactional ids of a broker use together, and the bounds on that.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use kafka_protocol::ResponseError;
+use thalweg_io::mutex::lock;
 
 use crate::config::TransactionsConfig;
 use crate::transactions::idle::IdleIds;
@@ -59,7 +60,7 @@ pub(super) struct Usage {
 
 impl Usage {
     fn lock(&self) -> MutexGuard<'_, Totals> {
-        self.totals.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.totals)
     }
 
     /// The bound beyond which a change grows. Changes that are being stored may exceed it a little. A change

@@ -3,10 +3,11 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use thalweg_io::mutex::lock;
 use tokio::time::{Sleep, sleep};
 
 /// One timer for one deadline at a time.
@@ -50,9 +51,7 @@ impl SharedAlarm {
     pub(crate) async fn until<F: Future + Unpin>(&self, at: Instant, mut work: F) -> Option<F::Output> {
         poll_fn(|context| match Pin::new(&mut work).poll(context) {
             Poll::Ready(done) => Poll::Ready(Some(done)),
-            Poll::Pending => {
-                self.0.lock().unwrap_or_else(PoisonError::into_inner).poll(at, context).map(|()| None)
-            }
+            Poll::Pending => lock(&self.0).poll(at, context).map(|()| None),
         })
         .await
     }

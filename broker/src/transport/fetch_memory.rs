@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, MaybeDone, maybe_done};
+use thalweg_io::mutex::lock;
 use tokio::task::JoinSet;
 
 use crate::config::Shares;
-use crate::mutex::lock;
 use crate::transport::pool::{Held, Pool};
 use crate::transport::progress::STALL_TIMEOUT;
 

@@ -1,9 +1,10 @@
 //! A command's certificates, token and password, which may be renewed in their files while it runs.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use thalweg_broker::client::{Settings, Token};
+use thalweg_io::mutex::lock;
 
 use crate::broker::BrokerArgs;
 use crate::broker::client_file::ClientFile;
@@ -38,7 +39,7 @@ impl Credentials {
     }
 
     pub(super) fn current(&self) -> (Settings, Option<Token>) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last);
         let (Reading { at, file, settings, token }, args) = (&mut *last, &self.args);
         if at.elapsed() >= READ_EVERY {
             let is_encrypted = settings.tls.is_some();

@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::FileTypeExt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use anyhow::Context;
 use base64::Engine as _;
@@ -19,6 +19,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::retry_on_intr;
 use serde::Serialize;
 use thalweg_bench::columns::{self, Align};
+use thalweg_io::mutex::lock;
 
 use crate::global::Global;
 use crate::terminal::escape::{escaped, write_json_line};
@@ -78,7 +79,7 @@ pub(crate) fn remark(text: fmt::Arguments<'_>) {
 /// Writes a warning to standard error, once: a command may parse the same value several times.
 pub(crate) fn warn(text: fmt::Arguments<'_>) {
     static SHOWN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
-    if SHOWN.lock().unwrap_or_else(PoisonError::into_inner).insert(text.to_string()) {
+    if lock(&SHOWN).insert(text.to_string()) {
         remark(format_args!("warning: {text}"));
     }
 }

@@ -1,9 +1,10 @@
 //! Compares this node with its peers, and says what is wrong with each.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use thalweg::internal::{AgeExt, SecondOpinion};
+use thalweg_io::mutex::lock;
 
 use crate::health::monitor::median;
 use crate::health::triage::{Triage, View, broken_links, cut_off_from};
@@ -74,7 +75,7 @@ impl Health {
     }
 
     fn checkup(&self) -> MutexGuard<'_, State> {
-        self.checkup.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.checkup.state)
     }
 
     /// See [`Triage::verdict`].

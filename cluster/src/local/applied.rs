@@ -1,8 +1,9 @@
 //! The metadata that this node has applied. Only the metadata log's driver changes it.
 
-use std::sync::{PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{RwLock, RwLockReadGuard};
 
 use thalweg::Offset;
+use thalweg_io::mutex::unpoisoned;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -20,12 +21,12 @@ pub(crate) struct Applied {
 impl Applied {
     /// The node can't apply more while the guard is held.
     pub(crate) fn metadata(&self) -> RwLockReadGuard<'_, Metadata> {
-        self.metadata.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.metadata.read())
     }
 
     /// Applies the records up to `end`, and returns the changes of the image among them.
     pub(crate) fn apply(&self, records: &[Record], end: Offset) -> Result<Vec<Change>, NodeError> {
-        let mut metadata = self.metadata.write().unwrap_or_else(PoisonError::into_inner);
+        let mut metadata = unpoisoned(self.metadata.write());
         metadata.end = end;
         metadata.apply(records)
     }

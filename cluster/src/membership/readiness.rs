@@ -1,8 +1,9 @@
 //! Whether it is safe to stop another node, and what this one is waiting for.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
@@ -54,7 +55,7 @@ impl Waiting {
 
     /// Logs a warning, unless it has just done so.
     pub(super) fn log(&self, message: &str) {
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = lock(&self.logged);
         if logged.is_none_or(|at| at.elapsed() >= REMIND_EVERY) {
             *logged = Some(Instant::now());
             tracing::warn!("{message}");

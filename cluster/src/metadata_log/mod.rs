@@ -20,7 +20,7 @@ mod regrowth;
 mod runner;
 mod shards;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub(crate) use driver::{Driver, Event, read_metadata};
@@ -29,6 +29,7 @@ use futures_util::future::{BoxFuture, WeakShared, join_all};
 pub(crate) use group_commit::batches;
 pub use host::Host;
 use thalweg::Offset;
+use thalweg_io::mutex::lock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
@@ -132,7 +133,7 @@ impl MetadataLog {
     /// node has applied together share one round of requests.
     async fn settle(self: &Arc<Self>, end: Offset) {
         let round = {
-            let mut latest = self.settling.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut latest = lock(&self.settling);
             let running = latest.as_ref().filter(|it| it.0 >= end).and_then(|it| it.1.upgrade());
             running.unwrap_or_else(|| {
                 let end = end.max(self.local.applied.end());

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::task::{Context, Poll};
 
 use thalweg::LeaderEpoch;
+use thalweg_io::mutex::unpoisoned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -37,12 +38,12 @@ struct Replicators(Arc<RwLock<Vec<Mutex<Replicator>>>>);
 
 impl Replicators {
     fn one<T>(&self, shard: usize, work: impl FnOnce(&mut Replicator) -> T) -> T {
-        let all = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let all = unpoisoned(self.0.read());
         work(&mut all[shard].lock().expect("a replicator has panicked"))
     }
 
     fn all<T>(&self, work: impl FnOnce(&mut [&mut Replicator]) -> T) -> T {
-        let mut all = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut all = unpoisoned(self.0.write());
         work(&mut Vec::from_iter(all.iter_mut().map(|it| it.get_mut().expect("a replicator has panicked"))))
     }
 }

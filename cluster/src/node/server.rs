@@ -2,11 +2,12 @@
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use thalweg_io::mutex::lock;
 use thalweg_raft::openraft::Stream;
 use tokio::io::BufReader;
 use tokio::sync::{Semaphore, mpsc};
@@ -52,7 +53,7 @@ pub(super) async fn listen(node: Node, listener: TcpListener, is_for_raft: bool)
         let (node, warned) = (node.clone(), warned.clone());
         connections.spawn(async move {
             let Err(error) = serve(&node, stream, from, is_for_raft, place).await else { return };
-            let mut warned = warned.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut warned = lock(&warned);
             let is_notable = matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::Other);
             if is_notable && warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                 tracing::warn!(%from, %error, "refused or closed a connection on a listener for nodes");

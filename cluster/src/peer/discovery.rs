@@ -1,9 +1,10 @@
 //! The messages with which a node finds its cluster. Unlike a greeting, they need neither the cluster's id
 //! nor that of the node at the other end.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
+use thalweg_io::mutex::lock;
 
 use crate::ids::{ClusterId, Member};
 use crate::image::NodeId;
@@ -33,11 +34,11 @@ impl ClusterName {
     }
 
     pub(crate) fn get(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0).clone()
     }
 
     pub(crate) fn set(&self, name: Option<String>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = name;
+        *lock(&self.0) = name;
     }
 
     /// Compares it with a caller's. Both nodes log the reason.

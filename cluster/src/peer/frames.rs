@@ -4,10 +4,11 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use thalweg_raft::openraft::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::sync::{Notify, mpsc};
@@ -55,7 +56,7 @@ impl Sender {
     }
 
     pub(super) fn delivery(&self) -> MutexGuard<'_, Delivery> {
-        self.delivery.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.delivery)
     }
 
     fn encode(&self, lane: Lane, frame: &Frame) -> Vec<Vec<u8>> {

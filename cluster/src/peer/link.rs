@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use thalweg_raft::openraft::Stream;
 use tokio::io::BufReader;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -186,7 +187,7 @@ async fn pause<T>(queue: &mut mpsc::Receiver<T>) {
 async fn exchange(stream: Box<dyn Stream>, queue: &mut mpsc::Receiver<Queued>) -> io::Result<()> {
     let (input, mut output) = tokio::io::split(stream);
     let waiting = Mutex::new(HashMap::<u64, oneshot::Sender<Reply>>::new());
-    let waiting = || waiting.lock().unwrap_or_else(PoisonError::into_inner);
+    let waiting = || lock(&waiting);
     let sending = async {
         for id in 0_u64.. {
             let Some((call, reply)) = queue.recv().await else { break };

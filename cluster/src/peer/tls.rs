@@ -1,9 +1,10 @@
 //! Mutual TLS. Each side checks that the other's certificate names the node that it claims to be.
 
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::pem;
 use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use tokio_rustls::rustls::client::{
@@ -75,10 +76,7 @@ impl Tls {
 
     /// What the next connection uses.
     pub(super) fn current(&self) -> Loaded {
-        self.loaded
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(|| Loaded::read(&self.config, self.node))
+        lock(&self.loaded).get(|| Loaded::read(&self.config, self.node))
     }
 }
 

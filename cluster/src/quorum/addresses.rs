@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use futures_util::future::BoxFuture;
+use thalweg_io::mutex::lock;
 use thalweg_raft::openraft::upstream::RaftMetrics;
 use thalweg_raft::openraft::upstream::async_runtime::WatchReceiver;
 use thalweg_raft::openraft::upstream::type_config::alias::WatchReceiverOf;
@@ -33,7 +34,7 @@ pub(crate) struct Addresses {
 
 impl Addresses {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Override>> {
-        self.overrides.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.overrides)
     }
 
     /// Uses `announced` instead of `recorded`.

@@ -2,10 +2,11 @@
 //!
 //! Each of them polls the checkpoints and the registrar, so whichever runs first does what is due.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use thalweg::Log;
+use thalweg_io::mutex::lock;
 use tokio::sync::Semaphore;
 
 use crate::image::Registration;
@@ -34,15 +35,15 @@ impl NodeState {
     }
 
     pub(super) fn registrar(&self) -> MutexGuard<'_, Registrar> {
-        self.registrar.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.registrar)
     }
 
     pub(super) fn checkpoints(&self) -> MutexGuard<'_, Checkpoints> {
-        self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.checkpoints)
     }
 
     /// When reassignments may read again.
     pub(super) fn throttled_until(&self) -> MutexGuard<'_, Duration> {
-        self.throttled_until.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.throttled_until)
     }
 }

@@ -1,7 +1,7 @@
 //! The state machine that a node drives: metadata, frames and time go in; frames and requests come out.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{self, Poll};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use thalweg::internal::FeedItem;
 use thalweg::{Log, PartitionConfig, PartitionId};
+use thalweg_io::mutex::lock;
 
 use crate::controller::Request;
 use crate::image::{Change, Image, NodeId, PartitionKey, Registration};
@@ -88,7 +89,7 @@ impl Replicator {
         locate: impl Fn(PartitionKey) -> (String, PartitionConfig) + Send + 'static,
     ) -> Replicator {
         let locate = Mutex::new(locate);
-        let replicas = move |key| locate.lock().unwrap_or_else(PoisonError::into_inner)(key);
+        let replicas = move |key| lock(&locate)(key);
         Replicator::with_replicas(config, node, registration, log, Arc::new(replicas))
     }
 

@@ -1,9 +1,10 @@
 //! Sends an append to several partitions. `mailbox/atomic.rs` describes how the shards decide it.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 
 use smallvec::SmallVec;
+use thalweg_io::mutex::lock;
 
 use crate::api::log::{AtomicAppendResult, Log};
 use crate::api::partition::Partition;
@@ -111,7 +112,7 @@ impl Log {
     ) -> Sent {
         let by_shard = self.split_by_shard(partitions, batches)?;
         // It also keeps `Log::resume` from lifting only some of the fences that this append meets.
-        let _one_order = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_order = lock(&self.inner.atomic_order);
         destinations.iter().try_for_each(|to| to.losses.check_new(&to.partition))?;
         for to in partitions {
             to.link.mailbox.appenders.check(to.id)?;

@@ -5,9 +5,10 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
+use thalweg_io::mutex::lock;
 use thalweg_io::{signals, small_file, staging};
 
 use crate::api::log::Log;
@@ -56,7 +57,7 @@ impl BackupSource {
 
     /// Changes the marker if there is one, and returns it.
     fn update_marker(&self, change: impl FnOnce(&mut Marker)) -> io::Result<Option<Marker>> {
-        let _one_at_a_time = self.marking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _one_at_a_time = lock(&self.marking);
         let Some(before) = self.marker()? else { return Ok(None) };
         let mut marker = before.clone();
         change(&mut marker);

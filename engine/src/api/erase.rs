@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use thalweg_io::mutex::lock;
 
 use crate::api::log::Log;
 use crate::api::log_ext::LogExt;
@@ -79,7 +81,7 @@ impl Log {
             (None, _) => {}
         }
         let (cursors, mut stored) = (cursors.filter(|_| !erased.remains.contains(&Remains::Cursors)), None);
-        let erase_store = erasers.store.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let erase_store = lock(&erasers.store).clone();
         if let Some(erase_store) = erase_store {
             let mut ends = BTreeMap::new();
             // A tiered partition is compacted on disk only in whole runs that the store has. So the records

@@ -1,6 +1,6 @@
 //! Waits for a partition's earlier appends, and goes on after some were lost.
 
-use std::sync::PoisonError;
+use thalweg_io::mutex::lock;
 
 use crate::api::fetching::FetchOptions;
 use crate::api::log::Log;
@@ -145,7 +145,7 @@ impl Log {
             for partition in &partitions {
                 ends.push(partition.settled_end().await.map_err(|error| partition.named(error))?);
             }
-            let _between_atomics = log.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
+            let _between_atomics = lock(&log.inner.atomic_order);
             Ok(partitions.iter().zip(ends).map(|(partition, end)| partition.resume_at(end)).collect())
         }))
     }

@@ -3,10 +3,11 @@
 
 use std::any::Any;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use thalweg_io::Clock;
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 
 use crate::api::backup::BackupSource;
 use crate::api::partition::{Partition, ShardLink};
@@ -181,7 +182,7 @@ impl Log {
 
     /// Takes all shards to a later phase of closing. An atomic append has all its parts queued, or none.
     pub(super) fn advance_to(&self, phase: Phase) {
-        let _between_atomics = self.inner.atomic_order.lock().unwrap_or_else(PoisonError::into_inner);
+        let _between_atomics = lock(&self.inner.atomic_order);
         self.inner.links.iter().for_each(|link| link.mailbox.advance_to(phase));
     }
 
@@ -249,7 +250,7 @@ impl Log {
     pub fn open_or_create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
         let partition = self.partition(name).or_else(|_| {
             self.check_may_wait()?;
-            let _one_at_a_time = self.inner.creating.lock().unwrap_or_else(PoisonError::into_inner);
+            let _one_at_a_time = lock(&self.inner.creating);
             self.create(name, config).or_else(|error| self.partition(name).map_err(|_| error))
         })?;
         let restating = partition.restate(config);

@@ -2,9 +2,10 @@
 
 use std::any::Any;
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use thalweg_io::priority;
 
 use crate::api::feed::Feed;
@@ -102,7 +103,7 @@ impl LogExt for Log {
         if self.inner.is_inherited() {
             return Arc::default();
         }
-        let mut all = self.inner.extensions.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.inner.extensions);
         let found = all.iter().find_map(|value| value.clone().downcast().ok());
         found.unwrap_or_else(|| {
             let value = Arc::new(T::default());

@@ -2,11 +2,12 @@
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::task::Poll;
 
 use event_listener::{Event, listener};
 use rustc_hash::FxHashMap;
+use thalweg_io::mutex::lock;
 use thalweg_io::spsc::{Consumer, Padded};
 
 use crate::config::Config;
@@ -16,11 +17,6 @@ use crate::mailbox::burst;
 use crate::mailbox::doorbell::{Bell, Doorbell};
 use crate::mailbox::refusal::{Destination, Refusal};
 use crate::mailbox::slot::{Driver, Receipt, Slot};
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while it holds the lock.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// Opens or closes an appender. It keeps its place among the appends, and writes nothing.
 pub(crate) enum AppenderRequest {

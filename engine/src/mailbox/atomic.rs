@@ -11,7 +11,9 @@
 //! cross-shard appends. Atomic appends are thus decided in one global order.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use thalweg_io::mutex::lock;
 
 use crate::ids::ShardId;
 use crate::mailbox::Mailbox;
@@ -98,7 +100,7 @@ impl AtomicAppend {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 }
 

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use thalweg_io::mutex::unpoisoned;
 
 use crate::ids::PartitionId;
 use crate::mailbox::request::ControlError;
@@ -63,11 +65,11 @@ impl Directory {
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Names> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.0.read())
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Names> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.0.write())
     }
 
     /// Reserves a name for a new partition, and picks the shard with the fewest partitions. Shards for which

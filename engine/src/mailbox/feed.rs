@@ -1,10 +1,11 @@
 //! The bounded queue through which a shard hands its commit groups to a [`Feed`](crate::internal::Feed).
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
 use thalweg_io::fork::Origin;
+use thalweg_io::mutex::lock;
 
 use crate::ids::{Offset, PartitionId};
 use crate::record::BatchView;
@@ -59,7 +60,7 @@ impl FeedQueue {
 
     fn lock(&self) -> MutexGuard<'_, Queued> {
         // Nothing panics while it holds the lock.
-        self.queued.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queued)
     }
 
     fn change(&self, change: impl FnOnce(&mut Queued)) {

@@ -5,10 +5,11 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use rustc_hash::FxHashSet;
 use smallvec::SmallVec;
+use thalweg_io::mutex::lock;
 
 use crate::ids::PartitionId;
 use crate::mailbox::append::AppendError;
@@ -92,10 +93,6 @@ pub(crate) struct UploadGate {
     inner: Mutex<Inner>,
     /// A copy of `full` and `stopped` for the shards, which must not wait for `inner`.
     refused: Mutex<Option<(FxHashSet<PartitionId>, AppendError)>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl UploadGate {

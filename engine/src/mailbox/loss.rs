@@ -16,7 +16,9 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use thalweg_io::mutex::lock;
 
 use crate::planted::{Planted, planted};
 
@@ -125,7 +127,7 @@ impl<E: Cause> Default for Losses<E> {
 impl<E: Cause> Losses<E> {
     fn lock(&self) -> MutexGuard<'_, Partitions<E>> {
         // Nothing panics while it holds the lock.
-        self.partitions.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.partitions)
     }
 
     /// The epoch for a new append. Read it before [`check_new`](Self::check_new): a loss in between is then

@@ -1,9 +1,11 @@
 //! Whether a shard's writes make progress. Other threads read this without asking the shard, because its
 //! thread may be blocked on the disk.
 
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, PoisonError};
+
+use thalweg_io::mutex::lock;
 
 use crate::mailbox::append::AppendError;
 
@@ -52,7 +54,7 @@ impl Progress {
     }
 
     pub(crate) fn set_shortage(&self, shortage: Option<AppendError>) {
-        *self.shortage.lock().unwrap_or_else(PoisonError::into_inner) = shortage;
+        *lock(&self.shortage) = shortage;
     }
 
     pub(crate) fn set_exhausted(&self, is_exhausted: bool) {
@@ -66,7 +68,7 @@ impl Progress {
             commits: self.commits.load(Relaxed),
             commit_ns: self.commit_ns.load(Relaxed),
             commit_bytes: self.commit_bytes.load(Relaxed),
-            shortage: self.shortage.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            shortage: lock(&self.shortage).clone(),
             is_exhausted: self.is_exhausted.load(Relaxed),
         }
     }

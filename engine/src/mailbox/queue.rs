@@ -2,11 +2,12 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering, fence};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use crossbeam_queue::ArrayQueue;
 use thalweg_io::Wake;
 use thalweg_io::fork::Origin;
+use thalweg_io::mutex::lock;
 use thalweg_io::spin::SpinWait;
 
 use crate::clock::ClockGuard;
@@ -145,11 +146,6 @@ pub(crate) struct Mailbox {
     losses: Arc<ShardLosses>,
     /// The background job that was failing when the shard closed.
     failed_at_close: OnceLock<AppendError>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing panics while it holds the lock.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[allow(clippy::result_large_err, reason = "the request is the caller's, and moves either way")]

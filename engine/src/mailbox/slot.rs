@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use crossbeam_queue::ArrayQueue;
 use thalweg_io::monotonic;
+use thalweg_io::mutex::{lock, unpoisoned};
 use thalweg_io::parker::Parker;
 use thalweg_io::sim::Process;
 use thalweg_io::spin::SpinWait;
@@ -44,7 +45,7 @@ impl<T> Slot<T> {
 
     fn lock(&self) -> MutexGuard<'_, Inside<T>> {
         // Nothing panics while it holds the lock, and the contents are always consistent.
-        self.inside.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+        lock(&self.inside)
     }
 
     /// Gives the response a receipt. Called before the slot is filled.
@@ -103,7 +104,7 @@ impl<T> Slot<T> {
 
     fn reset(&mut self) {
         *self.ready.get_mut() = false;
-        let inside = self.inside.get_mut().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let inside = unpoisoned(self.inside.get_mut());
         (inside.value, inside.waker) = (None, None);
     }
 }

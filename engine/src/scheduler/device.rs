@@ -7,10 +7,11 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use thalweg_io::Nanos;
 use thalweg_io::fork::ProcessMutex;
+use thalweg_io::mutex::lock;
 
 use super::budget::{CommitRates, OPERATION_BYTES};
 use super::estimator::Estimator;
@@ -141,7 +142,7 @@ impl Device {
     }
 
     pub(super) fn estimator(&self) -> MutexGuard<'_, Estimator> {
-        self.estimator.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.estimator)
     }
 
     /// None while another thread holds the lock. That may be a backup's thread that has been preempted.

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use rustix::thread::CpuSet;
 
 use super::job::{Job, Outbox};
 use crate::fork::ProcessLocal;
+use crate::mutex::{lock, unpoisoned};
 use crate::{pin, priority, signals};
 
 /// The most threads of a lane, and so the most calls that it has in flight.
@@ -162,7 +163,7 @@ impl Drop for Lane {
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
         // Nothing panics while it holds the lock.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// The main function of a thread.
@@ -189,9 +190,9 @@ impl Shared {
     fn next_job(&self) -> Option<Job> {
         let is_idle = |state: &mut State| state.jobs.is_empty() && !state.is_closing;
         let waited = self.has_jobs.wait_timeout_while(self.lock(), IDLE_MAX, is_idle);
-        let (mut state, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        let (mut state, _) = unpoisoned(waited);
         if state.threads <= state.kept {
-            state = self.has_jobs.wait_while(state, is_idle).unwrap_or_else(PoisonError::into_inner);
+            state = unpoisoned(self.has_jobs.wait_while(state, is_idle));
         }
         let job = state.jobs.pop_front();
         match job {

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::task::Waker;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::Seen;
+use crate::mutex::{lock, unpoisoned};
 use crate::signals;
 
 /// The longest sleep on a page. A waiter that comes meanwhile with an earlier timeout is late by up to this.
@@ -46,7 +47,7 @@ struct Shared {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     fn run(&self) {
@@ -63,10 +64,8 @@ impl Shared {
                     wake(due);
                     self.lock()
                 }
-                (None, _) => self.has_work.wait(state).unwrap_or_else(PoisonError::into_inner),
-                (Some(timeout), None) => {
-                    self.has_work.wait_timeout(state, timeout).unwrap_or_else(PoisonError::into_inner).0
-                }
+                (None, _) => unpoisoned(self.has_work.wait(state)),
+                (Some(timeout), None) => unpoisoned(self.has_work.wait_timeout(state, timeout)).0,
                 (Some(timeout), Some(seen)) => {
                     state.asleep_on = Some(seen.clone());
                     drop(state);

@@ -6,11 +6,11 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use thalweg_io::mutex::lock;
 
 use crate::kv::command::{Table, run_all};
 use crate::kv::pairs::{read_pairs, write_pairs};
 use crate::kv::{KeyRange, Query};
-use crate::wait::lock;
 use crate::{Application, Applied, Entry, Result, SnapshotSource};
 
 type Pairs = BTreeMap<Bytes, Bytes>;

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use thalweg::detail::ReplicaInfo;
 use thalweg::internal::retry_fetch;
 use thalweg::{AppendError, FetchOptions, LeaderEpoch, Offset, PartitionId, Replica};
+use thalweg_io::mutex::lock;
 
 use crate::encoding::{decode, encode};
 use crate::log::records::{FRAMING_BYTES, Kind, entry_record, fields, read_entry};
@@ -17,7 +18,7 @@ use crate::log::state_log::{Part, cost};
 use crate::log::store::Shared;
 use crate::log::view::{Removal, View};
 use crate::planted::{Planted, planted};
-use crate::wait::{block_on, lock, wait};
+use crate::wait::{block_on, wait};
 use crate::{Entry, Error, HardState, Result};
 
 /// Raft's terms are in the entries. The engine's epochs could not go back after a truncation.

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use thalweg::Offset;
 use thalweg::detail::Priority;
+use thalweg_io::mutex::lock;
 
 use crate::log::disk::Disk;
 use crate::log::saving::Saving;
@@ -14,7 +15,7 @@ use crate::log::snapshot::{Snapshot, SnapshotWriter};
 use crate::log::state_log::Part;
 use crate::log::terms::EntryId;
 use crate::log::view::{Removal, View};
-use crate::wait::{lock, wait};
+use crate::wait::wait;
 use crate::{Applied, Entry, Error, HardState, RaftStore, Result};
 
 /// Everything that a log holds.

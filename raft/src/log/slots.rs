@@ -5,10 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use thalweg::{LeaderEpoch, Log, Offset, PartitionConfig, Replica, ReplicaWrite};
+use thalweg_io::mutex::lock;
 
 use crate::log::disk::describe;
 use crate::log::fencing::fence;
-use crate::wait::{block_on, lock};
+use crate::wait::block_on;
 use crate::{Error, Result};
 
 /// A partition for snapshots, and the offset after its last chunk.

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, Weak};
 
 use thalweg::detail::OpeningReplica;
 use thalweg::internal::{LogExt, RestoreExt};
 use thalweg::{AppendError, Log, PartitionConfig};
+use thalweg_io::mutex::{lock, unpoisoned};
 
 use crate::encoding::{FRAME_BYTES_MAX, decode};
 use crate::log::disk::{Disk, WRITE_OVERHEAD_BYTES};
@@ -17,7 +18,7 @@ use crate::log::saving::Saving;
 use crate::log::slots::Slots;
 use crate::log::state_log::StateLog;
 use crate::sole_member::is_sole_member;
-use crate::wait::{block_on, lock, wait};
+use crate::wait::{block_on, wait};
 use crate::{Entry, Error, HardState, Result};
 
 /// The settings of a [`RaftStore`]. Batching is the engine's: a commit group starts when the disk is free,
@@ -57,7 +58,7 @@ pub(super) struct Shared {
 impl Shared {
     /// Keeps a new store from replacing this one. No epoch fences the creation or deletion of a partition.
     pub(super) fn keep_current(&self) -> Result<RwLockReadGuard<'_, bool>> {
-        let is_replaced = self.is_replaced.read().unwrap_or_else(PoisonError::into_inner);
+        let is_replaced = unpoisoned(self.is_replaced.read());
         if *is_replaced {
             let reason = "this Raft store was opened again after a failed write; use the new handle";
             return Err(Error::Refused(reason.to_owned()));
@@ -126,7 +127,7 @@ impl RaftStore {
             if open.is_healthy()? {
                 return Ok(open);
             }
-            *open.0.shared.is_replaced.write().unwrap_or_else(PoisonError::into_inner) = true;
+            *unpoisoned(open.0.shared.is_replaced.write()) = true;
             stores.remove(&config.name);
         }
         let restore = format!("raft/{}", config.name);

@@ -8,13 +8,13 @@ use futures_util::{Stream, StreamExt};
 use openraft::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use thalweg_io::mutex::lock;
 
 use crate::backlog::CATCH_UP_BYTES_MAX;
 use crate::encoding::encode;
 use crate::openraft::blocking;
 use crate::openraft::transfers::Transfers;
 use crate::openraft::types::{TypeConfig, to_meta, to_stored};
-use crate::wait::lock;
 use crate::{Application, Applied, GroupLog, Result, Snapshot, Storage};
 
 /// The most that one transaction of the application takes.

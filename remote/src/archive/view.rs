@@ -5,10 +5,10 @@ use std::sync::{Arc, Mutex};
 
 use thalweg::internal::{OpenArchive, RemoteFetch, RemoteLog, ViewExt, set_default_archive, store_url};
 use thalweg::{AttachError, LogView, Offset, PartitionId};
+use thalweg_io::mutex::lock;
 
 use super::bucket::open_store;
 use super::stored_ranges::StoredRanges;
-use crate::mutex::lock;
 use crate::store::ObjectStore;
 use crate::threads::Threads;
 use crate::tier::manifest::local_copy::last_copied;

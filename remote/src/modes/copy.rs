@@ -9,8 +9,8 @@ use thalweg::internal::{DerivedState, PartitionExt, StateSnapshot};
 use thalweg::{
     Batch, BatchView, FetchError, FetchOptions, LeaderEpoch, Offset, Partition, Replica, ReplicaWrite,
 };
+use thalweg_io::mutex::lock;
 
-use crate::mutex::lock;
 use crate::tier::{Tier, TierError, TierExt};
 use crate::wal::WalError;
 

@@ -4,7 +4,7 @@ pub(crate) mod directory;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use thalweg::internal::LogExt;
 use thalweg::{Config, Engine, Retention};
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::{lock, unpoisoned};
 use tokio::runtime::Handle;
 
 use super::object_clock::{self, CLOCK};
@@ -22,7 +23,6 @@ use super::{
     ComponentFactory, ModeStats, ObjectPartition, PartitionOptions, Pending, Storage, StorageConfig,
     StorageMode, Table,
 };
-use crate::mutex::lock;
 use crate::store::{ObjectStore, RetryConfig};
 use crate::tier::{KeyCompaction, TierConfig};
 use crate::wal::{WalError, WalLimits};
@@ -350,7 +350,7 @@ impl ObjectLog {
     fn finish_appends(&self, timeout: Duration) -> Result<(), WalError> {
         let (inner, storage) = (self.inner.clone(), self.storage.clone());
         let closing = async move {
-            *inner.is_closing.write().unwrap_or_else(PoisonError::into_inner) = true;
+            *unpoisoned(inner.is_closing.write()) = true;
             let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
             let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
             flushed.into_iter().collect::<Result<(), _>>()?;

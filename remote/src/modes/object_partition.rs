@@ -1,13 +1,14 @@
 //! The handle of a partition in an object store: append to it, flush it, read from it.
 
 use std::ops::Range;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use thalweg::detail::{Mark, Resumed};
 use thalweg::{Batch, Offset, ReadFrom, Reader};
+use thalweg_io::mutex::unpoisoned;
 
 use super::object_cursors::ObjectCursors;
 use super::object_log::within;
@@ -59,7 +60,7 @@ impl ObjectPartition {
         if self.runtime.origin.is_inherited() {
             return Pending::forked();
         }
-        let is_closing = self.is_closing.read().unwrap_or_else(PoisonError::into_inner);
+        let is_closing = unpoisoned(self.is_closing.read());
         if *is_closing {
             return Pending::refused(WalError::Closed.into());
         }

@@ -6,8 +6,8 @@ use std::sync::{Mutex, MutexGuard, Weak};
 
 use futures_util::future::BoxFuture;
 use thalweg::Retention;
+use thalweg_io::mutex::lock;
 
-use crate::mutex::lock;
 use crate::tier::Roles;
 use crate::wal::Wal;
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use thalweg::{AppendError, Batch, FetchOptions, Offset, ReadFrom, Record};
+use thalweg_io::mutex::lock;
 
 use super::{PartitionOptions, Storage, StorageMode};
-use crate::mutex::lock;
 use crate::store::CONCURRENT_REQUESTS;
 use crate::wal::{WalError, WalPartition};
 

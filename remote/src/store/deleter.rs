@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use futures_util::{StreamExt, stream};
+use thalweg_io::mutex::lock;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::listing::CONCURRENT_REQUESTS;
 use super::{Failure, ObjectInfo, ObjectStore, Operation, StoreError};
-use crate::mutex::lock;
 use crate::throttle::LogThrottle;
 
 /// The most names that wait for their first attempt, and the most that wait for a retry.

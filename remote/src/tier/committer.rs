@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use thalweg_io::mutex::lock;
 use tokio::sync::{MutexGuard, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -23,7 +24,6 @@ use super::manifest::proposal::Proposal;
 use super::manifest::root::SharedCatalog;
 use super::panics::catch_panic;
 use super::status::Shared;
-use crate::mutex::lock;
 use crate::store::Deleter;
 
 /// How long a node waits for the committer. It then commits by itself for as long again.

@@ -3,10 +3,10 @@
 use std::sync::Mutex;
 
 use serde::Serialize;
+use thalweg_io::mutex::lock;
 use tokio::time::Instant;
 
 use super::manifest::catalog::Catalog;
-use crate::mutex::lock;
 
 /// The state of a log's remote manifest and of its maintenance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use thalweg::detail::{Clock, FileNumber, ShardId};
 use thalweg::internal::manifest::SegmentKind;
 use thalweg::internal::segment::SegmentIdentity;
+use thalweg_io::mutex::lock;
 
 use super::manifest::file_set::{epoch_of, epoch_start};
-use crate::mutex::lock;
 
 /// The number, origin and creation time of a new object.
 #[derive(Clone, Copy, Debug)]

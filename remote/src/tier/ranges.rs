@@ -7,11 +7,11 @@ use std::sync::{Arc, Mutex};
 use futures_util::{StreamExt, stream};
 use thalweg::internal::PartitionExt;
 use thalweg::{Log, Offset, Partition, PartitionId};
+use thalweg_io::mutex::lock;
 
 use super::error::TierError;
 use super::manifest::root::SharedCatalog;
 use super::read::reader::Reader;
-use crate::mutex::lock;
 
 /// Replicas that are told at once.
 const REPLICAS_AT_ONCE: usize = 64;

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use thalweg::Offset;
 use thalweg::internal::{RemoteFetch, RemoteLog, StoredLog, StoredPartition};
+use thalweg_io::mutex::lock;
 use tokio::runtime::{Builder, Handle};
 use tokio::time::Instant;
 
@@ -26,7 +27,6 @@ use super::manifest::root::SharedCatalog;
 use super::manifest::shared::follow_commits;
 use super::read::limit::ReadLimit;
 use super::read::reader::Reader;
-use crate::mutex::lock;
 use crate::store::{ObjectStore, RetryConfig, RetryingStore};
 use crate::threads::Threads;
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::Serialize;
 use thalweg::internal::UploadBacklog;
 use thalweg::{PartitionConfig, PartitionId, Retention};
+use thalweg_io::mutex::lock;
 use tokio::sync::{Notify, SetOnce};
 use tokio::time::Instant;
 
@@ -18,7 +19,6 @@ use super::lifetime::Lifetime;
 use super::manifest::edit::TieredPartition;
 use super::manifest::root::SharedCatalog;
 use super::roles::Roles;
-use crate::mutex::lock;
 use crate::throttle::LogThrottle;
 
 /// A snapshot of the state of tiered storage.

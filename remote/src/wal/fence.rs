@@ -10,6 +10,7 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use thalweg_io::mutex::lock;
 use tokio::sync::Semaphore;
 
 use super::format::{
@@ -17,7 +18,6 @@ use super::format::{
 };
 use super::planted::{Planted, planted};
 use crate::backoff::Backoff;
-use crate::mutex::lock;
 use crate::store::confirmed::{CONFIRMED_READS_MAX, read_confirmed};
 use crate::store::{Created, Failure, ObjectStore, Operation, StoreError};
 

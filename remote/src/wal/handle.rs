@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use thalweg::config::AUTO;
 use thalweg::internal::memory::{Fit, MIB, Memory};
 use thalweg::{LeaderEpoch, Replica};
+use thalweg_io::mutex::lock;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
@@ -18,7 +19,6 @@ use super::partition::{Attached, Attachment};
 use super::unmerged::Object;
 use super::writer::Writer;
 use super::{BufferStrategy, WalError, WalPartition, cleanup, takeover};
-use crate::mutex::lock;
 use crate::store::{Deleter, ObjectStore, require_conditional_create};
 use crate::throttle::LogThrottle;
 use crate::tier::{Owner, Roles, Tier};

@@ -1,11 +1,12 @@
 //! A partition that commits through the object WAL.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use thalweg::detail::{Watermarks, WriteResult};
 use thalweg::{Batch, LeaderEpoch, Offset, Partition, Replica, Ticket};
+use thalweg_io::mutex::unpoisoned;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -51,7 +52,7 @@ impl Attached {
     }
 
     pub(super) fn strategy(&self) -> Arc<dyn BufferStrategy> {
-        self.strategy.read().unwrap_or_else(PoisonError::into_inner).clone()
+        unpoisoned(self.strategy.read()).clone()
     }
 
     pub(super) fn sent(&self) -> Offset {
@@ -190,7 +191,7 @@ impl WalPartition {
 
     /// Changes how later appends are buffered.
     pub fn set_buffer(&self, strategy: Arc<dyn BufferStrategy>) {
-        *self.state().strategy.write().unwrap_or_else(PoisonError::into_inner) = strategy;
+        *unpoisoned(self.state().strategy.write()) = strategy;
     }
 
     /// Whether an append should wait for [`room`](Self::room) first: the buffer is full, and the store has

@@ -20,6 +20,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use thalweg::LeaderEpoch;
 use thalweg_cluster::image::PartitionKey;
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::modes::Storage;
 use thalweg_remote::modes::{PartitionOptions, StorageMode, WalPartition};
 use tokio::sync::watch;
@@ -30,7 +31,6 @@ use uuid::Uuid;
 use crate::catalog::modes::partition::{Control, Supervisor};
 use crate::catalog::registry::Registry;
 use crate::catalog::{Topic, key_of};
-use crate::mutex::lock;
 use crate::partition::TopicPartition;
 use crate::tiering::MetadataUploads;
 

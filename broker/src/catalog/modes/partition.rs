@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use thalweg::{LeaderEpoch, Offset};
 use thalweg_cluster::image::PartitionKey;
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::modes::Storage;
 use thalweg_remote::modes::{PartitionOptions, WalError, WalPartition};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::catalog::modes::{Role, STORE_TIMEOUT, Show, Wanted};
-use crate::mutex::lock;
 use crate::tiering::MetadataUploads;
 
 const RETRY_AFTER: Duration = Duration::from_secs(1);

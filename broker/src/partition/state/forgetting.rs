@@ -4,10 +4,10 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use crate::mutex::lock;
 use crate::partition::state::ProducerStates;
 use crate::producers::{Cutoffs, SilenceClock, Silent};
 

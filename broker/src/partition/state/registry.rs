@@ -10,13 +10,13 @@ use futures_util::future::join_all;
 use thalweg::detail::{Clock, Watermarks};
 use thalweg::internal::RetentionHold;
 use thalweg::{ControlError, Log, Partition};
+use thalweg_io::mutex::lock;
 use thalweg_remote::tier::Tier;
 use tokio::sync::Semaphore;
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::metrics::StoreWaits;
-use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::LoadError;
 use crate::partition::state::forgetting::Forgetting;

@@ -13,10 +13,10 @@ use thalweg::detail::{Clock, Watermarks};
 use thalweg::internal::record::MarkerEffect;
 use thalweg::internal::{DerivedState, PartitionExt, StateSnapshot};
 use thalweg::{ControlError, LeaderEpoch, Offset, Partition};
+use thalweg_io::mutex::lock;
 use tokio::time::Instant;
 
 use crate::batch::BatchHeader;
-use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::snapshots::Snapshots;
 use crate::partition::state::tail::{Tail, arrived_ms};

@@ -7,11 +7,11 @@ use futures_util::future::join_all;
 use kafka_protocol::records::Record;
 use thalweg::internal::{DerivedState, PartitionExt};
 use thalweg::{Batch, LeaderEpoch, Log, Offset, PartitionConfig, Replica};
+use thalweg_io::mutex::lock;
 
 use crate::batch::tests::{batch, record};
 use crate::batch::{BatchHeader, marker};
 use crate::fixture::open_engine;
-use crate::mutex::lock;
 use crate::partition::TierLink;
 use crate::partition::state::{ProducerStates, ReplicaState, Role, snapshots};
 use crate::producers::{Producers, Verdict, split_snapshot};

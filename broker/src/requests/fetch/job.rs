@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 use thalweg::{FetchOptions, Fetched, Offset};
+use thalweg_io::mutex::lock;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::{Instant, sleep_until};
 
 use crate::batch::transaction_part;
 use crate::fetch_sessions::FetchKey;
-use crate::mutex::lock;
 use crate::partition::{AbortedTransaction, Isolation, ReadOutcome, ReadReplica};
 use crate::transport::pool::Held;
 

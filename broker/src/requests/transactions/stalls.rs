@@ -15,8 +15,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use thalweg_cluster::image::PartitionKey;
+use thalweg_io::mutex::lock;
 
-use crate::mutex::lock;
 use crate::requests::Call;
 use crate::topology::{GROUP_PARTITIONS, GROUPS, Topology};
 

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
+
+use thalweg_io::mutex::unpoisoned;
 
 use super::entry::{Action, Entry, Matching, Permission, ResourceKind};
 use crate::security::access::Operation;
@@ -22,11 +24,11 @@ pub(crate) struct Lists(RwLock<Acls>);
 impl Lists {
     // Poisoning is ignored, because a change is a single insertion or removal.
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Acls> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.0.read())
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, Acls> {
-        self.0.write().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.0.write())
     }
 }
 

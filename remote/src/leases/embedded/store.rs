@@ -7,6 +7,7 @@ use std::time::Duration;
 use thalweg::Log;
 use thalweg::internal::LogExt;
 use thalweg_io::fork::ProcessLocal;
+use thalweg_io::mutex::lock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::decide::Operation;
@@ -16,7 +17,6 @@ use super::watch::EmbeddedWatch;
 use crate::leases::{
     Condition, Entry, Lease, LeaseId, Listing, Metadata, MetadataError, MetadataFuture, Put, Revision, Watch,
 };
-use crate::mutex::lock;
 
 /// The most requests that are queued for the thread. Further callers wait.
 const QUEUE_MAX: usize = 1024;

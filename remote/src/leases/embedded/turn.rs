@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use thalweg::AppendError;
 use thalweg_io::fork::Origin;
+use thalweg_io::mutex::lock;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -13,7 +14,6 @@ use super::journal::Journal;
 use super::leases::Leases;
 use super::table::Table;
 use crate::leases::{LeaseId, MetadataError, Revision};
-use crate::mutex::lock;
 
 /// The store's name in errors.
 const STORE: &str = "the metadata log";

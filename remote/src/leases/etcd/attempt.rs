@@ -18,10 +18,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse};
+use thalweg_io::mutex::lock;
 
 use super::store::entry;
 use crate::leases::{Condition, Entry, Revision, keys};
-use crate::mutex::lock;
 
 /// How long a mark stays when nobody uses it: far longer than anybody asks for it.
 pub(super) const MARK_TTL: Duration = Duration::from_secs(600);

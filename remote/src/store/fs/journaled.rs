@@ -4,10 +4,11 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use thalweg_io::descriptors::reserve_stdio;
+use thalweg_io::mutex::lock;
 use thalweg_io::wall_ms;
 
 use super::super::{Created, ObjectInfo};
@@ -43,7 +44,7 @@ impl Journaled {
 
     /// Runs `work` on the up-to-date journal, under a lock that excludes other threads and processes.
     fn alone<T>(&self, work: impl FnOnce(&mut Journal) -> io::Result<T>) -> io::Result<T> {
-        let mut journal = self.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut journal = lock(&self.journal);
         reserve_stdio();
         let folder = File::open(&self.root)?;
         folder.lock()?;

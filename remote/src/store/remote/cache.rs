@@ -4,18 +4,18 @@
 //! them. reqsign's own cache is not used: it drops valid credentials when a renewal fails, and never learns
 //! of a refusal.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use reqsign_core::time::Timestamp;
 use reqsign_core::{Context, Error, Result, SigningCredential};
+use thalweg_io::mutex::{lock, unpoisoned};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::credentials::{Source, is_retryable, transient};
 use super::one_line;
-use crate::mutex::lock;
 use crate::throttle::LogThrottle;
 
 /// Longest time that a source may take. A helper program may wait for a person to confirm a login.
@@ -145,7 +145,7 @@ impl<K: Expiring> Cache<K> {
 
 impl<K> Drop for Cache<K> {
     fn drop(&mut self) {
-        if let Some(renewer) = self.renewer.get_mut().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(renewer) = unpoisoned(self.renewer.get_mut()) {
             renewer.abort();
         }
     }

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use thalweg::Log;
 use thalweg::detail::FileNumber;
 use thalweg::internal::{CLOSE_WORK_TIME, LogExt};
+use thalweg_io::mutex::lock;
 use thalweg_io::small_file;
 use tokio::time::{Instant, sleep};
 
 use super::Tier;
-use crate::mutex::lock;
 use crate::tier::commands::Job as UploadJob;
 use crate::tier::maintenance::task::Job;
 use crate::tier::ranges::find_partition;

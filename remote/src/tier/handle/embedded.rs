@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 
 use thalweg::internal::{LogExt, OwnedTier, own_tier};
 use thalweg::{AppendError, Engine, Log};
+use thalweg_io::mutex::lock;
 use thalweg_io::signals;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::Tier;
 use super::closing::Run;
-use crate::mutex::lock;
 use crate::threads::block_on;
 use crate::tier::commands::Job;
 use crate::tier::error::TierError;

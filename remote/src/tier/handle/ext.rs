@@ -211,7 +211,7 @@ impl TierExt for Tier {
     }
 
     fn retention_hold(&self, partition: PartitionId) -> Option<RetentionHold> {
-        crate::mutex::lock(&self.shared.holds).get(partition)
+        thalweg_io::mutex::lock(&self.shared.holds).get(partition)
     }
 
     async fn end_of_run(&self, partition: PartitionId, offset: Offset) -> Result<Option<Offset>, StoreError> {

@@ -10,9 +10,9 @@ use thalweg::Retention;
 use thalweg::detail::FileNumber;
 use thalweg::internal::AgeExt;
 use thalweg::internal::record::{AgeRule, is_ahead};
+use thalweg_io::mutex::lock;
 use tokio::time::Instant;
 
-use crate::mutex::lock;
 use crate::store::CONCURRENT_REQUESTS;
 use crate::tier::context::Context;
 use crate::tier::error::TierError;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use thalweg::detail::{EraseError, EraseOptions, FileNumber, Remains};
 use thalweg::internal::{ErasedPart, Erasers, LogExt};
 use thalweg::{Offset, PartitionId};
+use thalweg_io::mutex::lock;
 use tokio::sync::{mpsc, oneshot};
 
 use super::key_compaction::Compactions;
@@ -16,7 +17,6 @@ use super::rewrites::Rewrites;
 use super::scrub::Scrub;
 use super::task::Job;
 use super::{gc, paging};
-use crate::mutex::lock;
 use crate::store::{Failure, Operation, StoreError};
 use crate::tier::commands::Submitter;
 use crate::tier::config::KeyCompaction;

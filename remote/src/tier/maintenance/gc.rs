@@ -9,12 +9,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use thalweg::detail::FileNumber;
+use thalweg_io::mutex::lock;
 use tokio::time::Instant;
 
 use super::lost_pages::LostPages;
 use super::paging;
 use super::sweep::Sweep;
-use crate::mutex::lock;
 use crate::store::Deletion;
 use crate::tier::context::Context;
 use crate::tier::error::TierError;

@@ -8,11 +8,11 @@ use std::time::Duration;
 use thalweg::internal::RetentionHold;
 use thalweg::internal::record::is_ahead;
 use thalweg::{Offset, Retention};
+use thalweg_io::mutex::lock;
 use tokio::time::{Instant, sleep};
 
 use super::ages::Ages;
 use super::retention::{expired_runs, first_open};
-use crate::mutex::lock;
 use crate::tier::context::Context;
 use crate::tier::manifest::edit::TieredPartition;
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use thalweg::detail::{EraseOptions, Remains};
+use thalweg_io::mutex::lock;
 use tokio::time::{Instant, sleep};
 
 use super::disk_tombstones::DiskTombstones;
@@ -15,7 +16,6 @@ use super::scrub::Scrub;
 use super::spares::Spares;
 use super::states::Refresher;
 use super::{ages, erase, from_disk, object_compaction, paging, retention, single_object};
-use crate::mutex::lock;
 use crate::tier::commands::{Commands, Job as UploadJob};
 use crate::tier::context::{Context, RETRIES_MAX};
 use crate::tier::error::TierError;

@@ -1,16 +1,16 @@
 //! The root in memory, which the committer updates and all others read.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use thalweg::{Log, Offset, Partition, PartitionId};
+use thalweg_io::mutex::{lock, unpoisoned};
 
 use super::catalog::{Catalog, Conflict};
 use super::edit::{Change, TieredPartition};
 use super::forward::Head;
 use super::op::Op;
 use super::version::{Body, Version};
-use crate::mutex::lock;
 
 /// How many of the latest versions are remembered, to recognize the head of a forwarded commit.
 const HEADS_MAX: usize = 1024;
@@ -60,11 +60,11 @@ impl SharedCatalog {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Catalog> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.state.read())
     }
 
     fn write(&self) -> RwLockWriteGuard<'_, Catalog> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        unpoisoned(self.state.write())
     }
 
     pub(super) fn remember(&self, head: Head) {

@@ -6,9 +6,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use thalweg_io::mutex::lock;
 use tokio::time::{Instant, sleep_until};
-
-use crate::mutex::lock;
 
 /// Unused time that readers may make up for, because timers fire late.
 const CATCH_UP: Duration = Duration::from_millis(2);

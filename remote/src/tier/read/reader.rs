@@ -15,6 +15,7 @@ use thalweg::internal::record::TimeRange;
 use thalweg::internal::segment::{ENTRY_BYTES, IndexEntry, Run};
 use thalweg::internal::{RemoteFetch, RemoteFrom, RemoteLog, RemoteTrim};
 use thalweg::{BatchView, Offset, PartitionId};
+use thalweg_io::mutex::lock;
 use tokio::runtime::Handle;
 
 use self::ahead::ends_read;
@@ -22,7 +23,6 @@ use super::cache::{Index, Need, ObjectCache, ReadError};
 use super::demand::Demand;
 use super::limit::ReadLimit;
 use super::ranges::{self, bytes_of};
-use crate::mutex::lock;
 use crate::store::{ObjectStore, StoreError};
 use crate::throttle::LogThrottle;
 use crate::tier::commands::{Job, Submitter};

@@ -6,9 +6,9 @@ use std::sync::{Arc, Mutex};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use thalweg::Offset;
 use thalweg::internal::StateSnapshot;
+use thalweg_io::mutex::lock;
 
 use super::bundle::{Bundle, Entry, decode, encode};
-use crate::mutex::lock;
 use crate::store::confirmed::{CONFIRMED_READS_MAX, read_confirmed};
 use crate::store::{Deleter, Deletion, Failure, ObjectStore, StoreError};
 

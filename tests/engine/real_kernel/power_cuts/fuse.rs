@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -16,6 +16,7 @@ use fuser::{
 };
 use rustix::mount::{UnmountFlags, unmount};
 use tempfile::TempDir;
+use thalweg_io::mutex::lock;
 
 use crate::real_kernel::power_cuts::fault::{Fault, Kind};
 use crate::real_kernel::power_cuts::store::{Node, Store};
@@ -66,7 +67,7 @@ impl Mount {
     }
 
     pub(crate) fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.store)
     }
 }
 
@@ -112,12 +113,12 @@ enum Made {
 
 impl Served {
     fn store(&self) -> MutexGuard<'_, Store> {
-        self.store.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.store)
     }
 
     /// Leaves a request without an answer.
     fn hold(&self, reply: impl Send + 'static) {
-        self.stuck.lock().unwrap_or_else(PoisonError::into_inner).push(Box::new(reply));
+        lock(&self.stuck).push(Box::new(reply));
     }
 
     /// Does something later, without holding up other requests.
@@ -125,7 +126,7 @@ impl Served {
         let store = self.store.clone();
         thread::spawn(move || {
             thread::sleep(if fault == Fault::Late { LATE } else { DELAY });
-            what(&mut store.lock().unwrap_or_else(PoisonError::into_inner));
+            what(&mut lock(&store));
         });
     }
 

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use thalweg_cluster::image::NodeId;
 use thalweg_cluster::node::is_rebuilt;
+use thalweg_io::mutex::lock;
 use thalweg_remote::internal::modes::Positions;
 use thalweg_remote::internal::threads::spawn_blocking;
 use thalweg_remote::internal::tier::KnownStarts;
@@ -20,7 +21,6 @@ use tokio::time::{Instant, timeout};
 
 use super::{ASK_TIMEOUT, Request, StoreCheck};
 use crate::metadata::terms;
-use crate::mutex::lock;
 use crate::tiering::Verdict;
 
 /// How long a node waits for members that have not started yet, at a URL that it has used and at a new one.
