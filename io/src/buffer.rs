@@ -6,12 +6,16 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 use std::slice;
 
+use rustix::mm::{self, MapFlags, ProtFlags};
+
 use crate::arena::Arena;
 use crate::backend::BLOCK;
 use crate::priority::{STRETCH_BYTES, stretches};
 
 /// Smaller buffers gain nothing by lying on a huge page.
 const ARENA_BYTES_MIN: usize = 16 << 10;
+/// Larger buffers get a mapping of their own. glibc would keep dozens of them after they are freed.
+const HEAP_BYTES_MAX: usize = 3 << 20;
 
 /// A buffer whose address and length are multiples of [`BLOCK`].
 pub struct AlignedBuf {
@@ -19,7 +23,7 @@ pub struct AlignedBuf {
     len: usize,
     /// Bytes allocated, `len` or more.
     capacity: usize,
-    /// The arena that the memory came from, or `None` for the global allocator.
+    /// The arena that the memory came from, or `None` for the global allocator or a mapping.
     arena: Option<&'static Arena>,
 }
 
@@ -39,8 +43,16 @@ impl AlignedBuf {
             return AlignedBuf { ptr, len: capacity, capacity, arena };
         }
         let layout = AlignedBuf::layout(capacity);
-        // SAFETY: the layout's size is at least one block, so not zero.
-        let ptr = unsafe { alloc_zeroed(layout) };
+        let ptr = if capacity > HEAP_BYTES_MAX {
+            let (access, flags) =
+                (ProtFlags::READ | ProtFlags::WRITE, MapFlags::PRIVATE | MapFlags::POPULATE);
+            // SAFETY: the kernel chooses the address, so the mapping replaces nothing.
+            let mapped = unsafe { mm::mmap_anonymous(std::ptr::null_mut(), capacity, access, flags) };
+            mapped.unwrap_or_default().cast()
+        } else {
+            // SAFETY: the layout's size is at least one block, so not zero.
+            unsafe { alloc_zeroed(layout) }
+        };
         let ptr = NonNull::new(ptr).unwrap_or_else(|| handle_alloc_error(layout));
         AlignedBuf { ptr, len: capacity, capacity, arena: None }
     }
@@ -84,6 +96,11 @@ impl Drop for AlignedBuf {
         match self.arena {
             // SAFETY: `ptr` was taken from this arena with this capacity, and has no other owner.
             Some(arena) => unsafe { arena.give_back(self.ptr, self.capacity) },
+            None if self.capacity > HEAP_BYTES_MAX => {
+                // SAFETY: `ptr` is a mapping of this length, and has no other owner.
+                let unmapped = unsafe { mm::munmap(self.ptr.as_ptr().cast(), self.capacity) };
+                debug_assert_eq!(unmapped, Ok(()));
+            }
             // SAFETY: `ptr` came from `alloc_zeroed` with this very layout and is freed once.
             None => unsafe { dealloc(self.ptr.as_ptr(), AlignedBuf::layout(self.capacity)) },
         }
@@ -125,7 +142,7 @@ mod tests {
 
     #[test]
     fn buffers_are_aligned_zeroed_and_whole_blocks() {
-        for len in [0, 1, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK, 9 * BLOCK, 3 << 20] {
+        for len in [0, 1, BLOCK - 1, BLOCK, BLOCK + 1, 3 * BLOCK, 9 * BLOCK, 3 << 20, HEAP_BYTES_MAX + 1] {
             // Reused memory keeps its old contents, so dirty it first.
             AlignedBuf::to_fill(len).fill(7);
             let buf = AlignedBuf::zeroed(len);
