@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
-use thalweg::internal::LogExt;
+use thalweg::internal::{EXIT_TIMEOUT, LogExt};
 use thalweg::{Config, Engine, Retention};
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::mutex::{lock, unpoisoned};
@@ -120,7 +120,7 @@ struct Inner {
 /// A log whose partitions commit to an object store, each in its own [`StorageMode`].
 ///
 /// One process writes a log at a time: opening it fences the previous one. It works on its own threads, and
-/// needs no async runtime. Dropping it ends it as a crash would, and keeps all that was acknowledged.
+/// needs no async runtime. Dropping it gives the appends in flight 3 s to be committed, and reports no error.
 ///
 /// ```
 /// use std::sync::Arc;
@@ -350,10 +350,7 @@ impl ObjectLog {
     fn finish_appends(&self, timeout: Duration) -> Result<(), WalError> {
         let (inner, storage) = (self.inner.clone(), self.storage.clone());
         let closing = async move {
-            *unpoisoned(inner.is_closing.write()) = true;
-            let open = Vec::from_iter(inner.partitions().values().filter_map(|known| known.open.clone()));
-            let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
-            flushed.into_iter().collect::<Result<(), _>>()?;
+            let open = inner.commit_last_appends().await?;
             object_clock::store(&storage, &inner.table, false, inner.timeout).await;
             storage.merge().await?;
             join_all(Vec::from_iter(open.iter().map(|it| it.outcomes.earlier_appends()))).await;
@@ -369,6 +366,19 @@ impl ObjectLog {
         timeout.inspect(|timeout| disk.limit_close(*timeout));
         // The flushes have reported whatever concerns the program's records.
         drop(disk.close());
+    }
+}
+
+impl Drop for ObjectLog {
+    fn drop(&mut self) {
+        if self.inner.is_inherited() || *unpoisoned(self.inner.is_closing.read()) {
+            return;
+        }
+        let inner = self.inner.clone();
+        let committing = within(EXIT_TIMEOUT, async move { inner.commit_last_appends().await.map(drop) });
+        if let Err(error) = Pending::spawn(&self.runtime, committing).wait() {
+            tracing::warn!(%error, "the last appends of a dropped object log may be lost; call `close`");
+        }
     }
 }
 
@@ -400,6 +410,14 @@ fn check(
 }
 
 impl Inner {
+    /// Refuses further appends, and commits the earlier ones. Returns the open partitions.
+    async fn commit_last_appends(&self) -> Result<Vec<ObjectPartition>, WalError> {
+        *unpoisoned(self.is_closing.write()) = true;
+        let open = Vec::from_iter(self.partitions().values().filter_map(|known| known.open.clone()));
+        let flushed = join_all(Vec::from_iter(open.iter().map(|it| it.components.wal.flush()))).await;
+        flushed.into_iter().collect::<Result<(), _>>().map(|()| open)
+    }
+
     fn partitions(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
         lock(&self.partitions)
     }

@@ -47,3 +47,19 @@ fn a_close_refuses_the_appends_that_it_would_not_commit() {
     let (p, _log) = open();
     assert_eq!(p.offsets().wait().unwrap().end, Offset(1 + acknowledged));
 }
+
+#[test]
+fn a_drop_commits_the_appends_in_flight() {
+    let bucket = std::sync::Arc::new(store::Memory::default());
+    let open = || {
+        let log = ObjectLog::open(bucket.clone(), ObjectLogConfig::default()).unwrap();
+        let mut options = PartitionOptions::new(StorageMode::Diskless);
+        options.buffering.batching.timeout = std::time::Duration::from_secs(20);
+        (log.partition("p", options).wait().unwrap(), log)
+    };
+    let (p, log) = open();
+    (0..10).for_each(|_| drop(p.append("x")));
+    drop(log);
+    let (p, _log) = open();
+    assert_eq!(p.offsets().wait().unwrap().end, Offset(10));
+}
