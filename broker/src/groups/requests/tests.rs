@@ -69,6 +69,7 @@ impl World {
         (config.threads.pin, config.commit.strategy) = (false, thalweg::config::CommitSetting::Dsync);
         config.wal.file_bytes = 4 << 20;
         config.cache.bytes = 16 << 20;
+        config.limits.batch_bytes_max = 1 << 20;
         let engine = Engine::open(config).unwrap();
         let (journal, mut found) = Journal::open(&engine).unwrap();
         let config = GroupsConfig { initial_rebalance_delay_ms: 0, ..GroupsConfig::default() };

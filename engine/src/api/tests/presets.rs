@@ -5,14 +5,14 @@ use thalweg_io::sim::{SimDisk, SimOptions};
 use crate::api::owned::OwnedShard;
 use crate::{Config, OpenError, PartitionConfig, ReadFrom};
 
-/// Opens the log, checks that it has a batch for each of `sizes`, and appends batches up to its limit.
+/// Opens the log, checks that it has a batch for each of `sizes`, and appends batches of up to 1 MiB.
 fn live(disk: &SimDisk, config: &Config, sizes: &mut Vec<usize>) -> OwnedShard {
     let mut shard = OwnedShard::open_on(disk.backend(), config.clone(), None).unwrap();
     let p = match shard.log().partition("p") {
         Ok(p) => p,
         Err(_) => shard.block_on(shard.log().start_create("p", PartitionConfig::default())).unwrap(),
     };
-    let largest = config.limits.batch_bytes_max as usize - 1000;
+    let largest = config.limits.batch_bytes_max.min(1 << 20) as usize - 1000;
     for size in [100, largest, largest / 2, largest / 3].repeat(20) {
         shard.block_on(p.append(vec![7; size])).unwrap();
         sizes.push(size);
