@@ -126,7 +126,7 @@ class Check:
         readme, rust, raft = (blocks(self.release / page, "rust") for page in pages)
         for name, main, code, expected in [
             ("readme", "fn", "".join(readme), "hello"),
-            ("rust_guide", "fn", "".join(rust[1:]), "another process has read offset 101"),
+            ("rust_guide", "fn", "".join(rust[1:]), "another process has read offset 201"),
             ("raft_guide", "#[tokio::main] async fn", RAFT_LOG + raft[-1], ""),
         ]:
             source = self.release / f"{name}.rs"
