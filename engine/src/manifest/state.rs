@@ -64,8 +64,7 @@ impl Manifest {
     /// Applies an edit.
     ///
     /// # Errors
-    /// [`Conflict`] if the edit was made for another revision or breaks a rule; nothing has
-    /// changed then.
+    /// Fails if the edit was made for another revision or breaks a rule; nothing has changed then.
     pub fn apply(&mut self, edit: &Edit) -> Result<(), Conflict> {
         let mut next = if edit.snapshot { Manifest::default() } else { std::mem::take(self) };
         if !edit.snapshot && Some(edit.revision) != next.revision.checked_add(1) {

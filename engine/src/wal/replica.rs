@@ -35,6 +35,7 @@ impl ReplicaControl {
 
 /// A control of either format version.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "each is decoded and applied at once")]
 pub(crate) enum AnyControl {
     Catalog(Control),
     Replica(ReplicaControl),

@@ -106,7 +106,7 @@ impl Cursors {
                         end: dropped_end,
                     });
                 }
-                Some(tombstones).filter(|_| info.is_some_and(|info| info.config.compact))
+                info.is_some_and(|info| info.config.compact).then_some(tombstones)
             }
             Move::Nowhere | Move::Forward(_) => replays.get(&key).copied(),
             Move::To(_) | Move::Delete => None,

@@ -75,7 +75,7 @@ impl<S: Source> Records<S> {
         self.rest.take_if(|_| self.copied.back().is_some_and(Result::is_err));
     }
 
-    fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<(Offset, Record), S::Error>>> {
+    fn poll_record(&mut self, context: &mut Context<'_>) -> Poll<Option<<Self as Iterator>::Item>> {
         loop {
             if let Some(record) = self.copied.pop_front() {
                 return Poll::Ready(Some(record.map_err(|error| self.reader.source.explain(error))));

@@ -165,7 +165,7 @@ impl Scan {
     /// Fails if the reader would store a position after records that it has left out.
     pub(super) fn check_options(&self) -> Result<(), FetchError> {
         let is_valid = !self.options.stores_position || self.times().is_none();
-        is_valid.ok_or_else(|| FetchError::EndsAtTime(self.fetcher.partition))
+        is_valid.ok_or(FetchError::EndsAtTime(self.fetcher.partition))
     }
 
     /// Fails if compaction has dropped a tombstone that the reader needs. The partition has the `offsets`.

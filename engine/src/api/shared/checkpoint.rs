@@ -38,7 +38,7 @@ pub struct Witness {
     pub checksum: u32,
 }
 
-/// Computes a [`Witness::checksum`]. Each kind of stored position has its own.
+/// Computes the checksum of a witness. Each kind of stored position has its own.
 pub type Checksum = fn(&RecordView<'_>) -> u32;
 
 impl Witness {

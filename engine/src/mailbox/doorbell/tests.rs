@@ -153,9 +153,9 @@ fn check(bug: Option<Bug>) {
         move || {
             let records = PARTITIONS.map(|_| thread_rng().gen_range(0..=RECORDS_MAX));
             let world = Arc::new(World { bug, records, ..World::default() });
-            for appender in 0..APPENDERS {
+            for (appender, count) in records.into_iter().enumerate() {
                 let world = world.clone();
-                thread::spawn(move || (0..records[appender]).for_each(|_| world.append(appender)));
+                thread::spawn(move || (0..count).for_each(|_| world.append(appender)));
             }
             let caller = world.clone();
             thread::spawn(move || (0..2).for_each(|_| caller.commit_as_caller()));
