@@ -267,7 +267,7 @@ ThalwegStatus thalweg_append_atomic(const ThalwegLog *log,
 
 // Waits until the partition's earlier appends are durable, those of all queues included. `end` gets the
 // offset after them, and may be null. `THALWEG_STATUS_LOST` if one since the opening was refused: while its
-// completion is in its queue, and for good if it was freed with it.
+// completion is in its queue, and permanently if it was freed with it.
 ThalwegStatus thalweg_flush(const ThalwegPartition *partition, uint64_t *end);
 
 // As `thalweg_flush`, but it fails only for refusals after `mark`.

@@ -130,7 +130,7 @@ pub struct ThalwegMark {
 
 /// Waits until the partition's earlier appends are durable, those of all queues included. `end` gets the
 /// offset after them, and may be null. `THALWEG_STATUS_LOST` if one since the opening was refused: while its
-/// completion is in its queue, and for good if it was freed with it.
+/// completion is in its queue, and permanently if it was freed with it.
 #[unsafe(no_mangle)]
 pub extern "C" fn thalweg_flush(
     partition: Option<&ThalwegPartition>,

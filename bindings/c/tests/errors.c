@@ -66,7 +66,7 @@ int main(int argc, char **argv) {
     IS(thalweg_submit_atomic(queue, log, refused, 2, 2), OK);
     thalweg_queue_free(queue);
     FAILS(thalweg_flush(orders, NULL), LOST, "resume");
-    /* The opening fails for good, and a new mark until the next loss. */
+    /* The opening fails permanently, and a new mark until the next loss. */
     ThalwegMark resumed, taken, unknown = {UINT64_MAX};
     IS(thalweg_resume_with_mark(orders, &resumed, &offset), OK);
     assert(offset == 2);

@@ -69,7 +69,7 @@ impl ReadAhead {
     }
 
     /// Begins an Arrow scan. The first one takes this reader's records, and gets none. A later one gets the
-    /// records anew, because a query engine expects the same from each scan.
+    /// records again, because a query engine expects the same from each scan.
     pub(crate) fn begin_scan(&self, reopen: Option<&Reopen>) -> Result<Option<RecordStream>, Failure> {
         let stream = lock(&self.stream);
         stream.check_open()?;

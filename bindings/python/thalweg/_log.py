@@ -55,7 +55,7 @@ def _close_timeout(seconds: float | None) -> float | None:
 
 
 def _exit_timeout(exception: tuple[object, ...]) -> float | None:
-    """After Ctrl-C, `sys.exit` or a cancellation, somebody waits for the program to end."""
+    """After Ctrl-C, `sys.exit` or a cancellation, the user waits for the program to end."""
     is_exit = any(isinstance(it, BaseException) and not isinstance(it, Exception) for it in exception)
     return _native.EXIT_SECONDS if is_exit else None
 
@@ -418,7 +418,7 @@ class Partition:
         """Waits until the appends that have started are durable, and returns the offset after them.
 
         It covers those since a mark, by default the opening. If one was refused and its caller has not seen
-        that, this mark raises LostError for good. `resume` gives a new one.
+        that, this mark raises LostError permanently. `resume` gives a new one.
         """
         return wait(self._native.flush(since))
 

@@ -28,7 +28,7 @@ const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How S3 refuses every request of a client whose clock is wrong.
 const SKEW_CODE: &str = "RequestTimeTooSkewed";
 
-/// Gives a stateless broker's guard the time that its predecessors have believed. `started_ms` is the host's
+/// Gives a stateless broker's guard the time that its predecessors have trusted. `started_ms` is the host's
 /// time before this broker wrote to the store.
 pub(super) fn recall(
     guard: &ClockGuard,

@@ -59,7 +59,7 @@ pub(super) fn poll(own: Reading, peers: &[Option<Reading>]) -> (SecondOpinion, O
     (SecondOpinion::Peers { agreed_ms, expiry_ms_max: 0 }, problem)
 }
 
-/// Why a broker without peers does not believe its clock, and whether that makes it unhealthy.
+/// Why a broker without peers does not trust its clock, and whether that makes it unhealthy.
 pub(super) fn explain(doubt: ClockDoubt, opinion: SecondOpinion) -> (String, bool) {
     let difference = format!("{} the last known time", difference(doubt.ahead_ms));
     if matches!(opinion, SecondOpinion::Contradicted { .. }) {

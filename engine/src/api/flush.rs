@@ -21,7 +21,7 @@ use crate::mailbox::loss::Mark;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[must_use = "after a loss, `flush` fails for good: pass this `mark` to `flush_since`"]
+#[must_use = "after a loss, `flush` fails permanently: pass this `mark` to `flush_since`"]
 pub struct Resumed {
     /// The offset after the earlier appends that were stored.
     pub end: Offset,
@@ -34,7 +34,7 @@ impl Partition {
     /// after them. For a replica it returns the high watermark.
     ///
     /// It covers every append since the log was opened. If one is refused and its ticket is dropped unread,
-    /// that is a *loss*, and `flush` fails for good. To go on, call [`resume`], and pass the mark that it
+    /// that is a *loss*, and `flush` fails permanently. To go on, call [`resume`], and pass the mark that it
     /// returns to [`flush_since`](Self::flush_since).
     ///
     /// ```
@@ -53,7 +53,7 @@ impl Partition {
     /// ```
     ///
     /// - After a loss, appends fail too, until a `resume` or until one of them has returned the error.
-    /// - `close` fails for a loss that nobody has resumed.
+    /// - `close` fails for a loss that no caller has resumed.
     /// - A refusal in a ticket that is still held fails flushes until it is read, and is then no loss.
     /// - A partition loses nothing by its own empty batch, failed [`at`] condition or deletion.
     ///

@@ -1,7 +1,7 @@
-//! The rule for one host: which times of its clock are believed.
+//! The rule for one host: which times of its clock are trusted.
 //!
 //! A time that neither the monotonic clock nor a short downtime explains is in *doubt* until it has lasted,
-//! and data meanwhile expires by the believed time. A process may never run for that long, so a doubt is
+//! and data meanwhile expires by the trusted time. A process may never run for that long, so a doubt is
 //! stored, and a later start confirms or refutes it. A program that runs briefly and rarely therefore expires
 //! records by the time of its previous start.
 
@@ -11,12 +11,12 @@ use crate::record::is_ahead;
 use crate::wire::Fields;
 
 const MAGIC: [u8; 8] = *b"TLWCLK\x00\x01";
-/// While nothing else changes, the believed time is stored this often, ms.
+/// While nothing else changes, the trusted time is stored this often, ms.
 const STORE_EVERY_MS: u64 = 600_000;
 /// A jump of less than these three days may be a suspend, ms.
 const SUSPEND_MS_MAX: i64 = 3 * 86_400_000;
 
-/// A time of the host's clock that is not believed yet.
+/// A time of the host's clock that is not trusted yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Doubt {
     /// What that clock should show now.
@@ -42,11 +42,11 @@ impl Doubt {
     }
 }
 
-/// The last jump ahead that was believed. The clock was wrong before it or is wrong since, so the records
+/// The last jump ahead that was trusted. The clock was wrong before it or is wrong since, so the records
 /// from before it are younger than they seem.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Jump {
-    believed_ms: i64,
+    trusted_ms: i64,
     by_ms: i64,
 }
 
@@ -54,7 +54,7 @@ impl Jump {
     /// Takes the jump off `now_ms` while records from before it may be within the retention. No later record
     /// can have expired by then.
     pub(crate) fn discount(self, age_max_ms: Option<u64>, now_ms: i64) -> i64 {
-        let since_ms = u64::try_from(now_ms.saturating_sub(self.believed_ms)).ok();
+        let since_ms = u64::try_from(now_ms.saturating_sub(self.trusted_ms)).ok();
         let is_recent = since_ms.zip(age_max_ms).is_some_and(|(since, age)| since <= age);
         if is_recent { now_ms.saturating_sub(self.by_ms) } else { now_ms }
     }
@@ -95,7 +95,7 @@ impl Belief {
         self.doubt.is_some() || self.jump.by_ms > 0
     }
 
-    /// When this stored belief's process last ran, given the time that the next start believes.
+    /// When this stored belief's process last ran, given the time that the next start trusts.
     pub(super) fn last_run_ms(&self, next_ms: i64) -> i64 {
         let confirmed_ms = self.doubt.map(|it| it.shown_ms).filter(|it| *it <= next_ms);
         confirmed_ms.map_or(self.now_ms, |it| it.max(self.now_ms))
@@ -110,15 +110,15 @@ impl Belief {
         }
     }
 
-    /// Lets other machines decide: their time is believed, if they tell one, and a doubt has to last anew.
+    /// Lets other machines decide: their time is trusted, if they tell one, and a doubt has to last again.
     pub(super) fn overrule(&mut self, their_ms: Option<i64>) {
         self.now_ms = their_ms.unwrap_or(self.now_ms);
         self.doubt.iter_mut().for_each(|it| it.lasted_ms = 0);
     }
 
-    /// Takes a reading of the host's clock. A doubt that has lasted ends only if it `may_believe`.
-    pub(super) fn observe(&mut self, host_ms: i64, may_believe: bool) {
-        self.compare(host_ms, may_believe, true);
+    /// Takes a reading of the host's clock. A doubt that has lasted ends only if it `may_trust`.
+    pub(super) fn observe(&mut self, host_ms: i64, may_trust: bool) {
+        self.compare(host_ms, may_trust, true);
     }
 
     /// Follows the host's clock after a downtime of unknown length.
@@ -137,21 +137,21 @@ impl Belief {
         self.compare(host_ms, true, was_behind);
     }
 
-    fn compare(&mut self, host_ms: i64, may_believe: bool, is_jump: bool) {
-        // The host's clock refutes a doubted time by going back, or by reaching or passing the believed one.
-        let believed_ms = self.now_ms;
+    fn compare(&mut self, host_ms: i64, may_trust: bool, is_jump: bool) {
+        // The host's clock refutes a doubted time by going back, or by reaching or passing the trusted one.
+        let trusted_ms = self.now_ms;
         let agrees_with = |ms: i64| host_ms.abs_diff(ms) <= Clock::TOLERANCE_MS;
         let stands = |it: &Doubt| {
-            !is_ahead(it.shown_ms, host_ms) && (it.shown_ms > believed_ms) == (host_ms > believed_ms)
+            !is_ahead(it.shown_ms, host_ms) && (it.shown_ms > trusted_ms) == (host_ms > trusted_ms)
         };
-        self.doubt = self.doubt.filter(|it| stands(it) && !agrees_with(believed_ms));
-        if let Some(doubt) = self.doubt.take_if(|it| may_believe && it.has_lasted()) {
+        self.doubt = self.doubt.filter(|it| stands(it) && !agrees_with(trusted_ms));
+        if let Some(doubt) = self.doubt.take_if(|it| may_trust && it.has_lasted()) {
             self.now_ms = doubt.shown_ms;
-            let by_ms = self.now_ms.saturating_sub(believed_ms).max(0);
+            let by_ms = self.now_ms.saturating_sub(trusted_ms).max(0);
             // A suspend must not end the discount of a larger jump.
             let is_minor = (1..self.jump.by_ms.min(SUSPEND_MS_MAX)).contains(&by_ms);
-            if (doubt.is_jump || self.now_ms < believed_ms) && !is_minor {
-                self.jump = Jump { believed_ms: self.now_ms, by_ms };
+            if (doubt.is_jump || self.now_ms < trusted_ms) && !is_minor {
+                self.jump = Jump { trusted_ms: self.now_ms, by_ms };
             }
         }
         if agrees_with(self.now_ms) {
@@ -160,7 +160,7 @@ impl Belief {
         } else {
             self.doubt.get_or_insert(Doubt { shown_ms: host_ms, lasted_ms: 0, is_jump });
         }
-        assert!(self.doubt.is_some() || self.now_ms == host_ms, "the host's time is believed or in doubt");
+        assert!(self.doubt.is_some() || self.now_ms == host_ms, "the host's time is trusted or in doubt");
     }
 
     /// Whether the next start would be misled by `stored`.
@@ -171,7 +171,7 @@ impl Belief {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let doubt = self.doubt.map_or([0; 3], |it| [1 + i64::from(it.is_jump), it.shown_ms, it.lasted_ms]);
-        let fields = [self.now_ms].into_iter().chain(doubt).chain([self.jump.believed_ms, self.jump.by_ms]);
+        let fields = [self.now_ms].into_iter().chain(doubt).chain([self.jump.trusted_ms, self.jump.by_ms]);
         let mut bytes = Vec::from_iter(MAGIC.into_iter().chain(fields.flat_map(i64::to_le_bytes)));
         bytes.extend_from_slice(&crc32c::crc32c(&bytes).to_le_bytes());
         bytes
@@ -182,7 +182,7 @@ impl Belief {
         let mut next = || fields.i64("clock").ok();
         let (now_ms, kind, shown_ms, lasted_ms) = (next()?, next()?, next()?, next()?);
         let doubt = (kind != 0).then_some(Doubt { shown_ms, lasted_ms, is_jump: kind == 2 });
-        let belief = Belief { now_ms, doubt, jump: Jump { believed_ms: next()?, by_ms: next()? } };
+        let belief = Belief { now_ms, doubt, jump: Jump { trusted_ms: next()?, by_ms: next()? } };
         bytes.starts_with(&belief.encode()).then_some(belief)
     }
 }
@@ -201,8 +201,8 @@ mod tests {
         }
     }
 
-    /// The believed day after each of these brief starts of a log that was last used on day 100.
-    fn believed<const N: usize>(starts: [i64; N]) -> [i64; N] {
+    /// The trusted day after each of these brief starts of a log that was last used on day 100.
+    fn trusted<const N: usize>(starts: [i64; N]) -> [i64; N] {
         let mut belief = Belief::new(100 * DAY);
         starts.map(|host_ms| {
             belief = Belief::decode(&belief.encode()).unwrap();
@@ -212,28 +212,28 @@ mod tests {
     }
 
     #[test]
-    fn one_wrong_start_is_never_believed() {
-        assert_eq!(believed([900 * DAY, 900 * DAY + MINUTE, 101 * DAY, 102 * DAY]), [100, 100, 100, 101]);
-        assert_eq!(believed([0, 101 * DAY, 102 * DAY]), [100, 100, 101]);
+    fn one_wrong_start_is_never_trusted() {
+        assert_eq!(trusted([900 * DAY, 900 * DAY + MINUTE, 101 * DAY, 102 * DAY]), [100, 100, 100, 101]);
+        assert_eq!(trusted([0, 101 * DAY, 102 * DAY]), [100, 100, 101]);
     }
 
     #[test]
     fn a_later_start_confirms_a_downtime() {
-        assert_eq!(believed([130 * DAY, 160 * DAY, 190 * DAY]), [100, 130, 160]);
-        assert_eq!(believed([0, 10, 19, 20].map(|it| 130 * DAY + it * MINUTE)), [100, 100, 100, 130]);
-        assert_eq!(believed([50 * DAY, 50 * DAY + 20 * MINUTE]), [100, 50]);
+        assert_eq!(trusted([130 * DAY, 160 * DAY, 190 * DAY]), [100, 130, 160]);
+        assert_eq!(trusted([0, 10, 19, 20].map(|it| 130 * DAY + it * MINUTE)), [100, 100, 100, 130]);
+        assert_eq!(trusted([50 * DAY, 50 * DAY + 20 * MINUTE]), [100, 50]);
     }
 
     #[test]
-    fn a_start_believes_a_time_that_is_recent_or_was_doubted_for_long_enough() {
-        let believed = |doubted: Option<i64>, host: i64| {
+    fn a_start_trusts_a_time_that_is_recent_or_was_doubted_for_long_enough() {
+        let trusted = |doubted: Option<i64>, host: i64| {
             let mut belief = Belief::doubting(1000 * MINUTE, doubted.map(|it| it * MINUTE));
             belief.restart(host * MINUTE);
             belief.now_ms / MINUTE
         };
-        assert_eq!([999, 1060, 1061].map(|host| believed(None, host)), [1000, 1060, 1000]);
-        assert_eq!([5019, 5020, 9000].map(|host| believed(Some(5000), host)), [1000, 5020, 5000]);
-        assert_eq!([5000, 5].map(|doubted| believed(Some(doubted), 1030)), [1030, 1030], "it was corrected");
+        assert_eq!([999, 1060, 1061].map(|host| trusted(None, host)), [1000, 1060, 1000]);
+        assert_eq!([5019, 5020, 9000].map(|host| trusted(Some(5000), host)), [1000, 5020, 5000]);
+        assert_eq!([5000, 5].map(|doubted| trusted(Some(doubted), 1030)), [1030, 1030], "it was corrected");
     }
 
     #[test]
@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn a_belief_has_the_documented_bytes() {
         let doubt = Some(Doubt { shown_ms: 3, lasted_ms: 4, is_jump: true });
-        let belief = Belief { now_ms: 1, doubt, jump: Jump { believed_ms: 5, by_ms: 6 } };
+        let belief = Belief { now_ms: 1, doubt, jump: Jump { trusted_ms: 5, by_ms: 6 } };
         let mut bytes = belief.encode();
         let fields = [8, 16, 24, 32, 40, 48].map(|at| bytes[at]);
         assert_eq!((&bytes[..8], fields, bytes.len()), (&MAGIC[..], [1, 2, 3, 4, 5, 6], 60));

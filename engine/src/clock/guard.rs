@@ -1,4 +1,4 @@
-//! Sets a [`Clock`] by what is believed about the host's time.
+//! Sets a [`Clock`] to the trusted time.
 //!
 //! In the library each shard has a guard, which it checks and stores itself. A broker shares one among its
 //! shards and logs, and checks it with a second opinion.
@@ -17,18 +17,18 @@ const OPENING_MS: i64 = 5000;
 /// What a broker's peers or its object store say about the host's clock. Times are ms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecondOpinion {
-    /// The store agrees, or there is none. A doubted time is believed once it has lasted.
+    /// The store agrees, or there is none. A doubted time is trusted once it has lasted.
     Unopposed,
-    /// The store has not told its time, so a doubted time is not believed yet.
+    /// The store has not told its time, so a doubted time is not trusted yet.
     Awaited,
     /// The store shows that the doubted time is wrong.
     Contradicted {
-        /// The store's time, if it is to replace the believed one.
+        /// The store's time, if it is to replace the trusted one.
         store_ms: Option<i64>,
     },
     /// The nodes of a cluster decide together.
     Peers {
-        /// The time that most of them agree on, which replaces the believed one.
+        /// The time that most of them agree on, which replaces the trusted one.
         agreed_ms: Option<i64>,
         /// The latest time by which data may expire.
         expiry_ms_max: i64,
@@ -36,7 +36,7 @@ pub enum SecondOpinion {
 }
 
 impl SecondOpinion {
-    /// Nobody confirms any time, so nothing expires.
+    /// No peer or store confirms a time, so nothing expires.
     pub const ISOLATED: SecondOpinion = SecondOpinion::Peers { agreed_ms: None, expiry_ms_max: 0 };
 
     /// The time that others confirm.
@@ -48,16 +48,16 @@ impl SecondOpinion {
         }
     }
 
-    /// Whether a doubted time can come to be believed by lasting.
+    /// Whether a doubted time can come to be trusted by lasting.
     fn lets_doubt_last(self) -> bool {
         matches!(self, SecondOpinion::Unopposed | SecondOpinion::Awaited)
     }
 }
 
-/// A time of the host's clock that is not believed.
+/// A time of the host's clock that is not trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockDoubt {
-    /// How far the host's clock is ahead of the believed time, ms. It is negative if the clock is behind.
+    /// How far the host's clock is ahead of the trusted time, ms. It is negative if the clock is behind.
     pub ahead_ms: i64,
     /// Whether the broker may just have been down for that long.
     pub may_be_downtime: bool,
@@ -114,7 +114,7 @@ fn millis(now: Nanos) -> i64 {
 
 /// A broker's side.
 impl ClockGuard {
-    /// A guard that its owner checks and stores, for [`with_clock`](crate::internal::with_clock). It believes
+    /// A guard that its owner checks and stores, for [`with_clock`](crate::internal::with_clock). It trusts
     /// the host's present time, but nothing expires before the first [`check`](Self::check).
     #[must_use]
     pub fn shared() -> ClockGuard {
@@ -123,19 +123,19 @@ impl ClockGuard {
         ClockGuard { is_shared: true, ..guard }
     }
 
-    /// Continues from the time that an earlier process has believed, and from its
+    /// Continues from the time that an earlier process has trusted, and from its
     /// [`doubted_ms`](Self::doubted_ms).
-    pub fn recall(&self, believed_ms: i64, doubted_ms: Option<i64>) {
+    pub fn recall(&self, trusted_ms: i64, doubted_ms: Option<i64>) {
         assert!(self.is_shared, "a shard's guard resumes from its own file");
         let readings = &mut *lock(&self.readings);
         readings.monotonic_ms = self.clock.elapsed_ms();
         readings.host_ms = wall_ms();
-        readings.belief = Belief::doubting(believed_ms, doubted_ms);
+        readings.belief = Belief::doubting(trusted_ms, doubted_ms);
         readings.belief.restart(readings.host_ms);
         self.publish(readings);
     }
 
-    /// Compares the host's clock with the believed time, in the light of a second opinion. Expiry advances
+    /// Compares the host's clock with the trusted time, in the light of a second opinion. Expiry advances
     /// only by these calls, so make one about every second.
     #[must_use]
     pub fn check(&self, opinion: SecondOpinion) -> Option<ClockDoubt> {
@@ -166,7 +166,7 @@ impl ClockGuard {
 
 /// A shard's side.
 impl ClockGuard {
-    /// A guard that knows no earlier time, and believes the host's.
+    /// A guard that knows no earlier time, and trusts the host's.
     pub(crate) fn of_shard(now: Nanos, host_ms: i64) -> ClockGuard {
         ClockGuard::new(Clock::stepped(host_ms), millis(now), host_ms, SecondOpinion::Unopposed)
     }
@@ -214,9 +214,8 @@ impl ClockGuard {
     }
 
     fn publish(&self, readings: &Readings) {
-        let believed_ms = readings.belief.now_ms();
-        let reference_ms =
-            if readings.is_overruled { readings.host_ms.max(believed_ms) } else { believed_ms };
+        let trusted_ms = readings.belief.now_ms();
+        let reference_ms = if readings.is_overruled { readings.host_ms.max(trusted_ms) } else { trusted_ms };
         // With a confirmed time, a host's clock that stays ahead does not date what arrives.
         let is_confirmed = matches!(
             readings.opinion,
@@ -260,13 +259,13 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_is_believed_once_it_has_lasted_and_the_store_agrees() {
+    fn a_jump_is_trusted_once_it_has_lasted_and_the_store_agrees() {
         assert_eq!(expiry([Unopposed; 3]), [1000, 1015, 5030]);
         assert_eq!(expiry([Awaited, Awaited, Awaited, Unopposed]), [1000, 1015, 1030, 5045]);
     }
 
     #[test]
-    fn a_contradicted_jump_has_to_last_anew() {
+    fn a_contradicted_jump_has_to_last_again() {
         let (told, refused) =
             (Contradicted { store_ms: Some(2000 * MINUTE) }, Contradicted { store_ms: None });
         assert_eq!(expiry([told, refused, refused, Unopposed, Unopposed]), [2000, 2015, 2030, 2045, 5060]);

@@ -4,7 +4,7 @@
 //!
 //! | File | Job |
 //! |---|---|
-//! | `belief` | The rule for one host: which of its clock's times are believed. |
+//! | `belief` | The rule for one host: which of its clock's times are trusted. |
 //! | `guard` | Feeds that rule with readings and with a broker's second opinion, and sets a `Clock`. |
 
 mod belief;

@@ -9,7 +9,7 @@
 //!   mark.
 //! - A *fence* refuses later appends, so that the partition gets no unnoticed gap. It is lifted by a
 //!   `resume`, or when a caller receives such a refusal. Otherwise one cancelled append on a full disk would
-//!   stop a program that never flushes for good.
+//!   permanently stop a program that never flushes.
 //!
 //! While nothing is lost, an append costs three atomic loads and takes no lock.
 
@@ -99,7 +99,7 @@ struct Loss<E> {
     fence: Option<u64>,
     /// Queued appends made under an earlier epoch come after a lost one, even if the fence has been lifted.
     fences_before: u64,
-    /// The highest number of a lost refusal. Every mark below it fails for good.
+    /// The highest number of a lost refusal. Every mark below it fails permanently.
     latest: u64,
     /// Whether a caller has resumed since the last loss.
     is_resumed: bool,
@@ -190,7 +190,7 @@ impl<E: Cause> Losses<E> {
         mark
     }
 
-    /// Forgets the refusals and the losses of a deleted partition, which nobody can resume.
+    /// Forgets the refusals and the losses of a deleted partition, which no caller can resume.
     pub(crate) fn forget(&self, partition: &E::Partition) {
         let mut partitions = self.lock();
         let own = (partition.clone(), 0)..=(partition.clone(), u64::MAX);

@@ -109,7 +109,7 @@ impl ObjectPartition {
     /// Commits the earlier appends without waiting for their batch timeout.
     ///
     /// It follows the [engine's rule](thalweg::Partition::flush), with a [`Pending`] for a ticket: after a
-    /// refusal that nobody has read, it fails for good. [`resume`](Self::resume), and use its mark.
+    /// refusal that no caller has read, it fails permanently. [`resume`](Self::resume), and use its mark.
     ///
     /// # Errors
     /// [`WalError::EarlierAppendLost`], which a retry does not end. After [`WalError::Timeout`], retry.

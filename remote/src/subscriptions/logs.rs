@@ -16,8 +16,8 @@ pub trait DurableLog: Send + Sync {
     fn append(&self, batch: Batch) -> Operation<Range<Offset>>;
 
     /// Resolves when the earlier appends are as durable as this log can make them: on the disk of a local
-    /// log, and otherwise in the object store. After a refusal that nobody has read, it fails for good, as
-    /// [`Partition::flush`] describes.
+    /// log, and otherwise in the object store. After a refusal that no caller has read, it fails permanently,
+    /// as [`Partition::flush`] describes.
     fn flush(&self) -> Operation<()>;
 
     /// As [`flush`](Self::flush), but it fails only for refusals after `mark`. This default and the next two

@@ -161,7 +161,7 @@ pub(crate) async fn a_mark_covers_no_earlier_refusal_and_accepts_no_loss(mut hos
     drop(held);
     assert_eq!(host.drive(p.flush_since(mark)).await, Ok(Offset(0)));
     let mark = p.mark();
-    drop(p.append("refused, because nobody has resumed"));
+    drop(p.append("refused, because no caller has resumed"));
     host.drive(p.flush_since(mark)).await.unwrap_err();
     _ = host.drive(p.resume()).await.unwrap();
     host.close().await;

@@ -149,7 +149,7 @@ impl History {
         self.ended_in(partition, period).any(|it| matches!(it.outcome, Outcome::Resumed(_)))
     }
 
-    /// A mark that has failed for a loss fails for good, whoever resumes.
+    /// A mark that has failed for a loss fails permanently, whichever caller resumes.
     fn check_repeated(&self, failed: &Wait) {
         let was_held = |it: &Append| {
             let is_over =

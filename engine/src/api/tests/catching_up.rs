@@ -137,7 +137,7 @@ fn a_close_with_nothing_due_costs_no_more_than_one_without_time() {
     assert!(took < least + Duration::from_millis(5), "{took:?} against {least:?}");
 }
 
-/// Starts a run in which the compaction is under way, and takes longer than a close may.
+/// Starts a run in which the compaction is in progress, and takes longer than a close may.
 fn start_slow_compaction(disk: &SimDisk) -> OwnedShard {
     let (mut shard, _) = start(disk, compacted());
     while shard.block_on(shard.log().stats(0)).unwrap().files_sealed == 0 {
