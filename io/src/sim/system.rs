@@ -12,6 +12,7 @@
 use std::cell::{Cell, RefCell};
 use std::ffi::{c_int, c_uint, c_void};
 use std::future::poll_fn;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Poll, Waker};
 
 use super::SimRandom;
@@ -28,6 +29,14 @@ thread_local! {
     static RANDOM: RefCell<Option<SimRandom>> = const { RefCell::new(None) };
     static IDLE_UNTIL: Cell<Option<Nanos>> = const { Cell::new(None) };
     static ON_IDLE: Cell<Option<Waker>> = const { Cell::new(None) };
+}
+
+/// How far the wall clock of the threads that are not simulated is ahead of the host's, s.
+static SKIPPED_S: AtomicI64 = AtomicI64::new(0);
+
+/// Advances the wall clock of all threads that are not simulated, as if the machine had been switched off.
+pub fn skip_seconds(seconds: i64) {
+    SKIPPED_S.fetch_add(seconds, Ordering::Relaxed);
 }
 
 /// Simulates the calling thread from here on. Use a new thread, because libraries cache random bits.
@@ -65,11 +74,16 @@ pub fn idle() -> impl Future<Output = Nanos> {
 /// # Safety
 /// As for `clock_gettime(2)`.
 pub unsafe fn clock_gettime(clock: c_int, time: *mut c_void) -> c_int {
+    let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
     let Some(now) = NOW.get() else {
         // SAFETY: the arguments are the caller's, for the same call.
-        return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
+        let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
+        if result == 0 && is_wall {
+            // SAFETY: the kernel has just written a `timespec` there.
+            unsafe { (*time.cast::<libc::timespec>()).tv_sec += SKIPPED_S.load(Ordering::Relaxed) };
+        }
+        return result;
     };
-    let is_wall = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
     let start_ms = (WALL_MS_START + WALL_SHIFT_MS.get()).max(0) as u64;
     let nanos = now.0 + if is_wall { start_ms * 1_000_000 } else { UPTIME_NS };
     let value =
