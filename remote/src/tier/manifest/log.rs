@@ -24,6 +24,10 @@ use crate::tier::starts::StartGuard;
 
 /// Most versions between two snapshots, for each `ROOT_BYTES_USUAL` of the root.
 const DELTAS_MAX: u64 = 256;
+/// An opening reads each version since the last snapshot, so a small root gets snapshots this often.
+const DELTAS_MIN: u64 = 16;
+/// A larger root gets them less often, so that they add at most this much to each version.
+const SNAPSHOT_BYTES_PER_VERSION: usize = 8 << 10;
 /// Only a root that has not moved to pages yet is larger.
 const ROOT_BYTES_USUAL: usize = 16 << 20;
 /// A snapshot is also written once the versions since the last one reach a quarter of the root, or this if
@@ -257,12 +261,18 @@ impl ManifestLog {
     /// Other nodes leave a snapshot to the committer for longer, because the committer may be writing a
     /// snapshot already.
     fn is_snapshot_due(&self, catalog: &Catalog, is_committer: bool) -> bool {
-        let (root_bytes, patience) = (snapshot::estimate(catalog), if is_committer { 1 } else { 2 });
-        let deltas_max = DELTAS_MAX * (patience * (1 + root_bytes / ROOT_BYTES_USUAL)) as u64;
+        let root_bytes = snapshot::estimate(catalog);
+        let factor = if is_committer { 1 } else { 2 };
+        // A cluster commits often, and a node that lags by two snapshots has to load the whole root.
+        let deltas = match self.catalog.is_shared() {
+            true => DELTAS_MAX,
+            false => ((root_bytes / SNAPSHOT_BYTES_PER_VERSION) as u64).clamp(DELTAS_MIN, DELTAS_MAX),
+        };
+        let deltas_max = deltas * (factor * (1 + root_bytes / ROOT_BYTES_USUAL)) as u64;
         let has_shrunk =
             self.snapshot_bytes >= DELTA_BYTES_MIN + 4 * root_bytes && root_bytes < ROOT_BYTES_USUAL;
         let is_due = catalog.number + 1 - catalog.snapshot >= deltas_max
-            || self.delta_bytes >= patience * DELTA_BYTES_MIN.max(root_bytes / 4)
+            || self.delta_bytes >= factor * DELTA_BYTES_MIN.max(root_bytes / 4)
             || has_shrunk && is_committer
             || catalog.snapshot <= self.snapshot_after
             || self.lost >= Some(catalog.snapshot);
