@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use thalweg::internal::with_format_version;
+use thalweg::internal::{LogExt, with_format_version};
 use thalweg::{Engine, Log};
 use thalweg_cluster::node::is_node;
 use tokio::sync::{Mutex, watch};
@@ -131,5 +131,8 @@ pub(super) fn open_engine(config: &BrokerConfig) -> Result<Engine, BrokerError> 
         // the newest version starts at the highest level.
         engine = with_format_version(engine, thalweg::internal::wire::REPLICA_VERSION);
     }
-    Ok(Engine::open(engine)?)
+    let engine = Engine::open(engine)?;
+    // The directory may have been a program's. A topic is tiered by its own settings alone.
+    engine.skip_default_tiering();
+    Ok(engine)
 }

@@ -26,6 +26,24 @@ fn the_recorded_store_is_used_without_a_flag() {
 }
 
 #[test]
+fn a_new_partition_is_tiered_unless_it_opts_out_and_survives_a_recovery_with_its_subscriptions() {
+    let home = tiered();
+    home.run("log create clicks --retention-age 1h").fails(1, &["--tiered or --tiered=false"]);
+    home.run("log create --tiered=false clicks --retention-age 1h").quiet();
+    home.run("log create empty").quiet();
+    home.run("log append appended x --create").succeeds();
+    home.run(&format!("log import imported {}", home.write("lines", "y\n"))).succeeds();
+    home.run("log read p --subscription billing --max 2").succeeds();
+    std::fs::remove_dir_all(home.path("data")).unwrap();
+    home.run(&format!("recover --from file://{}", home.path("bucket").display())).succeeds();
+    for (name, records) in [("empty", ""), ("appended", "x\n"), ("imported", "y\n")] {
+        assert_eq!(home.run(&format!("log read {name}")).quiet(), records);
+    }
+    home.run("log describe clicks").fails(1, &["clicks"]);
+    assert_eq!(home.run("log read p --subscription billing").quiet(), "c\n");
+}
+
+#[test]
 fn tiering_needs_a_store() {
     let home = Home::new();
     home.run("log create p --tiered").fails(1, &["needs an object store", "--store"]);

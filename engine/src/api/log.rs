@@ -5,9 +5,9 @@ use std::any::Any;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use thalweg_io::Clock;
 use thalweg_io::fork::ProcessLocal;
 use thalweg_io::mutex::lock;
+use thalweg_io::{Clock, small_file};
 
 use crate::api::backup::BackupSource;
 use crate::api::partition::{Partition, ShardLink};
@@ -15,6 +15,7 @@ use crate::api::partition_ext::PartitionExt;
 use crate::api::replica::OpeningReplica;
 use crate::api::shared::Sharing;
 use crate::api::ticket::Ticket;
+use crate::api::tiering::STORE_NAME;
 use crate::clock::ClockGuard;
 use crate::config::{AUTO, Config, ConfigError, LimitsConfig, MaintenanceConfig, PartitionConfig};
 use crate::ids::PartitionId;
@@ -66,6 +67,8 @@ pub(super) struct Inner {
     pub cores: OnceLock<Vec<usize>>,
     /// Set if its files are in memory.
     pub in_memory: OnceLock<()>,
+    /// Set if new partitions are local by default, even if the data directory has a store.
+    pub skips_default_tiering: OnceLock<()>,
 }
 
 /// The result of an atomic append: the offsets of each batch, in the order given.
@@ -98,6 +101,7 @@ impl Log {
             sharing: OnceLock::new(),
             cores: OnceLock::new(),
             in_memory: OnceLock::new(),
+            skips_default_tiering: OnceLock::new(),
         };
         Log { inner: Arc::new(ProcessLocal::new(inner)) }
     }
@@ -227,10 +231,12 @@ impl Log {
     }
 
     /// Creates a partition, and waits until the creation is durable. [`PartitionConfig::with_shard`] chooses
-    /// its shard.
+    /// its shard. If the data directory has an object store, it is [`tiered`](PartitionConfig::tiered) unless
+    /// it opts out.
     ///
     /// # Errors
-    /// [`ControlError::NameTaken`], [`ControlError::BadName`], and those of an append;
+    /// [`ControlError::NameTaken`], [`ControlError::BadName`], [`ControlError::UnclearTiering`], and those of
+    /// an append;
     /// [`ControlError::WouldWaitForItself`] on the thread of an [`OwnedShard`](crate::OwnedShard).
     pub fn create(&self, name: &str, config: PartitionConfig) -> Result<Partition, ControlError> {
         self.check_may_wait()?;
@@ -262,7 +268,17 @@ impl Log {
 
     /// Starts to create a partition. Many creations can be in flight at once.
     pub fn start_create(&self, name: &str, config: PartitionConfig) -> Creating {
-        self.start_create_as(name, config.for_opening())
+        // The default is applied last, because it is no part of the program's statement.
+        let config = config.for_opening();
+        let has_store = self.inner.skips_default_tiering.get().is_none()
+            && self.inner.backups.get().is_some_and(|it| small_file::exists(&it.root, STORE_NAME));
+        match if has_store { config.with_default_tiering() } else { Some(config) } {
+            Some(config) => self.start_create_as(name, config),
+            None => {
+                let refusal = ControlError::UnclearTiering { name: name.to_owned() };
+                Creating { log: self.clone(), started: Some(Err(refusal)) }
+            }
+        }
     }
 
     /// Creates a partition on `shard`, or else on the shard with the fewest partitions, and turns it into a
@@ -274,7 +290,8 @@ impl Log {
         config: PartitionConfig,
         shard: Option<usize>,
     ) -> OpeningReplica {
-        let creating = self.start_create(name, shard.map_or(config, |shard| config.with_shard(shard)));
+        let config = shard.map_or(config, |shard| config.with_shard(shard));
+        let creating = self.start_create_as(name, config.for_opening());
         OpeningReplica::new(async { Ok(creating.await?) })
     }
 

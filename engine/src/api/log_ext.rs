@@ -3,6 +3,7 @@
 use std::any::Any;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use thalweg_io::mutex::lock;
@@ -30,6 +31,14 @@ pub trait LogExt {
     /// As [`Log::start_create`], for a partition whose program's last statement is lost. Its next one then
     /// applies nothing that keeps less, because that may undo an operator's change.
     fn start_recreate(&self, name: &str, config: PartitionConfig) -> Creating;
+
+    /// Makes new partitions local unless they are set to be tiered, even if the data directory has a store.
+    fn skip_default_tiering(&self);
+
+    /// A number that grows when a partition is created, deleted, configured or trimmed, before the call that
+    /// does so returns.
+    #[must_use]
+    fn partitions_version(&self) -> u64;
 
     /// This open log's one value of type `T`, in which another crate records what it has opened on the log.
     /// The value must not own the log, or neither is ever freed.
@@ -93,6 +102,16 @@ pub trait LogExt {
 impl LogExt for Log {
     fn start_recreate(&self, name: &str, config: PartitionConfig) -> Creating {
         self.start_create_as(name, config.without_statement())
+    }
+
+    fn skip_default_tiering(&self) {
+        self.inner.skips_default_tiering.get_or_init(|| ());
+    }
+
+    fn partitions_version(&self) -> u64 {
+        // A name changes only after its shard has counted the change, so the directory counts it again.
+        let shards = self.links().iter().map(|link| link.mailbox.controls_applied.load(Ordering::Acquire));
+        shards.sum::<u64>() + self.inner.directory.version()
     }
 
     fn reserve_space(&self, classify: fn(&str, &[Record]) -> Priority) {

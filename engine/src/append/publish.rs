@@ -230,6 +230,7 @@ impl Committer {
             }
             Control::Joint { .. } => return,
         };
+        self.core.mailbox.controls_applied.fetch_add(1, Ordering::Release);
         if let Some(reply) = reply {
             reply.answer(Ok(partition));
         }

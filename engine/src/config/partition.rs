@@ -80,7 +80,11 @@ pub struct PartitionConfig {
     /// tiered unless `tombstone_age_ms` is [`u64::MAX`]. It keeps its tombstones while some records exist
     /// only remotely or a retention is set, and rejects a local trim until tiered storage has started. Never
     /// turn this back on for a compacted partition: trims and retention may have removed tombstones since.
-    /// A log with a store refuses to turn it off while some records are only there. Default: false.
+    /// A log with a store refuses to turn it off while some records are only there.
+    ///
+    /// A new partition is tiered by default if its data directory has a store. To keep it local, call
+    /// [`with_tiered(false)`](Self::with_tiered): assigning `false` to the field states nothing. With a
+    /// `retention` and no `store_retention`, it must state this setting. Replicas are local by default.
     pub tiered: bool,
     /// Which settings are stated. The `with_` methods maintain this field, so leave it at its default.
     #[serde(skip)]

@@ -9,7 +9,7 @@
 
 use std::hash::{Hash, Hasher};
 
-use crate::config::PartitionConfig;
+use crate::config::{PartitionConfig, Retention};
 
 /// The type of a setting.
 trait Value: Copy {
@@ -236,6 +236,16 @@ impl PartitionConfig {
         self.stated_settings().for_each(|(at, setting)| statement.set(at, (setting.number)(&self)));
         self.stated.last = statement;
         self
+    }
+
+    /// These settings for a new partition of a log that has a store. None if they have a `retention`, and
+    /// leave open whether it frees the disk or deletes records.
+    pub(crate) fn with_default_tiering(self) -> Option<PartitionConfig> {
+        if self.stated_settings().any(|(_, setting)| setting.name == "tiered") {
+            return Some(self);
+        }
+        let is_clear = self.retention == Retention::default() || self.store_retention != Retention::default();
+        is_clear.then_some(PartitionConfig { tiered: true, ..self })
     }
 
     /// The request with which `configure` changes a partition, or its settings without a statement.

@@ -24,6 +24,8 @@ struct Names {
     by_name: BTreeMap<Arc<str>, Entry>,
     /// The number of names on each shard, including partitions that are being created.
     on_shard: Vec<usize>,
+    /// The number of completed creations and deletions.
+    version: u64,
 }
 
 impl Names {
@@ -61,7 +63,7 @@ pub(crate) struct Directory(RwLock<Names>);
 impl Directory {
     /// Creates an empty directory for `shards` shards.
     pub(crate) fn new(shards: usize) -> Directory {
-        Directory(RwLock::new(Names { by_name: BTreeMap::new(), on_shard: vec![0; shards] }))
+        Directory(RwLock::new(Names { by_name: BTreeMap::new(), on_shard: vec![0; shards], version: 0 }))
     }
 
     fn read(&self) -> RwLockReadGuard<'_, Names> {
@@ -93,6 +95,10 @@ impl Directory {
     /// Adds a partition found when opening. Returns false if the name is known already.
     pub(crate) fn add(&self, name: Arc<str>, id: PartitionId) -> bool {
         self.write().insert(name, Entry::Known(id)).is_none()
+    }
+
+    pub(crate) fn version(&self) -> u64 {
+        self.read().version
     }
 
     pub(crate) fn find(&self, name: &str) -> Option<(Arc<str>, PartitionId)> {
@@ -150,6 +156,7 @@ impl Naming {
     /// Applies the change once the partition has been created or deleted.
     pub(crate) fn done(self, partition: PartitionId) {
         let mut names = self.directory.write();
+        names.version += 1;
         if self.gives {
             names.insert(self.name.clone(), Entry::Known(partition));
         } else if names.by_name.get(&self.name) == Some(&Entry::Known(partition)) {

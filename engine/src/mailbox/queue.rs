@@ -128,6 +128,8 @@ pub(crate) struct Mailbox {
     pub appenders: OpenAppenders,
     /// Whether the shard has had a compacted partition, which refuses records without keys.
     pub may_need_keys: AtomicBool,
+    /// The number of changes to the partition table that the shard has applied.
+    pub controls_applied: AtomicU64,
     /// The number of open bursts that have requests here and may add more.
     open_bursts: AtomicUsize,
     shard: ShardId,
@@ -165,6 +167,7 @@ impl Mailbox {
             driver: OnceLock::new(),
             callers: Callers::new(),
             may_need_keys: AtomicBool::new(false),
+            controls_applied: AtomicU64::new(0),
             lookup_spin: OnceLock::new(),
             appenders: OpenAppenders::default(),
             open_bursts: AtomicUsize::new(0),

@@ -267,6 +267,17 @@ pub enum ControlError {
     /// The settings have a `store_retention`, but are not `tiered`.
     #[error("store_retention needs `tiered`: without it, no record reaches the object store")]
     NotTiered,
+    /// A new partition of a log with a store has a `retention`, and does not state `tiered`.
+    #[error(
+        "partition {name:?} has a retention in a log with an object store, so it must state `tiered`: with \
+         tiered=true, records that leave the disk stay in the store; with tiered=false, they are deleted and \
+         nothing is uploaded. In Rust, call `with_tiered`"
+    )]
+    #[non_exhaustive]
+    UnclearTiering {
+        /// The partition's name.
+        name: String,
+    },
     /// The settings for `configure` were built from fields alone, and leave a setting at its default that the
     /// partition has. Releases before 0.3.0 reset it, so the call does not guess.
     #[error(

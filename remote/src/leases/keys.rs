@@ -83,6 +83,12 @@ pub fn escaped(name: &str) -> String {
     name.replace('%', "%25").replace('/', "%2F")
 }
 
+/// The subscription and the partition that a key of [`progress`] names.
+pub(crate) fn split_progress(key: &str) -> Option<(String, &str)> {
+    let (subscription, partition) = key.strip_prefix(SUBSCRIPTIONS)?.split_once('/')?;
+    Some((subscription.replace("%2F", "/").replace("%25", "%"), partition))
+}
+
 /// Checks that the metadata has this layout, and records the layout if none is stored yet.
 ///
 /// # Errors
@@ -112,6 +118,7 @@ mod tests {
         assert_eq!(progress("a/b", "topics/c/0"), "/thalweg/subscriptions/a%2Fb/topics/c/0");
         assert_ne!(progress("a/b", "c"), progress("a", "b/c"));
         assert_ne!(escaped("a/b"), escaped("a%2Fb"));
+        assert_eq!(split_progress(&progress("a/%2F%25", "b/%2F")), Some(("a/%2F%25".to_owned(), "b/%2F")));
         let shard = Resource::Shard { directory: "d".to_owned(), shard: 3 };
         assert_eq!(owner(&shard), "/thalweg/storage/owners/shard/d/3");
         assert_eq!(owner(&Resource::Topic("orders".to_owned())), "/thalweg/storage/owners/topic/orders");

@@ -1,6 +1,7 @@
 //! A subscription's position in each partition. It advances by compare-and-swap, and never moves back.
 
 use serde::{Deserialize, Serialize};
+use thalweg::PartitionId;
 
 use super::{Condition, Entry, Metadata, MetadataError, Put, keys};
 
@@ -63,7 +64,37 @@ pub async fn advance(
     }
 }
 
-fn parse(entry: &Entry) -> Result<Progress, MetadataError> {
+/// Whether the cursor is of the partition `id`, and not of a deleted one with the same name. If the caller
+/// `takes` it, a cursor of another partition is dropped first.
+pub(crate) async fn belongs_to(
+    metadata: &dyn Metadata,
+    subscription: &str,
+    partition: &str,
+    id: PartitionId,
+    takes: bool,
+) -> Result<bool, MetadataError> {
+    let (key, id) = (keys::subscribed(subscription, partition), id.to_string());
+    loop {
+        let found = metadata.get(&key).await?;
+        let is_ours = found.as_ref().is_none_or(|entry| entry.value == id);
+        if !takes || (is_ours && found.is_some()) {
+            return Ok(is_ours);
+        }
+        let unchanged = [Condition::unchanged(key.as_str(), found.as_ref())];
+        let taking = async {
+            if !is_ours {
+                metadata.delete_if(&keys::progress(subscription, partition), &unchanged).await?;
+            }
+            metadata.put_if(Put::new(key.as_str(), id.clone()), &unchanged).await
+        };
+        match taking.await {
+            Err(MetadataError::Conflict { .. }) => {}
+            taken => return taken.map(|_| true),
+        }
+    }
+}
+
+pub(crate) fn parse(entry: &Entry) -> Result<Progress, MetadataError> {
     serde_json::from_slice(&entry.value)
         .map_err(|error| MetadataError::Malformed { key: entry.key.clone(), reason: error.to_string() })
 }

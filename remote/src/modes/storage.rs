@@ -451,7 +451,8 @@ async fn open_or_create(
     options: &PartitionOptions,
 ) -> Result<thalweg::Partition, WalError> {
     let Ok(partition) = log.partition(name) else {
-        return Ok(log.start_create(name, options.in_engine()).await?);
+        let config = options.in_engine();
+        return Ok(log.start_create(name, config.with_tiered(config.tiered)).await?);
     };
     options.apply(&partition).await?;
     Ok(partition)

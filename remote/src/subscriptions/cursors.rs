@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use super::erase::include_cursors_in_erasure;
 use super::{LogError, Operation, Subscription};
 use crate::leases::progress::{self, Progress};
-use crate::leases::{Condition, Embedded, Metadata, MetadataError, OpenError, Put, keys};
+use crate::leases::{Embedded, Metadata, MetadataError, OpenError, Put, keys};
 
 /// A change to a cursor.
 #[derive(Clone, Copy)]
@@ -45,6 +45,9 @@ pub struct Cursors {
 impl Cursors {
     /// Keeps the cursors in the log itself. All calls on one engine share them. The first one blocks
     /// while it reads them. From then on, [`Log::erase`] removes the cursors of deleted partitions.
+    ///
+    /// A log that was [opened](crate::open) with a store also uploads the cursors of its tiered partitions,
+    /// and a recovery restores them. A cursor that is ahead of the uploads is restored at their end.
     ///
     /// # Errors
     /// [`OpenError`].
@@ -155,8 +158,9 @@ impl Cursor<'_> {
     ) -> Result<Option<Progress>, MetadataError> {
         let Cursor { metadata, subscription, partition } = *self;
         let key = keys::progress(subscription, partition);
+        let takes = matches!(change, Move::Forward(_) | Move::To(_));
         if let Some(id) = id
-            && !self.belongs_to(id, matches!(change, Move::Forward(_) | Move::To(_))).await?
+            && !progress::belongs_to(metadata, subscription, partition, id, takes).await?
         {
             return Ok(None);
         }
@@ -177,31 +181,6 @@ impl Cursor<'_> {
                 None
             }
         })
-    }
-
-    /// Whether the cursor is of this partition, and not of a deleted one with the same name. If the caller
-    /// `takes` it, a cursor of another partition is dropped first.
-    async fn belongs_to(&self, id: PartitionId, takes: bool) -> Result<bool, MetadataError> {
-        let (key, id) = (keys::subscribed(self.subscription, self.partition), id.to_string());
-        loop {
-            let found = self.metadata.get(&key).await?;
-            let is_ours = found.as_ref().is_none_or(|entry| entry.value == id);
-            if !takes || (is_ours && found.is_some()) {
-                return Ok(is_ours);
-            }
-            let unchanged = [Condition::unchanged(key.as_str(), found.as_ref())];
-            let taking = async {
-                if !is_ours {
-                    let cursor = keys::progress(self.subscription, self.partition);
-                    self.metadata.delete_if(&cursor, &unchanged).await?;
-                }
-                self.metadata.put_if(Put::new(key.as_str(), id.clone()), &unchanged).await
-            };
-            match taking.await {
-                Err(MetadataError::Conflict { .. }) => {}
-                taken => return taken.map(|_| true),
-            }
-        }
     }
 }
 

@@ -133,6 +133,9 @@ pub enum TierError {
         /// Where it ends in the store.
         kept_end: Offset,
     },
+    /// The cursors of subscriptions cannot be read from the log for an upload, or stored in it by a recovery.
+    #[error("cannot copy the cursors of subscriptions between the log and its store: {0}")]
+    Cursors(String),
     /// Tiered storage has been stopped.
     #[error("tiered storage has been stopped")]
     Stopped,

@@ -13,6 +13,7 @@
 //! | `status`, `health` | Hold the counters, the upload backlog and the partitions' settings. |
 //! | `read_only` | Serves the fetches of a process that does not own the store, and follows its manifest. |
 //! | `ranges`, `read` | Tell the shards which offsets are in the store, and serve those offsets. |
+//! | `cursors` | Copies the cursors of subscriptions to the manifest, and restores them from it. |
 //! | `state` | Stores snapshots of what a program derives from the records. |
 //! | `names` | Numbers new objects. |
 //! | `owner`, `restored` | Detect that the store belongs to another log. |
@@ -30,6 +31,7 @@ mod commands;
 mod committer;
 pub(crate) mod config;
 mod context;
+pub(crate) mod cursors;
 mod error;
 mod follow;
 pub(crate) mod handle;

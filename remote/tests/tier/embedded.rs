@@ -107,7 +107,7 @@ fn full(root: &Path, outage: &Outage) -> (Engine, [Partition; 3]) {
     opened(root).close().unwrap();
     let engine = Engine::open(config(root)).unwrap();
     engine.create("p", tiered()).map(|it| fill(&it, 0..1)).unwrap();
-    engine.create("local", PartitionConfig::default()).unwrap();
+    engine.create("local", PartitionConfig::default().with_tiered(false)).unwrap();
     engine.create("q", tiered()).map(|it| fill(&it, 0..1)).unwrap();
     engine.close().unwrap();
     outage.set(true);
@@ -209,7 +209,7 @@ fn the_store_follows_the_retention_that_a_partition_has_now() {
         ..tiered()
     };
     let engine = opened(dir.path());
-    let untiered = PartitionConfig { tiered: false, ..keeping(Some(1)) };
+    let untiered = keeping(Some(1)).with_tiered(false);
     assert_eq!(engine.open_or_create("p", untiered).unwrap_err(), ControlError::NotTiered);
     let p = engine.open_or_create("p", keeping(Some(1))).unwrap();
     for at in [0, 100, 200] {

@@ -4,6 +4,7 @@ mod afterwards;
 mod archive;
 mod archive_model;
 mod away;
+mod completeness;
 #[cfg(feature = "remote")]
 mod distant;
 mod embedded;

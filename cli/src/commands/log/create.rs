@@ -16,7 +16,7 @@ use crate::global::Global;
 use crate::open;
 use crate::terminal::errors::WithHint;
 use crate::terminal::output::{Out, remark};
-use crate::values::duration;
+use crate::values::{boolean, duration};
 
 /// Arguments of `thalweg log create`.
 #[derive(Debug, clap::Args)]
@@ -38,16 +38,16 @@ pub(crate) struct CreateArgs {
     /// Keep the tombstones of a compacted partition this long [default: 1d]
     #[arg(long, value_name = "DURATION", value_parser = duration::millis, requires = "compact")]
     tombstone_age: Option<u64>,
-    /// Upload the records to the object store; the retention then says how much stays on disk
-    #[arg(long)]
-    tiered: bool,
+    /// Upload the records to the object store, so that the retention only frees the disk; --tiered=false
+    /// keeps them local [default: true in a log with a store, where a retention needs this flag]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          value_parser = boolean::parse)]
+    tiered: Option<bool>,
     /// Approximate size limit of a tiered partition, on disk and in the store together
-    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = Bound::bytes,
-          requires = "tiered")]
+    #[arg(long, value_name = "SIZE", allow_negative_numbers = true, value_parser = Bound::bytes)]
     store_retention_bytes: Option<Bound>,
     /// Keep the records of a tiered partition this long in the store
-    #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms,
-          requires = "tiered")]
+    #[arg(long, value_name = "DURATION", allow_negative_numbers = true, value_parser = Bound::ms)]
     store_retention_age: Option<Bound>,
     /// The partition's shard, counted from 0 [default: the one with the fewest partitions]
     #[arg(long, value_name = "N")]
@@ -74,7 +74,7 @@ impl CreateArgs {
             .limit(self.retention_age, PartitionConfig::with_retention_age_max_ms)
             .limit(self.store_retention_bytes, PartitionConfig::with_store_retention_bytes_max)
             .limit(self.store_retention_age, PartitionConfig::with_store_retention_age_max_ms)
-            .given(self.tiered.then_some(true), PartitionConfig::with_tiered)
+            .given(self.tiered, PartitionConfig::with_tiered)
             .given(self.expire_by_timestamp.then_some(true), PartitionConfig::with_expire_by_timestamp)
             .given(self.compact.then_some(true), PartitionConfig::with_compact)
             .given(self.tombstone_age, PartitionConfig::with_tombstone_age_ms)
@@ -87,7 +87,7 @@ impl CreateArgs {
 pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode> {
     let config = open::config(global)?;
     let engine = args.store.attach(open::open_or_make(config.clone())?)?;
-    if args.tiered {
+    if args.tiered == Some(true) {
         store::require(&engine)?;
     }
     ownership::check(&engine, &config.data_dir, &args.name, Change::Write)?;
@@ -99,6 +99,9 @@ pub(crate) fn run(global: &Global, args: &CreateArgs) -> anyhow::Result<ExitCode
     let partition = match created {
         Err(error @ ControlError::NameTaken(_)) => {
             return Err(anyhow!(error)).hint("add --if-not-exists to accept an existing partition");
+        }
+        Err(error @ ControlError::UnclearTiering { .. }) => {
+            return Err(anyhow!(error)).hint("add --tiered or --tiered=false");
         }
         created => created?,
     };

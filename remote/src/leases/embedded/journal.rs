@@ -60,7 +60,8 @@ pub(super) struct Journal {
 impl Journal {
     /// Opens the partition, making it if there is none, and reads all of it.
     pub(super) fn open(log: &Log) -> Result<(Journal, Table), OpenError> {
-        let config = PartitionConfig { compact: true, ..PartitionConfig::default() };
+        // It must open and take writes without the store, which gets the cursors through its manifest.
+        let config = PartitionConfig::default().with_compact(true).with_tiered(false);
         let partition = match log.partition(PARTITION) {
             Ok(partition) => partition,
             Err(_) => log.create(PARTITION, config)?,

@@ -21,6 +21,7 @@ use crate::tier::commands::Job as UploadJob;
 use crate::tier::maintenance::task::Job;
 use crate::tier::ranges::find_partition;
 use crate::tier::upload::backlog::measure;
+use crate::tier::upload::metadata::is_synced;
 
 /// A close gives up when no upload has completed for this long.
 const CLOSE_PATIENCE: Duration = Duration::from_secs(10);
@@ -45,7 +46,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Fails only if the store lacks records or deletions.
+    /// Fails only if the store lacks records or other changes.
     pub(super) async fn finish(&self, tier: &Tier) -> Result<(), String> {
         let mut timed_out = std::pin::pin!(self.timed_out());
         let uploading = async {
@@ -84,12 +85,14 @@ impl Run {
 
     async fn check_uploaded(&self, tier: &Tier, reason: &str) -> Result<(), String> {
         let backlog: u64 = measure(&self.log, &tier.shared).await.iter().flatten().map(|it| it.bytes).sum();
+        let is_synced = backlog == 0 && is_synced(&self.log, &tier.shared, &tier.catalog).await;
         let catalog = tier.catalog.read();
         let mut stored = catalog.partitions.values().map(|it| &it.meta);
         let has_deleted = stored.any(|it| find_partition(&self.log, &it.name, it.id).is_none());
         match backlog {
             0 if has_deleted => Err(format!("it still has deleted partitions; {reason}")),
-            0 => Ok(()),
+            0 if is_synced => Ok(()),
+            0 => Err(format!("it lacks new partitions, settings or cursors; {reason}")),
             _ => Err(format!("{backlog} B are not uploaded; {reason}")),
         }
     }

@@ -72,7 +72,7 @@ impl Encoder {
     }
 
     pub(super) fn partition(&mut self, meta: &TieredPartition) {
-        self.needs_format_3 |= meta.tombstones_end > Offset(0);
+        self.needs_format_3 |= meta.needs_format_3();
         edit::push_partition(&mut self.out, meta);
     }
 
@@ -253,7 +253,7 @@ impl<'a> Decoder<'a> {
 
     pub(super) fn partition(&mut self) -> Result<TieredPartition, Malformed> {
         let meta = edit::read_partition(&mut self.fields)?;
-        self.needs_format_3 |= meta.tombstones_end > Offset(0);
+        self.needs_format_3 |= meta.needs_format_3();
         Ok(meta)
     }
 

@@ -16,11 +16,15 @@
 //!
 //! Source: `docs/internals/format.md`, "Tiered storage in an object store".
 
+use std::collections::BTreeMap;
+
 use thalweg::detail::FileNumber;
 use thalweg::internal::segment::Run;
 use thalweg::internal::wal::control::{push_settings, read_name, read_settings};
-use thalweg::internal::wire::{Fields, Malformed, check_crc, push_prefixed};
+use thalweg::internal::wire::{Fields, Malformed, check_crc, push_prefixed, push_uvarint};
 use thalweg::{Offset, PartitionConfig, PartitionId, Retention};
+
+use crate::leases::progress::Progress;
 
 /// Bytes before the changes.
 pub(crate) const EDIT_HEADER_BYTES: usize = 72;
@@ -43,6 +47,14 @@ pub struct TieredPartition {
     pub start: Offset,
     /// The offset after the last tombstone that was dropped from the store. A cluster records none.
     pub tombstones_end: Offset,
+    /// The cursors of its subscriptions, by name. None lies beyond the partition's end in the store.
+    pub cursors: BTreeMap<String, Progress>,
+}
+
+impl TieredPartition {
+    pub(super) fn needs_format_3(&self) -> bool {
+        self.tombstones_end > Offset(0) || !self.cursors.is_empty()
+    }
 }
 
 /// An object that holds a segment.
@@ -157,18 +169,29 @@ fn read_retention(fields: &mut Fields<'_>) -> Result<Retention, Malformed> {
 
 /// In a partition's number: its `tombstones_end` follows its name. Only format 3 has it.
 const HAS_TOMBSTONES_END: u32 = 1 << 31;
+/// The same for its `cursors`, which come last.
+const HAS_CURSORS: u32 = 1 << 30;
 
 pub(super) fn push_partition(out: &mut Vec<u8>, partition: &TieredPartition) {
-    assert!(partition.number < HAS_TOMBSTONES_END, "a partition's number leaves its top bit free");
-    let flag = if partition.tombstones_end > Offset(0) { HAS_TOMBSTONES_END } else { 0 };
-    out.extend_from_slice(&(partition.number | flag).to_le_bytes());
+    assert!(partition.number < HAS_CURSORS, "a partition's number leaves its top bits free");
+    let mut flags = if partition.tombstones_end > Offset(0) { HAS_TOMBSTONES_END } else { 0 };
+    flags |= if partition.cursors.is_empty() { 0 } else { HAS_CURSORS };
+    out.extend_from_slice(&(partition.number | flags).to_le_bytes());
     out.extend_from_slice(&partition.id.0.to_le_bytes());
     out.extend_from_slice(&partition.start.0.to_le_bytes());
     push_settings(out, &partition.config);
     push_retention(out, &partition.retention);
     push_prefixed(out, partition.name.as_bytes());
-    if flag != 0 {
+    if flags & HAS_TOMBSTONES_END != 0 {
         out.extend_from_slice(&partition.tombstones_end.0.to_le_bytes());
+    }
+    if flags & HAS_CURSORS != 0 {
+        push_uvarint(out, partition.cursors.len() as u64);
+        for (name, Progress { offset, since }) in &partition.cursors {
+            push_prefixed(out, name.as_bytes());
+            push_uvarint(out, *offset);
+            push_uvarint(out, since.unwrap_or(0));
+        }
     }
 }
 
@@ -179,15 +202,13 @@ pub(super) fn read_partition(fields: &mut Fields<'_>) -> Result<TieredPartition,
     let name = read_name(fields)?;
     let tombstones_end =
         Offset(if number & HAS_TOMBSTONES_END == 0 { 0 } else { fields.u64("tombstones end")? });
-    Ok(TieredPartition {
-        number: number & !HAS_TOMBSTONES_END,
-        id,
-        name,
-        config,
-        retention,
-        start,
-        tombstones_end,
-    })
+    let mut cursors = BTreeMap::new();
+    for _ in 0..if number & HAS_CURSORS == 0 { 0 } else { fields.uvarint("cursors")? } {
+        let (name, offset) = (read_name(fields)?, fields.uvarint("cursor offset")?);
+        cursors.insert(name, Progress::new(offset, Some(fields.uvarint("cursor since")?)));
+    }
+    let number = number & !(HAS_TOMBSTONES_END | HAS_CURSORS);
+    Ok(TieredPartition { number, id, name, config, retention, start, tombstones_end, cursors })
 }
 
 /// Bytes of a run.
@@ -332,6 +353,7 @@ pub(crate) mod tests {
             retention: Retention { bytes_max: None, age_max_ms: Some(5) },
             start: Offset(0),
             tombstones_end: Offset(0),
+            cursors: BTreeMap::new(),
         }
     }
 

@@ -14,6 +14,7 @@ use thalweg::{BatchView, FetchOptions, Log, Offset, Partition, PartitionInfo};
 use super::inspect::Held;
 use super::recover::{RecoverError, create_partition};
 use crate::store::ObjectStore;
+use crate::tier::cursors::restore_cursors;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::{Catalog, PartitionEntry};
 use crate::tier::manifest::edit::{Change, TieredPartition};
@@ -219,6 +220,7 @@ impl Acceptance {
     /// # Errors
     /// [`RecoverError`]. Make a new plan, and apply that.
     pub async fn apply(mut self) -> Result<(), RecoverError> {
+        let planned = self.changes.len();
         for entry in &self.replaced {
             let name = entry.meta.name.clone();
             if let Ok(deleting) = self.log.start_delete(&name) {
@@ -226,6 +228,7 @@ impl Acceptance {
             }
             self.changes.push(create_partition(&self.log, entry).await?);
         }
+        restore_cursors(&self.log, &self.changes[planned..]).await?;
         self.manifest.take_ownership(|_| self.changes.clone()).await?;
         allow_store(&self.log, self.store.url()).map_err(TierError::from)?;
         Ok(self.starts.force(&*self.store).await?)

@@ -7,6 +7,7 @@ use thalweg::internal::LogExt;
 use thalweg::{ControlError, Log, Retention};
 
 use crate::store::ObjectStore;
+use crate::tier::cursors::restore_cursors;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::PartitionEntry;
 use crate::tier::manifest::edit::{Change, TieredPartition};
@@ -91,6 +92,7 @@ pub async fn recover(
         recovered.bytes += kept.bytes();
         progress(recovered.partitions, all.len() as u64);
     }
+    restore_cursors(log, &changes).await?;
     manifest.transfer_to(log.identity(), changes).await?;
     Ok(recovered)
 }

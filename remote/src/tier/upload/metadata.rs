@@ -1,24 +1,90 @@
-//! Keeps the manifest's partitions in step with the owner's [metadata](crate::tier::Tier::set_metadata).
+//! Keeps the manifest's partitions in step with the log's, and with the owner's
+//! [metadata](crate::tier::Tier::set_metadata).
 //!
 //! Shards upload on their own schedules. A partition that is deleted and created again under the same name
 //! could otherwise be recovered with the records of one incarnation and the metadata of the other.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use thalweg::PartitionId;
+use futures_util::future::{BoxFuture, join_all};
+use thalweg::internal::LogExt;
+use thalweg::{Log, Offset, Partition, PartitionId, PartitionInfo};
+use tokio::time::Instant;
 
 use super::task::Uploader;
 use crate::tier::context::Context;
+use crate::tier::cursors::LocalCursors;
 use crate::tier::error::TierError;
 use crate::tier::manifest::catalog::Catalog;
 use crate::tier::manifest::edit::{Change, TieredPartition};
+use crate::tier::manifest::root::SharedCatalog;
+use crate::tier::status::Shared;
+
+/// Partitions whose settings are requested from the shards together.
+const DESCRIBED_AT_ONCE: usize = 256;
+
+/// What the uploader of a program's log has last compared with the manifest.
+#[derive(Default)]
+pub(super) struct Synced {
+    checked_at: Option<Instant>,
+    /// The [version](LogExt::partitions_version) of the log's partitions.
+    version: Option<u64>,
+    cursors: LocalCursors,
+}
 
 /// The changes that drop the entries of the partitions that an exclusive owner has deleted.
 pub(super) fn deletions(cx: &Context, catalog: &Catalog) -> Vec<Change> {
     let entries = catalog.partitions.values().map(|entry| &entry.meta);
     let gone = entries.filter(|meta| cx.partition(&meta.name, meta.id).is_none());
     gone.map(|meta| Change::Dropped(meta.number)).collect()
+}
+
+/// The entries whose settings the manifest lacks. In a program's log, each tiered partition needs an entry,
+/// and one without records starts where the partition does. A new entry has no number yet.
+async fn changed_entries(log: &Log, shared: &Shared, catalog: &SharedCatalog) -> Vec<TieredPartition> {
+    let (is_program, mut partitions, mut changed) =
+        (shared.embedded.get().is_some(), log.partitions(), Vec::new());
+    let stored = |id| catalog.read().of_id(id).map(|kept| (kept.meta.clone(), kept.runs.is_empty()));
+    partitions.retain(|it| shared.uploads(it.name()) && (is_program || stored(it.id()).is_some()));
+    for some in partitions.chunks(DESCRIBED_AT_ONCE) {
+        for info in join_all(some.iter().map(Partition::describe)).await.into_iter().flatten() {
+            let PartitionInfo { id, name, config, local_start: start, .. } = info;
+            let is_whole = is_program && config.tiered;
+            if let Some((meta, is_empty)) = stored(id).filter(|(meta, _)| meta.name == name) {
+                let retention = shared.present_retention(&meta, &config).unwrap_or(meta.retention);
+                let start = if is_whole && is_empty { start.max(meta.start) } else { meta.start };
+                if (config, retention, start) != (meta.config, meta.retention, meta.start) {
+                    changed.push(TieredPartition { config, retention, start, ..meta });
+                }
+            } else if is_whole {
+                let (retention, tombstones_end, cursors) =
+                    (config.store_retention, Offset(0), BTreeMap::new());
+                changed.push(TieredPartition {
+                    number: 0,
+                    id,
+                    name,
+                    config,
+                    retention,
+                    start,
+                    tombstones_end,
+                    cursors,
+                });
+            } else {
+                continue;
+            }
+            shared.follow_compaction(id, &config);
+        }
+    }
+    changed
+}
+
+/// Whether the manifest has the partitions, settings and cursors of a program's log. It sends no request.
+pub(crate) async fn is_synced(log: &Log, shared: &Shared, catalog: &SharedCatalog) -> bool {
+    let mut cursors = LocalCursors::default();
+    changed_entries(log, shared, catalog).await.is_empty()
+        && cursors.refresh(log).await.is_ok()
+        && cursors.changes(&catalog.read()).is_empty()
 }
 
 impl Uploader {
@@ -55,39 +121,64 @@ impl Uploader {
         Ok(true)
     }
 
-    /// Applies the log's partition deletions and setting changes to the manifest.
+    /// Runs [`sync_changes`](Self::sync_changes) as often as a quiet partition's records are uploaded.
+    pub(super) async fn sync_if_due(&mut self) -> Result<(), TierError> {
+        let checked_at = self.turns.synced.checked_at.get_or_insert_with(Instant::now);
+        if checked_at.elapsed() < Duration::from_millis(self.cx.config.upload_age_max_ms) {
+            return Ok(());
+        }
+        *checked_at = Instant::now();
+        self.sync_changes().await
+    }
+
+    /// Commits what a program's log has changed apart from its records. No change means no request.
+    pub(super) async fn sync_changes(&mut self) -> Result<(), TierError> {
+        match self.turns.synced.version == Some(self.cx.log.partitions_version()) {
+            false if self.cx.shared.embedded.get().is_some() => self.sync_partitions().await,
+            _ => self.sync_cursors().await,
+        }
+    }
+
+    async fn sync_cursors(&mut self) -> Result<(), TierError> {
+        let (cx, cursors) = (&*self.cx, &mut self.turns.synced.cursors);
+        if cx.shared.embedded.get().is_some() {
+            cursors.refresh(&cx.log).await?;
+            if !cursors.changes(&cx.catalog()).is_empty() {
+                cx.commit(|catalog| cursors.changes(catalog)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the log's partition deletions and setting changes to the manifest. A program's log also
+    /// commits its new partitions and its cursors.
     pub(super) async fn sync_partitions(&mut self) -> Result<(), TierError> {
         self.announced.clear();
         let (cx, mut dropped) = (self.cx.clone(), Vec::new());
+        let version = cx.shared.embedded.get().map(|_| cx.log.partitions_version());
         if !cx.is_shared() && !deletions(&cx, &cx.catalog()).is_empty() {
             self.flush_metadata().await?;
             dropped = deletions(&cx, &cx.catalog());
         }
-        let known = Vec::from_iter(cx.catalog().partitions.values().map(|kept| kept.meta.clone()));
-        let mut changed = Vec::new();
-        for meta in known.into_iter().filter(|meta| cx.shared.uploads(&meta.name)) {
-            let Some(partition) = cx.partition(&meta.name, meta.id) else { continue };
-            let Some(info) = partition.describe().await else { continue };
-            let retention = cx.shared.present_retention(&meta, &info.config).unwrap_or(meta.retention);
-            cx.shared.follow_compaction(meta.id, &info.config);
-            if (info.config, retention) != (meta.config, meta.retention) {
-                changed.push((meta.id, info.config, retention));
-            }
-        }
+        let changed = changed_entries(&cx.log, &cx.shared, &cx.manifest.catalog).await;
         cx.ranges.forget_dropped();
-        if dropped.is_empty() && changed.is_empty() && !cx.owns() {
-            return Ok(());
-        }
+        // Taking ownership may load a newer manifest, so the plan looks each entry up again.
         let plan = |catalog: &Catalog| {
-            let update = |(id, config, retention)| {
-                Some(Change::Partition(TieredPartition {
-                    config,
-                    retention,
-                    ..catalog.of_id(id)?.meta.clone()
-                }))
+            let mut numbers = catalog.next_partition()..;
+            let update = |wanted: &TieredPartition| {
+                let Some(kept) = catalog.of_id(wanted.id) else {
+                    return Some(TieredPartition { number: version.and(numbers.next())?, ..wanted.clone() });
+                };
+                let start = if kept.runs.is_empty() { wanted.start } else { kept.meta.start };
+                let (config, retention) = (wanted.config, wanted.retention);
+                Some(TieredPartition { config, retention, start, ..kept.meta.clone() })
             };
-            dropped.into_iter().chain(changed.into_iter().filter_map(update)).collect()
+            dropped.iter().cloned().chain(changed.iter().filter_map(update).map(Change::Partition)).collect()
         };
-        cx.commit(plan).await.map(drop)
+        if !dropped.is_empty() || !changed.is_empty() {
+            cx.commit(plan).await?;
+        }
+        self.turns.synced.version = version;
+        self.sync_cursors().await
     }
 }

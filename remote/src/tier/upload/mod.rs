@@ -14,7 +14,7 @@
 
 pub(crate) mod backlog;
 mod entries;
-mod metadata;
+pub(crate) mod metadata;
 pub(crate) mod object;
 pub(crate) mod pipeline;
 pub(crate) mod plan;

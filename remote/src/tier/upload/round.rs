@@ -10,7 +10,7 @@ use thalweg::{FetchError, Offset, PartitionId};
 
 use super::backlog::measure;
 use super::entries::{Entries, Planned, needs_entry};
-use super::metadata::deletions;
+use super::metadata::{Synced, deletions};
 use super::pipeline::UploadPipeline;
 use super::plan::{Plan, classify, plan, retain_due};
 use super::states::retire_states;
@@ -47,11 +47,18 @@ pub(super) struct Turns {
     unread: BTreeSet<PartitionId>,
     /// Runs that were uploaded since rewriting was last woken.
     runs: usize,
+    pub(super) synced: Synced,
 }
 
 impl Turns {
     pub(super) fn new(shards: usize) -> Turns {
-        Turns { first_shard: 0, last: vec![PartitionId(0); shards], unread: BTreeSet::new(), runs: 0 }
+        Turns {
+            first_shard: 0,
+            last: vec![PartitionId(0); shards],
+            unread: BTreeSet::new(),
+            runs: 0,
+            synced: Synced::default(),
+        }
     }
 }
 
@@ -66,13 +73,14 @@ struct RoundPlan {
 }
 
 impl Uploader {
-    /// Uploads the flushed records of all partitions, or of `only` one.
+    /// Uploads the flushed records of `only` one partition, or else all that the store lacks.
     pub(super) async fn flush(&mut self, only: Option<PartitionId>) -> Result<(), TierError> {
         // Fix the end offsets first: under constant ingest the backlog is never empty.
         let untiered = measure(&self.cx.log, &self.cx.shared).await.into_iter().flatten();
         let untiered = untiered.filter(|each| only.is_none_or(|only| only == each.partition));
         let ends = untiered.map(|each| (each.partition, each.to)).collect();
-        self.flush_to(ends).await
+        self.flush_to(ends).await?;
+        if only.is_none() { self.sync_changes().await } else { Ok(()) }
     }
 
     /// Uploads these partitions up to these offsets.

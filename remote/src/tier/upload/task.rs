@@ -82,7 +82,8 @@ impl Uploader {
         let look_again = Duration::from_millis((self.cx.config.upload_age_max_ms / 4).clamp(20, 1000));
         let round = catch_panic(async {
             self.follower.follow(&self.cx, false).await?;
-            self.upload(None).await
+            let round = self.upload(None).await?;
+            self.sync_if_due().await.map(|()| round)
         });
         match round.await {
             Ok(Round::Progressed) => Duration::ZERO,

@@ -5,6 +5,7 @@ use thalweg::detail::FileNumber;
 use thalweg::internal::record::Spread;
 
 use super::*;
+use crate::leases::progress::Progress;
 use crate::tier::manifest::edit::tests::{partition, run};
 use crate::tier::manifest::edit::{Change, TieredPartition};
 use crate::tier::manifest::forward::{Request, Response};
@@ -66,6 +67,11 @@ fn the_bytes_are_the_golden_ones() {
     let erased = TieredPartition { tombstones_end: Offset(77), ..partition(1) };
     let with_tombstones =
         Version { header: version.header, body: Body::Changes(vec![Change::Partition(erased).into()]) };
+    let cursors =
+        [("audit".into(), Progress::new(3, Some(77))), ("billing".into(), Progress::new(300, None))];
+    let subscribed = TieredPartition { cursors: cursors.into(), ..partition(1) };
+    let with_cursors =
+        Version { header: version.header, body: Body::Changes(vec![Change::Partition(subscribed).into()]) };
     let all = [
         ("manifest-changes", version.encode().0),
         ("manifest-snapshot", model.snapshot()),
@@ -75,6 +81,7 @@ fn the_bytes_are_the_golden_ones() {
         ("manifest-spreads", with_spreads.encode().0),
         ("index-page-spreads", spread_page.to_vec()),
         ("manifest-tombstones", with_tombstones.encode().0),
+        ("manifest-cursors", with_cursors.encode().0),
     ];
     let blesses = std::env::var_os("THALWEG_BLESS").is_some_and(|value| value == "1");
     for (name, bytes) in &all {
@@ -92,7 +99,12 @@ fn the_bytes_are_the_golden_ones() {
     assert_eq!(Version::decode(&all[5].1).unwrap().0, with_spreads);
     assert_eq!(page::decode(&spread_meta, &all[6].1).unwrap(), spread_runs);
     assert_eq!(Version::decode(&all[7].1).unwrap().0, with_tombstones);
-    assert_eq!([0, 5, 7, 2, 6].map(|at| all[at].1[7]), [2, 3, 3, 1, 2], "only new bytes raise the format");
+    assert_eq!(Version::decode(&all[8].1).unwrap().0, with_cursors);
+    assert_eq!(
+        [0, 5, 7, 8, 2, 6].map(|at| all[at].1[7]),
+        [2, 3, 3, 3, 1, 2],
+        "only new bytes raise the format"
+    );
 }
 
 #[test]

@@ -1,0 +1,116 @@
+//! Copies the cursors of subscriptions from the log to the remote manifest, and back after a recovery.
+//!
+//! The log's own partition of cursors stays local, so that subscriptions never need the store. Each entry of
+//! the manifest has the latest cursors of its partition instead, lowered to the entry's end. So no version of
+//! the manifest has a cursor that would skip the records which a recovered log appends.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use futures_util::future::try_join_all;
+use thalweg::internal::PartitionExt;
+use thalweg::{Log, Offset, PartitionId};
+
+use super::error::TierError;
+use super::manifest::catalog::{Catalog, PartitionEntry};
+use super::manifest::edit::{Change, TieredPartition};
+use crate::leases::embedded::PARTITION;
+use crate::leases::progress::{self, Progress};
+use crate::leases::{Embedded, Metadata, keys};
+
+/// Restored cursors that share a sync.
+const RESTORED_AT_ONCE: usize = 1024;
+
+type Failure = Box<dyn Error + Send + Sync>;
+
+/// The cursors in the log, as they were last read.
+#[derive(Default)]
+pub(crate) struct LocalCursors {
+    /// The partition that holds them, and its end.
+    read_at: Option<(PartitionId, Offset)>,
+    by_partition: BTreeMap<PartitionId, BTreeMap<String, Progress>>,
+}
+
+impl LocalCursors {
+    /// Reads the cursors again if any has changed.
+    pub(crate) async fn refresh(&mut self, log: &Log) -> Result<(), TierError> {
+        self.read(log).await.map_err(|error| TierError::Cursors(error.to_string()))
+    }
+
+    async fn read(&mut self, log: &Log) -> Result<(), Failure> {
+        let mut read = LocalCursors::default();
+        if let Ok(journal) = log.partition(PARTITION) {
+            let end = journal.watermarks().await.ok_or("their shard has stopped")?.high_watermark();
+            if self.read_at == Some((journal.id(), end)) {
+                return Ok(());
+            }
+            let own = log.clone();
+            let metadata = tokio::task::spawn_blocking(move || Embedded::open(&own)).await??;
+            // One listing, because a cursor and its partition's id change together.
+            let listing = metadata.list(keys::ROOT).await?;
+            let values = BTreeMap::from_iter(listing.entries.iter().map(|it| (&it.key, &it.value)));
+            for entry in &listing.entries {
+                if let Some((subscription, name)) = keys::split_progress(&entry.key)
+                    && let Ok(id) = log.partition(name).map(|it| it.id())
+                    && values
+                        .get(&keys::subscribed(&subscription, name))
+                        .is_none_or(|it| **it == id.to_string())
+                {
+                    read.by_partition.entry(id).or_default().insert(subscription, progress::parse(entry)?);
+                }
+            }
+            read.read_at = Some((journal.id(), Offset(listing.revision.0)));
+        }
+        *self = read;
+        Ok(())
+    }
+
+    /// The changes that give the manifest's entries these cursors.
+    pub(crate) fn changes(&self, catalog: &Catalog) -> Vec<Change> {
+        let change = |kept: &PartitionEntry| {
+            let local = self.by_partition.get(&kept.meta.id).into_iter().flatten();
+            let lowered = |it: &Progress| Progress::new(it.offset.min(kept.end().0), it.since);
+            let cursors = local.map(|(name, it)| (name.clone(), lowered(it))).collect();
+            (cursors != kept.meta.cursors).then(|| TieredPartition { cursors, ..kept.meta.clone() })
+        };
+        catalog.partitions.values().filter_map(change).map(Change::Partition).collect()
+    }
+}
+
+/// Stores the cursors of the entries that `changes` update in the log, which must have those partitions.
+/// A cursor that is further already stays. It blocks while it opens the log's cursors.
+pub(crate) async fn restore_cursors(log: &Log, changes: &[Change]) -> Result<(), TierError> {
+    restore(log, changes).await.map_err(|error| TierError::Cursors(error.to_string()))
+}
+
+async fn restore(log: &Log, changes: &[Change]) -> Result<(), Failure> {
+    let (mut all, mut has_journal) = (Vec::new(), false);
+    for change in changes {
+        let Change::Partition(entry) = change else { continue };
+        has_journal |= entry.name == PARTITION;
+        all.extend(entry.cursors.iter().map(|(name, cursor)| (entry, name, *cursor)));
+        // A cursor is checked against the tombstones that were dropped before the recovery.
+        if entry.tombstones_end > Offset(0) {
+            log.partition(&entry.name)?.record_dropped_tombstones(entry.tombstones_end).await.transpose()?;
+        }
+    }
+    if all.is_empty() {
+        return Ok(());
+    }
+    if has_journal {
+        // A program has made it tiered. Its records are only in the store now, and have the former ids.
+        log.start_delete(PARTITION)?.await?;
+    }
+    let metadata = &Embedded::open(log)?;
+    for some in all.chunks(RESTORED_AT_ONCE) {
+        let mut storing = Vec::new();
+        for &(entry, name, cursor) in some {
+            storing.push(async move {
+                progress::belongs_to(metadata, name, &entry.name, entry.id, true).await?;
+                progress::advance(metadata, name, &entry.name, cursor).await
+            });
+        }
+        try_join_all(storing).await?;
+    }
+    Ok(())
+}
